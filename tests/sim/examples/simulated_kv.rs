@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use jetwake::ids::Index;
 use jetwake::machine::{RestoreError, StateMachine};
-use jetwake_sim::{Simulation, dice::Dice, simulation::RESTORES};
+use jetwake_sim::{Dice, Simulation, simulation::RESTORES};
 
 #[derive(Debug, Default, PartialEq)]
 struct Kv {

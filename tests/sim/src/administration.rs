@@ -1,5 +1,5 @@
-//! Somebody who creates, changes and removes streams and consumers by requests to the meta group, and what is
-//! known of each by the answers.
+//! A client that creates, updates and deletes streams and consumers through the meta group, and
+//! tracks which of them must exist.
 
 use std::collections::BTreeMap;
 
@@ -10,30 +10,29 @@ use jetwake::wire::{Placement, StreamConfig};
 
 use crate::dice::{Dice, PerMillion};
 
-/// The streams that come and go. Each takes the subjects that begin with its name.
+/// The names of the streams. Each has the subjects that start with its name.
 pub const NAMES: [&str; 3] = ["a", "b", "c"];
-/// The consumer that each of them may have.
+/// The name of the consumer that each stream may have.
 const CONSUMER: &str = "d";
-/// What an administrator says of itself.
+/// The client info in every request.
 const CLIENT: &[u8] = br#"{"acc":"$G","cluster":"C"}"#;
 const ACCOUNT: &str = "$G";
 const DAY: i64 = 24 * 3600 * 1_000_000_000;
 
-/// What an administrator does.
+/// The behaviour of an administrator.
 #[derive(Clone, Copy, Debug)]
 pub struct AdministrationPlan {
-    /// How many machines there are.
     pub machines: usize,
-    /// How likely it removes a stream that is there.
+    /// The chance that a request for an existing stream deletes it.
     pub removes: PerMillion,
-    /// How likely it asks for something about the stream's consumer.
+    /// The chance that a request concerns the stream's consumer.
     pub consumers: PerMillion,
-    /// Whether streams get other numbers of replicas, on other servers. Else each keeps three, if there are as
-    /// many machines: a replica with a wrong message is never left alone with it.
+    /// Whether updates change the number and placement of replicas. Otherwise each stream keeps up
+    /// to three, so that a falsified replica is never the only one.
     pub resizes: bool,
 }
 
-/// What a wish does if it comes true.
+/// The effect of a successful request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Effect {
     Creates,
@@ -44,37 +43,34 @@ enum Effect {
 }
 
 #[derive(Clone, Debug)]
-struct Wish {
+struct ApiRequest {
     stream: &'static str,
     effect: Effect,
     subject: String,
     payload: Bytes,
 }
 
-/// What became of a wish, as far as its answer tells.
+/// The outcome of a request, according to its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It came true.
     Granted,
-    /// Nothing was changed.
     Refused,
-    /// Nobody knows.
     Unknown,
 }
 
-/// What is known of a stream and its consumer: whether each is there.
+/// Whether a stream and its consumer exist, if that is known.
 #[derive(Clone, Copy, Debug)]
 struct Known {
     stream: Option<bool>,
     consumer: Option<bool>,
-    /// Whether a wish about them awaits its answer.
+    /// Whether a request for them is outstanding.
     waits: bool,
 }
 
-/// All that was asked of a meta group, and what is known by it.
+/// The requests to a meta group, and the state that follows from the responses.
 #[derive(Clone, Debug)]
 pub struct Administration {
-    wishes: Vec<Wish>,
+    requests: Vec<ApiRequest>,
     known: BTreeMap<&'static str, Known>,
 }
 
@@ -82,12 +78,13 @@ impl Default for Administration {
     fn default() -> Self {
         let nothing = Known { stream: Some(false), consumer: Some(false), waits: false };
         let known = NAMES.into_iter().map(|name| (name, nothing)).collect();
-        Self { wishes: Vec::new(), known }
+        Self { requests: Vec::new(), known }
     }
 }
 
 impl Administration {
-    /// The number of what is wished for next; none while every stream has a wish that is not answered.
+    /// Draws a request, and returns its number. Returns `None` if the chosen stream has one
+    /// outstanding.
     pub fn next_wish(&mut self, plan: &AdministrationPlan, dice: &mut Dice) -> Option<usize> {
         let stream = NAMES[dice.place(NAMES.len())];
         let known = self.known.get_mut(stream).filter(|known| !known.waits)?;
@@ -121,13 +118,12 @@ impl Administration {
                 (format!("CONSUMER.DELETE.{stream}.{CONSUMER}"), Bytes::new())
             }
         };
-        self.wishes.push(Wish { stream, effect, subject, payload });
-        Some(self.wishes.len() - 1)
+        self.requests.push(ApiRequest { stream, effect, subject, payload });
+        Some(self.requests.len() - 1)
     }
 
-    /// The request for a wish.
-    pub fn request(&self, wish: usize) -> Request {
-        let Wish { subject, payload, .. } = &self.wishes[wish];
+    pub fn request(&self, number: usize) -> Request {
+        let ApiRequest { subject, payload, .. } = &self.requests[number];
         Request::Api {
             client: Bytes::from_static(CLIENT),
             subject: format!("$JS.API.{subject}").into(),
@@ -135,13 +131,13 @@ impl Administration {
         }
     }
 
-    /// A wish was answered, or is given up; what happened, to be counted.
-    pub fn hear(&mut self, wish: usize, outcome: Outcome) -> &'static str {
-        let Wish { stream, effect, .. } = &self.wishes[wish];
-        let Some(known) = self.known.get_mut(stream) else { return "wishes refused" };
+    /// Records a response or a timeout, and returns the state that it reaches.
+    pub fn hear(&mut self, number: usize, outcome: Outcome) -> &'static str {
+        let ApiRequest { stream, effect, .. } = &self.requests[number];
+        let Some(known) = self.known.get_mut(stream) else { return "API requests refused" };
         known.waits = false;
         match (outcome, effect) {
-            (Outcome::Refused, _) => return "wishes refused",
+            (Outcome::Refused, _) => return "API requests refused",
             (Outcome::Unknown, Effect::Changes) => {}
             (Outcome::Unknown, Effect::CreatesConsumer | Effect::RemovesConsumer) => {
                 known.consumer = None;
@@ -165,13 +161,10 @@ impl Administration {
                 return "consumers removed";
             }
         }
-        "wishes without an answer"
+        "API requests without a response"
     }
 
-    /// Holds what is assigned against what was answered.
-    ///
-    /// # Errors
-    /// What is there and was removed, or is not there and was created.
+    /// Checks that every created stream and consumer is assigned, and no deleted one.
     pub fn check(&self, assigned: &Assignments) -> Result<(), String> {
         for (name, known) in &self.known {
             let key = StreamKey { account: ACCOUNT.into(), name: (*name).into() };
@@ -198,7 +191,7 @@ fn stream_config(name: &str, replicas: usize, plan: &AdministrationPlan, dice: &
     config.max_msgs_per_subject = bound([-1, -1, 1, 20]);
     config.duplicate_window = DAY;
     config.num_replicas = replicas as i64;
-    // Another one than before has the stream moved, wherever that leads.
+    // A changed placement moves the stream.
     let clusters = [None, None, Some(""), Some("C")];
     config.placement = clusters[dice.place(4)]
         .map(|cluster| Placement { cluster: cluster.into(), ..Placement::default() });
@@ -217,12 +210,12 @@ mod tests {
     fn asked(effect: Effect) -> Administration {
         let mut all = Administration::default();
         let (subject, payload) = (String::new(), Bytes::new());
-        all.wishes.push(Wish { stream: "a", effect, subject, payload });
+        all.requests.push(ApiRequest { stream: "a", effect, subject, payload });
         all
     }
 
     #[test]
-    fn what_was_created_and_is_not_there_is_found() {
+    fn finds_lost_and_undeleted_streams() {
         let nothing = Assignments::default();
         let mut there = Assignments::default();
         let client = ClientInfo { account: ACCOUNT.into(), ..ClientInfo::default() };
@@ -242,21 +235,21 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_has_one_wish_at_a_time() {
+    fn a_stream_has_one_outstanding_request_at_most() {
         let plan =
             AdministrationPlan { machines: 3, removes: 100_000, consumers: 300_000, resizes: true };
         let (mut all, mut dice) = (Administration::default(), Dice::new(1));
         let mut open = BTreeMap::new();
         for _ in 0..1_000 {
-            let Some(wish) = all.next_wish(&plan, &mut dice) else {
+            let Some(number) = all.next_wish(&plan, &mut dice) else {
                 assert!(!open.is_empty());
-                for wish in open.into_values() {
-                    all.hear(wish, Outcome::Granted);
+                for number in open.into_values() {
+                    all.hear(number, Outcome::Granted);
                 }
                 open = BTreeMap::new();
                 continue;
             };
-            assert_eq!(open.insert(all.wishes[wish].stream, wish), None);
+            assert_eq!(open.insert(all.requests[number].stream, number), None);
         }
     }
 }

@@ -1,16 +1,14 @@
-//! What is due when: the simulator's queue, ordered by time and, within a moment, by the order in
-//! which things were put down.
+//! The simulator's queue of scheduled steps, ordered by time and then by insertion.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use jetwake::time::Time;
 
-/// A queue of things that become due. What is sorted are small entries; the things stay where they
-/// were put.
+/// A priority queue. Its heap holds only small keys, so the items never move.
 #[derive(Debug)]
 pub struct Agenda<T> {
-    /// When it is due, its number, and where it lies.
+    /// The time, the insertion number, and the index in `things`.
     entries: BinaryHeap<Reverse<(Time, u64, usize)>>,
     things: Vec<Option<T>>,
     free: Vec<usize>,
@@ -24,7 +22,6 @@ impl<T> Default for Agenda<T> {
 }
 
 impl<T> Agenda<T> {
-    /// Puts down what becomes due at a moment.
     pub fn put(&mut self, at: Time, due: T) {
         self.numbered += 1;
         let place = self.free.pop().unwrap_or_else(|| {
@@ -35,17 +32,15 @@ impl<T> Agenda<T> {
         self.entries.push(Reverse((at, self.numbered, place)));
     }
 
-    /// Whether anything of this kind is still to come.
-    pub fn any(&self, mut so: impl FnMut(&T) -> bool) -> bool {
-        self.things.iter().flatten().any(&mut so)
+    /// Whether any scheduled item satisfies a predicate.
+    pub fn any(&self, mut holds: impl FnMut(&T) -> bool) -> bool {
+        self.things.iter().flatten().any(&mut holds)
     }
 
-    /// When the next thing is due.
     pub fn next_at(&self) -> Option<Time> {
         self.entries.peek().map(|Reverse((at, ..))| *at)
     }
 
-    /// Takes the next thing.
     pub fn take(&mut self) -> Option<(Time, T)> {
         let Reverse((at, _, place)) = self.entries.pop()?;
         self.free.push(place);
@@ -58,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn comes_out_by_time_and_then_in_order() {
+    fn orders_by_time_and_then_by_insertion() {
         let mut agenda = Agenda::default();
         for (at, name) in [(5, "late"), (1, "first"), (1, "second"), (3, "middle")] {
             agenda.put(Time::from_nanos(at), name);

@@ -1,5 +1,5 @@
-//! The streams and consumers that the meta group has assigned, by the records that anybody applied first:
-//! which groups there are or were, with whom each began, and which are to be there still.
+//! Follows the meta group's committed log, to know which groups of streams and consumers exist and
+//! which members each started with.
 
 use std::collections::BTreeMap;
 
@@ -11,42 +11,36 @@ use jetwake::wire::{MetaOp, RaftGroup};
 
 use crate::records::AppendEntry;
 
-/// The group of a stream or of a consumer.
+/// The group of a stream or a consumer.
 #[derive(Clone, Debug)]
 pub struct Asset {
-    /// The group's name.
     pub name: GroupName,
-    /// Who is a member when it begins.
+    /// The initial members.
     pub founders: Vec<PeerId>,
-    /// What it was created as.
     pub kind: GroupKind,
-    /// The stream that it is, or is of.
+    /// The name of the stream, or of the consumer's stream.
     pub stream: String,
 }
 
-/// What there is.
+/// The existing groups.
 #[derive(Clone, Debug, Default)]
 pub struct Assets {
     applied: Index,
-    /// What is assigned, as a server has it.
     assigned: Assignments,
-    /// The group of each stream, and of each consumer of it.
+    /// The group of each stream, and those of its consumers.
     streams: BTreeMap<StreamKey, (GroupName, BTreeMap<String, GroupName>)>,
 }
 
-/// What a record has changed.
+/// The changes that one record makes.
 #[derive(Clone, Debug, Default)]
 pub struct News {
-    /// Groups that are to begin.
     pub new: Vec<Asset>,
-    /// Groups that are to be nowhere any more.
     pub gone: Vec<GroupName>,
-    /// Groups whose servers are told that the copies of others are not needed.
+    /// The groups whose former members must erase their replicas.
     pub let_go: Vec<GroupName>,
 }
 
 impl Assets {
-    /// The last record that was applied.
     pub const fn applied(&self) -> Index {
         self.applied
     }
@@ -63,7 +57,7 @@ impl Assets {
         news
     }
 
-    /// Follows what is assigned; a group that lets servers go.
+    /// Updates the assignments. Returns the group that an operation finishes resizing, if any.
     fn assign(&mut self, op: MetaOp) -> Option<GroupName> {
         match op {
             MetaOp::AssignStream(stream) => drop(self.assigned.assign_stream(*stream)),
@@ -132,7 +126,7 @@ impl Assets {
                     news.gone.extend(consumers.remove(&consumer.name));
                 }
             }
-            // Nothing begins or ends by these.
+            // Other operations create or remove no group.
             _ => {}
         }
     }

@@ -1,7 +1,7 @@
-//! Atomic batches as a client publishes them: message by message, and now and then not to the end.
+//! Atomic batches as a client publishes them: one message at a time, and sometimes incompletely.
 //!
-//! A message id tells the batch, the message's place in it and how many there are to be, so that whoever
-//! finds one message knows which others belong to it.
+//! Each message id contains the batch, the message's position and the size of the batch, so that a
+//! checker can derive the other ids from any one.
 
 use std::io::Write;
 
@@ -11,78 +11,75 @@ use jetwake::event::Request;
 use crate::dice::{Dice, PerMillion};
 use crate::history::{History, Publication};
 
-/// How a client publishes batches.
+/// A client's use of atomic batches.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BatchPlan {
-    /// How likely a request begins a batch.
+    /// The chance that a request starts a batch.
     pub begins: PerMillion,
-    /// How many messages a batch has at most.
+    /// The maximum number of messages in a batch.
     pub most: u64,
-    /// How likely a batch is left in the middle.
+    /// The chance that a batch is abandoned.
     pub leaves: PerMillion,
-    /// How likely a message in the middle is left out.
+    /// The chance that a message in the middle is skipped.
     pub skips: PerMillion,
-    /// How likely a batch has the id of the one before.
+    /// The chance that a batch reuses the id of the previous one.
     pub same_id: PerMillion,
-    /// Whether it asks for nothing else, one batch behind the other.
+    /// Whether the client sends nothing but batches.
     pub only: bool,
 }
 
-/// What becomes of a batch on its publisher's side.
+/// How a client ends a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Course {
     /// The last message commits it.
     Commits,
-    /// A message that is not stored itself commits it.
+    /// An extra message, which is not stored, commits it.
     EndsApart,
-    /// Only so many messages are sent.
+    /// The client abandons it after this many messages.
     Leaves(usize),
-    /// The message of this place is not sent.
+    /// The client skips the message at this position.
     Skips(usize),
 }
 
 /// A batch that a client publishes, perhaps more than once.
 #[derive(Clone, Debug)]
 pub struct Batch {
-    /// What the publisher calls it; another may be called the same.
+    /// The `Nats-Batch-Id`, which other batches may share.
     pub id: Bytes,
     /// The numbers of its messages.
     pub members: Vec<usize>,
-    /// What becomes of it.
     pub course: Course,
-    /// Whether its publisher hears of the first message before it sends another: who leads may have
-    /// messages of an earlier batch of this id, which the others would go with if the first were lost.
+    /// Whether the client waits for the response to the first message. If that message were lost,
+    /// the others could extend an earlier batch with the same id that the leader still has.
     pub waits: bool,
 }
 
-/// A batch that a client is publishing, and the place of what it sends next.
+/// A batch that a client is sending, with the position of the next message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gathering {
-    /// The number of the batch.
     pub batch: usize,
     place: usize,
-    /// Whether nothing is sent behind the first message before that was heard of. A batch that is to be so from
-    /// now on is sent to its end as it was begun: what was heard of the first may be long gone.
+    /// Whether the response to the first message is still awaited. It is fixed when sending starts,
+    /// because that response may be past if [`Batch::waits`] is set later.
     waits: bool,
 }
 
 impl Gathering {
-    /// From the first message on.
     pub const fn from_the_first(batch: usize, waits: bool) -> Self {
         Self { batch, place: 1, waits }
     }
 
-    /// The first message was heard of.
+    /// Notes the response to the first message.
     pub const fn goes_on(&mut self) {
         self.waits = false;
     }
 
-    /// Whether nothing may be sent for now.
+    /// Whether the next message must wait for that response.
     pub const fn waits(&self) -> bool {
         self.waits && self.place > 1
     }
 
-    /// The place of what is sent next, and whether it commits the batch; none if nothing is.
+    /// The position of the next message and whether it commits the batch, or `None` at the end.
     pub fn next(&mut self, batch: &Batch) -> Option<(usize, bool)> {
         let count = batch.members.len();
         let last = match batch.course {
@@ -101,19 +98,19 @@ impl Gathering {
     }
 }
 
-/// The place of a message in its batch.
+/// The position of a message in its batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// What all message ids of the batch begin with.
+    /// The common prefix of the batch's message ids.
     pub batch: Bytes,
-    /// From one on.
+    /// The position, starting at 1.
     pub place: u64,
-    /// How many messages the batch has.
+    /// The number of messages in the batch.
     pub count: u64,
 }
 
 impl Place {
-    /// The place that a message id tells; none of a message on its own.
+    /// Parses a message id. Returns `None` for a message outside a batch.
     pub fn of(message_id: &Bytes) -> Option<Self> {
         let at = message_id.iter().rposition(|byte| *byte == b'/')?;
         let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
@@ -123,17 +120,16 @@ impl Place {
         Some(Self { batch: message_id.slice(..dash), place, count })
     }
 
-    /// The message id that another place of the batch has.
+    /// The message id at another position of the same batch.
     pub fn id_at(&self, place: u64) -> Bytes {
         message_id(&self.batch, place, self.count)
     }
 }
 
-/// Room for a place, and for a header beside the ids in it, so that neither has to grow.
+/// The capacities to reserve for a position, and for a header without its ids.
 const PLACE: usize = 12;
 const HEADER: usize = 110;
 
-/// Appends text; a vector takes all that is written to it.
 fn put(bytes: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
     bytes.write_fmt(text).expect("a vector takes all");
 }
@@ -145,7 +141,6 @@ fn message_id(batch: &[u8], place: u64, count: u64) -> Bytes {
     id.into()
 }
 
-/// The header of a message of a batch.
 fn header(message_id: &[u8], batch: &[u8], place: usize, commit: &str) -> Bytes {
     let mut header = Vec::with_capacity(HEADER + message_id.len() + batch.len());
     header.extend_from_slice(b"NATS/1.0\r\n");
@@ -164,7 +159,8 @@ fn header(message_id: &[u8], batch: &[u8], place: usize, commit: &str) -> Bytes 
     header.into()
 }
 
-/// Draws a batch whose messages `name` begins the ids of, and `make` makes but for their headers.
+/// Draws a batch, and returns its number. `name` is the prefix of its message ids, and `make` draws
+/// each subject and payload.
 pub fn draw(
     plan: &BatchPlan,
     history: &mut History,
@@ -175,14 +171,15 @@ pub fn draw(
     let count = 1 + dice.place(usize::try_from(plan.most).unwrap_or(1));
     let course = match () {
         () if count > 1 && dice.chance(plan.leaves) => Course::Leaves(1 + dice.place(count - 1)),
-        // The first is never left out: others would go with what came before under the same id.
+        // The first message is never skipped, because the others could then extend an earlier batch
+        // with this id.
         () if count > 2 && dice.chance(plan.skips) => Course::Skips(2 + dice.place(count - 2)),
         () if dice.chance(250_000) => Course::EndsApart,
         () => Course::Commits,
     };
     let members = (1..=count).map(|place| {
         let message_id = message_id(name.as_bytes(), place as u64, count as u64);
-        // Where the commit comes apart, it is told with the last message all the same.
+        // The stored last message has the commit header even if an extra message commits the batch.
         let commit = if place == count { "1" } else { "" };
         let header = header(&message_id, &id, place, commit);
         let (subject, payload) = make(dice);
@@ -193,7 +190,7 @@ pub fn draw(
 }
 
 impl Batch {
-    /// The request that sends the message of a place.
+    /// The request for the message at a position.
     pub fn request(&self, place: usize, history: &History) -> Option<Request> {
         let at = place.min(self.members.len()).checked_sub(1)?;
         let message = history.publications().get(*self.members.get(at)?)?;
@@ -226,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn each_course_sends_what_it_says() {
+    fn each_course_sends_the_expected_positions() {
         assert_eq!(sent(&drawn(Course::Commits, 2)), [(1, false), (2, true)]);
         assert_eq!(sent(&drawn(Course::EndsApart, 2)), [(1, false), (2, false), (3, true)]);
         assert_eq!(sent(&drawn(Course::Leaves(2), 3)), [(1, false), (2, false)]);
@@ -234,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_sent_again_under_the_id_of_a_later_batch_waits_too() {
+    fn a_batch_waits_once_a_later_one_reuses_its_id() {
         let (mut history, batch) = (History::default(), drawn(Course::Commits, 2));
         let first = history.add_batch(Batch { waits: false, ..batch.clone() });
         let other = Batch { waits: false, id: Bytes::from_static(b"other"), ..batch.clone() };
@@ -245,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_id_tells_its_place() {
+    fn a_message_id_contains_its_position() {
         let id = message_id(b"c0-b17", 3, 5);
         let place = Place::of(&id).expect("of a batch");
         assert_eq!((&place.batch[..], place.place, place.count), (&b"c0-b17"[..], 3, 5));
@@ -254,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_stored_says_that_it_commits_and_what_is_sent_apart_does_not() {
+    fn with_a_separate_commit_only_the_stored_header_has_the_commit_field() {
         let (mut history, mut dice) = (History::default(), Dice::new(1));
         let plan = BatchPlan { most: 1, ..BatchPlan::default() };
         let make = |_: &mut Dice| (Bytes::from_static(b"s.1"), Bytes::from_static(b"body"));

@@ -1,5 +1,4 @@
-//! Streams with bounds and lifetimes in random runs: which a seed draws, and what the clients of such a
-//! stream ask for beyond messages.
+//! Draws the limits and TTLs of streams in random runs, and the headers that their clients use.
 
 use jetwake::config::GroupKind;
 use jetwake::wire::{DiscardPolicy, StreamConfig};
@@ -9,22 +8,22 @@ use crate::dice::{Dice, PerMillion};
 use crate::setup::Setup;
 
 const SECOND: i64 = 1_000_000_000;
-/// Seconds that a message lives at most which ends in a run; the others outlive it.
+/// The longest TTL or `max_age`, in seconds, that expires within a run.
 pub const LONGEST: i64 = 20;
 
-/// How likely a message asks something of its stream.
+/// The chances that a client uses the optional features of a stream.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Demands {
-    /// To end by itself, or never.
+    /// A message has a `Nats-TTL`.
     pub lifetimes: PerMillion,
-    /// To take the place of others.
+    /// A message has a `Nats-Rollup`.
     pub rollups: PerMillion,
-    /// Of a purge, to spare the newest.
+    /// A purge keeps the newest messages.
     pub spares: PerMillion,
 }
 
 impl Demands {
-    /// The lines of a header that ask for it. Draws nothing where nothing is asked.
+    /// Draws the header lines of a message. It uses no random numbers if the chances are zero.
     pub fn lines(&self, dice: &mut Dice) -> String {
         let mut lines = String::new();
         if dice.chance(self.lifetimes) {
@@ -43,14 +42,14 @@ impl Demands {
     }
 }
 
-/// Whether a stream lets messages go that nobody removes, or refuses them for want of room.
+/// Whether a stream can remove messages without a request, or reject them because of a limit.
 pub fn is_bounded(config: &StreamConfig) -> bool {
     let bounds = [config.max_msgs, config.max_bytes, config.max_age, config.max_msgs_per_subject];
     let headers = config.allow_msg_ttl || config.allow_rollup_hdrs;
     headers || config.max_msg_size > 0 || bounds.iter().any(|bound| *bound > 0)
 }
 
-/// Some streams get bounds.
+/// Gives limits to some of the streams.
 pub fn draw(setup: &mut Setup, dice: &mut Dice) {
     for group in &mut setup.groups {
         let GroupKind::Stream(config) = group else { continue };
@@ -69,7 +68,7 @@ fn draw_stream(config: &mut StreamConfig, dice: &mut Dice) {
     config.allow_msg_ttl = dice.chance(400_000);
     config.allow_rollup_hdrs = dice.chance(400_000);
     if config.allow_msg_ttl && config.allow_rollup_hdrs {
-        // No life that a client gives is shorter, so headers stay as they were published.
+        // No client's TTL is shorter, so the stream never rewrites a header.
         config.subject_delete_marker_ttl = SECOND;
     }
     if dice.chance(300_000) {
@@ -81,7 +80,7 @@ fn draw_stream(config: &mut StreamConfig, dice: &mut Dice) {
     }
 }
 
-/// What a client asks of a stream with bounds.
+/// Adapts a client's plan to a stream with limits.
 pub fn draw_client(plan: &mut ClientPlan, config: &StreamConfig, dice: &mut Dice) {
     if !is_bounded(config) {
         return;
@@ -94,7 +93,7 @@ pub fn draw_client(plan: &mut ClientPlan, config: &StreamConfig, dice: &mut Dice
         spares: 500_000,
     };
     if config.discard == DiscardPolicy::New {
-        // Else it is full, and stays so.
+        // Otherwise the stream would stay full.
         plan.deletes = plan.deletes.max(100_000);
         plan.purges = plan.purges.max(20_000);
     }

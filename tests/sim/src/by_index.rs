@@ -1,8 +1,8 @@
-//! What belongs to the places of a log, of which hardly one is left out.
+//! A dense map from log indexes to values.
 
 use jetwake::ids::Index;
 
-/// Something for each place that anything was said of, and what is there by default for the others before it.
+/// A vector indexed by [`Index`]. Skipped indexes have the default value.
 #[derive(Clone, Debug)]
 pub struct ByIndex<T>(Vec<T>);
 
@@ -13,12 +13,12 @@ impl<T> Default for ByIndex<T> {
 }
 
 impl<T: Default> ByIndex<T> {
-    /// What belongs to a place, if anything was said of it or of one behind it.
+    /// The value at an index, or `None` beyond the highest index that was set.
     pub fn get(&self, index: Index) -> Option<&T> {
         self.0.get(index.get() as usize)
     }
 
-    /// What belongs to a place from now on.
+    /// The value at an index, after growing the vector to include it.
     pub fn at(&mut self, index: Index) -> &mut T {
         let place = index.get() as usize;
         if place >= self.0.len() {
@@ -27,12 +27,11 @@ impl<T: Default> ByIndex<T> {
         &mut self.0[place]
     }
 
-    /// What belongs to this place and all behind it.
+    /// The values from an index on.
     pub fn from(&self, index: Index) -> &[T] {
         self.0.get(index.get() as usize..).unwrap_or(&[])
     }
 
-    /// As [`from`](Self::from), to be changed.
     pub fn from_mut(&mut self, index: Index) -> &mut [T] {
         self.0.get_mut(index.get() as usize..).unwrap_or(&mut [])
     }
@@ -43,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_that_were_left_out_have_what_is_there_by_default() {
+    fn skipped_indexes_have_the_default_value() {
         let mut texts = ByIndex::<&str>::default();
         *texts.at(Index::new(3)) = "three";
         assert_eq!((texts.get(Index::new(2)), texts.get(Index::new(4))), (Some(&""), None));

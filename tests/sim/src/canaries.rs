@@ -1,4 +1,5 @@
-//! Looks for planted defects: whether the faults bring each about, and whether a checker sees it.
+//! Searches for injected bugs, to measure whether the faults trigger them and the checkers detect
+//! them.
 
 use jetwake::canary::Canary;
 use jetwake::time::Duration;
@@ -7,28 +8,27 @@ use crate::jetstream;
 use crate::story::Detail;
 use crate::workload::{Groups, Options, attempt};
 
-/// From this number on, the defects are those of streams.
+/// The first canary that affects only streams.
 const OF_STREAMS: u8 = 35;
-/// From this number on, only JetStream clients can reach the defects.
+/// The first canary that only JetStream clients can trigger.
 const OF_JETSTREAM: u8 = 57;
 
-/// What came of the search for one planted defect.
+/// The result of the search for one canary.
 #[derive(Clone, Debug)]
 pub struct Hunt {
-    /// The defect.
     pub canary: Canary,
-    /// How many seeds were played, the one that found it among them.
+    /// The number of seeds that were run, including the one that found the bug.
     pub seeds: u64,
-    /// How much simulated time that took.
+    /// The total simulated time of those runs.
     pub simulated: Duration,
-    /// The rule that was broken, and how; none if it was not found.
+    /// The violated rule and a description, or `None` if the bug was not found.
     pub found: Option<(&'static str, String)>,
 }
 
-/// Plays seeds with a defect planted, from the first on, until one breaks a rule.
+/// Runs seeds from `first` on with a canary enabled, until one violates a rule.
 pub fn hunt(canary: Canary, first: u64, seeds: u64, options: &Options) -> Hunt {
     let mut options = Options { canary: Some(canary), ..options.clone() };
-    // Half of the runs would have no stream that could be wrong, and most of them none that is moved.
+    // Half of the mixed runs have no stream, and few of them move one.
     if options.groups == Groups::Mixed && canary.number() >= OF_STREAMS {
         let moves = canary == Canary::GoneBeforeCaughtUp;
         options.groups = if moves { Groups::Meta } else { Groups::Stream };
@@ -43,7 +43,7 @@ pub fn hunt(canary: Canary, first: u64, seeds: u64, options: &Options) -> Hunt {
             let without = Options { canary: None, ..options.clone() };
             attempt(seed, &without, Detail::None).violations.is_empty()
         };
-        // What goes wrong without the defect says nothing of it.
+        // A seed that also fails without the canary proves nothing.
         if let Some(violation) = outcome.violations.first().filter(|_| sound()) {
             hunt.found = Some((violation.rule, violation.what.clone()));
             break;

@@ -1,5 +1,5 @@
-//! A client: publishes with message ids, remembers what it was told, and asks again when it was
-//! told nothing.
+//! A simulated client: publishes with message ids, records the responses, and retries after a
+//! timeout.
 
 use core::ops::Range;
 use std::collections::BTreeMap;
@@ -19,50 +19,50 @@ use crate::deliveries::{Delivery, DeliveryPlan, Step};
 use crate::dice::{Dice, PerMillion};
 use crate::history::{History, Publication};
 
-/// What a client does.
+/// The behaviour of a simulated client. Chances are in parts per million.
 #[derive(Clone, Debug)]
 pub struct ClientPlan {
-    /// The group that it asks.
+    /// The group that receives its requests.
     pub group: GroupId,
-    /// How long it rests between two requests.
+    /// The pause between two requests.
     pub interval: Duration,
-    /// How many requests it leaves unanswered at most.
+    /// The maximum number of outstanding requests.
     pub window: usize,
-    /// How many messages it publishes at most.
+    /// The maximum number of messages that it publishes.
     pub messages: u64,
-    /// How many bytes each has.
+    /// The range of payload sizes, in bytes.
     pub payload: Range<usize>,
-    /// Over how many subjects, `s.0`, `s.1`…
+    /// The number of subjects: `s.0`, `s.1` and so on.
     pub subjects: u64,
-    /// How likely a request is a delete.
+    /// The chance that a request starts a run of deletes.
     pub deletes: PerMillion,
-    /// How many deletes follow each other at most.
+    /// The maximum length of such a run.
     pub delete_run: u64,
-    /// How likely a delete takes back what was acknowledged a moment ago, rather than any message.
+    /// The chance that a delete targets one of the newest messages instead of any.
     pub takes_back: PerMillion,
-    /// How likely a request is a purge.
+    /// The chance that a request is a purge.
     pub purges: PerMillion,
-    /// How likely a request is a read.
+    /// The chance that a request is a read.
     pub reads: PerMillion,
-    /// How likely it publishes once more what was acknowledged.
+    /// The chance that it publishes an earlier message again.
     pub repeats: PerMillion,
-    /// What it asks of a stream with bounds.
+    /// Its use of TTLs, rollups and partial purges.
     pub demands: Demands,
-    /// How it publishes batches.
+    /// Its use of atomic batches.
     pub batches: BatchPlan,
-    /// How it delivers the messages of a consumer; it does nothing else then.
+    /// If set, it only delivers and acknowledges the messages of a consumer.
     pub deliveries: Option<DeliveryPlan>,
-    /// What it asks of the meta group; it does nothing else then.
+    /// If set, it only sends requests to the meta group.
     pub administers: Option<AdministrationPlan>,
-    /// What the subjects that it publishes on begin with.
+    /// The first token of its subjects.
     pub root: &'static str,
-    /// How likely it has somebody forward a message, in a plain group.
+    /// The chance that it proposes through any member of a plain group, which forwards the entry.
     pub forwards: PerMillion,
-    /// After how long it gives up on an answer.
+    /// The time after which it stops waiting for a response.
     pub timeout: Duration,
-    /// How long it waits before it asks again.
+    /// The minimum pause before a retry.
     pub backoff: Duration,
-    /// How likely a request or an answer is lost.
+    /// The chance that a request or a response is lost.
     pub losses: PerMillion,
 }
 
@@ -95,38 +95,33 @@ impl Default for ClientPlan {
 }
 
 impl ClientPlan {
-    /// Whether every batch is one that a leader takes.
+    /// Whether every batch is within a leader's limits.
     pub fn batches_fit(&self, limits: &Limits) -> bool {
         let most = self.batches.most;
-        let bytes = (self.payload.end + AROUND_PAYLOAD) as u64 * most;
+        let bytes = (self.payload.end + MESSAGE_OVERHEAD) as u64 * most;
         most <= limits.batch_messages as u64 && bytes <= limits.batch_bytes.get()
     }
 }
 
-/// Something that a client wants done.
+/// An operation of a client. Messages, purges, requests and batches have their numbers in the
+/// [`History`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Task {
-    /// Publish the message of this number.
     Publish(usize),
-    /// Delete a message.
     Delete(Sequence),
-    /// Have whoever is asked hand the message of this number to the leader of a plain group.
+    /// Has any member of a plain group forward a message to the leader.
     Forward(usize),
-    /// Purge; the number is the history's.
     Purge(usize),
-    /// Read from here.
+    /// Reads from this sequence on.
     Read(Sequence),
-    /// Take a step of a consumer.
+    /// An operation on a consumer.
     Step(Step),
-    /// Ask for something of the meta group; the number is the administration's.
+    /// A request to the meta group.
     Wish(usize),
-    /// Send a message of a batch.
+    /// Sends the message at one position of a batch.
     Member {
-        /// The batch's number.
         batch: usize,
-        /// The message's place.
         place: usize,
-        /// Whether it commits the batch.
         commits: bool,
     },
 }
@@ -141,80 +136,64 @@ impl Task {
     }
 }
 
-/// Bytes of a message of a batch at most, beside its payload.
-const AROUND_PAYLOAD: usize = 300;
-/// How often a batch is sent again that is refused.
+/// The maximum size of a message of a batch without its payload, in bytes.
+const MESSAGE_OVERHEAD: usize = 300;
+/// The maximum number of retries of a rejected batch.
 const REFUSALS: u32 = 10;
-/// Among how many of the newest messages is chosen which is taken back.
+/// The number of newest messages that [`ClientPlan::takes_back`] chooses from.
 const NEWEST: usize = 8;
 
-/// A client.
 #[derive(Debug)]
 pub struct Client {
-    /// What it does.
     pub plan: ClientPlan,
-    /// Whether it begins nothing new.
+    /// Whether it starts no more requests.
     pub stopped: bool,
-    /// How many messages of batches it sent without the rest between two messages.
+    /// The number of batch messages that it has sent without the usual pause.
     pub hurried: u32,
     number: usize,
     dice: Dice,
     subjects: Vec<Bytes>,
     published: u64,
-    /// What it asked and was not answered; those that it gave up on stay, for late answers.
+    /// The unanswered requests, and whether it still waits for each. Those that timed out stay for
+    /// late responses.
     asked: BTreeMap<RequestId, (Task, bool)>,
     waiting: usize,
     resting: usize,
-    /// How many deletes of a run are still to come.
+    /// The remaining deletes of the current run.
     deletes_left: u64,
-    /// How many deletes are still to come that take back what is new.
+    /// The remaining forced deletes of new messages.
     taking_back: u64,
     /// The batch that it is sending.
     gathering: Option<Gathering>,
-    /// A batch that it sends once more, as nobody told it what became of it.
+    /// A batch to send again, because its outcome is unknown.
     again: Option<usize>,
-    /// The batch that was refused last, and how often.
+    /// The last rejected batch, and its number of rejections.
     refused: (usize, u32),
     batches: u64,
 }
 
-/// What an answer says.
+/// A parsed response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Told {
-    /// A message is stored.
-    Acknowledged {
-        /// Its place.
-        sequence: Sequence,
-        /// Whether it was there before.
-        duplicate: bool,
-    },
-    /// An entry of a plain group is committed.
+    /// A stream has stored a message.
+    Acknowledged { sequence: Sequence, duplicate: bool },
+    /// A plain group has committed an entry.
     Committed(Index),
-    /// It is done.
+    /// The request succeeded.
     Done,
-    /// A message of a batch waits for the others.
+    /// A message of a batch is staged.
     Kept,
-    /// A delivery is granted.
+    /// A consumer has committed a delivery.
     Delivered(Delivery),
-    /// It is refused.
-    Refused {
-        /// Upstream's error code.
-        code: u64,
-        /// The words.
-        text: String,
-    },
-    /// Messages.
-    Messages {
-        /// In order.
-        messages: Vec<Message>,
-        /// Where to read on.
-        next: Option<Sequence>,
-    },
-    /// Something that no client understands.
+    /// An error, with nats-server's `err_code` and description.
+    Refused { code: u64, text: String },
+    /// The result of a read, and the sequence at which it continues.
+    Messages { messages: Vec<Message>, next: Option<Sequence> },
+    /// An unrecognized response.
     Gibberish(String),
 }
 
-/// Reads an answer.
+/// Parses a response.
 pub fn told(answer: &Answer) -> Told {
     let json = match answer {
         Answer::Json(json) if json.is_empty() => return Told::Kept,
@@ -245,7 +224,7 @@ pub fn told(answer: &Answer) -> Told {
     }
 }
 
-/// What a client reads of an answer.
+/// The fields of a JSON response that a client reads.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Fields {
@@ -269,7 +248,6 @@ struct Error {
 }
 
 impl Client {
-    /// A client that begins at once.
     pub fn new(number: usize, plan: ClientPlan, dice: Dice) -> Self {
         let subjects =
             (0..plan.subjects.max(1)).map(|number| Bytes::from(format!("{}.{number}", plan.root)));
@@ -293,7 +271,7 @@ impl Client {
         }
     }
 
-    /// What it does next, if it does not rest.
+    /// Draws the next operation, unless the client is stopped or must wait.
     pub fn next_task(&mut self, history: &mut History) -> Option<Task> {
         if self.stopped || self.unfinished() >= self.plan.window {
             return None;
@@ -341,7 +319,7 @@ impl Client {
         next.map(|(place, commits)| Task::Member { batch, place, commits })
     }
 
-    /// Draws a batch; its number.
+    /// Draws a batch, and returns its number.
     fn batch(&mut self, history: &mut History) -> usize {
         let plan = self.plan.batches;
         let again = self.batches > 0 && self.dice.chance(plan.same_id);
@@ -353,30 +331,30 @@ impl Client {
         batches::draw(&plan, history, &mut self.dice, (&name, id, again), make)
     }
 
-    /// Whether it has patience with a batch that is refused: one may be larger than what the leader
-    /// lets wait at any time.
+    /// Counts a rejection of a batch, and returns whether to retry. A batch may be too large ever
+    /// to succeed.
     pub const fn bears_refusal(&mut self, batch: usize) -> bool {
         let before = if self.refused.0 == batch { self.refused.1 } else { 0 };
         self.refused = (batch, before + 1);
         before < REFUSALS
     }
 
-    /// It publishes nothing for so many requests, and takes back what is new.
+    /// Makes the next requests delete the newest messages.
     pub const fn takes_back_next(&mut self, requests: u64) {
         self.taking_back = requests;
     }
 
-    /// It sends a batch once more, if it does nothing else with one.
+    /// Schedules a batch to be sent again, unless another one already is.
     pub fn sends_again(&mut self, batch: usize) {
         self.again = self.again.or(Some(batch));
     }
 
-    /// What it sends of a batch leads nowhere any more: the batch is left.
+    /// Abandons a batch, if it is the current one.
     pub fn leaves(&mut self, batch: usize) {
         self.gathering.take_if(|gathering| gathering.batch == batch);
     }
 
-    /// It heard of a message of a batch.
+    /// Notes a response to a message of a batch.
     pub fn goes_on(&mut self, batch: usize) {
         if let Some(gathering) = self.gathering.as_mut().filter(|own| own.batch == batch) {
             gathering.goes_on();
@@ -400,9 +378,10 @@ impl Client {
         }
         if self.deletes_left > 0 {
             self.deletes_left -= 1;
-            let newest = match self.dice.chance(self.plan.takes_back) {
-                true => history.newest_sequence(self.dice.place(NEWEST)),
-                false => None,
+            let newest = if self.dice.chance(self.plan.takes_back) {
+                history.newest_sequence(self.dice.place(NEWEST))
+            } else {
+                None
             };
             let sequence = newest.or_else(|| history.some_sequence(place))?;
             history.ask_delete(sequence);
@@ -444,12 +423,11 @@ impl Client {
         let header = Bytes::from(format!("NATS/1.0\r\nNats-Msg-Id: {name}\r\n{demands}\r\n"));
         let payload = body(&mut self.dice, &name, &self.plan.payload);
         let subject = self.subject();
-        // A body begins with the name.
+        // The payload starts with the id.
         let id = payload.slice(..name.len());
         Some(Task::Publish(history.publish(Publication { id, subject, header, payload })))
     }
 
-    /// The request for a task.
     pub fn request(&self, task: Task, history: &History) -> Request {
         match task {
             Task::Publish(number) => {
@@ -479,20 +457,20 @@ impl Client {
         }
     }
 
-    /// It asked.
+    /// Notes a request that was sent.
     pub fn asked(&mut self, id: RequestId, task: Task) {
         self.asked.insert(id, (task, true));
         self.waiting += 1;
     }
 
-    /// It hears an answer: what it had asked, and whether it still waited.
+    /// Notes a response. Returns the operation, and whether the client was still waiting.
     pub fn hear(&mut self, id: RequestId) -> Option<(Task, bool)> {
         let heard = self.asked.remove(&id);
         self.waiting -= usize::from(heard.is_some_and(|(_, waited)| waited));
         heard
     }
 
-    /// It gives up on an answer, if it still waits for it: what it had asked.
+    /// Notes a timeout. Returns the operation if the client was still waiting.
     pub fn give_up(&mut self, id: RequestId) -> Option<Task> {
         let (task, waits) = self.asked.get_mut(&id).filter(|(_, waits)| *waits)?;
         *waits = false;
@@ -500,12 +478,12 @@ impl Client {
         Some(*task)
     }
 
-    /// Whether it asked this, and was not answered.
+    /// Whether this is an unanswered request of this client.
     pub fn has_asked(&self, id: RequestId) -> bool {
         self.asked.contains_key(&id)
     }
 
-    /// The numbers of the messages that are stored if what it asked is granted.
+    /// The numbers of the messages that a request stores if it succeeds.
     pub fn publications_asked(&self, id: RequestId, history: &History) -> Vec<usize> {
         match self.asked.get(&id) {
             Some((Task::Publish(number), _)) => vec![*number],
@@ -519,33 +497,33 @@ impl Client {
         }
     }
 
-    /// It will ask again, after a rest.
+    /// Notes the start of a backoff.
     pub fn rests(&mut self) {
         self.resting += 1;
     }
 
-    /// It has rested.
+    /// Notes the end of a backoff.
     pub fn rested(&mut self) {
         self.resting = self.resting.saturating_sub(1);
     }
 
-    /// What it wrote to is no more: it asks for nothing again, and awaits nothing.
+    /// Stops the client and forgets its requests, because its group was removed.
     pub fn ends(&mut self) {
         (self.stopped, self.waiting, self.resting) = (true, 0, 0);
         self.asked.clear();
     }
 
-    /// How many requests it has neither an answer to nor given up on.
+    /// The number of requests that await a response or a retry.
     pub const fn unfinished(&self) -> usize {
         self.waiting + self.resting
     }
 
-    /// Whether it still has something to publish.
+    /// Whether it will publish more messages.
     pub const fn is_active(&self) -> bool {
         !self.stopped && self.published < self.plan.messages
     }
 
-    /// Draws of its own: which server it asks, how long its messages travel.
+    /// The random numbers for its choice of node, and for its delays and losses.
     pub fn dice(&mut self) -> &mut Dice {
         &mut self.dice
     }
@@ -555,12 +533,12 @@ fn subject(dice: &mut Dice, subjects: &[Bytes]) -> Bytes {
     dice.pick(subjects).cloned().unwrap_or_default()
 }
 
-/// A body, with a name in it: a plain group sees nothing else of a message.
+/// Draws a payload that starts with the message id, because a plain group sees no header.
 fn body(dice: &mut Dice, name: &str, lengths: &Range<usize>) -> Bytes {
     let length = lengths.start + dice.place(lengths.end.saturating_sub(lengths.start));
     let mut random = dice.fork();
     let whole = name.len() + 1 + length;
-    // The last draw may go beyond the end.
+    // The last eight random bytes may exceed the length.
     let mut payload = Vec::with_capacity(whole + size_of::<u64>());
     payload.extend_from_slice(name.as_bytes());
     payload.push(b'\n');
@@ -576,7 +554,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn understands_what_upstream_says() {
+    fn parses_the_responses_of_nats_server() {
         let json = |text: &'static str| told(&Answer::Json(Bytes::from_static(text.as_bytes())));
         let acknowledged = |sequence, duplicate| Told::Acknowledged {
             sequence: Sequence::new(sequence),
@@ -595,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn who_publishes_batches_alone_sends_one_again_before_the_next() {
+    fn a_client_with_only_batches_retries_one_before_the_next() {
         let batches = BatchPlan { most: 3, only: true, ..BatchPlan::default() };
         let plan = ClientPlan { window: 1, batches, ..ClientPlan::default() };
         assert!(plan.batches_fit(&Limits::default()));
@@ -609,7 +587,7 @@ mod tests {
         for id in (1..100).map(RequestId::new) {
             let task = client.next_task(&mut history);
             let Some(Task::Member { batch, commits, .. }) = task else { panic!("{task:?}") };
-            // The first to be committed is not answered, and comes again as a whole.
+            // The first batches time out, and are sent again in full.
             assert_eq!(batch, committed);
             client.asked(id, Task::Member { batch, place: 1, commits });
             assert_eq!(client.next_task(&mut history), None);
@@ -628,7 +606,7 @@ mod tests {
     }
 
     #[test]
-    fn keeps_to_its_window_and_hears_late_answers() {
+    fn respects_its_window_and_accepts_late_responses() {
         let plan = ClientPlan { window: 2, ..ClientPlan::default() };
         let mut client = Client::new(0, plan, Dice::new(1));
         let mut history = History::default();

@@ -1,58 +1,57 @@
-//! The clock of one machine: it starts off the truth, drifts, and may jump ahead.
+//! The clock of one machine, with an offset, drift and jumps.
 
 use jetwake::time::{Duration, Time};
 
 const MILLION: u128 = 1_000_000;
 
-/// Translates between true time, which starts at zero, and what one machine's clock shows.
+/// Converts between simulated time, which starts at zero, and the time on one machine's clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     set_at: Time,
     shows: Time,
-    /// Parts per million that it runs too fast, or too slow below zero.
+    /// The permanent drift in parts per million. A negative value makes the clock slow.
     drift: i32,
-    /// The same, for a while.
+    /// The additional drift of a fault.
     more: i32,
 }
 
 impl Clock {
-    /// A clock that shows a moment at the true time zero, and drifts by parts per million.
+    /// A clock that shows `shows` at the simulated time zero.
     pub const fn new(shows: Time, drift: i32) -> Self {
         Self { set_at: Time::ZERO, shows, drift, more: 0 }
     }
 
-    /// What it shows at a true time.
+    /// The clock's reading at a simulated time.
     pub fn shows(&self, at: Time) -> Time {
         let passed = u128::from(at.since(self.set_at).as_nanos() as u64);
         Time::from_nanos(self.shows.as_nanos() + (passed * self.rate() / MILLION) as u64)
     }
 
-    /// The first true time at which it shows this moment or a later one.
+    /// The first simulated time at which the clock has reached `shown`.
     pub fn when(&self, shown: Time) -> Time {
         let wanted = u128::from(shown.since(self.shows).as_nanos() as u64);
         let nanos = (wanted * MILLION).div_ceil(self.rate());
         self.set_at + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
-    /// Jumps ahead at a true time.
+    /// Moves the clock forward at a simulated time.
     pub fn jump(&mut self, at: Time, by: Duration) {
         *self = Self { set_at: at, shows: self.shows(at) + by, ..*self };
     }
 
-    /// Is set back at a true time. Only a new process may notice this.
+    /// Sets the clock back at a simulated time. Only a new process may notice this.
     pub(crate) fn set_back(&mut self, at: Time, by: Duration) {
         let shows = Time::from_nanos(self.shows(at).as_nanos() - by.as_nanos() as u64);
         *self = Self { set_at: at, shows, ..*self };
     }
 
-    /// From a true time on, drifts by so much more than it does by itself; at minus a million it
-    /// stands still.
+    /// Sets the additional drift from a simulated time on. -1,000,000 stops the clock.
     pub fn drift_more(&mut self, at: Time, more: i32) {
         *self = Self { set_at: at, shows: self.shows(at), more, ..*self };
     }
 
     fn rate(&self) -> u128 {
-        // A clock that stands still creeps, so that each moment has a time.
+        // A stopped clock still advances very slowly, so that `when` is defined.
         (MILLION as i128 + i128::from(self.drift) + i128::from(self.more)).max(1) as u128
     }
 }

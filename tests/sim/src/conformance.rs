@@ -107,7 +107,7 @@ pub struct Violation {
     pub rule: Rule,
     /// The seed that produces the same commands again, for a disk with the same behaviour.
     pub seed: u64,
-    /// What was found, and what was expected.
+    /// A description of the actual and the expected behaviour.
     pub what: String,
     /// The commands, events and restarts that led to it, oldest first.
     pub steps: Vec<String>,

@@ -1,11 +1,11 @@
-//! What happened how often: what never happened was not tested.
+//! Counts the faults and states that runs reach, to show what they have not tested.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::faults::{self, Fault};
 
-/// What a good number of runs reaches, whatever faults are allowed.
+/// The states that a few hundred runs reach.
 pub const STATES: &[&str] = &[
     "batches acknowledged",
     "catchups of logs",
@@ -66,38 +66,38 @@ pub const STATES: &[&str] = &[
     "wall clocks set back",
 ];
 
-/// Counts by name, and how often each kind of fault struck.
+/// The number of times that each named state was reached, and each kind of fault injected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
-    /// By the length of the name first, which tells most of them apart.
+    /// The key starts with the name's length, which makes most comparisons cheap.
     counts: BTreeMap<(usize, &'static str), u64>,
     faults: BTreeMap<Fault, u64>,
 }
 
 impl Coverage {
-    /// Once more.
+    /// Counts a state once.
     pub fn count(&mut self, what: &'static str) {
         self.add(what, 1);
     }
 
-    /// So many more.
+    /// Counts a state several times.
     pub fn add(&mut self, what: &'static str, times: u64) {
         if times > 0 {
             *self.counts.entry((what.len(), what)).or_default() += times;
         }
     }
 
-    /// A fault struck.
+    /// Counts an injected fault.
     pub fn count_fault(&mut self, fault: Fault) {
         *self.faults.entry(fault).or_default() += 1;
     }
 
-    /// How often.
+    /// The count of a state.
     pub fn get(&self, what: &str) -> u64 {
         self.counts.get(&(what.len(), what)).copied().unwrap_or(0)
     }
 
-    /// Everything that happened, in the order of the alphabet, and how often.
+    /// The states that were reached, in alphabetical order, with their counts.
     pub fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
         let mut counts: Vec<_> =
             self.counts.iter().map(|((_, what), times)| (*what, *times)).collect();
@@ -105,12 +105,12 @@ impl Coverage {
         counts.into_iter()
     }
 
-    /// Every kind of fault, and how often it struck.
+    /// Every kind of fault, with its count.
     pub fn faults(&self) -> impl Iterator<Item = (Fault, u64)> {
         faults::ALL.iter().map(|fault| (*fault, self.faults.get(fault).copied().unwrap_or(0)))
     }
 
-    /// Which of [`STATES`] were never reached.
+    /// The expected states that were not reached.
     pub fn missing(&self) -> impl Iterator<Item = &'static str> {
         STATES.iter().copied().filter(|state| self.get(state) == 0)
     }

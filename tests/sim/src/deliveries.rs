@@ -1,113 +1,111 @@
-//! Who delivers a consumer's messages: asks the consumer's leader for each step, and remembers what it
-//! was told.
+//! A client that requests each delivery and ack from a consumer's leader, and records the
+//! responses.
 //!
-//! The rule: a delivery that was granted is never forgotten, nor is its number given to another; a
-//! message waits from its first delivery until it is acknowledged, or was delivered too often.
+//! Invariant: a confirmed delivery is never lost, and its consumer sequence is never reused. A
+//! message is pending from its first delivery until it is acknowledged or exceeds `max_deliver`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jetwake::consumer::Wish;
-use jetwake::event::Request;
+use jetwake::event::{ConsumerAction, Request};
 use jetwake::ids::Sequence;
 use jetwake::wire::{AckPolicy, ConsumerConfig, ConsumerState};
 
 use crate::dice::{Dice, PerMillion};
 
-/// How many messages may be left open before none is delivered that was not.
+/// The number of open messages at which no new one is delivered.
 const OPEN: usize = 64;
-/// What is said of a delivery that can never be.
+/// The error code for a delivery that is invalid.
 const BAD_REQUEST: u64 = 10_003;
-/// What is said of one for which there is no room.
+/// The error code for a delivery that exceeds the limit on pending messages.
 const FULL: u64 = 10_023;
 
-/// How a consumer's messages are delivered.
+/// The chances of each operation on a consumer.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DeliveryPlan {
-    /// How likely a message that was delivered is acknowledged next, rather than another delivered.
+    /// The client acknowledges a delivered message.
     pub acknowledges: PerMillion,
-    /// How likely a message is delivered again.
+    /// It delivers a message again.
     pub again: PerMillion,
-    /// How likely some messages are passed over.
+    /// It skips some messages.
     pub skips: PerMillion,
 }
 
-/// A step that is asked for.
+/// An operation on a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Deliver a message.
     Deliver(Sequence),
-    /// A message is acknowledged, and the delivery of this number was.
+    /// Acknowledges a message, by its stream sequence and its consumer sequence.
     Acknowledge(Sequence, Sequence),
-    /// Go on with this message.
+    /// Skips to this stream sequence.
     Skip(Sequence),
 }
 
 impl Step {
-    /// The request for it.
     pub const fn request(self) -> Request {
         Request::Consumer(match self {
-            Self::Deliver(sequence) => Wish::Deliver { sequence },
-            Self::Acknowledge(sequence, delivery) => Wish::Acknowledge { sequence, delivery },
-            Self::Skip(sequence) => Wish::Skip { sequence },
+            Self::Deliver(sequence) => ConsumerAction::Deliver { sequence },
+            Self::Acknowledge(sequence, delivery) => {
+                ConsumerAction::Acknowledge { sequence, delivery }
+            }
+            Self::Skip(sequence) => ConsumerAction::Skip { sequence },
         })
     }
 }
 
-/// A delivery that was granted.
+/// A confirmed delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Delivery {
-    /// Its number.
+    /// The consumer sequence.
     pub number: Sequence,
-    /// Which message.
+    /// The stream sequence.
     pub message: Sequence,
-    /// How often the message was delivered, this time included.
+    /// The message's number of deliveries, including this one.
     pub count: u64,
-    /// Whether that is more often than it may be: it is the end of its deliveries, and none itself.
+    /// Whether the count exceeds `max_deliver`. The message is then dropped instead of delivered.
     pub exceeded: bool,
 }
 
-/// What is known of one message.
 #[derive(Clone, Copy, Debug, Default)]
 struct Message {
-    /// The last delivery that was told of: its number, and how often it was delivered.
-    told: Option<(Sequence, u64)>,
+    /// The consumer sequence and the count of the last confirmed delivery.
+    confirmed: Option<(Sequence, u64)>,
     acknowledge_asked: bool,
     acknowledged: bool,
     exceeded: bool,
 }
 
 impl Message {
-    /// Whether it is known that it waits no more.
+    /// Whether it is known to be no longer pending.
     const fn is_done(&self) -> bool {
         self.acknowledged || self.exceeded
     }
 }
 
-/// All that was asked of a consumer and told of it.
+/// The requests to a consumer, and the responses.
 #[derive(Clone, Debug, Default)]
 pub struct Deliveries {
     messages: BTreeMap<Sequence, Message>,
     numbers: BTreeSet<Sequence>,
-    /// Messages that may wait: those that were asked for, and not said to be done with.
+    /// The messages that may be pending: requested, and not known to be finished.
     open: BTreeSet<Sequence>,
-    /// How often a delivery was granted.
+    /// The number of confirmed deliveries.
     granted: u64,
-    /// The last message that was asked for, or passed over.
+    /// The last message that was requested or skipped.
     last: Sequence,
 }
 
 impl Deliveries {
-    /// What is asked for next.
+    /// Draws the next operation.
     pub fn next_step(&mut self, plan: &DeliveryPlan, dice: &mut Dice) -> Step {
         let (acknowledges, again) = (dice.chance(plan.acknowledges), dice.chance(plan.again));
         let place = dice.place(self.open.len());
-        // Whoever never acknowledges gets nothing more.
+        // A client that does not acknowledge gets no new messages.
         let enough = self.open.len() >= OPEN;
         let looks_back = acknowledges || again || enough;
         let open = if looks_back { self.open.iter().nth(place) } else { None };
         if let Some(sequence) = open.copied() {
             let message = self.messages.entry(sequence).or_default();
-            let number = message.told.filter(|_| acknowledges || enough && !again);
+            let number = message.confirmed.filter(|_| acknowledges || enough && !again);
             message.acknowledge_asked |= number.is_some();
             return match number {
                 Some((number, _)) => Step::Acknowledge(sequence, number),
@@ -124,13 +122,14 @@ impl Deliveries {
         Step::Deliver(self.last)
     }
 
-    /// A step was refused.
+    /// Records an error response.
     pub fn refused(&mut self, step: Step, code: u64) {
         match (step, code) {
-            // It was passed over, or waits no more; whoever led no longer may have been wrong.
+            // The message was skipped or is finished, or a deposed leader has answered.
             (Step::Deliver(sequence), BAD_REQUEST) => drop(self.open.remove(&sequence)),
-            // So many wait that none more is delivered, and of none it is known which they are.
-            (Step::Deliver(_), FULL) if !self.open.iter().any(|at| self.is_told(*at)) => {
+            // The consumer is full of messages whose deliveries were not confirmed, so all are
+            // tried again.
+            (Step::Deliver(_), FULL) if !self.open.iter().any(|at| self.is_confirmed(*at)) => {
                 let left = self.messages.iter().filter(|(_, message)| !message.is_done());
                 self.open.extend(left.map(|(sequence, _)| *sequence));
             }
@@ -138,14 +137,14 @@ impl Deliveries {
         }
     }
 
-    fn is_told(&self, sequence: Sequence) -> bool {
-        self.messages.get(&sequence).is_some_and(|message| message.told.is_some())
+    fn is_confirmed(&self, sequence: Sequence) -> bool {
+        self.messages.get(&sequence).is_some_and(|message| message.confirmed.is_some())
     }
 
-    /// A delivery was granted.
+    /// Records a confirmed delivery.
     ///
     /// # Errors
-    /// What it contradicts.
+    /// It contradicts the request or an earlier response.
     pub fn delivered(&mut self, asked: Sequence, delivery: Delivery) -> Result<(), String> {
         let Delivery { number, message: sequence, count, exceeded } = delivery;
         if sequence != asked {
@@ -159,38 +158,37 @@ impl Deliveries {
             return Ok(());
         }
         if !self.numbers.insert(number) {
-            return Err(format!("delivery {number}, of message {sequence}, was another's"));
+            return Err(format!(
+                "delivery {number}, of message {sequence}, reuses a consumer sequence"
+            ));
         }
-        // Answers overtake each other: the later delivery has the larger number and the larger count.
-        if let Some((before, times)) = message.told
+        // Responses may be reordered, but the higher consumer sequence must have the higher count.
+        if let Some((before, times)) = message.confirmed
             && (number > before) != (count > times)
         {
             return Err(format!(
                 "message {sequence}: delivery {number} counts {count}, and {before} counts {times}"
             ));
         }
-        message.told = message.told.max(Some((number, count)));
+        message.confirmed = message.confirmed.max(Some((number, count)));
         if !message.is_done() {
             self.open.insert(sequence);
         }
         Ok(())
     }
 
-    /// How often a delivery was granted.
+    /// The number of confirmed deliveries.
     pub const fn granted(&self) -> u64 {
         self.granted
     }
 
-    /// A message is acknowledged.
+    /// Records a confirmed ack.
     pub fn acknowledged(&mut self, sequence: Sequence) {
         self.messages.entry(sequence).or_default().acknowledged = true;
         self.open.remove(&sequence);
     }
 
-    /// Holds a replica's state against what was told.
-    ///
-    /// # Errors
-    /// What it contradicts.
+    /// Checks a replica's state against the responses, and describes the first contradiction.
     pub fn check(&self, config: &ConsumerConfig, state: &ConsumerState) -> Result<(), String> {
         let last = self.numbers.last().copied().unwrap_or(Sequence::ZERO);
         if state.delivered.consumer < last {
@@ -200,24 +198,26 @@ impl Deliveries {
         let explicit = config.ack_policy != AckPolicy::None;
         for (sequence, message) in &self.messages {
             let waits = state.pending.contains_key(sequence);
-            let must = message.told.is_some() && explicit;
+            let must = message.confirmed.is_some() && explicit;
             let must = must && !message.acknowledge_asked && !message.exceeded;
-            // Whoever asked for one delivery more and was not told may have ended them.
+            // An unconfirmed redelivery may have exceeded `max_deliver`.
             let must = must && config.max_deliver <= 0;
             let must_not = message.is_done();
-            if message.told.is_some() && *sequence > state.delivered.stream {
-                return Err(format!("message {sequence} was delivered, and is not known of"));
+            if message.confirmed.is_some() && *sequence > state.delivered.stream {
+                return Err(format!("message {sequence} was delivered, but is not in the state"));
             }
             if must && !waits {
-                return Err(format!("message {sequence} was delivered, and does not wait"));
+                return Err(format!("message {sequence} was delivered, but is not pending"));
             }
             if must_not && waits {
-                return Err(format!("message {sequence} is done with, and waits"));
+                return Err(format!("message {sequence} is finished, but still pending"));
             }
         }
         let unasked = state.pending.keys().find(|sequence| !self.messages.contains_key(sequence));
         match unasked {
-            Some(sequence) => Err(format!("message {sequence} waits, and nobody asked for it")),
+            Some(sequence) => {
+                Err(format!("message {sequence} is pending, but was never requested"))
+            }
             None => Ok(()),
         }
     }
@@ -236,7 +236,7 @@ mod tests {
         Delivery { number: at(number), message: at(message), count, exceeded: false }
     }
 
-    fn told(deliveries: &[(u64, u64, u64)]) -> Deliveries {
+    fn confirmed(deliveries: &[(u64, u64, u64)]) -> Deliveries {
         let mut all = Deliveries::default();
         for (number, message, count) in deliveries {
             let delivery = delivery(*number, *message, *count);
@@ -255,24 +255,24 @@ mod tests {
     }
 
     #[test]
-    fn no_number_is_given_twice_and_counts_rise_with_numbers() {
-        let mut all = told(&[(1, 1, 1), (4, 1, 2), (2, 2, 1)]);
+    fn consumer_sequences_are_unique_and_rise_with_delivery_counts() {
+        let mut all = confirmed(&[(1, 1, 1), (4, 1, 2), (2, 2, 1)]);
         assert!(all.delivered(at(3), delivery(4, 3, 1)).is_err(), "it was message 1's");
-        assert!(all.delivered(at(3), delivery(5, 2, 1)).is_err(), "nobody asked for 2");
+        assert!(all.delivered(at(3), delivery(5, 2, 1)).is_err(), "2 was not requested");
         assert!(all.delivered(at(1), delivery(6, 1, 2)).is_err(), "it counts no further");
-        assert_eq!(all.delivered(at(1), delivery(3, 1, 1)), Ok(()), "an answer that came late");
+        assert_eq!(all.delivered(at(1), delivery(3, 1, 1)), Ok(()), "a late response");
     }
 
     #[test]
-    fn what_was_told_must_be_in_the_state() {
+    fn the_state_must_include_every_confirmed_delivery() {
         let config =
             ConsumerConfig { ack_policy: AckPolicy::Explicit, ..ConsumerConfig::default() };
-        let mut all = told(&[(1, 1, 1), (2, 2, 1)]);
+        let mut all = confirmed(&[(1, 1, 1), (2, 2, 1)]);
         assert_eq!(all.check(&config, &state(2, 2, &[1, 2])), Ok(()));
         assert!(all.check(&config, &state(1, 2, &[1, 2])).is_err(), "delivery 2 is forgotten");
         assert!(all.check(&config, &state(2, 1, &[1, 2])).is_err(), "message 2 is forgotten");
         assert!(all.check(&config, &state(2, 2, &[1])).is_err(), "message 2 does not wait");
-        assert!(all.check(&config, &state(3, 3, &[1, 2, 3])).is_err(), "nobody asked for 3");
+        assert!(all.check(&config, &state(3, 3, &[1, 2, 3])).is_err(), "3 was not requested");
         all.messages.entry(at(2)).or_default().acknowledge_asked = true;
         assert_eq!(all.check(&config, &state(2, 2, &[1])), Ok(()));
         assert_eq!(all.check(&config, &state(2, 2, &[1, 2])), Ok(()));

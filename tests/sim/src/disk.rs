@@ -4,9 +4,9 @@
 //! Log writes become durable in the order of their ids, many in one sync. Store writes are visible
 //! at once, and become durable in a sync of their own.
 
+mod corruption;
 mod falsify;
 mod mirror;
-mod rot;
 
 use core::ops::Range;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,25 +22,25 @@ use crate::dice::{Dice, PerMillion};
 use crate::log::Log;
 use crate::store::Store;
 
+pub use corruption::{DiskCopy, Lost, Rot};
 pub(crate) use mirror::Recovered;
-pub use rot::{DiskCopy, Lost, Rot};
 
-/// How a disk behaves while nothing is wrong with it, and a little when something is.
+/// The latencies and failure rates of a simulated disk. Chances are in parts per million.
 #[derive(Clone, Debug)]
 pub struct DiskConditions {
-    /// How long a sync takes, of the log or of the store.
+    /// The duration of an fsync of the log or of a store.
     pub sync: Range<Duration>,
-    /// How long a store write takes until reads see it.
+    /// The duration of a store write.
     pub take: Range<Duration>,
-    /// How long a load or read takes.
+    /// The duration of a load or read.
     pub load: Range<Duration>,
-    /// How likely a load or read fails.
+    /// The chance that a load or read fails.
     pub read_failures: PerMillion,
-    /// How many unsynced writes are on disk all the same after a crash; drawn if none.
+    /// The number of unsynced writes that survive a crash, or `None` for a random number.
     pub crash_keeps: Option<usize>,
-    /// How many bytes a snapshot has at most that a process is handed in whole when it starts.
+    /// The size in bytes above which a starting node must load its snapshot in parts.
     pub whole_snapshots: usize,
-    /// How likely a bit flips in a part of a snapshot while it is written.
+    /// The chance that a bit flips in a part of a snapshot while it is written.
     pub part_rot: PerMillion,
 }
 
@@ -59,38 +59,36 @@ impl Default for DiskConditions {
     }
 }
 
-/// How far a slow store falls behind.
+/// The maximum extra delay of a slow store.
 const LATEST: Duration = Duration::from_secs(1);
 
-/// The disk of one machine; it outlives the processes that use it.
+/// The disk of one machine. It outlives the machine's processes.
 #[derive(Debug)]
 pub struct Disk {
-    /// How it behaves.
     pub conditions: DiskConditions,
-    /// Everything takes this many times as long.
+    /// A factor for the duration of every operation.
     pub slowness: u32,
-    /// How many times as long it takes, beyond that, for what a stream stores.
+    /// An additional factor for the operations of stores.
     pub store_slowness: u32,
-    /// Whether no space is left: records, snapshots and messages fail.
+    /// Whether writes of records, snapshots and messages fail for lack of space.
     pub full: bool,
-    /// Whether the next log write fails.
     pub fail_next_write: bool,
-    /// The groups whose part was wiped: where nothing is written of them, nothing is known. Of others
-    /// it says that they begin on it.
+    /// The groups whose recovery state is `Unknown` until one is written. For the others it is
+    /// `Whole`.
     wiped: BTreeSet<GroupId>,
     dice: Dice,
     groups: BTreeMap<GroupId, GroupDisk>,
     waiting: VecDeque<LogWrite>,
-    /// How many of those that wait the running sync covers.
+    /// The number of waiting writes that the running sync covers.
     syncing: usize,
-    /// The last log write that was asked of groups whose part was erased since.
+    /// For each erased group, the last log write before the erasure.
     erased: BTreeMap<GroupId, WriteId>,
-    /// When the store has done all that it was asked.
+    /// The time at which the stores finish their queued work.
     store_busy_until: Time,
     asked: Asked,
-    /// Messages that were ever changed behind everybody's back.
+    /// Every message that was ever falsified.
     falsified: BTreeSet<(GroupId, Sequence)>,
-    /// What a real engine found when it last opened each group.
+    /// The contents that a real engine reported when it last opened each group.
     opened_by_engine: BTreeMap<GroupId, Opened>,
 }
 
@@ -114,7 +112,7 @@ struct LogWrite {
     needs_space: bool,
 }
 
-/// The last number of each kind that the process used; numbers never go back.
+/// The last id of each kind that the process has used. Ids must increase.
 #[derive(Debug, Default)]
 struct Asked {
     write: Option<WriteId>,
@@ -122,55 +120,39 @@ struct Asked {
     load: Option<LoadId>,
 }
 
-/// Something that the disk does, and ends later.
+/// A disk operation that completes later.
 #[derive(Clone, Debug)]
 pub enum DiskWork {
     /// A sync of the log.
     Sync,
-    /// The taking of a store write.
-    Take {
-        /// Whose store.
-        group: GroupId,
-        /// The write.
-        id: StoreId,
-    },
-    /// A sync of a store.
-    SyncStore {
-        /// Whose store.
-        group: GroupId,
-        /// What was asked to be covered.
-        through: StoreId,
-        /// The last write that was there when it began.
-        covers: Option<StoreId>,
-    },
-    /// A load or read; the answer is what was there when it began.
+    /// A store write.
+    Take { group: GroupId, id: StoreId },
+    /// A sync of a store. `covers` is the store's last write when the sync began.
+    SyncStore { group: GroupId, through: StoreId, covers: Option<StoreId> },
+    /// A load or read, with the data as of its start.
     Answer(Box<Event>),
 }
 
-/// What came of a piece of work.
+/// The result of a completed operation.
 #[derive(Debug, Default)]
 pub struct Done {
-    /// What the process is told: mostly one thing.
     pub events: SmallVec<[Event; 1]>,
-    /// What is durable now.
+    /// The log changes that became durable.
     pub durable: SmallVec<[(GroupId, LogChange); 1]>,
-    /// What the disk does next.
+    /// The next operation, and the time at which it completes.
     pub next: Option<(Time, DiskWork)>,
 }
 
-/// What a crash left.
+/// The effect of a crash on the unsynced writes.
 #[derive(Debug, Default)]
 pub struct Wreck {
-    /// Log writes that nobody was told of, but that are on disk all the same.
+    /// The log writes that survived, although they were never reported as written.
     pub durable: Vec<(GroupId, LogChange)>,
-    /// How many log writes are gone.
     pub lost_writes: usize,
-    /// How many store writes are gone.
     pub lost_stores: usize,
 }
 
 impl Disk {
-    /// An empty disk.
     pub fn new(conditions: DiskConditions, dice: Dice) -> Self {
         Self {
             conditions,
@@ -191,7 +173,7 @@ impl Disk {
         }
     }
 
-    /// What a process that starts now finds.
+    /// The contents that a process finds if it starts now.
     pub fn opened(&self, group: GroupId) -> Opened {
         if let Some(opened) = self.opened_by_engine.get(&group) {
             return opened.clone();
@@ -207,14 +189,14 @@ impl Disk {
         }
     }
 
-    /// A group that was assigned will be written to: where nothing was, nothing is known.
+    /// Prepares an assigned group. Without earlier data, its recovery state is `Unknown`.
     pub fn begin(&mut self, group: GroupId) {
         if !self.holds(group) {
             self.wiped.insert(group);
         }
     }
 
-    /// Erases a group's part, and all that was asked to be written there.
+    /// Erases a group's data, including its pending writes.
     pub fn erase(&mut self, group: GroupId) {
         self.groups.remove(&group);
         self.erased.extend(self.asked.write.map(|last| (group, last)));
@@ -224,32 +206,31 @@ impl Disk {
         self.erased.get(&write.group).is_some_and(|last| write.id <= *last)
     }
 
-    /// Whether it holds anything of a group.
+    /// Whether the disk has any data of a group.
     pub fn holds(&self, group: GroupId) -> bool {
         self.groups.contains_key(&group)
     }
 
-    /// The groups of which it holds anything.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> {
         self.groups.keys().copied()
     }
 
-    /// A group's log as the process sees it.
+    /// A group's log, including unsynced writes.
     pub fn log(&self, group: GroupId) -> Option<&Log> {
         self.groups.get(&group).map(|disk| disk.log.current())
     }
 
-    /// A group's log as a crash would leave it at least.
+    /// A group's log without unsynced writes.
     pub fn durable_log(&self, group: GroupId) -> Option<&Log> {
         self.groups.get(&group).map(|disk| disk.log.durable())
     }
 
-    /// A group's store as the process sees it.
+    /// A group's store, including unsynced writes.
     pub fn store(&self, group: GroupId) -> Option<&Store> {
         self.groups.get(&group).map(|disk| disk.store.current())
     }
 
-    /// A group's store as a crash would leave it at least.
+    /// A group's store without unsynced writes.
     pub fn durable_store(&self, group: GroupId) -> Option<&Store> {
         self.groups.get(&group).map(|disk| disk.store.durable())
     }
@@ -259,10 +240,10 @@ impl Disk {
         self.groups.values().any(|disk| disk.limbo > 0 || disk.store_failed)
     }
 
-    /// Takes a log write.
+    /// Starts a log write.
     ///
     /// # Errors
-    /// How the core broke its contract.
+    /// The command violates the contract.
     pub fn write(
         &mut self,
         now: Time,
@@ -285,7 +266,7 @@ impl Disk {
         Ok(self.begin_sync(now))
     }
 
-    /// Something else is written than was asked, and nobody is told.
+    /// Silently flips a bit in some snapshot parts.
     fn spoil_part(&mut self, change: &mut LogChange) {
         if let LogChange::SnapshotPart { part, .. } = change
             && self.conditions.part_rot > 0
@@ -306,10 +287,10 @@ impl Disk {
         Some((now + self.takes(|conditions| &conditions.sync), DiskWork::Sync))
     }
 
-    /// Takes a store write.
+    /// Starts a store write.
     ///
     /// # Errors
-    /// How the core broke its contract.
+    /// The command violates the contract.
     pub fn take(
         &mut self,
         now: Time,
@@ -333,10 +314,10 @@ impl Disk {
         Ok((self.store_done_at(now, taking), DiskWork::Take { group, id }))
     }
 
-    /// Begins a sync of a store.
+    /// Starts a sync of a store.
     ///
     /// # Errors
-    /// How the core broke its contract.
+    /// The command violates the contract.
     pub fn sync_store(
         &mut self,
         now: Time,
@@ -352,10 +333,10 @@ impl Disk {
         Ok((self.store_done_at(now, syncing), work))
     }
 
-    /// Begins to load records.
+    /// Starts a load of records.
     ///
     /// # Errors
-    /// How the core broke its contract.
+    /// The command violates the contract.
     pub fn load(
         &mut self,
         now: Time,
@@ -370,10 +351,10 @@ impl Disk {
         Ok(self.answer(now, id, answer))
     }
 
-    /// Begins to read a part of a snapshot.
+    /// Starts a load of a part of a snapshot.
     ///
     /// # Errors
-    /// How the core broke its contract.
+    /// The command violates the contract.
     pub fn load_snapshot(
         &mut self,
         now: Time,
@@ -391,10 +372,10 @@ impl Disk {
         Ok(self.answer(now, id, Event::SnapshotLoaded { load: id, part }))
     }
 
-    /// Begins to read messages.
+    /// Starts a read of messages.
     ///
     /// # Errors
-    /// How the core broke its contract.
+    /// The command violates the contract.
     pub fn read(
         &mut self,
         now: Time,
@@ -416,17 +397,16 @@ impl Disk {
     }
 
     fn answer(&mut self, now: Time, load: LoadId, answer: Event) -> (Time, DiskWork) {
-        let event = match self.dice.chance(self.conditions.read_failures) {
-            true => {
-                let failure = Failure::Io(damage("log", "the simulated disk does not read"));
-                Event::LoadFailed { load, failure }
-            }
-            false => answer,
+        let event = if self.dice.chance(self.conditions.read_failures) {
+            let failure = Failure::Io(damage("log", "the simulated disk does not read"));
+            Event::LoadFailed { load, failure }
+        } else {
+            answer
         };
         (now + self.takes(|conditions| &conditions.load), DiskWork::Answer(Box::new(event)))
     }
 
-    /// Ends a piece of work.
+    /// Completes an operation.
     pub fn done(&mut self, now: Time, work: DiskWork) -> Done {
         match work {
             DiskWork::Sync => self.synced(now),
@@ -452,7 +432,7 @@ impl Disk {
                 let first = disk.limbo == 0;
                 disk.limbo += 1;
                 self.fail_next_write = false;
-                // Whether a driver speaks again of the writes behind the first is its own affair.
+                // A driver need not report the failed writes after the first.
                 if first || self.dice.chance(500_000) {
                     let failure = failure(self.full);
                     done.events.push(Event::WriteFailed { group, write: id, failure });
@@ -490,7 +470,7 @@ impl Disk {
         Done { events: smallvec![Event::StoreSynced { group, through }], ..Done::default() }
     }
 
-    /// The process died, or the power went: of what was not synced a prefix is left.
+    /// Simulates a power cut, which keeps a prefix of the unsynced writes.
     pub fn crash(&mut self) -> Wreck {
         let mut wreck = Wreck::default();
         let kept = self.prefix(self.waiting.len());
@@ -532,7 +512,7 @@ impl Disk {
         (disk.limbo, disk.store_failed) = (0, false);
     }
 
-    /// How many of so many unsynced writes are on disk all the same.
+    /// Draws how many of these unsynced writes survive.
     fn prefix(&mut self, writes: usize) -> usize {
         if let Some(kept) = self.conditions.crash_keeps {
             return kept.min(writes);
@@ -553,7 +533,7 @@ impl Disk {
 
     fn store_done_at(&mut self, now: Time, takes: Duration) -> Time {
         let begins = self.store_busy_until.max(now);
-        // What is late is late by no more than this, or it would be for long after the fault is over.
+        // The delay is capped, or the backlog would long outlast the fault.
         let late = (begins + takes * self.store_slowness).min(now + LATEST);
         self.store_busy_until = late.max(begins + takes);
         self.store_busy_until
@@ -575,7 +555,7 @@ fn ascending<T: Copy + Ord + std::fmt::Display>(
     id: T,
 ) -> Result<(), String> {
     match last.replace(id) {
-        Some(before) if id <= before => Err(format!("numbers a {what} {id} behind {before}")),
+        Some(before) if id <= before => Err(format!("issues {what} {id} after {before}")),
         _ => Ok(()),
     }
 }
@@ -610,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn one_sync_serves_all_that_waited_for_it() {
+    fn one_sync_covers_all_waiting_writes() {
         let mut disk = disk(1);
         let (at, work) = append(&mut disk, 1).unwrap();
         assert!(append(&mut disk, 2).is_none() && append(&mut disk, 3).is_none());
@@ -657,7 +637,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_sync_covers_what_came_before_it_alone() {
+    fn a_store_sync_covers_only_earlier_writes() {
         let mut disk = disk(4);
         let mark = |applied| StoreMark { applied: Index::new(applied), ..StoreMark::default() };
         let id = StoreId::new;
@@ -672,7 +652,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_to_loads_outside_the_log_and_to_numbers_that_go_back() {
+    fn rejects_loads_outside_the_log_and_repeated_ids() {
         let mut disk = disk(5);
         append(&mut disk, 1);
         let load = |disk: &mut Disk, id, last| {
@@ -680,7 +660,7 @@ mod tests {
             disk.load(Time::ZERO, LoadId::new(id), GROUP, range, ByteCount::new(1))
         };
         assert!(load(&mut disk, 1, 1).is_ok());
-        assert!(load(&mut disk, 1, 1).unwrap_err().contains("numbers a load 1 behind 1"));
+        assert!(load(&mut disk, 1, 1).unwrap_err().contains("issues load 1 after 1"));
         assert!(load(&mut disk, 2, 2).unwrap_err().contains("the log has 1..=1"));
     }
 }

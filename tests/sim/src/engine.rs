@@ -11,7 +11,7 @@ use jetwake::ids::GroupName;
 
 use crate::dice::Dice;
 
-/// The states that a good number of runs with an engine reaches.
+/// The states that a few hundred runs with an engine reach.
 pub const STATES: &[&str] = &[
     "files deleted",
     "files truncated",

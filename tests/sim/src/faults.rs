@@ -1,7 +1,7 @@
-//! The faults that a run suffers, each drawn from the seed, and the relief that ends each.
+//! The faults of a run, which its seed determines, and the reliefs that end them.
 //!
-//! A run draws first which kinds of fault it knows and how often each comes: runs that differ in
-//! their weather find more than runs that all have a little of everything.
+//! Each run first draws a subset of the kinds of fault and their weights. Runs with different mixes
+//! find more bugs than runs that each have a little of everything.
 
 use core::fmt;
 use core::str::FromStr;
@@ -20,73 +20,71 @@ use crate::setup::Setup;
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// A process dies between two events, and comes back.
+    /// A process crashes between two events, and restarts.
     Crash,
-    /// A process dies between two commands, and comes back.
+    /// A process crashes between two commands, and restarts.
     CrashAtCommand,
-    /// A process dies when it next truncates, resets or compacts a log, or writes a snapshot, and
-    /// comes back.
+    /// A process crashes when it next truncates, resets or compacts a log or writes a snapshot, and
+    /// restarts.
     CrashAtChange,
-    /// Whoever leads dies, and comes back.
+    /// A leader crashes, and restarts.
     CrashLeader,
-    /// All processes die at once, and come back.
+    /// All processes crash at once, and restart.
     CrashAll,
-    /// A process gets nothing done for a while.
+    /// A process is suspended.
     Pause,
-    /// All processes but one get nothing done for a while.
+    /// All processes but one are suspended.
     PauseAllButOne,
-    /// Nothing gets from one machine to another.
+    /// One direction of a link is cut.
     CutOneWay,
-    /// A machine reaches nobody, and nobody reaches it.
+    /// All links of one machine are cut.
     Isolate,
-    /// The machines fall into two sides.
+    /// The network is split into two sides.
     Partition,
-    /// A link holds everything back, and then lets it all through at once.
+    /// A link delays all messages, and then delivers them at once.
     Clog,
-    /// A link is slow and narrow for a while.
+    /// A link has high latency and low bandwidth.
     SlowLink,
-    /// Messages are dropped, doubled, delayed and overtaken.
+    /// Messages are dropped, duplicated, delayed and reordered.
     Weather,
-    /// Old messages arrive once more, over restarts of who sent them and of who gets them.
+    /// Old messages are delivered again, even after their sender or receiver has restarted.
     Replay,
-    /// What a machine acknowledges of the catchups of its streams is lost.
+    /// A machine's stream catchup acks are lost.
     NoAcks,
-    /// A disk takes its time.
+    /// All operations of a disk are slow.
     SlowDisk,
-    /// A disk takes its time for what a stream stores, though not for the log: what is committed is
-    /// applied late.
+    /// A disk is slow for message stores but not for logs, so committed records are applied late.
     SlowStore,
-    /// A log write fails; the process is started again later.
+    /// A log write fails. The process is restarted later.
     FailWrite,
-    /// A disk is full; the process is started again when it is not.
+    /// A disk is full. The process is restarted once there is space.
     FullDisk,
-    /// Loads and reads fail now and then.
+    /// Some loads and reads fail.
     ReadFailures,
-    /// The leader is asked to hand over, to somebody or to anybody.
+    /// A leader is asked to transfer leadership, to a chosen machine or to any.
     Transfer,
-    /// The leader is asked to add and to remove members, one after the other, until some machines
-    /// and no others are members.
+    /// A leader is asked to add and remove members until a random set of machines remains.
     Members,
-    /// A member is asked for a snapshot.
+    /// A member is asked to take a snapshot.
     Snapshot,
-    /// A clock jumps ahead.
+    /// A clock jumps.
     ClockJump,
-    /// A clock runs up to a fifth too fast or too slow.
+    /// A clock runs up to 20 % too fast or too slow.
     ClockDrift,
-    /// A clock stands still, and its machine works on.
+    /// A clock stops while its machine keeps running.
     ClockStall,
-    /// A process dies, something goes bad on its disk, and it comes back; never on so many
-    /// machines that what was acknowledged would be gone.
+    /// A machine's data is corrupted or lost, but never on so many machines that acknowledged data
+    /// would be lost.
     Rot,
-    /// A message of one replica becomes another, and its checksum is right; only where replicas are
-    /// compared.
+    /// A message's payload changes on one replica, with a valid checksum. Occurs only in runs with
+    /// frequent scrubbing.
     Falsify,
-    /// A process is down until the others have a snapshot alone for what it lacks; while it asks for the
-    /// messages, one leads that is slow to apply, and the snapshot may go bad.
+    /// A follower is down until the others have compacted the records that it needs. During its
+    /// catchup, a member that applies slowly becomes the leader, and the follower's snapshot may be
+    /// corrupted.
     LeftBehind,
 }
 
-/// Every kind of fault.
 pub const ALL: &[Fault] = &[
     Fault::Crash,
     Fault::CrashAtCommand,
@@ -120,7 +118,7 @@ pub const ALL: &[Fault] = &[
 ];
 
 impl Fault {
-    /// Its name on a command line.
+    /// The fault's name on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Crash => "crash",
@@ -156,7 +154,7 @@ impl Fault {
     }
 }
 
-/// A name that is no kind of fault.
+/// The error for a name that is not a kind of fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnknownFault(String);
 
@@ -181,47 +179,42 @@ impl FromStr for Fault {
 /// The end of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relief {
-    /// Every link is mended.
+    /// Restores every link.
     Links,
-    /// A process goes on.
     Resume(Machine),
-    /// A disk is as quick as before, and reads what it is asked; the process is started anew if
-    /// it stood aside.
+    /// Restores a disk's speed and reads, and restarts the process if a group has halted.
     Disk(Machine),
-    /// A disk has space again, and the process is started anew if it was told of the lack.
+    /// Frees a disk's space, and restarts the process if a write has failed.
     Space(Machine),
-    /// The weather is as it usually is in this network.
+    /// Restores the network's usual conditions.
     Weather,
-    /// A clock runs as it did before.
     Clock(Machine),
-    /// What a machine acknowledges is no longer lost.
+    /// Stops dropping a machine's catchup acks.
     Acks(Machine),
 }
 
 /// One fault of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Strike {
-    /// Its place among all faults of the run, from 1 on.
+    /// Its position among the faults of the run, starting at 1.
     pub number: usize,
-    /// When it happens, counted from the beginning.
+    /// The time since the start of the run.
     pub at: Duration,
-    /// What happens.
     pub fault: Fault,
-    /// How long it lasts, if it has an end.
+    /// The duration, for a fault that has one.
     pub lasts: Duration,
-    /// Where its own draws come from: they stay the same if others are left out.
+    /// The seed of its own random choices, which stay the same when other faults are omitted.
     seed: u64,
 }
 
 impl Strike {
-    /// It happens to a cluster.
+    /// Injects the fault.
     pub fn strike(&self, cluster: &mut Cluster) {
         cluster.suffer(self.fault, self.lasts, &mut Dice::new(self.seed));
     }
 }
 
-/// Which faults come, how often, and how long each lasts. It knows no end: a shorter run suffers
-/// the first of the same faults.
+/// An endless schedule of faults. A shorter run gets a prefix of the same schedule.
 #[derive(Clone, Debug)]
 pub struct FaultPlan {
     weights: Vec<(Fault, u64)>,
@@ -233,26 +226,26 @@ pub struct FaultPlan {
 }
 
 impl FaultPlan {
-    /// Draws a plan from these kinds of fault; the timers say what is short and what is long.
+    /// Draws a plan from these kinds of fault. Durations are relative to the election timeout.
     pub fn drawn(kinds: &[Fault], setup: &Setup, dice: &mut Dice) -> Self {
         let compares = setup.timers.comparison_rest < Timers::default().comparison_rest;
-        // What is drawn for the others does not depend on this.
+        // The clone keeps this choice from affecting the later ones.
         let falsifies = compares && kinds.contains(&Fault::Falsify) && dice.clone().chance(600_000);
         let apart = |kind: &Fault| matches!(kind, Fault::Falsify | Fault::LeftBehind);
         let drawn = kinds.iter().filter(|kind| !apart(kind));
         let mut weights: Vec<_> = drawn.map(|kind| (*kind, 1 + dice.below(10))).collect();
-        // About half of the kinds stay away from each run.
+        // Each run omits about half of the kinds.
         weights.retain(|_| kinds.len() == 1 || dice.chance(500_000));
-        // Whose disk goes bad must not be left alone with it by those who go.
+        // Removing members could leave a corrupt replica as the only one.
         if weights.iter().any(|(kind, _)| *kind == Fault::Rot) {
             weights.retain(|(kind, _)| *kind != Fault::Members);
         }
-        // Who lost messages, or is new, would get the wrong ones before anybody can tell.
+        // A new or repaired replica could copy a falsified message before scrubbing finds it.
         if falsifies {
             weights.retain(|(kind, _)| !matches!(kind, Fault::Rot | Fault::Members));
             weights.push((Fault::Falsify, 5));
         }
-        // Snapshots and transfers are part of any life.
+        // Every run has snapshots and leadership transfers.
         for (always, weight) in [(Fault::Snapshot, 3), (Fault::Transfer, 1)] {
             if kinds.contains(&always) {
                 weights.push((always, weight));
@@ -270,19 +263,19 @@ impl FaultPlan {
         }
     }
 
-    /// Whether messages become others.
+    /// Whether the plan includes [`Fault::Falsify`].
     pub fn falsifies(&self) -> bool {
         self.weights.iter().any(|(kind, _)| *kind == Fault::Falsify)
     }
 
-    /// Machines are left behind in a part of the runs, which then have no change of members: whose disk
-    /// goes bad must not be left alone with it. The others stay as they were drawn.
+    /// Adds [`Fault::LeftBehind`] to some plans, and returns whether it did. Those plans lose
+    /// [`Fault::Members`], which could leave a corrupt replica as the only one.
     pub fn leaves_behind(&mut self, kinds: &[Fault], dice: &mut Dice) -> bool {
         let leaves = kinds.contains(&Fault::LeftBehind)
             && !self.falsifies()
             && (kinds.len() == 1 || dice.chance(400_000));
         if leaves {
-            // Little else happens there, or it would hardly ever come to the end of it.
+            // Other faults are made rare, because they would interrupt this long one.
             let stays = |(kind, _): &(Fault, u64)| *kind != Fault::Members;
             self.weights.retain(|weight| stays(weight) && dice.chance(400_000));
             self.between.end *= 3;
@@ -291,7 +284,7 @@ impl FaultPlan {
         leaves
     }
 
-    /// The next fault; none if no kind comes.
+    /// The next fault, or `None` if the plan has no kinds.
     pub fn next_strike(&mut self) -> Option<Strike> {
         self.at += self.dice.duration(&self.between);
         let total = self.weights.iter().map(|(_, weight)| weight).sum();
@@ -311,8 +304,7 @@ impl FaultPlan {
 }
 
 impl Cluster {
-    /// A fault happens, to a machine and a group that its dice choose; what has an end ends after a
-    /// while.
+    /// Injects a fault into a machine and a group that `dice` chooses, and schedules its end.
     pub fn suffer(&mut self, fault: Fault, lasts: Duration, dice: &mut Dice) {
         self.count_fault(fault);
         let machines = self.machines();
@@ -328,7 +320,8 @@ impl Cluster {
         }
         match fault {
             Fault::Crash => {
-                // Hardly ever by chance: the middle of a catchup.
+                // Prefers a machine in the middle of a catchup, which a uniform choice would rarely
+                // hit.
                 let behind = machines.into_iter().find(|machine| self.lacks_messages(*machine));
                 let victim = behind.filter(|_| dice.chance(500_000)).unwrap_or(victim);
                 self.crash_for(victim, lasts);
@@ -385,7 +378,7 @@ impl Cluster {
                 self.slow_link(victim, other, delay, 1_000 << dice.below(10));
                 self.relieve_after(lasts, Relief::Links);
             }
-            Fault::Weather => self.bad_weather(lasts, dice),
+            Fault::Weather => self.degrade_network(lasts, dice),
             Fault::Replay => self.replay_old_messages(1 + dice.place(200), lasts, dice),
             Fault::NoAcks => {
                 self.lose_acks(victim);
@@ -411,13 +404,14 @@ impl Cluster {
                 self.relieve_after(lasts, Relief::Clock(victim));
             }
             Fault::Rot => {
-                // Hardly ever by chance: a snapshot goes bad while its messages are asked for.
+                // Prefers the snapshot of a machine that is catching up to it, which is otherwise
+                // rare.
                 let lacks = |machine: &Machine| self.lacks_messages(*machine);
                 match machines.into_iter().find(lacks) {
                     Some(behind) if dice.chance(500_000) => {
-                        self.rot_for(behind, Rot::Snapshot, lasts);
+                        self.corrupt_for(behind, Rot::Snapshot, lasts);
                     }
-                    _ => self.rot_for(victim, Rot::drawn(dice), lasts),
+                    _ => self.corrupt_for(victim, Rot::drawn(dice), lasts),
                 }
             }
             Fault::Falsify => {
@@ -436,7 +430,7 @@ impl Cluster {
         }
     }
 
-    fn crash_for(&mut self, machine: Machine, downtime: Duration) {
+    pub(crate) fn crash_for(&mut self, machine: Machine, downtime: Duration) {
         if self.is_up(machine) {
             self.crash(machine);
             self.restart_after(machine, downtime);
@@ -448,8 +442,8 @@ impl Cluster {
         self.relieve_after(lasts, Relief::Resume(machine));
     }
 
-    fn bad_weather(&mut self, lasts: Duration, dice: &mut Dice) {
-        self.note(None, "bad weather");
+    fn degrade_network(&mut self, lasts: Duration, dice: &mut Dice) {
+        self.note(None, "unreliable networks");
         let worst = dice.below(4) as u32 * 100_000;
         let usual = Duration::from_millis(1 << dice.below(8));
         let conditions = &mut self.network_mut().conditions;
@@ -488,15 +482,13 @@ impl Cluster {
         self.relieve_after(lasts, relief);
     }
 
-    /// A process that stood aside because of its disk is started again.
+    /// Restarts a process whose disk has failed, or one of whose groups has halted.
     fn repair(&mut self, machine: Machine) {
-        if self.is_up(machine) && (self.disk(machine).has_failed() || self.stands_aside(machine)) {
-            self.crash(machine);
-            self.restart_after(machine, Duration::from_millis(100));
+        if self.disk(machine).has_failed() || self.stands_aside(machine) {
+            self.crash_for(machine, Duration::from_millis(100));
         }
     }
 
-    /// Ends a fault.
     pub(crate) fn relieve(&mut self, relief: Relief) {
         match relief {
             Relief::Links => self.mend(),

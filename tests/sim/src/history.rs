@@ -1,4 +1,4 @@
-//! What the clients of one group did and were told: the truth that replicas are held against.
+//! The requests of one group's clients and the responses, against which the replicas are checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,93 +12,89 @@ use crate::batches::{Batch, Place};
 use crate::deliveries::Deliveries;
 use crate::reference::Reference;
 
-/// A message that a client publishes, again and again until it is acknowledged.
+/// A message that a client publishes, and retries until it is acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Publication {
     /// Its `Nats-Msg-Id`.
     pub id: Bytes,
-    /// Where it is published.
     pub subject: Bytes,
-    /// Its header block, with the id.
+    /// Its header block, including the id.
     pub header: Bytes,
-    /// Its body.
     pub payload: Bytes,
 }
 
 impl Publication {
-    /// Whether it is stored with the others of a batch, and never alone.
+    /// Whether it belongs to an atomic batch.
     pub fn is_of_batch(&self) -> bool {
         Place::of(&self.id).is_some()
     }
 
-    /// A header that has its id and nothing else.
+    /// A header block with only its id.
     pub fn plain_header(&self) -> Bytes {
         let id = self.id.escape_ascii();
         Bytes::from(format!("NATS/1.0\r\nNats-Msg-Id: {id}\r\n\r\n"))
     }
 }
 
-/// A purge that a client asked for: everything of a subject below a sequence.
+/// A requested purge.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Purge {
-    /// The subject; all if empty.
+    /// The subject, or empty for all.
     pub filter: Bytes,
     /// The first sequence that is kept.
     pub before: Sequence,
-    /// How many of the newest are kept besides; no sequence bounds it then.
+    /// The number of newest messages to keep. If it is not zero, `before` is ignored.
     pub keep: u64,
     /// Whether it was acknowledged.
     pub done: bool,
 }
 
-/// The record of all clients of a group.
+/// The history of all clients of a group.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     publications: Vec<Publication>,
     by_id: HashMap<Bytes, usize, FxBuildHasher>,
-    /// The sequences that each message was acknowledged with: more than one if it was published
-    /// anew after it had been removed.
+    /// The acknowledged sequences of each message. It has several if it was published again after
+    /// its removal.
     acknowledged: BTreeMap<usize, BTreeSet<Sequence>>,
     by_sequence: BTreeMap<Sequence, usize>,
-    /// Deletes that were asked for, and whether they were acknowledged.
+    /// The requested deletes, and whether each was acknowledged.
     deletes: BTreeMap<Sequence, bool>,
     purges: Vec<Purge>,
     batches: Vec<Batch>,
-    /// Messages that a plain group said are committed, by number.
+    /// The numbers of the messages that a plain group has acknowledged.
     committed: BTreeSet<usize>,
-    /// How often a client was told that a message is stored.
+    /// The number of acknowledgements, including repeated ones.
     acknowledgements: u64,
-    /// What was asked and told of a consumer.
     pub deliveries: Deliveries,
-    /// What the log leaves of a stream with bounds, where messages go that nobody asked to remove.
+    /// The model of a stream with limits, which can remove messages without a request.
     pub reference: Option<Reference>,
-    /// What was asked of a meta group, and told of it.
     pub administration: Administration,
 }
 
 impl History {
-    /// A plain group committed a message; whether this is the first time that it says so.
+    /// Records that a plain group has acknowledged a message. Returns true the first time.
     pub fn commit(&mut self, number: usize) -> bool {
         self.acknowledgements += 1;
         self.committed.insert(number)
     }
 
-    /// Whether a client was told that a message is stored, or committed by a plain group.
+    /// Whether a message was acknowledged.
     pub fn is_stored(&self, number: usize) -> bool {
         self.committed.contains(&number) || self.acknowledged.contains_key(&number)
     }
 
-    /// Whether a plain group said of anything that it is committed.
+    /// Whether any acknowledgement came from a plain group.
     pub fn of_plain_group(&self) -> bool {
         !self.committed.is_empty()
     }
 
-    /// Every message that a plain group said is committed.
+    /// Every message that a plain group has acknowledged.
     pub fn committed(&self) -> impl Iterator<Item = &Publication> {
         self.committed.iter().filter_map(|number| self.publications.get(*number))
     }
 
-    /// A message will be published; its number.
+    /// Adds a message before it is published, and returns its number.
     pub fn publish(&mut self, publication: Publication) -> usize {
         let number = self.publications.len();
         self.by_id.insert(publication.id.clone(), number);
@@ -106,21 +102,20 @@ impl History {
         number
     }
 
-    /// Every message that was ever published, by number.
+    /// Every message, by number.
     pub fn publications(&self) -> &[Publication] {
         &self.publications
     }
 
-    /// The message of this id.
     pub fn by_id(&self, id: &Bytes) -> Option<(usize, &Publication)> {
         let number = *self.by_id.get(id)?;
         self.publications.get(number).map(|publication| (number, publication))
     }
 
-    /// A message was acknowledged, with this sequence; whether for the first time.
+    /// Records the acknowledgement of a message. Returns true the first time.
     ///
     /// # Errors
-    /// That this contradicts what was told before.
+    /// It contradicts an earlier acknowledgement.
     pub fn acknowledge(&mut self, number: usize, sequence: Sequence) -> Result<bool, String> {
         self.acknowledgements += 1;
         let name = |number: usize| {
@@ -147,9 +142,8 @@ impl History {
         Ok(first)
     }
 
-    /// A batch will be published; its number.
-    ///
-    /// If it is called as one before it, that one too waits for its first message, should it be sent again.
+    /// Adds a batch before it is published, and returns its number. Earlier batches with the same
+    /// id must from now on [wait](Batch::waits) too, in case they are sent again.
     pub fn add_batch(&mut self, batch: Batch) -> usize {
         let alike = |earlier: &&mut Batch| batch.waits && earlier.id == batch.id;
         self.batches.iter_mut().filter(alike).for_each(|earlier| earlier.waits = true);
@@ -157,15 +151,15 @@ impl History {
         self.batches.len() - 1
     }
 
-    /// Every batch that was ever published, by number.
+    /// Every batch, by number.
     pub fn batches(&self) -> &[Batch] {
         &self.batches
     }
 
-    /// A batch was acknowledged, its last message with this sequence; whether for the first time.
+    /// Records the acknowledgement of a batch that ends at `last`. Returns true the first time.
     ///
     /// # Errors
-    /// That this contradicts what was told before.
+    /// It contradicts an earlier acknowledgement.
     pub fn acknowledge_batch(&mut self, number: usize, last: Sequence) -> Result<bool, String> {
         let members = self.batches.get(number).map_or(Vec::new(), |batch| batch.members.clone());
         let base = last.get().checked_sub(members.len() as u64);
@@ -179,24 +173,24 @@ impl History {
         Ok(first)
     }
 
-    /// Whether a message of this id, which may be of a batch, need not be at a sequence.
+    /// Like [`may_be_gone`](Self::may_be_gone), for a message id.
     pub fn may_lack(&self, sequence: Sequence, id: &Bytes) -> bool {
         self.by_id(id).is_some_and(|(_, message)| self.may_be_gone(sequence, &message.subject))
     }
 
-    /// Whether somebody asked to remove a message of this number.
+    /// Like [`may_be_gone`](Self::may_be_gone), for a message number.
     fn is_gone(&self, number: usize, sequence: Sequence) -> bool {
         let publication = self.publications.get(number);
         publication.is_some_and(|message| self.may_be_gone(sequence, &message.subject))
     }
 
-    /// Every acknowledged message: its number and its sequence.
+    /// The number and sequence of every acknowledged message.
     pub fn acknowledged(&self) -> impl Iterator<Item = (usize, Sequence)> {
         self.by_sequence.iter().map(|(sequence, number)| (*number, *sequence))
     }
 
-    /// Whether a message may be found at a sequence, after what was acknowledged. A replica that is
-    /// behind still has it where it was removed before it was published anew.
+    /// Whether the acknowledgements allow a message to be at this sequence. A lagging replica may
+    /// still have it at a sequence where it was removed before it was published again.
     pub fn may_be_at(&self, number: usize, sequence: Sequence) -> bool {
         let anothers = self.by_sequence.get(&sequence).is_some_and(|other| *other != number);
         !anothers
@@ -207,68 +201,68 @@ impl History {
             })
     }
 
-    /// How often a client was told that a message is stored, or may be delivered.
+    /// The number of acknowledgements and confirmed deliveries.
     pub const fn acknowledgements(&self) -> u64 {
         self.acknowledgements + self.deliveries.granted()
     }
 
-    /// Every acknowledged message that nobody asked to remove.
+    /// Every acknowledged message that cannot have been removed.
     pub fn kept(&self) -> impl Iterator<Item = (usize, Sequence)> {
         self.acknowledged().filter(|(number, sequence)| !self.is_gone(*number, *sequence))
     }
 
-    /// How many messages are acknowledged.
+    /// The number of distinct acknowledged messages.
     pub fn acknowledged_count(&self) -> usize {
         self.acknowledged.len() + self.committed.len()
     }
 
-    /// An acknowledged sequence near a place in their order, wrapping around.
+    /// Maps any number to an acknowledged sequence.
     pub fn some_sequence(&self, place: u64) -> Option<Sequence> {
         let highest = self.by_sequence.last_key_value()?.0.get();
         let wanted = Sequence::new(1 + place % highest);
         self.by_sequence.range(wanted..).next().map(|(sequence, _)| *sequence)
     }
 
-    /// The acknowledged sequence that so many others follow.
+    /// The acknowledged sequence that is followed by this many others.
     pub fn newest_sequence(&self, others: usize) -> Option<Sequence> {
         self.by_sequence.keys().nth_back(others).copied()
     }
 
-    /// A delete is asked for; it may happen from now on.
+    /// Records a delete request, which may take effect from now on.
     pub fn ask_delete(&mut self, sequence: Sequence) {
         self.deletes.entry(sequence).or_insert(false);
     }
 
-    /// A delete was acknowledged.
+    /// Records the acknowledgement of a delete.
     pub fn deleted(&mut self, sequence: Sequence) {
         self.deletes.insert(sequence, true);
     }
 
-    /// A purge is asked for; its number.
+    /// Records a purge request, and returns its number.
     pub fn ask_purge(&mut self, filter: Bytes, before: Sequence, keep: u64) -> usize {
         self.purges.push(Purge { filter, before, keep, done: false });
         self.purges.len() - 1
     }
 
-    /// A purge.
     pub fn purge(&self, number: usize) -> Option<&Purge> {
         self.purges.get(number)
     }
 
-    /// A purge was acknowledged.
+    /// Records the acknowledgement of a purge.
     pub fn purged(&mut self, number: usize) {
         if let Some(purge) = self.purges.get_mut(number) {
             purge.done = true;
         }
     }
 
-    /// Whether the stream leaves markers where a subject has ended.
+    /// Whether the stream writes subject delete markers.
     pub fn leaves_markers(&self) -> bool {
         let config = self.reference.as_ref().map(Reference::config);
         config.is_some_and(|config| config.subject_delete_marker_ttl > 0)
     }
 
-    /// Whether a message may be missing: its stream has let it go, or somebody asked to remove it.
+    /// Whether a message may be missing, because its stream has removed it or a client asked to
+    /// remove it.
     pub fn may_be_gone(&self, sequence: Sequence, subject: &Bytes) -> bool {
         if let Some(reference) = &self.reference {
             return !reference.messages().contains_key(&sequence);
@@ -277,7 +271,7 @@ impl History {
             || self.purges.iter().any(|purge| purge.covers(sequence, subject))
     }
 
-    /// Whether a message must be missing: its removal was acknowledged.
+    /// Whether a message must be missing, because its removal was acknowledged.
     pub fn must_be_gone(&self, sequence: Sequence, subject: &Bytes) -> bool {
         self.deletes.get(&sequence) == Some(&true)
             || self.purges.iter().any(|purge| purge.done && purge.covers(sequence, subject))
@@ -317,14 +311,14 @@ mod tests {
         assert!(history.acknowledge(0, Sequence::new(2)).unwrap_err().contains("as 1 and as 2"));
         assert!(history.acknowledge(1, Sequence::new(1)).unwrap_err().contains("which is a"));
         assert!(!history.may_be_at(0, Sequence::new(2)) && history.may_be_at(1, Sequence::new(2)));
-        // What was removed may be published anew: its id is forgotten with it.
+        // A removed message may be published again, because the stream forgets its id.
         history.ask_delete(Sequence::new(1));
         assert!(history.may_be_at(0, Sequence::new(2)));
         assert_eq!(history.acknowledge(0, Sequence::new(2)), Ok(false));
     }
 
     #[test]
-    fn what_was_asked_may_be_gone_and_what_was_granted_must() {
+    fn a_removal_is_allowed_once_requested_and_required_once_acknowledged() {
         let (mut history, subject) = (history(), Bytes::from_static(b"s"));
         let sequence = Sequence::new(3);
         assert!(!history.may_be_gone(sequence, &subject));
@@ -343,12 +337,12 @@ mod tests {
     }
 
     #[test]
-    fn a_message_may_still_be_where_it_was_removed_and_never_where_another_is() {
+    fn a_message_may_be_at_a_removed_sequence_but_not_at_another_messages() {
         let mut history = history();
         let at = Sequence::new;
         history.acknowledge(0, at(9)).expect("the first");
         history.acknowledge(1, at(4)).expect("another");
-        assert!(!history.may_be_at(0, at(3)), "nobody asked to remove it there");
+        assert!(!history.may_be_at(0, at(3)), "its removal there was not requested");
         history.ask_delete(at(3));
         history.ask_delete(at(4));
         assert!(history.may_be_at(0, at(3)));

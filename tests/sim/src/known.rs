@@ -1,11 +1,12 @@
-//! What was found out of bytes that machines share, so that nobody looks at them again.
+//! A cache of values that are computed from shared bytes, so that each machine does not decode them
+//! again.
 //!
-//! It is kept by the place of the bytes in memory, which stays theirs as long as they are kept here.
+//! The key is the address and length of the bytes. The cache holds a reference, so the address is
+//! not reused.
 
 use bytes::Bytes;
 
-/// What is known of bytes, each in the slot that their place says; newer ones of the same slot take it over.
-/// There are so many slots.
+/// A direct-mapped cache with `SLOTS` entries.
 #[derive(Debug)]
 pub struct Known<T, const SLOTS: usize = 2_048>(Vec<Option<(Bytes, T)>>);
 
@@ -16,13 +17,12 @@ impl<T, const SLOTS: usize> Default for Known<T, SLOTS> {
 }
 
 impl<T, const SLOTS: usize> Known<T, SLOTS> {
-    /// Nothing is known.
     pub const fn new() -> Self {
         Self(Vec::new())
     }
 
-    /// What is known of these bytes; it is found out if that is nothing.
-    pub fn of(&mut self, bytes: &Bytes, find_out: impl FnOnce(&Bytes) -> Option<T>) -> Option<&T> {
+    /// Returns the cached value for these bytes, or computes it.
+    pub fn of(&mut self, bytes: &Bytes, compute: impl FnOnce(&Bytes) -> Option<T>) -> Option<&T> {
         if self.0.is_empty() {
             self.0.resize_with(SLOTS, || None);
         }
@@ -31,7 +31,7 @@ impl<T, const SLOTS: usize> Known<T, SLOTS> {
         let slot = &mut self.0[slot];
         let same = |other: &Bytes| (other.as_ptr(), other.len()) == (bytes.as_ptr(), bytes.len());
         if !slot.as_ref().is_some_and(|(other, _)| same(other)) {
-            *slot = Some((bytes.clone(), find_out(bytes)?));
+            *slot = Some((bytes.clone(), compute(bytes)?));
         }
         slot.as_ref().map(|(_, known)| known)
     }
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_bytes_are_looked_at_once() {
+    fn the_value_of_shared_bytes_is_computed_once() {
         let mut known = Known::<_, 16>::new();
         let bytes = Bytes::from(vec![1, 2, 3]);
         let length = |bytes: &Bytes| Some(bytes.len());

@@ -1,4 +1,5 @@
-//! Who has which record on disk, and what is committed: the view from above that no node has.
+//! A global view that no node has: which records are durable on which machines, and which are
+//! committed.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,97 +20,90 @@ use crate::network::Machine;
 use crate::records::{self, AppendEntry, MessageId};
 use crate::trace::digest;
 
-/// What is durable where, for every group.
+/// The ledgers of all groups.
 #[derive(Debug, Default)]
 pub struct Ledger {
     groups: BTreeMap<GroupId, GroupLedger>,
 }
 
-/// What is durable where, for one group.
-#[derive(Debug)]
+/// The ledger of one group.
+#[derive(Debug, Default)]
 pub struct GroupLedger {
     machines: usize,
     founders: Voters,
-    /// Hardly ever more than one at a place.
+    /// Every record that any log has had at each index. There is rarely more than one.
     records: ByIndex<SmallVec<[Record; 1]>>,
     /// The last durable record of each machine.
     last: Vec<Index>,
-    /// What the durable snapshot of each machine covers.
+    /// The index of each machine's durable snapshot.
     covered: Vec<Index>,
-    /// What it covered on a machine before its disk went bad.
+    /// The highest such index before that machine lost a snapshot.
     was_covered: Vec<Index>,
     committed: ByIndex<Option<u64>>,
     committed_through: Index,
-    /// What was committed at the latest in which term, ascending in both.
+    /// For each term, the last index that was committed in it or earlier. Both ascend.
     by_term: Vec<(Term, Index)>,
-    /// Where a message id was appended, and as a part of which record.
+    /// The index and digest of every record with each message id.
     messages: HashMap<MessageId, SmallVec<[(Index, u64); 1]>, FxBuildHasher>,
 }
 
-/// One of the records that ever stood at a place.
+/// A record that some log has had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// The digest of what it says.
     pub digest: u64,
-    /// The term in which it was made.
+    /// The term in which it was created.
     pub term: Term,
-    /// On which machines it is durable, a bit each.
+    /// A bit for each machine on which it is durable.
     on: u64,
-    /// On which it was before their disks went bad. What they said of it may still be on its way,
-    /// and was true.
+    /// A bit for each machine that lost it to corruption. That machine's acknowledgement was valid,
+    /// and may still be in flight.
     was_on: u64,
-    /// Who counts once it is appended.
+    /// The members after this record.
     pub voters: Voters,
 }
 
 thread_local! {
-    /// Every checker reads the records, and machines share them.
+    /// A cache, because the machines share the bytes of records and many checkers decode them.
     static READ: RefCell<Known<(u64, Rc<AppendEntry>)>> = const { RefCell::new(Known::new()) };
 }
 
-/// Reads a record, and digests what must be the same on all machines that have it.
+/// Decodes a record, and digests the fields that must be equal in all its copies.
 pub fn read(record: &Bytes) -> Option<(u64, Rc<AppendEntry>)> {
-    READ.with_borrow_mut(|known| known.of(record, read_anew).cloned())
+    READ.with_borrow_mut(|known| known.of(record, decode).cloned())
 }
 
-/// The digest alone.
 pub fn digest_of(record: &Bytes) -> Option<u64> {
-    READ.with_borrow_mut(|known| known.of(record, read_anew).map(|(digest, _)| *digest))
+    READ.with_borrow_mut(|known| known.of(record, decode).map(|(digest, _)| *digest))
 }
 
-fn read_anew(record: &Bytes) -> Option<(u64, Rc<AppendEntry>)> {
+fn decode(record: &Bytes) -> Option<(u64, Rc<AppendEntry>)> {
     let entry = records::append_entry(record)?;
-    // Term, previous term and previous index, as they stand in the bytes, and the entries; who led, what
-    // was committed then and the leader's term at the end may differ in a copy.
+    // The term, the previous term and index, and the entries. The leader, the commit index and the
+    // trailing leader term may differ between copies.
     let entries: usize = entry.entries.iter().map(|(_, data)| 5 + data.len()).sum();
     let parts = [&record[8..16], &record[24..40], &record[40..42 + entries]];
     Some((digest(&parts), Rc::new(entry)))
 }
 
 impl Ledger {
-    /// A group begins, with so many machines, some of which are its members.
+    /// Adds a group with its initial members.
     pub fn add_group(&mut self, group: GroupId, machines: usize, founders: Voters) {
         let ledger = GroupLedger {
             machines,
             founders,
-            records: ByIndex::default(),
             last: vec![Index::ZERO; machines],
             covered: vec![Index::ZERO; machines],
             was_covered: vec![Index::ZERO; machines],
-            committed: ByIndex::default(),
-            committed_through: Index::ZERO,
-            by_term: Vec::new(),
-            messages: HashMap::default(),
+            ..GroupLedger::default()
         };
         self.groups.insert(group, ledger);
     }
 
-    /// A group.
     pub fn group(&self, group: GroupId) -> Option<&GroupLedger> {
         self.groups.get(&group)
     }
 
-    /// A process asked for a change of its log.
+    /// Notes a log change that a node has requested.
     pub fn asked(&mut self, group: GroupId, change: &LogChange) {
         let (Some(ledger), LogChange::Append { index, record }) =
             (self.groups.get_mut(&group), change)
@@ -133,7 +127,7 @@ impl Ledger {
         }
     }
 
-    /// A change of a log became durable.
+    /// Notes a log change that has become durable.
     pub fn durable(&mut self, machine: Machine, group: GroupId, change: &LogChange) {
         let Some(ledger) = self.groups.get_mut(&group) else { return };
         match change {
@@ -145,9 +139,9 @@ impl Ledger {
                     known.on |= 1 << machine.0;
                 }
             }
-            LogChange::Truncate { last } => ledger.remove_behind(machine, *last),
+            LogChange::Truncate { last } => ledger.remove_after(machine, *last),
             LogChange::Reset { last } => {
-                ledger.remove_behind(machine, Index::ZERO);
+                ledger.remove_after(machine, Index::ZERO);
                 ledger.last[machine.0] = *last;
             }
             LogChange::Snapshot { index, .. } | LogChange::PlaceSnapshot { index, .. } => {
@@ -157,14 +151,15 @@ impl Ledger {
         }
     }
 
-    /// A disk lost every record from this one on, and perhaps its snapshot.
+    /// Notes that a disk has lost the records from `from` on, and its snapshot if `snapshot` is
+    /// true.
     pub fn lost(&mut self, machine: Machine, group: GroupId, from: Index, snapshot: bool) {
         let Some(ledger) = self.groups.get_mut(&group) else { return };
         if from <= ledger.last[machine.0] {
             for record in ledger.records.from_mut(from).iter_mut().flatten() {
                 record.was_on |= record.on & (1 << machine.0);
             }
-            ledger.remove_behind(machine, from.previous());
+            ledger.remove_after(machine, from.previous());
         }
         if snapshot {
             let covered = ledger.covered[machine.0].max(ledger.was_covered[machine.0]);
@@ -173,8 +168,8 @@ impl Ledger {
         }
     }
 
-    /// A process applied everything up to a record; its log shows what that was. It was committed
-    /// in the process's own term or in an earlier one.
+    /// Notes that a process has applied its log up to `through`, which was therefore committed in
+    /// the process's term or an earlier one.
     pub fn applied(&mut self, group: GroupId, through: Index, term: Term, log: &Log) {
         let Some(ledger) = self.groups.get_mut(&group) else { return };
         if through > ledger.committed_through {
@@ -192,29 +187,29 @@ impl Ledger {
 }
 
 impl GroupLedger {
-    fn remove_behind(&mut self, machine: Machine, last: Index) {
+    fn remove_after(&mut self, machine: Machine, last: Index) {
         for record in self.records.from_mut(last.next()).iter_mut().flatten() {
             record.on &= !(1 << machine.0);
         }
         self.last[machine.0] = last;
     }
 
-    /// The last record that is durable on a machine, in its log or in its snapshot.
+    /// The last record that is durable on a machine, in its log or its snapshot.
     pub fn durable_through(&self, machine: Machine) -> Index {
         self.last[machine.0].max(self.covered[machine.0])
     }
 
-    /// A record that stood at a place.
     pub fn record(&self, index: Index, digest: u64) -> Option<Record> {
         self.records_at(index).iter().copied().find(|record| record.digest == digest)
     }
 
-    /// Who counts before the first record.
+    /// The members before the first record.
     pub const fn founders(&self) -> Voters {
         self.founders
     }
 
-    /// Who counts by a log that ends with this record; none if it is not known what that says.
+    /// The members according to a log that ends with this record, or `None` if the record is
+    /// unknown.
     pub fn voters_at(&self, last: Index, digest: Option<u64>) -> Option<Voters> {
         if last == Index::ZERO {
             return Some(self.founders);
@@ -222,16 +217,16 @@ impl GroupLedger {
         self.record(last, digest?).map(|record| record.voters)
     }
 
-    /// Every record that ever stood at a place.
+    /// Every record that any log has had at an index.
     pub fn records_at(&self, index: Index) -> &[Record] {
         self.records.get(index).map_or(&[], SmallVec::as_slice)
     }
 
-    /// Whether a record is durable, in the log or covered by a snapshot, on a quorum of those who
-    /// count since it or since a later record; or was, where a disk went bad.
+    /// Checks that a record is durable, or was before corruption, on a quorum of its own membership
+    /// or a later one. A snapshot that covers it counts.
     ///
     /// # Errors
-    /// On how many of how many of those who count since it.
+    /// The number of copies and the quorum in its own membership.
     pub fn has_quorum(&self, index: Index, digest: u64) -> Result<(), (usize, usize)> {
         let record = self.record(index, digest);
         let on = record.map_or(0, |record| record.on | record.was_on);
@@ -257,7 +252,7 @@ impl GroupLedger {
         self.committed_through
     }
 
-    /// The first committed record since which the same members count as do now.
+    /// The committed record at which the current membership began.
     pub fn last_change(&self) -> Index {
         let voters = |index: Index| {
             let digest = self.committed(index)?;
@@ -281,7 +276,7 @@ impl GroupLedger {
         *self.committed.get(index)?
     }
 
-    /// Where a message id was appended.
+    /// The index and digest of every record with this message id.
     pub fn places_of(&self, message: &Bytes) -> &[(Index, u64)] {
         self.messages.get(&message[..]).map_or(&[], SmallVec::as_slice)
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use jetwake::command::{LogChange, SnapshotFile as Which};
-use jetwake::event::{Damage, Damaged, Event, Failure, Standing, TermAndVote};
+use jetwake::event::{Damage, Damaged, Event, Failure, RecoveryStatus, TermAndVote};
 use jetwake::ids::{ByteCount, Index, LoadId};
 use jetwake::memory::{self, Contents};
 
@@ -13,61 +13,60 @@ use crate::ledger;
 
 pub use jetwake::memory::Snapshot as SnapshotFile;
 
-/// A log, as it would be found if it was opened now.
+/// The contents of a log, and its corruption.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
     pub(crate) data: memory::Log,
     /// The [`ledger::digest_of`] of each record.
     digests: VecDeque<Option<u64>>,
-    rot: Rot,
+    corruption: Corruption,
 }
 
-/// What of a log can no longer be read.
+/// The unreadable parts of a log.
 #[derive(Clone, Debug, Default)]
-struct Rot {
+struct Corruption {
     votes: bool,
     snapshot: bool,
     records: BTreeSet<Index>,
-    /// Whether the file with the records is gone.
+    /// Whether the file with the records is missing.
     missing: bool,
 }
 
 impl Log {
-    /// The term and vote, if they were ever written.
     pub const fn vote(&self) -> Option<TermAndVote> {
         self.data.vote
     }
 
-    /// What the member wrote of how it stands.
-    pub const fn standing(&self) -> Option<&Standing> {
+    /// The recovery state, if one was written.
+    pub const fn standing(&self) -> Option<&RecoveryStatus> {
         self.data.recovery.as_ref()
     }
 
-    /// Whether the member that writes it lost something that it may have promised.
+    /// Whether the recovery state says that votes or acknowledged records may be lost.
     pub const fn is_impaired(&self) -> bool {
-        matches!(self.data.recovery, Some(Standing::Impaired(_)))
+        matches!(self.data.recovery, Some(RecoveryStatus::Impaired(_)))
     }
 
-    /// Whether all that was ever reported as written can be read.
+    /// Whether everything that was written is readable.
     pub fn is_sound(&self) -> bool {
-        let Rot { votes, snapshot, records, missing } = &self.rot;
+        let Corruption { votes, snapshot, records, missing } = &self.corruption;
         !(*votes || *snapshot || *missing) && records.is_empty()
     }
 
-    /// What a process that starts is told of the damage.
+    /// The damage that a starting process finds.
     pub fn damage(&self) -> Vec<Damaged> {
         let found = |file: &str, what: String| Damage { file: file.into(), offset: Some(0), what };
         let mut damage = Vec::new();
-        if self.rot.votes {
+        if self.corruption.votes {
             damage.push(Damaged::Vote(found("votes", "neither slot is whole".into())));
         }
         if self.data.snapshot.is_none() && self.data.base > Index::ZERO {
             let what = format!("no snapshot, but the log begins behind {}", self.data.base);
             damage.push(Damaged::Snapshot(found("snapshot", what)));
         }
-        if self.rot.missing {
+        if self.corruption.missing {
             damage.push(Damaged::Log(found("log", "the file is missing".into())));
-        } else if let Some(index) = self.rot.records.first() {
+        } else if let Some(index) = self.corruption.records.first() {
             let what = format!("record {index}: wrong checksum");
             damage.push(Damaged::Log(found("log", what)));
         }
@@ -78,9 +77,9 @@ impl Log {
     pub(crate) fn note_damage(&mut self, damage: &[Damaged]) {
         for damaged in damage {
             match damaged {
-                Damaged::Vote(_) => self.rot.votes = true,
-                Damaged::Snapshot(_) => self.rot.snapshot = self.data.snapshot.is_none(),
-                Damaged::Log(_) => self.rot.missing = true,
+                Damaged::Vote(_) => self.corruption.votes = true,
+                Damaged::Snapshot(_) => self.corruption.snapshot = self.data.snapshot.is_none(),
+                Damaged::Log(_) => self.corruption.missing = true,
                 _ => {}
             }
         }
@@ -88,8 +87,8 @@ impl Log {
 
     /// Whether the member has lost nothing but the contents of some records.
     pub(crate) fn is_complete(&self) -> bool {
-        let Rot { votes, snapshot, missing, .. } = self.rot;
-        !(votes || snapshot || missing) && self.standing() == Some(&Standing::Whole)
+        let Corruption { votes, snapshot, missing, .. } = self.corruption;
+        !(votes || snapshot || missing) && self.standing() == Some(&RecoveryStatus::Whole)
     }
 
     /// The changes that appended the records from this one on.
@@ -98,69 +97,63 @@ impl Log {
         (first.get()..=self.last().get()).map(Index::new).filter_map(append)
     }
 
-    /// The first record that cannot be read.
     pub(crate) fn first_corrupt(&self) -> Option<Index> {
-        self.rot.records.first().copied()
+        self.corruption.records.first().copied()
     }
 
-    /// Whether this record can be read.
     pub fn is_readable(&self, index: Index) -> bool {
-        !self.rot.records.contains(&index)
+        !self.corruption.records.contains(&index)
     }
 
-    /// Neither vote slot can be read any more.
+    /// Corrupts both vote slots.
     pub fn lose_votes(&mut self) {
         self.data.vote = None;
-        self.rot.votes = true;
+        self.corruption.votes = true;
     }
 
-    /// A record cannot be read any more.
     pub fn spoil_record(&mut self, index: Index) {
-        self.rot.records.insert(index);
+        self.corruption.records.insert(index);
     }
 
-    /// The file with the records is gone.
+    /// Deletes the file with the records.
     pub fn lose_records(&mut self) {
         self.data.records.clear();
         self.digests.clear();
         self.data.base = Index::ZERO;
-        self.rot.missing = true;
+        self.corruption.missing = true;
     }
 
-    /// The snapshot is gone.
     pub fn lose_snapshot(&mut self) {
-        self.rot.snapshot = self.data.snapshot.take().is_some();
+        self.corruption.snapshot = self.data.snapshot.take().is_some();
     }
 
-    /// Something else stands in the snapshot's file. What is spoilt already stays as it is: another
-    /// change could make it whole again.
+    /// Corrupts the snapshot file, unless it is already corrupt: a second change could restore it.
     pub fn spoil_snapshot(&mut self, change: impl FnOnce(&mut Vec<u8>)) {
-        if let Some(snapshot) = self.data.snapshot.as_mut().filter(|_| !self.rot.snapshot) {
+        if let Some(snapshot) = self.data.snapshot.as_mut().filter(|_| !self.corruption.snapshot) {
             let mut file = snapshot.file.to_vec();
             change(&mut file);
             snapshot.file = file.into();
-            self.rot.snapshot = true;
+            self.corruption.snapshot = true;
         }
     }
 
-    /// Something else stands in the file that is written in parts.
+    /// Corrupts the snapshot that is being written in parts.
     pub fn spoil_part(&mut self, change: impl FnOnce(&mut Vec<u8>)) {
         change(&mut self.data.parts);
     }
 
-    /// The newest snapshot.
     pub const fn snapshot(&self) -> Option<&SnapshotFile> {
         self.data.snapshot.as_ref()
     }
 
-    /// Some bytes of a snapshot file: fewer than asked for where it ends, or is not there.
+    /// Reads from a snapshot file. Returns fewer bytes at its end, and none if it does not exist.
     pub fn snapshot_bytes(&self, file: Which, from: u64, most: u64) -> Bytes {
         self.data.load_snapshot(file, from, ByteCount::new(most))
     }
 
-    /// The last record that the snapshot covers; zero without a readable one.
+    /// The last record that the snapshot covers, or zero without a readable one.
     pub fn snapshot_index(&self) -> Index {
-        if self.rot.snapshot { Index::ZERO } else { self.data.snapshot_index() }
+        if self.corruption.snapshot { Index::ZERO } else { self.data.snapshot_index() }
     }
 
     /// The index before the first record.
@@ -173,14 +166,17 @@ impl Log {
         self.data.last()
     }
 
-    /// The first and last record, if there is any.
     pub fn range(&self) -> Option<(Index, Index)> {
         self.data.range()
     }
 
-    /// A record.
     pub fn record(&self, index: Index) -> Option<&Bytes> {
         self.data.record(index)
+    }
+
+    /// Every record, with its index.
+    pub(crate) fn records(&self) -> impl Iterator<Item = (Index, &Bytes)> {
+        (self.base().next().get()..).map(Index::new).zip(&self.data.records)
     }
 
     /// The digest of a record; `None` if it is missing or cannot be decoded.
@@ -209,7 +205,7 @@ impl Log {
         Ok(Event::Loaded { load, records })
     }
 
-    /// How a change breaks the contract of commands, if it does.
+    /// Describes how a change violates the contract of commands, if it does.
     pub fn objection(&self, change: &LogChange) -> Option<String> {
         // A member whose vote on disk may be outdated replaces it by one for itself, so that it casts
         // no other in that term. `OneVote` checks the votes that it sends.
@@ -225,25 +221,27 @@ impl Log {
     /// Performs a change without checking it. It removes the corruption that it overwrites.
     pub fn apply(&mut self, change: &LogChange) {
         self.data.apply(change);
-        let (rot, records) = (&mut self.rot, self.data.records.len());
+        let (corruption, records) = (&mut self.corruption, self.data.records.len());
         match change {
             LogChange::Append { record, .. } => self.digests.push_back(ledger::digest_of(record)),
             LogChange::Truncate { last } => {
                 self.digests.truncate(records);
-                rot.records.split_off(&last.next());
+                corruption.records.split_off(&last.next());
             }
             LogChange::Compact { .. } => {
                 self.digests.drain(..self.digests.len() - records);
-                rot.records = rot.records.split_off(&self.data.base.next());
+                corruption.records = corruption.records.split_off(&self.data.base.next());
             }
             LogChange::Reset { .. } => {
                 self.digests.clear();
-                (rot.records, rot.missing) = (BTreeSet::new(), false);
+                (corruption.records, corruption.missing) = (BTreeSet::new(), false);
             }
-            LogChange::TermAndVote(_) => rot.votes = false,
+            LogChange::TermAndVote(_) => corruption.votes = false,
             // The loss is recorded now, and the new file is in use.
-            LogChange::Standing(_) => rot.missing = false,
-            LogChange::Snapshot { .. } | LogChange::PlaceSnapshot { .. } => rot.snapshot = false,
+            LogChange::Standing(_) => corruption.missing = false,
+            LogChange::Snapshot { .. } | LogChange::PlaceSnapshot { .. } => {
+                corruption.snapshot = false
+            }
             _ => {}
         }
     }
@@ -283,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_in_parts_takes_the_place_of_the_one_before() {
+    fn a_snapshot_in_parts_replaces_the_previous_one() {
         let mut log = filled(9);
         log.apply(&snapshot(6));
         for change in [part(0, b"lost"), part(0, b"ab"), part(2, b"c"), place(8, 3)] {
@@ -311,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_that_is_spoilt_twice_is_not_whole_again() {
+    fn corrupting_a_snapshot_twice_does_not_restore_it() {
         let mut log = filled(10);
         log.apply(&snapshot(6));
         let whole = log.snapshot_bytes(Which::Current, 0, 100);
@@ -342,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_to_what_would_tear_the_log() {
+    fn rejects_changes_that_would_make_the_log_inconsistent() {
         let mut log = filled(10);
         log.apply(&snapshot(6));
         log.apply(&LogChange::Compact { through: Index::new(5) });
@@ -364,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_to_a_second_vote_and_to_a_lower_term() {
+    fn rejects_a_second_vote_and_a_lower_term() {
         let of = |term, name: Option<&str>| TermAndVote {
             term: Term::new(term),
             vote: name.map(PeerId::from_name),

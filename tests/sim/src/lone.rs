@@ -1,9 +1,8 @@
-//! One real node, alone with a test that plays everybody else: its peers, its disk, its machine and
-//! the clock.
+//! A single real node, for which a test plays the peers, the disk, the state machine and the clock.
 //!
-//! The rule: nothing happens that the test did not ask for. Messages go nowhere but into
-//! [`Lone::sent`], time stands still between two calls of [`Lone::wait`], and the disk performs
-//! its writes at once unless it is told otherwise. What breaks the contract of commands panics.
+//! Invariant: nothing happens unless the test asks for it. Messages only collect in [`Lone::sent`],
+//! time advances only in [`Lone::wait`], and the disk completes writes at once unless the test
+//! holds them. A violation of the contract of commands panics.
 //!
 //! ```
 //! use jetwake_sim::lone::{Append, Lone};
@@ -20,9 +19,9 @@ mod message;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use jetwake::command::{Answer, CheckpointNews, Command, Destination, Report, Role};
+use jetwake::command::{Answer, CheckpointUpdate, Command, Destination, Report, Role};
 use jetwake::config::{Config, GroupConfig, GroupKind};
-use jetwake::event::{CheckpointStep, Event, MachineSays, Request};
+use jetwake::event::{CheckpointStep, Event, Request, StateMachineEvent};
 use jetwake::ids::{GroupId, GroupName, Index, PeerId, RequestId, Term};
 use jetwake::limits::{Limits, Timers};
 use jetwake::node::Node;
@@ -37,22 +36,22 @@ use crate::setup::EPOCH;
 pub use disk::LoneDisk;
 pub use message::{Append, Message, Sent};
 
-/// The only group of a lone node.
+/// The node's only group.
 pub const GROUP: GroupId = GroupId(0);
 
-/// How often in a row a node may ask to be woken at once before it is said to spin.
+/// The number of consecutive immediate deadlines that counts as a busy loop.
 const SPINS: u32 = 1000;
 
-/// One real node, and everything that a test lets happen to it.
+/// A real node and its simulated environment.
 #[derive(Debug)]
 pub struct Lone {
     config: Config,
     node: Node,
     now: Time,
-    /// Its disk, which outlives it.
+    /// The disk, which survives restarts.
     pub disk: LoneDisk,
-    /// Whether the plain machine waits for [`finish_applies`](Self::finish_applies) before it says
-    /// that it has applied what it was handed.
+    /// Whether the state machine reports its progress only in
+    /// [`finish_applies`](Self::finish_applies).
     pub hold_applies: bool,
     held_applies: VecDeque<Event>,
     subscriptions: Subscriptions,
@@ -63,42 +62,23 @@ pub struct Lone {
     sent: Vec<Sent>,
     applied: Vec<Applied>,
     reports: Vec<Report>,
-    news: Vec<CheckpointNews>,
+    news: Vec<CheckpointUpdate>,
     answers: BTreeMap<RequestId, Answer>,
     requests: u64,
 }
 
-/// Something that the plain machine was handed.
+/// An input of the plain state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Applied {
     /// The normal entries of a record.
-    Entries {
-        /// The record's place.
-        index: Index,
-        /// Its entries.
-        entries: Vec<Bytes>,
-    },
-    /// A leader's snapshot, or its own after a restart.
-    Snapshot {
-        /// The last record that it covers.
-        index: Index,
-        /// The machine's state.
-        data: Bytes,
-    },
+    Entries { index: Index, entries: Vec<Bytes> },
+    /// A snapshot from a leader, or the node's own after a restart.
+    Snapshot { index: Index, data: Bytes },
     /// A part of such a snapshot.
-    Part {
-        /// The last record that it covers.
-        index: Index,
-        /// Bytes before this part.
-        offset: u64,
-        /// Some bytes of the machine's state.
-        data: Bytes,
-        /// Whether nothing follows.
-        last: bool,
-    },
+    Part { index: Index, offset: u64, data: Bytes, last: bool },
 }
 
-/// What a node of one group is told before it starts; the first of the members is the node itself.
+/// The configuration of a node with one group. The node is the first of the members.
 ///
 /// # Panics
 /// If there are no members.
@@ -119,15 +99,15 @@ pub fn config(members: &[&str], kind: GroupKind) -> Config {
 }
 
 impl Lone {
-    /// A node with an empty disk and one plain group of these members, the first of them itself.
+    /// Starts a node with an empty disk and one plain group. The node is the first of the members.
     pub fn plain(members: &[&str]) -> Self {
         Self::start(config(members, GroupKind::Plain), LoneDisk::default())
     }
 
-    /// A node that is told this, on this disk.
+    /// Starts a node on a disk.
     ///
     /// # Panics
-    /// If the configuration cannot work.
+    /// If the configuration is invalid.
     pub fn start(config: Config, disk: LoneDisk) -> Self {
         let node = Node::new(config.clone()).expect("the configuration works");
         let mut lone = Self {
@@ -158,11 +138,8 @@ impl Lone {
         self.handle(Event::Opened { group: GROUP, disk });
     }
 
-    /// The power goes and comes back: what was not written is lost, and the machine of a plain
-    /// group has forgotten everything. `alter` is done to the disk meanwhile.
-    ///
-    /// # Panics
-    /// If the configuration cannot work, which it did before.
+    /// Restarts the node after a power cut, which loses the held writes and the state machine.
+    /// `alter` changes the disk while the node is down.
     pub fn restart_after(&mut self, alter: impl FnOnce(&mut LoneDisk)) {
         self.disk.crash();
         alter(&mut self.disk);
@@ -176,23 +153,19 @@ impl Lone {
         self.open();
     }
 
-    /// The power goes and comes back.
+    /// Restarts the node after a power cut.
     pub fn restart(&mut self) {
         self.restart_after(|_| {});
     }
 
-    /// One event, and everything that follows from it at once.
+    /// Handles an event, and everything that follows from it without delay.
     pub fn handle(&mut self, event: Event) {
         self.node.handle(self.now, event);
-        self.run();
+        self.settle();
     }
 
-    /// What the disk has to tell is told, and what follows from it happens.
+    /// Handles the disk's pending events.
     pub fn settle(&mut self) {
-        self.run();
-    }
-
-    fn run(&mut self) {
         loop {
             while let Some(command) = self.node.poll() {
                 self.perform(command);
@@ -226,9 +199,11 @@ impl Lone {
             Command::ApplySnapshotPart { index, offset, part, last, .. } => {
                 let through = offset + part.len() as u64;
                 self.applied.push(Applied::Part { index, offset, data: part, last });
-                match last {
-                    true => self.machine_applied(index),
-                    false => self.machine_took_part(index, through),
+                if last {
+                    self.machine_applied(index)
+                } else {
+                    let says = StateMachineEvent::TookPart { index, through };
+                    self.report_progress(Event::Machine { group: GROUP, says });
                 }
             }
             Command::Answer { id, answer } => {
@@ -259,94 +234,78 @@ impl Lone {
     }
 
     fn machine_applied(&mut self, through: Index) {
-        self.held_applies.push_back(Event::Applied { group: GROUP, through });
+        self.report_progress(Event::Applied { group: GROUP, through });
+    }
+
+    fn report_progress(&mut self, event: Event) {
+        self.held_applies.push_back(event);
         if !self.hold_applies {
-            self.disk.tell(self.held_applies.drain(..));
+            self.disk.queue(self.held_applies.drain(..));
         }
     }
 
-    fn machine_took_part(&mut self, index: Index, through: u64) {
-        let says = MachineSays::TookPart { index, through };
-        self.held_applies.push_back(Event::Machine { group: GROUP, says });
-        if !self.hold_applies {
-            self.disk.tell(self.held_applies.drain(..));
-        }
-    }
-
-    /// The plain machine says that it has applied all that it was handed.
+    /// Reports everything that the state machine has received as applied.
     pub fn finish_applies(&mut self) {
-        self.disk.tell(self.held_applies.drain(..));
-        self.run();
+        self.disk.queue(self.held_applies.drain(..));
+        self.settle();
     }
 
-    /// Time passes, and the node is woken whenever it asked to be.
+    /// Advances time, and wakes the node at each of its deadlines.
     ///
     /// # Panics
-    /// If it asks to be woken again and again without time passing.
+    /// If the node's deadline stops advancing.
     pub fn wait(&mut self, duration: Duration) {
         let end = self.now + duration;
         let mut spins = 0;
         while let Some((at, why)) = self.node.deadline().filter(|(at, _)| *at <= end) {
             spins = if at > self.now { 0 } else { spins + 1 };
-            assert!(spins < SPINS, "the node asks for {why:?} again and again");
+            assert!(spins < SPINS, "the node is in a busy loop for {why:?}");
             self.now = self.now.max(at);
             self.handle(Event::DeadlineReached);
         }
         self.now = end;
     }
 
-    /// Time passes, and the node is woken once at the end, however often it asked to be: a clock that
-    /// jumps ahead, or a driver that slept.
+    /// Advances time, and wakes the node only at the end, as after a clock jump or a stalled
+    /// driver.
     pub fn oversleep(&mut self, duration: Duration) {
         self.now = self.now + duration;
         self.handle(Event::DeadlineReached);
     }
 
-    /// Time passes until this is so.
+    /// Advances time until a condition holds.
     ///
     /// # Panics
-    /// If it is not so after a minute.
-    pub fn wait_until(&mut self, what: &str, so: impl Fn(&Self) -> bool) {
+    /// If it does not hold within a minute.
+    pub fn wait_until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
         let end = self.now + Duration::from_secs(60);
-        while !so(self) {
+        while !holds(self) {
             let next = self.node.deadline().map(|(at, _)| at).filter(|at| *at <= end);
             let Some(at) = next else { panic!("a minute passed before {what}") };
             self.wait(at.since(self.now));
         }
     }
 
-    /// The present.
     pub const fn now(&self) -> Time {
         self.now
     }
 
-    /// How the group stands.
-    ///
-    /// # Panics
-    /// Never: a lone node has its one group.
     pub fn status(&self) -> Status {
         self.node.status(GROUP).expect("a lone node has one group")
     }
 
-    /// Whether the group has here what it has elsewhere.
-    ///
-    /// # Panics
-    /// Never: a lone node has its one group.
     pub fn health(&self) -> Health {
         self.node.health(GROUP, self.now).expect("a lone node has one group")
     }
 
-    /// The node itself.
     pub const fn node(&self) -> &Node {
         &self.node
     }
 
-    /// What it was told before it started.
     pub const fn config(&self) -> &Config {
         &self.config
     }
 
-    /// Its own peer id.
     pub fn me(&self) -> PeerId {
         PeerId::from_name(&self.config.name)
     }
@@ -355,15 +314,15 @@ impl Lone {
         &self.config.groups[0].name
     }
 
-    /// Whether it listens to this subject.
+    /// Whether the node subscribes to this subject.
     pub fn listens(&self, subject: &Subject) -> bool {
         self.subscriptions.hear(subject)
     }
 }
 
-/// Messages of peers.
+/// Messages from peers.
 impl Lone {
-    /// A message as bytes.
+    /// Delivers raw bytes.
     pub fn receive(
         &mut self,
         from: Option<PeerId>,
@@ -374,29 +333,29 @@ impl Lone {
         self.handle(Event::Received { from, subject, reply, payload });
     }
 
-    /// An append entry on the group's subject: a live one.
+    /// Delivers an append entry on the group's subject.
     pub fn hear(&mut self, append: &Append) {
         let (from, subject) = (append.leader(), subject::append_entry(self.group_name()));
         self.receive(Some(from), subject, Some(replies_of(from)), append.to_bytes());
     }
 
-    /// An append entry for the catchup that is under way.
+    /// Delivers an append entry to the current catchup.
     ///
     /// # Panics
-    /// If none is.
+    /// If there is no catchup.
     pub fn feed(&mut self, append: &Append) {
         let inbox = self.inbox().expect("a catchup is under way");
         self.feed_at(&inbox, append);
     }
 
-    /// An append entry for a catchup at this inbox, which may be over.
+    /// Delivers an append entry to a catchup inbox, which may be closed.
     pub fn feed_at(&mut self, inbox: &Subject, append: &Append) {
         let from = append.leader();
         let reply = Some(replies_of(from));
         self.receive(Some(from), inbox.clone(), reply, append.to_bytes());
     }
 
-    /// A vote request.
+    /// Delivers a vote request.
     pub fn ask_vote(&mut self, candidate: &str, term: u64, last_term: u64, last_index: u64) {
         let candidate = PeerId::from_name(candidate);
         let request = VoteRequest {
@@ -410,10 +369,11 @@ impl Lone {
         self.receive(Some(candidate), subject, reply, request.to_bytes());
     }
 
-    /// An answer to its vote request.
+    /// Delivers a vote response: its term, whether it is granted, and whether the voter's log is
+    /// empty.
     ///
     /// # Panics
-    /// If it never asked for votes.
+    /// If the node has never requested votes.
     pub fn answer_vote(&mut self, peer: &str, response: (u64, bool, bool)) {
         let (term, granted, empty) = response;
         let peer = PeerId::from_name(peer);
@@ -422,21 +382,20 @@ impl Lone {
         self.receive(Some(peer), subject, None, response.to_bytes());
     }
 
-    /// A follower says that its log agrees up to `index`.
+    /// Delivers a follower's acknowledgement of the records up to `index`.
     pub fn acknowledge(&mut self, peer: &str, term: u64, index: u64) {
         self.respond(peer, (term, index, true), None);
     }
 
-    /// A follower says that its log ends with a record of `last.0` at `last.1`, and where it waits
-    /// for the rest.
+    /// Delivers a follower's catchup request. `last` is the term and index of its last record.
     pub fn ask_catchup(&mut self, peer: &str, last: (u64, u64), inbox: &Subject) {
         self.respond(peer, (last.0, last.1, false), Some(inbox.clone()));
     }
 
-    /// An answer to its append entries.
+    /// Delivers an append response: its term, its index, and whether it is a success.
     ///
     /// # Panics
-    /// If it never sent one.
+    /// If the node has never sent an append entry.
     pub fn respond(&mut self, peer: &str, response: (u64, u64, bool), inbox: Option<Subject>) {
         let (term, index, success) = response;
         let peer = PeerId::from_name(peer);
@@ -446,11 +405,10 @@ impl Lone {
         self.receive(Some(peer), subject, inbox, response.to_bytes());
     }
 
-    /// Time passes until it asks for votes; these members grant theirs, with a log that is not
-    /// empty; and it leads.
+    /// Advances time until the node campaigns, and grants it these members' votes.
     ///
     /// # Panics
-    /// If it does not.
+    /// If it does not become the leader.
     pub fn elect(&mut self, voters: &[&str]) {
         if self.status().role != Some(Role::Leader) {
             self.wait_until("it asks for votes", |lone| {
@@ -464,9 +422,8 @@ impl Lone {
     }
 }
 
-/// Clients, and the machine.
+/// Clients and the state machine.
 impl Lone {
-    /// A client asks for something.
     pub fn request(&mut self, request: Request) -> RequestId {
         self.requests += 1;
         let id = RequestId::new(self.requests);
@@ -474,51 +431,50 @@ impl Lone {
         id
     }
 
-    /// A client of a plain group proposes an entry.
+    /// Proposes an entry to a plain group.
     pub fn propose(&mut self, text: &'static str) -> RequestId {
         let [subject, header, payload] = ["", "", text].map(|text| text.as_bytes().into());
         self.request(Request::Publish { subject, header, payload })
     }
 
-    /// What a client was told, if it was told anything.
     pub fn answer_to(&self, id: RequestId) -> Option<&Answer> {
         self.answers.get(&id)
     }
 
-    /// The plain machine offers its state after record `index`.
+    /// Passes the state machine's snapshot at `index` to the node.
     pub fn take_snapshot(&mut self, index: u64, data: &'static str) {
         let (index, data) = (Index::new(index), Bytes::from(data));
         self.handle(Event::SnapshotTaken { group: GROUP, index, data });
     }
 
-    /// The plain machine says something.
-    pub fn machine_says(&mut self, says: MachineSays) {
+    pub fn machine_says(&mut self, says: StateMachineEvent) {
         self.handle(Event::Machine { group: GROUP, says });
     }
 
-    /// The plain machine has taken in what is up to `through`, and applied what is up to `applied`.
+    /// Reports that the state machine has received the records up to `through`, and applied those
+    /// up to `applied`.
     pub fn machine_processed(&mut self, through: u64, applied: u64) {
         let (through, applied) = (Index::new(through), Index::new(applied));
-        self.machine_says(MachineSays::Processed { through, applied });
+        self.machine_says(StateMachineEvent::Processed { through, applied });
     }
 
-    /// The plain machine goes a step with a checkpoint, and this is what it is told.
-    pub fn checkpoint(&mut self, step: CheckpointStep) -> Vec<CheckpointNews> {
-        self.machine_says(MachineSays::Checkpoint(step));
+    /// Performs a step of a checkpoint, and returns the node's updates.
+    pub fn checkpoint(&mut self, step: CheckpointStep) -> Vec<CheckpointUpdate> {
+        self.machine_says(StateMachineEvent::Checkpoint(step));
         self.news()
     }
 
-    /// What the plain machine was told of its snapshots since the last call.
-    pub fn news(&mut self) -> Vec<CheckpointNews> {
+    /// The checkpoint updates since the last call.
+    pub fn news(&mut self) -> Vec<CheckpointUpdate> {
         std::mem::take(&mut self.news)
     }
 
-    /// Everything that the plain machine was handed since the start.
+    /// The state machine's inputs since the node started.
     pub fn applied(&self) -> &[Applied] {
         &self.applied
     }
 
-    /// The entries that the plain machine was handed since the start, in order.
+    /// The entries that the state machine has received since the node started, in order.
     pub fn applied_texts(&self) -> Vec<String> {
         let entries = self.applied.iter().filter_map(|applied| match applied {
             Applied::Entries { entries, .. } => Some(entries),
@@ -527,110 +483,102 @@ impl Lone {
         entries.flatten().map(text).collect()
     }
 
-    /// The disk performs what it held back, all of it, and goes on holding back what comes.
+    /// Completes all held writes. Later ones are still held.
     pub fn perform_writes(&mut self) {
         self.disk.perform(usize::MAX);
-        self.run();
+        self.settle();
     }
 
-    /// The disk performs the next of the writes that it held back.
+    /// Completes the oldest held write.
     pub fn perform_one_write(&mut self) {
         self.disk.perform(1);
-        self.run();
+        self.settle();
     }
 
-    /// The disk holds writes back until [`perform_writes`](Self::perform_writes).
+    /// Holds log writes until [`perform_writes`](Self::perform_writes).
     pub const fn hold_writes(&mut self) {
         self.disk.hold_writes = true;
     }
 
-    /// The disk performs what it held back, and from now on everything at once.
+    /// Completes all held writes, and stops holding writes.
     pub fn release_writes(&mut self) {
         self.disk.hold_writes = false;
         self.perform_writes();
     }
 }
 
-/// What it said.
+/// The node's output. Each method that returns sent messages of one kind discards all others.
 impl Lone {
-    /// Every message since the last call of this, or of a method that looks for some of them.
+    /// Takes the sent messages.
     pub fn sent(&mut self) -> Vec<Sent> {
         std::mem::take(&mut self.sent)
     }
 
-    /// Every answer to an append entry since the last look; all other messages are forgotten.
+    fn take_sent<T>(&mut self, select: fn(Message) -> Option<T>) -> Vec<T> {
+        self.sent().into_iter().filter_map(|sent| select(sent.message)).collect()
+    }
+
+    /// Takes the append responses.
     pub fn responses(&mut self) -> Vec<AppendResponse> {
-        let sent = self.sent().into_iter();
-        sent.filter_map(|sent| match sent.message {
+        self.take_sent(|message| match message {
             Message::AppendResponse(response) => Some(response),
             _ => None,
         })
-        .collect()
     }
 
-    /// Term and index of every success that it answered since the last look: what counts towards a
-    /// quorum. All other messages are forgotten.
+    /// Takes the term and index of the successful append responses, which count towards a quorum.
     pub fn acks(&mut self) -> Vec<(u64, u64)> {
         let responses = self.responses().into_iter().filter(|response| response.success);
         responses.map(|response| (response.term.get(), response.index.get())).collect()
     }
 
-    /// Every answer to a vote request since the last look; all other messages are forgotten.
+    /// Takes the vote responses.
     pub fn votes(&mut self) -> Vec<VoteResponse> {
-        let sent = self.sent().into_iter();
-        sent.filter_map(|sent| match sent.message {
+        self.take_sent(|message| match message {
             Message::VoteResponse(response) => Some(response),
             _ => None,
         })
-        .collect()
     }
 
-    /// Every append entry since the last look, heartbeats among them; all other messages are
-    /// forgotten.
+    /// Takes the append entries, including heartbeats.
     pub fn appends(&mut self) -> Vec<AppendEntry> {
-        let sent = self.sent().into_iter();
-        sent.filter_map(|sent| match sent.message {
+        self.take_sent(|message| match message {
             Message::Append(append) => Some(append),
             _ => None,
         })
-        .collect()
     }
 
-    /// What it reported since the last call.
+    /// Takes the reports.
     pub fn reports(&mut self) -> Vec<Report> {
         std::mem::take(&mut self.reports)
     }
 
-    /// Where it waits for the catchup that is under way.
+    /// The inbox of the current catchup.
     pub fn inbox(&self) -> Option<Subject> {
         assert!(self.catchup_inboxes.len() <= 1, "it waits at {:?}", self.catchup_inboxes);
         self.catchup_inboxes.last().cloned()
     }
 
-    /// Where it hears how far those are whom it feeds, once it fed somebody.
+    /// The inbox at which the node, as a leader, last asked for a follower's catchup progress.
     pub fn catchup_progress(&self) -> Option<Subject> {
         self.catchup_progress.clone()
     }
 
-    /// Its log as it sees it: the term of each record, and its first entry as text.
+    /// The term of each record in the log, and its first entry as text.
     ///
     /// # Panics
     /// If a record is not an append entry.
     pub fn log(&self) -> Vec<(u64, String)> {
-        let records = self.disk.log().range().into_iter();
-        let indexes = records.flat_map(|(first, last)| first.get()..=last.get());
-        let record = |index| self.disk.log().record(Index::new(index)).expect("it is in range");
-        indexes
-            .map(|index| {
-                let entry = AppendEntry::decode(record(index)).expect("a record is an entry");
-                let first = entry.entries.iter().next();
-                (entry.term.get(), first.map_or(String::new(), |part| text(&part.data)))
-            })
-            .collect()
+        let describe = |(_, record)| {
+            let entry = AppendEntry::decode(record).expect("a record is an entry");
+            let first = entry.entries.iter().next();
+            (entry.term.get(), first.map_or(String::new(), |part| text(&part.data)))
+        };
+        self.disk.log().records().map(describe).collect()
     }
 }
 
-/// Where a peer of a lone node awaits answers.
+/// The inbox of a simulated peer.
 pub fn replies_of(peer: PeerId) -> Subject {
     Subject::from(format!("$NRG.R.{peer}"))
 }

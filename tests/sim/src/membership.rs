@@ -1,4 +1,4 @@
-//! Who is a member of a group: as a test changes it, and as the records say, read a second time.
+//! Membership changes for tests, and an independent decoder of the membership in a log.
 
 use bytes::Bytes;
 use jetwake::event::Request;
@@ -15,12 +15,12 @@ use crate::records::AppendEntry;
 pub enum Change {
     /// A machine becomes a member.
     Add(Machine),
-    /// A machine is no member any more.
+    /// A machine stops being a member.
     Remove(Machine),
 }
 
-/// The machines that count for a group from one record on, and how many there are to be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The members of a group after some record, and the cluster size that determines the quorum.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Voters {
     /// A bit for each machine.
     machines: u64,
@@ -28,34 +28,31 @@ pub struct Voters {
 }
 
 impl Voters {
-    /// The first so many machines.
+    /// The first `count` machines.
     pub const fn founders(count: usize) -> Self {
         let machines = if count >= 64 { u64::MAX } else { (1 << count) - 1 };
         Self { machines, size: count }
     }
 
-    /// These machines.
     pub fn of(machines: impl Iterator<Item = Machine>) -> Self {
         let machines = machines.fold(0_u64, |all, machine| all | 1 << machine.0);
         Self { machines, size: machines.count_ones() as usize }
     }
 
-    /// Whether a machine counts.
     pub const fn contains(self, machine: Machine) -> bool {
         self.machines >> machine.0 & 1 == 1
     }
 
-    /// How many make a majority.
     pub const fn quorum(self) -> usize {
         self.size / 2 + 1
     }
 
-    /// Whether the same machines count, whatever their number is to be.
+    /// Whether both have the same machines, regardless of the cluster size.
     pub const fn are_those_of(self, other: Self) -> bool {
         self.machines == other.machines
     }
 
-    /// Who counts once a record is appended.
+    /// The members after a record is appended.
     #[must_use]
     pub fn after(mut self, entry: &AppendEntry) -> Self {
         for (kind, data) in &entry.entries {
@@ -78,7 +75,7 @@ impl Voters {
         self
     }
 
-    /// The members that a peer state names.
+    /// Decodes the members of a peer state.
     pub fn of_peer_state(data: &Bytes) -> Option<Self> {
         let number = |at: usize| {
             let bytes = data.get(at..at + 4)?.try_into().ok()?;
@@ -104,7 +101,7 @@ fn bit_of(peer: PeerId) -> Option<u64> {
 }
 
 impl Cluster {
-    /// Asks the leader of a group for a change of its members; none if nobody leads.
+    /// Requests a membership change from a group's leader. Returns `None` if there is no leader.
     pub fn change_membership(&mut self, group: GroupId, change: Change) -> Option<RequestId> {
         let leader = self.leader(group)?;
         let (what, request) = match change {
@@ -119,11 +116,11 @@ impl Cluster {
         Some(self.ask(leader, group, request))
     }
 
-    /// Changes the members of a group, and lets time pass until its leader says that it is
-    /// committed. Asks again when it is refused or forgotten, as a person would.
+    /// Requests a membership change, and advances time until it is committed. Retries after an
+    /// error or a timeout.
     ///
     /// # Panics
-    /// If it is not done in time.
+    /// If it is not committed within [`patience`](Self::patience).
     pub fn change_members(&mut self, group: GroupId, change: Change) {
         let until = self.now() + self.patience();
         let mut asked = None;
@@ -144,25 +141,23 @@ impl Cluster {
         }
     }
 
-    /// Whether a change is committed, as the leader of the group sees it.
+    /// Whether a change is committed, according to the group's leader.
     pub fn has_changed(&self, group: GroupId, change: Change) -> bool {
         let (machine, wanted) = match change {
             Change::Add(machine) => (machine, true),
             Change::Remove(machine) => (machine, false),
         };
-        let leader = self.leader(group).and_then(|leader| self.process(leader).node.as_ref());
-        leader.and_then(|node| node.status(group)).is_some_and(|status| {
+        self.leader(group).and_then(|leader| self.status(leader, group)).is_some_and(|status| {
             let member = status.members.contains(&self.process(machine).peer);
             member == wanted && status.change.is_none()
         })
     }
 
-    /// The machines that are members of a group, as its leader sees it; all that founded it if
-    /// nobody leads.
+    /// The members of a group according to its leader, or else to its most up-to-date node. If no
+    /// node runs the group, all machines.
     pub fn members_of(&self, group: GroupId) -> Vec<Machine> {
-        let status = |machine: Machine| self.process(machine).node.as_ref()?.status(group);
         let newest = self.machines().into_iter().filter_map(|machine| {
-            let status = status(machine)?;
+            let status = self.status(machine, group)?;
             Some((status.leader_since.is_some(), status.term, status.last.index, status.members))
         });
         let Some((.., members)) =
@@ -170,13 +165,10 @@ impl Cluster {
         else {
             return self.machines();
         };
-        self.machines()
-            .into_iter()
-            .filter(|machine| members.contains(&self.process(*machine).peer))
-            .collect()
+        self.machines_of(&members)
     }
 
-    /// What a request was answered, if it was.
+    /// The parsed answer to a request, if the node has given one.
     pub fn told(&self, id: RequestId) -> Option<Told> {
         self.answer_to(id).map(told)
     }
@@ -185,17 +177,9 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use jetwake::ids::{Index, Term};
 
     fn entry(kind: u8, data: &[u8]) -> AppendEntry {
-        AppendEntry {
-            leader: None,
-            term: Term::new(1),
-            commit: Index::ZERO,
-            previous_term: Term::ZERO,
-            previous_index: Index::ZERO,
-            entries: vec![(kind, Bytes::copy_from_slice(data))],
-        }
+        AppendEntry::of(vec![(kind, Bytes::copy_from_slice(data))])
     }
 
     #[test]

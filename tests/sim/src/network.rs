@@ -1,7 +1,7 @@
-//! The network between the machines: delays, drops, doubles, disorder, one-way cuts and clogs.
+//! The network between the machines, with delays, losses, duplicates, reordering, one-way cuts and
+//! clogs.
 //!
-//! It knows who is linked to whom and what each link does to a message; who listens to what is
-//! the processes' affair.
+//! It models only links. Each process has its own [`Subscriptions`].
 
 use core::fmt;
 use core::ops::Range;
@@ -14,22 +14,23 @@ use smallvec::{SmallVec, smallvec};
 
 use crate::dice::{Dice, PerMillion};
 
-/// How the subjects of acknowledgements of streams' catchups begin.
+/// The prefix of the subjects of stream catchup acks.
 const CATCHUP_ACKS: &[u8] = b"$JSC.ACK.";
-/// How the subjects of questions for votes begin.
-const QUESTIONS: &[u8] = b"$NRG.V.";
-/// How many of them are kept; the oldest goes first.
-const OLD_QUESTIONS: usize = 30;
-/// How the subjects of what catchups bring begin: of logs, and of streams.
+/// The prefix of the subjects of vote requests.
+const VOTE_REQUESTS: &[u8] = b"$NRG.V.";
+/// The number of recent vote requests that are kept for replays.
+const OLD_VOTE_REQUESTS: usize = 30;
+/// The prefixes of the inboxes of log catchups and of stream catchups.
 const CATCHUPS: [&[u8]; 2] = [b"$NRG.CR.", b"$JSC.R."];
-/// How likely one of their messages is kept, and how many are; the oldest goes first.
+/// The chance that a catchup's message is kept for replays, and the number of recent ones that are
+/// kept.
 const KEPT_OF_CATCHUPS: (PerMillion, usize) = (300_000, 100);
-/// How likely a message is kept for when it comes once more.
+/// The chance that any message is kept for replays.
 const REMEMBERED: PerMillion = 50_000;
-/// How many are kept; a new one takes the place of any of them.
+/// The number of such messages. A new one replaces a random one.
 const OLD_MESSAGES: usize = 500;
 
-/// A machine, counted from zero; it prints as its server's name, counted from one.
+/// The index of a machine, starting at zero. It displays as its node's name: `n1`, `n2` and so on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Machine(pub usize);
 
@@ -39,24 +40,24 @@ impl fmt::Display for Machine {
     }
 }
 
-/// What links do to messages.
+/// The behaviour of all links. Chances are in parts per million.
 #[derive(Clone, Debug)]
 pub struct NetworkConditions {
-    /// How long a message travels.
+    /// The latency of a message.
     pub delay: Range<Duration>,
-    /// How likely a message is lost.
+    /// The chance that a message is lost.
     pub drops: PerMillion,
-    /// How likely a message arrives twice.
+    /// The chance that a message is duplicated.
     pub doubles: PerMillion,
-    /// How likely a message is held up, and others overtake it.
+    /// The chance that a message is delayed, so that later ones overtake it.
     pub overtaken: PerMillion,
-    /// How long such a message is held up at most.
+    /// The maximum delay of such a message.
     pub held_up: Duration,
-    /// How long the second copy of a doubled message may take: it may outlive a restart.
+    /// The maximum delay of a duplicate, which may arrive after a restart.
     pub stale: Duration,
-    /// Bytes a second of each link; zero for no bound.
+    /// The bandwidth of each link, or zero for no limit.
     pub bytes_per_second: u64,
-    /// Whether a transport says who sent a message.
+    /// Whether the transport identifies the sender of each message.
     pub names_senders: bool,
 }
 
@@ -75,44 +76,38 @@ impl Default for NetworkConditions {
     }
 }
 
-/// A message on its way.
+/// A message in flight.
 #[derive(Clone, Debug)]
 pub struct Envelope {
-    /// Who sent it.
     pub from: Machine,
-    /// Who gets it, if the link holds until then.
     pub to: Machine,
-    /// Where it arrives.
     pub subject: Subject,
-    /// Where an answer is awaited.
     pub reply: Option<Subject>,
-    /// Its bytes.
     pub payload: Bytes,
 }
 
-/// What a link did with a message.
+/// The fate of a message on a link.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Passage {
-    /// When each copy arrives; nothing if it is lost.
+    /// The arrival time of each copy. It is empty if the message is lost.
     pub arrivals: SmallVec<[Time; 2]>,
-    /// Whether it was lost by chance.
+    /// Whether it was dropped at random, and not by a cut.
     pub dropped: bool,
 }
 
-/// Every link, each in one direction.
+/// The links between all machines, one for each direction.
 #[derive(Debug)]
 pub struct Network {
-    /// What links do to messages now.
     pub conditions: NetworkConditions,
-    /// How the subjects begin whose messages are all lost.
+    /// The subject prefixes whose messages are all lost.
     pub muted: Vec<Bytes>,
-    /// Whose acknowledgements of streams' catchups are all lost.
+    /// The machines whose stream catchup acks are all lost.
     without_acks: BTreeSet<Machine>,
-    /// Some of the messages that were sent, for when they come once more.
+    /// A sample of the sent messages, for replays.
     old: Vec<Envelope>,
-    /// The last questions for votes, which are few.
-    old_questions: VecDeque<Envelope>,
-    /// Some of the last messages of catchups, which may outlive what they were sent for.
+    /// The recent vote requests, which the sample would rarely include.
+    old_vote_requests: VecDeque<Envelope>,
+    /// A sample of the recent catchup messages, which a replay may deliver to a later catchup.
     old_catchups: VecDeque<Envelope>,
     old_dice: Dice,
     dice: Dice,
@@ -123,21 +118,20 @@ pub struct Network {
 #[derive(Clone, Debug, Default)]
 struct Link {
     cut: bool,
-    /// Slow and narrow: how much longer a message takes, and bytes a second.
+    /// The extra latency and the bytes per second of a slow link.
     slow: Option<(Duration, u64)>,
     clogged_until: Time,
     last_arrival: Time,
 }
 
 impl Network {
-    /// Whole links between this many machines.
     pub fn new(machines: usize, conditions: NetworkConditions, mut dice: Dice) -> Self {
         Self {
             conditions,
             muted: Vec::new(),
             without_acks: BTreeSet::new(),
             old: Vec::new(),
-            old_questions: VecDeque::new(),
+            old_vote_requests: VecDeque::new(),
             old_catchups: VecDeque::new(),
             old_dice: dice.fork(),
             dice,
@@ -150,68 +144,61 @@ impl Network {
         &mut self.links[from.0 * self.machines + to.0]
     }
 
-    /// Whether messages from one machine cannot reach the other.
     pub fn is_cut(&self, from: Machine, to: Machine) -> bool {
         self.links[from.0 * self.machines + to.0].cut
     }
 
-    /// Cuts one direction; what is on its way is lost.
+    /// Cuts one direction of a link. Messages in flight are lost.
     pub fn cut(&mut self, from: Machine, to: Machine) {
         self.link(from, to).cut = true;
     }
 
-    /// Mends one direction.
+    /// Restores one direction of a link.
     pub fn mend(&mut self, from: Machine, to: Machine) {
         *self.link(from, to) = Link::default();
     }
 
-    /// Mends every link.
+    /// Restores every link.
     pub fn mend_all(&mut self) {
         self.links.fill(Link::default());
     }
 
-    /// Holds everything on a link until a moment; then it arrives in one burst.
+    /// Delays every message on a link until a time, at which all arrive.
     pub fn clog(&mut self, from: Machine, to: Machine, until: Time) {
         self.link(from, to).clogged_until = until;
     }
 
-    /// Makes a link slow and narrow: a message takes so much longer, and waits for those before it.
+    /// Adds latency to a link, and limits its bandwidth.
     pub fn slow(&mut self, from: Machine, to: Machine, delay: Duration, bytes_per_second: u64) {
         self.link(from, to).slow = Some((delay, bytes_per_second));
     }
 
-    /// Whether messages of a machine to a subject are all lost.
+    /// Whether all messages from a machine to a subject are lost.
     pub fn mutes(&self, from: Machine, subject: &Subject) -> bool {
         let bytes = subject.as_bytes();
         self.muted.iter().any(|prefix| bytes.starts_with(prefix))
             || self.without_acks.contains(&from) && bytes.starts_with(CATCHUP_ACKS)
     }
 
-    /// Loses every acknowledgement of a stream's catchup that a machine sends.
+    /// Drops every stream catchup ack that a machine sends.
     pub fn lose_acks_of(&mut self, machine: Machine) {
         self.without_acks.insert(machine);
     }
 
-    /// The acknowledgements of a machine travel again.
+    /// Undoes [`lose_acks_of`](Self::lose_acks_of).
     pub fn hear_acks_of(&mut self, machine: Machine) {
         self.without_acks.remove(&machine);
     }
 
-    /// Keeps a message, now and then, for when it comes once more.
+    /// Keeps some messages for replays.
     pub fn remember(&mut self, envelope: &Envelope) {
-        if envelope.subject.as_bytes().starts_with(QUESTIONS) {
-            if self.old_questions.len() == OLD_QUESTIONS {
-                self.old_questions.pop_front();
-            }
-            self.old_questions.push_back(envelope.clone());
+        if envelope.subject.as_bytes().starts_with(VOTE_REQUESTS) {
+            keep_recent(&mut self.old_vote_requests, OLD_VOTE_REQUESTS, envelope);
         }
         let (chance, most) = KEPT_OF_CATCHUPS;
         let of_catchup = |prefix: &&[u8]| envelope.subject.as_bytes().starts_with(prefix);
         if CATCHUPS.iter().any(of_catchup) && self.old_dice.chance(chance) {
-            if self.old_catchups.len() == most {
-                self.old_catchups.pop_front();
-            }
-            self.old_catchups.push_back(envelope.clone());
+            keep_recent(&mut self.old_catchups, most, envelope);
         }
         if !self.old_dice.chance(REMEMBERED) {
             return;
@@ -224,18 +211,18 @@ impl Network {
         }
     }
 
-    /// One of the messages that were sent, from any time; every fourth a question for votes, every
-    /// fourth of a catchup, if there was one.
+    /// Draws an earlier message. A quarter of the draws prefer a vote request, and a quarter a
+    /// catchup's message.
     pub fn old_message(&self, dice: &mut Dice) -> Option<&Envelope> {
         let rare = match dice.below(4) {
-            0 => self.old_questions.get(dice.place(self.old_questions.len())),
+            0 => self.old_vote_requests.get(dice.place(self.old_vote_requests.len())),
             1 => self.old_catchups.get(dice.place(self.old_catchups.len())),
             _ => None,
         };
         rare.or_else(|| dice.pick(&self.old))
     }
 
-    /// Sends a message of so many bytes over a link.
+    /// Decides the fate of a message of this size.
     pub fn pass(&mut self, now: Time, from: Machine, to: Machine, bytes: usize) -> Passage {
         if self.is_cut(from, to) {
             return Passage::default();
@@ -258,7 +245,7 @@ impl Network {
         if let Some((delay, bytes_per_second)) = slow {
             let nanos = bytes as u64 * 1_000_000_000 / bytes_per_second.max(1);
             let link = self.link(from, to);
-            // One after the other: what waits makes the next wait longer.
+            // Messages queue, so each delays the next.
             link.last_arrival = link.last_arrival.max(now + travels + delay);
             link.last_arrival = link.last_arrival + Duration::from_nanos(nanos);
             return link.last_arrival;
@@ -277,28 +264,33 @@ impl Network {
     }
 }
 
-/// What one process listens to.
+fn keep_recent(recent: &mut VecDeque<Envelope>, most: usize, envelope: &Envelope) {
+    recent.push_back(envelope.clone());
+    recent.drain(..recent.len().saturating_sub(most));
+}
+
+/// The subscriptions of one process.
 #[derive(Clone, Debug, Default)]
 pub struct Subscriptions {
     literals: BTreeSet<Bytes>,
-    /// Subjects whose last token is `*`, without it.
+    /// The subjects that end in `.*`, without that suffix.
     prefixes: BTreeSet<Bytes>,
 }
 
 impl Subscriptions {
-    /// Listens to a subject.
+    /// Subscribes.
     ///
     /// # Errors
-    /// That it is not one that can be listened to, or is already.
+    /// The subject is invalid, or is already subscribed.
     pub fn add(&mut self, subject: &Subject) -> Result<(), String> {
         let (set, key) = self.place(subject)?;
         if set.insert(key) { Ok(()) } else { Err(format!("subscribes to {subject} twice")) }
     }
 
-    /// Listens no longer.
+    /// Unsubscribes.
     ///
     /// # Errors
-    /// That it was not listened to.
+    /// The subject is not subscribed.
     pub fn remove(&mut self, subject: &Subject) -> Result<(), String> {
         let (set, key) = self.place(subject)?;
         if set.remove(&key) {
@@ -317,7 +309,7 @@ impl Subscriptions {
         if is_literal(&key) { Ok((set, key)) } else { Err(format!("listens to {subject}")) }
     }
 
-    /// Whether a message to this subject is heard.
+    /// Whether a subscription matches this subject.
     pub fn hear(&self, subject: &Subject) -> bool {
         let bytes = subject.as_bytes();
         self.literals.contains(bytes)
@@ -328,12 +320,12 @@ impl Subscriptions {
     }
 }
 
-/// Whether a message can be sent there: tokens of visible characters, and no wildcard.
+/// Whether a subject is valid for sending: tokens of visible ASCII characters, without wildcards.
 pub fn is_literal(subject: &[u8]) -> bool {
     let (Some((first, rest)), Some(last)) = (subject.split_first(), subject.last()) else {
         return false;
     };
-    // No early end, so that the compiler can look at many bytes at once.
+    // No early exit, so that the compiler can vectorize the loop.
     let visible = subject.iter().fold(true, |so_far, byte| {
         so_far & byte.is_ascii_graphic() & (*byte != b'*') & (*byte != b'>')
     });
@@ -358,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_link_keeps_the_order_and_a_cut_goes_one_way() {
+    fn a_link_keeps_the_order_and_a_cut_affects_one_direction() {
         let mut network = network(|_| ());
         let mut before = Time::ZERO;
         for nanos in 0..1000 {
@@ -374,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn drops_doubles_and_disorder_happen_as_often_as_they_should() {
+    fn drops_duplicates_and_reordering_have_the_configured_rates() {
         let mut network = network(|conditions| {
             conditions.drops = 100_000;
             conditions.doubles = 100_000;
@@ -406,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn hears_literals_and_a_last_token_of_any_kind() {
+    fn subscriptions_match_literals_and_a_final_wildcard() {
         let mut heard = Subscriptions::default();
         let subject = |text: &str| Subject::from(text.to_string());
         heard.add(&subject("$NRG.AE.g")).unwrap();

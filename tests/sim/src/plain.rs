@@ -1,4 +1,4 @@
-//! The machine of a plain group: remembers the first entry of each message id.
+//! The simulator's state machine for plain groups. It keeps the first entry with each message id.
 
 use std::cell::RefCell;
 
@@ -11,25 +11,23 @@ use serde::{Serialize, Serializer};
 use crate::known::Known;
 use crate::records::{self, MessageId};
 
-/// The digest of each entry by its message id, in the order in which they were applied first.
+/// The digest of each entry by its message id, in the order of their first application.
 pub type Entries = IndexMap<MessageId, u64, FxBuildHasher>;
 
-/// What a plain group's machine has applied. A crash loses it; the core hands it out again.
+/// The state of a plain group. A crash loses it, and the node then applies the log again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PlainMachine {
     applied: Index,
     entries: Entries,
-    /// A snapshot that it takes on part by part.
+    /// A snapshot that is arriving in parts.
     incoming: Option<(Index, Vec<u8>)>,
 }
 
 impl PlainMachine {
-    /// The last record that it applied.
     pub const fn applied(&self) -> Index {
         self.applied
     }
 
-    /// What it has applied.
     pub const fn entries(&self) -> &Entries {
         &self.entries
     }
@@ -37,7 +35,7 @@ impl PlainMachine {
     /// Applies a record.
     ///
     /// # Errors
-    /// That it is not the next.
+    /// Its index is not after the last applied one.
     pub fn apply(&mut self, index: Index, entries: &[Bytes]) -> Result<(), String> {
         if index <= self.applied {
             return Err(format!("applies {index} after {}", self.applied));
@@ -50,17 +48,16 @@ impl PlainMachine {
         Ok(())
     }
 
-    /// Its state, as a snapshot keeps it.
     pub fn snapshot(&self) -> Bytes {
         let entries: Vec<_> = self.entries.iter().map(|(id, digest)| (Id(id), digest)).collect();
         let state = (self.applied, entries);
         Bytes::from(postcard::to_allocvec(&state).expect("plain data has a postcard form"))
     }
 
-    /// Replaces its state by a snapshot.
+    /// Replaces the state by a snapshot.
     ///
     /// # Errors
-    /// That it is not a snapshot, not of that record, or older than what was applied.
+    /// The snapshot is malformed, has another index, or is older than the state.
     pub fn install(&mut self, index: Index, data: &[u8]) -> Result<(), String> {
         let (applied, entries): (Index, Vec<(&[u8], u64)>) = postcard::from_bytes(data)
             .map_err(|error| format!("applies a snapshot that cannot be read: {error}"))?;
@@ -75,10 +72,10 @@ impl PlainMachine {
         Ok(())
     }
 
-    /// Takes a part of a snapshot, and with the last one replaces its state.
+    /// Receives a part of a snapshot, and installs the snapshot after the last one.
     ///
     /// # Errors
-    /// That the part does not follow those before it, or as [`install`](Self::install).
+    /// The part is out of order or empty, or [`install`](Self::install) fails.
     pub fn take_part(
         &mut self,
         index: Index,
@@ -95,7 +92,7 @@ impl PlainMachine {
         if (*of, bytes.len() as u64) != (index, offset) {
             let have = bytes.len();
             return Err(format!(
-                "applies byte {offset} of the snapshot of {index} behind {have} bytes of that of {of}"
+                "applies byte {offset} of the snapshot of {index} after {have} bytes of that of {of}"
             ));
         }
         if part.is_empty() && !last {
@@ -111,7 +108,7 @@ impl PlainMachine {
     }
 }
 
-/// A message id in a snapshot: bytes, and no list of numbers.
+/// Serializes a message id as bytes, and not as a sequence of numbers.
 struct Id<'a>(&'a [u8]);
 
 impl Serialize for Id<'_> {
@@ -121,28 +118,28 @@ impl Serialize for Id<'_> {
 }
 
 thread_local! {
-    /// Each machine of a group applies the same bytes, and those after the last snapshot again when it restarts.
+    /// A cache, because every replica applies the same bytes, and does so again after a restart.
     static DIGESTS: RefCell<Known<u64, LONG>> = const { RefCell::new(Known::new()) };
 }
 
-/// Up to which length an entry is digested sooner than found among those that were.
+/// The length up to which computing a digest is faster than looking it up.
 const SHORT: usize = 256;
-/// Of how many longer ones the digest is known.
+/// The number of cached digests.
 const LONG: usize = 1 << 14;
 
-/// What is kept of an entry.
 pub(crate) fn digest(entry: &Bytes) -> u64 {
     if entry.len() <= SHORT {
-        return digest_anew(entry);
+        return compute_digest(entry);
     }
-    let digest =
-        |known: &mut Known<u64, LONG>| known.of(entry, |entry| Some(digest_anew(entry))).copied();
+    let digest = |known: &mut Known<u64, LONG>| {
+        known.of(entry, |entry| Some(compute_digest(entry))).copied()
+    };
     DIGESTS.with_borrow_mut(digest).expect("every entry has a digest")
 }
 
-/// Snapshots contain the digests, and when they arrive depends on their length: another one would
-/// change the course of every seed.
-fn digest_anew(entry: &[u8]) -> u64 {
+/// Snapshots contain these digests, and their encoded length affects timing. Changing this function
+/// changes every seed's run.
+fn compute_digest(entry: &[u8]) -> u64 {
     let (words, rest) = entry.as_chunks::<8>();
     let mut last = [0; 8];
     last[..rest.len()].copy_from_slice(rest);
@@ -150,7 +147,7 @@ fn digest_anew(entry: &[u8]) -> u64 {
     words.fold(fold(0, entry.len() as u64), fold)
 }
 
-/// The two halves of a product, one over the other.
+/// Mixes a word into a digest with a folded multiplication.
 pub(crate) const fn fold(digest: u64, word: u64) -> u64 {
     let mixed = digest.rotate_left(23) ^ word ^ 0x9e37_79b9_7f4a_7c15;
     let product = mixed as u128 * 0xd6e8_feb8_6659_fd93;
@@ -162,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_the_first_of_each_id_and_comes_back_from_a_snapshot() {
+    fn keeps_the_first_entry_of_each_id_and_restores_a_snapshot() {
         let mut machine = PlainMachine::default();
         let entries = ["a\n1", "b\n2", "a\n3"].map(Bytes::from);
         machine.apply(Index::new(2), &entries).unwrap();

@@ -1,4 +1,4 @@
-//! The process on one machine: a node, what it listens to, and whether it runs.
+//! The process on one machine: its node, its subscriptions, and its pending faults.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -15,103 +15,92 @@ use crate::numbers::Member;
 use crate::plain::PlainMachine;
 use crate::{ledger, records};
 
-/// How often in a row a node may ask to be woken at once before it is said to spin.
+/// The number of consecutive immediate deadlines that counts as a busy loop.
 const SPINS: u32 = 100;
 
-/// A machine's process; when it is down, what will be started again.
+/// A machine's process. The value persists while the machine is down.
 #[derive(Debug)]
 pub struct Process {
-    /// The node's peer id.
     pub peer: PeerId,
-    /// What the machine's clock shows.
     pub clock: Clock,
-    /// The node, while it runs; it is taken out while it works, so it has a place of its own.
+    /// The running node. It is boxed, because the cluster takes it out to handle each event.
     pub node: Option<Box<Member>>,
-    /// Whether it runs, but gets nothing done.
     pub paused: bool,
-    /// What happened while it was paused.
+    /// The events that arrived while it was paused.
     pub held: VecDeque<Event>,
-    /// What it listens to.
     pub subscriptions: Subscriptions,
-    /// The next deadline.
     pub deadline: Option<Deadline>,
-    /// The crash that awaits it, if one does.
+    /// A scheduled crash after a number of commands.
     pub doom: Option<Doom>,
-    /// The crash that awaits it when it next asks for a change of a log of some kind.
+    /// A scheduled crash at a log change.
     pub dies_at_change: Option<ChangeDoom>,
-    /// What it last said of its role in each group.
+    /// Its last reported role, term and leader in each group.
     pub roles: BTreeMap<GroupId, (Role, Term, Option<PeerId>)>,
-    /// What it last said of the members of each group, and whether that was committed.
+    /// Its last reported members of each group, and whether they were committed.
     pub members: BTreeMap<GroupId, (Vec<PeerId>, bool)>,
-    /// Whether it said of any group that it stands aside.
+    /// Whether it has reported that a group halted.
     pub told_aside: bool,
-    /// The machines of its plain groups.
+    /// The state machines of its plain groups.
     pub machines: BTreeMap<GroupId, PlainMachine>,
-    /// The groups whose machines are about to tell what they applied.
+    /// The groups whose state machines have a progress report scheduled.
     pub telling: BTreeSet<GroupId>,
-    /// How many events it was handed.
+    /// The number of events that it has handled.
     pub events: u64,
-    /// Which machines it was told that it reaches.
+    /// For each machine, whether it was last reported as connected.
     pub told_connected: Vec<bool>,
-    /// The checkpoints that the machines of its plain groups make.
+    /// The checkpoints in progress.
     pub makings: BTreeMap<GroupId, Making>,
     spins: u32,
 }
 
-/// When a process wants to be woken.
+/// A node's next deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deadline {
-    /// When its driver wakes it, in true time.
+    /// The simulated time of the wakeup.
     pub at: Time,
-    /// When it asked to be woken, on its own clock.
+    /// The requested time, on the machine's own clock.
     pub shown: Time,
-    /// What for.
     pub why: Wake,
 }
 
 /// A crash between two commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Doom {
-    /// How many more commands are performed.
+    /// The number of commands that are still performed.
     pub commands: u32,
-    /// How long the process is down then; for good if none.
+    /// The time until the restart, or `None` for no restart.
     pub downtime: Option<Duration>,
 }
 
-/// A crash at a change of a log that is no record at its end.
+/// A crash at a rare kind of log change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeDoom {
-    /// Which change it is.
     pub change: RareChange,
-    /// Whether the process dies before the change is asked for, and not behind it.
+    /// Whether the process crashes before the change is issued, instead of after it.
     pub before: bool,
-    /// How long the process is down then.
     pub downtime: Duration,
 }
 
-/// A change of a log that is rare, or hardly ever the last one by chance.
+/// A kind of log change that a crash at a random time would rarely hit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RareChange {
-    /// The first of these that comes.
+    /// Any change except an append, a vote or a snapshot part.
     Any,
-    /// Records at the end go.
     Truncation,
-    /// Records at the beginning go, which a snapshot covers.
     Compaction,
-    /// The whole log goes: a leader's snapshot takes its place.
     Reset,
-    /// A snapshot, of its own or of a leader.
+    /// A snapshot, whether the node's own or a leader's.
     Snapshot,
-    /// A record that begins in the middle of a batch.
+    /// A record that starts in the middle of a batch.
     RestOfBatch,
 }
 
 impl RareChange {
-    /// Every change other than by a record at the end.
+    /// Every kind except `RestOfBatch`.
     pub const ALL: [Self; 5] =
         [Self::Any, Self::Truncation, Self::Compaction, Self::Reset, Self::Snapshot];
 
-    /// Whether a command asks for a change of this kind.
+    /// Whether a command is a change of this kind.
     pub fn is_asked_by(self, command: &Command) -> bool {
         let Command::Write { change, .. } = command else { return false };
         match self {
@@ -139,10 +128,14 @@ impl RareChange {
 }
 
 impl Process {
-    /// A process that was never started.
+    /// A process that has not started yet.
     pub fn new(machine: Machine, machines: usize, clock: Clock) -> Self {
+        Self::with_peer(PeerId::from_name(&machine.to_string()), machines, clock)
+    }
+
+    fn with_peer(peer: PeerId, machines: usize, clock: Clock) -> Self {
         Self {
-            peer: PeerId::from_name(&machine.to_string()),
+            peer,
             clock,
             node: None,
             paused: false,
@@ -163,30 +156,18 @@ impl Process {
         }
     }
 
-    /// Whether it runs, paused or not.
+    /// Whether it is running or paused.
     pub const fn is_up(&self) -> bool {
         self.node.is_some()
     }
 
-    /// It died: what it had in memory is gone.
+    /// Discards its state in memory.
     pub fn die(&mut self) {
-        self.node = None;
-        self.paused = false;
-        self.held.clear();
-        self.subscriptions = Subscriptions::default();
-        self.deadline = None;
-        self.doom = None;
-        self.dies_at_change = None;
-        self.roles.clear();
-        self.members.clear();
-        self.told_aside = false;
-        self.machines.clear();
-        self.telling.clear();
-        self.makings.clear();
-        self.told_connected.fill(false);
+        let empty = Self::with_peer(self.peer, self.told_connected.len(), self.clock);
+        *self = Self { events: self.events, spins: self.spins, ..empty };
     }
 
-    /// Takes note of the deadline that the node has now; a deadline fires up to `slack` late.
+    /// Sets the node's next deadline, which fires `slack` late.
     pub fn note_deadline(&mut self, now: Time, next: Option<(Time, Wake)>, slack: Duration) {
         self.deadline = next.map(|(shown, why)| match self.deadline {
             Some(same) if (same.shown, same.why) == (shown, why) => same,
@@ -194,14 +175,14 @@ impl Process {
         });
     }
 
-    /// The clock was set: the deadline falls elsewhere in true time.
+    /// Recomputes the simulated time of the deadline after the clock has changed.
     pub fn move_deadline(&mut self, now: Time) {
         if let Some(deadline) = &mut self.deadline {
             deadline.at = self.clock.when(deadline.shown).max(now);
         }
     }
 
-    /// It was woken; whether it asks again and again to be woken at once, and gets nowhere.
+    /// Counts a wakeup, and returns whether the node is in a busy loop.
     pub fn spins(&mut self, shown: Time) -> bool {
         let at_once = self.deadline.is_some_and(|deadline| deadline.shown <= shown);
         self.spins = if at_once { self.spins + 1 } else { 0 };

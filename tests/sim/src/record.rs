@@ -1,5 +1,4 @@
-//! The record of a run: what happened, when, on which machine. The story that is printed and the
-//! page that is drawn are both made of it.
+//! The event log of a run, from which both the text and the HTML report are made.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,171 +10,135 @@ use crate::network::Machine;
 use crate::story::Detail;
 use crate::wording::Said;
 
-/// Why a message is missed whose receiver does not run.
+/// The reason for missing a message whose receiver is down.
 pub const DOWN: &str = "being down";
-/// Why a message is missed for which nobody listens any more.
-pub const DEAF: &str = "listening no longer";
+/// The reason for missing a message whose receiver has unsubscribed.
+pub const DEAF: &str = "having unsubscribed";
 
-/// One thing that happened.
+/// An entry of the event log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Happening {
-    /// When, in true time.
+    /// The simulated time.
     pub at: Time,
-    /// On which machine; none if on all or on none.
+    /// `None` if it concerns no single machine.
     pub machine: Option<Machine>,
-    /// In which group, if it concerns one.
     pub group: Option<GroupId>,
-    /// What.
     pub kind: Kind,
 }
 
-/// What happened. Texts name servers as the machines print: `n1`, `n2`…
+/// The content of an entry. Texts name machines as `n1`, `n2` and so on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Its process starts on what its disk holds.
     Started,
-    /// Its process dies.
+    /// The process crashes, and loses this many unsynced writes.
     Crashed {
-        /// Log writes that were not synced and are gone.
         lost_writes: usize,
-        /// Store writes that were not synced and are gone.
         lost_stores: usize,
     },
-    /// It gets nothing done until it is resumed.
     Paused,
-    /// It goes on, and finds all that happened meanwhile.
     Resumed,
-    /// It can no longer send to another.
+    /// The link to another machine is cut.
     Cut {
-        /// Whom it no longer reaches.
         to: Machine,
     },
-    /// What it sends to another is held back, and then arrives at once.
+    /// The link to another machine delays all messages for a time.
     Clogged {
-        /// Whom it does not reach for a while.
         to: Machine,
-        /// For how long.
         lasts: Duration,
     },
-    /// Every link is whole again.
+    /// Every link is restored.
     Mended,
-    /// Its clock jumps ahead.
     ClockJumped {
-        /// By so much.
         by: Duration,
     },
-    /// Another fault begins.
+    /// Any other fault starts.
     Fault(String),
-    /// It is told that its disk did not do what it was asked.
+    /// The disk reports a failure.
     DiskFailed(String),
-    /// It is told whether it reaches another.
+    /// The transport reports a change of connectivity.
     Reach {
-        /// Whom.
         other: Machine,
-        /// Whether it does.
         reaches: bool,
     },
-    /// Its leader is asked to hand over.
+    /// The leader is asked to transfer leadership.
     HandsOver {
-        /// To whom, if that was said.
         to: Option<Machine>,
     },
-    /// Every fault is over.
+    /// All faults have ended.
     Healed,
-    /// Its role changed, or whom it follows.
+    /// The node's role, term or leader has changed.
     Role {
-        /// What it is now.
         role: Role,
-        /// In which term.
         term: Term,
-        /// Who leads, as far as it knows.
         leader: Option<Machine>,
     },
-    /// The members that it counts with.
+    /// The node reports its members.
     Members {
-        /// Those that are machines of the run.
         members: Vec<Machine>,
-        /// Whether the change to them is committed.
         committed: bool,
     },
-    /// A catchup entered a phase.
+    /// A catchup has entered a phase.
     Catchup(String),
-    /// A snapshot was taken or installed.
+    /// The node has taken a snapshot, or installed a leader's.
     Snapshot {
-        /// The last record that it covers.
         index: Index,
-        /// Whether it came from the leader.
         installed: bool,
     },
-    /// It dropped a message, and why.
+    /// The node has dropped a message.
     Refused(String),
-    /// A group takes part no longer, and why.
+    /// A group has halted.
     StoodAside(String),
-    /// Anything else that it reported.
+    /// Any other report.
     Reported(String),
-    /// It asks for a change of its log.
+    /// The node issues a log write.
     Wrote(String),
-    /// A change of its log is on disk.
+    /// A log write has become durable.
     Durable(String),
-    /// It knows of a quorum for every record up to this one.
     Committed(Index),
-    /// Its machine or its store took something on.
+    /// The state machine or the store has applied something.
     Applied(String),
-    /// A catchup of its log is over, and where its log ends.
+    /// A log catchup has ended at this index.
     CaughtUp(Index),
-    /// A client asks it for something.
+    /// The node receives a client's request.
     Asked(String),
-    /// It answers a client: what was asked, and the answer.
     Answered {
-        /// What was asked.
         asked: String,
-        /// What it answers.
         answer: String,
     },
-    /// It sends a message.
+    /// The node sends a message. `arrivals` has the time of each copy, and is empty if the message
+    /// is lost.
     Sent {
-        /// To whom.
         to: Machine,
-        /// What it says.
         said: Said,
-        /// When each copy arrives; nothing if it is lost.
         arrivals: Vec<Time>,
     },
-    /// A message that was sent to it reached nobody: its link was cut meanwhile, its process was
-    /// down, or it listened no longer.
+    /// A message was not delivered: its link was cut, or its receiver was down or had unsubscribed.
     Missed {
-        /// Who had sent it.
         from: Machine,
-        /// What it says.
         said: Said,
-        /// Why.
         why: &'static str,
     },
-    /// Something that a client did or was told.
+    /// An event at a client.
     Client(String),
-    /// A rule was broken.
     Violated {
-        /// The rule.
         rule: &'static str,
-        /// How.
         what: String,
     },
 }
 
-/// The last happenings of a run, in the order in which they happened.
+/// The most recent entries of a run's event log, oldest first.
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// How many machines the run has.
     pub machines: usize,
     detail: Detail,
     most: usize,
     left_out: u64,
     happenings: VecDeque<Happening>,
-    /// The newest of each state among those that are left out.
+    /// The last discarded entry for each lasting state.
     before: BTreeMap<(Machine, Option<GroupId>, Lasting), Happening>,
 }
 
-/// Happenings of which the newest says how a machine stands.
+/// A state of a machine that lasts until the next entry of its kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Lasting {
     Running,
@@ -184,19 +147,18 @@ enum Lasting {
 }
 
 impl Record {
-    /// A record that keeps so many happenings at most; the oldest go first.
+    /// An event log that keeps the last `most` entries.
     pub fn new(machines: usize, detail: Detail, most: usize) -> Self {
         let happenings = VecDeque::new();
         let before = BTreeMap::new();
         Self { machines, detail, most: most.max(1), left_out: 0, happenings, before }
     }
 
-    /// Whether happenings of this detail are kept.
+    /// Whether it keeps entries of this detail.
     pub fn keeps(&self, detail: Detail) -> bool {
         self.detail >= detail
     }
 
-    /// Adds what happened.
     pub fn add(&mut self, happening: Happening) {
         if self.happenings.len() == self.most {
             self.leave_out_oldest();
@@ -215,25 +177,23 @@ impl Record {
         };
         if let Some(machine) = oldest.machine {
             if lasting == Lasting::Running {
-                // Whoever starts or dies is nothing of what it was.
+                // A start or a crash ends all other states.
                 self.before.retain(|(of, ..), _| *of != machine);
             }
             self.before.insert((machine, oldest.group, lasting), oldest);
         }
     }
 
-    /// How the machines stood before the first happening that is kept, in the happenings that
-    /// brought them there.
+    /// The discarded entries that give the machines' states before the first kept one.
     pub fn before(&self) -> impl Iterator<Item = &Happening> {
         self.before.values()
     }
 
-    /// How many earlier happenings were not kept.
+    /// The number of discarded entries.
     pub const fn left_out(&self) -> u64 {
         self.left_out
     }
 
-    /// The happenings that are kept.
     pub fn happenings(&self) -> impl DoubleEndedIterator<Item = &Happening> + ExactSizeIterator {
         self.happenings.iter()
     }

@@ -1,92 +1,76 @@
-//! What the bytes on the network and in the logs say, read a second time.
-//!
-//! The checkers must not believe the decoders that they check: these readers are written apart
-//! from the core's, for the few formats that a checker looks into. They read and never write.
+//! Independent decoders for the few wire formats that the checkers read, so that the checkers do
+//! not depend on the decoders under test.
 
 use std::fmt;
 
 use bytes::Bytes;
+use jetwake::command::{Place, StoreChange};
 use jetwake::ids::{Index, PeerId, Sequence, Term};
 use smallvec::SmallVec;
 
-/// A message id on its own: a part of the message would keep all of it in memory.
+/// A copy of a message id. A slice would keep the whole message in memory.
 pub type MessageId = SmallVec<[u8; 24]>;
 
-/// An append entry, as it is sent and as it stands in a log.
+/// An append entry, as it is sent and as it is stored in a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppendEntry {
-    /// Who leads.
     pub leader: Option<PeerId>,
-    /// The term in which the record was made.
     pub term: Term,
-    /// What its leader had committed.
     pub commit: Index,
-    /// The term of the record before.
     pub previous_term: Term,
-    /// The place of the record before.
     pub previous_index: Index,
-    /// Type and data of each entry.
+    /// The kind and data of each entry.
     pub entries: Vec<(u8, Bytes)>,
 }
 
 impl AppendEntry {
-    /// Whether it adds a member or removes one.
+    /// The first record of term 1, with these entries.
+    #[cfg(test)]
+    pub(crate) fn of(entries: Vec<(u8, Bytes)>) -> Self {
+        let (term, previous_term) = (Term::new(1), Term::ZERO);
+        let (commit, previous_index) = (Index::ZERO, Index::ZERO);
+        Self { leader: None, term, commit, previous_term, previous_index, entries }
+    }
+
+    /// Whether it adds or removes a member.
     pub fn changes_members(&self) -> bool {
         self.entries.iter().any(|(kind, _)| matches!(kind, 3 | 4))
     }
 }
 
-/// An answer to an append entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppendResponse {
-    /// The term of who answers.
     pub term: Term,
-    /// The last record that it has.
     pub index: Index,
-    /// Who answers.
     pub peer: Option<PeerId>,
-    /// Whether it took the entry.
     pub success: bool,
 }
 
-/// A candidate's question.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VoteRequest {
-    /// The term that it wants to lead.
     pub term: Term,
-    /// The term of its last record.
     pub last_term: Term,
-    /// The place of its last record.
     pub last_index: Index,
-    /// Who asks.
     pub candidate: Option<PeerId>,
 }
 
-/// An answer to a candidate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VoteResponse {
-    /// The term of who answers.
     pub term: Term,
-    /// Who answers.
     pub peer: Option<PeerId>,
-    /// Whether the vote is given.
     pub granted: bool,
-    /// Whether its log is empty.
     pub empty: bool,
 }
 
-/// A message of a stream, as it stands in an append entry, a catchup or a store.
+/// A stream's message, as it appears in an append entry, a catchup or a store.
 #[derive(Clone, PartialEq, Eq)]
 pub struct StreamMessage {
-    /// The sequence as it is written; a proposal carries the one before.
+    /// The encoded sequence. A proposal has the previous message's.
     pub sequence: Sequence,
     /// Nanoseconds since the epoch.
     pub timestamp: i64,
-    /// Where it was published.
     pub subject: Bytes,
-    /// Its header block.
     pub header: Bytes,
-    /// Its body.
     pub payload: Bytes,
 }
 
@@ -111,7 +95,7 @@ impl StreamMessage {
         message_id(&self.header)
     }
 
-    /// Whether two records hold the same message, however they are packed.
+    /// Whether two messages are equal apart from their encoded sequence.
     pub fn same_as(&self, other: &Self) -> bool {
         self.timestamp == other.timestamp
             && self.subject == other.subject
@@ -122,38 +106,52 @@ impl StreamMessage {
 
 /// The `Nats-Msg-Id` of a header block.
 pub fn message_id(header: &Bytes) -> Option<Bytes> {
-    value_behind(header, b"\r\nNats-Msg-Id:")
+    header_value(header, b"\r\nNats-Msg-Id:")
 }
 
 /// The `Nats-TTL` of a header block.
 pub fn time_to_live(header: &Bytes) -> Option<Bytes> {
-    value_behind(header, b"\r\nNats-TTL:")
+    header_value(header, b"\r\nNats-TTL:")
 }
 
 /// The `Nats-Rollup` of a header block.
 pub fn rollup(header: &Bytes) -> Option<Bytes> {
-    value_behind(header, b"\r\nNats-Rollup:")
+    header_value(header, b"\r\nNats-Rollup:")
 }
 
 /// The `Nats-Stream-Source` of a header block.
 pub(crate) fn stream_source(header: &Bytes) -> Option<Bytes> {
-    value_behind(header, b"\r\nNats-Stream-Source:")
+    header_value(header, b"\r\nNats-Stream-Source:")
 }
 
-/// Whether a stream left this message itself, where a subject had ended.
+/// Whether this is the header of a subject delete marker.
 pub fn is_marker(header: &Bytes) -> bool {
-    value_behind(header, b"\r\nNats-Marker-Reason:").is_some()
+    header_value(header, b"\r\nNats-Marker-Reason:").is_some()
 }
 
-fn value_behind(header: &Bytes, key: &[u8]) -> Option<Bytes> {
+fn header_value(header: &Bytes, key: &[u8]) -> Option<Bytes> {
     let at = header.windows(key.len()).position(|window| window == key)? + key.len();
     let length = header[at..].iter().position(|byte| *byte == b'\r')?;
     let value = header[at..at + length].trim_ascii();
     Some(header.slice_ref(value))
 }
 
-/// The message id in an entry: of a stream's message, or what a simulated client writes before
-/// the first line end of its body.
+/// The block and the places of the messages that a change appends to a store.
+pub(crate) fn appended(change: &StoreChange) -> Option<(&Bytes, &[Place])> {
+    match change {
+        StoreChange::Messages { block, places } => Some((block, places)),
+        StoreChange::Exchange(exchange) => Some((&exchange.block, &exchange.places)),
+        _ => None,
+    }
+}
+
+/// The bytes of a message in its block, or `None` if the place is outside the block.
+pub(crate) fn at_place(block: &Bytes, place: &Place) -> Option<Bytes> {
+    let start = place.offset as usize;
+    block.get(start..start + place.length as usize).map(|bytes| block.slice_ref(bytes))
+}
+
+/// The message id in an entry: that of a stream's message, or else the entry's first line.
 pub fn entry_id(data: &Bytes) -> Option<MessageId> {
     match stream_message(data) {
         Some(message) => message.message_id().map(|id| MessageId::from_slice(&id)),
@@ -220,7 +218,6 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// Reads an append entry.
 pub fn append_entry(bytes: &Bytes) -> Option<AppendEntry> {
     let mut cursor = Cursor::new(bytes);
     let leader = cursor.peer()?;
@@ -238,7 +235,6 @@ pub fn append_entry(bytes: &Bytes) -> Option<AppendEntry> {
     Some(AppendEntry { leader, term, commit, previous_term, previous_index, entries })
 }
 
-/// Reads an answer to an append entry.
 pub fn append_response(bytes: &Bytes) -> Option<AppendResponse> {
     let mut cursor = Cursor::new(bytes);
     let response = AppendResponse {
@@ -250,7 +246,6 @@ pub fn append_response(bytes: &Bytes) -> Option<AppendResponse> {
     (cursor.at == bytes.len()).then_some(response)
 }
 
-/// Reads a candidate's question.
 pub fn vote_request(bytes: &Bytes) -> Option<VoteRequest> {
     let mut cursor = Cursor::new(bytes);
     let request = VoteRequest {
@@ -262,7 +257,6 @@ pub fn vote_request(bytes: &Bytes) -> Option<VoteRequest> {
     (cursor.at == bytes.len()).then_some(request)
 }
 
-/// Reads an answer to a candidate.
 pub fn vote_response(bytes: &Bytes) -> Option<VoteResponse> {
     let mut cursor = Cursor::new(bytes);
     let term = Term::new(cursor.number()?);
@@ -272,7 +266,7 @@ pub fn vote_response(bytes: &Bytes) -> Option<VoteResponse> {
     (cursor.at == bytes.len()).then_some(response)
 }
 
-/// The peer state of a snapshot's file, which stands behind the term and the index that it covers.
+/// The peer state in a snapshot file, which follows the term and the index.
 pub fn peer_state_of_snapshot(file: &Bytes) -> Option<Bytes> {
     let mut cursor = Cursor::new(file);
     let (_term, _index) = (cursor.number()?, cursor.number()?);
@@ -280,7 +274,7 @@ pub fn peer_state_of_snapshot(file: &Bytes) -> Option<Bytes> {
     cursor.take(length)
 }
 
-/// Reads a message of a stream from an entry or a record, plain, compressed or of a batch.
+/// Decodes a stream's message, which may be compressed or part of a batch.
 pub fn stream_message(record: &Bytes) -> Option<StreamMessage> {
     let mut cursor = Cursor::new(record);
     match cursor.byte()? {
@@ -296,8 +290,8 @@ pub fn stream_message(record: &Bytes) -> Option<StreamMessage> {
     }
 }
 
-/// What an entry of a batch says of its message: the batch's id, the message's place in it, and whether
-/// it commits the batch.
+/// Decodes an entry of a batch: the batch's id, the message's position, and whether it commits the
+/// batch.
 pub fn batch_part(entry: &Bytes) -> Option<(Bytes, u64, bool)> {
     let mut cursor = Cursor::new(entry);
     let commits = match cursor.byte()? {
@@ -325,17 +319,33 @@ fn message_body(body: &Bytes) -> Option<StreamMessage> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+
+    /// Encodes a stream's message as an uncompressed entry.
+    pub(crate) fn encode_message(
+        sequence: u64,
+        timestamp: i64,
+        subject: &str,
+        header: &str,
+        payload: &[u8],
+    ) -> Vec<u8> {
+        let mut entry = [&[4][..], &sequence.to_le_bytes(), &timestamp.to_le_bytes()].concat();
+        for field in [subject, "", header] {
+            entry.extend((field.len() as u16).to_le_bytes());
+            entry.extend(field.as_bytes());
+        }
+        [&entry[..], &(payload.len() as u32).to_le_bytes(), payload, &[0]].concat()
+    }
 
     fn hex(text: &str) -> Bytes {
         let digit = |at: usize| u8::from_str_radix(&text[at..at + 2], 16).unwrap();
         (0..text.len()).step_by(2).map(digit).collect::<Vec<_>>().into()
     }
 
-    /// Bytes that a live nats-server sent.
+    /// The bytes were captured from a running nats-server.
     #[test]
-    fn reads_what_upstream_wrote() {
+    fn decodes_messages_of_nats_server() {
         let entry = append_entry(&hex(
             "7a3357497a50746a0100000000000000000000000000000000000000000000000000000000000000010023\
              0000000203000000030000007a3357497a50746a5a327359454a48336573466844797333000000",
@@ -363,18 +373,9 @@ mod tests {
     }
 
     #[test]
-    fn reads_a_message_packed_three_ways() {
-        let mut body = Vec::new();
-        body.extend(9_u64.to_le_bytes());
-        body.extend(5_i64.to_le_bytes());
-        for field in [&b"a.b"[..], b"", b"NATS/1.0\r\n\r\n"] {
-            body.extend((field.len() as u16).to_le_bytes());
-            body.extend(field);
-        }
-        body.extend(2_u32.to_le_bytes());
-        body.extend(b"hi\0");
-        let plain = [&[4][..], &body].concat();
-        let packed = [&[14][..], &minlz::encode(&body)].concat();
+    fn decodes_plain_compressed_and_batched_messages() {
+        let plain = encode_message(9, 5, "a.b", "NATS/1.0\r\n\r\n", b"hi");
+        let packed = [&[14][..], &minlz::encode(&plain[1..])].concat();
         let batch = [&[17, 2, 0, b'i', b'd', 1][..], &plain].concat();
         for record in [&plain, &packed, &batch] {
             let message = stream_message(&Bytes::from(record.clone())).unwrap();

@@ -1,8 +1,9 @@
-//! The reference model of a stream: what its log leaves of it, worked out the slow way.
+//! The reference model of a stream: a simple, slow computation of the messages that result from its
+//! log.
 //!
-//! It applies each committed record once, whoever applies it first, and shares no code with the core's
-//! index, bounds and lifetimes. What it still has, every replica must have in the end; what it let go,
-//! any replica may lack.
+//! It applies each committed record once, and shares no code with the core's index, limits and
+//! expiry. At the end every replica must have the model's messages. Any replica may be missing
+//! those that the model has removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,24 +16,23 @@ use serde_json::Value;
 use crate::records::{self, AppendEntry, StreamMessage};
 
 const SECOND: i64 = 1_000_000_000;
-/// What a file store adds to the lengths of a message that has a header.
-const AROUND: usize = 34;
+/// The storage overhead of a message with a header, in bytes.
+const MESSAGE_OVERHEAD: usize = 34;
 
-/// Why a message is no more.
+/// The reason why the model removed a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Gone {
-    /// Somebody, or the leader for an end that had come, removed it by an entry of its own.
+    /// A delete or purge entry, from a client or from the leader's expiry timer.
     Removed,
-    /// It gave way to a bound.
+    /// A limit.
     NoRoom,
-    /// It had ended when another was stored.
+    /// It had expired when a later message was stored.
     Ended,
-    /// A later message took its place.
     RolledUp,
 }
 
 impl Gone {
-    /// What is counted.
+    /// The name of the state in the coverage.
     pub const fn state(self) -> &'static str {
         match self {
             Self::Removed => "messages removed from bounded streams",
@@ -53,14 +53,14 @@ pub(crate) struct Removal {
     pub(crate) expires: Option<i64>,
 }
 
-/// A message that is there.
+/// A stored message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
     /// Its `Nats-Msg-Id`.
     pub id: Bytes,
     pub(crate) message: StreamMessage,
     size: u64,
-    /// Seconds that its own header gives it.
+    /// The expiry that its `Nats-TTL` sets.
     life: Option<Life>,
 }
 
@@ -70,8 +70,8 @@ enum Life {
     Until(i64),
 }
 
-/// A stream as its log says it must be.
-#[derive(Clone, Debug)]
+/// A stream as it must be according to its log.
+#[derive(Clone, Debug, Default)]
 pub struct Reference {
     config: StreamConfig,
     applied: Index,
@@ -80,9 +80,9 @@ pub struct Reference {
     ends: BTreeSet<(i64, Sequence)>,
     bytes: u64,
     last: Sequence,
-    /// Messages that were proposed and count, though nobody has them.
+    /// The number of proposed messages that used up a position without being stored.
     failed: u64,
-    /// The batch that is not decided yet: its id, and what there is of it.
+    /// The id and the messages of the uncommitted batch.
     staged: Option<(Bytes, Vec<StreamMessage>)>,
     gone: BTreeMap<Gone, u64>,
     /// The removals of the last record.
@@ -91,40 +91,24 @@ pub struct Reference {
 }
 
 impl Reference {
-    /// A stream that has nothing yet.
     pub fn new(config: StreamConfig) -> Self {
-        Self {
-            config,
-            applied: Index::ZERO,
-            messages: BTreeMap::new(),
-            subjects: BTreeMap::new(),
-            ends: BTreeSet::new(),
-            bytes: 0,
-            last: Sequence::ZERO,
-            failed: 0,
-            staged: None,
-            gone: BTreeMap::new(),
-            removals: Vec::new(),
-            markers: 0,
-        }
+        Self { config, ..Self::default() }
     }
 
-    /// How the stream is, as its log said last.
+    /// The last configuration in the log.
     pub const fn config(&self) -> &StreamConfig {
         &self.config
     }
 
-    /// The last record that it applied.
     pub const fn applied(&self) -> Index {
         self.applied
     }
 
-    /// What is there.
     pub const fn messages(&self) -> &BTreeMap<Sequence, Held> {
         &self.messages
     }
 
-    /// The last sequence that the stream ever had.
+    /// The last sequence that the stream has assigned.
     pub const fn last(&self) -> Sequence {
         self.last
     }
@@ -134,22 +118,22 @@ impl Reference {
         self.bytes
     }
 
-    /// How many messages a subject has.
+    /// The number of messages on a subject.
     pub fn messages_of(&self, subject: &Bytes) -> u64 {
         self.subjects.get(subject).map_or(0, |held| held.len() as u64)
     }
 
-    /// How many messages went, and why.
+    /// The number of removed messages for each reason.
     pub fn gone(&self) -> impl Iterator<Item = (Gone, u64)> {
         self.gone.iter().map(|(why, times)| (*why, *times))
     }
 
-    /// How many markers were left where the last message of a subject had ended.
+    /// The number of subject delete markers that were stored.
     pub const fn markers(&self) -> u64 {
         self.markers
     }
 
-    /// Whether any message ends by itself before a moment.
+    /// Whether any message expires before this timestamp.
     pub fn ends_before(&self, moment: i64) -> bool {
         self.messages.values().filter_map(|held| self.expires(held)).any(|at| at < moment)
     }
@@ -171,7 +155,8 @@ impl Reference {
     /// Applies the next record of the log.
     pub fn apply(&mut self, record: &AppendEntry) {
         self.removals.clear();
-        // What a leader says of itself alone ends a batch, and what it says of its members does.
+        // A snapshot or a membership change abandons a batch, and so does a record without entries
+        // for the stream.
         let mut handed_over = false;
         for (kind, data) in &record.entries {
             match kind {
@@ -208,7 +193,7 @@ impl Reference {
             Some(253) => {
                 if let Ok(entry) = ConfigureStream::decode(data, &Limits::default()) {
                     self.config = entry.config;
-                    self.enforce_anew();
+                    self.enforce_all();
                 }
             }
             _ => {}
@@ -233,7 +218,7 @@ impl Reference {
         self.failed += left as u64;
     }
 
-    /// A message is stored, unless it was proposed for a place that is taken.
+    /// Stores a message, unless it was proposed for another position.
     fn take(&mut self, message: Option<StreamMessage>) {
         let Some(message) =
             message.filter(|message| message.sequence == self.last.plus(self.failed))
@@ -276,7 +261,7 @@ impl Reference {
         if let Some(Life::Until(end)) = life {
             self.ends.insert((end, sequence));
         }
-        let size = (subject.len() + header.len() + payload.len() + AROUND) as u64;
+        let size = (subject.len() + header.len() + payload.len() + MESSAGE_OVERHEAD) as u64;
         let id = records::message_id(header).unwrap_or_default();
         self.bytes += size;
         self.subjects.entry(subject.clone()).or_default().insert(sequence);
@@ -301,7 +286,8 @@ impl Reference {
         self.config.allow_msg_ttl && held.life == Some(Life::Forever)
     }
 
-    /// Removes what has ended by a moment. The stream's age ends messages one behind the other.
+    /// Removes the messages that have expired by `now`. `max_age` removes them in order of
+    /// sequence.
     fn end(&mut self, now: i64) {
         while let Some((end, sequence)) = self.ends.first().copied()
             && self.config.allow_msg_ttl
@@ -319,7 +305,7 @@ impl Reference {
         }
     }
 
-    /// Removes what there is no room for, behind a message on this subject.
+    /// Enforces the limits after a message on this subject.
     fn enforce(&mut self, subject: &Bytes) {
         let most = self.config.max_msgs_per_subject;
         while most > 0 && self.messages_of(subject) > most.unsigned_abs() {
@@ -329,7 +315,7 @@ impl Reference {
         self.enforce_totals();
     }
 
-    fn enforce_anew(&mut self) {
+    fn enforce_all(&mut self) {
         self.enforce_totals();
         let subjects: Vec<Bytes> = self.subjects.keys().cloned().collect();
         subjects.iter().for_each(|subject| self.enforce(subject));
@@ -363,7 +349,7 @@ impl Reference {
         meant.truncate(meant.len().saturating_sub(keep));
         meant.into_iter().for_each(|sequence| self.remove(sequence, Gone::Removed));
         if filter.is_empty() && before != u64::MAX {
-            // A purge beyond the end moves it.
+            // A purge beyond the last sequence advances it.
             self.last = self.last.max(Sequence::new(before).previous());
         }
     }
@@ -372,35 +358,19 @@ impl Reference {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use jetwake::ids::Term;
 
-    /// A record with these entries, all of them the machine's.
+    /// A record with these normal entries.
     fn record(entries: &[Vec<u8>]) -> AppendEntry {
-        AppendEntry {
-            leader: None,
-            term: Term::new(1),
-            commit: Index::ZERO,
-            previous_term: Term::ZERO,
-            previous_index: Index::ZERO,
-            entries: entries.iter().map(|data| (0, Bytes::from(data.clone()))).collect(),
-        }
+        AppendEntry::of(entries.iter().map(|data| (0, Bytes::from(data.clone()))).collect())
     }
 
-    /// A message as it is proposed behind `last`, taken at this second, whose header has these lines.
+    /// A message that is proposed after `last`, with a timestamp in seconds and these header lines.
     fn message(last: u64, second: i64, subject: &str, lines: &str) -> Vec<u8> {
         let header = format!("NATS/1.0\r\nNats-Msg-Id: m{}\r\n{lines}\r\n", last + 1);
-        let mut data = vec![4];
-        data.extend(last.to_le_bytes());
-        data.extend((second * SECOND).to_le_bytes());
-        for field in [subject, "", &header] {
-            data.extend((field.len() as u16).to_le_bytes());
-            data.extend(field.as_bytes());
-        }
-        data.extend([1, 0, 0, 0, b'x', 0]);
-        data
+        records::tests::encode_message(last, second * SECOND, subject, &header, b"x")
     }
 
-    /// What is left of messages that come one behind the other, each with its second, subject and lines.
+    /// The model after these messages, each given by its second, subject and header lines.
     pub(crate) fn left(config: StreamConfig, messages: &[(i64, &str, &str)]) -> Reference {
         let mut reference = Reference::new(config);
         for (last, (second, subject, lines)) in (0..).zip(messages) {
@@ -414,7 +384,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_oldest_give_way_of_the_stream_and_of_a_subject() {
+    fn limits_remove_the_oldest_messages_of_the_stream_and_of_a_subject() {
         let four = [(1, "s.1", ""), (1, "s.2", ""), (1, "s.1", ""), (1, "s.1", "")];
         let bound = |max_msgs, max_msgs_per_subject| StreamConfig {
             max_msgs,
@@ -430,7 +400,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_message_takes_with_it_what_has_ended_by_its_time() {
+    fn storing_a_message_removes_those_that_have_expired() {
         let all =
             [(1, "s.1", "Nats-TTL: never\r\n"), (1, "s.1", "Nats-TTL: 2s\r\n"), (1, "s.2", "")];
         let config =
@@ -444,7 +414,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn rollups_purges_and_deletes_take_what_they_name() {
+    fn rollups_purges_and_deletes_remove_the_selected_messages() {
         let lines = "Nats-Rollup: sub\r\n";
         let all =
             [(1, "s.1", ""), (1, "s.2", ""), (1, "s.1", lines), (1, "s.2", ""), (1, "s.2", "")];
@@ -471,7 +441,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_batch_counts_whole_or_not_at_all() {
+    fn a_batch_is_stored_completely_or_not_at_all() {
         let part = |op: u8, place: u8, last| {
             [&[op, 1, 0, b'b', place][..], &message(last, 1, "s.1", "")].concat()
         };
@@ -479,7 +449,7 @@ pub(crate) mod tests {
         reference.apply(&record(&[part(16, 1, 0), part(17, 2, 1)]));
         assert_eq!(sequences(&reference), [1, 2]);
         reference.apply(&record(&[part(16, 1, 2)]));
-        // What was left counts where the next is proposed.
+        // The abandoned message uses up a position.
         reference.apply(&record(&[message(2, 1, "s.1", ""), message(3, 1, "s.1", "")]));
         assert_eq!(sequences(&reference), [1, 2, 3]);
     }

@@ -1,4 +1,4 @@
-//! What a simulated cluster begins with.
+//! The initial settings of a simulated cluster.
 
 use jetwake::config::{Config, GroupConfig, GroupKind};
 use jetwake::ids::GroupName;
@@ -11,55 +11,54 @@ use crate::disk::DiskConditions;
 use crate::network::{Machine, NetworkConditions};
 use crate::story::Detail;
 
-/// What a simulated cluster begins with: every group has a member on every machine, or on the
-/// first few.
+/// The initial settings of a [`Cluster`](crate::Cluster). Every machine runs every group.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// How many machines there are; 64 at most.
+    /// The number of machines, from 1 to 64.
     pub machines: usize,
-    /// How many of the machines, the first ones, are members when the groups begin; the others
-    /// wait to be added.
+    /// The number of initial members, which are the first machines. The others wait to be added.
     pub founders: usize,
-    /// What each group's entries mean.
+    /// The kind of each group. A group's position is its id.
     pub groups: Vec<GroupKind>,
-    /// Every bound of the nodes.
+    /// The limits of every node.
     pub limits: Limits,
-    /// Every interval of the nodes.
+    /// The timers of every node.
     pub timers: Timers,
-    /// What links do to messages.
+    /// The network's latency and message loss.
     pub network: NetworkConditions,
-    /// How disks behave.
+    /// The disks' latency and failure rates.
     pub disk: DiskConditions,
-    /// How far the clocks of two machines are apart at most.
+    /// The maximum initial offset between two clocks.
     pub skew: Duration,
-    /// How many parts per million a clock runs too fast or too slow at most.
+    /// The maximum drift of a clock, in parts per million.
     pub drift: u32,
-    /// How late a deadline is handed in at most.
+    /// The maximum delay between a node's deadline and its wakeup.
     pub slack: Duration,
-    /// How long the machine of a plain group takes to apply a record, at most.
+    /// The maximum time that a plain group's state machine takes to apply a record.
     pub applying: Duration,
-    /// Whether it tells once of all that it applied meanwhile, and not of each record.
+    /// Whether that state machine reports its progress once for several records, instead of for
+    /// each.
     pub applied_together: bool,
-    /// How long every client waits at least between two messages.
+    /// The minimum interval between two requests of a client.
     pub client_interval: Duration,
-    /// How much of the story is told.
+    /// The detail of the event log.
     pub detail: Detail,
-    /// Whether a digest of every event and command is kept: to compare two runs.
+    /// Whether to compute a digest of all events and commands, for comparing two runs.
     pub digest: bool,
 }
 
 impl Setup {
-    /// One stream, `S` on `s.*`, on so many machines.
+    /// One stream, named `S` with the subjects `s.*`.
     pub fn stream(machines: usize) -> Self {
         Self::of(machines, vec![stream("S")])
     }
 
-    /// One plain group on so many machines.
+    /// One plain group.
     pub fn plain(machines: usize) -> Self {
         Self::of(machines, vec![GroupKind::Plain])
     }
 
-    /// These groups on so many machines.
+    /// These groups, with default limits and timers, and a network and disks without faults.
     pub fn of(machines: usize, groups: Vec<GroupKind>) -> Self {
         Self {
             machines,
@@ -92,7 +91,7 @@ impl Setup {
             .expect("letters, digits and dashes are one token")
     }
 
-    /// What the node of a machine is told before it starts.
+    /// The configuration of a machine's node.
     pub fn config(&self, machine: Machine, seed: u64) -> Config {
         let members: Vec<_> = (0..self.founders).map(|at| Machine(at).to_string()).collect();
         let group = |(place, kind): (usize, &GroupKind)| GroupConfig {
@@ -103,7 +102,8 @@ impl Setup {
         Config {
             name: machine.to_string(),
             domain: String::new(),
-            // The node mixes its name in again, which leaves the seed that the simulator drew.
+            // The node salts the seed with its name again, which restores the seed that the
+            // simulator drew.
             seed: Random::salt(seed, &machine.to_string()),
             limits: self.limits.clone(),
             timers: self.timers.clone(),
@@ -112,7 +112,7 @@ impl Setup {
     }
 }
 
-/// A stream that remembers message ids for longer than a simulation takes.
+/// A stream whose duplicate window is longer than any run.
 pub fn stream(name: &str) -> GroupKind {
     const DAY: i64 = 24 * 3600 * 1_000_000_000;
     GroupKind::Stream(StreamConfig {
@@ -123,5 +123,5 @@ pub fn stream(name: &str) -> GroupKind {
     })
 }
 
-/// What the clocks show, more or less, when a simulation begins: the first of January 2026.
+/// The approximate time on the clocks at the start of a run: 1 January 2026.
 pub const EPOCH: Time = Time::from_nanos(1_767_225_600_000_000_000);

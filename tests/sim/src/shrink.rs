@@ -1,8 +1,7 @@
-//! Makes a failing run smaller: fewer machines, one group, a shorter time, fewer faults, as long as
-//! the same rule is broken.
+//! Shrinks a failing run to fewer machines, one group, a shorter time and fewer faults, as long as
+//! it violates the same rule.
 //!
-//! A try is a whole run, so there is a bound on how many there are; what is found when the bound is
-//! reached is small enough.
+//! Each try is a whole run, so the number of tries is limited.
 
 use jetwake::time::{Duration, Time};
 
@@ -10,14 +9,13 @@ use crate::checkers::Violation;
 use crate::story::Detail;
 use crate::workload::{Groups, Options, Outcome, attempt};
 
-/// A smaller run that breaks the same rule.
+/// A smaller run that violates the same rule.
 #[derive(Clone, Debug)]
 pub struct Shrunk {
-    /// What it is made of.
     pub options: Options,
-    /// What came of it, with its record.
+    /// The result, with its event log.
     pub outcome: Outcome,
-    /// How many runs were tried.
+    /// The number of runs that were tried.
     pub tries: usize,
 }
 
@@ -26,17 +24,17 @@ struct Search<'a> {
     rule: &'static str,
     tries: usize,
     most: usize,
-    /// The best so far.
+    /// The smallest failing run so far.
     options: Options,
     outcome: Outcome,
 }
 
-/// Looks for a smaller run that breaks the rule that `outcome` broke, in at most so many tries.
+/// Searches for a smaller run that violates the same rule as `outcome`, in at most `most` tries.
 pub fn shrink(outcome: &Outcome, options: &Options, most: usize) -> Shrunk {
     shrink_with(outcome, options, most, &|options, detail| attempt(outcome.seed, options, detail))
 }
 
-/// Like [`shrink`], for the runs of one seed that `attempt` plays.
+/// Like [`shrink`], with a function that runs the seed.
 pub fn shrink_with(
     outcome: &Outcome,
     options: &Options,
@@ -52,14 +50,14 @@ pub fn shrink_with(
     search.shorter();
     search.fewer_strikes();
     search.shorter();
-    // Once more, to tell of it.
+    // One more run, to record the event log.
     let detail = Detail::from_environment(Detail::Events);
     let outcome = attempt(&search.options, detail);
     Shrunk { options: search.options, outcome, tries: search.tries }
 }
 
 impl Search<'_> {
-    /// Takes these options if the rule is broken with them too.
+    /// Adopts these options if they violate the rule too.
     fn try_with(&mut self, options: Options) -> bool {
         if self.tries >= self.most {
             return false;
@@ -92,14 +90,14 @@ impl Search<'_> {
         }
     }
 
-    /// Ends the faults when the rule is broken, or earlier.
+    /// Ends the faults at the time of the violation, or earlier.
     fn shorter(&mut self) {
         let broken = self.outcome.violations.first().map_or(Time::ZERO, |violation| violation.at);
         let time = broken.since(Time::ZERO) + Duration::from_millis(1);
         if time < self.options.time {
             self.try_with(Options { time, ..self.options.clone() });
         }
-        // What is broken at the end may need no more than the beginning.
+        // A violation in the final checks may need only the first faults.
         let two_seconds = Duration::from_secs(2);
         while self.options.time >= two_seconds {
             let time = self.options.time / 2;
@@ -109,7 +107,7 @@ impl Search<'_> {
         }
     }
 
-    /// Leaves out faults: halves first, then single ones.
+    /// Omits faults, in halves first and finally one by one.
     fn fewer_strikes(&mut self) {
         let mut strikes = self.outcome.strikes.clone();
         let mut piece = strikes.len();
@@ -119,7 +117,7 @@ impl Search<'_> {
                 let mut fewer = strikes.clone();
                 fewer.drain(from..(from + piece).min(strikes.len()));
                 if self.try_with(Options { strikes: Some(fewer), ..self.options.clone() }) {
-                    // The run may have ended before some of those that were allowed.
+                    // The run may have ended before some of the allowed faults.
                     strikes = self.outcome.strikes.clone();
                 } else {
                     from += piece;

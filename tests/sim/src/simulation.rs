@@ -53,7 +53,7 @@ pub struct Summary {
     pub runs: u64,
     /// The simulated time.
     pub simulated: Duration,
-    /// How often each thing happened: crashes, snapshots, successful requests and more.
+    /// The counts of crashes, snapshots, successful requests and more.
     pub coverage: Coverage,
 }
 
@@ -138,7 +138,7 @@ where
         for seed in seeds {
             let attempt = |options: &Options, detail| {
                 let replicas = |limits: &_| replicas::Checked::boxed(self, limits);
-                workload::attempt_with(seed, options, detail, Some(&replicas))
+                workload::attempt_with(seed, options, detail, Some(&replicas), None)
             };
             let outcome = attempt(&self.options, Detail::None);
             if !outcome.violations.is_empty() {

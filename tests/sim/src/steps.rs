@@ -1,7 +1,7 @@
-//! Single steps in the life of a cluster, for those who draw them one by one: a fuzzer, a property test.
+//! Single steps on a cluster, for fuzzers and property tests.
 //!
-//! A step that cannot be taken now (a restart of what runs, a cut between a machine and itself) does
-//! nothing, so that any list of steps is a life.
+//! A step that is impossible, such as restarting a running machine, does nothing. So every list of
+//! steps is valid.
 
 use std::collections::BTreeSet;
 
@@ -18,52 +18,43 @@ use crate::setup::Setup;
 use crate::story::Detail;
 use crate::workload::quick_timers;
 
-/// The group that the steps are about: a plain one.
+/// The plain group that the steps act on.
 pub const GROUP: GroupId = GroupId(0);
 
-/// Upstream's codes for what was not taken: nothing of it may ever happen.
+/// nats-server's error codes for a rejected proposal, which must never be applied.
 const NOT_LEADER: u64 = 10_009;
 const BUSY: u64 = 10_023;
 
-/// Something that happens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Time passes.
+    /// Advances time.
     Pass(Duration),
-    /// A client of a machine proposes an entry.
     Propose(Machine),
-    /// A client of the machine that leads, if one does, proposes an entry.
+    /// Proposes an entry at the leader, if there is one.
     ProposeToLeader,
-    /// A process dies.
     Crash(Machine),
-    /// A process dies after so many more commands, and comes back soon.
+    /// Crashes a process after this many more commands, and restarts it soon.
     CrashAfter(Machine, u32),
-    /// A process that is down starts.
     Restart(Machine),
-    /// A process gets nothing done.
     Pause(Machine),
-    /// A paused process goes on.
     Resume(Machine),
-    /// Messages from the first to the second are lost.
+    /// Cuts the link from the first machine to the second.
     Cut(Machine, Machine),
-    /// Messages to and from a machine are lost.
     Isolate(Machine),
-    /// Every link is whole.
+    /// Restores every link.
     Mend,
-    /// The leader is asked to hand over, to somebody or to whom it likes.
+    /// Transfers leadership to this machine, or to any.
     HandOver(Option<Machine>),
-    /// A machine takes a snapshot and shortens its log.
     Snapshot(Machine),
-    /// The next write of a machine's disk fails.
+    /// Fails the next log write of a machine.
     FailWrite(Machine),
-    /// A machine's disk takes this many times as long.
+    /// Multiplies the duration of a disk's operations.
     Slow(Machine, u32),
-    /// A machine's clock jumps ahead.
     JumpClock(Machine, Duration),
 }
 
 impl Step {
-    /// The step that two bytes mean in a cluster of so many machines; every pair means one.
+    /// Decodes a step from any two bytes.
     ///
     /// # Panics
     /// If there are no machines.
@@ -96,25 +87,23 @@ impl Step {
 /// An entry that a client proposed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
-    /// The number of the request.
     pub request: RequestId,
-    /// What stands before the first line end of the entry: no two are alike.
+    /// The first line of the entry, which is unique.
     pub id: Bytes,
-    /// The last record that a client knew to be committed when it was made.
+    /// The highest index that was acknowledged to any client before the proposal.
     pub behind: Index,
 }
 
-/// A cluster that lives step by step.
+/// A cluster that is driven by [`Step`]s.
 #[derive(Debug)]
 pub struct Life {
-    /// The cluster.
     pub cluster: Cluster,
     machines: usize,
     proposals: Vec<Proposal>,
 }
 
 impl Life {
-    /// A cluster of so many machines with one plain group, small caches and quick timers.
+    /// Creates a cluster with one plain group, small caches and short timers.
     pub fn begin(seed: u64, machines: usize) -> Self {
         let mut setup = Setup { timers: quick_timers(), ..Setup::plain(machines) };
         setup.detail = Detail::from_environment(Detail::Events);
@@ -127,17 +116,16 @@ impl Life {
         Self { cluster: Cluster::new(seed, setup), machines, proposals: Vec::new() }
     }
 
-    /// How many machines there are.
     pub const fn machines(&self) -> usize {
         self.machines
     }
 
-    /// Everything that was proposed, in order.
+    /// All proposals, in order.
     pub fn proposals(&self) -> &[Proposal] {
         &self.proposals
     }
 
-    /// Takes a step; whether every rule still holds.
+    /// Performs a step. Returns true if no rule is violated.
     pub fn take(&mut self, step: Step) -> bool {
         let cluster = &mut self.cluster;
         match step {
@@ -186,7 +174,7 @@ impl Life {
         self.proposals.push(Proposal { request, id, behind });
     }
 
-    /// The proposals that a client was told to be committed, with the record that they are in.
+    /// The acknowledged proposals, each with the index of its record.
     pub fn committed(&self) -> impl Iterator<Item = (&Proposal, Index)> {
         self.told().filter_map(|(proposal, told)| match told {
             Told::Committed(index) => Some((proposal, index)),
@@ -200,11 +188,11 @@ impl Life {
         })
     }
 
-    /// Ends every fault, waits until the cluster has come to rest, and compares it with a log that
-    /// knows neither leaders nor failures.
+    /// Ends every fault, lets the cluster settle, and compares it with a single log that has no
+    /// failures.
     ///
     /// # Errors
-    /// How the cluster differs from it.
+    /// A violation, or a difference from that log.
     pub fn end(&mut self) -> Result<(), String> {
         if !self.cluster.settle() {
             return Err(self.cluster.to_string());
@@ -224,7 +212,7 @@ impl Life {
     fn compare(&self, applied: &BTreeSet<Bytes>) -> Result<(), String> {
         let proposed: BTreeSet<_> = self.proposals.iter().map(|proposal| &proposal.id).collect();
         if let Some(id) = applied.iter().find(|id| !proposed.contains(id)) {
-            return Err(format!("has applied {id:?}, which nobody proposed"));
+            return Err(format!("has applied {id:?}, which was never proposed"));
         }
         for (Proposal { id, behind, .. }, told) in self.told() {
             match told {
@@ -237,7 +225,7 @@ impl Life {
                     ));
                 }
                 Told::Refused { code: NOT_LEADER | BUSY, .. } if applied.contains(id) => {
-                    return Err(format!("has applied {id:?}, which was not taken"));
+                    return Err(format!("has applied {id:?}, which was rejected"));
                 }
                 Told::Committed(_) | Told::Refused { .. } => {}
                 other => return Err(format!("has answered {other:?} to {id:?}")),

@@ -11,57 +11,55 @@ use jetwake::event::{Damage, LostMessages, StoreMark, StoredMessage};
 use jetwake::ids::{ByteCount, Sequence};
 use jetwake::memory::{self, Contents};
 
-/// A store, as it would be found if it was opened now.
+/// The contents of a store, and its corruption.
 #[derive(Clone, Debug, Default)]
 pub struct Store {
     pub(crate) data: memory::Store,
-    /// Runs of messages that cannot be read: the last of each, and whether it is known how many
-    /// there are.
+    /// The unreadable ranges by first sequence: the last sequence, and whether the number of
+    /// messages is known.
     lost: BTreeMap<Sequence, (Sequence, bool)>,
-    /// Whether all was lost and nothing was written since.
+    /// Whether the whole store was lost, and has not been cleared since.
     missing: bool,
-    /// Messages that were changed behind everybody's back, and what they became.
+    /// The falsified messages, with their new bytes.
     falsified: BTreeMap<Sequence, Bytes>,
 }
 
 impl Store {
-    /// How far it has got, if it was ever written.
     pub const fn mark(&self) -> Option<StoreMark> {
         self.data.mark
     }
 
-    /// Up to what nothing is taken out, if that was remembered.
+    /// The value of the last [`StoreChange::OnlyAdds`].
     pub fn only_adds(&self) -> Option<Bytes> {
         self.data.only_adds.clone()
     }
 
-    /// How the stream is, if its log said so.
+    /// The value of the last [`StoreChange::Configure`].
     pub fn configured(&self) -> Option<Bytes> {
         self.data.configured.clone()
     }
 
-    /// When the stream's schedules send, if that was remembered.
+    /// The value of the last [`StoreChange::Schedules`].
     pub fn schedules(&self) -> Option<Bytes> {
         self.data.schedules.clone()
     }
 
-    /// Every message, by sequence.
     pub const fn messages(&self) -> &BTreeMap<Sequence, Bytes> {
         &self.data.messages
     }
 
-    /// Whether all that was written can be read.
+    /// Whether everything that was written is readable.
     pub fn is_sound(&self) -> bool {
         let lost = self.lost.iter().any(|(first, (last, _))| self.count(*first, *last) > 0);
         !lost && !self.missing
     }
 
-    /// What a process that starts is told of the damage.
+    /// The damage that a starting process finds.
     pub fn damage(&self) -> Option<Damage> {
         self.missing.then(|| damage("the database was moved aside".into()))
     }
 
-    /// A run of so many messages cannot be read any more; whether there was one.
+    /// Makes up to `most` consecutive messages unreadable. Returns whether it did.
     pub fn lose_messages(&mut self, pick: u64, most: u64, counted: bool) -> bool {
         self.pick_range(pick, most)
             .is_some_and(|(first, last)| self.lose_range(first, last, counted))
@@ -90,7 +88,6 @@ impl Store {
         apart
     }
 
-    /// Everything is gone.
     pub fn lose_all(&mut self) {
         *self = Self { missing: true, ..Self::default() };
     }
@@ -99,7 +96,7 @@ impl Store {
         self.data.messages.range(first..=last).count() as u64
     }
 
-    /// The messages that a read which begins at `first` cannot give, if it cannot.
+    /// The lost messages at which a read from `first` fails, if it does.
     pub fn lost(&self, first: Sequence, last: Sequence) -> Option<LostMessages> {
         let (first, _) = self.data.messages.range(first..=last.max(first)).next()?;
         let (first, last, counted) = self.lost_around(*first)?;
@@ -113,7 +110,7 @@ impl Store {
         (sequence <= *last).then_some((*first, *last, *counted))
     }
 
-    /// How a change breaks the contract of commands, if it does.
+    /// Describes how a change violates the contract of commands, if it does.
     pub fn objection(&self, change: &StoreChange, mark: &StoreMark) -> Option<String> {
         self.data.check(change, mark).err()
     }
@@ -206,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_to_what_does_not_hold_together() {
+    fn rejects_inconsistent_changes() {
         let mut store = Store::default();
         store.apply(&messages(&[1, 2, 3]), &mark(5, 1, 3));
         let (sequence, block) = (Sequence::new(4), Bytes::from_static(&[4; 10]));

@@ -1,5 +1,5 @@
-//! The story of a run, in the form of those in `tests/stories`: what a script would command stands
-//! behind a `>`, and below it what happened then.
+//! Prints an event log in the format of `tests/stories`: each fault as a script command after `>`,
+//! and below it the events that follow.
 
 use std::fmt;
 
@@ -7,25 +7,26 @@ use jetwake::command::Role;
 use jetwake::time::Time;
 
 use crate::record::{Happening, Kind, Record};
-use crate::script::telling::Teller;
+use crate::script::formatter::LogFormatter;
+use crate::wording;
 
-/// How many lines of a story are printed; the oldest are left out.
+/// The maximum number of entries to print. The oldest are omitted.
 const LINES: usize = 3_000;
 
-/// How much is told.
+/// The detail of an event log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Detail {
-    /// Nothing: the fastest.
+    /// No log, which is fastest.
     None,
-    /// What happens to machines, who leads, what clients learn.
+    /// Faults, roles, snapshots and other reports of the nodes.
     #[default]
     Events,
-    /// Every message and every write too.
+    /// Also every message, write and request.
     Messages,
 }
 
 impl Detail {
-    /// What the environment asks for: `JETWAKE_STORY=messages` or `events`.
+    /// The detail that `JETWAKE_STORY` names (`messages`, `events` or `none`), or else `otherwise`.
     pub fn from_environment(otherwise: Self) -> Self {
         match std::env::var("JETWAKE_STORY").as_deref() {
             Ok("messages") => Self::Messages,
@@ -36,7 +37,6 @@ impl Detail {
     }
 }
 
-/// A record prints as its story.
 impl fmt::Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let skipped = self.happenings().len().saturating_sub(LINES);
@@ -46,9 +46,10 @@ impl fmt::Display for Record {
         }
         let mut groups = self.happenings().filter_map(|happening| happening.group);
         let several = groups.next().is_some_and(|first| groups.any(|group| group != first));
-        let mut teller = match several {
-            true => Teller::of_groups(self.machines),
-            false => Teller::new(self.machines),
+        let mut formatter = if several {
+            LogFormatter::of_groups(self.machines)
+        } else {
+            LogFormatter::new(self.machines)
         };
         let mut scene = Scene { at: Time::ZERO, commands: Vec::new(), happenings: Vec::new() };
         if left_out == 0 {
@@ -57,18 +58,18 @@ impl fmt::Display for Record {
         for happening in self.happenings().skip(skipped) {
             if let Some(command) = command(happening) {
                 if scene.at != happening.at {
-                    scene.tell(&mut teller, f)?;
+                    scene.format(&mut formatter, f)?;
                     scene.at = happening.at;
                 }
                 scene.commands.push(command);
             }
             scene.happenings.push(happening);
         }
-        scene.tell(&mut teller, f)
+        scene.format(&mut formatter, f)
     }
 }
 
-/// What is commanded in one moment, and what happens until the next command.
+/// The commands at one time, and the entries until the next command.
 struct Scene<'a> {
     at: Time,
     commands: Vec<String>,
@@ -76,18 +77,18 @@ struct Scene<'a> {
 }
 
 impl Scene<'_> {
-    /// Prints it, and forgets it.
-    fn tell(&mut self, teller: &mut Teller, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// Prints and clears the scene.
+    fn format(&mut self, formatter: &mut LogFormatter, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.commands.is_empty() {
             writeln!(f, "> {}", self.commands.join("; "))?;
         }
         self.commands.clear();
-        let lines = teller.tell(self.happenings.drain(..));
+        let lines = formatter.format(self.happenings.drain(..));
         lines.iter().try_for_each(|line| writeln!(f, "{line}"))
     }
 }
 
-/// What a script would say to have this happen; none of what follows from something else.
+/// The script command for an entry, or `None` if the entry is only a consequence.
 fn command(happening: &Happening) -> Option<String> {
     let of = happening.machine.map_or(String::new(), |machine| format!(" {machine}"));
     Some(match &happening.kind {
@@ -116,12 +117,12 @@ impl fmt::Display for Kind {
                 "crashes, and loses {lost_writes} log writes and {lost_stores} store writes"
             ),
             Self::Paused => f.write_str("is paused"),
-            Self::Resumed => f.write_str("goes on"),
+            Self::Resumed => f.write_str("resumes"),
             Self::Cut { to } => write!(f, "can no longer send to {to}"),
             Self::Clogged { to, lasts } => write!(f, "has a clogged link to {to} for {lasts:?}"),
-            Self::Mended => f.write_str("every link is mended"),
+            Self::Mended => f.write_str("every link is restored"),
             Self::ClockJumped { by } => write!(f, "has a clock that jumps ahead by {by:?}"),
-            Self::DiskFailed(why) => write!(f, "is told that its disk failed: {why}"),
+            Self::DiskFailed(why) => write!(f, "gets a disk failure: {why}"),
             Self::Reach { other, reaches: true } => write!(f, "reaches {other}"),
             Self::Reach { other, .. } => write!(f, "no longer reaches {other}"),
             Self::HandsOver { to: Some(to) } => write!(f, "is asked to hand over to {to}"),
@@ -134,22 +135,21 @@ impl fmt::Display for Kind {
             Self::Role { role, term, leader } => {
                 match leader {
                     Some(leader) => write!(f, "follows {leader}")?,
-                    None => f.write_str("follows nobody")?,
+                    None => f.write_str("knows no leader")?,
                 }
                 let observer = if *role == Role::Observer { " as an observer" } else { "" };
                 write!(f, " in term {term}{observer}")
             }
             Self::Members { members, committed } => {
-                let names: Vec<_> = members.iter().map(ToString::to_string).collect();
                 let so = if *committed { "" } else { ", not committed" };
-                write!(f, "members: {}{so}", names.join(" "))
+                write!(f, "members: {}{so}", wording::machines(members))
             }
             Self::Catchup(phase) => write!(f, "catchup: {phase}"),
             Self::Snapshot { index, installed: true } => {
                 write!(f, "installs a snapshot of {index}")
             }
             Self::Snapshot { index, .. } => write!(f, "takes a snapshot of {index}"),
-            Self::StoodAside(why) => write!(f, "stands aside: {why}"),
+            Self::StoodAside(why) => write!(f, "halts: {why}"),
             Self::Wrote(what) => write!(f, "writes {what}"),
             Self::Durable(what) => write!(f, "has {what} on disk"),
             Self::Committed(index) => write!(f, "commits {index}"),
@@ -157,7 +157,7 @@ impl fmt::Display for Kind {
             Self::Asked(what) => write!(f, "is asked: {what}"),
             Self::Answered { asked, answer } => write!(f, "answers {asked}: {answer}"),
             Self::Missed { from, said, why } => {
-                write!(f, "does not hear {from}, {why}: {}", said.words)
+                write!(f, "misses a message from {from}, {why}: {}", said.words)
             }
             Self::Sent { to, said, arrivals } => {
                 let copies = match arrivals.len() {
@@ -185,7 +185,7 @@ mod tests {
     use jetwake::time::Time;
 
     #[test]
-    fn a_line_says_when_who_and_what_and_old_ones_are_counted() {
+    fn a_line_has_time_machine_and_event_and_omitted_lines_are_counted() {
         let mut record = Record::new(3, Detail::Events, 2);
         let happening = |at, kind| Happening {
             at: Time::from_nanos(at),
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_told_as_a_script_commands_them() {
+    fn faults_are_printed_as_script_commands() {
         let mut record = Record::new(2, Detail::Events, 100);
         let mut add = |millis: u64, machine: Option<usize>, group: Option<u32>, kind| {
             let at = Time::from_nanos(millis * 1_000_000);

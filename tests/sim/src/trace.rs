@@ -1,4 +1,4 @@
-//! A digest of everything that went into the nodes and came out of them.
+//! A digest of all events and commands of the nodes.
 
 use core::hash::Hasher;
 
@@ -23,13 +23,11 @@ impl TraceDigest {
         buffer.clear();
         buffer.extend(at.as_nanos().to_le_bytes());
         buffer.extend((machine.0 as u32).to_le_bytes());
-        // Events and commands are plain data, and a vector takes all that is written to it.
         let buffer = postcard::to_extend(what, buffer).expect("plain data has a postcard form");
         self.hasher.write(&buffer);
         self.buffer = buffer;
     }
 
-    /// The digest so far.
     pub fn value(&self) -> u64 {
         self.hasher.finish()
     }

@@ -1,13 +1,14 @@
-//! What goes over the network and to disk, in words that a reader of the Raft paper knows.
+//! Describes messages and disk writes in the terms of the Raft paper.
 //!
-//! `5@2` is the record at place 5 of a log, of term 2. Peer ids stand as they are: who knows the
-//! machines puts their names in.
+//! `5@2` is the record with index 5 and term 2. Peer ids are printed as they are, and the cluster
+//! replaces them by machine names.
 
+use std::any::Any;
 use std::fmt::Write;
 
 use bytes::Bytes;
-use jetwake::command::{LogChange, Report, StoreChange};
-use jetwake::event::{Request, Standing, StoreMark};
+use jetwake::command::{LogChange, Report, Role, StoreChange};
+use jetwake::event::{RecoveryStatus, Request, StoreMark};
 use jetwake::ids::{Index, PeerId, Sequence, Term};
 use jetwake::limits::Limits;
 use jetwake::subject::{Kind as SubjectKind, Subject};
@@ -19,47 +20,39 @@ use jetwake::wire::{
 
 use crate::client::Told;
 use crate::deliveries::Delivery;
+use crate::network::Machine;
 use crate::records;
 
-/// How many entries of a record are told one by one.
+/// The maximum number of a record's entries to describe.
 const ENTRIES: usize = 4;
-/// How many bytes of a text are told.
+/// The maximum number of bytes of a text to show.
 const TEXT: usize = 24;
 
-/// What kind of message it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MessageKind {
-    /// A candidate asks for votes.
     VoteRequest,
-    /// An answer to a candidate.
     Vote,
-    /// A leader hands out records.
     Append,
-    /// A leader is heard, and says how far it is.
     Heartbeat,
-    /// A follower says what it has, or why it does not take a record.
+    /// An append response.
     Answer,
     /// Records or a snapshot for a follower that lags.
     LogCatchup,
-    /// A catchup of a stream: requests, messages, acks.
+    /// A request, message or ack of a stream catchup.
     StreamCatchup,
-    /// Anything else.
     Other,
 }
 
-/// What a message says.
+/// The description of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Said {
-    /// What kind of message it is.
     pub kind: MessageKind,
-    /// Its term, if it has one.
     pub term: Option<Term>,
-    /// In words.
     pub words: String,
 }
 
-/// Reads a message. `asks` if it names an inbox for an answer; `heard_in` is the term of who gets
-/// it, as far as that is known.
+/// Describes a message. `asks` says whether it has a reply subject. `heard_in` is the receiver's
+/// term, if known.
 pub fn message(subject: &Subject, payload: &Bytes, asks: bool, heard_in: Option<Term>) -> Said {
     let said = match SubjectKind::borrowed(subject) {
         Some(SubjectKind::AppendEntry(_)) => append_entry(payload),
@@ -102,7 +95,7 @@ fn append_entry(payload: &Bytes) -> Option<Said> {
         let words = format!("heartbeat: the log ends at {before}, commit {commit}");
         return said(MessageKind::Heartbeat, term, words);
     }
-    let words = format!("append {} behind {before}, commit {commit}", record_of(&entry));
+    let words = format!("append {} after {before}, commit {commit}", record_of(&entry));
     said(MessageKind::Append, term, words)
 }
 
@@ -127,7 +120,7 @@ fn transfer(payload: &Bytes) -> Option<Said> {
         TransferMessage::Offer { part } => {
             format!("catchup: offers {file}, {length} bytes in parts of {part}")
         }
-        TransferMessage::Ask { bytes: 0, .. } => format!("is at work on {file}"),
+        TransferMessage::Ask { bytes: 0, .. } => format!("is still receiving {file}"),
         TransferMessage::Ask { offset, bytes } => {
             format!("asks for bytes {offset} to {} of {file}", offset + bytes)
         }
@@ -187,28 +180,28 @@ fn comparison(payload: &Bytes) -> Option<Said> {
     let Comparison { first, last, says, .. } = Comparison::decode(payload).ok()?;
     let words = match says {
         ComparisonMessage::Asks { applied } => {
-            format!("asks what messages {first}..{last} come to, as of {applied}")
+            format!("requests the digest of messages {first}..{last}, as of {applied}")
         }
         ComparisonMessage::Has { digest, applied } => {
             let RangeDigest { messages, sum } = digest;
-            format!("{messages} in {first}..{last} come to {sum:016x}, as of {applied}")
+            format!("{messages} in {first}..{last} have the digest {sum:016x}, as of {applied}")
         }
         ComparisonMessage::Differs { .. } => {
-            format!("has others in {first}..{last} than most have")
+            format!("reports that {first}..{last} differ from the majority")
         }
     };
     Some(Said { kind: MessageKind::Other, term: None, words })
 }
 
-/// The first byte of a state by which members of our own kind end a catchup.
+/// The first byte of the state with which a jetwake node ends a catchup.
 const STATE: u8 = 0xff;
 
 fn sync_message(payload: &Bytes) -> Option<Said> {
     if payload.is_empty() {
-        return Some(stream_catchup("catchup: that is all".into()));
+        return Some(stream_catchup("catchup: the end".into()));
     }
     if payload.first() == Some(&STATE) {
-        return Some(stream_catchup("catchup: that is all, and its state".into()));
+        return Some(stream_catchup("catchup: the end, with the stream's state".into()));
     }
     let words = match StreamOp::decode(payload, &Limits::default()).ok()? {
         StreamOp::Message(message) if message.is_skip() => {
@@ -231,16 +224,36 @@ fn sync_ack(bytes: Option<u64>, payload: &Bytes) -> Said {
     stream_catchup(if payload.is_empty() {
         format!("ack {} bytes of the catchup", bytes.unwrap_or(0))
     } else {
-        format!("gives the catchup up: {}", String::from_utf8_lossy(payload))
+        format!("abandons the catchup: {}", String::from_utf8_lossy(payload))
     })
 }
 
-/// A place in a log and its term.
+pub(crate) const fn role(role: Role) -> &'static str {
+    match role {
+        Role::Leader => "leader",
+        Role::Candidate => "candidate",
+        Role::Follower => "follower",
+        Role::Observer => "observer",
+    }
+}
+
+/// The names of machines, separated by spaces.
+pub(crate) fn machines(machines: &[Machine]) -> String {
+    machines.iter().map(Machine::to_string).collect::<Vec<_>>().join(" ")
+}
+
+/// The message of a caught panic.
+pub(crate) fn panic(panic: &(dyn Any + Send)) -> String {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic").to_string()
+}
+
+/// Formats an index and its term.
 pub fn position(index: Index, term: Term) -> String {
     if index == Index::ZERO { "0".into() } else { format!("{index}@{term}") }
 }
 
-/// A record that stands behind the one it names: its place and what is in it.
+/// Describes the position and the entries of an append entry's record.
 fn record_of(entry: &AppendEntry) -> String {
     let place = position(entry.previous_index.next(), entry.term);
     format!("{place} {}", entries(entry))
@@ -260,7 +273,7 @@ fn entries(record: &AppendEntry) -> String {
 fn one_entry(entry: &Entry) -> String {
     let peer = || match entry.data[..].try_into().ok().and_then(PeerId::from_wire) {
         Some(peer) => peer.to_string(),
-        None => "nobody".into(),
+        None => "an invalid peer".into(),
     };
     match entry.kind {
         EntryKind::Normal => normal_entry(&entry.data),
@@ -290,12 +303,12 @@ fn normal_entry(data: &Bytes) -> String {
         }
         Ok(StreamOp::Delete(delete)) => format!("delete message {}", delete.sequence),
         Ok(StreamOp::Purge(_)) => "purge".into(),
-        Ok(StreamOp::Configure(_)) => "be otherwise from here on".into(),
+        Ok(StreamOp::Configure(_)) => "a new configuration".into(),
         _ => text(data),
     }
 }
 
-/// What a client wrote, in quotes, and short: the first line alone.
+/// Quotes the start of the first line of a payload.
 pub fn text(bytes: &[u8]) -> String {
     let bytes = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
     match bytes.get(..TEXT) {
@@ -304,7 +317,7 @@ pub fn text(bytes: &[u8]) -> String {
     }
 }
 
-/// A record as it stands in a log.
+/// Describes a record in a log.
 pub fn record(index: Index, record: &Bytes) -> String {
     match AppendEntry::decode(record) {
         Ok(entry) => format!("{} {}", position(index, entry.term), entries(&entry)),
@@ -312,13 +325,13 @@ pub fn record(index: Index, record: &Bytes) -> String {
     }
 }
 
-/// A change of a log that a machine asks for: what it "writes".
+/// Describes a log change, as the object of "writes".
 pub fn log_change(change: &LogChange) -> String {
     match change {
         LogChange::Append { index, record: bytes } => record(*index, bytes),
         LogChange::Truncate { last } => format!("a truncation: the log ends at {last}"),
-        LogChange::Compact { through } => format!("a compaction: the log begins behind {through}"),
-        LogChange::Reset { last } => format!("a reset: the log is empty, and begins behind {last}"),
+        LogChange::Compact { through } => format!("a compaction: the log starts after {through}"),
+        LogChange::Reset { last } => format!("a reset: the log is empty, and starts after {last}"),
         LogChange::TermAndVote(written) => match written.vote {
             Some(vote) => format!("term {}, vote for {vote}", written.term),
             None => format!("term {}, no vote", written.term),
@@ -327,19 +340,21 @@ pub fn log_change(change: &LogChange) -> String {
             format!("a snapshot through {}", position(*index, *term))
         }
         LogChange::SnapshotPart { offset, part } => {
-            format!("a part of a snapshot: {} bytes behind {offset}", part.len())
+            format!("a part of a snapshot: {} bytes at offset {offset}", part.len())
         }
         LogChange::PlaceSnapshot { index, term, length } => {
             format!("a snapshot through {}, of {length} bytes", position(*index, *term))
         }
-        LogChange::DropSnapshotParts => "that it forgets the parts of a snapshot".into(),
-        LogChange::Standing(Standing::Whole) => "that it has all that it promised".into(),
-        LogChange::Standing(Standing::Impaired(impairment)) => format!("that it {impairment}"),
+        LogChange::DropSnapshotParts => "a removal of the snapshot's parts".into(),
+        LogChange::Standing(RecoveryStatus::Whole) => "that it is intact".into(),
+        LogChange::Standing(RecoveryStatus::Impaired(impairment)) => {
+            format!("that it {impairment}")
+        }
         other => format!("{other:?}"),
     }
 }
 
-/// A change of a log that is on disk, in short.
+/// Describes a durable log change briefly.
 pub fn durable(change: &LogChange) -> String {
     match change {
         LogChange::Append { index, .. } => format!("{index}"),
@@ -353,50 +368,48 @@ pub fn durable(change: &LogChange) -> String {
         LogChange::Snapshot { index, .. } | LogChange::PlaceSnapshot { index, .. } => {
             format!("the snapshot through {index}")
         }
-        LogChange::SnapshotPart { offset, .. } => format!("the part behind byte {offset}"),
-        LogChange::DropSnapshotParts => "that no parts are left".into(),
-        LogChange::Standing(_) => "how it stands".into(),
+        LogChange::SnapshotPart { offset, .. } => format!("the part at offset {offset}"),
+        LogChange::DropSnapshotParts => "the removal of the parts".into(),
+        LogChange::Standing(_) => "its recovery state".into(),
         other => format!("{other:?}"),
     }
 }
 
-/// What happens to a stream's store; nothing if only its mark moves.
+/// Describes a store change, or returns `None` if it only moves the mark.
 pub fn store_change(change: &StoreChange, mark: &StoreMark) -> Option<String> {
     match change {
         StoreChange::Messages { block, places } => {
             let told = places.iter().map(|place| {
-                let start = place.offset as usize;
-                let bytes = block.get(start..start + place.length as usize).unwrap_or_default();
-                let message = records::stream_message(&Bytes::copy_from_slice(bytes));
+                let message =
+                    records::at_place(block, place).and_then(|it| records::stream_message(&it));
                 let body = message.map_or("?".into(), |message| text(&message.payload));
                 format!("{} {body}", place.sequence)
             });
             Some(format!("stores {}", told.collect::<Vec<_>>().join(", ")))
         }
         StoreChange::Remove(ranges) => {
-            let range = |(first, last): &(Sequence, Sequence)| match first == last {
-                true => first.to_string(),
-                false => format!("{first}..{last}"),
+            let range = |(first, last): &(Sequence, Sequence)| {
+                if first == last { first.to_string() } else { format!("{first}..{last}") }
             };
             let ranges: Vec<_> = ranges.iter().map(range).collect();
             Some(format!("removes {}, and begins at {}", ranges.join(", "), mark.first))
         }
         StoreChange::Clear => Some("removes every message".into()),
         StoreChange::OnlyAdds(state) if CatchupState::is_one(state) => {
-            Some("only adds, for what is gone is behind".into())
+            Some("stores the state with which its catchup ended".into())
         }
-        StoreChange::OnlyAdds(_) => Some("remembers the snapshot that it lacks messages of".into()),
-        StoreChange::Configure(_) => Some("remembers how the stream is".into()),
-        StoreChange::Schedules(_) => Some("remembers when its schedules send".into()),
+        StoreChange::OnlyAdds(_) => Some("stores the snapshot that it is catching up to".into()),
+        StoreChange::Configure(_) => Some("stores the stream's configuration".into()),
+        StoreChange::Schedules(_) => Some("stores the state of its schedules".into()),
         StoreChange::Mend(mend) => {
             let (first, last, came) = (mend.first, mend.last, mend.places.len());
-            Some(format!("mends messages {first}..{last}, of which {came} came"))
+            Some(format!("repairs {first}..{last} with {came} messages"))
         }
         _ => None,
     }
 }
 
-/// What a node says of itself, where that is told in no other way.
+/// Describes a report that has no [`Kind`](crate::record::Kind) of its own.
 pub fn report(report: &Report) -> String {
     match report {
         Report::Opened { covered: Index::ZERO, last: Index::ZERO } => "reads an empty disk".into(),
@@ -423,11 +436,10 @@ pub fn report(report: &Report) -> String {
     }
 }
 
-/// What a client asks.
+/// Describes a client's request.
 pub fn request(request: &Request) -> String {
-    let filter = |filter: &Bytes| match filter.is_empty() {
-        true => String::new(),
-        false => format!(" {}", filter.escape_ascii()),
+    let filter = |filter: &Bytes| {
+        if filter.is_empty() { String::new() } else { format!(" {}", filter.escape_ascii()) }
     };
     match request {
         Request::Publish { payload, .. } => format!("publish {}", text(payload)),
@@ -444,7 +456,7 @@ pub fn request(request: &Request) -> String {
     }
 }
 
-/// What a client is told.
+/// Describes a response.
 pub fn told(told: &Told) -> String {
     match told {
         Told::Acknowledged { sequence, duplicate: true } => {
@@ -457,7 +469,7 @@ pub fn told(told: &Told) -> String {
         Told::Kept => "kept".into(),
         Told::Delivered(delivery) => {
             let Delivery { number, message, count, .. } = delivery;
-            format!("delivery {number}, of message {message} for the time {count}")
+            format!("delivery {number}, of message {message}, attempt {count}")
         }
         Told::Messages { messages, .. } => format!("{} messages", messages.len()),
         Told::Gibberish(text) => text.replace('\\', ""),

@@ -1,4 +1,4 @@
-//! One run from one seed: a cluster under load, faults, healing, and what was found.
+//! One run from one seed: a cluster under load, the faults, and the final checks.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -25,12 +25,13 @@ use crate::network::NetworkConditions;
 use crate::record::Record;
 use crate::setup::{Setup, stream};
 use crate::story::Detail;
+use crate::wording;
 
-/// What is drawn for bounds leaves all else that a seed draws as it is.
+/// Separates the random numbers of stream limits from all others of a seed.
 const BOUNDS: u64 = 0x62_6f_75_6e_64_73;
-/// Whether a run has a meta group leaves the others as they are.
+/// Separates the choice of runs with a meta group from all other random numbers of a seed.
 const META: u64 = 0x6d_65_74_61;
-/// How many of the mixed runs have one.
+/// The share of the mixed runs that have a meta group.
 const WITH_META: PerMillion = 50_000;
 
 /// Separates the choice of JetStream runs from all other random numbers of a seed.
@@ -45,42 +46,39 @@ const READS: u64 = 0x72_65_61_64_73;
 /// The share of runs with linearizable reads. Their heartbeats would hide bugs that need a quiet group.
 const WITH_READS: PerMillion = 250_000;
 
-/// What a run is made of.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// How many machines; zero to let the seed choose among 1 to 5.
+    /// The number of machines. With zero, the seed draws one to five.
     pub machines: usize,
-    /// How long the faults last.
+    /// The simulated time for which faults are injected.
     pub time: Duration,
-    /// Which kinds of fault may come.
+    /// The kinds of fault that the seed draws from.
     pub faults: Vec<Fault>,
-    /// Which of the faults happen, by their numbers; all if none.
+    /// The numbers of the faults to inject, or `None` for all.
     pub strikes: Option<Vec<usize>>,
-    /// Which groups there are.
     pub groups: Groups,
-    /// Whether a digest of every event and command is kept, which takes a third of the time.
+    /// Whether to compute a digest of all events and commands, which takes a third of the time.
     pub digest: bool,
-    /// The defect that is planted.
+    /// The injected bug.
     #[cfg(feature = "canaries")]
     pub canary: Option<jetwake::canary::Canary>,
 }
 
-/// Which groups a run has.
+/// The groups of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Groups {
-    /// One plain group.
     Plain,
-    /// One stream.
     Stream,
-    /// One to four, plain ones and streams, as the seed draws them; in one of twenty runs a meta group,
-    /// and in one of five JetStream clients.
+    /// One to four plain groups or streams. One run in twenty has a meta group instead, and one in
+    /// five has JetStream clients.
     Mixed,
-    /// A meta group, and streams and consumers that come and go.
+    /// A meta group that creates and removes streams and consumers.
     Meta,
 }
 
 impl Groups {
-    /// Which of the kinds that were asked for a seed has.
+    /// Turns `Mixed` into `Meta` for some seeds.
     fn of_seed(self, seed: u64) -> Self {
         let meta = self == Self::Mixed && Dice::new(seed ^ META).chance(WITH_META);
         if meta { Self::Meta } else { self }
@@ -117,32 +115,28 @@ impl Default for Options {
     }
 }
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// The seed that it follows from.
     pub seed: u64,
-    /// How many events the nodes were handed.
+    /// The number of events that the nodes handled.
     pub events: u64,
-    /// How much time passed in the simulation.
+    /// The simulated time.
     pub simulated: Duration,
-    /// What was broken.
     pub violations: Vec<Violation>,
-    /// What happened how often.
     pub coverage: Coverage,
-    /// The digest of every event and command, if it was kept.
+    /// The digest of all events and commands. Requires [`Options::digest`].
     pub trace: u64,
-    /// How many machines there were.
     pub machines: usize,
-    /// The faults that struck, by their numbers.
+    /// The numbers of the injected faults.
     pub strikes: Vec<usize>,
-    /// What happened, if it was told.
+    /// The event log, in the requested detail.
     pub record: Record,
-    /// How it went, if something was broken.
+    /// The event log as text, if a rule was violated.
     pub story: String,
 }
 
-/// Runs a seed; if something is broken, once more to tell the story of it.
+/// Runs a seed. If it violates a rule, runs it again to record the event log.
 pub fn run(seed: u64, options: &Options) -> Outcome {
     let outcome = attempt(seed, options, Detail::None);
     if outcome.violations.is_empty() {
@@ -151,7 +145,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     attempt(seed, options, Detail::from_environment(Detail::Events))
 }
 
-/// Runs a seed once, telling this much.
+/// Runs a seed once, with an event log of this detail.
 pub fn attempt(seed: u64, options: &Options, detail: Detail) -> Outcome {
     attempt_on(seed, options, detail, None)
 }
@@ -166,23 +160,14 @@ pub fn attempt_on(
     if options.groups.has_jetstream(seed) {
         return attempt_jetstream_on(seed, options, detail, engine);
     }
-    attempt_groups(seed, &options.for_engine(engine), detail, None, engine)
+    attempt_with(seed, &options.for_engine(engine), detail, None, engine)
 }
 
 /// Creates an application's state machines for nodes with these limits.
 type NewReplicas<'a> = &'a dyn Fn(&Limits) -> Box<dyn Replicas>;
 
-/// Like [`attempt`]. An application replaces the simulator's own state machine and clients.
+/// Like [`attempt_on`]. An application replaces the simulator's own state machine and clients.
 pub(crate) fn attempt_with(
-    seed: u64,
-    options: &Options,
-    detail: Detail,
-    application: Option<NewReplicas<'_>>,
-) -> Outcome {
-    attempt_groups(seed, options, detail, application, None)
-}
-
-fn attempt_groups(
     seed: u64,
     options: &Options,
     detail: Detail,
@@ -205,11 +190,11 @@ fn attempt_groups(
         setup.timers = quick_timers();
         setup.limits.log_before_snapshot = ByteCount::new(250 << apart.below(6));
     }
-    spare_long_runs(&mut setup, options.time);
+    limit_long_runs(&mut setup, options.time);
     (setup.detail, setup.digest) = (detail, options.digest);
     let mut plan = FaultPlan::drawn(&kinds, &setup, &mut dice);
     if plan.leaves_behind(&kinds, &mut Dice::new(seed.rotate_left(16))) {
-        // What is applied waits for each message that a slow store takes.
+        // Applying then waits for the slow store after every message.
         setup.limits.store_in_flight = ByteCount::new(1);
     }
     // An application has a driver of its own, which need not send any of the optional events.
@@ -255,7 +240,7 @@ pub fn attempt_jetstream_on(
     draw_losses(&mut setup, &mut dice);
     draw_meta(&mut setup, options);
     draw_comparisons(&mut setup, &mut dice);
-    spare_long_runs(&mut setup, options.time);
+    limit_long_runs(&mut setup, options.time);
     (setup.detail, setup.digest) = (detail, options.digest);
     let mut plan = FaultPlan::drawn(&options.faults, &setup, &mut dice);
     // It displaces most other faults, so fewer runs have it than elsewhere.
@@ -275,7 +260,11 @@ fn finish(seed: u64, mut cluster: Cluster, mut plan: FaultPlan, options: &Option
     let mut violations = cluster.violations().to_vec();
     if let Some(panic) = died {
         let at = cluster.now();
-        violations.push(Violation { at, rule: "nothing panics", what: words(panic.as_ref()) });
+        violations.push(Violation {
+            at,
+            rule: "nothing panics",
+            what: wording::panic(panic.as_ref()),
+        });
     }
     Outcome {
         seed,
@@ -308,11 +297,6 @@ fn play(cluster: &mut Cluster, plan: &mut FaultPlan, options: &Options, strikes:
     }
 }
 
-fn words(panic: &(dyn std::any::Any + Send)) -> String {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic").to_string()
-}
-
 fn draw_setup(options: &Options, dice: &mut Dice) -> Setup {
     let drawn = [1, 2, 3, 3, 3, 4, 5][dice.place(7)];
     let machines = if options.machines == 0 { drawn } else { options.machines };
@@ -322,7 +306,6 @@ fn draw_setup(options: &Options, dice: &mut Dice) -> Setup {
         Groups::Mixed | Groups::Meta => draw_groups(dice),
     };
     let mut setup = Setup::of(machines, groups);
-    // Some machines may wait to be added.
     if dice.chance(200_000) {
         setup.founders = 1 + dice.place(machines);
     }
@@ -343,9 +326,12 @@ fn draw_setup(options: &Options, dice: &mut Dice) -> Setup {
 
 fn draw_groups(dice: &mut Dice) -> Vec<GroupKind> {
     let count = [1, 1, 2, 4][dice.place(4)];
-    let group = |place| match dice.chance(300_000) {
-        true => GroupKind::Plain,
-        false => draw_stream(&format!("S{place}"), dice),
+    let group = |place| {
+        if dice.chance(300_000) {
+            GroupKind::Plain
+        } else {
+            draw_stream(&format!("S{place}"), dice)
+        }
     };
     (0..count).map(group).collect()
 }
@@ -355,7 +341,7 @@ fn draw_stream(name: &str, dice: &mut Dice) -> GroupKind {
     GroupKind::Stream(StreamConfig { allow_atomic: dice.chance(700_000), ..config })
 }
 
-/// Some runs have a consumer, too.
+/// Adds a consumer to some mixed runs.
 fn draw_consumer(setup: &mut Setup, options: &Options, dice: &mut Dice) {
     let config = ConsumerConfig {
         durable_name: "d".into(),
@@ -369,8 +355,9 @@ fn draw_consumer(setup: &mut Setup, options: &Options, dice: &mut Dice) {
     }
 }
 
-/// Runs of a meta group have nothing else; which faults may come then. Whoever is to be a member is the
-/// meta group's affair, and only members of streams that are there from the start are left behind.
+/// Replaces the groups by a meta group if the options ask for one, and returns the applicable
+/// faults. The meta group decides the members itself, and [`Fault::LeftBehind`] needs a configured
+/// stream.
 fn draw_meta(setup: &mut Setup, options: &Options) -> Vec<Fault> {
     if options.groups != Groups::Meta {
         return options.faults.clone();
@@ -381,7 +368,7 @@ fn draw_meta(setup: &mut Setup, options: &Options) -> Vec<Fault> {
     kinds.filter(|kind| !matches!(kind, Fault::Members | Fault::LeftBehind)).collect()
 }
 
-/// Whoever creates, changes and removes streams.
+/// Draws a client that creates, updates and deletes streams.
 fn draw_administrator(
     cluster: &Cluster,
     group: GroupId,
@@ -406,8 +393,8 @@ pub(crate) fn draw_deliveries(dice: &mut Dice) -> DeliveryPlan {
     }
 }
 
-/// Some networks lose and mix up a few messages all the time, not only while the weather is bad: what
-/// takes long, or comes when a fault is over, meets that too.
+/// Makes some networks drop, duplicate and reorder a few messages all the time, so that this also
+/// affects long operations and the recovery after a fault.
 fn draw_losses(setup: &mut Setup, dice: &mut Dice) {
     let mut up_to = |most| dice.below(most) as PerMillion;
     let (drops, doubles, overtaken) = (up_to(30_000), up_to(10_000), up_to(150_000));
@@ -416,8 +403,8 @@ fn draw_losses(setup: &mut Setup, dice: &mut Dice) {
     }
 }
 
-/// One or two clients for each group. Some streams are written to by batches alone, so that nothing
-/// parts what one leader left half done from what the next one begins with.
+/// Adds one or two clients for each group. Some streams get only batches, so that a batch which one
+/// leader left incomplete is directly followed by the next leader's.
 fn add_clients(
     cluster: &mut Cluster,
     resizes: bool,
@@ -449,12 +436,11 @@ fn add_clients(
     }
 }
 
-/// How all clients of a stream publish that is written to by batches alone.
+/// The settings of the clients of a stream that gets only batches.
 #[derive(Clone, Copy)]
 struct OnlyBatches {
     most: u64,
-    /// Whether they await an answer before they send anything else; who is not answered sends the same
-    /// batch again.
+    /// Whether a client waits for each response, and sends the same batch again after a timeout.
     awaits: bool,
 }
 
@@ -464,7 +450,7 @@ impl OnlyBatches {
         only.then_some(Self { most, awaits })
     }
 
-    /// A client that does as they do, if a leader takes such batches.
+    /// Applies the settings to a client, unless its batches would exceed the limits.
     fn client(self, plan: &ClientPlan, limits: &Limits) -> Option<ClientPlan> {
         let batches = BatchPlan { only: true, most: self.most, ..plan.batches };
         let window = if self.awaits { 1 } else { plan.window };
@@ -473,7 +459,7 @@ impl OnlyBatches {
     }
 }
 
-/// Some clients publish little else than batches, some none.
+/// Some clients publish mostly batches, and some none.
 fn draw_batches(dice: &mut Dice) -> BatchPlan {
     BatchPlan {
         begins: [0, 20_000, 100_000, 500_000][dice.place(4)],
@@ -485,7 +471,7 @@ fn draw_batches(dice: &mut Dice) -> BatchPlan {
     }
 }
 
-/// Timers a tenth of the default ones: more happens in the same simulated time.
+/// A tenth of the default timers, so that more happens in the same simulated time.
 pub fn quick_timers() -> Timers {
     let usual = Timers::default();
     Timers {
@@ -501,7 +487,7 @@ pub fn quick_timers() -> Timers {
     }
 }
 
-/// Small limits are reached, and what happens at them is seen.
+/// Draws small limits, so that runs reach them.
 fn draw_limits(limits: &mut Limits, dice: &mut Dice) {
     let mut small = |usual: ByteCount, least: u64| {
         let shift = dice.below(20);
@@ -518,12 +504,12 @@ fn draw_limits(limits: &mut Limits, dice: &mut Dice) {
     limits.proposals_waiting = small(limits.proposals_waiting, 100_000);
     limits.batch_bytes = small(limits.batch_bytes, 2_000);
     limits.store_in_flight = small(limits.store_in_flight, 1_000);
-    // A share is reached only by who lacks more, in more than one read.
+    // A catchup reaches its window only if that is small and takes several reads to fill.
     if dice.chance(200_000) {
         limits.stream_catchup_bytes = ByteCount::new(8_000 << dice.below(4));
         limits.load = ByteCount::new(4_000 << dice.below(3));
     }
-    // The usual bound is hardly ever reached; with a low one followers need snapshots.
+    // Runs rarely reach the default. With a low limit, followers need snapshots.
     if dice.chance(600_000) {
         limits.log_before_snapshot = ByteCount::new(1_000 << dice.below(10));
     }
@@ -540,31 +526,31 @@ fn draw_limits(limits: &mut Limits, dice: &mut Dice) {
     }
 }
 
-/// Replicas are compared while a run lasts in some runs alone: the usual rest is longer than that.
+/// Makes scrubbing frequent in half of the runs. The default pause is longer than a run.
 fn draw_comparisons(setup: &mut Setup, dice: &mut Dice) {
     if dice.chance(500_000) {
         setup.timers.comparison_rest = Duration::from_millis(100 << dice.below(6));
-        // A turn may have room for one message alone.
+        // A time slot may then fit only one message.
         setup.timers.comparison_turn = Duration::from_millis(1 << dice.below(3));
         setup.limits.comparison = ByteCount::new(100 << dice.below(14));
     }
 }
 
-/// What a log keeps in a run of more than a minute before it is compacted.
+/// The size at which a log is compacted in a run of more than a minute.
 const LONG_LOG: ByteCount = ByteCount::new(256 << 10);
-/// How much of a log, a state or a stream is read or written at a time there at least.
+/// The minimum size of one read or write of a log, snapshot or stream in such a run.
 const LONG_STEP: ByteCount = ByteCount::new(64 << 10);
 const LONG_READ: usize = 64;
-/// How long a stream there is not compared at least.
+/// The minimum pause between two scrubbing rounds in such a run.
 const LONG_REST: Duration = Duration::from_secs(30);
-/// How many new messages a second one client of each group publishes there at most, together. Who is not answered
-/// sends again besides, and streams that a meta group creates have clients of their own.
+/// The maximum publishes per second in such a run, for one client of each group together. Retries
+/// and the clients of assigned streams are not counted.
 const LONG_RATE: u32 = 24;
 
-/// Logs, states and streams grow with a run, and every restart, snapshot and comparison goes through all of one. So
-/// that a run of ten minutes costs ten times what one of a minute does, it grows more slowly, and goes through them
-/// less often and in larger steps. What happens at small limits is for short runs to find.
-fn spare_long_runs(setup: &mut Setup, time: Duration) {
+/// Keeps the cost of a long run linear in its duration. Logs and streams grow, and every restart,
+/// snapshot and scrubbing round reads all of one. So a long run publishes more slowly, and reads
+/// less often and in larger steps. Short runs cover the small limits.
+fn limit_long_runs(setup: &mut Setup, time: Duration) {
     if time <= Duration::from_secs(60) {
         return;
     }
@@ -581,7 +567,7 @@ fn spare_long_runs(setup: &mut Setup, time: Duration) {
     limits.snapshot_parts_in_flight = in_flight.max(limits.snapshot_parts_in_flight);
 }
 
-/// Snapshots of plain groups are larger than one part, most of the time.
+/// Draws small parts, so that most snapshots of plain groups have several.
 fn draw_parts(setup: &mut Setup, dice: &mut Dice) {
     if dice.chance(800_000) {
         let part = 16 << dice.below(10);

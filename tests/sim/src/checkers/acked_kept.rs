@@ -1,5 +1,5 @@
-//! At the end every acknowledged message is on every replica, with its sequence and its bytes,
-//! unless a client asked to remove it; and what was removed with an acknowledgement is gone.
+//! At the end, every replica has every acknowledged message with its sequence and bytes, unless a
+//! client asked to remove it. No replica has a message whose removal was acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,11 @@ use crate::history::History;
 use crate::network::Machine;
 use crate::records::{self, StreamMessage};
 
-/// What one replica holds at the end, by sequence.
+/// The messages of one replica, by sequence.
 pub type Contents = BTreeMap<Sequence, StreamMessage>;
 
-/// Holds a replica against what the clients were told.
-///
-/// # Errors
-/// The first message that is missing, changed, or still there.
+/// Checks a replica against the responses to clients, and describes the first message that is
+/// missing, changed or not removed.
 pub fn check(machine: Machine, contents: &Contents, history: &History) -> Result<(), String> {
     for (number, sequence) in history.acknowledged() {
         let Some(publication) = history.publications().get(number) else { continue };
@@ -29,7 +27,7 @@ pub fn check(machine: Machine, contents: &Contents, history: &History) -> Result
                 return Err(format!("{machine} holds {held:?} as {sequence}, which is {id}"));
             }
             None if history.may_be_gone(sequence, &publication.subject) => {}
-            None => return Err(format!("{machine} lacks the acknowledged {id}, {sequence}")),
+            None => return Err(format!("{machine} is missing the acknowledged {id}, {sequence}")),
         }
     }
     for (sequence, held) in contents {
@@ -41,7 +39,7 @@ pub fn check(machine: Machine, contents: &Contents, history: &History) -> Result
         }
         let known = held.message_id().and_then(|id| history.by_id(&id).map(|(number, _)| number));
         let Some(number) = known else {
-            return Err(format!("{machine} holds {sequence}, {held:?}: nobody published it"));
+            return Err(format!("{machine} holds {sequence}, {held:?}: it was never published"));
         };
         if !history.may_be_at(number, *sequence) {
             return Err(format!("{machine} holds {held:?} as {sequence}, and not as acknowledged"));
@@ -85,16 +83,16 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_is_missing_changed_or_moved_is_found() {
+    fn finds_missing_changed_and_moved_messages() {
         let mut history = history();
         let whole = contents(&[(1, "a"), (2, "b"), (3, "c")]);
         assert_eq!(check(ON, &whole, &history), Ok(()));
         assert_eq!(check(ON, &contents(&[(1, "a"), (2, "b")]), &history), Ok(()));
         for (bad, words) in [
-            (contents(&[(1, "a")]), "lacks the acknowledged b, 2"),
+            (contents(&[(1, "a")]), "is missing the acknowledged b, 2"),
             (contents(&[(1, "b"), (2, "a")]), "as 1, which is a"),
             (contents(&[(1, "a"), (2, "b"), (3, "b")]), "not as acknowledged"),
-            (contents(&[(1, "a"), (2, "b"), (3, "d")]), "nobody published it"),
+            (contents(&[(1, "a"), (2, "b"), (3, "d")]), "it was never published"),
         ] {
             let found = check(ON, &bad, &history).expect_err(words);
             assert!(found.contains(words), "{found}");

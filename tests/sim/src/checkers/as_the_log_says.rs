@@ -1,5 +1,5 @@
-//! At the end a replica of a stream with bounds has what its log leaves, no more and no less, and no more
-//! than the bounds allow.
+//! At the end, a replica of a stream with limits has exactly the messages that result from its log,
+//! and is within the limits.
 
 use jetwake::wire::StreamConfig;
 use serde_json::Value;
@@ -9,16 +9,13 @@ use crate::records;
 use crate::reference::Reference;
 use crate::store::Store;
 
-/// Holds the store of a replica against the reference model of its stream.
-///
-/// # Errors
-/// The first difference.
+/// Compares a replica's store with the reference model, and describes the first difference.
 pub fn check(machine: Machine, store: &Store, reference: &Reference) -> Result<(), String> {
     let (held, expected) = (store.messages(), reference.messages());
     for (sequence, message) in expected {
         let id = message.id.escape_ascii();
         let Some(record) = held.get(sequence) else {
-            return Err(format!("{machine} lacks {sequence}, {id}, which nothing removed"));
+            return Err(format!("{machine} is missing {sequence}, {id}, which nothing removed"));
         };
         let found = records::stream_message(record).map(|held| held.message_id());
         let found = found.map(Option::unwrap_or_default);
@@ -27,26 +24,23 @@ pub fn check(machine: Machine, store: &Store, reference: &Reference) -> Result<(
         }
     }
     if let Some(sequence) = held.keys().find(|sequence| !expected.contains_key(sequence)) {
-        return Err(format!("{machine} still holds {sequence}, which its log has let go"));
+        return Err(format!("{machine} still holds {sequence}, which its log has removed"));
     }
     within(reference.config(), held.len() as u64, reference.bytes())
         .map_err(|what| format!("{machine} holds {what}"))
 }
 
-/// Holds the last sequence that a replica says its stream ever had against the reference model: it counts
-/// messages that were never stored, as they went with the record that brought them.
-///
-/// # Errors
-/// What it says, and what its log says.
+/// Compares the last sequence that a replica reports with the model's. It includes messages that
+/// were never stored, because the record that added them also removed them.
 pub fn check_last(machine: Machine, state: &Value, reference: &Reference) -> Result<(), String> {
     let (said, last) = (state["last_seq"].as_u64(), reference.last());
-    match said == Some(last.get()) {
-        true => Ok(()),
-        false => Err(format!("{machine} says that it ends at {said:?}, and its log at {last}")),
+    if said == Some(last.get()) {
+        Ok(())
+    } else {
+        Err(format!("{machine} reports that it ends at {said:?}, but its log at {last}"))
     }
 }
 
-/// Whether there is no more than the bounds allow.
 fn within(config: &StreamConfig, messages: u64, bytes: u64) -> Result<(), String> {
     for (there, most, what) in
         [(messages, config.max_msgs, "messages"), (bytes, config.max_bytes, "bytes")]
@@ -81,12 +75,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lacking_left_over_or_another_is_found() {
+    fn finds_missing_extra_and_different_messages() {
         let config = StreamConfig { max_msgs: 2, ..StreamConfig::new("s", []) };
         let reference = left(config, &[(1, "s.1", ""), (1, "s.1", ""), (1, "s.1", "")]);
         let check = |messages: &[(u64, &str)]| check(Machine(0), &store(messages), &reference);
         assert_eq!(check(&[(2, "m2"), (3, "m3")]), Ok(()));
-        assert!(check(&[(3, "m3")]).unwrap_err().contains("lacks 2"));
+        assert!(check(&[(3, "m3")]).unwrap_err().contains("is missing 2"));
         assert!(check(&[(1, "m1"), (2, "m2"), (3, "m3")]).unwrap_err().contains("still holds 1"));
         assert!(check(&[(2, "m2"), (3, "m2")]).unwrap_err().contains("as 3, which is m3"));
     }
@@ -102,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn more_than_the_bounds_allow_is_found() {
+    fn finds_a_stream_above_its_limits() {
         let config = StreamConfig { max_msgs: 2, max_bytes: 9, ..StreamConfig::new("s", []) };
         assert_eq!(within(&config, 2, 9), Ok(()));
         assert!(within(&config, 3, 9).unwrap_err().contains("3 messages"));

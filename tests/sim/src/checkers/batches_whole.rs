@@ -1,30 +1,27 @@
-//! A batch is there whole or not at all: on disk with the change that brings it, in whatever a client
-//! reads meanwhile, and on every replica at the end.
+//! A batch is present completely or not at all: in the store write that adds it, in every read, and
+//! on every replica at the end.
 //!
-//! The replica that catches up is the exception: it takes one message after the other, and gives none
-//! out before it has all. Its changes are told apart by their bytes, which are no record of a log.
+//! A replica that is catching up is exempt. It stores messages one by one, and serves none until it
+//! has all. Its writes are recognized by their block, which is not a log record.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use jetwake::command::{Command, Place as StorePlace, StoreChange};
+use jetwake::command::{Command, Place as StorePlace};
 use jetwake::ids::Sequence;
 
-use super::{Checker, Scene, Seen, Sight};
+use super::{Rule, Scene, Seen, Sight};
 use crate::batches::Place;
 use crate::ledger;
 use crate::network::Machine;
 use crate::records;
 
-/// The ids of the messages that are there, by sequence.
+/// The ids of the messages that are present, by sequence.
 pub type Ids = BTreeMap<Sequence, Bytes>;
 
-/// Looks for a batch of which only a part is there. `known` is where everything is known that is there,
-/// `gone` whether a message of this sequence and id may have been removed.
-///
-/// # Errors
-/// The first message that lacks another of its batch.
+/// Checks that no batch is partly present. `known` is the range for which `ids` is complete. `gone`
+/// says whether the message with a sequence and id may have been removed.
 pub fn check(
     ids: &Ids,
     known: &RangeInclusive<Sequence>,
@@ -57,33 +54,24 @@ pub fn check(
     Ok(())
 }
 
-/// A change of a store that brings a message of a batch brings all of it.
+/// A store write that adds a message of a batch adds the whole batch.
 #[derive(Debug)]
 pub(super) struct BatchesWhole;
 
-impl Checker for BatchesWhole {
-    fn rule(&self) -> &'static str {
-        "batches are whole"
-    }
-
-    fn sights(&self) -> &'static [Sight] {
-        &[Sight::Applies]
-    }
+impl Rule for BatchesWhole {
+    const NAME: &str = "batches are whole";
+    const SIGHTS: &[Sight] = &[Sight::Applies];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, _: &Scene<'_>) -> Result<(), String> {
         let Seen::Commanded(Command::Store { change, mark, .. }) = seen else { return Ok(()) };
-        let (block, places) = match change {
-            StoreChange::Messages { block, places } => (block, places),
-            StoreChange::Exchange(exchange) => (&exchange.block, &exchange.places),
-            _ => return Ok(()),
-        };
-        // Most records have no batch; who else reads them shares what was read.
+        let Some((block, places)) = records::appended(change) else { return Ok(()) };
+        // Most records have no batch, and the decoded record is cached.
         let Some((_, entry)) = ledger::read(block) else { return Ok(()) };
         if !entry.entries.iter().any(|(_, data)| matches!(data.first(), Some(16 | 17))) {
             return Ok(());
         }
         let Some(first) = places.first() else { return Ok(()) };
-        // What is at its place no more was removed by the same record.
+        // A missing message up to the mark was removed by the same record.
         check(&ids(block, places), &(first.sequence..=Sequence::MAX), |sequence, _| {
             sequence <= mark.last
         })
@@ -93,9 +81,7 @@ impl Checker for BatchesWhole {
 
 fn ids(block: &Bytes, places: &[StorePlace]) -> Ids {
     let id = |place: &StorePlace| {
-        let from = place.offset as usize;
-        let record = block.slice(from..from + place.length as usize);
-        let message = records::stream_message(&record)?;
+        let message = records::stream_message(&records::at_place(block, place)?)?;
         Some((place.sequence, message.message_id()?))
     };
     places.iter().filter_map(id).collect()
@@ -117,12 +103,12 @@ mod tests {
     }
 
     #[test]
-    fn what_lacks_a_part_is_found() {
+    fn finds_an_incomplete_batch() {
         let whole = [(3, "a-1/3"), (4, "a-2/3"), (5, "a-3/3"), (6, "x")];
         assert_eq!(look(&whole, 1, 9), Ok(()));
         assert_eq!(look(&whole[1..], 4, 9), Ok(()));
         assert_eq!(look(&whole[..2], 1, 4), Ok(()));
-        // What was removed need not be there.
+        // A removed message may be missing.
         assert_eq!(look(&[(6, "a-1/3"), (7, "a-2/3"), (9, "x")], 1, 9), Ok(()));
         for (bad, words) in [
             (&whole[1..], "4 is a-2/3, but 3 is not there"),

@@ -1,15 +1,12 @@
-//! The bytes in flight of a node's catchups stay within its budget, and are zero at the end: what is
-//! charged is released, whatever became of who was served.
+//! The bytes in flight of a node's catchups stay within its budget, and are zero at the end,
+//! whatever happened to the followers.
 
 use jetwake::limits::Limits;
 
 use crate::network::Machine;
 
-/// Holds what a node has in flight against its budget. A single catchup may go past it by what it
-/// reads and sends at once.
-///
-/// # Errors
-/// That it is more.
+/// Checks a node's bytes in flight. One catchup may exceed the budget by what it reads and sends at
+/// once.
 pub fn check(machine: Machine, in_flight: u64, limits: &Limits) -> Result<(), String> {
     let most = limits.stream_catchups_in_flight.get().max(limits.stream_catchup_bytes.get());
     let at_once = 4 * (limits.load.get() + limits.message.get());
@@ -19,17 +16,12 @@ pub fn check(machine: Machine, in_flight: u64, limits: &Limits) -> Result<(), St
     Ok(())
 }
 
-/// Holds what a node has in flight when nobody is served any more against zero.
-///
-/// # Errors
-/// That something is.
+/// Checks that a node has no bytes in flight once all catchups have ended.
 pub fn check_end(machine: Machine, in_flight: u64) -> Result<(), String> {
-    match in_flight {
-        0 => Ok(()),
-        bytes => {
-            Err(format!("{machine} has {bytes} bytes of catchups in flight, and serves nobody"))
-        }
+    if in_flight > 0 {
+        return Err(format!("{machine} has {in_flight} bytes in flight after its catchups"));
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -38,7 +30,7 @@ mod tests {
     use jetwake::ids::ByteCount;
 
     #[test]
-    fn what_stays_charged_is_found() {
+    fn finds_excess_and_leaked_bytes_in_flight() {
         let limits = Limits {
             stream_catchups_in_flight: ByteCount::new(1_000),
             stream_catchup_bytes: ByteCount::new(500),

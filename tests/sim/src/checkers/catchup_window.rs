@@ -1,9 +1,8 @@
-//! A catchup of a stream sends no more than its share before it is acknowledged, so that one dead
-//! follower does not hold what all followers of a node share.
+//! A stream catchup has at most its window of unacknowledged bytes, so that one dead follower
+//! cannot exhaust the node's budget.
 //!
-//! An ack says how many bytes it stands for, and not which. Where a network doubles acks or changes
-//! their order, a server may take one for that of a later message of the same size: a quarter more than
-//! the share is borne.
+//! An ack names a number of bytes, but not the message. If the network duplicates or reorders acks,
+//! a leader may match one to a later message of the same size, so the check allows a quarter more.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +10,16 @@ use bytes::Bytes;
 use jetwake::command::Command;
 use jetwake::limits::Limits;
 
-use super::{Checker, Scene, Seen, Sight};
+use super::{Rule, Scene, Seen, Sight};
 use crate::network::Machine;
 
-/// How the subjects of acknowledgements begin; a token and the bytes they stand for follow.
+/// The prefix of ack subjects. A token and the number of bytes follow it.
 const ACKS: &[u8] = b"$JSC.ACK.";
-/// What goes beyond a share at most: a message that is larger than a read, and what is told of deletes
-/// between those of one read.
+/// The maximum excess over the window: a message that is larger than a read, and the delete ranges
+/// between the messages of one read.
 const SLACK: u64 = 24 * 1024;
 
-/// Counts what each catchup has sent and has no acknowledgement for.
+/// The unacknowledged bytes of each catchup.
 #[derive(Debug)]
 pub(super) struct CatchupWindow {
     most: u64,
@@ -28,9 +27,8 @@ pub(super) struct CatchupWindow {
 }
 
 impl CatchupWindow {
-    /// Counts up to the bounds of these limits.
     pub(super) fn new(limits: &Limits) -> Self {
-        // One read is sent whatever the share.
+        // One read is always sent, even if it exceeds the window.
         let (share, read) = (limits.stream_catchup_bytes.get(), limits.load.get());
         let share = share.max(read);
         let most = share.saturating_add(share / 4).saturating_add(read.min(2 * SLACK) + SLACK);
@@ -38,19 +36,14 @@ impl CatchupWindow {
     }
 }
 
-impl Checker for CatchupWindow {
-    fn rule(&self) -> &'static str {
-        "a catchup keeps to its share"
-    }
-
-    fn sights(&self) -> &'static [Sight] {
-        &[Sight::Sends]
-    }
+impl Rule for CatchupWindow {
+    const NAME: &str = "a catchup stays within its window";
+    const SIGHTS: &[Sight] = &[Sight::Sends];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, _: &Scene<'_>) -> Result<(), String> {
         let Seen::Commanded(Command::Send { subject, reply, .. }) = seen else { return Ok(()) };
         if let Some((token, bytes)) = ack(subject.as_bytes()) {
-            // Whether it arrives or not: the follower has done its part.
+            // The ack counts whether or not it arrives.
             if let Some(waiting) = self.waiting.get_mut(&token) {
                 *waiting = waiting.saturating_sub(bytes);
             }
@@ -60,17 +53,17 @@ impl Checker for CatchupWindow {
         };
         let waiting = self.waiting.entry(token).or_default();
         *waiting += bytes;
-        match *waiting {
-            waiting if waiting > self.most => Err(format!(
-                "{machine} has {waiting} bytes of one catchup in flight, of {} that it may",
-                self.most
-            )),
-            _ => Ok(()),
+        let most = self.most;
+        if *waiting > most {
+            return Err(format!(
+                "{machine} has {waiting} bytes of one catchup in flight, of {most}"
+            ));
         }
+        Ok(())
     }
 }
 
-/// The token and the bytes of an acknowledgement's subject.
+/// The token and the number of bytes in an ack subject.
 fn ack(subject: &Bytes) -> Option<(Bytes, u64)> {
     let rest = subject.strip_prefix(ACKS)?;
     let dot = rest.iter().position(|byte| *byte == b'.')?;

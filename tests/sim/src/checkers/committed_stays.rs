@@ -1,45 +1,34 @@
-//! What is applied is on the disks of a quorum, and is never removed from a log afterwards unless
-//! a snapshot covers it.
+//! An applied record is durable on a quorum, and is never removed from a log unless a snapshot
+//! covers it.
 
 use jetwake::command::{Command, LogChange};
 use jetwake::event::StoreMark;
 use jetwake::ids::{GroupId, Index};
 
-use super::{Checker, Scene, Seen, Sight};
+use super::{Rule, Scene, Seen, Sight};
 use crate::network::Machine;
 
-/// Looks at what is applied and at what is removed.
 #[derive(Debug)]
 pub(super) struct CommittedStays;
 
-impl Checker for CommittedStays {
-    fn rule(&self) -> &'static str {
-        "committed records stay"
-    }
-
-    fn sights(&self) -> &'static [Sight] {
-        &[Sight::Applies, Sight::Writes]
-    }
+impl Rule for CommittedStays {
+    const NAME: &str = "committed records stay";
+    const SIGHTS: &[Sight] = &[Sight::Applies, Sight::Writes];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String> {
-        match seen {
-            Seen::Commanded(Command::Store { group, mark, .. }) => {
-                applies(machine, *group, touched(mark), scene)
-            }
-            Seen::Commanded(Command::Apply { group, index, .. }) => {
-                applies(machine, *group, *index, scene)
-            }
-            Seen::Commanded(Command::Write { group, change, .. }) => match change {
-                LogChange::Truncate { last } => removes(machine, *group, *last, scene),
-                LogChange::Reset { .. } => removes(machine, *group, Index::ZERO, scene),
-                _ => Ok(()),
-            },
+        if let Some((group, through)) = seen.apply() {
+            return applies(machine, group, through, scene);
+        }
+        let Seen::Commanded(Command::Write { group, change, .. }) = seen else { return Ok(()) };
+        match change {
+            LogChange::Truncate { last } => removes(machine, *group, *last, scene),
+            LogChange::Reset { .. } => removes(machine, *group, Index::ZERO, scene),
             _ => Ok(()),
         }
     }
 }
 
-/// The last record of which anything is applied.
+/// The last record that is at least partly applied.
 pub(crate) fn touched(mark: &StoreMark) -> Index {
     match mark.entries {
         0 => mark.applied,
@@ -53,14 +42,11 @@ fn applies(
     through: Index,
     scene: &Scene<'_>,
 ) -> Result<(), String> {
-    let (Some(known), Some(log)) = (scene.ledger.group(group), scene.disks[machine.0].log(group))
-    else {
-        return Ok(());
-    };
+    let Some((known, log)) = scene.log(machine, group) else { return Ok(()) };
     for index in known.committed_through().next().get()..=through.get() {
         let index = Index::new(index);
         if index <= log.base() && index < through {
-            // Nothing that a machine applies stood there, and a snapshot covers it.
+            // A snapshot covers the record, and it had nothing to apply.
             continue;
         }
         let Some(digest) = log.digest(index) else {
@@ -82,11 +68,8 @@ fn applies(
 }
 
 fn removes(machine: Machine, group: GroupId, last: Index, scene: &Scene<'_>) -> Result<(), String> {
-    let (Some(known), Some(log)) = (scene.ledger.group(group), scene.disks[machine.0].log(group))
-    else {
-        return Ok(());
-    };
-    // What it has counts in no quorum: it takes the leader's in its place.
+    let Some((known, log)) = scene.log(machine, group) else { return Ok(()) };
+    // An impaired member counts in no quorum, and replaces its records by the leader's.
     if log.is_impaired() {
         return Ok(());
     }
@@ -119,8 +102,8 @@ mod tests {
         assert!(found.unwrap_err().contains("does not have"));
     }
 
-    /// Seed 5375 of five machines, before: a member whose lost messages came from one that was ahead
-    /// seemed to apply a record that it did not have.
+    /// A member that got its lost messages from a peer further ahead must not seem to have applied
+    /// a record that it does not have.
     #[test]
     fn a_store_that_only_adds_has_applied_nothing_more() {
         let applied = Index::new(10);
@@ -132,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn removing_what_is_committed_is_found() {
+    fn finds_the_removal_of_a_committed_record() {
         let mut stage = Stage::new();
         for machine in [0, 1] {
             stage.write(machine, &append(1, &record(1, 0, 0, b"one")));

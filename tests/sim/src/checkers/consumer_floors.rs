@@ -1,7 +1,7 @@
-//! What a consumer has delivered, and the floor below which all is acknowledged, never move back.
+//! A consumer's delivered sequences and ack floor never decrease.
 //!
-//! Both follow from the log alone: so of any two replicas, at any two times, the one that has applied
-//! more is as far as the other, or farther. A replica that starts again may begin with less.
+//! Both depend only on the log. So of any two replicas at any two times, the one with the higher
+//! applied index has values at least as high. A restarted replica may start lower.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,10 @@ use jetwake::wire::{ConsumerState, SequencePair};
 
 use crate::network::Machine;
 
-/// The farthest that was seen of each consumer.
+/// The observation with the highest applied index, for each consumer.
 #[derive(Debug, Default)]
 pub struct ConsumerFloors(BTreeMap<GroupId, Seen>);
 
-/// How far a replica was.
 #[derive(Clone, Copy, Debug)]
 struct Seen {
     machine: Machine,
@@ -25,10 +24,7 @@ struct Seen {
 }
 
 impl ConsumerFloors {
-    /// Holds a replica against the one that was the farthest.
-    ///
-    /// # Errors
-    /// What moved back between the two.
+    /// Compares a replica with the most advanced one so far, and describes what has decreased.
     pub fn see(
         &mut self,
         machine: Machine,
@@ -40,10 +36,8 @@ impl ConsumerFloors {
 
     fn hold(&mut self, seen: Seen, group: GroupId) -> Result<(), String> {
         let known = self.0.entry(group).or_insert(seen);
-        let (less, more) = match seen.applied >= known.applied {
-            true => (*known, seen),
-            false => (seen, *known),
-        };
+        let (less, more) =
+            if seen.applied >= known.applied { (*known, seen) } else { (seen, *known) };
         *known = more;
         for (what, from, to) in [
             ("delivered", less.delivered, more.delivered),
@@ -87,7 +81,7 @@ mod tests {
         let mut hold = |seen| floors.hold(seen, GroupId(0));
         assert_eq!(hold(seen(0, 10, 8, 4)), Ok(()));
         assert_eq!(hold(seen(1, 5, 4, 2)), Ok(()), "it has applied less");
-        assert!(hold(seen(1, 5, 4, 5)).is_err(), "another was behind that later");
+        assert!(hold(seen(1, 5, 4, 5)).is_err(), "a later state has a lower floor");
         assert!(hold(seen(2, 11, 7, 4)).unwrap_err().contains("delivered"));
         assert!(hold(seen(2, 12, 9, 3)).unwrap_err().contains("acknowledged"));
     }

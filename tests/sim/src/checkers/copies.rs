@@ -1,7 +1,7 @@
 //! A mirror ends equal to its origin, and a source has each message once and in its origin's order.
 //!
-//! Removals do not reach a copy. So it may have a message that its origin has removed, and may
-//! lack one that is not [owed](super::removals::Account::owed).
+//! Removals do not reach a copy. So it may have a message that its origin has removed, and may miss
+//! one that is not [owed](super::removals::Account::owed).
 
 use jetwake::ids::Sequence;
 

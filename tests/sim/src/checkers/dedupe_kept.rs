@@ -1,15 +1,12 @@
-//! Whoever leads knows the ids of the messages that were acknowledged: one that is published again
-//! is told the place that it has, and is not stored once more.
+//! Every leader knows the ids of the acknowledged messages. It answers a repeated publish with the
+//! original sequence, and does not store it again.
 
 use jetwake::ids::Sequence;
 
 use crate::client::Told;
 use crate::network::Machine;
 
-/// Holds what a leader says of a message that is published once more against its place.
-///
-/// # Errors
-/// That it says another place, or takes it for a new one. A leader that refuses says nothing.
+/// Checks the response to a repeated publish of the message at `place`. A rejection is allowed.
 pub fn check(machine: Machine, id: &str, told: &Told, place: Sequence) -> Result<(), String> {
     match told {
         Told::Acknowledged { sequence, duplicate: true } if *sequence == place => Ok(()),

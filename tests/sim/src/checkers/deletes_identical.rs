@@ -1,5 +1,5 @@
-//! At the end the snapshot that each replica takes says what it holds: as many messages, the same
-//! ends, and as deleted exactly the sequences between them that are not there.
+//! At the end, each replica's snapshot matches its messages: the same count, the same first
+//! sequence, and exactly the gaps as deleted.
 
 use bytes::Bytes;
 use jetwake::ids::{GroupName, Sequence};
@@ -9,10 +9,8 @@ use jetwake::wire::{ConfigureStream, DeleteBlock, RaftSnapshot, StreamState};
 use super::acked_kept::Contents;
 use crate::network::Machine;
 
-/// Holds the snapshot file of a replica against what it was read to hold.
-///
-/// # Errors
-/// The first difference.
+/// Compares a replica's snapshot file with the messages read from it, and describes the first
+/// difference.
 pub fn check(
     machine: Machine,
     file: &Bytes,
@@ -21,7 +19,7 @@ pub fn check(
 ) -> Result<(), String> {
     let unreadable = |error| format!("{machine} wrote a snapshot that cannot be read: {error}");
     let snapshot = RaftSnapshot::decode(file, name).map_err(unreadable)?;
-    // A stream that can be changed says first how it is.
+    // A logged configuration precedes the state.
     let (_, data) = ConfigureStream::split(&snapshot.data);
     let state = StreamState::decode(&data, &Limits::default()).map_err(unreadable)?;
     let held = contents.len() as u64;

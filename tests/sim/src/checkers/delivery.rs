@@ -12,7 +12,7 @@ use crate::jetstream::server::Connection;
 pub(crate) const AT_LEAST_ONCE: &str = "a matching message is delivered at least once";
 pub(crate) const CONFIRMED: &str = "a confirmed ack ends a message's deliveries";
 pub(crate) const BOUNDS: &str = "deliveries have no gaps and keep the consumer's limits";
-pub(crate) const WORK_QUEUE: &str = "a work queue removes the messages that nobody needs";
+pub(crate) const WORK_QUEUE: &str = "a work queue removes the messages that no consumer needs";
 
 /// A broken rule, and how it was broken.
 pub(crate) type Broken = (&'static str, String);

@@ -1,30 +1,23 @@
-//! Replicas are said to differ only where a message of one was changed behind everybody's back, and it is
-//! that one that is said to be wrong.
+//! Scrubbing reports a difference only where a message was falsified, and names only the falsified
+//! replica.
 
-use jetwake::command::{Command, Report};
+use jetwake::command::Report;
 
-use super::{Checker, Scene, Seen, Sight};
+use super::{Rule, Scene, Seen, Sight};
 use crate::network::Machine;
 
-/// Looks at what leaders say of their replicas.
 #[derive(Debug)]
 pub(super) struct DifferencesHaveCause;
 
-impl Checker for DifferencesHaveCause {
-    fn rule(&self) -> &'static str {
-        "replicas differ for a cause alone"
-    }
-
-    fn sights(&self) -> &'static [Sight] {
-        &[Sight::Reports]
-    }
+impl Rule for DifferencesHaveCause {
+    const NAME: &str = "scrubbing reports only real differences";
+    const SIGHTS: &[Sight] = &[Sight::Reports];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String> {
-        let Seen::Commanded(Command::Report { group: Some(group), report }) = seen else {
+        let Some((group, Report::Differs { first, last, wrong })) = seen.report() else {
             return Ok(());
         };
-        let Report::Differs { first, last, wrong } = report else { return Ok(()) };
-        let falsified = |at: usize| scene.disks[at].was_falsified(*group, *first, *last);
+        let falsified = |at: usize| scene.disks[at].was_falsified(group, *first, *last);
         let causes: Vec<_> = (0..scene.disks.len()).filter(|at| falsified(*at)).collect();
         let blamed = wrong.iter().all(|peer| causes.iter().any(|at| scene.peers[*at] == *peer));
         if !causes.is_empty() && blamed {
@@ -40,6 +33,7 @@ impl Checker for DifferencesHaveCause {
 
 #[cfg(test)]
 mod tests {
+    use jetwake::command::Command;
     use jetwake::ids::{PeerId, Sequence};
 
     use super::*;

@@ -1,23 +1,17 @@
-//! No acknowledgement of an append entry leaves before its write is on disk.
+//! A follower acknowledges a record only after it is on disk.
 
 use jetwake::command::Command;
 
-use super::{Checker, Scene, Seen, Sight};
+use super::{Rule, Scene, Seen, Sight};
 use crate::network::Machine;
 use crate::records;
 
-/// Holds sent acknowledgements against what is durable.
 #[derive(Debug, Default)]
 pub(super) struct DurabilityOrder;
 
-impl Checker for DurabilityOrder {
-    fn rule(&self) -> &'static str {
-        "disk before acknowledgement"
-    }
-
-    fn sights(&self) -> &'static [Sight] {
-        &[Sight::Answers]
-    }
+impl Rule for DurabilityOrder {
+    const NAME: &str = "disk before acknowledgement";
+    const SIGHTS: &[Sight] = &[Sight::Answers];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String> {
         let Seen::Commanded(Command::Send { subject, payload, .. }) = seen else {

@@ -1,61 +1,33 @@
-//! Whoever leads was given the votes of a majority of those who are members by its own log.
+//! A leader has the votes of a majority of the members according to its own log.
 
 use std::collections::BTreeMap;
 
-use jetwake::command::{Command, Report, Role};
+use jetwake::command::Command;
 use jetwake::ids::{GroupId, Term};
 
-use super::{Checker, Scene, Seen, Sight};
+use super::{Rule, Scene, Seen, Sight};
 use crate::membership::Voters;
 use crate::network::Machine;
 use crate::records;
 
-/// Remembers every vote that was given.
 #[derive(Debug, Default)]
 pub(super) struct ElectedByMembers {
-    /// Who voted for whom in which term, a bit each.
+    /// For each candidate and term, a bit for every machine that granted its vote.
     votes: BTreeMap<(GroupId, Machine, Term), u64>,
 }
 
-impl Checker for ElectedByMembers {
-    fn rule(&self) -> &'static str {
-        "a majority of the members elects a leader"
-    }
-
-    fn sights(&self) -> &'static [Sight] {
-        &[Sight::Answers, Sight::Reports]
-    }
+impl Rule for ElectedByMembers {
+    const NAME: &str = "a majority of the members elects a leader";
+    const SIGHTS: &[Sight] = &[Sight::Answers, Sight::Reports];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String> {
-        match seen {
-            Seen::Commanded(Command::Send { subject, payload, .. }) => {
-                let asked = scene.inboxes.of_votes(subject);
-                if let (Some((group, candidate)), Some(response)) =
-                    (asked, asked.and_then(|_| records::vote_response(payload)))
-                    && response.granted
-                {
-                    *self.votes.entry((group, candidate, response.term)).or_default() |=
-                        1 << machine.0;
-                }
-                Ok(())
-            }
-            Seen::Commanded(Command::Report {
-                group: Some(group),
-                report: Report::Role { role: Role::Leader, term, .. },
-            }) => self.leads(machine, *group, *term, scene),
-            _ => Ok(()),
+        if let Seen::Commanded(Command::Send { subject, payload, .. }) = seen
+            && let Some((group, candidate)) = scene.inboxes.of_votes(subject)
+            && let Some(response) = records::vote_response(payload).filter(|it| it.granted)
+        {
+            *self.votes.entry((group, candidate, response.term)).or_default() |= 1 << machine.0;
         }
-    }
-}
-
-impl ElectedByMembers {
-    fn leads(
-        &self,
-        machine: Machine,
-        group: GroupId,
-        term: Term,
-        scene: &Scene<'_>,
-    ) -> Result<(), String> {
+        let Some((group, term)) = seen.election() else { return Ok(()) };
         let Some(members) = members_of(machine, group, scene) else { return Ok(()) };
         let given = self.votes.get(&(group, machine, term)).copied().unwrap_or_default();
         let votes = given | 1 << machine.0;
@@ -72,7 +44,7 @@ impl ElectedByMembers {
     }
 }
 
-/// The members by the last record of a machine's log.
+/// The members after the last record of a machine's log.
 fn members_of(machine: Machine, group: GroupId, scene: &Scene<'_>) -> Option<Voters> {
     let known = scene.ledger.group(group)?;
     let Some(log) = scene.disks[machine.0].log(group) else { return Some(known.founders()) };
@@ -81,7 +53,7 @@ fn members_of(machine: Machine, group: GroupId, scene: &Scene<'_>) -> Option<Vot
 
 #[cfg(test)]
 mod tests {
-    use super::super::stage::{Stage, append, leads, record, vote_request, vote_response};
+    use super::super::stage::{Stage, append, leads, removal, vote_request, vote_response};
     use super::*;
 
     #[test]
@@ -89,7 +61,7 @@ mod tests {
         let mut stage = Stage::new();
         let mut checker = ElectedByMembers::default();
         stage.send(0, &vote_request(4, "$NRG.R.asksvote"));
-        assert!(stage.commanded(&mut checker, 0, &leads(4)).is_err(), "it has its own vote alone");
+        assert!(stage.commanded(&mut checker, 0, &leads(4)).is_err(), "it has only its own vote");
         let granted = vote_response(4, "$NRG.R.asksvote");
         assert_eq!(stage.commanded(&mut checker, 1, &granted), Ok(()));
         assert_eq!(stage.commanded(&mut checker, 0, &leads(4)), Ok(()));
@@ -97,14 +69,11 @@ mod tests {
     }
 
     #[test]
-    fn votes_of_others_do_not_count() {
+    fn votes_of_removed_members_do_not_count() {
         let mut stage = Stage::new();
         let mut checker = ElectedByMembers::default();
-        // The log says that the second machine is removed: two are members, both are needed.
-        let mut removal =
-            record(1, 0, 0, jetwake::ids::PeerId::from_name("n2").as_bytes()).to_vec();
-        removal[46] = 4;
-        stage.write(0, &append(1, &removal.into()));
+        // The log removes the second machine, so both remaining members must vote.
+        stage.write(0, &append(1, &removal(0, 1, 0, "n2")));
         stage.send(0, &vote_request(4, "$NRG.R.asksvote"));
         let granted = vote_response(4, "$NRG.R.asksvote");
         assert_eq!(stage.commanded(&mut checker, 1, &granted), Ok(()));

@@ -1,6 +1,7 @@
-//! Servers are told that their copies of a group are not needed only when a majority of its members has all that
-//! was committed before these were the members; what follows is on a quorum of them by itself. When each server
-//! hears that is another matter: others may have been added by then who lack much.
+//! Former members may erase a group only when a majority of its members has every record
+//! that was committed before the current membership. Later records are on a quorum of these members
+//! anyway. The check is made at that decision, because further members may be added before each
+//! server learns of it.
 
 use jetwake::ids::GroupId;
 
@@ -8,10 +9,7 @@ use crate::disk::Disk;
 use crate::ledger::Ledger;
 use crate::network::Machine;
 
-/// Looks at the members that are left, when others are told.
-///
-/// # Errors
-/// How many of them have all.
+/// Checks the remaining members when former ones must erase their replicas.
 pub fn check(
     group: GroupId,
     members: &[Machine],
@@ -22,7 +20,7 @@ pub fn check(
     let has_all = |member: &&Machine| {
         let disk = &disks[member.0];
         let begins = disk.log(group).map(|log| log.base()).unwrap_or_default();
-        // What its store lacks must still be in its log.
+        // The records that its store has not applied must still be in its log.
         let mark = disk.store(group).and_then(|store| store.mark());
         let stored = mark.filter(|mark| !mark.only_added).map(|mark| mark.applied);
         let is_stream =
@@ -35,7 +33,7 @@ pub fn check(
         return Ok(());
     }
     let count = members.len();
-    Err(format!("{group} lets go of copies, and {have} of {count} members have all"))
+    Err(format!("{group} erases replicas, but only {have} of {count} members are up to date"))
 }
 
 #[cfg(test)]
@@ -44,7 +42,7 @@ mod tests {
     use crate::network::Machine;
 
     #[test]
-    fn a_copy_that_members_lack_is_needed() {
+    fn replicas_are_needed_until_a_majority_of_members_is_up_to_date() {
         let mut stage = Stage::new();
         let first = append(1, &record(1, 0, 0, b"one"));
         stage.write(0, &first);

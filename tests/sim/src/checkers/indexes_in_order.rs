@@ -1,5 +1,5 @@
-//! What is applied is committed, what is committed is in the log, and while a process runs neither
-//! these nor its term ever move back.
+//! The applied index is at most the commit index, which is at most the last index. While a process
+//! runs, its applied index, commit index and term never decrease.
 
 use std::collections::BTreeMap;
 
@@ -7,35 +7,30 @@ use jetwake::command::{Command, LogChange, Role};
 use jetwake::event::RecoveryStatus;
 use jetwake::ids::{GroupId, Index, Term};
 
-use super::{Checker, Scene, Seen, Sight};
+use super::{Rule, Scene, Seen, Sight};
 use crate::network::Machine;
 
-/// Remembers where each process stood in each of its groups.
+/// The last status of each group in each process.
 #[derive(Debug, Default)]
 pub(super) struct IndexesInOrder {
-    stands: BTreeMap<(Machine, GroupId), (u32, Stand)>,
+    stands: BTreeMap<(Machine, GroupId), (u32, Indexes)>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Stand {
-    /// A candidate that nobody supports may go back to the term of a leader that it hears.
+struct Indexes {
+    /// A candidate without support may return to the term of a leader that contacts it.
     asks_for_votes: bool,
     term: Term,
     applied: Index,
     commit: Index,
 }
 
-impl Checker for IndexesInOrder {
-    fn rule(&self) -> &'static str {
-        "applied is committed, and committed is in the log"
-    }
-
-    fn sights(&self) -> &'static [Sight] {
-        &[Sight::Started, Sight::Writes, Sight::Stands]
-    }
+impl Rule for IndexesInOrder {
+    const NAME: &str = "applied is committed, and committed is in the log";
+    const SIGHTS: &[Sight] = &[Sight::Started, Sight::Writes, Sight::Stands];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String> {
-        // A group that was let go and comes back begins anew.
+        // A group that was erased and assigned again starts over.
         if let Seen::Started { group, .. } = seen {
             self.stands.remove(&(machine, *group));
         }
@@ -47,7 +42,7 @@ impl Checker for IndexesInOrder {
             before.commit = before.applied;
         }
         let Seen::Stands { group, status } = seen else { return Ok(()) };
-        // A group that reads its disk or stands aside promises nothing.
+        // A group that is opening or has halted guarantees nothing.
         if status.role.is_none() {
             return Ok(());
         }
@@ -60,7 +55,7 @@ impl Checker for IndexesInOrder {
             ));
         }
         let asks_for_votes = status.role == Some(Role::Candidate);
-        let now = Stand { asks_for_votes, term: status.term, applied, commit };
+        let now = Indexes { asks_for_votes, term: status.term, applied, commit };
         let incarnation = scene.incarnations[machine.0];
         let before = self.stands.insert((machine, *group), (incarnation, now));
         match before {
@@ -94,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_out_of_order_or_goes_back_is_found() {
+    fn finds_inconsistent_and_decreasing_indexes() {
         let mut stage = Stage::new();
         let mut checker = IndexesInOrder::default();
         assert_eq!(stage.stands(&mut checker, 0, &status(2, 3, 4, 5)), Ok(()));

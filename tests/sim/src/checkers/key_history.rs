@@ -57,7 +57,7 @@ impl KeyHistory {
         let mut latest = BTreeMap::new();
         for (revision, number) in stored {
             let write =
-                self.writes.get(number).ok_or(format!("nobody wrote revision {revision}"))?;
+                self.writes.get(number).ok_or(format!("no client wrote revision {revision}"))?;
             let previous = latest.insert(&write.key, *revision).unwrap_or(0);
             if write.expected != previous
                 || write.response.is_some_and(|response| response != Response::Stored(*revision))

@@ -1,58 +1,39 @@
 //! A new leader has every record that was committed in an earlier term.
 
-use jetwake::command::{Command, Report, Role};
-use jetwake::ids::{GroupId, Index, Term};
+use jetwake::ids::Index;
 
-use super::{Checker, Scene, Seen, Sight};
+use super::{Rule, Scene, Seen, Sight};
 use crate::network::Machine;
 
-/// Compares the log of a new leader with what is known to be committed.
 #[derive(Debug)]
 pub(super) struct LeaderComplete;
 
-impl Checker for LeaderComplete {
-    fn rule(&self) -> &'static str {
-        "a leader has all that is committed"
-    }
-
-    fn sights(&self) -> &'static [Sight] {
-        &[Sight::Reports]
-    }
+impl Rule for LeaderComplete {
+    const NAME: &str = "a leader has all that is committed";
+    const SIGHTS: &[Sight] = &[Sight::Reports];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String> {
-        match seen {
-            Seen::Commanded(Command::Report {
-                group: Some(group),
-                report: Report::Role { role: Role::Leader, term, .. },
-            }) => complete(machine, *group, *term, scene),
-            _ => Ok(()),
-        }
-    }
-}
-
-fn complete(machine: Machine, group: GroupId, term: Term, scene: &Scene<'_>) -> Result<(), String> {
-    let (Some(known), Some(log)) = (scene.ledger.group(group), scene.disks[machine.0].log(group))
-    else {
-        return Ok(());
-    };
-    let committed = known.committed_before(term);
-    let last = log.last().max(log.snapshot_index());
-    if last < committed {
-        return Err(format!(
-            "{machine} leads {group} with a log that ends at {last}, but {committed} is committed"
-        ));
-    }
-    for index in log.base().next().get()..=committed.get() {
-        let index = Index::new(index);
-        let held = log.digest(index);
-        let differs = known.committed(index).is_some_and(|digest| held != Some(digest));
-        if differs && index > log.snapshot_index() {
+        let Some((group, term)) = seen.election() else { return Ok(()) };
+        let Some((known, log)) = scene.log(machine, group) else { return Ok(()) };
+        let committed = known.committed_before(term);
+        let last = log.last().max(log.snapshot_index());
+        if last < committed {
             return Err(format!(
-                "{machine} leads {group} with another record {index} than the committed one"
+                "{machine} leads {group} with a log that ends at {last}, but {committed} is committed"
             ));
         }
+        for index in log.base().next().get()..=committed.get() {
+            let index = Index::new(index);
+            let held = log.digest(index);
+            let differs = known.committed(index).is_some_and(|digest| held != Some(digest));
+            if differs && index > log.snapshot_index() {
+                return Err(format!(
+                    "{machine} leads {group} with another record {index} than the committed one"
+                ));
+            }
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -72,7 +53,7 @@ mod tests {
         assert_eq!(stage.commanded(&mut LeaderComplete, 1, &leads(2)), Ok(()));
         stage.apply(0, 2, 1);
         assert!(stage.commanded(&mut LeaderComplete, 1, &leads(2)).is_err());
-        // Who was elected in the term of the commit, or before it, need not have it.
+        // A leader of the commit's term or an earlier one need not have the record.
         assert_eq!(stage.commanded(&mut LeaderComplete, 1, &leads(1)), Ok(()));
         stage.write(1, &append(2, &record(2, 1, 1, b"else")));
         let found = stage.commanded(&mut LeaderComplete, 1, &leads(3));

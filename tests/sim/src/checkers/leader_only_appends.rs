@@ -5,35 +5,27 @@ use std::collections::BTreeMap;
 use jetwake::command::{Command, LogChange, Report, Role};
 use jetwake::ids::GroupId;
 
-use super::{Checker, Scene, Seen, Sight};
+use super::{Rule, Scene, Seen, Sight};
 use crate::network::Machine;
 
-/// Remembers who leads.
 #[derive(Debug, Default)]
 pub(super) struct LeaderOnlyAppends {
     roles: BTreeMap<(Machine, GroupId), Role>,
 }
 
-impl Checker for LeaderOnlyAppends {
-    fn rule(&self) -> &'static str {
-        "leaders only append"
-    }
-
-    fn sights(&self) -> &'static [Sight] {
-        &[Sight::Started, Sight::Reports, Sight::Writes]
-    }
+impl Rule for LeaderOnlyAppends {
+    const NAME: &str = "leaders only append";
+    const SIGHTS: &[Sight] = &[Sight::Started, Sight::Reports, Sight::Writes];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, _: &Scene<'_>) -> Result<(), String> {
+        if let Some((group, Report::Role { role, .. })) = seen.report() {
+            self.roles.insert((machine, group), *role);
+        }
         match seen {
             Seen::Started { group, .. } => {
                 self.roles.remove(&(machine, *group));
             }
-            Seen::Commanded(Command::Report {
-                group: Some(group),
-                report: Report::Role { role, .. },
-            }) => {
-                self.roles.insert((machine, *group), *role);
-            }
+
             Seen::Commanded(Command::Write {
                 group,
                 change: change @ (LogChange::Truncate { .. } | LogChange::Reset { .. }),

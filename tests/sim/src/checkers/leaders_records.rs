@@ -1,56 +1,43 @@
-//! Whoever follows a leader appends what that leader has, and nothing that somebody else sends.
+//! A follower appends only records that its leader has.
 
-use jetwake::command::{Command, LogChange};
-use jetwake::ids::{GroupId, Index};
+use jetwake::ids::GroupId;
 
 use super::roles::Roles;
-use super::{Checker, Scene, Seen, Sight};
+use super::{Rule, Scene, Seen, Sight};
 use crate::ledger;
 use crate::network::Machine;
 
-/// Compares what a follower appends with the log of its leader.
 #[derive(Debug, Default)]
 pub(super) struct LeadersRecords {
     roles: Roles,
 }
 
-impl Checker for LeadersRecords {
-    fn rule(&self) -> &'static str {
-        "followers append what their leader has"
-    }
-
-    fn sights(&self) -> &'static [Sight] {
-        &[Sight::Reports, Sight::Writes]
-    }
+impl Rule for LeadersRecords {
+    const NAME: &str = "followers append what their leader has";
+    const SIGHTS: &[Sight] = &[Sight::Reports, Sight::Writes];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String> {
         self.roles.learn(machine, seen, scene);
-        let Seen::Commanded(Command::Write {
-            group,
-            change: LogChange::Append { index, record },
-            ..
-        }) = seen
-        else {
-            return Ok(());
-        };
-        let Some(leader) = self.leader_of(machine, *group, scene) else { return Ok(()) };
-        let Some(log) = scene.disks[leader.0].log(*group) else { return Ok(()) };
-        if *index <= log.base() {
+        let Some((group, index, record)) = seen.append() else { return Ok(()) };
+        let Some(leader) = self.leader_of(machine, group, scene) else { return Ok(()) };
+        let Some(log) = scene.disks[leader.0].log(group) else { return Ok(()) };
+        if index <= log.base() {
             return Ok(());
         }
-        if log.record(*index).is_some() && log.digest(*index) == ledger::digest_of(record) {
+        if log.record(index).is_some() && log.digest(index) == ledger::digest_of(record) {
             return Ok(());
         }
-        let what = if *index > log.last() { Index::ZERO } else { *index };
-        Err(match what {
-            Index::ZERO => format!("{machine} appends {index} of {group}, which {leader} lacks"),
-            _ => format!("{machine} appends another record {index} of {group} than {leader} has"),
-        })
+        if index > log.last() {
+            return Err(format!(
+                "{machine} appends {index} of {group}, which {leader} does not have"
+            ));
+        }
+        Err(format!("{machine} appends a record {index} of {group} that differs from {leader}'s"))
     }
 }
 
 impl LeadersRecords {
-    /// The machine that a process follows, if that still leads.
+    /// The machine that a process follows, if it is still the leader of that term.
     fn leader_of(&self, machine: Machine, group: GroupId, scene: &Scene<'_>) -> Option<Machine> {
         let part = self.roles.of(machine, group, scene)?;
         let leader = scene.peers.iter().position(|peer| Some(*peer) == part.leader)?;
@@ -66,7 +53,7 @@ mod tests {
     use crate::checkers::stage::{Stage, append, follows, leads, record};
 
     #[test]
-    fn what_the_leader_does_not_have_is_found() {
+    fn finds_a_record_that_the_leader_does_not_have() {
         let mut stage = Stage::new();
         let mut checker = LeadersRecords::default();
         let (one, two) = (record(1, 0, 0, b"one"), record(1, 0, 0, b"two"));

@@ -10,7 +10,6 @@ use jetwake::ids::Sequence;
 
 use crate::history::History;
 
-/// The name of the rule.
 pub const RULE: &str = "reads are linearizable";
 
 /// The newest position that any answered operation of a group has shown.
@@ -31,25 +30,18 @@ impl Floor {
     }
 
     /// Checks a read of a plain group that began at this floor, and saw the state at `applied`.
-    ///
-    /// # Errors
-    /// The read is stale.
     pub fn check_state(&self, applied: u64) -> Result<(), String> {
         let floor = self.position;
-        match applied >= floor {
-            true => Ok(()),
-            false => {
-                Err(format!("sees record {applied}, but {floor} was answered before it began"))
-            }
+        if applied >= floor {
+            Ok(())
+        } else {
+            Err(format!("sees record {applied}, but {floor} was answered before it began"))
         }
     }
 
-    /// Checks a read of a stream that began at this floor, and asked for the last message or for the
-    /// first one from the floor on. `found` is that message's sequence, or zero. `removed` says
+    /// Checks a read of a stream that began at this floor, and asked for the last message or for
+    /// the first one from the floor on. `found` is that message's sequence, or zero. `removed` says
     /// whether the removal of the floor's message was acknowledged before the read began.
-    ///
-    /// # Errors
-    /// The read is stale.
     pub fn check_message(
         &self,
         found: u64,
@@ -60,9 +52,10 @@ impl Floor {
         if found < floor && !history.may_be_gone(Sequence::new(floor), &self.subject) {
             return Err(format!("misses message {floor}, which was answered before it began"));
         }
-        match removed && found == floor {
-            true => Err(format!("sees message {floor}, which was removed before it began")),
-            false => Ok(()),
+        if removed && found == floor {
+            Err(format!("sees message {floor}, which was removed before it began"))
+        } else {
+            Ok(())
         }
     }
 }

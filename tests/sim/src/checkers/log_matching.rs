@@ -1,55 +1,41 @@
-//! Two records of one place and one term are the same record, and every record names the one
-//! before it.
+//! The Log Matching Property: two records with the same index and term are identical, and every
+//! record names the index and term of its predecessor.
 
-use jetwake::command::{Command, LogChange};
 use jetwake::ids::{GroupId, Index};
 
-use super::{Checker, Scene, Seen, Sight};
+use super::{Rule, Scene, Seen, Sight};
 use crate::ledger;
 use crate::network::Machine;
 
-/// Compares each appended record with those that ever stood at its place.
 #[derive(Debug)]
 pub(super) struct LogMatching;
 
-impl Checker for LogMatching {
-    fn rule(&self) -> &'static str {
-        "logs match"
-    }
-
-    fn sights(&self) -> &'static [Sight] {
-        &[Sight::Writes]
-    }
+impl Rule for LogMatching {
+    const NAME: &str = "logs match";
+    const SIGHTS: &[Sight] = &[Sight::Writes];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String> {
-        let Seen::Commanded(Command::Write {
-            group,
-            change: LogChange::Append { index, record },
-            ..
-        }) = seen
-        else {
-            return Ok(());
-        };
+        let Some((group, index, record)) = seen.append() else { return Ok(()) };
         let Some((digest, entry)) = ledger::read(record) else {
             return Err(format!("{machine} appends record {index}, which is no append entry"));
         };
-        if entry.previous_index.next() != *index {
+        if entry.previous_index.next() != index {
             let before = entry.previous_index;
             return Err(format!("{machine} appends at {index} a record that follows {before}"));
         }
-        let other = scene.ledger.group(*group).and_then(|ledger| {
-            let at = ledger.records_at(*index).iter();
+        let other = scene.ledger.group(group).and_then(|ledger| {
+            let at = ledger.records_at(index).iter();
             at.copied().find(|other| other.term == entry.term && other.digest != digest)
         });
         if other.is_some() {
             let term = entry.term;
             return Err(format!("{machine} appends at {index} another record of term {term}"));
         }
-        joins(machine, *group, *index, &entry, scene)
+        joins(machine, group, index, &entry, scene)
     }
 }
 
-/// The record before has the term that this record says it has.
+/// Checks that the previous record in the log has the term that this one names.
 fn joins(
     machine: Machine,
     group: GroupId,
@@ -88,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_does_not_join_is_found() {
+    fn finds_a_record_with_the_wrong_previous_term() {
         let mut stage = Stage::new();
         stage.write(0, &append(1, &record(1, 0, 0, b"one")));
         let found = stage.commanded(&mut LogMatching, 0, &append(2, &record(3, 2, 1, b"two")));

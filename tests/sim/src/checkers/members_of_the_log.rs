@@ -1,26 +1,20 @@
-//! Who counts for a node are those whom its log names, and a snapshot has those of the last record that it
-//! covers: neither a change that was taken back, nor one that may still be.
+//! A node's members are those in its log, and a snapshot's are those after the last record that it
+//! covers. Neither includes a change that was rolled back or that comes later.
 
 use jetwake::command::{Command, LogChange};
 use jetwake::ids::{GroupId, Index, PeerId};
 
-use super::{Checker, Scene, Seen, Sight};
+use super::{Rule, Scene, Seen, Sight};
 use crate::membership::Voters;
 use crate::network::Machine;
 use crate::records;
 
-/// Looks at who counts, and at every snapshot.
 #[derive(Debug)]
 pub(super) struct MembersOfTheLog;
 
-impl Checker for MembersOfTheLog {
-    fn rule(&self) -> &'static str {
-        "the log names the members"
-    }
-
-    fn sights(&self) -> &'static [Sight] {
-        &[Sight::Stands, Sight::Writes]
-    }
+impl Rule for MembersOfTheLog {
+    const NAME: &str = "the log names the members";
+    const SIGHTS: &[Sight] = &[Sight::Stands, Sight::Writes];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String> {
         let (group, index, found, what) = match seen {
@@ -45,7 +39,7 @@ impl Checker for MembersOfTheLog {
         if expected.is_none_or(|expected| expected.are_those_of(found)) {
             return Ok(());
         }
-        Err(format!("{machine} {what} other members of {group} than record {index} leaves"))
+        Err(format!("{machine} {what} other members of {group} than those after record {index}"))
     }
 }
 
@@ -54,11 +48,11 @@ fn voters(members: &[PeerId], scene: &Scene<'_>) -> Voters {
     Voters::of(machines.filter(|(peer, _)| members.contains(peer)).map(|(_, machine)| machine))
 }
 
-/// Who counts after a record of a machine's log, or after the one that all have there. Before the first record
-/// it is whom its configuration names, and that is another's for who comes later.
+/// The members after a record of a machine's log, or after the committed record if that is
+/// compacted. Before the first record they come from the configuration, which may differ for a
+/// member that joins later.
 fn named(machine: Machine, group: GroupId, index: Index, scene: &Scene<'_>) -> Option<Voters> {
-    let known = scene.ledger.group(group).filter(|_| index > Index::ZERO)?;
-    let log = scene.disks[machine.0].log(group)?;
+    let (known, log) = scene.log(machine, group).filter(|_| index > Index::ZERO)?;
     let committed = || known.committed(index).and_then(|digest| known.record(index, digest));
     match log.record(index) {
         None => committed().map(|record| record.voters),
@@ -68,18 +62,11 @@ fn named(machine: Machine, group: GroupId, index: Index, scene: &Scene<'_>) -> O
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use jetwake::command::Role;
     use jetwake::raft::Status;
 
-    use super::super::stage::{Stage, append, record, snapshot_with, truncate};
+    use super::super::stage::{Stage, append, record, removal, snapshot_with, truncate};
     use super::*;
-
-    fn removal(term: u64, index: u64, peer: &str) -> Bytes {
-        let mut removal = record(term, 0, index, PeerId::from_name(peer).as_bytes()).to_vec();
-        removal[46] = 4;
-        removal.into()
-    }
 
     fn with(last: u64, members: &[&str]) -> Status {
         let members = members.iter().map(|name| PeerId::from_name(name)).collect();
@@ -90,10 +77,10 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_was_taken_back_does_not_count() {
+    fn a_truncated_membership_change_does_not_count() {
         let (mut stage, mut checker) = (Stage::new(), MembersOfTheLog);
         stage.write(0, &append(1, &record(1, 0, 0, b"one")));
-        stage.write(0, &append(2, &removal(1, 1, "n2")));
+        stage.write(0, &append(2, &removal(0, 2, 0, "n2")));
         assert_eq!(stage.stands(&mut checker, 0, &with(2, &["n1", "n3"])), Ok(()));
         assert!(stage.stands(&mut checker, 0, &with(2, &["n1", "n2", "n3"])).is_err());
         stage.write(0, &truncate(1));
@@ -105,7 +92,7 @@ mod tests {
     fn a_snapshot_has_the_members_of_its_own_record() {
         let (mut stage, mut checker) = (Stage::new(), MembersOfTheLog);
         stage.write(0, &append(1, &record(1, 0, 0, b"one")));
-        stage.write(0, &append(2, &removal(1, 1, "n2")));
+        stage.write(0, &append(2, &removal(0, 2, 0, "n2")));
         let [before, after] = [&["n1", "n2", "n3"][..], &["n1", "n3"]];
         for (index, members, right) in
             [(1, before, true), (1, after, false), (2, before, false), (2, after, true)]

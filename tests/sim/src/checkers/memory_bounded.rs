@@ -1,61 +1,46 @@
-//! A group keeps no more of its log in memory than it may, however long the log is and however far a
-//! member is behind.
+//! The records that a group keeps in memory stay within the limits, however long its log is and
+//! however far a member lags.
 
-use jetwake::command::{Command, LogChange};
 use jetwake::limits::Limits;
 
-use super::{Checker, Scene, Seen, Sight};
+use super::{Rule, Scene, Seen, Sight};
 use crate::network::Machine;
 
-/// Knows the bounds, and how large a record can be.
 #[derive(Debug)]
 pub(super) struct MemoryBounded {
     cache: u64,
     load: u64,
     held: u64,
-    /// The largest record that was ever written: each cache has room for one.
+    /// The size of the largest record so far. Each cache may hold one record beyond its limit.
     largest: u64,
 }
 
 impl MemoryBounded {
-    /// Holds groups against these limits.
     pub(super) const fn new(limits: &Limits) -> Self {
         let (cache, load) = (limits.log_cache.get(), limits.load.get());
         Self { cache, load, held: limits.follower_held.get(), largest: 0 }
     }
 }
 
-impl Checker for MemoryBounded {
-    fn rule(&self) -> &'static str {
-        "memory is bounded"
-    }
-
-    fn sights(&self) -> &'static [Sight] {
-        &[Sight::Writes, Sight::Stands]
-    }
+impl Rule for MemoryBounded {
+    const NAME: &str = "memory is bounded";
+    const SIGHTS: &[Sight] = &[Sight::Writes, Sight::Stands];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, _: &Scene<'_>) -> Result<(), String> {
-        match seen {
-            Seen::Commanded(Command::Write {
-                change: LogChange::Append { record, .. }, ..
-            }) => {
-                self.largest = self.largest.max(record.len() as u64);
-                Ok(())
+        if let Some((.., record)) = seen.append() {
+            self.largest = self.largest.max(record.len() as u64);
+        }
+        let Seen::Stands { group, status } = seen else { return Ok(()) };
+        let (cached, held) = (status.cached.get(), status.held.get());
+        let most = self.cache.max(self.largest) + self.load + self.largest;
+        match (cached > most, held > self.held) {
+            (true, _) => {
+                Err(format!("{machine} {group} has {cached} bytes of records in memory, of {most}"))
             }
-            Seen::Stands { group, status } => {
-                let (cached, held) = (status.cached.get(), status.held.get());
-                let most = self.cache.max(self.largest) + self.load + self.largest;
-                match (cached > most, held > self.held) {
-                    (true, _) => Err(format!(
-                        "{machine} {group} has {cached} bytes of records in memory, of {most}"
-                    )),
-                    (_, true) => Err(format!(
-                        "{machine} {group} keeps {held} bytes for the end of a catchup, of {}",
-                        self.held
-                    )),
-                    _ => Ok(()),
-                }
-            }
+            (_, true) => Err(format!(
+                "{machine} {group} keeps {held} bytes for the end of a catchup, of {}",
+                self.held
+            )),
             _ => Ok(()),
         }
     }
@@ -75,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn more_than_a_group_may_keep_is_found() {
+    fn finds_a_group_above_its_memory_limits() {
         let limits = Limits {
             log_cache: ByteCount::new(100),
             load: ByteCount::new(50),

@@ -1,28 +1,29 @@
-//! What must always hold, one rule a file. Most look at every command before it is performed; the
-//! others look at the end, when the faults are over.
+//! The rules that must always hold, one in each file. Most check every command before it is
+//! performed. The others run at the end, after the faults.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
 use hashbrown::HashMap;
-use jetwake::command::{Command, LogChange};
+use jetwake::command::{Command, LogChange, Report, Role};
 use jetwake::event::Opened;
-use jetwake::ids::{GroupId, GroupName, PeerId};
+use jetwake::ids::{GroupId, GroupName, Index, PeerId, Term};
 use jetwake::limits::Limits;
 use jetwake::raft::Status;
 use jetwake::subject::Subject;
 use jetwake::time::Time;
 use rustc_hash::FxBuildHasher;
 
+use self::committed_stays::touched;
 use crate::disk::Disk;
-use crate::ledger::Ledger;
+use crate::ledger::{GroupLedger, Ledger};
+use crate::log::Log;
 use crate::network::Machine;
 
 pub mod acked_kept;
-mod applied_alike;
+mod applied_identical;
 pub mod as_the_log_says;
-mod aside_for_cause;
 pub mod batches_whole;
 pub mod budget_at_zero;
 mod catchup_window;
@@ -36,6 +37,7 @@ mod differences_have_cause;
 mod durability_order;
 mod elected_by_members;
 pub mod erased_for_cause;
+mod halt_for_cause;
 mod impaired_are_silent;
 mod indexes_in_order;
 pub(crate) mod key_history;
@@ -58,14 +60,14 @@ pub mod replicas_identical;
 mod roles;
 mod vote_binds;
 
-/// A rule that was broken.
+/// A violation of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// When, in true time.
+    /// The simulated time.
     pub at: Time,
-    /// The rule.
+    /// The name of the rule.
     pub rule: &'static str,
-    /// What happened.
+    /// A description of the violation.
     pub what: String,
 }
 
@@ -75,68 +77,43 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Something that a checker looks at.
+/// An observation for the checkers.
 #[derive(Debug)]
 pub enum Seen<'a> {
-    /// A process started and found this on its disk.
-    Started {
-        /// The group that the disk belongs to.
-        group: GroupId,
-        /// What it found.
-        opened: &'a Opened,
-    },
-    /// A process asks for something; it is not done yet.
+    /// A process has opened a group with these contents.
+    Started { group: GroupId, opened: &'a Opened },
+    /// A node has issued a command, which is not performed yet.
     Commanded(&'a Command),
-    /// A change of a log became durable.
-    Durable {
-        /// Whose log.
-        group: GroupId,
-        /// The change.
-        change: &'a LogChange,
-    },
-    /// Now and then: how a group stands in a process.
-    Stands {
-        /// The group.
-        group: GroupId,
-        /// What the node says of it.
-        status: &'a Status,
-    },
-    /// A process tells a client that its message is stored.
-    Acknowledged {
-        /// The stream's group.
-        group: GroupId,
-        /// The `Nats-Msg-Id`.
-        message: &'a Bytes,
-    },
+    /// A log change has become durable.
+    Durable { group: GroupId, change: &'a LogChange },
+    /// A periodic sample of a group's status.
+    Stands { group: GroupId, status: &'a Status },
+    /// A node acknowledges the publish with this `Nats-Msg-Id`.
+    Acknowledged { group: GroupId, message: &'a Bytes },
 }
 
-/// A kind of thing that is seen: every rule says which kinds it looks at.
+/// A kind of observation. Each checker subscribes to some kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sight {
-    /// A process started.
     Started,
-    /// It answers an append entry or a question for a vote.
+    /// A response to an append entry or a vote request.
     Answers,
-    /// It sends any other message.
+    /// Any other message.
     Sends,
-    /// It asks for a change of a log.
+    /// A log write.
     Writes,
-    /// It applies something: to a store, or by the machine of a plain group.
+    /// A store write, or entries for a plain state machine.
     Applies,
-    /// It says what a person may want to know, such as its role.
     Reports,
-    /// It asks for anything else.
+    /// Any other command.
     Others,
-    /// A change of a log became durable.
     Durable,
-    /// How a group stands.
+    /// A sample of the status.
     Stands,
-    /// A client is told that its message is stored.
     Acknowledged,
 }
 
 impl Seen<'_> {
-    /// What kind of thing it is.
     pub fn sight(&self) -> Sight {
         match self {
             Self::Started { .. } => Sight::Started,
@@ -153,59 +130,110 @@ impl Seen<'_> {
             Self::Acknowledged { .. } => Sight::Acknowledged,
         }
     }
+
+    /// The group, index and record of an append to a log.
+    fn append(&self) -> Option<(GroupId, Index, &Bytes)> {
+        let Self::Commanded(Command::Write { group, change, .. }) = self else { return None };
+        let LogChange::Append { index, record } = change else { return None };
+        Some((*group, *index, record))
+    }
+
+    /// The group and the last index of a store write, or of entries for a plain state machine.
+    fn apply(&self) -> Option<(GroupId, Index)> {
+        match self {
+            Self::Commanded(Command::Store { group, mark, .. }) => Some((*group, touched(mark))),
+            Self::Commanded(Command::Apply { group, index, .. }) => Some((*group, *index)),
+            _ => None,
+        }
+    }
+
+    /// A report about a group.
+    fn report(&self) -> Option<(GroupId, &Report)> {
+        let Self::Commanded(Command::Report { group, report }) = self else { return None };
+        Some(((*group)?, report))
+    }
+
+    /// The group and the term in which a node reports that it has become the leader.
+    fn election(&self) -> Option<(GroupId, Term)> {
+        let (group, Report::Role { role: Role::Leader, term, .. }) = self.report()? else {
+            return None;
+        };
+        Some((group, *term))
+    }
 }
 
-/// What a checker may know beside what it sees.
+/// The state of the cluster that checkers can read.
 #[derive(Debug)]
 pub struct Scene<'a> {
-    /// Each machine's peer id.
     pub peers: &'a [PeerId],
-    /// Each machine's disk.
     pub disks: &'a [Disk],
-    /// Each machine's count of starts and crashes.
+    /// Each machine's number of starts and crashes.
     pub incarnations: &'a [u32],
-    /// What is durable where.
     pub ledger: &'a Ledger,
-    /// Whose inbox is whose.
     pub inboxes: &'a Inboxes,
 }
 
-/// A rule that is checked while things happen.
+impl Scene<'_> {
+    /// A group's ledger, and its log on one machine.
+    fn log(&self, machine: Machine, group: GroupId) -> Option<(&GroupLedger, &Log)> {
+        self.ledger.group(group).zip(self.disks[machine.0].log(group))
+    }
+}
+
+/// A rule that is checked during a run.
 pub trait Checker: fmt::Debug {
     /// The rule's name.
     fn rule(&self) -> &'static str;
 
-    /// What it looks at; it is shown nothing else.
+    /// The kinds of observation that it receives.
     fn sights(&self) -> &'static [Sight];
 
-    /// Looks at what happens on a machine.
-    ///
-    /// # Errors
-    /// How the rule is broken.
+    /// Checks an observation on a machine, and describes any violation.
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String>;
 }
 
-/// Every rule that is checked while things happen.
+/// A [`Checker`] whose name and subscriptions are constants.
+trait Rule: fmt::Debug {
+    const NAME: &str;
+    const SIGHTS: &[Sight];
+
+    fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String>;
+}
+
+impl<T: Rule> Checker for T {
+    fn rule(&self) -> &'static str {
+        T::NAME
+    }
+
+    fn sights(&self) -> &'static [Sight] {
+        T::SIGHTS
+    }
+
+    fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String> {
+        Rule::see(self, machine, seen, scene)
+    }
+}
+
+/// All rules that are checked during a run.
 #[derive(Debug)]
 pub struct Checkers {
     all: Vec<Box<dyn Checker>>,
-    /// Who looks at each [`Sight`].
-    lookers: [Vec<usize>; Sight::Acknowledged as usize + 1],
+    /// The indexes of the checkers for each [`Sight`].
+    subscribers: [Vec<usize>; Sight::Acknowledged as usize + 1],
 }
 
 impl Checkers {
-    /// Every rule, for nodes with these limits.
     pub fn new(limits: &Limits) -> Self {
-        let mut checkers = Self { all: all(limits), lookers: Default::default() };
+        let mut checkers = Self { all: all(limits), subscribers: Default::default() };
         for (place, checker) in checkers.all.iter().enumerate() {
             for sight in checker.sights() {
-                checkers.lookers[*sight as usize].push(place);
+                checkers.subscribers[*sight as usize].push(place);
             }
         }
         checkers
     }
 
-    /// Lets everybody look who looks at such things: the rules that are broken, and how.
+    /// Passes an observation to its checkers, and returns the violated rules with descriptions.
     pub fn see(
         &mut self,
         machine: Machine,
@@ -213,7 +241,7 @@ impl Checkers {
         scene: &Scene<'_>,
     ) -> Vec<(&'static str, String)> {
         let mut broken = Vec::new();
-        for place in &self.lookers[seen.sight() as usize] {
+        for place in &self.subscribers[seen.sight() as usize] {
             let checker = &mut self.all[*place];
             if let Err(what) = checker.see(machine, seen, scene) {
                 broken.push((checker.rule(), what));
@@ -231,14 +259,14 @@ fn all(limits: &Limits) -> Vec<Box<dyn Checker>> {
         Box::new(leader_only_appends::LeaderOnlyAppends::default()),
         Box::new(log_matching::LogMatching),
         Box::new(committed_stays::CommittedStays),
-        Box::new(applied_alike::AppliedAlike::default()),
+        Box::new(applied_identical::AppliedIdentical::default()),
         Box::new(durability_order::DurabilityOrder),
         Box::new(quorum_before_ack::QuorumBeforeAck),
         Box::new(indexes_in_order::IndexesInOrder::default()),
         Box::new(catchup_window::CatchupWindow::new(limits)),
         Box::new(memory_bounded::MemoryBounded::new(limits)),
         Box::new(impaired_are_silent::ImpairedAreSilent),
-        Box::new(aside_for_cause::AsideForCause),
+        Box::new(halt_for_cause::HaltForCause),
         Box::new(leaders_records::LeadersRecords::default()),
         Box::new(own_term_first::OwnTermFirst::default()),
         Box::new(vote_binds::VoteBinds::default()),
@@ -250,7 +278,7 @@ fn all(limits: &Limits) -> Vec<Box<dyn Checker>> {
     ]
 }
 
-/// Which group and which question an inbox belongs to, learned from the questions.
+/// Maps reply subjects to their group and kind of request, as learned from the requests.
 #[derive(Debug, Default)]
 pub struct Inboxes {
     names: BTreeMap<Bytes, GroupId>,
@@ -259,17 +287,16 @@ pub struct Inboxes {
 }
 
 impl Inboxes {
-    /// Whether a subject may be an inbox for answers to append entries or to questions for votes.
+    /// Whether a subject may be the inbox for responses to append entries or vote requests.
     pub fn may_have(subject: &Subject) -> bool {
         subject.as_bytes().starts_with(b"$NRG.R.")
     }
 
-    /// A group's name stands in its subjects.
     pub fn add_group(&mut self, group: GroupId, name: &str) {
         self.names.insert(Bytes::copy_from_slice(name.as_bytes()), group);
     }
 
-    /// Learns from a message that is sent.
+    /// Notes the reply subject of a message that a machine sends.
     pub fn learn(&mut self, machine: Machine, subject: &Subject, reply: Option<&Subject>) {
         let Some(reply) = reply else { return };
         let group = |prefix: &[u8]| {
@@ -286,17 +313,16 @@ impl Inboxes {
         }
     }
 
-    /// The group of this name.
     pub fn group(&self, name: &GroupName) -> Option<GroupId> {
         self.names.get(name.as_str().as_bytes()).copied()
     }
 
-    /// The group whose append entries are answered there.
+    /// The group whose append responses go to this inbox.
     pub fn of_entries(&self, subject: &Subject) -> Option<GroupId> {
         self.entries.get(subject).copied()
     }
 
-    /// The group and the candidate whose vote requests are answered there.
+    /// The group and the candidate whose vote responses go to this inbox.
     pub fn of_votes(&self, subject: &Subject) -> Option<(GroupId, Machine)> {
         self.votes.get(subject).copied()
     }

@@ -1,4 +1,4 @@
-//! At the end no message id is held twice, unless it came from different sources.
+//! At the end, no replica has a message id twice, unless the messages came from different sources.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,7 @@ use super::acked_kept::Contents;
 use crate::network::Machine;
 use crate::records;
 
-/// Looks for a message id that a replica holds twice.
-///
-/// # Errors
-/// The first such id.
+/// Describes the first message id that a replica has twice.
 pub fn check(machine: Machine, contents: &Contents) -> Result<(), String> {
     let mut held = BTreeMap::new();
     for (sequence, message) in contents {
@@ -30,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_doubled_id_is_found() {
+    fn finds_a_duplicate_id() {
         assert_eq!(check(Machine(0), &contents(&[(1, "a"), (2, "b")])), Ok(()));
         let found = check(Machine(0), &contents(&[(1, "a"), (2, "b"), (7, "a")]));
         assert!(found.unwrap_err().contains("holds a twice, as 1 and as 7"));

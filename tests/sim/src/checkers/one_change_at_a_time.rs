@@ -1,38 +1,24 @@
-//! A leader changes the members only when the change before is committed: two at once may leave two majorities
-//! without a common member.
+//! A leader proposes a membership change only after the previous one is committed. Two at once
+//! could create two disjoint majorities.
 
-use jetwake::command::{Command, LogChange};
 use jetwake::ids::{GroupId, Index};
 
-use super::{Checker, Scene, Seen, Sight};
+use super::{Rule, Scene, Seen, Sight};
 use crate::ledger;
 use crate::network::Machine;
 
-/// Looks at every record that is appended.
 #[derive(Debug)]
 pub(super) struct OneChangeAtATime;
 
-impl Checker for OneChangeAtATime {
-    fn rule(&self) -> &'static str {
-        "one change of the members at a time"
-    }
-
-    fn sights(&self) -> &'static [Sight] {
-        &[Sight::Writes]
-    }
+impl Rule for OneChangeAtATime {
+    const NAME: &str = "one change of the members at a time";
+    const SIGHTS: &[Sight] = &[Sight::Writes];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String> {
-        let Seen::Commanded(Command::Write {
-            group,
-            change: LogChange::Append { index, record },
-            ..
-        }) = seen
-        else {
-            return Ok(());
-        };
+        let Some((group, index, record)) = seen.append() else { return Ok(()) };
         let read = ledger::read(record).filter(|(_, entry)| entry.changes_members());
         let Some((_, entry)) = read else { return Ok(()) };
-        match change_between(machine, *group, (entry.commit, *index), scene) {
+        match change_between(machine, group, (entry.commit, index), scene) {
             None => Ok(()),
             Some(open) => Err(format!(
                 "record {index} of {group} changes the members while {open} may not be committed"
@@ -41,7 +27,7 @@ impl Checker for OneChangeAtATime {
     }
 }
 
-/// A change of the members in the records of a log between two.
+/// Finds a membership change strictly between two indexes of a machine's log.
 fn change_between(
     machine: Machine,
     group: GroupId,
@@ -58,28 +44,17 @@ fn change_between(
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use jetwake::ids::PeerId;
-
-    use super::super::stage::{Stage, append, record};
+    use super::super::stage::{Stage, append, record, removal};
     use super::*;
-
-    /// A removal that was made when so much was committed.
-    fn removal(index: u64, commit: u64, peer: &str) -> Bytes {
-        let mut removal = record(1, 1, index - 1, PeerId::from_name(peer).as_bytes()).to_vec();
-        removal[16..24].copy_from_slice(&commit.to_le_bytes());
-        removal[46] = 4;
-        removal.into()
-    }
 
     #[test]
     fn a_change_before_the_last_one_is_committed_is_found() {
         let (mut stage, mut checker) = (Stage::new(), OneChangeAtATime);
-        let first = append(1, &removal(1, 0, "n2"));
+        let first = append(1, &removal(1, 1, 0, "n2"));
         assert_eq!(stage.commanded(&mut checker, 0, &first), Ok(()));
         stage.write(0, &first);
         stage.write(0, &append(2, &record(1, 1, 1, b"two")));
-        let second = |commit| append(3, &removal(3, commit, "n3"));
+        let second = |commit| append(3, &removal(1, 3, commit, "n3"));
         assert!(stage.commanded(&mut checker, 0, &second(0)).is_err());
         assert_eq!(stage.commanded(&mut checker, 0, &second(1)), Ok(()));
     }

@@ -1,38 +1,26 @@
-//! At most one leader a term, and a leader does not lead its term again after a restart.
+//! Each term has at most one leader, and a leader does not resume its term after a restart.
 
 use std::collections::BTreeMap;
 
-use jetwake::command::{Command, Report, Role};
 use jetwake::ids::{GroupId, Term};
 
-use super::{Checker, Scene, Seen, Sight};
+use super::{Rule, Scene, Seen, Sight};
 use crate::network::Machine;
 
-/// Remembers who led which term, as which incarnation of its process.
+/// The leader of each term, with the incarnation of its process.
 #[derive(Debug, Default)]
 pub(super) struct OneLeader {
     leaders: BTreeMap<(GroupId, Term), (Machine, u32)>,
 }
 
-impl Checker for OneLeader {
-    fn rule(&self) -> &'static str {
-        "one leader a term"
-    }
-
-    fn sights(&self) -> &'static [Sight] {
-        &[Sight::Reports]
-    }
+impl Rule for OneLeader {
+    const NAME: &str = "one leader a term";
+    const SIGHTS: &[Sight] = &[Sight::Reports];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String> {
-        let Seen::Commanded(Command::Report {
-            group: Some(group),
-            report: Report::Role { role: Role::Leader, term, .. },
-        }) = seen
-        else {
-            return Ok(());
-        };
+        let Some((group, term)) = seen.election() else { return Ok(()) };
         let now = (machine, scene.incarnations[machine.0]);
-        let before = *self.leaders.entry((*group, *term)).or_insert(now);
+        let before = *self.leaders.entry((group, term)).or_insert(now);
         if before == now {
             return Ok(());
         }

@@ -1,49 +1,49 @@
-//! At most one vote a term, over restarts too; and nobody leads without its own vote on disk.
+//! A member casts at most one vote in a term, even across restarts. A vote is on disk before it is
+//! sent, and a leader's own vote before it leads.
 
 use std::collections::BTreeMap;
 
-use jetwake::command::{Command, LogChange, Report, Role};
-use jetwake::event::Standing;
+use jetwake::command::{Command, LogChange};
+use jetwake::event::RecoveryStatus;
 use jetwake::ids::{GroupId, PeerId, Term};
 
-use super::{Checker, Scene, Seen, Sight};
+use super::{Rule, Scene, Seen, Sight};
 use crate::network::Machine;
 use crate::records;
 
-/// Remembers every vote that was durable.
+/// Every vote that has been durable.
 #[derive(Debug, Default)]
 pub(super) struct OneVote {
     votes: BTreeMap<(Machine, GroupId, Term), PeerId>,
 }
 
-impl Checker for OneVote {
-    fn rule(&self) -> &'static str {
-        "one vote a term"
-    }
-
-    fn sights(&self) -> &'static [Sight] {
-        &[Sight::Durable, Sight::Answers, Sight::Reports, Sight::Others]
-    }
+impl Rule for OneVote {
+    const NAME: &str = "one vote a term";
+    const SIGHTS: &[Sight] = &[Sight::Durable, Sight::Answers, Sight::Reports, Sight::Others];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String> {
+        if let Some((group, term)) = seen.election() {
+            return self.granted(machine, group, term, scene.peers[machine.0]);
+        }
         match seen {
             Seen::Durable { group, change: LogChange::TermAndVote(written) } => {
                 let Some(vote) = written.vote else { return Ok(()) };
-                // Who lost its votes keeps itself from voting: nobody counts that one.
+                // A member that lost its votes writes one for itself to block the term. That vote
+                // is never counted.
                 if vote == scene.peers[machine.0] {
                     self.votes.entry((machine, *group, written.term)).or_insert(vote);
                     return Ok(());
                 }
                 self.vote(machine, *group, written.term, vote)
             }
-            // It is no candidate any more, so nobody counts the vote that it gave itself.
-            Seen::Durable { group, change: LogChange::Standing(Standing::Impaired(_)) } => {
+            // An impaired member is no longer a candidate, so its votes for itself no longer count.
+            Seen::Durable { group, change: LogChange::Standing(RecoveryStatus::Impaired(_)) } => {
                 let own = scene.peers[machine.0];
                 let of_it = |key: &(Machine, GroupId, Term)| key.0 == machine && key.1 == *group;
                 self.votes.retain(|key, vote| !(of_it(key) && *vote == own));
                 Ok(())
             }
-            // It was let go, with all that it has promised, and comes back as another if it does.
+            // An erased replica loses its votes, and is a new member if it returns.
             Seen::Commanded(Command::EraseGroup(name)) => {
                 let group = scene.inboxes.group(name);
                 self.votes.retain(|key, _| key.0 != machine || Some(key.1) != group);
@@ -61,10 +61,6 @@ impl Checker for OneVote {
                     _ => Ok(()),
                 }
             }
-            Seen::Commanded(Command::Report {
-                group: Some(group),
-                report: Report::Role { role: Role::Leader, term, .. },
-            }) => self.granted(machine, *group, *term, scene.peers[machine.0]),
             _ => Ok(()),
         }
     }
@@ -127,13 +123,13 @@ mod tests {
     }
 
     #[test]
-    fn who_lost_its_votes_is_bound_by_those_for_others_only() {
+    fn an_impaired_member_is_bound_only_by_its_votes_for_others() {
         let mut stage = Stage::new();
         let mut checker = OneVote::default();
         stage.durable(&mut checker, 1, &vote(1, "n2")).unwrap();
         stage.durable(&mut checker, 1, &vote(2, "n1")).unwrap();
         let impairment = Impairment { lost: Loss::Votes, found: Vec::new() };
-        let lost = LogChange::Standing(Standing::Impaired(impairment));
+        let lost = LogChange::Standing(RecoveryStatus::Impaired(impairment));
         stage.durable(&mut checker, 1, &lost).unwrap();
         assert_eq!(stage.durable(&mut checker, 1, &vote(1, "n1")), Ok(()));
         assert!(stage.durable(&mut checker, 1, &vote(2, "n3")).is_err());

@@ -1,5 +1,5 @@
-//! A leader commits nothing of an older term before something of its own is on a quorum of disks,
-//! unless it was committed before (figure 8 of the Raft paper).
+//! A leader commits a record of an earlier term only after one of its own term is durable on a
+//! quorum, unless the record was already committed (figure 8 of the Raft paper).
 
 use std::collections::BTreeMap;
 
@@ -7,74 +7,60 @@ use bytes::Bytes;
 use jetwake::command::Command;
 use jetwake::ids::{GroupId, Index, Term};
 
-use super::committed_stays::touched;
 use super::roles::Roles;
-use super::{Checker, Scene, Seen, Sight};
+use super::{Rule, Scene, Seen, Sight};
 use crate::ledger;
 use crate::network::Machine;
 
-/// Remembers what leaders said to be committed.
 #[derive(Debug, Default)]
 pub(super) struct OwnTermFirst {
     roles: Roles,
-    /// For each group, what was said to be committed in which term, ascending in both.
-    said: BTreeMap<GroupId, Vec<(Term, Index)>>,
+    /// For each group, the commit index that leaders announced in each term. Both ascend.
+    announced: BTreeMap<GroupId, Vec<(Term, Index)>>,
 }
 
-impl Checker for OwnTermFirst {
-    fn rule(&self) -> &'static str {
-        "a record of a leader's own term is committed first"
-    }
-
-    fn sights(&self) -> &'static [Sight] {
-        &[Sight::Reports, Sight::Sends, Sight::Applies]
-    }
+impl Rule for OwnTermFirst {
+    const NAME: &str = "a record of a leader's own term is committed first";
+    const SIGHTS: &[Sight] = &[Sight::Reports, Sight::Sends, Sight::Applies];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String> {
         self.roles.learn(machine, seen, scene);
-        match seen {
-            Seen::Commanded(Command::Send { reply: Some(reply), payload, .. }) => {
-                if let Some(group) = scene.inboxes.of_entries(reply) {
-                    self.hear(group, payload);
-                }
-                Ok(())
-            }
-            Seen::Commanded(Command::Store { group, mark, .. }) => {
-                self.applies(machine, *group, touched(mark), scene)
-            }
-            Seen::Commanded(Command::Apply { group, index, .. }) => {
-                self.applies(machine, *group, *index, scene)
-            }
-            _ => Ok(()),
+        if let Seen::Commanded(Command::Send { reply: Some(reply), payload, .. }) = seen
+            && let Some(group) = scene.inboxes.of_entries(reply)
+        {
+            self.note_commit(group, payload);
         }
+        seen.apply().map_or(Ok(()), |(group, through)| self.applies(machine, group, through, scene))
     }
 }
 
 impl OwnTermFirst {
-    /// A leader sends an append entry: its term, and what it has committed.
-    fn hear(&mut self, group: GroupId, payload: &Bytes) {
+    /// Notes the term and the commit index of an append entry.
+    fn note_commit(&mut self, group: GroupId, payload: &Bytes) {
         let number = |at: usize| {
             payload.get(at..at + 8)?.first_chunk::<8>().map(|bytes| u64::from_le_bytes(*bytes))
         };
         let (Some(term), Some(commit)) = (number(8), number(16)) else { return };
         let (term, commit) = (Term::new(term), Index::new(commit));
-        let said = self.said.entry(group).or_default();
-        match said.last_mut() {
+        let announced = self.announced.entry(group).or_default();
+        match announced.last_mut() {
             Some((last, known)) if term <= *last => {
                 if term == *last {
                     *known = commit.max(*known);
-                } else if let Some((_, known)) = said.iter_mut().find(|(known, _)| *known >= term) {
-                    // A leader that was deposed and does not know it.
+                } else if let Some((_, known)) =
+                    announced.iter_mut().find(|(known, _)| *known >= term)
+                {
+                    // The sender is a deposed leader.
                     *known = commit.max(*known);
                 }
             }
-            _ => said.push((term, commit)),
+            _ => announced.push((term, commit)),
         }
     }
 
     fn committed_before(&self, group: GroupId, term: Term) -> Index {
-        let said = self.said.get(&group).into_iter().flatten();
-        let earlier = said.take_while(|(said, _)| *said < term);
+        let announced = self.announced.get(&group).into_iter().flatten();
+        let earlier = announced.take_while(|(announced, _)| *announced < term);
         earlier.map(|(_, commit)| *commit).max().unwrap_or_default()
     }
 
@@ -85,17 +71,12 @@ impl OwnTermFirst {
         through: Index,
         scene: &Scene<'_>,
     ) -> Result<(), String> {
-        let (Some(term), Some(known), Some(log)) = (
-            self.roles.leads(machine, group, scene),
-            scene.ledger.group(group),
-            scene.disks[machine.0].log(group),
-        ) else {
-            return Ok(());
-        };
+        let Some(term) = self.roles.leads(machine, group, scene) else { return Ok(()) };
+        let Some((known, log)) = scene.log(machine, group) else { return Ok(()) };
         if through <= known.committed_through() || through <= log.base() {
             return Ok(());
         }
-        // The one member of a group tells nobody what it has committed, and nobody else may lead.
+        // A sole member announces no commit index, and no other member can lead.
         let voters = known.voters_at(log.last(), log.digest(log.last()));
         if voters.is_some_and(|voters| voters.quorum() == 1) {
             return Ok(());
@@ -138,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_earlier_leader_committed_may_be_applied() {
+    fn a_record_that_an_earlier_leader_committed_may_be_applied() {
         let mut stage = Stage::new();
         let mut checker = OwnTermFirst::default();
         let (old, inbox) = (record(1, 0, 0, b"old"), "$NRG.R.leader");

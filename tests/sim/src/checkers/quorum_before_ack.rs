@@ -1,20 +1,14 @@
-//! No client is told that its message is stored before a quorum has it on disk.
+//! A publish is acknowledged only after a quorum has it on disk.
 
-use super::{Checker, Scene, Seen, Sight};
+use super::{Rule, Scene, Seen, Sight};
 use crate::network::Machine;
 
-/// Counts the durable copies of what is acknowledged.
 #[derive(Debug)]
 pub(super) struct QuorumBeforeAck;
 
-impl Checker for QuorumBeforeAck {
-    fn rule(&self) -> &'static str {
-        "quorum before acknowledgement"
-    }
-
-    fn sights(&self) -> &'static [Sight] {
-        &[Sight::Acknowledged]
-    }
+impl Rule for QuorumBeforeAck {
+    const NAME: &str = "quorum before acknowledgement";
+    const SIGHTS: &[Sight] = &[Sight::Acknowledged];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String> {
         let Seen::Acknowledged { group, message } = seen else { return Ok(()) };
@@ -38,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_that_went_bad_after_it_was_told_of_counts() {
+    fn a_copy_that_was_lost_after_its_acknowledgement_counts() {
         let mut stage = Stage::new();
         let record = record(1, 0, 0, &message(0, "id", b"payload"));
         stage.write(0, &append(1, &record));

@@ -1,25 +1,22 @@
-//! A message is refused for want of room only where there is none, with all that is on its way into the
-//! stream, and for its size only if it is too large.
+//! A stream rejects a message as full only if it is, counting the messages in flight, and as too
+//! large only if it exceeds the limit.
 
 use crate::history::Publication;
 use crate::reference::Reference;
 
-/// What is said where there is no room, and of a message that is too large.
+/// The error codes for a full stream and for an oversized message.
 const FULL: u64 = 10_077;
 const TOO_LARGE: u64 = 10_054;
-/// What a store adds to the lengths of a message.
-const AROUND: usize = 34;
+/// The storage overhead of one message, in bytes.
+const MESSAGE_OVERHEAD: usize = 34;
 
-/// Whether a refusal is one that the same message will get again while nothing changes.
+/// Whether a retry gets the same error as long as the stream does not change.
 pub const fn is_for_good(code: u64) -> bool {
     matches!(code, FULL | TOO_LARGE)
 }
 
-/// Holds a refusal against what the stream had. `asked` is what was refused, and `in_flight` what its leader
-/// had taken and not yet stored.
-///
-/// # Errors
-/// That there was room.
+/// Checks that a rejection was justified. `asked` are the rejected messages, and `in_flight` those
+/// that the leader had accepted and not yet stored.
 pub fn check(
     reference: &Reference,
     (asked, in_flight): (&[&Publication], &[&Publication]),
@@ -38,7 +35,8 @@ pub fn check(
             exceeds(there as u64, config.max_msgs)
         }
         (FULL, "maximum bytes exceeded") => {
-            let size = |message: &&Publication| length(message) + message.subject.len() + AROUND;
+            let size =
+                |message: &&Publication| length(message) + message.subject.len() + MESSAGE_OVERHEAD;
             let coming: usize = all().map(size).sum();
             exceeds(reference.bytes() + coming as u64, config.max_bytes)
         }
@@ -71,7 +69,7 @@ mod tests {
     use crate::reference::tests::left;
 
     #[test]
-    fn a_refusal_where_there_is_room_is_found() {
+    fn finds_a_rejection_within_the_limits() {
         let config = StreamConfig {
             max_msgs: 3,
             max_bytes: 400,

@@ -27,7 +27,7 @@ pub(crate) enum Reason {
     Release,
 }
 
-/// What the readers of a stream have done with a message.
+/// The state of a message in its stream's consumers, mirrors and sources.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Readers<'a> {
     /// Whether a consumer has committed a client's ack.

@@ -1,4 +1,4 @@
-//! At the end all replicas hold the same messages, and say the same of their state.
+//! At the end, all replicas have the same messages and report the same state.
 
 use jetwake::ids::Sequence;
 use serde_json::Value;
@@ -6,23 +6,18 @@ use serde_json::Value;
 use super::acked_kept::Contents;
 use crate::network::Machine;
 
-/// What one replica holds and says.
+/// The messages and the reported state of one replica.
 #[derive(Debug)]
 pub struct Replica {
-    /// Whose it is.
     pub machine: Machine,
-    /// Its messages.
     pub contents: Contents,
-    /// What it says of its state, as JSON.
+    /// The `state` of its stream info.
     pub state: Value,
-    /// What it says its state comes to: a hash of its counts, its ends and its deletes.
+    /// Its hash of its counts, its first and last sequence, and its deletes.
     pub digest: Value,
 }
 
-/// Compares replicas with the first.
-///
-/// # Errors
-/// The first difference.
+/// Compares the replicas with the first one, and describes the first difference.
 pub fn check(replicas: &[Replica]) -> Result<(), String> {
     let Some((first, others)) = replicas.split_first() else { return Ok(()) };
     for other in others {
@@ -39,7 +34,8 @@ pub fn check(replicas: &[Replica]) -> Result<(), String> {
     Ok(())
 }
 
-/// What all replicas must say of their state. When a message came that is gone, no snapshot says.
+/// The part of the state that must be equal. Snapshots do not have the timestamp of a removed last
+/// message.
 fn agreed(replica: &Replica) -> Value {
     let mut state = replica.state.clone();
     let last = state.get("last_seq").and_then(Value::as_u64).unwrap_or_default();
@@ -79,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn when_the_last_message_came_counts_while_it_is_there() {
+    fn the_last_timestamp_is_compared_only_if_its_message_exists() {
         let check_with = |last: u64, times: [&str; 2]| {
             let replica = |at: usize| Replica {
                 machine: Machine(at),
@@ -94,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_is_found_in_messages_and_in_words() {
+    fn finds_differences_in_messages_states_and_digests() {
         let digested = |at, messages: &[(u64, &str)], count: u64, digest: u64| Replica {
             machine: Machine(at),
             contents: contents(messages),

@@ -1,4 +1,4 @@
-//! Three machines without processes, on which the tests of the checkers play small scenes.
+//! A fixture for the tests of the checkers: three machines with disks but without nodes.
 
 use std::sync::Arc;
 
@@ -16,6 +16,7 @@ use crate::disk::{Disk, DiskConditions};
 use crate::ledger::Ledger;
 use crate::membership::Voters;
 use crate::network::Machine;
+use crate::records::tests::encode_message;
 
 pub(crate) const GROUP: GroupId = GroupId(0);
 
@@ -59,13 +60,14 @@ impl Stage {
             ledger: &self.ledger,
             inboxes: &self.inboxes,
         };
-        match checker.sights().contains(&seen.sight()) {
-            true => checker.see(Machine(machine), seen, &scene),
-            false => Ok(()),
+        if checker.sights().contains(&seen.sight()) {
+            checker.see(Machine(machine), seen, &scene)
+        } else {
+            Ok(())
         }
     }
 
-    /// A command that is looked at, and not performed.
+    /// Shows a command to a checker without performing it.
     pub(crate) fn commanded(
         &mut self,
         checker: &mut dyn Checker,
@@ -109,7 +111,7 @@ impl Stage {
         self.show(checker, machine, &Seen::Acknowledged { group: GROUP, message: &message })
     }
 
-    /// A log write that becomes durable at once.
+    /// Performs a log write, and makes it durable.
     pub(crate) fn write(&mut self, machine: usize, command: &Command) {
         let Command::Write { change, .. } = command else { panic!("expected a log write") };
         self.writes += 1;
@@ -123,24 +125,23 @@ impl Stage {
         }
     }
 
-    /// A machine's disk loses everything.
+    /// Loses all data on a machine's disk.
     pub(crate) fn lose(&mut self, machine: usize) {
         self.ledger.lost(Machine(machine), GROUP, Index::new(1), true);
     }
 
-    /// A message whose inbox is learned.
+    /// Notes the reply subject of a message.
     pub(crate) fn send(&mut self, machine: usize, command: &Command) {
         let Command::Send { subject, reply, .. } = command else { panic!("expected a message") };
         self.inboxes.learn(Machine(machine), subject, reply.as_ref());
     }
 
-    /// These are the members, and others are told that their copies are not needed.
+    /// Checks that replicas outside these members may be erased.
     pub(crate) fn lets_go(&self, members: &[Machine]) -> Result<(), String> {
         let scene = (&self.ledger, &self.disks[..]);
         erased_for_cause::check(GROUP, members, scene)
     }
 
-    /// A machine applies.
     pub(crate) fn apply(&mut self, machine: usize, through: u64, term: u64) {
         let log = self.disks[machine].log(GROUP).expect("the test wrote the log");
         self.ledger.applied(GROUP, Index::new(through), Term::new(term), log);
@@ -172,7 +173,7 @@ fn send(subject: &str, reply: Option<&str>, payload: Vec<u8>) -> Command {
     }
 }
 
-/// An empty message.
+/// A message without a payload.
 pub(crate) fn message_to(subject: &str, reply: Option<&str>) -> Command {
     send(subject, reply, Vec::new())
 }
@@ -191,7 +192,7 @@ pub(crate) fn append_response(term: u64, index: u64, success: bool, inbox: &str)
     send(inbox, None, [&numbers[..], b"peerpeer", &[u8::from(success)]].concat())
 }
 
-/// An answer to an append entry that goes to one machine.
+/// An append response that is addressed to one machine.
 pub(crate) fn append_response_to(
     to: &str,
     term: u64,
@@ -199,22 +200,18 @@ pub(crate) fn append_response_to(
     success: bool,
     inbox: &str,
 ) -> Command {
-    match append_response(term, index, success, inbox) {
-        Command::Send { subject, reply, payload, .. } => Command::Send {
-            to: Destination::Peers(Arc::from([PeerId::from_name(to)])),
-            subject,
-            reply,
-            payload,
-        },
-        other => other,
+    let mut command = append_response(term, index, success, inbox);
+    if let Command::Send { to: destination, .. } = &mut command {
+        *destination = Destination::Peers(Arc::from([PeerId::from_name(to)]));
     }
+    command
 }
 
 pub(crate) fn send_record(record: &Bytes, reply: &str) -> Command {
     send("$NRG.AE.group", Some(reply), record.to_vec())
 }
 
-/// A record of one normal entry.
+/// A record with one normal entry.
 pub(crate) fn record(term: u64, previous_term: u64, previous_index: u64, data: &[u8]) -> Bytes {
     let mut record = b"leader!!".to_vec();
     for number in [term, 0, previous_term, previous_index] {
@@ -224,6 +221,15 @@ pub(crate) fn record(term: u64, previous_term: u64, previous_index: u64, data: &
     record.extend((data.len() as u32 + 1).to_le_bytes());
     record.push(0);
     record.extend(data);
+    record.into()
+}
+
+/// A record of term 1 that removes a peer.
+pub(crate) fn removal(previous_term: u64, index: u64, commit: u64, peer: &str) -> Bytes {
+    let mut record =
+        record(1, previous_term, index - 1, PeerId::from_name(peer).as_bytes()).to_vec();
+    record[16..24].copy_from_slice(&commit.to_le_bytes());
+    record[46] = 4;
     record.into()
 }
 
@@ -268,20 +274,10 @@ pub(crate) fn store_mark(applied: u64) -> Command {
     store(StoreChange::Mark, applied)
 }
 
-/// The bytes of a stream's message.
+/// An encoded stream message.
 pub(crate) fn message(sequence: u64, id: &str, payload: &[u8]) -> Vec<u8> {
     let header = format!("NATS/1.0\r\nNats-Msg-Id: {id}\r\n\r\n");
-    let mut record = vec![4];
-    record.extend(sequence.to_le_bytes());
-    record.extend(7_i64.to_le_bytes());
-    for field in [b"s.1", &b""[..], header.as_bytes()] {
-        record.extend((field.len() as u16).to_le_bytes());
-        record.extend(field);
-    }
-    record.extend((payload.len() as u32).to_le_bytes());
-    record.extend(payload);
-    record.push(0);
-    record
+    encode_message(sequence, 7, "s.1", &header, payload)
 }
 
 pub(crate) fn store_message(sequence: u64, id: &str, payload: &[u8]) -> Command {

@@ -1,5 +1,5 @@
-//! Whoever gave its vote to another acknowledges nothing more to a leader of an older term: that could
-//! commit with it what the new leader lacks.
+//! A member that has voted for another acknowledges no further record to the leader of an earlier
+//! term, which could otherwise commit a record that the new leader does not have.
 
 use std::collections::BTreeMap;
 
@@ -7,35 +7,31 @@ use jetwake::command::{Command, Destination, LogChange};
 use jetwake::ids::{GroupId, Index, Term};
 
 use super::roles::Roles;
-use super::{Checker, Scene, Seen, Sight};
+use super::{Rule, Scene, Seen, Sight};
+use crate::log::Log;
 use crate::network::Machine;
 use crate::records;
 
-/// Remembers the newest vote of each process, and who leads which term.
 #[derive(Debug, Default)]
 pub(super) struct VoteBinds {
     roles: Roles,
-    given: BTreeMap<(Machine, GroupId), Given>,
-    /// The term of the newest vote that ever was on the disk.
+    given: BTreeMap<(Machine, GroupId), Vote>,
+    /// The term of the last vote that became durable.
     durable: BTreeMap<(Machine, GroupId), Term>,
 }
 
-/// A vote for another.
+/// A vote for another member.
 #[derive(Clone, Copy, Debug)]
-struct Given {
+struct Vote {
     term: Term,
-    /// Where the log ended then: whoever is elected by this vote has as much.
+    /// The last index at the time of the vote. The candidate's log is at least as up to date.
     last: Index,
 }
 
-impl Checker for VoteBinds {
-    fn rule(&self) -> &'static str {
-        "a vote binds"
-    }
-
-    fn sights(&self) -> &'static [Sight] {
-        &[Sight::Reports, Sight::Durable, Sight::Started, Sight::Writes, Sight::Answers]
-    }
+impl Rule for VoteBinds {
+    const NAME: &str = "a vote binds";
+    const SIGHTS: &[Sight] =
+        &[Sight::Reports, Sight::Durable, Sight::Started, Sight::Writes, Sight::Answers];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String> {
         self.roles.learn(machine, seen, scene);
@@ -44,7 +40,7 @@ impl Checker for VoteBinds {
                 self.durable.insert((machine, *group), written.term);
                 Ok(())
             }
-            // A vote that did not get to the disk before a crash was told to nobody.
+            // A vote that a crash kept from the disk was never sent.
             Seen::Started { group, .. } => {
                 let durable = self.durable.get(&(machine, *group)).copied().unwrap_or(Term::ZERO);
                 if self.given.get(&(machine, *group)).is_some_and(|given| given.term > durable) {
@@ -57,20 +53,12 @@ impl Checker for VoteBinds {
                 change: LogChange::TermAndVote(written),
                 ..
             }) => {
-                let other = written.vote.filter(|vote| *vote != scene.peers[machine.0]);
-                match (other, scene.disks[machine.0].log(*group)) {
-                    (Some(_), Some(log)) => {
-                        let given = Given { term: written.term, last: log.last() };
-                        self.given.insert((machine, *group), given);
-                    }
-                    (Some(_), None) => {
-                        let given = Given { term: written.term, last: Index::ZERO };
-                        self.given.insert((machine, *group), given);
-                    }
-                    // A vote for itself binds nobody else, and it may go back to a leader.
-                    (None, _) => {
-                        self.given.remove(&(machine, *group));
-                    }
+                if written.vote.is_some_and(|vote| vote != scene.peers[machine.0]) {
+                    let last = scene.disks[machine.0].log(*group).map_or(Index::ZERO, Log::last);
+                    self.given.insert((machine, *group), Vote { term: written.term, last });
+                } else {
+                    // A candidate may return to the leader of an earlier term.
+                    self.given.remove(&(machine, *group));
                 }
                 Ok(())
             }
@@ -109,31 +97,31 @@ mod tests {
     use crate::checkers::stage::vote;
     use crate::checkers::stage::{Stage, append_response_to, leads, record, send_record, write};
 
+    const INBOX: &str = "$NRG.R.leader";
+
+    /// A stage on which n1 has sent a record in term 1, and an acknowledgement of that record.
+    fn led_by_n1() -> (Stage, VoteBinds, Command) {
+        let (mut stage, mut checker) = (Stage::new(), VoteBinds::default());
+        stage.send(0, &send_record(&record(1, 0, 0, b"x"), INBOX));
+        stage.commanded(&mut checker, 0, &leads(1)).unwrap();
+        (stage, checker, append_response_to("n1", 1, 1, true, INBOX))
+    }
+
     #[test]
     fn an_acknowledgement_to_an_older_leader_is_found() {
-        let mut stage = Stage::new();
-        let mut checker = VoteBinds::default();
-        let inbox = "$NRG.R.leader";
-        stage.send(0, &send_record(&record(1, 0, 0, b"x"), inbox));
-        stage.commanded(&mut checker, 0, &leads(1)).unwrap();
-        let ack = append_response_to("n1", 1, 1, true, inbox);
+        let (mut stage, mut checker, ack) = led_by_n1();
         assert_eq!(stage.commanded(&mut checker, 1, &ack), Ok(()));
         stage.commanded(&mut checker, 1, &write(vote(2, "n3"))).unwrap();
         assert!(stage.commanded(&mut checker, 1, &ack).is_err());
-        let refusal = append_response_to("n1", 1, 1, false, inbox);
+        let refusal = append_response_to("n1", 1, 1, false, INBOX);
         assert_eq!(stage.commanded(&mut checker, 1, &refusal), Ok(()));
         stage.commanded(&mut checker, 1, &write(vote(3, "n2"))).unwrap();
         assert_eq!(stage.commanded(&mut checker, 1, &ack), Ok(()));
     }
 
     #[test]
-    fn a_vote_that_a_crash_took_binds_nobody() {
-        let mut stage = Stage::new();
-        let mut checker = VoteBinds::default();
-        let inbox = "$NRG.R.leader";
-        stage.send(0, &send_record(&record(1, 0, 0, b"x"), inbox));
-        stage.commanded(&mut checker, 0, &leads(1)).unwrap();
-        let ack = append_response_to("n1", 1, 1, true, inbox);
+    fn a_vote_lost_in_a_crash_is_not_binding() {
+        let (mut stage, mut checker, ack) = led_by_n1();
         stage.commanded(&mut checker, 1, &write(vote(2, "n3"))).unwrap();
         stage.started(&mut checker, 1);
         assert_eq!(stage.commanded(&mut checker, 1, &ack), Ok(()));

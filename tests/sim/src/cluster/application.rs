@@ -115,7 +115,7 @@ impl Cluster {
             replicas.perform(machine, command, story.as_mut())
         })?;
         for kind in story.into_iter().flatten() {
-            self.tell(machine, GROUP, |_| kind);
+            self.log(machine, GROUP, |_| kind);
         }
         performed.unwrap_or_else(|(rule, what)| {
             self.violate(rule, format!("{machine} {what}"));
@@ -150,7 +150,7 @@ impl Cluster {
             let request =
                 |replicas: &mut dyn Replicas, dice: &mut Dice| replicas.request(machine, id, dice);
             let Some((event, asked)) = self.with_application(machine, request) else { return };
-            self.tell_at(Detail::Messages, Some(machine), Some(GROUP), |_| Kind::Asked(asked));
+            self.log_at(Detail::Messages, Some(machine), Some(GROUP), |_| Kind::Asked(asked));
             self.deliver(machine, event);
         }
     }
@@ -158,11 +158,16 @@ impl Cluster {
     /// Waits, in a settled cluster, until every member has applied every entry.
     pub(crate) fn settle_application(&mut self) {
         if self.application.is_some() && self.violations.is_empty() {
-            self.rest("every state machine has applied every entry", self.patience(), |cluster| {
-                let replicas = cluster.application.iter().map(|application| &application.replicas);
-                let is_current = |machine| replicas.clone().all(|it| it.is_current(machine));
-                cluster.members_of(GROUP).into_iter().all(is_current)
-            });
+            self.wait_for(
+                "every state machine has applied every entry",
+                self.patience(),
+                |cluster| {
+                    let replicas =
+                        cluster.application.iter().map(|application| &application.replicas);
+                    let is_current = |machine| replicas.clone().all(|it| it.is_current(machine));
+                    cluster.members_of(GROUP).into_iter().all(is_current)
+                },
+            );
         }
     }
 }

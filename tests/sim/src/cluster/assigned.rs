@@ -1,5 +1,5 @@
-//! Groups that come and go, as the meta group assigns them: opened, erased, written to by clients of their
-//! own; and in the end held against what is assigned.
+//! Tracks the groups that the meta group assigns and removes, gives each its own clients, and
+//! checks their placement at the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,25 +24,25 @@ use crate::numbers::Member;
 use crate::reference::Reference;
 use crate::workload;
 
-const ERASED: &str = "only copies are erased that nobody needs";
-const PLACED: &str = "what is assigned is where it is to be, and nowhere else";
-/// How many times as long as anything else a stream may take to be moved.
+const ERASED: &str = "only unneeded replicas are erased";
+const PLACED: &str = "groups run on exactly their assigned machines";
+/// The time limit for moving a stream, as a multiple of [`Cluster::patience`].
 const MOVES: u32 = 3;
-/// How often it is seen where groups are.
-const LOOK: Duration = Duration::from_millis(50);
-const ASSIGNED: &str = "what was created is there until it is removed";
+/// The interval at which the placement of groups is checked.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+const ASSIGNED: &str = "a created stream or consumer exists until it is deleted";
 
-/// What is known of the groups that are assigned.
+/// The state of the assigned groups.
 #[derive(Debug, Default)]
 pub(super) struct Assigned {
-    /// The meta group, if there is one.
     pub(super) meta: Option<GroupId>,
     assets: Assets,
     /// Groups that were removed.
     pub(super) gone: BTreeSet<GroupId>,
-    /// Machines that lost what names their copies: those that are not needed any more may stay there.
+    /// Machines that lost the meta group's data, and so may keep replicas that are no longer
+    /// assigned.
     pub(super) forgetful: BTreeSet<Machine>,
-    /// Groups whose disks the node that was just heard asked for.
+    /// The groups that the node asked to open while it handled the current event.
     opening: Vec<GroupId>,
     /// The machine and the incarnation of the process that has each [volatile](is_volatile) group.
     volatile: BTreeMap<GroupId, (Machine, u32)>,
@@ -61,7 +61,7 @@ fn is_volatile(kind: &GroupKind) -> bool {
 }
 
 impl Cluster {
-    /// Learns what a node has applied of the meta group's log, before anything follows from it.
+    /// Follows the meta group's records that a node has applied, before its commands are performed.
     pub(super) fn follow_assigned(&mut self, machine: Machine, node: &Member) {
         let Some(meta) = self.assigned.meta else { return };
         self.renew_volatile(machine);
@@ -76,7 +76,7 @@ impl Cluster {
             let news = self.assigned.assets.apply(&record);
             news.new.into_iter().for_each(|asset| self.begin_asset(asset));
             news.gone.iter().for_each(|name| self.end_asset(name));
-            news.let_go.iter().for_each(|name| self.check_let_go(name));
+            news.let_go.iter().for_each(|name| self.check_erasable(name));
         }
     }
 
@@ -102,7 +102,7 @@ impl Cluster {
     fn begin_asset(&mut self, asset: Asset) {
         let Asset { name, founders, kind, stream } = asset;
         let group = self.numbers.of(&name);
-        assert_eq!(group.0 as usize, self.groups.len(), "{name} has a number before it begins");
+        assert_eq!(group.0 as usize, self.groups.len(), "{name} has an id before it is assigned");
         let founders = founders.into_iter().filter_map(|peer| self.machine_of(peer));
         let voters = Voters::of(founders);
         self.ledger.add_group(group, self.setup.machines, voters);
@@ -127,7 +127,7 @@ impl Cluster {
         }
     }
 
-    /// Nobody can write there any more, and nobody is answered.
+    /// Stops the clients of a removed group, which will get no more responses.
     fn end_asset(&mut self, name: &GroupName) {
         let group = self.numbers.of(name);
         self.assigned.gone.insert(group);
@@ -135,7 +135,7 @@ impl Cluster {
         clients.for_each(crate::client::Client::ends);
     }
 
-    /// A node wants the disk of a group that is assigned to it.
+    /// Performs [`Command::OpenGroup`](jetwake::command::Command::OpenGroup).
     pub(super) fn open_group(&mut self, machine: Machine, group: GroupId) {
         if self.jetstream.is_some() && self.groups.get(group.0 as usize).is_some_and(is_volatile) {
             self.assigned.volatile.insert(group, (machine, self.incarnations[machine.0]));
@@ -144,18 +144,18 @@ impl Cluster {
         self.assigned.opening.push(group);
     }
 
-    /// It gets it, as soon as it has said all that it had to say.
+    /// Sends [`Event::Opened`] for the requested groups, once the node's commands are drained.
     pub(super) fn open_assigned(&mut self, machine: Machine) {
         for group in std::mem::take(&mut self.assigned.opening) {
             self.coverage.count("groups opened");
             let disk = self.disks[machine.0].opened(group);
-            self.look(machine, &Seen::Started { group, opened: &disk });
+            self.observe(machine, &Seen::Started { group, opened: &disk });
             self.deliver(machine, Event::Opened { group, disk });
         }
     }
 
-    /// It died before.
-    pub(super) fn open_nothing(&mut self) {
+    /// Forgets the requested groups of a process that has crashed.
+    pub(super) fn cancel_opening(&mut self) {
         self.assigned.opening.clear();
     }
 
@@ -167,14 +167,11 @@ impl Cluster {
     }
 
     pub(super) fn erase_group(&mut self, machine: Machine, name: &GroupName) {
-        // What lay in a log and was never committed has no number.
+        // A group whose assignment was never committed has no id.
         let held = |group: &GroupId| self.disks[machine.0].holds(*group);
         let Some(group) = self.numbers.find(name).filter(held) else { return };
         let goes_on = !self.assigned.gone.contains(&group);
-        self.coverage.count(match goes_on {
-            true => "copies let go",
-            false => "copies of what was removed",
-        });
+        self.coverage.count(if goes_on { "copies let go" } else { "copies of what was removed" });
         if goes_on && self.led_members(group).is_some_and(|members| members.contains(&machine)) {
             self.violate(ERASED, format!("{machine} erases {group}, of which it is a member"));
         }
@@ -182,8 +179,9 @@ impl Cluster {
         self.ledger.lost(machine, group, Index::new(1), true);
     }
 
-    /// Others than the members are told that their copies are not needed.
-    fn check_let_go(&mut self, name: &GroupName) {
+    /// Checks that the remaining members have the data when former members must erase
+    /// theirs.
+    fn check_erasable(&mut self, name: &GroupName) {
         let group = self.numbers.of(name);
         let Some(members) = self.led_members(group) else { return };
         let scene = (&self.ledger, &self.disks[..]);
@@ -192,19 +190,19 @@ impl Cluster {
         }
     }
 
-    /// The members of a group as who leads it says; none if nobody does, or if its node is at work now. Others may
-    /// believe in members that are none any more, as may who led before and was cut off.
+    /// The members of a group according to its leader. Returns `None` if no leader has the highest
+    /// term, or if its node is handling an event. Followers and deposed leaders may have an
+    /// outdated membership.
     fn led_members(&self, group: GroupId) -> Option<Vec<Machine>> {
         let status = self.status(self.leader(group)?, group)?;
         let others = self.machines().into_iter().filter_map(|machine| self.status(machine, group));
         if others.map(|other| other.term).max() > Some(status.term) {
             return None;
         }
-        let is_member = |machine: &Machine| status.members.contains(&self.process(*machine).peer);
-        Some(self.machines().into_iter().filter(is_member).collect())
+        Some(self.machines_of(&status.members))
     }
 
-    /// What is assigned, as the node says that has applied most of it.
+    /// The assignments on the node that has applied the most.
     fn newest_assignments(&self) -> Option<&Assignments> {
         let meta = self.assigned.meta?;
         let nodes = self.processes.iter().filter_map(|process| process.node.as_deref());
@@ -212,7 +210,7 @@ impl Cluster {
         nodes.max_by_key(applied)?.assignments()
     }
 
-    /// Lets nobody ask for anything else, and waits until what is assigned is where it is to be.
+    /// Stops the administrators, and waits until every group runs on its assigned machines.
     pub(super) fn settle_assigned(&mut self) {
         if self.assigned.meta.is_none() {
             return;
@@ -222,7 +220,7 @@ impl Cluster {
         }
         let until = self.now + self.patience() * MOVES;
         while let Err(what) = self.is_placed()
-            && self.advance(until.min(self.now + LOOK))
+            && self.advance(until.min(self.now + CHECK_INTERVAL))
         {
             if self.now >= until {
                 self.violate(PLACED, format!("{what}\n{}", self.describe_stand()));
@@ -230,16 +228,16 @@ impl Cluster {
         }
     }
 
-    /// Whether every group is on the machines that are to have it, and on no other.
+    /// Checks that every group is on its assigned machines and on no other.
     fn is_placed(&self) -> Result<(), String> {
         let mut administrators = self.clients.iter().filter(|one| one.plan.administers.is_some());
         let decided = |meta| self.agrees(meta) && self.all_is_committed(meta);
         if administrators.any(|one| one.unfinished() > 0)
             || !self.assigned.meta.is_some_and(decided)
         {
-            return Err("what was wished for is not decided".into());
+            return Err("a request to the meta group is undecided".into());
         }
-        let assigned = self.newest_assignments().ok_or("nobody knows what is assigned")?;
+        let assigned = self.newest_assignments().ok_or("no running node has the assignments")?;
         let wanted = wanted(assigned)?;
         let wanted = wanted.iter().map(|(name, peers)| {
             let machines = peers.iter().filter_map(|peer| self.machine_of(*peer));
@@ -249,7 +247,7 @@ impl Cluster {
         for (group, machines) in &wanted {
             let members: BTreeSet<_> = self.members_of(*group).into_iter().collect();
             if members != *machines {
-                return Err(format!("{group} is to be on {machines:?}, and has {members:?}"));
+                return Err(format!("{group} is assigned to {machines:?}, but has {members:?}"));
             }
         }
         for machine in self.machines() {
@@ -260,7 +258,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether a machine has these groups of those that were ever assigned, and no other.
+    /// Checks that a machine has exactly these assigned groups.
     fn has_these(
         &self,
         machine: Machine,
@@ -289,7 +287,7 @@ impl Cluster {
         }
     }
 
-    /// Holds what is assigned in the end against what administrators were told.
+    /// Checks the final assignments against the responses that administrators received.
     pub(super) fn check_assigned(&self) -> Result<(), (&'static str, String)> {
         let (Some(meta), Some(assigned)) = (self.assigned.meta, self.newest_assignments()) else {
             return Ok(());
@@ -305,10 +303,10 @@ impl Cluster {
     }
 }
 
-/// Where the group of each stream and consumer is to be.
+/// The assigned peers of each stream and consumer.
 ///
 /// # Errors
-/// One that is still to let go of somebody.
+/// A group is still being resized.
 fn wanted(assigned: &Assignments) -> Result<Vec<(GroupName, Vec<PeerId>)>, String> {
     let mut wanted = Vec::new();
     for (_, stream) in assigned.streams() {
@@ -318,7 +316,10 @@ fn wanted(assigned: &Assignments) -> Result<Vec<(GroupName, Vec<PeerId>)>, Strin
         let consumers = consumers.map(|consumer| (&consumer.group, wanted_peers(consumer, config)));
         for (group, staying) in consumers.chain([of_stream]) {
             if group.peers != staying {
-                return Err(format!("{} lets nobody go, of {:?}", group.name, group.peers));
+                return Err(format!(
+                    "{} has not finished resizing, with the peers {:?}",
+                    group.name, group.peers
+                ));
             }
             let name = GroupName::new(group.name.clone()).map_err(|error| error.to_string())?;
             wanted.push((name, group.peers.clone()));
@@ -327,8 +328,8 @@ fn wanted(assigned: &Assignments) -> Result<Vec<(GroupName, Vec<PeerId>)>, Strin
     Ok(wanted)
 }
 
-/// What is assigned, without who asked for it and what is said only to those who begin: neither a snapshot nor a
-/// restart knows that.
+/// The assignments without the requesting client and the bootstrap hints, which neither a snapshot
+/// nor a restart preserves.
 fn settled(assigned: &Assignments) -> MetaSnapshot {
     let mut snapshot = assigned.snapshot();
     for stream in &mut snapshot.streams {

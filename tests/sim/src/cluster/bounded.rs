@@ -1,10 +1,12 @@
-//! Streams with bounds: their reference models follow what nodes apply, and replicas are held against them.
+//! Keeps the reference models of streams with limits up to date, and compares the replicas with
+//! them.
 
+use jetwake::config::GroupKind;
 use jetwake::ids::{GroupId, RequestId};
 use jetwake::time::Duration;
 use jetwake::wire::DiscardPolicy;
 
-use super::{Asker, Cluster};
+use super::{Cluster, Requester};
 use crate::bounds::{self, LONGEST};
 use crate::checkers::{as_the_log_says, refused_for_cause};
 use crate::ledger;
@@ -12,10 +14,10 @@ use crate::network::Machine;
 use crate::numbers::Member;
 use crate::reference::Reference;
 
-/// What is said of a replica that is not what its log says.
-pub(super) const RULE: &str = "a stream has what its log leaves";
+/// The rule that a replica has the messages that result from its log.
+pub(super) const RULE: &str = "a stream matches its log";
 
-/// A client's message, or batch, that was refused.
+/// A rejected publish or batch.
 #[derive(Clone, Debug)]
 pub(super) struct Refusal {
     pub(super) group: GroupId,
@@ -26,19 +28,18 @@ pub(super) struct Refusal {
 }
 
 impl Cluster {
-    /// The reference model of a stream, if it has bounds.
+    /// The reference model of a stream, if it has limits.
     pub fn reference(&self, group: GroupId) -> Option<&Reference> {
         self.histories[group.0 as usize].reference.as_ref()
     }
 
-    /// Whether a stream may refuse every message for want of room.
+    /// Whether a stream may reject every message because it is full.
     pub(super) fn may_be_full(&self, group: GroupId) -> bool {
         let config = self.reference(group).map(Reference::config);
         config.is_some_and(|config| config.discard == DiscardPolicy::New)
     }
 
-    /// A node has done something: what it applied first is applied to the reference models too, and what
-    /// it refused is looked at.
+    /// Applies a node's newly applied records to the reference models, and checks its rejections.
     pub(super) fn follow_bounded(&mut self, machine: Machine, node: &Member) {
         for at in 0..self.histories.len() {
             let group = GroupId(at as u32);
@@ -52,8 +53,9 @@ impl Cluster {
                 let log = self.disks[machine.0].log(group);
                 let record = log.and_then(|log| log.record(index)).and_then(ledger::read);
                 let Some((_, record)) = record else {
-                    let what =
-                        format!("{machine} applied {index} of {group} before anybody had it");
+                    let what = format!(
+                        "{machine} applied {index} of {group} but its log has no such record"
+                    );
                     return self.violate(RULE, what);
                 };
                 reference.apply(&record);
@@ -63,15 +65,15 @@ impl Cluster {
             }
         }
         for refusal in std::mem::take(&mut self.refusals) {
-            self.look_at_refusal(machine, node, &refusal);
+            self.check_refusal(machine, node, &refusal);
         }
     }
 
-    fn look_at_refusal(&mut self, machine: Machine, node: &Member, refusal: &Refusal) {
+    fn check_refusal(&mut self, machine: Machine, node: &Member, refusal: &Refusal) {
         let Refusal { group, client, request, code, text } = refusal;
         let history = &self.histories[group.0 as usize];
         let Some(reference) = &history.reference else { return };
-        // Who is behind may have refused it for what is no more.
+        // A node that lags may have counted messages that the model has since removed.
         if node.status(*group).is_none_or(|status| status.applied != reference.applied()) {
             return;
         }
@@ -83,14 +85,14 @@ impl Cluster {
             .requests
             .iter()
             .filter(|(_, pending)| (pending.machine, pending.group) == (machine, *group));
-        let in_flight = pending.filter_map(|(id, pending)| match pending.asker {
-            Asker::Client(client) => Some((client, *id)),
-            Asker::Test => None,
+        let in_flight = pending.filter_map(|(id, pending)| match pending.requester {
+            Requester::Client(client) => Some((client, *id)),
+            Requester::Test => None,
         });
         let in_flight: Vec<_> = in_flight.flat_map(|(client, id)| asked(client, id)).collect();
         let refused: Vec<_> = asked(*client, *request).collect();
         if refused.is_empty() {
-            // A message of a batch, of which nothing is stored before the last.
+            // A batch stores nothing before its last message.
             return;
         }
         let checked = refused_for_cause::check(reference, (&refused, &in_flight), (*code, text));
@@ -98,19 +100,23 @@ impl Cluster {
             self.coverage.count("messages refused for want of room");
         }
         if let Err(what) = checked {
-            self.violate("what is refused has a cause", format!("{machine}: {what}"));
+            self.violate("every rejection has a cause", format!("{machine}: {what}"));
         }
     }
 
-    /// Waits until a stream's replicas have applied its log, and compares them with what that leaves.
+    /// Waits until a stream's replicas have applied its log, and compares them with the model.
     pub(super) fn check_bounded(&mut self, group: GroupId) {
         let patience = self.patience();
-        self.rest("replicas of a stream with bounds rest", patience, |cluster| {
-            cluster
-                .members_of(group)
-                .into_iter()
-                .all(|machine| cluster.counts_alike(machine, group))
-        });
+        self.wait_for(
+            "the replicas of a stream with limits match the model",
+            patience,
+            |cluster| {
+                cluster
+                    .members_of(group)
+                    .into_iter()
+                    .all(|machine| cluster.matches_model(machine, group))
+            },
+        );
         let Some(reference) = &self.histories[group.0 as usize].reference else { return };
         let checked = self.members_of(group).into_iter().try_for_each(|machine| {
             let store = self.disks[machine.0].store(group);
@@ -121,34 +127,32 @@ impl Cluster {
         }
     }
 
-    fn counts_alike(&self, machine: Machine, group: GroupId) -> bool {
+    fn matches_model(&self, machine: Machine, group: GroupId) -> bool {
         self.reference(group).is_none_or(|reference| {
-            self.stand(machine, group) == (reference.applied(), reference.messages().len())
+            self.applied_and_stored(machine, group)
+                == (reference.applied(), reference.messages().len())
         })
     }
 
-    /// Lets time pass until every message is gone that ends by itself in this run.
+    /// Advances time until every message that expires within a run has been removed.
     pub(super) fn outlive(&mut self, group: GroupId) {
         let Some(reference) = self.reference(group) else { return };
         let config = reference.config();
         if config.max_age <= 0 && !config.allow_msg_ttl {
             return;
         }
-        let clocks = self.processes.iter().map(|process| process.clock.shows(self.now));
-        let (first, last) = (clocks.clone().min(), clocks.max());
-        let apart = last.unwrap_or_default().since(first.unwrap_or_default());
-        // A clock may run slower than time by as much as this.
-        let longest = Duration::from_secs(LONGEST.unsigned_abs()) + apart;
+        let (first, last) = self.clock_range();
+        // A clock may run slow, which the extra tenth allows for.
+        let longest = Duration::from_secs(LONGEST.unsigned_abs()) + last.since(first);
         self.advance(self.now + longest * 11 / 10);
-        let clocks = self.processes.iter().map(|process| process.clock.shows(self.now));
-        let now = clocks.min().unwrap_or_default().as_timestamp();
+        let now = self.clock_range().0.as_timestamp();
         let patience = self.patience();
-        self.rest("messages whose end has come are removed", patience, |cluster| {
+        self.wait_for("expired messages are removed", patience, |cluster| {
             cluster.reference(group).is_none_or(|reference| !reference.ends_before(now))
         });
     }
 
-    /// Counts what went of streams with bounds, and why.
+    /// Counts the messages that streams with limits have removed, by reason.
     pub(super) fn count_gone(&mut self) {
         let references = self.histories.iter().filter_map(|history| history.reference.as_ref());
         for reference in references {
@@ -158,10 +162,10 @@ impl Cluster {
         }
     }
 
-    /// The reference model for a stream, if it has bounds.
-    pub(super) fn reference_for(kind: &jetwake::config::GroupKind) -> Option<Reference> {
+    /// Creates the reference model for a stream with limits.
+    pub(super) fn reference_for(kind: &GroupKind) -> Option<Reference> {
         match kind {
-            jetwake::config::GroupKind::Stream(config) if bounds::is_bounded(config) => {
+            GroupKind::Stream(config) if bounds::is_bounded(config) => {
                 Some(Reference::new(config.clone()))
             }
             _ => None,

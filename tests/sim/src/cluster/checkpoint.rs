@@ -1,75 +1,81 @@
-//! The checkpoints of plain machines: each is made from the snapshot before it and the records
-//! between, piece by piece, while its group goes on, and now and then it is given up.
+//! Simulates the checkpoints of plain state machines. Each is built in steps from the previous
+//! snapshot and the records after it, while the group keeps running. Some are abandoned.
 
 use bytes::Bytes;
-use jetwake::command::{CheckpointNews, SnapshotRefusal};
-use jetwake::event::{CheckpointStep, Event, MachineSays};
+use jetwake::command::{CheckpointUpdate, SnapshotRefusal};
+use jetwake::event::{CheckpointStep, Event, StateMachineEvent};
 use jetwake::ids::{CheckpointId, GroupId, Index};
 use jetwake::time::{Duration, Time};
 
-use super::{Cluster, Due};
+use super::Cluster;
+use super::perform::CONTRACT;
 use crate::network::Machine;
 use crate::plain::PlainMachine;
 
-/// How likely a checkpoint is given up at its end, in a million.
+/// The chance per million that a checkpoint is abandoned instead of finished.
 const GIVES_UP: u32 = 100_000;
 
-/// A checkpoint that a machine is making.
+/// A checkpoint in progress.
 #[derive(Clone, Debug)]
 pub struct Making {
     id: CheckpointId,
-    /// What it covers.
+    /// The last record that it covers.
     index: Index,
-    /// What the snapshot before it covers.
+    /// The last record that the previous snapshot covers.
     before: Index,
-    /// The state, as far as it is made.
     state: PlainMachine,
-    /// The snapshot before, as far as it was handed out.
+    /// The parts of the previous snapshot that were loaded so far.
     last: Vec<u8>,
-    /// What is left to be handed in.
+    /// The bytes that remain to be written.
     left: Bytes,
-    /// Bytes that were handed in, and those of them that are on disk.
+    /// The bytes that were passed to the node, and how many of them are on disk.
     handed: u64,
     written: u64,
-    /// Bytes of one step, and of all that may wait for the disk.
+    /// The size of one write, and the limit on unwritten bytes.
     step: usize,
     most: u64,
     gives_up: bool,
-    /// When the last step is taken: none overtakes another.
+    /// The time of the last scheduled step, which keeps the steps in order.
     until: Time,
 }
 
 impl Cluster {
-    /// The machine of a plain group begins a checkpoint.
+    /// Starts a checkpoint in the state machine of a plain group.
     pub fn begin_checkpoint(&mut self, machine: Machine, group: GroupId, force: bool) {
         if self.is_up(machine) {
             self.coverage.count("checkpoints asked for");
             if !self.snapshot_application(machine) {
-                self.say(machine, group, CheckpointStep::Begin { force });
+                self.schedule_checkpoint_step(machine, group, CheckpointStep::Begin { force });
             }
         }
     }
 
-    /// After a while, in which the group goes on.
-    fn say(&mut self, machine: Machine, group: GroupId, step: CheckpointStep) {
-        let at = self.now + self.dice.duration(&(Duration::ZERO..self.setup.applying));
-        let incarnation = self.incarnations[machine.0];
-        let event = Event::Machine { group, says: MachineSays::Checkpoint(step) };
-        self.agenda.put(at, Due::Event { machine, incarnation, event: Box::new(event) });
+    /// Schedules a step after a random delay.
+    fn schedule_checkpoint_step(&mut self, machine: Machine, group: GroupId, step: CheckpointStep) {
+        let at = self.draw_applied_at();
+        self.schedule_event(
+            at,
+            machine,
+            Event::Machine { group, says: StateMachineEvent::Checkpoint(step) },
+        );
     }
 
-    pub(super) fn hear_of_checkpoint(
+    pub(super) fn update_checkpoint(
         &mut self,
         machine: Machine,
         group: GroupId,
-        news: CheckpointNews,
+        news: CheckpointUpdate,
     ) {
         match news {
-            CheckpointNews::Wanted { .. } => {
+            CheckpointUpdate::Wanted { .. } => {
                 self.coverage.count("checkpoints wanted");
-                self.say(machine, group, CheckpointStep::Begin { force: false });
+                self.schedule_checkpoint_step(
+                    machine,
+                    group,
+                    CheckpointStep::Begin { force: false },
+                );
             }
-            CheckpointNews::Begun { id, index, before, .. } => {
+            CheckpointUpdate::Begun { id, index, before, .. } => {
                 self.coverage.count("checkpoints begun");
                 let part = self.setup.limits.snapshot_part.get() as usize;
                 let making = Making {
@@ -87,26 +93,23 @@ impl Cluster {
                     until: self.now,
                 };
                 self.processes[machine.0].makings.insert(group, making);
-                self.say(machine, group, CheckpointStep::LoadSnapshot(id));
+                self.schedule_checkpoint_step(machine, group, CheckpointStep::LoadSnapshot(id));
             }
-            CheckpointNews::Snapshot { id, data } => {
-                self.checkpoint_goes_on(machine, group, id, |making| {
-                    making.state = match (data, making.before.get()) {
-                        (None, 0) => PlainMachine::default(),
-                        (None, _) => return Err("has no snapshot before its checkpoint".into()),
-                        (Some(data), _) => {
-                            let mut state = PlainMachine::default();
-                            state.install(making.before, &data)?;
-                            state
-                        }
-                    };
+            CheckpointUpdate::Snapshot { id, data } => {
+                self.continue_checkpoint(machine, group, id, |making| {
+                    making.state = PlainMachine::default();
+                    match data {
+                        Some(data) => making.state.install(making.before, &data)?,
+                        None if making.before == Index::ZERO => {}
+                        None => return Err("has no snapshot before its checkpoint".into()),
+                    }
                     let first = making.before.next();
                     Ok(vec![CheckpointStep::LoadRecords { id, first }])
                 });
             }
-            CheckpointNews::SnapshotPart { id, part, last } => {
+            CheckpointUpdate::SnapshotPart { id, part, last } => {
                 self.coverage.count("parts of snapshots read for a checkpoint");
-                self.checkpoint_goes_on(machine, group, id, |making| {
+                self.continue_checkpoint(machine, group, id, |making| {
                     making.last.extend_from_slice(&part);
                     if !last {
                         return Ok(vec![CheckpointStep::NextPart(id)]);
@@ -116,49 +119,52 @@ impl Cluster {
                     Ok(vec![CheckpointStep::LoadRecords { id, first }])
                 });
             }
-            CheckpointNews::Written { id, bytes } => {
-                self.checkpoint_goes_on(machine, group, id, |making| {
+            CheckpointUpdate::Written { id, bytes } => {
+                self.continue_checkpoint(machine, group, id, |making| {
                     if bytes <= making.written || bytes > making.handed {
                         let handed = making.handed;
-                        return Err(format!("is told that {bytes} bytes of {handed} are written"));
+                        return Err(format!(
+                            "receives a report that {bytes} of {handed} bytes are written"
+                        ));
                     }
                     making.written = bytes;
                     Ok(making.writes())
                 });
             }
-            CheckpointNews::Records { id, records, next } => {
-                self.checkpoint_goes_on(machine, group, id, |making| {
+            CheckpointUpdate::Records { id, records, next } => {
+                self.continue_checkpoint(machine, group, id, |making| {
                     for (index, entries) in &records {
                         making.state.apply(*index, entries)?;
                     }
                     making.steps(next)
                 });
             }
-            CheckpointNews::Durable { id, index, .. } => {
+            CheckpointUpdate::Durable { id, index, .. } => {
                 self.coverage.count("checkpoints made durable");
                 let made = self.processes[machine.0].makings.remove(&group);
                 if made.is_none_or(|making| (making.id, making.index) != (id, index)) {
-                    let what = format!("{machine} is told of a checkpoint that it did not make");
-                    self.violate("the contract of commands", what);
+                    let what =
+                        format!("{machine} receives a report of a checkpoint that it did not make");
+                    self.violate(CONTRACT, what);
                 }
             }
-            CheckpointNews::Ended { id, why } => {
+            CheckpointUpdate::Ended { id, why } => {
                 self.coverage.count("checkpoints ended");
                 if let SnapshotRefusal::TooFast { .. } = why {
                     let what = format!("{machine} did not wait for its disk: {why}");
-                    self.violate("the contract of commands", what);
+                    self.violate(CONTRACT, what);
                 }
                 let makings = &mut self.processes[machine.0].makings;
                 if makings.get(&group).is_some_and(|making| making.id == id) {
                     makings.remove(&group);
                 }
             }
-            CheckpointNews::Refused(_) => self.coverage.count("snapshots refused"),
+            CheckpointUpdate::Refused(_) => self.coverage.count("snapshots refused"),
             other => panic!("the simulator does not know {other:?}"),
         }
     }
 
-    fn checkpoint_goes_on(
+    fn continue_checkpoint(
         &mut self,
         machine: Machine,
         group: GroupId,
@@ -167,21 +173,17 @@ impl Cluster {
     ) {
         let making = self.processes[machine.0].makings.get_mut(&group);
         let Some(making) = making.filter(|making| making.id == id) else { return };
-        let incarnation = self.incarnations[machine.0];
         match step(making) {
             Ok(steps) => {
                 let at = self.now + self.dice.duration(&(Duration::ZERO..self.setup.applying));
                 let at = at.max(making.until);
                 making.until = at;
                 for step in steps {
-                    let event = Event::Machine { group, says: MachineSays::Checkpoint(step) };
-                    self.agenda
-                        .put(at, Due::Event { machine, incarnation, event: Box::new(event) });
+                    let event = Event::Machine { group, says: StateMachineEvent::Checkpoint(step) };
+                    self.schedule_event(at, machine, event);
                 }
             }
-            Err(what) => {
-                self.violate("the contract of commands", format!("{machine} {what}"));
-            }
+            Err(what) => self.violate(CONTRACT, format!("{machine} {what}")),
         }
     }
 }
@@ -200,7 +202,7 @@ impl Making {
         Ok(self.writes())
     }
 
-    /// As much as the disk keeps up with, and at the end that it is the end.
+    /// The writes that fit into the window, followed by the final step once all is written.
     fn writes(&mut self) -> Vec<CheckpointStep> {
         let id = self.id;
         let mut steps = Vec::new();
@@ -215,9 +217,10 @@ impl Making {
             steps.push(CheckpointStep::Write { id, part });
         }
         if begun {
-            steps.push(match self.gives_up {
-                true => CheckpointStep::Abandon(id),
-                false => CheckpointStep::Finish(id),
+            steps.push(if self.gives_up {
+                CheckpointStep::Abandon(id)
+            } else {
+                CheckpointStep::Finish(id)
             });
         }
         steps

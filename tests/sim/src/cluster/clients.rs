@@ -1,11 +1,12 @@
-//! The way between clients and nodes: whom they ask, what gets lost, what they remember.
+//! Carries requests and responses between clients and nodes, with delays and losses, and records
+//! the responses.
 
 use jetwake::command::Message;
 use jetwake::event::Request;
 use jetwake::ids::{GroupId, RequestId, Sequence};
 use jetwake::time::Duration;
 
-use super::{Asker, Cluster, Due};
+use super::{Cluster, Due, Requester};
 use crate::administration::Outcome;
 use crate::checkers::{batches_whole, refused_for_cause};
 use crate::client::{Client, ClientPlan, Task, Told};
@@ -17,16 +18,16 @@ use crate::record::Kind;
 use crate::records;
 use crate::story::Detail;
 
-/// How long a client rests between two messages of a batch, at most.
+/// The maximum pause between two messages of a batch.
 const WITHIN_BATCH: Duration = Duration::from_millis(4);
-/// How likely whoever publishes a batch, or does anything else, asks somebody who may not lead.
-const STRAYS: [PerMillion; 2] = [5_000, 50_000];
-/// What is said of a batch that may go through when it is sent again: nobody is there who could take it,
-/// or it is being stored. What is said of any other is the same the next time.
-const MAY_GO_THROUGH: [u64; 4] = [10_008, 10_009, 10_023, 10_158];
+/// The chance that a request goes to a random node: for a message of a batch, and for any other.
+const RANDOM_NODE: [PerMillion; 2] = [5_000, 50_000];
+/// The error codes after which a batch may succeed if it is sent again: no leader is available, or
+/// the batch is being stored. Any other error would recur.
+const RETRYABLE: [u64; 4] = [10_008, 10_009, 10_023, 10_158];
 
 impl Cluster {
-    /// A client begins; its number.
+    /// Starts a client, and returns its number.
     pub fn add_client(&mut self, mut plan: ClientPlan) -> usize {
         plan.interval = plan.interval.max(self.setup.client_interval);
         let number = self.clients.len();
@@ -36,12 +37,12 @@ impl Cluster {
         number
     }
 
-    /// A client, to change what it does.
+    /// Returns a client, for example to change its plan.
     pub fn client_mut(&mut self, client: usize) -> &mut Client {
         &mut self.clients[client]
     }
 
-    /// Whether every client has an answer to all that it asked.
+    /// Whether no client has an outstanding request.
     pub fn clients_are_done(&self) -> bool {
         self.clients.iter().all(|client| client.unfinished() == 0)
     }
@@ -56,18 +57,17 @@ impl Cluster {
         }
         let client = &mut self.clients[number];
         if !client.stopped {
-            let rest = match client.is_gathering() {
-                true => interval.min(WITHIN_BATCH),
-                // What came in a hurry counts as much as all else.
-                false => {
-                    interval + self.setup.client_interval * core::mem::take(&mut client.hurried)
-                }
+            let rest = if client.is_gathering() {
+                interval.min(WITHIN_BATCH)
+            } else {
+                // The messages of a batch count towards the client's rate.
+                interval + self.setup.client_interval * core::mem::take(&mut client.hurried)
             };
             self.agenda.put(self.now + rest, Due::ClientActs(number));
         }
     }
 
-    /// Stops a client from beginning anything new; what it began, it ends.
+    /// Stops a client from starting requests. It still completes the outstanding ones.
     pub fn stop_client(&mut self, client: usize) {
         self.clients[client].stopped = true;
     }
@@ -79,7 +79,7 @@ impl Cluster {
 
     fn client_asks(&mut self, number: usize, task: Task) {
         let id = self.next_request();
-        let machine = self.whom_to_ask(number, task);
+        let machine = self.choose_node(number, task);
         let client = &mut self.clients[number];
         let group = client.plan.group;
         let request = client.request(task, &self.histories[group.0 as usize]);
@@ -97,16 +97,16 @@ impl Cluster {
         }
     }
 
-    /// The leader, as far as the client was told; now and then anybody.
-    fn whom_to_ask(&mut self, number: usize, task: Task) -> Machine {
+    /// Chooses the node for a request: usually the leader, and sometimes a random one.
+    fn choose_node(&mut self, number: usize, task: Task) -> Machine {
         let group = self.clients[number].plan.group;
         let anywhere = matches!(task, Task::Read(_) | Task::Forward(_));
         let leader = self.leader(group).filter(|_| !anywhere);
         let machines = self.setup.machines;
         let dice = self.clients[number].dice();
-        let anybody = Machine(dice.place(machines));
-        let strays = STRAYS[usize::from(!matches!(task, Task::Member { .. }))];
-        if dice.chance(strays) { anybody } else { leader.unwrap_or(anybody) }
+        let random_node = Machine(dice.place(machines));
+        let strays = RANDOM_NODE[usize::from(!matches!(task, Task::Member { .. }))];
+        if dice.chance(strays) { random_node } else { leader.unwrap_or(random_node) }
     }
 
     pub(super) fn request_arrives(
@@ -116,24 +116,24 @@ impl Cluster {
         group: GroupId,
         request: Request,
     ) {
-        // Only clients' requests travel; who is not waited for any more still gets there.
+        // A request arrives even if its client has timed out.
         let Some(client) = self.clients.iter().position(|client| client.has_asked(id)) else {
             return;
         };
         if self.is_up(machine) {
-            self.hand_request(machine, id, group, request, Asker::Client(client));
+            self.hand_request(machine, id, group, request, Requester::Client(client));
         } else {
             let travels = travel(&mut self.clients[client]);
-            self.agenda.put(self.now + travels, Due::ClientRefused(client, id));
+            self.agenda.put(self.now + travels, Due::ClientGivesUp(client, id));
         }
     }
 
-    pub(super) fn answer_travels(&mut self, number: usize, id: RequestId, told: Told) {
+    pub(super) fn send_response(&mut self, number: usize, id: RequestId, told: Told) {
         let client = &mut self.clients[number];
         let losses = client.plan.losses;
         let travels = travel(client);
         if !client.dice().chance(losses) {
-            self.agenda.put(self.now + travels, Due::ClientHears(number, id, told));
+            self.agenda.put(self.now + travels, Due::ClientReceives(number, id, told));
         }
     }
 
@@ -144,24 +144,24 @@ impl Cluster {
         }
     }
 
-    /// What must be done is asked again after a rest; a delete or a read is let go.
+    /// Retries a publish after a backoff. Deletes and reads are not retried.
     fn ask_again(&mut self, number: usize, task: Task, code: Option<u64>) {
-        if let Task::Wish(wish) = task {
-            // What nobody was there for, and what is not answered, may come true all the same.
+        if let Task::Wish(request) = task {
+            // A request that timed out or found no leader may still take effect.
             let outcome = match code {
                 None | Some(10_008) => Outcome::Unknown,
                 Some(_) => Outcome::Refused,
             };
             let group = self.clients[number].plan.group.0 as usize;
-            let what = self.histories[group].administration.hear(wish, outcome);
+            let what = self.histories[group].administration.hear(request, outcome);
             return self.coverage.count(what);
         }
         if let Task::Member { batch, commits, .. } = task {
             let client = &mut self.clients[number];
             client.leaves(batch);
-            let may_go_through = code
-                .is_none_or(|code| MAY_GO_THROUGH.contains(&code) && client.bears_refusal(batch));
-            if commits && may_go_through {
+            let is_retryable =
+                code.is_none_or(|code| RETRYABLE.contains(&code) && client.bears_refusal(batch));
+            if commits && is_retryable {
                 client.sends_again(batch);
             }
         }
@@ -178,23 +178,23 @@ impl Cluster {
     pub(super) fn client_retries(&mut self, number: usize, task: Task) {
         let client = &mut self.clients[number];
         if client.unfinished() == 0 {
-            // What it wrote to is no more.
+            // Its group was removed.
             return;
         }
         client.rested();
         let history = &self.histories[client.plan.group.0 as usize];
-        // An answer that came late leaves nothing to ask: who asks on buries a slow group.
+        // A late response has made the retry unnecessary, and retries can overload a slow group.
         if !matches!(task, Task::Publish(message) if history.is_stored(message)) {
             self.client_asks(number, task);
         }
     }
 
-    pub(super) fn client_hears(&mut self, number: usize, id: RequestId, told: Told) {
+    pub(super) fn client_receives(&mut self, number: usize, id: RequestId, told: Told) {
         let Some((task, waited)) = self.clients[number].hear(id) else { return };
         let group = self.clients[number].plan.group;
         if let Told::Refused { code, text } = &told {
             self.coverage.count("requests refused");
-            self.tell_at(Detail::Messages, None, Some(group), |_| {
+            self.log_at(Detail::Messages, None, Some(group), |_| {
                 Kind::Client(format!("client {number} is refused: {code} {text}"))
             });
             if let Task::Step(step) = task {
@@ -206,7 +206,7 @@ impl Cluster {
             return;
         }
         if matches!(task, Task::Wish(_)) && !waited {
-            // Others were made since.
+            // Later requests may have changed the stream since.
             return;
         }
         if let Task::Member { batch, .. } = task {
@@ -214,11 +214,11 @@ impl Cluster {
         }
         match self.learn(group, task, told) {
             Ok(what) => self.coverage.count(what),
-            Err(what) => self.violate("clients are told the truth", what),
+            Err(what) => self.violate("responses are consistent", what),
         }
     }
 
-    /// Takes down what a client was told.
+    /// Records a response in the history, and returns the state that it reaches.
     fn learn(&mut self, group: GroupId, task: Task, told: Told) -> Result<&'static str, String> {
         let history = &mut self.histories[group.0 as usize];
         match (task, told) {
@@ -243,8 +243,8 @@ impl Cluster {
                 Ok("deliveries acknowledged")
             }
             (Task::Step(Step::Skip(_)), Told::Done) => Ok("messages passed over"),
-            (Task::Wish(wish), Told::Done) => {
-                Ok(history.administration.hear(wish, Outcome::Granted))
+            (Task::Wish(request), Told::Done) => {
+                Ok(history.administration.hear(request, Outcome::Granted))
             }
             (Task::Forward(_), Told::Done) => Ok("proposals forwarded"),
             (Task::Delete(sequence), Told::Done) => {
@@ -261,10 +261,10 @@ impl Cluster {
                 Ok("batches acknowledged")
             }
             (Task::Read(first), Told::Messages { messages, next }) => {
-                // Nobody can tell before the replicas are compared.
+                // A falsified message can be read until scrubbing finds it.
                 let falsified =
                     |at| self.disks.iter().any(|disk| disk.was_falsified(group, at, at));
-                look_at_messages(history, first, (&messages, next), falsified)?;
+                check_messages(history, first, (&messages, next), falsified)?;
                 Ok("reads")
             }
             (task, told) => Err(format!("{task:?} is answered by {told:?}")),
@@ -272,9 +272,9 @@ impl Cluster {
     }
 }
 
-/// Every message that is read was published, and has the sequence that was acknowledged. One that was
-/// falsified has another payload.
-fn look_at_messages(
+/// Checks that every message of a read was published, and has its acknowledged sequence. A
+/// falsified message may have another payload.
+fn check_messages(
     history: &History,
     first: Sequence,
     (messages, next): (&[Message], Option<Sequence>),
@@ -293,7 +293,7 @@ fn look_at_messages(
         }
         let id = records::message_id(&message.header);
         let Some((number, publication)) = id.as_ref().and_then(|id| history.by_id(id)) else {
-            return Err(format!("a read gives {sequence}, which nobody published"));
+            return Err(format!("a read gives {sequence}, which was never published"));
         };
         let whole = (publication.payload == message.payload || falsified(sequence))
             && publication.subject == message.subject
@@ -304,7 +304,7 @@ fn look_at_messages(
         }
         ids.insert(sequence, publication.id.clone());
     }
-    // What follows the last is known to be nothing, or not known.
+    // The read shows which messages exist up to `next`, or to the end if there is none.
     let last = next.map_or(Sequence::MAX, Sequence::previous);
     batches_whole::check(&ids, &(first..=last), |at, id| history.may_lack(at, id))
         .map_err(|what| format!("a read gives a part of a batch: {what}"))

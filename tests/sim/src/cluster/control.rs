@@ -1,4 +1,5 @@
-//! What a test or a fault does to a cluster: kills, cuts, pauses, requests; and waiting.
+//! The operations that tests and faults perform on a cluster: crashes, partitions, pauses, requests
+//! and waits.
 
 use jetwake::command::{Answer, Role};
 use jetwake::config::GroupKind;
@@ -8,7 +9,7 @@ use jetwake::node::Node;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::StreamConfig;
 
-use super::{Asker, Cluster, Due, GLANCE, Pending};
+use super::{Cluster, Due, POLL_INTERVAL, Pending, Requester};
 use crate::checkers::Seen;
 use crate::dice::Dice;
 use crate::faults::Relief;
@@ -28,11 +29,11 @@ impl Cluster {
         self.restart(machine);
     }
 
-    /// Starts a machine's process on what its disk holds.
+    /// Starts a machine's process from the contents of its disk.
     pub(super) fn start(&mut self, machine: Machine) {
         self.incarnations[machine.0] += 1;
         let incarnation = self.incarnations[machine.0];
-        // Every start draws otherwise, as a driver that asks its system for a seed would have it.
+        // Each start has a new seed, as with a driver that takes one from the operating system.
         let of_start = u64::from(incarnation) << 8 | machine.0 as u64;
         let seed = Dice::new(self.seed ^ of_start.wrapping_mul(0x9e37_79b9_7f4a_7c15)).bits();
         let mut config = self.setup.config(machine, seed);
@@ -47,14 +48,14 @@ impl Cluster {
             Err(error) => return self.violate("a node starts", format!("{machine}: {error}")),
         }
         self.coverage.count("starts");
-        self.tell(machine, None, |_| Kind::Started);
+        self.log(machine, None, |_| Kind::Started);
         self.start_engine(machine);
         self.start_driver(machine);
         self.start_leaf(machine);
         for group in 0..self.setup.groups.len() {
             let group = GroupId(group as u32);
             let disk = self.disks[machine.0].opened(group);
-            self.look(machine, &Seen::Started { group, opened: &disk });
+            self.observe(machine, &Seen::Started { group, opened: &disk });
             if self.is_self_managed(group) && self.incarnations[machine.0] == incarnation {
                 self.deliver(machine, Event::SelfManaged { group });
             }
@@ -67,26 +68,29 @@ impl Cluster {
     }
 
     /// Starts a machine that is down.
+    ///
+    /// # Panics
+    /// If it is running.
     pub fn restart(&mut self, machine: Machine) {
         assert!(!self.processes[machine.0].is_up(), "{machine} runs already");
         self.start(machine);
     }
 
-    /// Kills a machine's process: what was not synced may be lost.
+    /// Crashes a machine's process. Unsynced writes may be lost.
     pub fn crash(&mut self, machine: Machine) {
         if self.processes[machine.0].is_up() {
             self.crash_now(machine);
         }
     }
 
-    /// Kills a machine's process after so many more commands.
+    /// Crashes a machine's process after a number of further commands.
     pub fn crash_after(&mut self, machine: Machine, doom: Doom) {
         if self.processes[machine.0].is_up() {
             self.processes[machine.0].doom = Some(doom);
         }
     }
 
-    /// Kills a machine's process when it next asks for a change of a log of this kind.
+    /// Crashes a machine's process at its next log change of the given kind.
     pub fn crash_at_change(&mut self, machine: Machine, death: ChangeDoom) {
         if self.processes[machine.0].is_up() {
             self.processes[machine.0].dies_at_change = Some(death);
@@ -97,7 +101,7 @@ impl Cluster {
         let process = &mut self.processes[machine.0];
         let downtime = process.doom.and_then(|doom| doom.downtime);
         process.die();
-        // Nothing that was begun for the dead process may reach the next one.
+        // Work that was scheduled for this process must not reach the next one.
         self.incarnations[machine.0] += 1;
         self.requests.retain(|_, pending| pending.machine != machine);
         self.end_leaf(machine);
@@ -111,33 +115,33 @@ impl Cluster {
         self.coverage.add("log writes that nobody was told of", wreck.durable.len() as u64);
         self.coverage.add("store writes lost", wreck.lost_stores as u64);
         let (lost_writes, lost_stores) = (wreck.lost_writes, wreck.lost_stores);
-        self.tell(machine, None, |_| Kind::Crashed { lost_writes, lost_stores });
+        self.log(machine, None, |_| Kind::Crashed { lost_writes, lost_stores });
         if let Some(downtime) = downtime {
             self.agenda.put(self.now + downtime, Due::Restart(machine));
         }
         self.links_change();
     }
 
-    /// Starts a machine again after a while, if it is down then.
+    /// Schedules a restart, which has no effect if the machine is running by then.
     pub(crate) fn restart_after(&mut self, machine: Machine, downtime: Duration) {
         self.agenda.put(self.now + downtime, Due::Restart(machine));
     }
 
-    /// A machine's process gets nothing done until it is resumed.
+    /// Suspends a machine's process until [`resume`](Self::resume).
     pub fn pause(&mut self, machine: Machine) {
         if self.processes[machine.0].is_up() {
             self.coverage.count("pauses");
-            self.tell(machine, None, |_| Kind::Paused);
+            self.log(machine, None, |_| Kind::Paused);
             self.processes[machine.0].paused = true;
         }
     }
 
-    /// A paused process goes on, and finds all that happened meanwhile.
+    /// Resumes a paused process, which then receives the events that it missed.
     pub fn resume(&mut self, machine: Machine) {
         if !self.processes[machine.0].paused {
             return;
         }
-        self.tell(machine, None, |_| Kind::Resumed);
+        self.log(machine, None, |_| Kind::Resumed);
         self.processes[machine.0].paused = false;
         let incarnation = self.incarnations[machine.0];
         for event in std::mem::take(&mut self.processes[machine.0].held) {
@@ -150,7 +154,7 @@ impl Cluster {
     /// Cuts one direction of a link.
     pub fn cut(&mut self, from: Machine, to: Machine) {
         self.coverage.count("links cut");
-        self.tell(from, None, |_| Kind::Cut { to });
+        self.log(from, None, |_| Kind::Cut { to });
         self.network.cut(from, to);
         self.links_change();
     }
@@ -161,7 +165,7 @@ impl Cluster {
         self.part(&[machine], &others);
     }
 
-    /// Cuts every link between two sides.
+    /// Partitions the network: cuts every link between the two sides.
     pub fn part(&mut self, one: &[Machine], other: &[Machine]) {
         for a in one {
             for b in other {
@@ -171,57 +175,57 @@ impl Cluster {
         }
     }
 
-    /// Mends every link.
+    /// Restores every link.
     pub fn mend(&mut self) {
-        self.tell(None, None, |_| Kind::Mended);
+        self.log(None, None, |_| Kind::Mended);
         self.network.mend_all();
         self.links_change();
     }
 
-    /// Holds back what one machine sends to another, until it all arrives at once.
+    /// Delays all messages from one machine to another for a time, and then delivers them at once.
     pub fn clog(&mut self, from: Machine, to: Machine, lasts: Duration) {
         self.coverage.count("links clogged");
-        self.tell(from, None, |_| Kind::Clogged { to, lasts });
+        self.log(from, None, |_| Kind::Clogged { to, lasts });
         self.network.clog(from, to, self.now + lasts);
     }
 
-    /// A machine's clock jumps ahead.
+    /// Moves a machine's clock forward.
     pub fn jump_clock(&mut self, machine: Machine, by: Duration) {
         self.coverage.count("clock jumps");
-        self.tell(machine, None, |_| Kind::ClockJumped { by });
+        self.log(machine, None, |_| Kind::ClockJumped { by });
         let process = &mut self.processes[machine.0];
         process.clock.jump(self.now, by);
         process.move_deadline(self.now);
     }
 
-    /// A machine's clock runs too fast by so many parts per million, or too slow below zero, beyond
-    /// what it does by itself; at minus a million it stands still.
+    /// Adds drift to a machine's clock, in parts per million. A negative value slows the clock, and
+    /// -1,000,000 stops it.
     pub fn drift_clock(&mut self, machine: Machine, drift: i32) {
         if drift != 0 {
             self.coverage.count("clocks that drift or stand still");
             let what = format!("has a clock that runs {drift} parts per million too fast");
-            self.tell(machine, None, |_| Kind::Fault(what));
+            self.log(machine, None, |_| Kind::Fault(what));
         }
         let process = &mut self.processes[machine.0];
         process.clock.drift_more(self.now, drift);
         process.move_deadline(self.now);
     }
 
-    /// Makes one direction of a link slow and narrow.
+    /// Adds latency to one direction of a link, and limits it to `bytes` per second.
     pub fn slow_link(&mut self, from: Machine, to: Machine, delay: Duration, bytes: u64) {
         self.coverage.count("slow links");
         let what = format!("has a slow link to {to}: {delay:?} longer, {bytes} bytes a second");
-        self.tell(from, None, |_| Kind::Fault(what));
+        self.log(from, None, |_| Kind::Fault(what));
         self.network.slow(from, to, delay, bytes);
     }
 
-    /// Loses every acknowledgement of a stream's catchup that a machine sends.
+    /// Drops every stream catchup ack that a machine sends.
     pub fn lose_acks(&mut self, machine: Machine) {
         self.note(Some(machine), "catchup peers that never acknowledge");
         self.network.lose_acks_of(machine);
     }
 
-    /// Messages of any time before now arrive once more, within a while.
+    /// Delivers `count` earlier messages again, at random times within `within`.
     pub fn replay_old_messages(&mut self, count: usize, within: Duration, dice: &mut Dice) {
         self.note(None, "replays of old messages");
         for _ in 0..count {
@@ -232,7 +236,7 @@ impl Cluster {
         }
     }
 
-    /// What links do to messages from now on.
+    /// Returns the network, for example to change its conditions.
     pub fn network_mut(&mut self) -> &mut crate::network::Network {
         &mut self.network
     }
@@ -243,8 +247,8 @@ impl Cluster {
         self.agenda.put(at, Due::Links);
     }
 
-    /// Tells each process whom it reaches, where that is not what it was told last.
-    pub(super) fn tell_links(&mut self) {
+    /// Reports changes of connectivity to each process.
+    pub(super) fn report_links(&mut self) {
         for machine in self.machines() {
             for other in self.machines() {
                 if machine == other || !self.processes[machine.0].is_up() {
@@ -265,12 +269,19 @@ impl Cluster {
         }
     }
 
-    /// The machine of this peer id.
+    /// The machine with this peer id.
     pub fn machine_of(&self, peer: PeerId) -> Option<Machine> {
         self.processes.iter().position(|process| process.peer == peer).map(Machine)
     }
 
-    /// Who leads a group, as the one with the newest term says of itself.
+    /// The machines with these peer ids, in order.
+    pub(crate) fn machines_of(&self, peers: &[PeerId]) -> Vec<Machine> {
+        let mut machines: Vec<_> = peers.iter().filter_map(|peer| self.machine_of(*peer)).collect();
+        machines.sort();
+        machines
+    }
+
+    /// The running machine that last reported itself as a group's leader, in the highest term.
     pub fn leader(&self, group: GroupId) -> Option<Machine> {
         let leads = |(at, process): (usize, &crate::process::Process)| {
             let (role, term, _) = process.roles.get(&group)?;
@@ -279,22 +290,22 @@ impl Cluster {
         self.processes.iter().enumerate().filter_map(leads).max().map(|(_, machine)| machine)
     }
 
-    /// The members of a group that run and do not lead it.
+    /// The running members of a group, except its leader.
     pub fn followers(&self, group: GroupId) -> Vec<Machine> {
         let leader = self.leader(group);
         let follows = |machine: &Machine| Some(*machine) != leader && self.is_up(*machine);
         self.members_of(group).into_iter().filter(follows).collect()
     }
 
-    /// Whether a machine's process runs.
+    /// Whether a machine's process is running. A paused process counts as running.
     pub fn is_up(&self, machine: Machine) -> bool {
         self.processes[machine.0].is_up()
     }
 
-    /// Hands a request to a machine's node at once; the number of the request.
+    /// Passes a request to a machine's node without delay, and returns the request's id.
     pub fn ask(&mut self, machine: Machine, group: GroupId, request: Request) -> RequestId {
         let id = self.next_request();
-        self.hand_request(machine, id, group, request, Asker::Test);
+        self.hand_request(machine, id, group, request, Requester::Test);
         id
     }
 
@@ -309,24 +320,25 @@ impl Cluster {
         id: RequestId,
         group: GroupId,
         request: Request,
-        asker: Asker,
+        requester: Requester,
     ) {
         let incarnation = self.incarnations[machine.0];
-        let told = self.record.keeps(Detail::Messages);
-        let asked = if told { wording::request(&request) } else { String::new() };
-        self.tell_at(Detail::Messages, Some(machine), Some(group), |cluster| {
+        let logged = self.record.keeps(Detail::Messages);
+        let asked = if logged { wording::request(&request) } else { String::new() };
+        self.log_at(Detail::Messages, Some(machine), Some(group), |cluster| {
             Kind::Asked(cluster.spell(&asked))
         });
-        self.requests.insert(id, Pending { machine, incarnation, group, asker, asked });
+        self.requests.insert(id, Pending { machine, incarnation, group, requester, asked });
         self.deliver(machine, Event::Request { id, group, request });
     }
 
-    /// The answer to a request, once it is there.
+    /// The answer to a request, if the node has given one.
     pub fn answer_to(&self, id: RequestId) -> Option<&Answer> {
         self.answers.get(&id)
     }
 
-    /// Asks a machine's node, and lets time pass until it answers; none if it does not in time.
+    /// Passes a request to a machine's node, and advances time until it answers. Returns `None`
+    /// after `at_most`.
     pub fn call(
         &mut self,
         machine: Machine,
@@ -344,8 +356,7 @@ impl Cluster {
         self.answers.remove(&id)
     }
 
-    /// Asks a machine to snapshot a group and compact its log: a stream by itself, a plain group
-    /// with the state of its machine.
+    /// Makes a machine snapshot a group and compact its log.
     pub fn snapshot(&mut self, machine: Machine, group: GroupId) {
         if !self.is_up(machine) {
             return;
@@ -353,14 +364,12 @@ impl Cluster {
         self.coverage.count("snapshots asked for");
         let plain = self.processes[machine.0].machines.get(&group);
         match self.groups[group.0 as usize] {
-            jetwake::config::GroupKind::Plain => {
+            GroupKind::Plain => {
                 let Some(plain) = plain.filter(|plain| plain.applied().get() > 0) else { return };
                 let (index, data) = (plain.applied(), plain.snapshot());
                 self.deliver(machine, Event::SnapshotTaken { group, index, data });
             }
-            jetwake::config::GroupKind::Stream(_)
-            | jetwake::config::GroupKind::Consumer(_)
-            | jetwake::config::GroupKind::Meta(_) => {
+            GroupKind::Stream(_) | GroupKind::Consumer(_) | GroupKind::Meta(_) => {
                 self.ask(machine, group, Request::Snapshot);
             }
         }
@@ -368,114 +377,113 @@ impl Cluster {
 
     /// Whether this is a plain group.
     pub fn is_plain(&self, group: GroupId) -> bool {
-        matches!(self.groups[group.0 as usize], jetwake::config::GroupKind::Plain)
+        matches!(self.groups[group.0 as usize], GroupKind::Plain)
     }
 
-    /// Whether this is a stream that takes atomic batches.
+    /// Whether this is a stream that allows atomic batches.
     pub fn has_batches(&self, group: GroupId) -> bool {
         let group = &self.groups[group.0 as usize];
-        matches!(group, jetwake::config::GroupKind::Stream(config) if config.allow_atomic)
+        matches!(group, GroupKind::Stream(config) if config.allow_atomic)
     }
 
-    /// Asks the leader of a group to hand over.
+    /// Asks the leader of a group to transfer leadership to `to`, or to any follower.
     pub fn step_down(&mut self, group: GroupId, to: Option<Machine>) {
         if let Some(leader) = self.leader(group) {
             self.coverage.count("transfers asked for");
-            self.tell(leader, group, |_| Kind::HandsOver { to });
+            self.log(leader, group, |_| Kind::HandsOver { to });
             let to = to.map(|to| self.processes[to.0].peer);
             self.ask(leader, group, Request::StepDown { to });
         }
     }
 
-    /// Lets time pass.
+    /// Advances time.
     ///
     /// # Panics
-    /// If a rule is broken meanwhile.
+    /// If a rule is violated.
     pub fn run_for(&mut self, time: Duration) {
         let until = self.now + time;
         self.advance(until);
         self.assert_sound();
     }
 
-    /// Lets time pass until something is so.
+    /// Advances time until a condition holds. `what` describes it in the panic message.
     ///
     /// # Panics
-    /// If a rule is broken meanwhile, or it is not so in time.
-    pub fn wait(&mut self, what: &str, at_most: Duration, so: impl Fn(&Self) -> bool) {
+    /// If a rule is violated, or the condition does not hold within `at_most`.
+    pub fn wait(&mut self, what: &str, at_most: Duration, holds: impl Fn(&Self) -> bool) {
         let (from, until) = (self.now, self.now + at_most);
-        while !so(self) {
-            assert!(self.now < until, "waited from {from} until {until}, but not: {what}");
-            self.advance(until.min(self.now + GLANCE));
+        while !holds(self) {
+            assert!(self.now < until, "waited from {from} until {until} for: {what}");
+            self.advance(until.min(self.now + POLL_INTERVAL));
             self.assert_sound();
         }
     }
 
-    /// Lets time pass until a group has a leader that all running members follow.
+    /// Advances time until a group has a leader that all running members follow.
     ///
     /// # Panics
-    /// If that does not happen in time.
+    /// If that takes longer than ten election timeouts.
     pub fn wait_for_leader(&mut self, group: GroupId) -> Machine {
         let at_most = self.setup.timers.election_max * 10;
-        self.wait("one leads and the others follow", at_most, |cluster| cluster.agrees(group));
+        self.wait("all members follow one leader", at_most, |cluster| cluster.agrees(group));
         self.leader(group).expect("the members agree on their leader")
     }
 
-    /// Whether every running member follows the same leader, which leads.
+    /// Whether a group has a leader, and every running member follows it in its term.
     pub fn agrees(&self, group: GroupId) -> bool {
         let Some(leader) = self.leader(group) else { return false };
         let peer = Some(self.processes[leader.0].peer);
-        let status = |machine: Machine| self.processes[machine.0].node.as_ref()?.status(group);
-        let Some(term) = status(leader).map(|status| status.term) else { return false };
+        let Some(term) = self.status(leader, group).map(|status| status.term) else { return false };
         let members = self.members_of(group);
         members.into_iter().filter(|machine| self.is_up(*machine)).all(|machine| {
-            status(machine).is_some_and(|status| {
+            self.status(machine, group).is_some_and(|status| {
                 let leads = status.role == Some(Role::Leader);
                 (status.leader, status.term, leads) == (peer, term, machine == leader)
             })
         })
     }
 
-    /// That no rule was broken.
+    /// Asserts that no rule was violated.
     ///
     /// # Panics
-    /// With the first that was.
+    /// With the first violation.
     pub fn assert_sound(&self) {
         if let Some(violation) = self.violations.first() {
             panic!("{violation}");
         }
     }
 
-    /// How long a cluster with these timers may take to come to rest, all faults being over.
+    /// The time that a cluster with these timers may need to settle after the last fault.
     pub fn patience(&self) -> Duration {
         let timers = &self.setup.timers;
-        // Ten elections, and three catchups that each fall silent once; a log's waits longer each time.
+        // Ten elections, three stream catchups that each stall once, and a log catchup with
+        // backoff.
         timers.election_max * 10
             + (timers.catchup_start + timers.catchup_silence + timers.catchup_retry) * 3
             + timers.log_catchup_stall * 40
     }
 
-    /// Something ends after a while.
+    /// Schedules the end of a fault.
     pub(crate) fn relieve_after(&mut self, lasts: Duration, relief: Relief) {
         self.agenda.put(self.now + lasts, Due::Relief(relief));
     }
 
-    /// What it began with.
+    /// The cluster's initial settings.
     pub const fn setup(&self) -> &crate::setup::Setup {
         &self.setup
     }
 
-    /// Counts a fault that strikes.
     pub(crate) fn count_fault(&mut self, fault: crate::faults::Fault) {
         self.coverage.count_fault(fault);
     }
 
-    /// Counts and tells a fault that begins.
+    /// Counts and logs the start of a fault.
     pub(crate) fn note(&mut self, machine: Option<Machine>, what: &'static str) {
         self.coverage.count(what);
-        self.tell(machine, None, |_| Kind::Fault(what.into()));
+        self.log(machine, None, |_| Kind::Fault(what.into()));
     }
 
-    /// A moment so much later than now.
+    /// The current time plus `time`.
     pub fn after(&self, time: Duration) -> Time {
         self.now + time
     }

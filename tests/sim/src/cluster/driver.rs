@@ -1,4 +1,4 @@
-//! What the program's driver adds to a node: its options, and the events that its disk and its
+//! The additions of the program's driver to a node: its options, and the events that its disk and its
 //! clock report on their own. A scripted cluster has no driver, and its nodes get none of these.
 
 use std::collections::BTreeSet;
@@ -44,9 +44,9 @@ pub(crate) struct Driver {
 #[derive(Clone, Copy, Debug, Default)]
 struct Host {
     room: Room,
-    /// How far the wall clock is behind the monotonic clock of the running process.
+    /// The lag of the wall clock relative to the monotonic clock of the running process.
     behind: Duration,
-    /// How far the wall clock had been set back when the process started.
+    /// The total by which the wall clock had been set back when the process started.
     set_back: Duration,
 }
 
@@ -221,7 +221,7 @@ impl Cluster {
     fn corrupt(&mut self, machine: Machine, group: GroupId) -> bool {
         let committed = self.ledger.group(group).map(|it| it.committed_through());
         let corrupted = self.is_up(machine)
-            && self.rotting().contains(&group)
+            && self.corruptible_groups().contains(&group)
             && self.others_are_sound(machine, group)
             && self.disks[machine.0].corrupt(group, committed.unwrap_or_default());
         if corrupted {

@@ -354,12 +354,12 @@ impl Cluster {
             return false;
         }
         self.coverage.count(state);
-        self.tell(machine, None, |_| Kind::Fault(what));
+        self.log(machine, None, |_| Kind::Fault(what));
         for (group, recovered) in groups {
             let mut members = self.members_of(group).into_iter();
             let second = members.any(|other| other != machine && !self.is_sound(other, group));
             self.coverage.add("groups with damage on two nodes", u64::from(second));
-            self.tell(machine, group, |_| Kind::Fault(format!("recovers {recovered}")));
+            self.log(machine, group, |_| Kind::Fault(format!("recovers {recovered}")));
             self.note_loss(machine, group, &recovered);
             self.disks[machine.0].adopt(group, recovered);
         }
@@ -374,7 +374,7 @@ impl Cluster {
     /// records or messages, and a third must have an intact copy of every record: a quorum that has
     /// lost votes or the end of its log elects no leader, by design.
     fn survives(&self, machine: Machine, group: GroupId, log: &Log) -> bool {
-        if !self.rotting().contains(&group) {
+        if !self.corruptible_groups().contains(&group) {
             return false;
         }
         let members = self.members_of(group);
@@ -382,7 +382,8 @@ impl Cluster {
         let (sound, damaged): (Vec<_>, Vec<_>) = others.partition(|it| self.is_sound(*it, group));
         let log_of = |member: Machine| self.disks[member.0].durable_log(group);
         let is_only_corrupt = |member: &Machine| {
-            log_of(*member).is_some_and(Log::is_complete) && !self.lacks_messages_of(*member, group)
+            log_of(*member).is_some_and(Log::is_complete)
+                && !self.misses_messages_of(*member, group)
         };
         let has_all = |member: &Machine| {
             let (Some(log), Some(ledger)) = (log_of(*member), self.ledger.group(group)) else {

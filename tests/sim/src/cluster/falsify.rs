@@ -1,4 +1,4 @@
-//! Messages that change on one replica, and are as good as any but for what they say.
+//! Falsifies messages: changes their payload on one replica, and keeps their checksums valid.
 
 use jetwake::config::GroupKind;
 use jetwake::ids::{GroupId, Sequence};
@@ -9,16 +9,17 @@ use crate::record::Kind;
 use crate::store::Store;
 
 impl Cluster {
-    /// Changes a message of one replica, on its disk too; whether there was one to change. Never one
-    /// that another member lacks, or would lack after a crash: it might be given this one. Nor while
-    /// another replica has such a message, or may be fetching messages anew as it is not well: the
-    /// majority must stay right.
+    /// Falsifies a message on one replica, in memory and on disk. Returns whether it did.
+    ///
+    /// The majority must stay correct. So it chooses only a message that every other member has
+    /// durably, and does nothing while another replica has a falsified message or is unhealthy, and
+    /// so might copy this one.
     pub fn falsify(&mut self, machine: Machine, group: GroupId, pick: u64) -> bool {
         let members = self.members_of(group);
         let stream = matches!(self.groups[group.0 as usize], GroupKind::Stream(_));
-        let others_are_true =
+        let others_are_correct =
             members.iter().all(|at| *at == machine || self.disks[at.0].holds_truth(group));
-        if !stream || members.len() < 3 || !members.contains(&machine) || !others_are_true {
+        if !stream || members.len() < 3 || !members.contains(&machine) || !others_are_correct {
             return false;
         }
         if members.iter().any(|at| *at != machine && !self.is_well(*at, group)) {
@@ -40,19 +41,20 @@ impl Cluster {
             let held = members.iter().map(|at| self.holds(*at, group)).collect();
             self.falsified_at.insert(group, held);
             self.coverage.count("messages falsified");
-            self.tell(machine, Some(group), |_| {
-                Kind::Fault(format!("message {sequence} becomes another"))
+            self.log(machine, Some(group), |_| {
+                Kind::Fault(format!("message {sequence} is falsified"))
             });
         }
         falsified
     }
 
-    /// A leader leaves a stream alone that has not changed since it was compared, so a message that became
-    /// another then is found when somebody else leads.
+    /// A leader does not scrub a stream that is unchanged since its last round, so only a new
+    /// leader finds a message that was falsified after that round.
     pub(super) fn change_leaders_of_idle_streams(&mut self) {
         for (group, held) in std::mem::take(&mut self.falsified_at) {
-            let all_true = self.members_of(group).into_iter().all(|at| self.holds_truth(at, group));
-            let leader = self.leader(group).filter(|_| !all_true);
+            let none_falsified =
+                self.members_of(group).into_iter().all(|at| self.holds_truth(at, group));
+            let leader = self.leader(group).filter(|_| !none_falsified);
             if leader.is_some_and(|leader| held.contains(&self.holds(leader, group))) {
                 self.step_down(group, None);
             }
@@ -64,7 +66,7 @@ impl Cluster {
         self.disks[machine.0].store(group).map(held).unwrap_or_default()
     }
 
-    /// Whether a machine has no message that was changed.
+    /// Whether a machine has no falsified message of a group.
     pub fn holds_truth(&self, machine: Machine, group: GroupId) -> bool {
         self.disks[machine.0].store(group).is_none_or(Store::is_true)
     }

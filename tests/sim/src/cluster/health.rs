@@ -1,17 +1,16 @@
-//! Whether the members of a group say that they are well, and the machines of plain groups that rest.
+//! Queries the health of groups, and pauses the state machines of plain groups.
 
-use jetwake::event::{Event, MachineSays};
+use jetwake::event::{Event, StateMachineEvent};
 use jetwake::ids::GroupId;
 
 use super::Cluster;
 use crate::network::Machine;
 
 impl Cluster {
-    /// Whether every member that a group's leader knows says that it is healthy, the leader included.
+    /// Whether a group's leader, and every running member that it knows, reports itself as healthy.
     pub fn is_healthy(&self, group: GroupId) -> bool {
         let Some(leader) = self.leader(group) else { return false };
-        let status = |machine: Machine| self.processes[machine.0].node.as_ref()?.status(group);
-        let Some(led) = status(leader) else { return false };
+        let Some(led) = self.status(leader, group) else { return false };
         self.machines().into_iter().all(|machine| {
             let process = &self.processes[machine.0];
             let known = led.peers.iter().any(|known| known.peer == process.peer);
@@ -23,7 +22,7 @@ impl Cluster {
         })
     }
 
-    /// Whether a machine's node runs and says that a group is healthy there.
+    /// Whether a machine's node is running, is not paused, and reports a group as healthy.
     pub fn is_well(&self, machine: Machine, group: GroupId) -> bool {
         let process = &self.processes[machine.0];
         let now = process.clock.shows(self.now);
@@ -31,18 +30,18 @@ impl Cluster {
         !process.paused && health.is_some_and(|health| health.is_healthy())
     }
 
-    /// The machine of a plain group takes nothing for now.
+    /// Pauses the state machine of a plain group, so that the node applies nothing to it.
     pub fn pause_machine(&mut self, machine: Machine, group: GroupId) {
-        self.coverage.count("machines that rest");
-        self.machine_says(machine, group, MachineSays::Paused);
+        self.coverage.count("state machines paused");
+        self.machine_says(machine, group, StateMachineEvent::Paused);
     }
 
-    /// The machine of a plain group goes on.
+    /// Resumes the state machine of a plain group.
     pub fn resume_machine(&mut self, machine: Machine, group: GroupId) {
-        self.machine_says(machine, group, MachineSays::Resumed);
+        self.machine_says(machine, group, StateMachineEvent::Resumed);
     }
 
-    fn machine_says(&mut self, machine: Machine, group: GroupId, says: MachineSays) {
+    fn machine_says(&mut self, machine: Machine, group: GroupId, says: StateMachineEvent) {
         if self.is_up(machine) {
             self.deliver(machine, Event::Machine { group, says });
         }

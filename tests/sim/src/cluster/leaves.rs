@@ -100,9 +100,10 @@ impl Cluster {
     /// Closes the connection of a process that has died. Its last output may still arrive.
     pub(super) fn end_leaf(&mut self, machine: Machine) {
         let Some(JetStream { server, dice, .. }) = self.jetstream.as_deref_mut() else { return };
-        match dice.chance(500_000) {
-            true => server.send(self.now, machine, Frame::Close),
-            false => drop(server.close(machine)),
+        if dice.chance(500_000) {
+            server.send(self.now, machine, Frame::Close)
+        } else {
+            server.close(machine);
         }
         self.flush_jetstream();
     }
@@ -110,7 +111,7 @@ impl Cluster {
     pub(super) fn send_on_leaf(&mut self, machine: Machine, node: &Member, command: ClientCommand) {
         self.check_client_command(machine, node, &command);
         if let ClientCommand::Publish(message) | ClientCommand::Deliver { message, .. } = &command {
-            self.tell_at(Detail::Messages, Some(machine), None, |_| {
+            self.log_at(Detail::Messages, Some(machine), None, |_| {
                 Kind::Reported(format!("sends to clients: {}", describe(message)))
             });
         }
@@ -127,7 +128,7 @@ impl Cluster {
             Step::Arrival(Connection { machine, .. }, Frame::Close) => drop(server.close(machine)),
             Step::Arrival(Connection { machine, .. }, Frame::ToNode(event)) => {
                 if let ClientEvent::Message(message) = &event {
-                    self.tell_at(Detail::Messages, Some(machine), None, |_| {
+                    self.log_at(Detail::Messages, Some(machine), None, |_| {
                         Kind::Asked(describe(message))
                     });
                 }
@@ -155,7 +156,7 @@ impl Cluster {
             }
             Step::Connect { machine, .. } => {
                 server.connect(now, machine);
-                self.tell(machine, None, |_| Kind::Reported("connects to the NATS server".into()));
+                self.log(machine, None, |_| Kind::Reported("connects to the NATS server".into()));
                 self.deliver(
                     machine,
                     Event::Client(ClientEvent::Connected { max_payload: 1 << 20 }),

@@ -1,8 +1,8 @@
-//! A cluster of real nodes: the loop that hands them events, performs their commands, and lets
-//! simulated time pass.
+//! A cluster of real nodes, and the loop that passes them events, performs their commands and
+//! advances simulated time.
 //!
-//! What is drawn is drawn from one seed, and everything happens in one order: two clusters with
-//! the same seed and the same calls do the same, byte for byte.
+//! Invariant: all randomness comes from one seed, and everything happens in one order. Two clusters
+//! with the same seed and the same calls behave identically, byte for byte.
 
 pub(crate) mod application;
 mod assigned;
@@ -10,6 +10,7 @@ mod bounded;
 mod checkpoint;
 mod clients;
 mod control;
+mod corruption;
 pub(crate) mod driver;
 mod engine;
 mod falsify;
@@ -19,7 +20,6 @@ mod left_behind;
 mod perform;
 mod promises;
 mod reader;
-mod rot;
 mod scale;
 mod settle;
 mod steer;
@@ -27,7 +27,7 @@ mod steer;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use jetwake::command::{Answer, Command};
+use jetwake::command::{Answer, Command, LogChange};
 use jetwake::config::GroupKind;
 use jetwake::event::{Event, Request};
 use jetwake::ids::{GroupId, Index, PeerId, RequestId, Sequence};
@@ -49,7 +49,7 @@ use crate::membership::Voters;
 use crate::network::{Envelope, Machine, Network};
 use crate::numbers::{Member, Numbers};
 use crate::process::{Doom, Process};
-use crate::record::{Happening, Kind, Record};
+use crate::record::{DEAF, DOWN, Happening, Kind, Record};
 use crate::setup::{EPOCH, Setup};
 use crate::story::Detail;
 use crate::trace::TraceDigest;
@@ -60,23 +60,26 @@ use scale::Scale;
 
 pub use checkpoint::Making;
 
-/// How often somebody who waits for something looks whether it is so.
-const GLANCE: Duration = Duration::from_millis(1);
-/// After how many events of a process what its node says of itself is looked at.
-const LOOK_EVERY: u64 = 16;
-/// What is said of a node whose state contradicts itself.
+/// The interval at which a wait checks its condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// The number of a process's events between two checks of its node's status and invariants.
+const CHECK_EVERY: u64 = 16;
+/// The rule that a node's own invariants hold.
 const SOUND: &str = "every node is sound";
-/// What is said of catchups that hold more than they may.
+/// The rule that catchups stay within the node's budget.
 const BUDGET: &str = "the budget of catchups";
-/// How many happenings are kept.
-const HAPPENINGS: usize = 20_000;
+/// The maximum length of the event log.
+const MAX_LOG_ENTRIES: usize = 20_000;
 
-/// N machines with a node each, a network, disks, clocks and clients.
+/// A simulated cluster: machines with one node, disk and clock each, a network, and clients.
+///
+/// A test injects faults, sends requests and advances time, and finally calls
+/// [`settle`](Self::settle). The simulator checks the safety rules after every step.
 #[derive(Debug)]
 pub struct Cluster {
     seed: u64,
     setup: Setup,
-    /// What each group's entries mean: those that every node is told of, and then those that were assigned.
+    /// The kind of each group: first the configured groups, then the assigned ones.
     groups: Vec<GroupKind>,
     numbers: Numbers,
     /// In a self-managed cluster, the machines whose settings for the first stream are not the setup's.
@@ -92,7 +95,7 @@ pub struct Cluster {
     network: Network,
     clients: Vec<Client>,
     histories: Vec<History>,
-    /// Messages that were refused and not yet looked at.
+    /// The rejected publishes that are not checked yet.
     refusals: Vec<Refusal>,
     requests: BTreeMap<RequestId, Pending>,
     answers: BTreeMap<RequestId, Answer>,
@@ -110,14 +113,14 @@ pub struct Cluster {
     record: Record,
     trace: TraceDigest,
     events: u64,
-    /// The last sequence and the number of messages that members of a stream had when a message of one of
-    /// them last became another.
+    /// For each stream, the last sequence and the message count of its members at the last
+    /// falsification.
     falsified_at: BTreeMap<GroupId, Vec<(Sequence, usize)>>,
-    /// Whether the faults are over: nobody changes members any more, or is left behind.
+    /// Whether the faults have ended. Compound faults and membership changes then stop.
     healed: bool,
 }
 
-/// Something that becomes due. An event has a place of its own, as it is larger than all else.
+/// A scheduled step. Events are boxed, because they are much larger than the other variants.
 #[derive(Debug)]
 enum Due {
     Arrival(Envelope),
@@ -136,36 +139,39 @@ enum Due {
     ApplicationActs,
     JetStream(Box<leaves::Step>),
     ClientActs(usize),
-    ClientHears(usize, RequestId, Told),
+    ClientReceives(usize, RequestId, Told),
     ClientGivesUp(usize, RequestId),
     ClientRetries(usize, Task),
-    ClientRefused(usize, RequestId),
 }
 
-/// A request that a node was handed and has not answered.
+/// A request that a node has received and not answered.
 #[derive(Clone, Debug)]
 struct Pending {
     machine: Machine,
     incarnation: u32,
     group: GroupId,
-    asker: Asker,
-    /// What is asked, in words, if that is told.
+    requester: Requester,
+    /// A description of the request, if the event log includes messages.
     asked: String,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Asker {
+enum Requester {
     Client(usize),
     Test,
 }
 
 impl Cluster {
-    /// A cluster whose every machine is started.
+    /// Creates a cluster, and starts every machine.
+    ///
+    /// # Panics
+    /// If there are no machines, or more than 64.
     pub fn new(seed: u64, setup: Setup) -> Self {
         Self::create(seed, setup, None, None, None)
     }
 
-    /// The same, with groups as `jetwake node` runs them: see [`Event::SelfManaged`].
+    /// Like [`new`](Self::new), with groups as `jetwake node` runs them: see
+    /// [`Event::SelfManaged`].
     pub fn self_managed(seed: u64, setup: Setup) -> Self {
         Self::create(seed, setup, Some(BTreeMap::new()), None, None)
     }
@@ -221,7 +227,7 @@ impl Cluster {
             consumer_floors: ConsumerFloors::default(),
             violations: Vec::new(),
             coverage: Coverage::default(),
-            record: Record::new(machines, setup.detail, HAPPENINGS),
+            record: Record::new(machines, setup.detail, MAX_LOG_ENTRIES),
             trace: TraceDigest::default(),
             events: 0,
             falsified_at: BTreeMap::new(),
@@ -241,32 +247,32 @@ impl Cluster {
         (0..self.setup.machines).map(Machine).collect()
     }
 
-    /// True time since the start.
+    /// The simulated time since the start. The machines' clocks differ from it.
     pub const fn now(&self) -> Time {
         self.now
     }
 
-    /// What was broken so far.
+    /// The violations so far.
     pub fn violations(&self) -> &[Violation] {
         &self.violations
     }
 
-    /// What happened how often.
+    /// The counts of the faults and states so far.
     pub const fn coverage(&self) -> &Coverage {
         &self.coverage
     }
 
-    /// How many events the nodes were handed.
+    /// The number of events that the nodes have handled.
     pub const fn events(&self) -> u64 {
         self.events
     }
 
-    /// The digest of every event and command so far, if it is kept.
+    /// The digest of every event and command so far. Requires [`Setup::digest`].
     pub fn trace_digest(&self) -> u64 {
         self.trace.value()
     }
 
-    /// What happened so far; it prints as its story.
+    /// The event log. Its `Display` form is readable text.
     pub const fn record(&self) -> &Record {
         &self.record
     }
@@ -281,28 +287,29 @@ impl Cluster {
         &self.disks[machine.0]
     }
 
-    /// A machine's disk, to break or to mend it.
+    /// Returns a machine's disk, for example to inject a fault.
     pub fn disk_mut(&mut self, machine: Machine) -> &mut Disk {
         &mut self.disks[machine.0]
     }
 
-    /// What the clients of a group were told.
+    /// The requests of a group's clients, and the responses.
     pub fn history(&self, group: GroupId) -> &History {
         &self.histories[group.0 as usize]
     }
 
-    /// What is durable where.
+    /// The records that are durable on each machine, and those that are committed.
     pub const fn ledger(&self) -> &Ledger {
         &self.ledger
     }
 
-    /// Lets time pass until a moment, or until a rule is broken; whether none is.
+    /// Advances time to `until`, or to the first violation. Returns true if there is no violation.
     pub fn advance(&mut self, until: Time) -> bool {
         while self.violations.is_empty() && self.step(until) {}
         self.violations.is_empty()
     }
 
-    /// Does the next thing, if it is due by then; else time passes until then.
+    /// Performs the next step that is due by `until`. If there is none, advances time and returns
+    /// false.
     fn step(&mut self, until: Time) -> bool {
         let agenda = self.agenda.next_at();
         let woken = self.next_deadline();
@@ -328,6 +335,23 @@ impl Cluster {
         true
     }
 
+    /// The readings of the slowest and the fastest clock.
+    fn clock_range(&self) -> (Time, Time) {
+        let clocks = self.processes.iter().map(|process| process.clock.shows(self.now));
+        (clocks.clone().min().unwrap_or_default(), clocks.max().unwrap_or_default())
+    }
+
+    /// Draws the time at which a plain state machine has finished a step that it starts now.
+    fn draw_applied_at(&mut self) -> Time {
+        self.now + self.dice.duration(&(Duration::ZERO..self.setup.applying))
+    }
+
+    /// Schedules an event for the current process of a machine.
+    fn schedule_event(&mut self, at: Time, machine: Machine, event: Event) {
+        let incarnation = self.incarnations[machine.0];
+        self.agenda.put(at, Due::Event { machine, incarnation, event: Box::new(event) });
+    }
+
     fn next_deadline(&self) -> Option<(Time, Machine)> {
         let deadlines = self.processes.iter().enumerate().filter(|(_, process)| !process.paused);
         deadlines
@@ -351,33 +375,22 @@ impl Cluster {
     fn happen(&mut self, due: Due) {
         match due {
             Due::Arrival(envelope) => self.arrive(envelope),
-            Due::Disk { machine, incarnation, work } => {
-                if self.incarnations[machine.0] == incarnation {
-                    self.disk_done(machine, work);
-                }
-            }
-            Due::Event { machine, incarnation, event } => {
-                if self.incarnations[machine.0] == incarnation {
-                    self.deliver(machine, *event);
-                }
-            }
-            Due::Applied { machine, incarnation, group } => {
-                if self.incarnations[machine.0] == incarnation {
-                    self.tell_applied(machine, group);
-                }
-            }
+            Due::Disk { machine, incarnation, .. }
+            | Due::Event { machine, incarnation, .. }
+            | Due::Applied { machine, incarnation, .. }
+            | Due::Engine { machine, incarnation, .. }
+                if self.incarnations[machine.0] != incarnation => {}
+            Due::Disk { machine, work, .. } => self.disk_done(machine, work),
+            Due::Event { machine, event, .. } => self.deliver(machine, *event),
+            Due::Applied { machine, group, .. } => self.report_applied(machine, group),
             Due::Request { machine, id, group, request } => {
                 self.request_arrives(machine, id, group, request);
             }
             Due::Driver(machine, step) => self.step_driver(machine, step),
-            Due::Engine { machine, incarnation, step } => {
-                if self.incarnations[machine.0] == incarnation {
-                    self.step_engine(machine, step);
-                }
-            }
-            Due::Links => self.tell_links(),
-            Due::Members(scale) => self.change_on(scale),
-            Due::LeftBehind(left) => self.goes_on_behind(*left),
+            Due::Engine { machine, step, .. } => self.step_engine(machine, step),
+            Due::Links => self.report_links(),
+            Due::Members(scale) => self.step_scale(scale),
+            Due::LeftBehind(left) => self.step_left_behind(*left),
             Due::Restart(machine) => {
                 if !self.processes[machine.0].is_up() {
                     self.start(machine);
@@ -388,41 +401,38 @@ impl Cluster {
             Due::ApplicationActs => self.application_acts(),
             Due::JetStream(step) => self.step_jetstream(*step),
             Due::ClientActs(client) => self.client_acts(client),
-            Due::ClientHears(client, id, told) => self.client_hears(client, id, told),
+            Due::ClientReceives(client, id, told) => self.client_receives(client, id, told),
             Due::ClientGivesUp(client, id) => self.client_gives_up(client, id),
             Due::ClientRetries(client, task) => self.client_retries(client, task),
-            Due::ClientRefused(client, id) => self.client_gives_up(client, id),
         }
     }
 
     fn arrive(&mut self, envelope: Envelope) {
-        let Envelope { from, to, subject, reply, payload } = envelope;
-        let process = &self.processes[to.0];
-        if self.network.is_cut(from, to)
-            || !process.is_up()
-            || !process.subscriptions.hear(&subject)
-        {
-            self.coverage.count("messages that reached nobody");
-            return self.missed(Envelope { from, to, subject, reply, payload });
+        let (from, to) = (envelope.from, envelope.to);
+        if let Some(why) = self.obstacle(&envelope) {
+            self.coverage.count("messages undeliverable");
+            return self.log_at(Detail::Messages, Some(to), None, |cluster| Kind::Missed {
+                from,
+                said: cluster.said(&envelope, to),
+                why,
+            });
         }
+        let Envelope { subject, reply, payload, .. } = envelope;
         let named = self.network.conditions.names_senders;
         let from = named.then_some(self.processes[from.0].peer);
         self.deliver(to, Event::Received { from, subject, reply, payload });
     }
 
-    /// Tells of a message that reaches nobody.
-    fn missed(&mut self, envelope: Envelope) {
-        let (from, to) = (envelope.from, envelope.to);
-        let why = match () {
-            () if self.network.is_cut(from, to) => "whose link is cut",
-            () if !self.processes[to.0].is_up() => crate::record::DOWN,
-            () => crate::record::DEAF,
-        };
-        self.tell_at(Detail::Messages, Some(to), None, |cluster| Kind::Missed {
-            from,
-            said: cluster.said(&envelope, to),
-            why,
-        });
+    /// The reason why an arriving message cannot be delivered, if there is one.
+    fn obstacle(&self, envelope: &Envelope) -> Option<&'static str> {
+        let process = &self.processes[envelope.to.0];
+        if self.network.is_cut(envelope.from, envelope.to) {
+            Some("whose link is cut")
+        } else if !process.is_up() {
+            Some(DOWN)
+        } else {
+            (!process.subscriptions.hear(&envelope.subject)).then_some(DEAF)
+        }
     }
 
     fn disk_done(&mut self, machine: Machine, work: DiskWork) {
@@ -435,28 +445,23 @@ impl Cluster {
             self.agenda.put(at, Due::Disk { machine, incarnation, work });
         }
         for event in done.events {
-            // A crash between two of them ends the process that they are for.
+            // An earlier event may have crashed the process.
             if self.incarnations[machine.0] == incarnation {
                 self.deliver(machine, event);
             }
         }
     }
 
-    fn became_durable(
-        &mut self,
-        machine: Machine,
-        group: GroupId,
-        change: &jetwake::command::LogChange,
-    ) {
+    fn became_durable(&mut self, machine: Machine, group: GroupId, change: &LogChange) {
         self.ledger.durable(machine, group, change);
-        self.tell_at(Detail::Messages, Some(machine), Some(group), |_| {
+        self.log_at(Detail::Messages, Some(machine), Some(group), |_| {
             Kind::Durable(crate::wording::durable(change))
         });
-        self.look(machine, &Seen::Durable { group, change });
+        self.observe(machine, &Seen::Durable { group, change });
     }
 
-    /// Hands an event to a machine's node and performs what it asks for; a paused process gets it
-    /// when it goes on.
+    /// Passes an event to a machine's node, and performs the resulting commands. A paused process
+    /// receives the event when it resumes.
     fn deliver(&mut self, machine: Machine, event: Event) {
         let process = &mut self.processes[machine.0];
         if process.paused {
@@ -469,40 +474,40 @@ impl Cluster {
         }
         self.events += 1;
         let shown = process.clock.shows(self.now);
-        self.tell_event(machine, &event);
+        self.log_event(machine, &event);
         self.cover_event(&event);
-        let before = self.standings(&node);
+        let before = self.progress(&node);
         node.handle(shown, event);
-        self.tell_commits(machine, &node, &before);
+        self.log_commits(machine, &node, &before);
         self.follow_assigned(machine, &node);
         let lives = self.drain(machine, &mut node);
         self.follow_bounded(machine, &node);
         self.follow_promises(machine, &node);
-        self.tell_ended_catchups(machine, &node, &before);
+        self.log_ended_catchups(machine, &node, &before);
         if lives {
             let slack = self.dice.duration(&(Duration::ZERO..self.setup.slack));
             let process = &mut self.processes[machine.0];
             process.note_deadline(self.now, node.deadline(), slack);
             process.events += 1;
-            if process.events.is_multiple_of(LOOK_EVERY) {
-                self.look_at_node(machine, &node);
+            if process.events.is_multiple_of(CHECK_EVERY) {
+                self.check_node(machine, &node);
             }
             self.processes[machine.0].node = Some(node);
             self.open_assigned(machine);
         } else {
-            self.open_nothing();
+            self.cancel_opening();
             self.crash_now(machine);
         }
     }
 
-    /// Looks at what a node says of itself.
-    fn look_at_node(&mut self, machine: Machine, node: &Member) {
+    /// Checks a node's invariants, status and catchup budget.
+    fn check_node(&mut self, machine: Machine, node: &Member) {
         if let Err(unsound) = node.check_invariants() {
             self.violate(SOUND, format!("{machine}: {unsound}"));
         }
         for group in self.groups() {
             if let Some(status) = node.status(group) {
-                self.look(machine, &Seen::Stands { group, status: &status });
+                self.observe(machine, &Seen::Stands { group, status: &status });
             }
             if let Some(consumer) = node.consumer(group)
                 && let Err(what) = self.consumer_floors.see(machine, group, consumer)
@@ -516,39 +521,40 @@ impl Cluster {
         }
     }
 
-    /// How far a node's groups are committed, and whether they catch up, if that is told.
-    fn standings(&self, node: &Member) -> Vec<(Index, bool)> {
-        let told = self.record.keeps(Detail::Messages);
-        let groups = (0..self.groups.len() as u32).filter(|_| told).map(GroupId);
+    /// The commit index of each group and whether it is catching up, if the event log includes
+    /// messages.
+    fn progress(&self, node: &Member) -> Vec<(Index, bool)> {
+        let logged = self.record.keeps(Detail::Messages);
+        let groups = (0..self.groups.len() as u32).filter(|_| logged).map(GroupId);
         groups
             .map(|group| node.status(group).unwrap_or_default())
             .map(|status| (status.commit, status.catching_up))
             .collect()
     }
 
-    /// Tells what a node did not ask for, but decided.
-    fn tell_commits(&mut self, machine: Machine, node: &Member, before: &[(Index, bool)]) {
+    /// Logs the commit indexes that have advanced.
+    fn log_commits(&mut self, machine: Machine, node: &Member, before: &[(Index, bool)]) {
         for (group, (commit, _)) in (0..).map(GroupId).zip(before) {
             if let Some(status) = node.status(group).filter(|status| status.commit > *commit) {
-                self.tell_at(Detail::Messages, Some(machine), Some(group), |_| {
+                self.log_at(Detail::Messages, Some(machine), Some(group), |_| {
                     Kind::Committed(status.commit)
                 });
             }
         }
     }
 
-    /// As [`tell_commits`](Self::tell_commits), of catchups of the log.
-    fn tell_ended_catchups(&mut self, machine: Machine, node: &Member, before: &[(Index, bool)]) {
+    /// Logs the log catchups that have ended.
+    fn log_ended_catchups(&mut self, machine: Machine, node: &Member, before: &[(Index, bool)]) {
         for (group, (_, catching_up)) in (0..).map(GroupId).zip(before) {
             if let Some(status) = node.status(group).filter(|s| *catching_up && !s.catching_up) {
-                self.tell_at(Detail::Messages, Some(machine), Some(group), |_| {
+                self.log_at(Detail::Messages, Some(machine), Some(group), |_| {
                     Kind::CaughtUp(status.last.index)
                 });
             }
         }
     }
 
-    /// Performs a node's commands; false if it is to die before the next.
+    /// Performs a node's commands. Returns false if the process must crash before the next one.
     fn drain(&mut self, machine: Machine, node: &mut Member) -> bool {
         while let Some(command) = node.poll() {
             if let Some(doom) = &mut self.processes[machine.0].doom {
@@ -559,7 +565,7 @@ impl Cluster {
             }
             let awaits = &mut self.processes[machine.0].dies_at_change;
             if let Some(death) = awaits.take_if(|death| death.change.is_asked_by(&command)) {
-                // It is asked for and nothing that follows, or not even that.
+                // The process crashes directly before or directly after this command.
                 let doom = Doom { commands: 0, downtime: Some(death.downtime) };
                 self.processes[machine.0].doom = Some(doom);
                 if death.before {
@@ -569,7 +575,7 @@ impl Cluster {
             if self.setup.digest {
                 self.trace.add(self.now, machine, &command);
             }
-            self.look(machine, &Seen::Commanded(&command));
+            self.observe(machine, &Seen::Commanded(&command));
             match command {
                 Command::Client(command) => self.send_on_leaf(machine, node, command),
                 command => self.perform(machine, command),
@@ -578,8 +584,8 @@ impl Cluster {
         true
     }
 
-    /// Lets every checker look that looks at such things.
-    fn look(&mut self, machine: Machine, seen: &Seen<'_>) {
+    /// Passes an observation to the checkers that subscribe to it.
+    fn observe(&mut self, machine: Machine, seen: &Seen<'_>) {
         let scene = Scene {
             peers: &self.peers,
             disks: &self.disks,
@@ -592,25 +598,24 @@ impl Cluster {
         }
     }
 
-    /// Takes down that a rule was broken.
     fn violate(&mut self, rule: &'static str, what: String) {
         let violation = Violation { at: self.now, rule, what };
         let what = violation.what.clone();
-        self.tell(None, None, |_| Kind::Violated { rule, what });
+        self.log(None, None, |_| Kind::Violated { rule, what });
         self.violations.push(violation);
     }
 
-    /// Records what happens; it is put together only if it is kept.
-    fn tell(
+    /// Adds to the event log. `kind` is called only if the entry is kept.
+    fn log(
         &mut self,
         machine: impl Into<Option<Machine>>,
         group: impl Into<Option<GroupId>>,
         kind: impl FnOnce(&Self) -> Kind,
     ) {
-        self.tell_at(Detail::Events, machine.into(), group.into(), kind);
+        self.log_at(Detail::Events, machine.into(), group.into(), kind);
     }
 
-    fn tell_at(
+    fn log_at(
         &mut self,
         detail: Detail,
         machine: Option<Machine>,
@@ -623,7 +628,7 @@ impl Cluster {
         }
     }
 
-    /// A text of a node's, with the names of servers in the place of their peer ids.
+    /// Replaces the peer ids in a text by the names of the machines.
     pub(crate) fn spell(&self, text: &str) -> String {
         let peers = self.machines().into_iter().zip(&self.peers);
         peers.fold(text.into(), |text: String, (machine, peer)| {
@@ -647,7 +652,7 @@ fn clock(setup: &Setup, dice: &mut Dice) -> Clock {
     Clock::new(EPOCH + skew, drift)
 }
 
-/// A test that fails while a cluster stands prints the cluster's story.
+/// Prints the event log if a test panics while the cluster exists.
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() && self.record.keeps(Detail::Events) {
@@ -662,9 +667,4 @@ impl fmt::Display for Cluster {
         writeln!(f, "seed {}, {} events: {}", self.seed, self.events, self.coverage)?;
         self.violations.iter().try_for_each(|violation| writeln!(f, "{violation}"))
     }
-}
-
-/// A command that a driver of this simulator does not know is a gap in the simulator.
-fn unknown(command: &Command) -> ! {
-    panic!("the simulator does not know the command {command:?}")
 }

@@ -1,14 +1,16 @@
-//! What a command does to the simulated world.
+//! Performs the commands of nodes on the simulated network, disks and state machines.
 
-use jetwake::command::{Command, Destination, LogChange, Misuse, Report, Role, StoreChange};
+use jetwake::command::{
+    Answer, Command, Destination, LogChange, Misuse, Report, Role, StoreChange,
+};
 use jetwake::config::GroupKind;
-use jetwake::event::{Event, MachineSays};
-use jetwake::ids::{GroupId, Index, RequestId};
-use jetwake::time::Duration;
+use jetwake::event::{Event, StateMachineEvent};
+use jetwake::ids::{GroupId, Index, PeerId, RequestId, Term};
+use jetwake::time::Time;
 use jetwake::wire::SnapshotTransfer;
 
 use super::bounded::Refusal;
-use super::{Asker, Cluster, Due, unknown};
+use super::{Cluster, Due, Requester};
 use crate::checkers::{Seen, committed_stays::touched};
 use crate::client::{Told, told};
 use crate::disk::DiskWork;
@@ -60,9 +62,10 @@ impl Cluster {
                 if matches!(change, StoreChange::Erase(_)) {
                     self.request_compaction(machine, group);
                 }
-                let told = self.record.keeps(Detail::Messages);
-                if let Some(what) = told.then(|| wording::store_change(&change, &mark)).flatten() {
-                    self.tell_at(Detail::Messages, Some(machine), Some(group), |_| {
+                let logged = self.record.keeps(Detail::Messages);
+                if let Some(what) = logged.then(|| wording::store_change(&change, &mark)).flatten()
+                {
+                    self.log_at(Detail::Messages, Some(machine), Some(group), |_| {
                         Kind::Applied(what)
                     });
                 }
@@ -84,7 +87,7 @@ impl Cluster {
             Command::Apply { group, index, entries } => {
                 self.applies(machine, group, index);
                 if !entries.is_empty() {
-                    self.tell_at(Detail::Messages, Some(machine), Some(group), |_| {
+                    self.log_at(Detail::Messages, Some(machine), Some(group), |_| {
                         let told: Vec<_> =
                             entries.iter().map(|entry| wording::text(entry)).collect();
                         Kind::Applied(format!("applies {index} {}", told.join(", ")))
@@ -95,8 +98,8 @@ impl Cluster {
                 self.plain_applies(machine, group, applied);
             }
             Command::ApplySnapshot { group, index, data } => {
-                self.tell_at(Detail::Messages, Some(machine), Some(group), |_| {
-                    Kind::Applied(format!("takes the state of the snapshot through {index} on"))
+                self.log_at(Detail::Messages, Some(machine), Some(group), |_| {
+                    Kind::Applied(format!("restores the snapshot through {index}"))
                 });
                 let plain = self.processes[machine.0].machines.entry(group).or_default();
                 let applied = plain.install(index, &data);
@@ -104,11 +107,12 @@ impl Cluster {
             }
             Command::ApplySnapshotPart { group, index, offset, part, last } => {
                 self.coverage.count("parts of snapshots applied");
-                self.tell_at(Detail::Messages, Some(machine), Some(group), |_| {
+                self.log_at(Detail::Messages, Some(machine), Some(group), |_| {
                     let bytes = part.len();
-                    Kind::Applied(match last {
-                        true => format!("takes the state of the snapshot through {index} on"),
-                        false => format!("takes {bytes} bytes of the snapshot through {index}"),
+                    Kind::Applied(if last {
+                        format!("restores the snapshot through {index}")
+                    } else {
+                        format!("receives {bytes} bytes of the snapshot through {index}")
                     })
                 });
                 let plain = self.processes[machine.0].machines.entry(group).or_default();
@@ -121,37 +125,27 @@ impl Cluster {
                 let work = self.disks[machine.0].load_snapshot(now, id, group, file, range);
                 self.try_disk(machine, work);
             }
-            Command::Checkpoint { group, news } => self.hear_of_checkpoint(machine, group, news),
+            Command::Checkpoint { group, news } => self.update_checkpoint(machine, group, news),
             Command::Report { group, report } => self.report(machine, group, report),
             Command::OpenGroup { group, .. } => self.open_group(machine, group),
             Command::CloseGroup(group) => self.close_group(machine, group),
             Command::EraseGroup(name) => self.erase_group(machine, &name),
-            other => unknown(&other),
+            other => panic!("the simulator does not support the command {other:?}"),
         }
     }
 
-    /// A breach of the contract is a violation like any other.
+    /// Records an error as a violation of the contract of commands.
     fn keep_contract<T>(&mut self, machine: Machine, done: Result<T, String>) -> Option<T> {
-        match done {
-            Ok(done) => Some(done),
-            Err(what) => {
-                self.violate(CONTRACT, format!("{machine} {what}"));
-                None
-            }
-        }
+        done.map_err(|what| self.violate(CONTRACT, format!("{machine} {what}"))).ok()
     }
 
-    fn try_disk(
-        &mut self,
-        machine: Machine,
-        work: Result<(jetwake::time::Time, DiskWork), String>,
-    ) {
+    fn try_disk(&mut self, machine: Machine, work: Result<(Time, DiskWork), String>) {
         if let Some(work) = self.keep_contract(machine, work) {
             self.disk_works(machine, work);
         }
     }
 
-    fn disk_works(&mut self, machine: Machine, (at, work): (jetwake::time::Time, DiskWork)) {
+    fn disk_works(&mut self, machine: Machine, (at, work): (Time, DiskWork)) {
         if self.has_engines() {
             return;
         }
@@ -197,14 +191,15 @@ impl Cluster {
             let what = format!("{from} sends {} to itself", envelope.subject);
             return self.violate(CONTRACT, what);
         }
-        let passage = match self.network.mutes(from, &envelope.subject) {
-            true => Passage { dropped: true, ..Passage::default() },
-            false => self.network.pass(self.now, from, to, envelope.payload.len()),
+        let passage = if self.network.mutes(from, &envelope.subject) {
+            Passage { dropped: true, ..Passage::default() }
+        } else {
+            self.network.pass(self.now, from, to, envelope.payload.len())
         };
         self.coverage.add("messages dropped", u64::from(passage.dropped));
         let doubled = passage.arrivals.len().saturating_sub(1);
         self.coverage.add("messages doubled", doubled as u64);
-        self.tell_message(envelope, to, &passage);
+        self.log_message(envelope, to, &passage);
         envelope.to = to;
         self.network.remember(envelope);
         for at in passage.arrivals {
@@ -212,38 +207,38 @@ impl Cluster {
         }
     }
 
-    fn answer(&mut self, machine: Machine, id: RequestId, answer: jetwake::command::Answer) {
+    fn answer(&mut self, machine: Machine, id: RequestId, answer: Answer) {
         let incarnation = self.incarnations[machine.0];
         let Some(pending) = self.requests.remove(&id) else {
-            let what = format!("{machine} answers request {id}, which waits for nothing");
+            let what = format!("{machine} answers request {id}, which is not pending");
             return self.violate(CONTRACT, what);
         };
         if (pending.machine, pending.incarnation) != (machine, incarnation) {
-            let what = format!("{machine} answers request {id}, which it was not asked");
+            let what = format!("{machine} answers request {id}, which it did not receive");
             return self.violate(CONTRACT, what);
         }
-        self.tell_at(Detail::Messages, Some(machine), Some(pending.group), |cluster| {
+        self.log_at(Detail::Messages, Some(machine), Some(pending.group), |cluster| {
             let asked = cluster.spell(&pending.asked);
             Kind::Answered { asked, answer: wording::told(&told(&answer)) }
         });
-        match pending.asker {
-            Asker::Test => {
+        match pending.requester {
+            Requester::Test => {
                 self.answers.insert(id, answer);
             }
-            Asker::Client(client) => {
+            Requester::Client(client) => {
                 let told = told(&answer);
                 if let Told::Refused { code, text } = &told {
                     let (code, text) = (*code, text.clone());
                     let group = pending.group;
                     self.refusals.push(Refusal { group, client, request: id, code, text });
                 }
-                self.look_at_acknowledgement(machine, pending.group, client, id, &told);
-                self.answer_travels(client, id, told);
+                self.check_acknowledgement(machine, pending.group, client, id, &told);
+                self.send_response(client, id, told);
             }
         }
     }
 
-    fn look_at_acknowledgement(
+    fn check_acknowledgement(
         &mut self,
         machine: Machine,
         group: GroupId,
@@ -264,19 +259,15 @@ impl Cluster {
             self.raise_floor(group, *last, told);
         }
         for message in &ids {
-            self.look(machine, &Seen::Acknowledged { group, message });
+            self.observe(machine, &Seen::Acknowledged { group, message });
         }
     }
 
-    /// What a process applies is committed, in its term at the latest.
-    pub(super) fn applies(
-        &mut self,
-        machine: Machine,
-        group: GroupId,
-        through: jetwake::ids::Index,
-    ) {
+    /// Notes that records are committed, because a process applies them: in its term or an earlier
+    /// one.
+    pub(super) fn applies(&mut self, machine: Machine, group: GroupId, through: Index) {
         let role = self.processes[machine.0].roles.get(&group);
-        let term = role.map_or(jetwake::ids::Term::MAX, |(_, term, _)| *term);
+        let term = role.map_or(Term::MAX, |(_, term, _)| *term);
         if let Some(log) = self.disks[machine.0].log(group) {
             self.ledger.applied(group, through, term, log);
         }
@@ -288,21 +279,22 @@ impl Cluster {
         }
         self.keep_contract(machine, applied);
         if self.processes[machine.0].telling.insert(group) {
-            let at = self.now + self.dice.duration(&(Duration::ZERO..self.setup.applying));
+            let at = self.draw_applied_at();
             let incarnation = self.incarnations[machine.0];
             self.agenda.put(at, Due::Applied { machine, incarnation, group });
         }
     }
 
-    /// The machine of a plain group tells of all that it has applied.
-    pub(super) fn tell_applied(&mut self, machine: Machine, group: GroupId) {
+    /// Reports to a node how far the state machine of a plain group has applied.
+    pub(super) fn report_applied(&mut self, machine: Machine, group: GroupId) {
         let process = &mut self.processes[machine.0];
         process.telling.remove(&group);
         let through = process.machines.entry(group).or_default().applied();
         self.deliver(machine, Event::Applied { group, through });
     }
 
-    /// The machine of a plain group did something; if that was a part of a snapshot, which.
+    /// Schedules a plain state machine's report of its progress. `part` is the snapshot index and
+    /// the byte offset that it has reached, if it is receiving a snapshot in parts.
     fn plain_takes(
         &mut self,
         machine: Machine,
@@ -312,15 +304,14 @@ impl Cluster {
     ) {
         self.keep_contract(machine, taken);
         let through = self.processes[machine.0].machines.entry(group).or_default().applied();
-        let at = self.now + self.dice.duration(&(Duration::ZERO..self.setup.applying));
-        let incarnation = self.incarnations[machine.0];
+        let at = self.draw_applied_at();
         let event = match part {
             None => Event::Applied { group, through },
             Some((index, through)) => {
-                Event::Machine { group, says: MachineSays::TookPart { index, through } }
+                Event::Machine { group, says: StateMachineEvent::TookPart { index, through } }
             }
         };
-        self.agenda.put(at, Due::Event { machine, incarnation, event: Box::new(event) });
+        self.schedule_event(at, machine, event);
     }
 
     fn cover_change(&mut self, machine: Machine, group: GroupId, change: &LogChange) {
@@ -334,20 +325,20 @@ impl Cluster {
             LogChange::SnapshotPart { .. } => "parts of snapshots written",
             LogChange::PlaceSnapshot { .. } => "snapshots written in parts",
             LogChange::DropSnapshotParts => "snapshots in parts given up",
-            LogChange::Standing(_) => "standings written",
+            LogChange::Standing(_) => "recovery states written",
             _ => "other changes of a log",
         });
         let detail = match change {
             LogChange::Append { .. } | LogChange::SnapshotPart { .. } => Detail::Messages,
             _ => Detail::Events,
         };
-        self.tell_at(detail, Some(machine), Some(group), |cluster| {
+        self.log_at(detail, Some(machine), Some(group), |cluster| {
             Kind::Wrote(cluster.spell(&wording::log_change(change)))
         });
     }
 
     fn report(&mut self, machine: Machine, group: Option<GroupId>, report: Report) {
-        self.tell(machine, group, |cluster| cluster.reported(&report));
+        self.log(machine, group, |cluster| cluster.reported(&report));
         let what = match &report {
             Report::Role { role: Role::Leader, .. } => "elections won",
             Report::Role { role: Role::Candidate, .. } => "candidacies",
@@ -361,7 +352,7 @@ impl Cluster {
                 _ if phase.contains("retrying in") => "catchups of streams that asked again",
                 _ if phase.starts_with("caught up to the snapshot") => "catchups of streams",
                 _ if phase.contains("in chunks of") => "snapshots that came in parts",
-                _ if phase.contains("resuming snapshot") => "snapshots in parts that went on",
+                _ if phase.contains("resuming snapshot") => "snapshots in parts resumed",
                 _ if phase.contains("abandoned snapshot") => "snapshots in parts cut short",
                 _ => "other phases of catchups",
             },
@@ -369,17 +360,17 @@ impl Cluster {
             Report::Snapshot { installed: false, .. } => "snapshots taken",
             Report::StoodAside(_) => {
                 self.processes[machine.0].told_aside = true;
-                "groups that stood aside"
+                "groups halted"
             }
             Report::Members { members, committed } => {
                 self.count_members(machine, group, members, *committed)
             }
             Report::Impaired(_) => "members impaired",
             Report::Repaired { .. } => "members repaired",
-            Report::Damaged(_) => "damages that cost nothing promised",
+            Report::Damaged(_) => "damage without acknowledged loss",
             Report::Differs { wrong, .. } if wrong.is_empty() => "differences without a majority",
             Report::Differs { .. } => "differences between replicas",
-            // A group that its node has closed has no number there any more.
+            // A closed group has no id on its node.
             Report::Misuse(Misuse::UnknownGroup(GroupId(u32::MAX))) => "other reports",
             Report::Misuse(misuse) => {
                 return self.violate(CONTRACT, format!("{machine}: {misuse}"));
@@ -390,9 +381,10 @@ impl Cluster {
         if let (Some(GroupKind::Meta(_)), Report::Snapshot { installed, .. }) =
             (group.and_then(|group| self.groups.get(group.0 as usize)), &report)
         {
-            self.coverage.count(match installed {
-                true => "snapshots of the meta group installed",
-                false => "snapshots of the meta group taken",
+            self.coverage.count(if *installed {
+                "snapshots of the meta group installed"
+            } else {
+                "snapshots of the meta group taken"
             });
         }
         if let (Some(group), Report::Role { role, term, leader }) = (group, report) {
@@ -400,12 +392,12 @@ impl Cluster {
         }
     }
 
-    /// What a report of the members tells beside those before it.
+    /// Records a membership report, and returns the state that it reaches.
     fn count_members(
         &mut self,
         machine: Machine,
         group: Option<GroupId>,
-        members: &[jetwake::ids::PeerId],
+        members: &[PeerId],
         committed: bool,
     ) -> &'static str {
         let Some(group) = group else { return "other reports" };
@@ -417,7 +409,7 @@ impl Cluster {
             Some((before, false)) if committed && before != members => "changes taken back",
             Some((before, _)) if before.len() < members.len() => "members added",
             Some((before, _)) if before.len() > members.len() => "members removed",
-            _ => "members told",
+            _ => "members reported",
         }
     }
 
@@ -437,16 +429,13 @@ impl Cluster {
             }
             Report::StoodAside(why) => Kind::StoodAside(self.spell(why)),
             Report::Members { members, committed } => {
-                let machines = members.iter().filter_map(|peer| self.machine_of(*peer));
-                let mut members: Vec<_> = machines.collect();
-                members.sort();
-                Kind::Members { members, committed: *committed }
+                Kind::Members { members: self.machines_of(members), committed: *committed }
             }
             other => Kind::Reported(self.spell(&wording::report(other))),
         }
     }
 
-    pub(super) fn tell_event(&mut self, machine: Machine, event: &Event) {
+    pub(super) fn log_event(&mut self, machine: Machine, event: &Event) {
         let reach =
             |peer, reaches| self.machine_of(peer).map(|other| Kind::Reach { other, reaches });
         let kind = match event {
@@ -468,19 +457,19 @@ impl Cluster {
             _ => None,
         };
         if let Some(kind) = kind {
-            self.tell(machine, None, |_| kind);
+            self.log(machine, None, |_| kind);
         }
     }
 
-    fn tell_message(&mut self, envelope: &Envelope, to: Machine, passage: &Passage) {
-        self.tell_at(Detail::Messages, Some(envelope.from), None, |cluster| Kind::Sent {
+    fn log_message(&mut self, envelope: &Envelope, to: Machine, passage: &Passage) {
+        self.log_at(Detail::Messages, Some(envelope.from), None, |cluster| Kind::Sent {
             to,
             said: cluster.said(envelope, to),
             arrivals: passage.arrivals.to_vec(),
         });
     }
 
-    /// What a message says to whom it reaches.
+    /// Describes a message as its receiver sees it.
     pub(super) fn said(&self, envelope: &Envelope, to: Machine) -> wording::Said {
         let group = self.inboxes.of_entries(&envelope.subject);
         let role = group.and_then(|group| self.processes[to.0].roles.get(&group));

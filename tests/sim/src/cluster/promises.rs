@@ -1,4 +1,4 @@
-//! Shows the checkers of a JetStream run what the nodes commit, store and send.
+//! Passes the commits, store writes and client messages of a JetStream run to its checkers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::Cluster;
 use super::leaves::JetStream;
-use super::settle::{KEPT, PATIENCES, PROGRESS};
+use super::settle::{KEPT, MAX_EXTENSIONS, PROGRESS};
 use crate::checkers::acked_kept::Contents;
 use crate::checkers::copies::{MIRROR, Origin, SOURCE};
 use crate::checkers::delivery::{AT_LEAST_ONCE, Broken, Deliveries, Delivery, WORK_QUEUE};
@@ -28,7 +28,7 @@ use crate::reference::{Reference, Removal};
 use crate::{ledger, records};
 
 /// The interval at which the final state is checked until it is reached.
-const LOOK: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The time within which retention and sources repeat a lost request, and finish their work.
 const LONGEST_RETRY: Duration = Duration::from_secs(3);
 
@@ -81,15 +81,12 @@ impl Promises {
             _ => &[],
         };
         self.dropped.extend(removed.iter().map(|range| (group, *range)));
-        let (block, places) = match change {
-            StoreChange::Messages { block, places } => (block, places),
-            StoreChange::Exchange(exchange) => (&exchange.block, &exchange.places),
-            _ => return,
-        };
+        let Some((block, places)) = records::appended(change) else { return };
         let stored = self.stored.entry(group).or_default();
         for place in places {
-            let record = block.slice(place.offset as usize..(place.offset + place.length) as usize);
-            stored.extend(records::stream_message(&record).map(|it| (place.sequence, it)));
+            let message =
+                records::at_place(block, place).and_then(|it| records::stream_message(&it));
+            stored.extend(message.map(|it| (place.sequence, it)));
         }
     }
 
@@ -245,9 +242,10 @@ impl Cluster {
         };
         let term = node.status(*group).unwrap_or_default().term;
         self.coverage.add("messages redelivered", u64::from(!confirms && delivery.count > 1));
-        let checked = match confirms {
-            true => deliveries.confirm(term, delivery.message),
-            false => deliveries.send((term, server.connection(machine)), &delivery),
+        let checked = if confirms {
+            deliveries.confirm(term, delivery.message)
+        } else {
+            deliveries.send((term, server.connection(machine)), &delivery)
         };
         if let Err((rule, what)) = checked {
             self.violate(rule, format!("{} at {machine}: {what}", delivery.consumer));
@@ -270,15 +268,15 @@ impl Cluster {
     /// Waits until the promises are kept that need time, for as long as the cluster makes progress.
     fn await_promises(&mut self) {
         // An ack timeout may be a time on the clock that is furthest ahead.
-        let clocks = self.processes.iter().map(|process| process.clock.shows(self.now));
-        let (first, last) = (clocks.clone().min(), clocks.max());
-        let patience = self.patience() + last.unwrap_or_default().since(first.unwrap_or_default());
-        let (mut until, at_most) = (self.now, self.now + patience * PATIENCES * PATIENCES);
+        let (first, last) = self.clock_range();
+        let patience = self.patience() + last.since(first);
+        let (mut until, at_most) =
+            (self.now, self.now + patience * MAX_EXTENSIONS * MAX_EXTENSIONS);
         let (mut previous, mut restarted) = (String::new(), BTreeSet::new());
         while let Some(Err((rule, what))) = self.jetstream.as_ref().map(|it| self.check_final(it))
-            && self.advance(self.now + LOOK)
+            && self.advance(self.now + CHECK_INTERVAL)
         {
-            self.restart_who_stands_aside(&mut restarted);
+            self.restart_halted(&mut restarted);
             if what != previous {
                 (previous, until) = (what, at_most.min(self.now + patience));
             } else if self.now >= until {
@@ -327,9 +325,10 @@ impl Cluster {
         }
         // Nothing may change the streams after these checks.
         let idle = |group| self.agrees(group) && self.all_is_committed(group);
-        match self.groups().all(idle) && !self.has_client_traffic() {
-            true => Ok(()),
-            false => Err((PROGRESS, "the clients or the groups do not come to rest".into())),
+        if self.groups().all(idle) && !self.has_client_traffic() {
+            Ok(())
+        } else {
+            Err((PROGRESS, "the clients or the groups do not become idle".into()))
         }
     }
 

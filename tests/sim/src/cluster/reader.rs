@@ -134,7 +134,7 @@ impl Cluster {
         };
         let removed = floor.position > 0 && self.history(group).must_be_gone(first, &floor.subject);
         let (id, incarnation) = (self.next_request(), self.incarnations[machine.0]);
-        self.tell_at(Detail::Messages, Some(machine), Some(group), |_| {
+        self.log_at(Detail::Messages, Some(machine), Some(group), |_| {
             Kind::Asked(format!("for the linearizable read {id}"))
         });
         self.reader.pending.insert(id, Read { machine, incarnation, group, floor, removed });
@@ -155,9 +155,10 @@ impl Cluster {
                 let state = self.processes[machine.0].machines.get(&read.group);
                 let applied = state.map_or(0, |state| state.applied().get());
                 floor.raise(applied, &Bytes::new());
-                let checked = match applied >= index.get() {
-                    true => read.floor.check_state(applied),
-                    false => Err(format!("is answered before record {index} is dispatched")),
+                let checked = if applied >= index.get() {
+                    read.floor.check_state(applied)
+                } else {
+                    Err(format!("is answered before record {index} is dispatched"))
                 };
                 self.judge(&read, checked);
             }

@@ -1,4 +1,4 @@
-//! Members that come and go: somebody in charge has a group grow, shrink or move, one change at a time.
+//! Grows, shrinks or moves a group as an operator would, one membership change at a time.
 
 use jetwake::event::Request;
 use jetwake::ids::GroupId;
@@ -10,23 +10,23 @@ use crate::faults::Relief;
 use crate::membership::Change;
 use crate::network::Machine;
 
-/// Steps after which somebody who gets nowhere lets it be.
+/// The number of steps after which the operator gives up.
 const STEPS: u32 = 60;
 
-/// The members that a group is to have.
+/// The target membership of a group.
 #[derive(Clone, Debug)]
 pub(super) struct Scale {
     group: GroupId,
     wanted: Vec<Machine>,
     every: Duration,
     steps: u32,
-    /// Whether the leader is cut off before it is asked, so that the others take its first change back.
+    /// Whether the leader is isolated first, so that the others roll back its first change.
     alone: bool,
 }
 
 impl Cluster {
-    /// Has a group changed, step by step, until it is on `others` machines beside one: each drawn, and
-    /// every second time the leader of now is not among them.
+    /// Changes a group's members to `others + 1` random machines. In half of the cases these
+    /// exclude the current leader.
     pub(crate) fn scale_to(&mut self, group: GroupId, others: usize, seed: u64) {
         self.note(None, "changes of the members asked for");
         let mut dice = Dice::new(seed);
@@ -40,11 +40,11 @@ impl Cluster {
         }
         let every = self.setup.timers.heartbeat / 2;
         let alone = dice.chance(500_000);
-        self.change_on(Scale { group, wanted: machines, every, steps: STEPS, alone });
+        self.step_scale(Scale { group, wanted: machines, every, steps: STEPS, alone });
     }
 
-    /// Asks for the next change that is lacking, and looks again after a while.
-    pub(super) fn change_on(&mut self, scale: Scale) {
+    /// Requests the next change, and schedules the next step.
+    pub(super) fn step_scale(&mut self, scale: Scale) {
         let Scale { group, wanted, every, steps, alone } = &scale;
         if self.healed || *steps == 0 {
             return;
@@ -53,7 +53,7 @@ impl Cluster {
         let add = wanted.iter().find(|machine| !members.contains(machine));
         let mut leaving = members.iter().filter(|machine| !wanted.contains(machine));
         let remove = leaving.next();
-        // Nobody goes before those who stay have everything: who goes may have the last copy.
+        // A member that leaves may have the last copy, so the remaining ones must catch up first.
         let settled = wanted.iter().all(|machine| self.is_well(*machine, *group));
         let remove = remove.filter(|_| settled || add.is_some());
         if add.is_none() && !settled {
@@ -69,7 +69,7 @@ impl Cluster {
             self.isolate(leader);
             self.relieve_after(*every * STEPS, Relief::Links);
         }
-        // Whoever does not lead hands a removal on.
+        // A follower forwards a removal to the leader.
         let follower = self.followers(*group).into_iter().next();
         match (change, follower) {
             (Change::Remove(machine), Some(follower)) if steps % 4 == 0 => {
@@ -82,7 +82,7 @@ impl Cluster {
             _ => {}
         }
         if let (None, Some(next)) = (add, leaving.next()) {
-            // Somebody in a hurry: one change waits for the other.
+            // A second request at once, which must wait for the first.
             self.change_membership(*group, Change::Remove(*next));
         }
         let at = self.now + *every;

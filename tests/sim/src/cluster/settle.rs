@@ -1,5 +1,5 @@
-//! The end of a run: the faults are over, the cluster comes to rest, and what it holds is held
-//! against what the clients were told.
+//! The end of a run: ends the faults, waits until the cluster settles, and checks the replicas
+//! against the responses that clients received.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,14 +8,14 @@ use bytes::Bytes;
 use jetwake::command::Answer;
 use jetwake::config::GroupKind;
 use jetwake::consumer::Consumer;
-use jetwake::event::{Request, Standing};
+use jetwake::event::{RecoveryStatus, Request};
 use jetwake::ids::{ByteCount, GroupId, GroupName, Index, Sequence};
 use jetwake::raft::{Catchup, Status};
 use jetwake::time::Duration;
 use jetwake::wire::{ConsumerConfig, ConsumerState, RaftSnapshot};
 use serde_json::Value;
 
-use super::{BUDGET, Cluster, GLANCE, bounded};
+use super::{BUDGET, Cluster, POLL_INTERVAL, bounded};
 use crate::checkers::acked_kept::{self, Contents};
 use crate::checkers::replicas_identical::{self, Replica};
 use crate::checkers::{
@@ -28,28 +28,28 @@ use crate::plain::PlainMachine;
 use crate::record::Kind;
 use crate::records::StreamMessage;
 
-/// What is said of a cluster that does not come to rest.
+/// The rule that a cluster settles once the faults have ended.
 pub(super) const PROGRESS: &str = "progress once the faults are over";
 /// The rule that a stream has every message that it acknowledged.
 pub(super) const KEPT: &str = "acknowledged messages are kept";
 
-/// How often a snapshot is asked for at the end, until it is the newest.
+/// The maximum number of snapshot requests until a snapshot covers everything applied.
 const SNAPSHOTS: usize = 5;
 /// The maximum number of attempts to snapshot all replicas of a consumer at one index.
 const CONSUMER_ROUNDS: usize = 3;
-/// How often it is seen who is furthest behind, while somebody waits.
-const LOOK_BEHIND: Duration = Duration::from_millis(20);
-/// How often patience begins anew, at most.
-pub(super) const PATIENCES: u32 = 10;
-/// How many messages are published once more to each leader at the end.
+/// The interval at which a wait measures the progress of the slowest members.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(20);
+/// The longest wait despite progress, as a multiple of [`Cluster::patience`].
+pub(super) const MAX_EXTENSIONS: u32 = 10;
+/// The number of acknowledged messages that are published again to each leader at the end.
 const KNOWN: usize = 5;
 
-/// What a group must have reached after a while.
+/// The progress that a group must make.
 struct Goal {
     group: GroupId,
-    /// What every replica must have applied.
+    /// The index that every replica must apply.
     applied: Index,
-    /// How often clients must have been told that something is stored.
+    /// The number of acknowledgements that clients must receive.
     acknowledged: u64,
 }
 
@@ -67,11 +67,12 @@ impl fmt::Display for ConsumerReplica {
 }
 
 impl Cluster {
-    /// Ends every fault: links whole and quick, disks sound, every process started and running.
+    /// Ends every fault: restores the links, disks and clocks, and starts or resumes every process.
     pub fn heal(&mut self) {
-        self.tell(None, None, |_| Kind::Healed);
+        self.log(None, None, |_| Kind::Healed);
         self.healed = true;
-        // The relief of bad weather may still come: what it finds as usual then is a fine network.
+        // A pending `Relief::Weather` restores the setup's conditions, so those must be fault-free
+        // too.
         self.setup.network = NetworkConditions {
             names_senders: self.network.conditions.names_senders,
             ..NetworkConditions::default()
@@ -96,7 +97,7 @@ impl Cluster {
             self.processes[machine.0].dies_at_change = None;
             self.restore_space(machine);
             self.resume(machine);
-            // A group that stood aside takes part again when an operator restarts its server.
+            // A halted group runs again after an operator restarts its node.
             if self.disks[machine.0].has_failed() || self.stands_aside(machine) {
                 self.crash(machine);
             }
@@ -106,63 +107,64 @@ impl Cluster {
         }
     }
 
-    /// Whether a machine's node takes no part in one of its groups.
+    /// Whether one of a machine's groups has halted.
     pub fn stands_aside(&self, machine: Machine) -> bool {
         let process = &self.processes[machine.0];
         let Some(node) = process.node.as_ref().filter(|_| process.told_aside) else { return false };
         self.groups().any(|group| node.status(group).is_some_and(|status| status.aside.is_some()))
     }
 
-    /// Whether a running member has all that it may ever have promised.
+    /// Whether a member is running and intact: it has all the votes and records that it
+    /// acknowledged.
     pub fn is_whole(&self, machine: Machine, group: GroupId) -> bool {
-        let node = self.processes[machine.0].node.as_ref();
-        let status = node.and_then(|node| node.status(group));
-        status.is_some_and(|status| status.role.is_some() && status.standing == Standing::Whole)
+        self.status(machine, group)
+            .is_some_and(|status| status.role.is_some() && status.standing == RecoveryStatus::Whole)
     }
 
-    /// Every group that is to be there.
+    /// Every group that has not been removed.
     pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
         let gone = self.assigned.gone.clone();
         (0..self.groups.len() as u32).map(GroupId).filter(move |group| !gone.contains(group))
     }
 
-    /// Ends every fault, waits until the cluster has come to rest with clients still at work, stops
-    /// the clients, and checks all that must hold at the end; whether it holds.
+    /// Ends every fault, waits for progress under client load, stops the clients, and runs the
+    /// final checks. Returns true if no rule was violated.
     pub fn settle(&mut self) -> bool {
         self.heal();
         self.settle_promises();
         self.settle_assigned();
         let patience = self.patience();
-        // With writes going on there is nothing to compare yet, but there must be a leader, what is
-        // published must be acknowledged, and what was there must get to every replica.
-        self.rest("every group has a leader that all follow", patience, |cluster| {
+        // Replicas cannot be compared during writes. But there must be a leader, publishes must be
+        // acknowledged, and every replica must reach the current commit index.
+        self.wait_for("every group has a leader that all follow", patience, |cluster| {
             cluster.groups().all(|group| cluster.agrees(group))
         });
         // A disk finds corrupt messages in the background, and reads of them fail until the repair.
-        self.rest("corrupt messages are repaired", patience, |cluster| {
+        self.wait_for("corrupt messages are repaired", patience, |cluster| {
             cluster.groups().all(|group| {
                 let members = cluster.members_of(group).into_iter();
                 let mut stores = members.filter_map(|at| cluster.disks[at.0].store(group));
                 cluster.driver.is_none() || stores.all(|store| store.first_lost().is_none())
             })
         });
-        self.rest("every member is whole", patience, |cluster| {
+        self.wait_for("every member is intact", patience, |cluster| {
             cluster.groups().all(|group| {
                 let members = cluster.members_of(group);
                 members.into_iter().all(|machine| cluster.is_whole(machine, group))
             })
         });
         let goals: Vec<_> = self.groups().map(|group| self.goal(group)).collect();
-        self.rest("every replica gets on, with clients at work", patience, |cluster| {
+        self.wait_for("every replica makes progress under load", patience, |cluster| {
             goals.iter().all(|goal| cluster.reached(goal))
         });
         self.stop_clients();
-        self.rest("every client has its answers", patience, Self::clients_are_done);
-        self.rest("the replicas agree", patience, |cluster| {
+        self.wait_for("every client has its answers", patience, Self::clients_are_done);
+        self.wait_for("the replicas agree", patience, |cluster| {
             cluster.groups().all(|group| cluster.replicas_agree(group))
         });
-        // Replicas that agree may lag alike: behind a new leader that has committed nothing yet, say.
-        self.rest(
+        // Replicas can agree and still all lag, for example under a leader that has committed
+        // nothing yet.
+        self.wait_for(
             "every member is healthy, all is committed, and the replicas agree",
             patience,
             |cluster| {
@@ -175,15 +177,15 @@ impl Cluster {
             },
         );
         self.change_leaders_of_idle_streams();
-        // Nobody is seen to get on while replicas are compared, message by message in some runs.
-        let patience = patience * PATIENCES;
-        self.rest("messages that were falsified are found and mended", patience, |cluster| {
-            let true_and_healthy = |group| {
+        // Scrubbing shows no progress, and in some runs it compares one message at a time.
+        let patience = patience * MAX_EXTENSIONS;
+        self.wait_for("falsified messages are found and repaired", patience, |cluster| {
+            let repaired_and_healthy = |group| {
                 let members = cluster.members_of(group);
-                let all_true = members.into_iter().all(|at| cluster.holds_truth(at, group));
-                all_true && cluster.is_healthy(group)
+                let none_falsified = members.into_iter().all(|at| cluster.holds_truth(at, group));
+                none_falsified && cluster.is_healthy(group)
             };
-            cluster.groups().all(true_and_healthy)
+            cluster.groups().all(repaired_and_healthy)
         });
         if self.violations.is_empty() {
             self.check_responses();
@@ -193,7 +195,6 @@ impl Cluster {
         self.violations.is_empty()
     }
 
-    /// What a group must have reached after a while, from here on.
     fn goal(&self, group: GroupId) -> Goal {
         let members = self.members_of(group).into_iter();
         let statuses = members.filter_map(|at| self.status(at, group));
@@ -218,50 +219,56 @@ impl Cluster {
         history.acknowledgements() >= goal.acknowledged && members.into_iter().all(far)
     }
 
-    pub(super) fn status(&self, machine: Machine, group: GroupId) -> Option<Status> {
+    pub(crate) fn status(&self, machine: Machine, group: GroupId) -> Option<Status> {
         self.processes[machine.0].node.as_ref()?.status(group)
     }
 
-    /// Settles.
+    /// Like [`settle`](Self::settle).
     ///
     /// # Panics
-    /// If a rule is broken.
+    /// If a rule is violated.
     pub fn settle_soundly(&mut self) {
         self.settle();
         self.assert_sound();
     }
 
-    /// Waits until it is so. Patience begins anew whenever who is furthest behind gets on, for a
-    /// catchup of one message at a time takes as long as there are messages; but not for ever.
-    pub(super) fn rest(&mut self, what: &str, patience: Duration, so: impl Fn(&Self) -> bool) {
-        let (from, at_most) = (self.now, self.now + patience * PATIENCES);
+    /// Waits until a condition holds, or records a violation. The timeout restarts whenever the
+    /// slowest member makes progress, because a catchup may send one message at a time.
+    /// [`MAX_EXTENSIONS`] limits that.
+    pub(super) fn wait_for(
+        &mut self,
+        what: &str,
+        patience: Duration,
+        holds: impl Fn(&Self) -> bool,
+    ) {
+        let (from, at_most) = (self.now, self.now + patience * MAX_EXTENSIONS);
         let mut until = self.now + patience;
-        // To see who is furthest behind costs more than most glances.
-        let (mut furthest_behind, mut seen) = (self.furthest_behind(), self.now);
+        // Measuring the progress costs more than most conditions, so it is done less often.
+        let (mut slowest_progress, mut seen) = (self.slowest_progress(), self.now);
         let mut restarted = BTreeSet::new();
-        while !so(self) && self.advance(until.min(self.now + GLANCE)) {
-            self.restart_who_stands_aside(&mut restarted);
-            if self.now < until.min(seen + LOOK_BEHIND) {
+        while !holds(self) && self.advance(until.min(self.now + POLL_INTERVAL)) {
+            self.restart_halted(&mut restarted);
+            if self.now < until.min(seen + PROGRESS_INTERVAL) {
                 continue;
             }
-            let behind = self.furthest_behind();
-            if behind != furthest_behind {
-                // Whoever got on did so after it was seen last.
+            let behind = self.slowest_progress();
+            if behind != slowest_progress {
+                // The progress happened after the previous measurement.
                 until = at_most.min(seen + patience);
-                furthest_behind = behind;
+                slowest_progress = behind;
             }
             seen = self.now;
-            if self.now >= until && !so(self) {
+            if self.now >= until && !holds(self) {
                 let stand = self.describe_stand();
-                let text = format!("waited from {from} until {until}, but not: {what}\n{stand}");
+                let text = format!("waited from {from} until {until} for: {what}\n{stand}");
                 self.violate(PROGRESS, text);
             }
         }
     }
 
-    /// An operator starts a server again whose group stands aside: what went bad while faults struck is
-    /// found when it is read, which may be late. Once, as who stands aside again does not come to rest.
-    pub(super) fn restart_who_stands_aside(&mut self, restarted: &mut BTreeSet<Machine>) {
+    /// Restarts nodes with a halted group, as an operator would: corruption may be found long after
+    /// the fault. Each is restarted only once, so that a node which halts again fails the run.
+    pub(super) fn restart_halted(&mut self, restarted: &mut BTreeSet<Machine>) {
         for machine in self.machines() {
             if self.stands_aside(machine) && restarted.insert(machine) {
                 self.crash(machine);
@@ -270,12 +277,12 @@ impl Cluster {
         }
     }
 
-    /// How far the member of each group is that has come least far: what it has applied, how many messages it has, and
-    /// how much of a snapshot. And the same of those that were removed while they caught up, and go on with that.
-    fn furthest_behind(&self) -> Vec<(Index, usize, u64)> {
+    /// The progress of each group's slowest member: its applied index, its messages, and its bytes
+    /// of an incoming snapshot. Then the same for removed members that are still catching up.
+    fn slowest_progress(&self) -> Vec<(Index, usize, u64)> {
         let least = |of: Vec<Machine>, group| {
             let far = |at| {
-                let (applied, messages) = self.stand(at, group);
+                let (applied, messages) = self.applied_and_stored(at, group);
                 (applied, messages, self.snapshot_bytes_received(at, group))
             };
             of.into_iter().map(far).min().unwrap_or_default()
@@ -283,21 +290,22 @@ impl Cluster {
         let of_group = |group| {
             let members = self.members_of(group);
             let mut removed = self.machines();
-            removed.retain(|at| !members.contains(at) && self.lacks_messages_of(*at, group));
+            removed.retain(|at| !members.contains(at) && self.misses_messages_of(*at, group));
             [least(members, group), least(removed, group)]
         };
         self.groups().flat_map(of_group).collect()
     }
 
-    /// What a replica has applied, and how many messages it has. The mark of its store does not say the
-    /// first: a record that leaves nothing to store moves it with the next that does, or with a snapshot.
-    pub(super) fn stand(&self, at: Machine, group: GroupId) -> (Index, usize) {
+    /// A replica's applied index and its number of messages. The store's mark can lag the applied
+    /// index, because a record that stores nothing does not move it.
+    pub(super) fn applied_and_stored(&self, at: Machine, group: GroupId) -> (Index, usize) {
         let applied = self.processes[at.0].node.as_ref().and_then(|node| node.applied(group));
         let store = self.disks[at.0].store(group);
         (applied.unwrap_or_default(), store.map_or(0, |store| store.messages().len()))
     }
 
-    /// What a replica has of a snapshot that comes in parts: of very small ones a large snapshot has thousands.
+    /// The bytes that a replica has received of a snapshot, which may have thousands of small
+    /// parts.
     fn snapshot_bytes_received(&self, at: Machine, group: GroupId) -> u64 {
         match self.status(at, group).map(|status| status.catchup) {
             Some(Catchup::Parts { bytes, .. }) => bytes,
@@ -305,13 +313,12 @@ impl Cluster {
         }
     }
 
-    /// Where every replica stands, for a run that does not come to rest.
+    /// Describes the state of every replica, to explain why a cluster does not settle.
     pub fn describe_stand(&self) -> String {
         let mut lines = Vec::new();
         for group in self.groups() {
             for machine in self.machines() {
-                let node = self.processes[machine.0].node.as_ref();
-                let status = node.and_then(|node| node.status(group));
+                let status = self.status(machine, group);
                 let log = self.disks[machine.0].log(group);
                 let log = log.map(|log| (log.base().get(), log.last().get()));
                 let stand = status.map_or("is down".into(), |status| {
@@ -338,7 +345,7 @@ impl Cluster {
         lines.join("\n")
     }
 
-    /// Whether no member of a group has a record that it does not know to be committed.
+    /// Whether every member of a group has committed its whole log.
     pub(super) fn all_is_committed(&self, group: GroupId) -> bool {
         self.members_of(group).into_iter().all(|at| {
             let last = self.disks[at.0].log(group).map(|log| log.last());
@@ -347,7 +354,7 @@ impl Cluster {
         })
     }
 
-    /// Whether all replicas of a group look the same from above.
+    /// Whether all replicas of a group have the same applied index and, in a stream, message count.
     fn replicas_agree(&self, group: GroupId) -> bool {
         match self.groups[group.0 as usize] {
             GroupKind::Plain => {
@@ -359,7 +366,7 @@ impl Cluster {
                 })
             }
             GroupKind::Stream(_) => {
-                let stand = |at: &Machine| self.stand(*at, group);
+                let stand = |at: &Machine| self.applied_and_stored(*at, group);
                 let stands: Vec<_> = self.members_of(group).iter().map(stand).collect();
                 stands.windows(2).all(|pair| pair[0] == pair[1])
             }
@@ -368,7 +375,7 @@ impl Cluster {
                 let applied: Vec<_> = self.members_of(group).iter().map(applied).collect();
                 applied.windows(2).all(|pair| pair[0] == pair[1])
             }
-            // It keeps nothing but its log, of which other rules speak.
+            // Its only state is its log, which other rules check.
             GroupKind::Meta(_) => true,
         }
     }
@@ -385,9 +392,9 @@ impl Cluster {
                 self.violate(rule, what);
             }
         }
-        // Whoever fell behind when the leaders changed is caught up with first.
+        // The leader changes above may have started catchups.
         let patience = self.patience();
-        self.rest("every catchup ends", patience, |cluster| {
+        self.wait_for("every catchup ends", patience, |cluster| {
             let nodes = cluster.processes.iter().filter_map(|process| process.node.as_deref());
             nodes.map(crate::numbers::Member::catchup_bytes).all(|bytes| bytes == 0)
         });
@@ -408,7 +415,7 @@ impl Cluster {
             for publication in self.histories[group.0 as usize].committed() {
                 if !held.contains_key(&publication.id[..]) {
                     let id = publication.id.escape_ascii();
-                    let what = format!("{at} lacks {id} of {group}, which was acknowledged");
+                    let what = format!("{at} is missing {id} of {group}, which was acknowledged");
                     return Err(("acknowledged entries are kept", what));
                 }
             }
@@ -423,7 +430,7 @@ impl Cluster {
     fn check_stream(&mut self, group: GroupId) -> Result<(), (&'static str, String)> {
         if self.reference(group).is_some() {
             self.check_bounded(group);
-            // What ends while replicas are read would make them differ.
+            // A message that expires between the reads would make the replicas differ.
             self.outlive(group);
             self.check_bounded(group);
         }
@@ -466,7 +473,7 @@ impl Cluster {
         // An idle leader still removes the inboxes of expired pulls from its log. If it does so
         // between two snapshots, their indexes differ, and all are taken again.
         for _ in 0..CONSUMER_ROUNDS {
-            self.rest("the replicas of a consumer agree", self.patience(), |cluster| {
+            self.wait_for("the replicas of a consumer agree", self.patience(), |cluster| {
                 cluster.agrees(group)
                     && cluster.all_is_committed(group)
                     && cluster.replicas_agree(group)
@@ -511,11 +518,11 @@ impl Cluster {
         Ok(ConsumerReplica { machine, index: snapshot.map(|it| it.index), state })
     }
 
-    /// Has each replica take a snapshot, and holds it against what the replica holds.
+    /// Takes a snapshot on each replica, and checks it against that replica's messages.
     fn check_snapshots(&mut self, group: GroupId, replicas: &[Replica]) -> Result<(), String> {
         let name = self.numbers.name(group);
         for Replica { machine, contents, .. } in replicas {
-            // A stream in which nothing ever happened has nothing to take one of.
+            // A stream that has applied nothing has no snapshot.
             if let Some(file) = self.newest_snapshot(*machine, group)? {
                 deletes_identical::check(*machine, &file, &name, contents)?;
             }
@@ -523,7 +530,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The file of a snapshot of all that a replica has applied.
+    /// Returns the file of a snapshot that covers everything that a replica has applied.
     fn newest_snapshot(
         &mut self,
         machine: Machine,
@@ -531,7 +538,7 @@ impl Cluster {
     ) -> Result<Option<Bytes>, String> {
         let applied = self.status(machine, group).map(|status| status.applied).unwrap_or_default();
         let mut answer = None;
-        // A request that comes while an older snapshot is under way is answered with that one.
+        // A request during an older snapshot is answered with that one.
         for _ in 0..SNAPSHOTS {
             let snapshot = self.disks[machine.0].log(group).and_then(|log| log.snapshot());
             match snapshot {
@@ -546,7 +553,7 @@ impl Cluster {
         Err(format!("{machine} does not snapshot record {applied}, and answers {answer:?}"))
     }
 
-    /// Lets each machine lead in turn, and publishes to it once more what was acknowledged.
+    /// Transfers leadership to each member in turn, and checks that it detects duplicate publishes.
     fn check_dedupe(&mut self, group: GroupId) -> Result<(), String> {
         let history = &self.histories[group.0 as usize];
         let known: Vec<_> = history.kept().collect();
@@ -558,7 +565,7 @@ impl Cluster {
         for machine in self.members_of(group) {
             self.step_down(group, Some(machine));
             let patience = self.patience();
-            self.rest("a leader is found after a transfer", patience, |c| c.agrees(group));
+            self.wait_for("a leader is found after a transfer", patience, |c| c.agrees(group));
             let Some(leader) = self.leader(group) else { continue };
             self.coverage.add("leaders that hand over well", u64::from(leader == machine));
             for (number, place) in &some {
@@ -586,7 +593,7 @@ impl Cluster {
     /// Reads a whole stream from one replica, page by page, as a client would.
     ///
     /// # Errors
-    /// That the replica does not answer with messages.
+    /// The replica does not answer with messages.
     pub fn read_all(&mut self, machine: Machine, group: GroupId) -> Result<Contents, String> {
         let mut contents = Contents::new();
         let mut first = Some(Sequence::new(1));
@@ -608,17 +615,17 @@ impl Cluster {
                 contents.insert(message.sequence, held);
             }
             if next.is_some_and(|next| next <= from) {
-                return Err(format!("{machine} says to read on at {next:?} after {from}"));
+                return Err(format!("{machine} continues a read at {next:?} after {from}"));
             }
             first = next;
         }
         Ok(contents)
     }
 
-    /// What a replica says of its stream: the `state` of upstream's stream info, and the digest.
+    /// Returns the `state` of a replica's stream info, and its digest.
     ///
     /// # Errors
-    /// That it says nothing that can be understood.
+    /// The replica does not answer, or its answer does not have these fields.
     pub fn read_state(
         &mut self,
         machine: Machine,
@@ -626,13 +633,14 @@ impl Cluster {
     ) -> Result<(Value, Value), String> {
         let answer = self.call(machine, group, Request::Info, Duration::from_secs(10));
         let Some(Answer::Json(json)) = &answer else {
-            return Err(format!("{machine} answers a question for its state with {answer:?}"));
+            return Err(format!("{machine} answers an info request with {answer:?}"));
         };
-        let info: Value = serde_json::from_slice(json)
-            .map_err(|error| format!("{machine} says of its state what is not JSON: {error}"))?;
+        let info: Value = serde_json::from_slice(json).map_err(|error| {
+            format!("{machine} answers an info request with invalid JSON: {error}")
+        })?;
         match (info.get("state"), info.pointer("/jetwake/digest")) {
             (Some(state), Some(digest)) => Ok((state.clone(), digest.clone())),
-            _ => Err(format!("{machine} says nothing of its state: {info}")),
+            _ => Err(format!("{machine} answers an info request without a state: {info}")),
         }
     }
 }
@@ -649,7 +657,7 @@ fn read_consumer(
     Ok(consumer.state().clone())
 }
 
-/// Every batch is whole, but for what clients asked to remove.
+/// Checks that every batch is complete, except for messages that clients asked to remove.
 fn check_batches(replica: &Replica, history: &History) -> Result<(), String> {
     let held = replica.contents.iter();
     let ids = held.filter_map(|(sequence, held)| Some((*sequence, held.message_id()?))).collect();

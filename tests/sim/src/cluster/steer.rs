@@ -1,5 +1,4 @@
-//! What a script does to a cluster beyond what a test does: timers run out when it says so, and
-//! time passes as it says.
+//! The operations that scripts need: firing election timers, and delivering everything in flight.
 
 use jetwake::command::Role;
 use jetwake::ids::GroupId;
@@ -10,13 +9,13 @@ use super::{Cluster, Due};
 use crate::history::History;
 use crate::network::Machine;
 
-/// How many other deadlines may stand before an election's.
+/// The maximum number of other deadlines that may precede an election timeout.
 const DEADLINES: usize = 10;
-/// How often a script's cluster is helped to a leader before it is said to find none.
+/// The maximum number of forced elections at the end of a script.
 const ELECTIONS: usize = 40;
 
 impl Cluster {
-    /// Whether messages are on their way, disks are at work, or machines are applying.
+    /// Whether any message, request, disk operation or apply is pending.
     pub fn in_flight(&self) -> bool {
         self.agenda.any(|due| {
             matches!(
@@ -30,8 +29,8 @@ impl Cluster {
         })
     }
 
-    /// Lets time pass until nothing is on its way any more, and what that set off neither; whether
-    /// that happened in time.
+    /// Advances time until nothing is [in flight](Self::in_flight). Returns false after `at_most`,
+    /// or after a violation.
     pub fn deliver_all(&mut self, at_most: Duration) -> bool {
         let until = self.now + at_most;
         while self.in_flight() {
@@ -42,11 +41,11 @@ impl Cluster {
         true
     }
 
-    /// A follower's or candidate's election timer runs out now: its clock jumps there, by whole
-    /// heartbeats, so that those come when they would have come.
+    /// Fires the election timer of a follower or candidate. Its clock jumps forward by whole
+    /// heartbeat intervals, so that later heartbeats keep their phase.
     ///
     /// # Errors
-    /// Why it has no such timer.
+    /// The machine has no election timer.
     pub fn campaign_now(&mut self, machine: Machine) -> Result<(), String> {
         for _ in 0..DEADLINES {
             let process = &self.processes[machine.0];
@@ -54,7 +53,7 @@ impl Cluster {
                 return Err(format!("{machine} does not run"));
             }
             let Some(deadline) = process.deadline else {
-                return Err(format!("{machine} waits for no election"));
+                return Err(format!("{machine} has no election timer"));
             };
             if deadline.why == Wake::Heartbeat {
                 return Err(format!("{machine} leads: its election timer does not run"));
@@ -70,20 +69,20 @@ impl Cluster {
                 return Ok(());
             }
         }
-        Err(format!("{machine} has other things to do than to campaign"))
+        Err(format!("{machine} does not reach its election timer"))
     }
 
-    /// Tells every process at once whom it reaches.
+    /// Reports changes of connectivity to every process without the usual delay.
     pub fn tell_links_now(&mut self) {
-        self.tell_links();
+        self.report_links();
     }
 
-    /// What the clients of a group did, to add to it.
+    /// Returns a group's history, so that a test can record its own requests.
     pub fn history_mut(&mut self, group: GroupId) -> &mut History {
         &mut self.histories[group.0 as usize]
     }
 
-    /// Ends all faults, has somebody elected, and lets the cluster settle and be checked.
+    /// Ends all faults, forces elections until the group has a leader, and [settles](Self::settle).
     pub fn end_soundly(&mut self, group: GroupId) {
         self.heal();
         self.tell_links_now();
@@ -96,17 +95,17 @@ impl Cluster {
             if self.leader(group).is_none()
                 && let Some(best) = self.best_candidate(group)
             {
-                // Whoever has no timer leads, or is about to.
+                // A member without an election timer is the leader, or is about to be.
                 let _ = self.campaign_now(best);
             }
         }
         self.settle();
     }
 
-    /// Whose log is the best.
+    /// The follower or candidate with the most up-to-date log.
     fn best_candidate(&self, group: GroupId) -> Option<Machine> {
         let last = |machine: &Machine| {
-            let status = self.processes[machine.0].node.as_ref()?.status(group)?;
+            let status = self.status(*machine, group)?;
             let role = status.role.filter(|role| *role != Role::Leader)?;
             (role != Role::Observer).then_some((status.last.term, status.last.index))
         };

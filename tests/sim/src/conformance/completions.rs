@@ -120,9 +120,10 @@ impl Run<'_> {
                 let what = format!("in {first}..={last} {}", difference(messages, &held(&store)));
                 let applied = |store: &Store| store.mark.map(|mark| mark.applied);
                 let mut states = self.groups[at].stores.iter().map(|(_, state)| state);
-                match states.any(|it| applied(it) > applied(&store) && held(it) == *messages) {
-                    true => Err((Rule::ReadsSeeNoLaterWrites, format!("load {load} {what}"))),
-                    false => stale(what),
+                if states.any(|it| applied(it) > applied(&store) && held(it) == *messages) {
+                    Err((Rule::ReadsSeeNoLaterWrites, format!("load {load} {what}")))
+                } else {
+                    stale(what)
                 }
             }
             _ => Err(unexpected(event)),

@@ -150,9 +150,10 @@ impl Run<'_> {
 
     fn restart(&mut self, power_cut: bool) -> Checked {
         self.steps.push(if power_cut { "cut the power" } else { "stop" }.into());
-        match power_cut {
-            true => self.disk.cut_power(self.dice.bits()),
-            false => self.disk.stop(),
+        if power_cut {
+            self.disk.cut_power(self.dice.bits())
+        } else {
+            self.disk.stop()
         }
         for group in &mut self.groups {
             (group.id, group.stopped) = (None, true);

@@ -1,12 +1,12 @@
-//! Messages that become others, for the process that runs and for the next.
+//! Falsifies messages, both for the running process and on disk.
 
 use jetwake::ids::{GroupId, Sequence};
 
 use super::Disk;
 
 impl Disk {
-    /// Changes a message; whether there was one. What is not synced yet a crash takes back: the log has
-    /// it as it was.
+    /// Falsifies a message, and returns whether it exists. If it is unsynced, a crash restores it
+    /// from the log.
     pub fn falsify(&mut self, group: GroupId, sequence: Sequence) -> bool {
         let Some(disk) = self.groups.get_mut(&group) else { return false };
         let falsified = disk.store.for_each_copy(|store| store.falsify(sequence));
@@ -16,7 +16,7 @@ impl Disk {
         falsified
     }
 
-    /// Whether none of a group's messages is a changed one, now or after a crash.
+    /// Whether a group has no falsified message, now or after a crash.
     pub fn holds_truth(&self, group: GroupId) -> bool {
         let store = |disk: &super::GroupDisk| {
             disk.store.current().is_true() && disk.store.durable().is_true()
@@ -24,7 +24,7 @@ impl Disk {
         self.groups.get(&group).is_none_or(store)
     }
 
-    /// Whether any message between two was ever changed, these included.
+    /// Whether any message in `first..=last` was ever falsified.
     pub fn was_falsified(&self, group: GroupId, first: Sequence, last: Sequence) -> bool {
         self.falsified.range((group, first)..=(group, last)).next().is_some()
     }

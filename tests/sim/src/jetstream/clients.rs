@@ -236,9 +236,10 @@ impl Clients {
         } else if self.dice.chance(30_000) && self.plan.streams[0]["retention"] == "limits" {
             let last = self.acknowledged.iter().rfind(|it| it.0 == ORDERS).map_or(0, |it| it.1);
             let sequence = last.saturating_sub(self.dice.below(5));
-            let (verb, body) = match sequence > 1 && self.dice.chance(300_000) {
-                true => ("PURGE", json!({ "seq": sequence })),
-                false => ("MSG.DELETE", json!({ "seq": sequence, "no_erase": race })),
+            let (verb, body) = if sequence > 1 && self.dice.chance(300_000) {
+                ("PURGE", json!({ "seq": sequence }))
+            } else {
+                ("MSG.DELETE", json!({ "seq": sequence, "no_erase": race }))
             };
             let subject = format!("$JS.API.STREAM.{verb}.{ORDERS}");
             self.request(subject, "", body.to_string(), Request::Delete);
@@ -267,9 +268,10 @@ impl Clients {
         let Some(subject) = worker.next.clone() else { return };
         let expires = Duration::from_millis(200 << self.dice.below(3));
         (worker.wanted, worker.waits_until) = (1 << self.dice.below(5), now + expires);
-        let body = match self.dice.chance(100_000) {
-            true => json!({ "batch": worker.wanted, "no_wait": true }),
-            false => json!({ "batch": worker.wanted, "expires": expires.as_nanos() as u64 }),
+        let body = if self.dice.chance(100_000) {
+            json!({ "batch": worker.wanted, "no_wait": true })
+        } else {
+            json!({ "batch": worker.wanted, "expires": expires.as_nanos() as u64 })
         };
         let (reply, payload) = (worker.subscription.0.clone(), body.to_string().into());
         let pull = ClientMessage { subject, reply, payload, ..ClientMessage::default() };

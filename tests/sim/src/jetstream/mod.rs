@@ -9,7 +9,7 @@ pub mod server;
 
 pub use crate::workload::attempt_jetstream as attempt;
 
-/// The states that a good number of these runs reaches.
+/// The states that a few hundred of these runs reach.
 pub const STATES: &[&str] = &[
     "acks confirmed",
     "catchups of logs",

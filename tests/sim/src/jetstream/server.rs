@@ -130,9 +130,10 @@ impl Server {
         }
         let mut leaves = BTreeSet::new();
         for (queue, members) in queues {
-            match queue.is_empty() {
-                true => leaves.extend(members),
-                false => leaves.extend(self.dice.pick(&members)),
+            if queue.is_empty() {
+                leaves.extend(members)
+            } else {
+                leaves.extend(self.dice.pick(&members))
             }
         }
         for at in leaves {

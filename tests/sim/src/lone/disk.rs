@@ -1,32 +1,30 @@
-//! The disk of a lone node: performs writes at once, holds them back or fails them, as it is told;
-//! and lets a test change what lies on it behind the node's back.
+//! The disk of a [`Lone`](super::Lone) node. It completes, holds or fails writes as the test
+//! chooses, and the test can change its contents.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use jetwake::command::{Command, LogChange, SnapshotFile, StoreChange};
-use jetwake::event::{Damage, Damaged, Event, Failure, Opened, Standing, StoreMark};
+use jetwake::event::{Damage, Damaged, Event, Failure, Opened, RecoveryStatus, StoreMark};
 use jetwake::ids::{ByteCount, Index, LoadId, WriteId};
 use jetwake::memory::Buffered;
 
 use crate::log::Log;
 use crate::store::Store;
 
-/// The disk of a lone node.
 #[derive(Debug, Default)]
 pub struct LoneDisk {
-    /// Whether log writes wait to be performed.
     pub hold_writes: bool,
-    /// Whether loads wait to be answered by [`LoneDisk::answer_loads`].
+    /// Whether loads wait for [`LoneDisk::answer_loads`].
     pub hold_loads: bool,
-    /// Whether the next log write fails, and every one behind it.
+    /// Whether all log writes fail from now on.
     pub fail_writes: bool,
-    /// What a start finds that cannot be trusted.
+    /// The damage that the next start reports.
     pub damage: Vec<Damaged>,
-    /// Whether a start is handed no snapshot in whole.
+    /// Whether a starting node must load every snapshot in parts.
     pub snapshots_in_parts: bool,
-    /// What it says of itself if that was never written.
-    pub standing: Standing,
+    /// The recovery state until one is written.
+    pub standing: RecoveryStatus,
     unreadable: BTreeSet<Index>,
     log: Buffered<Log>,
     store: Store,
@@ -35,7 +33,6 @@ pub struct LoneDisk {
     events: VecDeque<Event>,
 }
 
-/// A read of the log's files.
 #[derive(Debug)]
 enum Load {
     Records(Box<Event>),
@@ -43,27 +40,26 @@ enum Load {
 }
 
 impl LoneDisk {
-    /// The log as the node sees it: with what was asked for and not performed.
+    /// The log, including held writes.
     pub const fn log(&self) -> &Log {
         self.log.current()
     }
 
-    /// The log as a crash would leave it.
+    /// The log without held writes.
     pub const fn durable_log(&self) -> &Log {
         self.log.durable()
     }
 
-    /// The store of a stream.
     pub const fn store(&self) -> &Store {
         &self.store
     }
 
-    /// How many log writes are held back.
+    /// The number of held log writes.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// What a node that starts now finds.
+    /// The contents that a node finds if it starts now.
     pub fn opened(&self) -> Opened {
         let whole_snapshots = if self.snapshots_in_parts { 0 } else { usize::MAX };
         Opened {
@@ -73,7 +69,7 @@ impl LoneDisk {
         }
     }
 
-    /// Takes a command that concerns it.
+    /// Performs a disk command.
     pub(super) fn take(&mut self, command: Command) -> Result<(), String> {
         match command {
             Command::Write { id, change, .. } => self.write(id, change),
@@ -104,7 +100,9 @@ impl LoneDisk {
                 self.events.push_back(Event::Read { load: id, messages, next });
                 Ok(())
             }
-            other => Err(format!("asks for what a lone node's test does not know: {other:?}")),
+            other => {
+                Err(format!("asks for a command that a lone node does not support: {other:?}"))
+            }
         }
     }
 
@@ -125,7 +123,7 @@ impl LoneDisk {
         Ok(())
     }
 
-    /// Performs so many of the writes that wait.
+    /// Completes up to `most` held writes.
     pub(super) fn perform(&mut self, most: usize) {
         let Some(last) = most.min(self.waiting.len()).checked_sub(1) else { return };
         if self.fail_writes {
@@ -141,21 +139,18 @@ impl LoneDisk {
     }
 
     fn read(&mut self, load: Load) {
-        match self.hold_loads {
-            true => self.loads.push_back(load),
-            false => self.answer(load),
-        }
+        if self.hold_loads { self.loads.push_back(load) } else { self.answer(load) }
     }
 
-    /// Answers the loads that wait, those of a snapshot with what stands there now; the node hears
-    /// of it with the next event that it is given.
+    /// Completes the held loads. Snapshot loads return the current bytes. The node receives the
+    /// results after its next event.
     pub fn answer_loads(&mut self) {
         for load in core::mem::take(&mut self.loads) {
             self.answer(load);
         }
     }
 
-    /// Answers the first of the loads that wait.
+    /// Completes the oldest held load.
     pub fn answer_one_load(&mut self) {
         if let Some(load) = self.loads.pop_front() {
             self.answer(load);
@@ -172,16 +167,15 @@ impl LoneDisk {
         });
     }
 
-    pub(super) fn tell(&mut self, events: impl Iterator<Item = Event>) {
+    pub(super) fn queue(&mut self, events: impl Iterator<Item = Event>) {
         self.events.extend(events);
     }
 
-    /// What the node is told next.
     pub(super) fn next_event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
 
-    /// The power goes: what was not performed is lost.
+    /// Simulates a power cut, which loses the held writes.
     pub(super) fn crash(&mut self) {
         self.waiting.clear();
         self.loads.clear();
@@ -191,89 +185,84 @@ impl LoneDisk {
     }
 }
 
-/// What a test does to the disk of a node that is down.
+/// Changes that a test makes while the node is down.
 impl LoneDisk {
-    /// Performs a change of the log that nobody asked for.
+    /// Applies a log change without checking it.
     pub fn change(&mut self, change: &LogChange) {
         self.log.change_durable(|log| log.apply(change));
     }
 
-    /// The store of a stream has got so far.
+    /// Sets the store's mark.
     pub fn mark_store(&mut self, mark: &StoreMark) {
         self.store.apply(&StoreChange::Mark, mark);
     }
 
-    /// Adds a record behind the last.
     pub fn add_record(&mut self, record: impl Into<Bytes>) {
         let index = self.durable_log().last().next();
         self.change(&LogChange::Append { index, record: record.into() });
     }
 
-    /// Removes every record behind this one.
+    /// Removes the records after `last`.
     pub fn remove_behind(&mut self, last: u64) {
         self.change(&LogChange::Truncate { last: Index::new(last) });
     }
 
-    /// Removes every record up to this one, whether a snapshot covers them or not.
+    /// Removes the records up to `through`, even if no snapshot covers them.
     pub fn remove_through(&mut self, through: u64) {
         self.change(&LogChange::Compact { through: Index::new(through) });
     }
 
-    /// Puts these bytes in the place of a record, and leaves the others.
+    /// Replaces one record.
     ///
     /// # Panics
-    /// If there is no such record.
+    /// If it does not exist.
     pub fn replace_record(&mut self, index: u64, record: impl Into<Bytes>) {
         let index = Index::new(index);
-        let range = self.durable_log().range().filter(|range| range.0 <= index && index <= range.1);
-        let (_, last) = range.expect("the record is there");
-        let behind = (index.get() + 1..=last.get()).map(Index::new);
-        let behind: Vec<_> =
-            behind.filter_map(|index| self.durable_log().record(index).cloned()).collect();
+        assert!(self.durable_log().record(index).is_some(), "the record is there");
+        let later = self.durable_log().records().filter(|(other, _)| *other > index);
+        let later: Vec<_> = later.map(|(_, record)| record.clone()).collect();
         self.change(&LogChange::Truncate { last: index.previous() });
         self.add_record(record);
-        behind.into_iter().for_each(|record| self.add_record(record));
+        later.into_iter().for_each(|record| self.add_record(record));
     }
 
-    /// Cuts a record short, as a torn write does.
+    /// Truncates a record, as a torn write does.
     ///
     /// # Panics
-    /// If there is no such record.
+    /// If it does not exist.
     pub fn tear_record(&mut self, index: u64) {
         let record = self.durable_log().record(Index::new(index)).expect("the record is there");
         self.replace_record(index, record.slice(..record.len() / 2));
     }
 
-    /// A record cannot be read from now on.
+    /// Makes a record unreadable.
     pub fn spoil_record(&mut self, index: u64) {
         self.unreadable.insert(Index::new(index));
     }
 
-    /// Loses the term and vote.
     pub fn lose_votes(&mut self) {
         self.log.change_durable(Log::lose_votes);
-        self.damage.push(Damaged::Vote(damage("neither slot is whole")));
+        self.damage.push(Damaged::Vote(damage("both slots are corrupt")));
     }
 
-    /// Loses the snapshot.
     pub fn lose_snapshot(&mut self) {
         self.log.change_durable(Log::lose_snapshot);
         self.damage.push(Damaged::Snapshot(damage("the snapshot is gone")));
     }
 
-    /// A bit of the snapshot flips, whether the node runs or not.
+    /// Flips a bit of the snapshot. The node may be running.
     pub fn spoil_snapshot(&mut self, at: usize) {
         self.log.for_each_copy(|log| log.spoil_snapshot(|file| file[at] ^= 1));
     }
 
-    /// A bit flips in what was written of a snapshot in parts.
+    /// Flips a bit of the snapshot that is being written in parts.
     pub fn spoil_part(&mut self, at: usize) {
         self.log.for_each_copy(|log| log.spoil_part(|parts| parts[at] ^= 1));
     }
 
-    /// Forgets everything: a new disk.
+    /// Replaces the disk by an empty one.
     pub fn wipe(&mut self) {
-        *self = Self { standing: Standing::Unknown, ..Self::default() };
+        *self = Self { standing: RecoveryStatus::Unknown, ..Self::default() };
     }
 }
 

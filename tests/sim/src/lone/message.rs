@@ -1,4 +1,4 @@
-//! What goes between a lone node and the peers that its test plays.
+//! The messages between a [`Lone`](super::Lone) node and its simulated peers.
 
 use bytes::Bytes;
 use jetwake::command::Destination;
@@ -12,38 +12,31 @@ use jetwake::wire::{
 /// A message that the node sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sent {
-    /// To whom.
     pub to: Destination,
-    /// Where it arrives.
     pub subject: Subject,
-    /// Where an answer is awaited.
     pub reply: Option<Subject>,
-    /// What it says.
     pub message: Message,
 }
 
-/// What a message of the node says.
+/// A decoded message of the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
     /// Entries or a heartbeat, live or for a catchup.
     Append(AppendEntry),
-    /// An answer to an append entry.
     AppendResponse(AppendResponse),
-    /// A candidate's question.
     VoteRequest(VoteRequest),
-    /// An answer to a candidate.
     VoteResponse(VoteResponse),
-    /// About a snapshot in parts.
+    /// A message of a snapshot transfer in parts.
     Transfer(SnapshotTransfer),
-    /// Something else: a forwarded proposal, a stream's catchup.
+    /// Any other message, such as a forwarded proposal or a part of a stream catchup.
     Other(Bytes),
 }
 
 impl Message {
-    /// Reads what the node sends.
+    /// Decodes a message of the node.
     ///
     /// # Panics
-    /// If it cannot be read: the node must send nothing of that kind.
+    /// If it is malformed.
     pub fn read(subject: &Subject, payload: &Bytes) -> Self {
         const READS: &str = "what the node sends can be read";
         match Kind::borrowed(subject) {
@@ -59,7 +52,7 @@ impl Message {
             Some(Kind::RaftReply(_)) if payload.len() == VoteResponse::LEN => {
                 Self::VoteResponse(VoteResponse::decode(payload).expect(READS))
             }
-            // Who wanted a newer snapshot waits at such an inbox.
+            // A follower that has requested a newer snapshot waits at such an inbox.
             Some(Kind::RaftReply(_)) => Self::Append(AppendEntry::decode(payload).expect(READS)),
             Some(Kind::RaftCatchupInParts(_) | Kind::CatchupProgress(_))
                 if SnapshotTransfer::is_one(payload) =>
@@ -74,7 +67,7 @@ impl Message {
     }
 }
 
-/// An append entry of a peer, built step by step: a heartbeat of an empty log at first.
+/// A builder for a peer's append entry. It starts as the heartbeat of an empty log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Append {
     leader: PeerId,
@@ -86,42 +79,41 @@ pub struct Append {
 }
 
 impl Append {
-    /// Of this server, with records of this term.
+    /// An append entry from this leader, with the term of its record.
     pub fn by(leader: &str, term: u64) -> Self {
         let leader = PeerId::from_name(leader);
         Self { leader, term, commit: 0, previous: (0, 0), leader_term: 0, entries: Vec::new() }
     }
 
-    /// It follows the record of this term at this index.
+    /// Sets the term and index of the previous record.
     pub const fn after(mut self, term: u64, index: u64) -> Self {
         self.previous = (term, index);
         self
     }
 
-    /// Its sender has committed so far.
     pub const fn commit(mut self, commit: u64) -> Self {
         self.commit = commit;
         self
     }
 
-    /// Its sender leads in this term, which it says apart from the records' own.
+    /// Sets the leader's current term, which may be later than the record's.
     pub const fn led_in(mut self, term: u64) -> Self {
         self.leader_term = term;
         self
     }
 
-    /// One more normal entry.
+    /// Adds a normal entry.
     pub fn entry(self, text: &'static str) -> Self {
         self.part(EntryKind::Normal, text)
     }
 
-    /// One more entry.
+    /// Adds an entry of any kind.
     pub fn part(mut self, kind: EntryKind, data: impl Into<Bytes>) -> Self {
         self.entries.push((kind, data.into()));
         self
     }
 
-    /// The two entries with which a leader sends a snapshot: `data`, and these members.
+    /// Adds the two entries of a snapshot: its data and its members.
     pub fn snapshot(self, data: impl Into<Bytes>, members: &[&str]) -> Self {
         let state = PeerState {
             cluster_size: u32::try_from(members.len()).expect("a test has few members"),
@@ -131,15 +123,14 @@ impl Append {
         self.part(EntryKind::Snapshot, data).part(EntryKind::PeerState, state.to_bytes())
     }
 
-    /// Its sender.
     pub const fn leader(&self) -> PeerId {
         self.leader
     }
 
-    /// As it stands on the wire.
+    /// Encodes the append entry.
     ///
     /// # Panics
-    /// If it has more entries than the wire carries.
+    /// If it has more entries than the format allows.
     pub fn to_bytes(&self) -> Bytes {
         let mut builder = AppendEntryBuilder::new();
         for (kind, data) in &self.entries {

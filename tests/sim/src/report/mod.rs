@@ -1,8 +1,8 @@
-//! A run as one page of HTML that a browser opens without anything else: machines as lanes, terms
-//! as colours, messages as arrows; faults, crashes and broken rules marked.
+//! Renders a run as a self-contained HTML page, with a lane for each machine, a colour for each
+//! term, an arrow for each message, and marks for faults and violations.
 //!
-//! Rust sorts the record into what the page draws; the page itself is `page.html`, `page.css` and
-//! `page.js` in this folder. Times are whole microseconds.
+//! This module prepares the data, and `page.html`, `page.css` and `page.js` draw it. Times are in
+//! microseconds.
 
 use std::collections::BTreeMap;
 
@@ -13,24 +13,22 @@ use serde::Serialize;
 
 use crate::network::Machine;
 use crate::record::{Happening, Kind, Record};
-use crate::wording::{MessageKind, Said};
+use crate::wording::{self, MessageKind, Said};
 
 const PAGE: &str = include_str!("page.html");
 const STYLE: &str = include_str!("page.css");
 const CODE: &str = include_str!("page.js");
 
-/// What a page tells.
+/// The input of a page.
 #[derive(Clone, Copy, Debug)]
 pub struct Report<'a> {
-    /// The heading: which run this is.
     pub title: &'a str,
-    /// The command that plays the run again; empty if there is none.
+    /// The command that repeats the run. It may be empty.
     pub command: &'a str,
-    /// What happened.
     pub record: &'a Record,
 }
 
-/// What the page is made of.
+/// The data that `page.js` draws.
 #[derive(Debug, Default, Serialize)]
 struct Data<'a> {
     title: &'a str,
@@ -40,18 +38,18 @@ struct Data<'a> {
     left_out: u64,
     from: u64,
     to: u64,
-    /// Texts, each once; the rest names them by their place.
+    /// The distinct texts. Events and messages refer to them by index.
     texts: Vec<String>,
     spans: Vec<Span>,
     events: Vec<Event>,
     messages: Vec<Message>,
 }
 
-/// What a machine is in one group for a while, or that it does not run.
+/// A period in which a machine has one role in a group, or is down or paused.
 #[derive(Debug, Serialize)]
 struct Span {
     machine: usize,
-    /// None if it is true of all groups.
+    /// `None` if it applies to all groups.
     group: Option<u32>,
     from: u64,
     to: u64,
@@ -60,11 +58,11 @@ struct Span {
     leader: Option<usize>,
 }
 
-/// A moment on a lane, or on all of them.
+/// The time, the machine (`None` for all), the class and the text of an event.
 #[derive(Debug, Serialize)]
 struct Event(u64, Option<usize>, &'static str, usize);
 
-/// A copy of a message: sent, from, arrives, to, kind, term, text, and what became of it.
+/// One copy of a message: send time, sender, arrival time, receiver, class, term, text and fate.
 #[derive(Debug, Serialize)]
 struct Message(u64, usize, Option<u64>, usize, &'static str, Option<u64>, usize, Fate);
 
@@ -77,11 +75,10 @@ enum Fate {
 }
 
 impl Report<'_> {
-    /// The page.
     pub fn to_html(&self) -> String {
         let data = Sorter::new(self).sort();
         let json = serde_json::to_string(&data).expect("numbers and texts have a JSON form");
-        // Within a script element only this could end it.
+        // Only `</` could end the script element.
         let json = json.replace("</", "<\\/");
         let title = escape(self.title);
         PAGE.replace("{{title}}", &title)
@@ -99,17 +96,16 @@ fn micros(at: Time) -> u64 {
     at.as_nanos() / 1_000
 }
 
-/// Goes through a record once.
+/// Converts an event log into [`Data`] in one pass.
 struct Sorter<'a> {
     data: Data<'a>,
     record: &'a Record,
     places: BTreeMap<String, usize>,
-    /// What each machine is now, in each group, and since when.
+    /// The open span of each machine in each group.
     roles: BTreeMap<(usize, u32), Span>,
-    /// Since when machines are down or paused.
-    down: BTreeMap<usize, Span>,
-    paused: BTreeMap<usize, Span>,
-    /// Messages on their way, by who sends, who gets them and when.
+    /// The open spans in which a machine is "down" or "paused".
+    stopped: BTreeMap<(&'static str, usize), Span>,
+    /// The index of each message by its sender, receiver and arrival time.
     on_the_way: BTreeMap<(usize, usize, Time), usize>,
 }
 
@@ -130,15 +126,8 @@ impl<'a> Sorter<'a> {
             to: last.max(first + 1),
             ..Data::default()
         };
-        Self {
-            data,
-            record,
-            places: BTreeMap::new(),
-            roles: BTreeMap::new(),
-            down: BTreeMap::new(),
-            paused: BTreeMap::new(),
-            on_the_way: BTreeMap::new(),
-        }
+        let (places, roles, stopped, on_the_way) = Default::default();
+        Self { data, record, places, roles, stopped, on_the_way }
     }
 
     fn sort(mut self) -> Data<'a> {
@@ -151,9 +140,8 @@ impl<'a> Sorter<'a> {
         }
         let end = self.data.to;
         let open = std::mem::take(&mut self.roles).into_values();
-        let open = open.chain(std::mem::take(&mut self.down).into_values());
-        let open: Vec<_> = open.chain(std::mem::take(&mut self.paused).into_values()).collect();
-        open.into_iter().for_each(|span| self.close(span, end));
+        open.chain(std::mem::take(&mut self.stopped).into_values())
+            .for_each(|span| self.close(span, end));
         self.data.spans.sort_by_key(|span| (span.from, span.machine));
         self.data.messages.sort_by_key(|message| message.0);
         self.data
@@ -216,39 +204,35 @@ impl<'a> Sorter<'a> {
         }
     }
 
-    /// Takes note of what a machine is from a moment on.
+    /// Opens and closes the spans that an entry affects.
     fn follow(&mut self, happening: &Happening, at: u64) {
         let Some(machine) = happening.machine.map(|machine| machine.0) else { return };
         let span =
             |what| Span { machine, group: None, from: at, to: at, what, term: 0, leader: None };
         match &happening.kind {
-            Kind::Started => {
-                if let Some(down) = self.down.remove(&machine) {
-                    self.close(down, at);
-                }
-            }
+            Kind::Started => self.end_stop("down", machine, at),
             Kind::Crashed { .. } => {
                 self.end_roles(machine, None, at);
-                if let Some(paused) = self.paused.remove(&machine) {
-                    self.close(paused, at);
-                }
-                self.down.insert(machine, span("down"));
+                self.end_stop("paused", machine, at);
+                self.stopped.insert(("down", machine), span("down"));
             }
             Kind::Paused => {
-                self.paused.insert(machine, span("paused"));
+                self.stopped.insert(("paused", machine), span("paused"));
             }
-            Kind::Resumed => {
-                if let Some(paused) = self.paused.remove(&machine) {
-                    self.close(paused, at);
-                }
-            }
+            Kind::Resumed => self.end_stop("paused", machine, at),
             Kind::Role { role, term, leader } => {
-                let what = role_class(*role);
+                let what = wording::role(*role);
                 let leader = leader.map(|leader| leader.0);
                 self.begin_role(happening, Span { term: term.get(), leader, ..span(what) });
             }
             Kind::StoodAside(_) => self.begin_role(happening, span("aside")),
             _ => {}
+        }
+    }
+
+    fn end_stop(&mut self, what: &'static str, machine: usize, at: u64) {
+        if let Some(span) = self.stopped.remove(&(what, machine)) {
+            self.close(span, at);
         }
     }
 
@@ -260,22 +244,10 @@ impl<'a> Sorter<'a> {
     }
 
     fn end_roles(&mut self, machine: usize, group: Option<u32>, at: u64) {
-        let mut keys: Vec<_> = self.roles.keys().copied().collect();
-        keys.retain(|key| key.0 == machine && group.is_none_or(|group| group == key.1));
-        for key in keys {
-            if let Some(span) = self.roles.remove(&key) {
-                self.close(span, at);
-            }
-        }
-    }
-}
-
-const fn role_class(role: Role) -> &'static str {
-    match role {
-        Role::Leader => "leader",
-        Role::Candidate => "candidate",
-        Role::Follower => "follower",
-        Role::Observer => "observer",
+        let ends =
+            |key: &(usize, u32), _: &mut _| key.0 == machine && group.is_none_or(|it| it == key.1);
+        let ended: Vec<_> = self.roles.extract_if(.., ends).collect();
+        ended.into_iter().for_each(|(_, span)| self.close(span, at));
     }
 }
 
@@ -290,7 +262,7 @@ const fn message_class(kind: MessageKind) -> &'static str {
     }
 }
 
-/// How the page draws a happening.
+/// The class that determines how the page draws an entry.
 const fn class(kind: &Kind) -> &'static str {
     match kind {
         Kind::Violated { .. } => "violation",

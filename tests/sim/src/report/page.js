@@ -1,5 +1,5 @@
 "use strict";
-// Draws a run: what is in view, and nothing else. Times are microseconds.
+// Draws the visible part of a run. Times are in microseconds.
 
 const run = JSON.parse(document.getElementById("data").textContent);
 const byId = (id) => document.getElementById(id);
@@ -13,14 +13,14 @@ const messages = run.messages.map(([at, from, arrives, to, what, term, text, fat
   ({ at, from, arrives, to, what, term, text: run.texts[text], fate }));
 const violations = events.filter((event) => event.what === "violation");
 const longest = messages.reduce((most, m) => Math.max(most, (m.arrives ?? m.at) - m.at), 0);
-const LOST_FLIGHT = 800; // how far a lost message is drawn, if nothing says how fast its link is
+const LOST_FLIGHT = 800; // the length of a lost message's arrow if its link's latency is unknown
 const usual = (() => {
   const flights = messages.filter((m) => m.arrives !== null).map((m) => m.arrives - m.at);
   flights.sort((a, b) => a - b);
   return flights.length ? flights[flights.length >> 1] : LOST_FLIGHT;
 })();
 
-// ---- what is shown
+// ---- filters
 
 const KINDS = [
   ["vote", "votes", 2.2, []],
@@ -53,7 +53,7 @@ function readColours() {
 readColours();
 dark.addEventListener("change", () => { readColours(); patterns.clear(); draw(); drawLegend(); });
 
-// Neighbouring terms lie far apart on the wheel.
+// Consecutive terms get distant hues.
 const hue = (term) => (term * 137.508 + 75) % 360;
 function termColour(term, alpha = 1) {
   if (!term) return dark.matches ? `hsl(220 8% 62% / ${alpha})` : `hsl(220 8% 52% / ${alpha})`;
@@ -75,7 +75,7 @@ function hatch(colour) {
   return patterns.get(colour);
 }
 
-// ---- where things are
+// ---- layout
 
 const LEFT = 54, TOP = 40, BOTTOM = 22;
 let size = { width: 0, height: 0, ratio: 1 };
@@ -86,7 +86,7 @@ const gap = () => (size.height - TOP - BOTTOM) / Math.max(1, run.machines);
 const laneY = (machine) => TOP + gap() * (machine + 0.5);
 const half = () => Math.max(6, Math.min(14, gap() * 0.15));
 
-/// The place of the first that is not before `at`.
+// The index of the first item at or after `at`.
 function first(list, at) {
   let low = 0, high = list.length;
   while (low < high) {
@@ -139,7 +139,7 @@ function drawSoon() {
   });
 }
 
-// What is pointed at changes with each move, and what lies below it does not.
+// The hovered item changes with each pointer move, but the picture below it does not.
 const kept = document.createElement("canvas"), keptPen = kept.getContext("2d");
 function keep() {
   kept.width = lanes.width; kept.height = lanes.height;
@@ -255,7 +255,7 @@ function drawSpans() {
       label = "paused";
     } else if (one.what === "aside") {
       pen.fillStyle = hatch(paint.bad); pen.fill();
-      label = "stands aside"; ink = paint.bad;
+      label = "halted"; ink = paint.bad;
     } else {
       pen.fillStyle = termColour(one.term, 0.25); pen.fill();
       if (one.leader !== null) label += `, follows ${name(one.leader)}`;
@@ -280,7 +280,7 @@ const matches = (thing) => !wanted || thing.search.includes(wanted);
 for (const event of events) event.search = `${name(event.machine)} ${event.text}`.toLowerCase();
 for (const message of messages) message.search = `${name(message.from)} > ${name(message.to)} ${message.text} ${message.fate}`.toLowerCase();
 
-/// Where a message begins and ends on the canvas; a lost one ends on its way.
+// The endpoints of a message on the canvas. A lost one ends midway.
 function line(message) {
   const down = message.to > message.from ? 1 : -1, h = half();
   const x1 = toX(message.at), y1 = laneY(message.from) + down * h;
@@ -303,7 +303,7 @@ function drawMessages() {
   const all = inView();
   const stride = Math.ceil(all.length / MOST_MESSAGES);
   const paths = new Map(), crosses = [], crowd = all.length > 1500, there = new Set();
-  // Where many lie on one pixel, each is faint.
+  // Dense messages are drawn fainter.
   const strength = Math.max(0.16, Math.min(0.9, 1.1 / (1 + all.length / 900)));
   let count = 0;
   all.forEach((message, place) => {
@@ -314,7 +314,7 @@ function drawMessages() {
     drawn.push({ message, ...l });
     const key = `${message.what}|${message.term ?? 0}|${dim ? 1 : 0}`;
     if (crowd) {
-      // Nobody sees two on the same pixels.
+      // Skips a message that would cover the same pixels as another.
       const place = `${key}|${message.from}|${message.to}|${bad}|${Math.round(l.x1)}|${Math.round(l.x2)}`;
       if (there.has(place)) return;
       there.add(place);
@@ -368,7 +368,7 @@ const MARKS = {
   start: ["starts", (c, x, y) => { c.fillStyle = paint.good; poly(c, x, y, [[-5, 4], [0, -5], [5, 4]]); }],
   crash: ["crashes", (c, x, y) => cross(c, x, y, 5.5, 2.6)],
   disk: ["disk fault", (c, x, y) => { c.fillStyle = paint.bad; poly(c, x, y, [[0, -7], [7, 0], [0, 7], [-7, 0]]); c.fillStyle = paint.paper; c.fillRect(x - 0.9, y - 3.6, 1.8, 4.4); c.fillRect(x - 0.9, y + 2, 1.8, 1.8); }],
-  aside: ["stands aside", (c, x, y) => { c.fillStyle = paint.bad; c.fillRect(x - 5, y - 5, 10, 10); c.fillStyle = paint.paper; c.fillRect(x - 3.2, y - 1, 6.4, 2); }],
+  aside: ["halted", (c, x, y) => { c.fillStyle = paint.bad; c.fillRect(x - 5, y - 5, 10, 10); c.fillStyle = paint.paper; c.fillRect(x - 3.2, y - 1, 6.4, 2); }],
   cut: ["link cut", (c, x, y) => { c.strokeStyle = paint.bad; c.lineWidth = 2; stroke(c, [[x - 5, y + 5], [x - 1, y - 5]]); stroke(c, [[x + 1, y + 5], [x + 5, y - 5]]); }],
   fault: ["other fault", (c, x, y) => { c.fillStyle = "#d98a00"; poly(c, x, y, [[-6, 5], [0, -6], [6, 5]]); c.fillStyle = paint.paper; c.fillRect(x - 0.8, y - 2.5, 1.6, 4); c.fillRect(x - 0.8, y + 2.4, 1.6, 1.6); }],
   relief: ["mended", (c, x, y) => ring(c, x, y, 4.5, paint.good)],
@@ -426,7 +426,7 @@ function drawMarks() {
   }
 }
 
-// Minor marks stand below the band, major ones above it; what concerns all stands at the top.
+// Minor marks go below the band, major ones above it, and cluster-wide ones at the top.
 function markY(event) {
   if (event.machine === null) return 31;
   const away = half() + 9;
@@ -448,7 +448,7 @@ function drawHovered() {
   }
 }
 
-// ---- the whole run below
+// ---- overview
 
 function drawOverview() {
   const { width, height } = fit(overview, smallPen), c = smallPen;
@@ -485,7 +485,7 @@ function drawOverview() {
   c.fillText("run", LEFT - 14, height / 2);
 }
 
-// ---- moving
+// ---- navigation
 
 function show(from, to) {
   const least = 20, most = whole.to - whole.from;
@@ -501,7 +501,7 @@ let next = 0;
 function showViolation() {
   if (!violations.length) return;
   const { at } = violations[next++ % violations.length];
-  // As much before it as 300 messages and events take.
+  // Includes the previous 300 messages and events.
   const place = Math.max(0, first(messages, at) - 250);
   const from = messages.length ? Math.max(messages[Math.min(place, messages.length - 1)].at, at - 5e6) : at - 1e6;
   const before = Math.max(at - from, 2000);
@@ -550,7 +550,7 @@ addEventListener("keydown", (key) => {
   if (keys[key.key]) { key.preventDefault(); keys[key.key](); }
 });
 
-// ---- what is under the pointer
+// ---- tooltips
 
 function nearest() {
   if (!pointer) return null;
@@ -591,8 +591,8 @@ function part(tag, text) {
 function aboutMessage(message) {
   const term = message.term === null ? "" : `, term ${message.term}`;
   const fate = {
-    lost: part("em", "lost on its way"),
-    missed: part("em", `reached nobody after ${length(message.arrives - message.at)}`),
+    lost: part("em", "lost in transit"),
+    missed: part("em", `undeliverable after ${length(message.arrives - message.at)}`),
     arrived: part("i", `took ${length((message.arrives ?? message.at) - message.at)}`),
   }[message.fate];
   return [part("b", `${name(message.from)} \u2192 ${name(message.to)}`), part("i", ` ${message.what}${term}`),
@@ -600,7 +600,7 @@ function aboutMessage(message) {
 }
 const aboutEvent = (event) => [part("b", name(event.machine)), part("i", ` at ${seconds(event.at, 1)} s`), part("div", event.text)];
 
-// ---- the log beside it
+// ---- event list
 
 let timer = 0;
 function logSoon() { clearTimeout(timer); timer = setTimeout(writeLog, 90); }
@@ -651,7 +651,7 @@ function markLine() {
   }
 }
 
-// ---- the parts that do not move
+// ---- static elements
 
 function icon(paintIcon, width = 18) {
   const canvas = document.createElement("canvas"), ratio = devicePixelRatio || 1;
@@ -684,7 +684,7 @@ function begin() {
   const bad = messages.filter((message) => message.fate !== "arrived").length;
   const facts = byId("facts");
   facts.textContent = `${run.machines} machines, ${length(run.to - run.from)}, ${count(events)} events, `
-    + `${count(messages)} messages, of which ${bad.toLocaleString("en")} reached nobody`
+    + `${count(messages)} messages, of which ${bad.toLocaleString("en")} were not delivered`
     + (run.left_out ? `; ${run.left_out.toLocaleString("en")} earlier happenings are left out` : "") + ". ";
   if (run.command) facts.append("Again: ", part("code", run.command));
   const verdict = byId("verdict");

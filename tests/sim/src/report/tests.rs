@@ -33,7 +33,7 @@ fn data(happenings: Vec<Happening>) -> Value {
 }
 
 #[test]
-fn what_a_machine_is_becomes_spans_that_end_where_the_next_begins() {
+fn roles_and_downtimes_become_consecutive_spans() {
     let data = data(vec![
         at(0, Some(0), Kind::Started),
         at(0, Some(0), role(Role::Follower, 0)),
@@ -64,7 +64,7 @@ fn what_a_machine_is_becomes_spans_that_end_where_the_next_begins() {
 }
 
 #[test]
-fn what_happened_before_the_first_that_is_kept_still_holds() {
+fn spans_include_the_states_from_discarded_entries() {
     let mut record = Record::new(2, Detail::Messages, 2);
     record.add(at(0, Some(0), Kind::Started));
     record.add(at(1, Some(0), role(Role::Leader, 1)));

@@ -1,7 +1,7 @@
-//! The words of a script: one command a line, or several between semicolons.
+//! Parses the commands of a script: one on a line, or several separated by semicolons.
 //!
-//! Machines are `n1`, `n2`…; times are `5ms`, `2s`; texts stand in double quotes; what may be left
-//! out is written `name=value`.
+//! Machines are `n1`, `n2` and so on. Durations are `5ms` or `2s`. Texts are in double quotes.
+//! Optional arguments are `name=value`.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -12,154 +12,125 @@ use jetwake::time::Duration;
 use crate::membership::Change;
 use crate::network::Machine;
 
-/// One thing that a script asks for.
+/// A command of a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Act {
-    /// A cluster starts.
     Cluster(ClusterPlan),
-    /// An election timer runs out.
+    /// Fires a machine's election timer.
     Campaign(Machine),
-    /// Time passes until nothing is on its way.
+    /// Advances time until nothing is in flight.
     Deliver,
-    /// Time passes.
     Wait(Duration),
-    /// A client publishes.
     Publish(Machine, Publish),
-    /// A client deletes a message.
     Delete(Machine, Sequence),
-    /// A client purges.
     Purge(Machine, Purge),
-    /// A member is asked for a snapshot.
     Snapshot(Vec<Machine>),
-    /// The leader is asked to hand over.
     Transfer(Option<Machine>),
-    /// The leader is asked to change the members.
     Change(Change),
-    /// Nothing gets from one to the other, nor back.
+    /// Cuts a link in both directions.
     Cut(Machine, Machine),
-    /// Nothing gets from one to the other.
     CutOneWay(Machine, Machine),
-    /// A machine reaches nobody, and nobody reaches it.
     Isolate(Machine),
-    /// Every link is whole again.
+    /// Restores every link.
     Mend,
-    /// What one sends to the other is held back for a while.
+    /// Delays the messages from one machine to another for a time.
     Hold(Machine, Machine, Duration),
-    /// Processes die.
     Crash(Machines),
-    /// Processes start on what their disks hold.
     Restart(Machines),
-    /// A process gets nothing done.
     Pause(Machine),
-    /// It goes on.
     Resume(Machine),
-    /// No space is left on a disk.
     FullDisk(Machine),
-    /// Space is made on it.
     FreeDisk(Machine),
-    /// The next sync of a disk fails.
     FailFsync(Machine),
-    /// Everything that a disk does takes so many times as long.
+    /// Multiplies the duration of a disk's operations.
     SlowDisk(Machine, u32),
-    /// How every member stands.
+    /// Prints every member's status.
     Status,
-    /// What every log holds.
+    /// Prints every log.
     Logs,
-    /// What every store holds.
+    /// Prints every store or state machine.
     Contents,
-    /// Something must be so.
     Expect(Expectation),
 }
 
-/// Some machines, or every one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Machines {
-    /// Every machine.
     All,
-    /// These.
     These(Vec<Machine>),
 }
 
-/// What a cluster begins with.
+/// The arguments of the `cluster` command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterPlan {
-    /// How many machines.
     pub machines: usize,
-    /// How many of them, the first ones, are members from the beginning.
+    /// The number of initial members, which are the first machines.
     pub founders: usize,
-    /// Whether the group is a stream.
+    /// Whether the group is a stream, instead of a plain group.
     pub stream: bool,
-    /// What chance follows from.
     pub seed: u64,
-    /// Whether election timers run out by themselves after 4 to 9 seconds, and not only when the
-    /// script says so.
+    /// Whether election timers fire after the default 4 to 9 seconds, and not only on `campaign`.
     pub own_timers: bool,
-    /// Who is elected before the story begins, if somebody is.
+    /// The machine that is elected before the script begins.
     pub leader: Option<Machine>,
-    /// How many bytes of a log's catchup are in flight at most.
+    /// The maximum bytes in flight of a log catchup.
     pub window: Option<u64>,
-    /// Bytes of a part of a snapshot; larger ones come in parts.
+    /// The size of a snapshot part, in bytes.
     pub part: Option<u64>,
 }
 
-/// A message to publish.
+/// The arguments of the `publish` command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Publish {
-    /// Its body, and its id if none is given.
+    /// The payload, and the default message id.
     pub text: String,
-    /// Where to.
     pub subject: String,
-    /// Its message id.
     pub id: Option<String>,
-    /// The last sequence that the stream must have.
+    /// `Nats-Expected-Last-Sequence`.
     pub last: Option<u64>,
-    /// The last sequence that its subject must have.
+    /// `Nats-Expected-Last-Subject-Sequence`.
     pub last_of_subject: Option<u64>,
-    /// The last message id that the stream must have.
+    /// `Nats-Expected-Last-Msg-Id`.
     pub last_id: Option<String>,
 }
 
-/// What to purge.
+/// The arguments of the `purge` command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Purge {
-    /// Only of this subject; of all if empty.
+    /// The subject, or empty for all.
     pub subject: String,
-    /// Only below this sequence; all if zero.
+    /// The first sequence to keep, or zero for none.
     pub below: u64,
-    /// All but so many of the newest.
+    /// The number of newest messages to keep.
     pub keep: u64,
 }
 
-/// What must be so.
+/// The condition of an `expect` command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Expectation {
-    /// This machine leads, or nobody does.
+    /// This machine is the leader, or there is none.
     Leader(Option<Machine>),
-    /// The leader counts these members, and no change of them is under way.
+    /// The leader has these members, and no change in progress.
     Members(Vec<Machine>),
-    /// This machine takes part in nothing.
+    /// This machine's group has halted.
     Aside(Machine),
-    /// This machine's log is being caught up.
+    /// This machine is in a log catchup.
     CatchingUp(Machine),
-    /// All logs or stores hold the same.
+    /// All running machines have identical stores or state machines.
     Alike,
-    /// Every machine that runs has this text applied.
+    /// Every running machine has applied this text.
     Kept(String),
-    /// No log and no store holds this text.
+    /// No log or store has this text.
     Lost(String),
 }
 
-/// One token: a word, or a text in quotes.
+/// A word, or a text in quotes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Token {
     Word(String),
     Text(String),
 }
 
-/// Reads a line of commands.
-///
-/// # Errors
-/// What is wrong with it.
+/// Parses a line of commands.
 pub fn read(line: &str) -> Result<Vec<Act>, String> {
     tokens(line)?.into_iter().map(|tokens| Words::new(tokens)?.act()).collect()
 }
@@ -194,7 +165,7 @@ fn tokens(line: &str) -> Result<Vec<Vec<Token>>, String> {
     Ok(commands)
 }
 
-/// The words of one command: its name, what stands in order, and what is named.
+/// The name of one command, and its positional and named arguments.
 struct Words {
     name: String,
     plain: std::vec::IntoIter<Token>,
@@ -271,7 +242,7 @@ impl Words {
         format!("{}: found {found}, expected {expected}", self.name)
     }
 
-    /// Everything must have been understood.
+    /// Fails if any argument is left over.
     fn end(mut self) -> Result<(), String> {
         if let Some(token) = self.plain.next() {
             return Err(self.wrong("the end of the command", Some(&token)));
@@ -436,7 +407,7 @@ impl Words {
 }
 
 impl Act {
-    /// Every machine that it names.
+    /// The machines that the command names.
     pub fn names(&self) -> Vec<Machine> {
         match self {
             Self::Campaign(one)
@@ -474,7 +445,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn several_commands_stand_in_a_line() {
+    fn a_line_may_have_several_commands() {
         let acts = read("campaign n1; wait 20ms; publish n2 s.b \"x; y\" id=7").unwrap();
         assert_eq!(acts[..2], [Act::Campaign(Machine(0)), Act::Wait(Duration::from_millis(20))]);
         let Act::Publish(machine, publish) = &acts[2] else { panic!("{acts:?}") };
@@ -483,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_named() {
+    fn an_error_names_the_invalid_word() {
         for (line, error) in [
             ("elect n1", "unknown command \"elect\""),
             ("campaign", "campaign: found nothing, expected a machine such as n1"),

@@ -1,44 +1,41 @@
-//! Scripts: stories whose commands a person writes, and whose log a simulated cluster fills in.
+//! Scripted scenarios, whose commands a person writes and whose event log the simulator fills in.
 //!
-//! A script is text. A line that begins with `> ` holds commands (see [`language`]); the indented
-//! lines below it are the log of what happened; everything else is prose. [`retell`] plays the
-//! commands and gives the same text back with the logs as they are now. Commands behind the word
-//! `quietly` leave no log.
+//! A line that starts with `> ` has commands (see [`language`]). The indented lines below it are
+//! their log, and everything else is prose. [`retell`] runs the commands, and returns the text with
+//! up-to-date logs. Commands after the word `quietly` have no log.
 //!
-//! In a script a message takes 1 ms, a sync 2 ms, a load 1 ms; election timers run out when the
-//! script says so, unless the cluster has timers of its own; and a crash loses all that was not
-//! synced.
+//! In a script a message takes 1 ms, a sync 2 ms and a load 1 ms. Election timers fire only on
+//! `campaign`, unless the cluster has `own-timers`. A crash loses all unsynced writes.
 
+pub(crate) mod formatter;
 pub mod language;
 mod stage;
 mod tables;
-pub(crate) mod telling;
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use crate::wording;
 use stage::Stage;
 
-/// What begins a line of commands.
+/// The prefix of a line of commands.
 const COMMAND: &str = "> ";
-/// What begins commands whose log is not of interest.
+/// The prefix of commands whose log is omitted.
 const QUIETLY: &str = "quietly ";
-/// What begins a line of the log.
+/// The prefix of a line of the log.
 const LOG: &str = "  ";
 
-/// How many lines of the log an error shows.
+/// The number of log lines that an error shows.
 const LAST: usize = 20;
 
-/// A script that cannot be played, or does not end well.
+/// A script that is invalid or fails.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScriptError {
-    /// The script.
     pub file: String,
-    /// The line, counted from one.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// What is wrong.
     pub what: String,
-    /// The script's last lines until then.
+    /// The last lines of output before the error.
     pub log: Vec<String>,
 }
 
@@ -51,11 +48,11 @@ impl fmt::Display for ScriptError {
 
 impl std::error::Error for ScriptError {}
 
-/// Plays a script, and gives it back with the logs as they are now.
+/// Runs a script, and returns it with up-to-date logs.
 ///
 /// # Errors
-/// The first line that is not understood or cannot be done, and any rule that is broken: by the
-/// end too, when every fault is healed and the replicas are compared.
+/// The first line that is invalid or fails, or a violation, including one in the final comparison
+/// of the replicas.
 pub fn retell(file: &str, script: &str) -> Result<String, ScriptError> {
     let error = |line, what, told: &str, stage: &mut Option<Stage>| {
         let mut log: Vec<_> = told.lines().map(|line| line.trim_start().to_string()).collect();
@@ -125,12 +122,9 @@ fn play(stage: &mut Option<Stage>, commands: &str) -> Result<Vec<String>, String
     Ok(lines)
 }
 
-/// A panic in the core or in the simulator becomes an error that names the line.
+/// Turns a panic in the core or the simulator into an error, so that it is reported with its line.
 fn unwinding<T>(play: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(play)).unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        Err(text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic").into())
-    })
+    catch_unwind(AssertUnwindSafe(play)).unwrap_or_else(|panic| Err(wording::panic(&*panic)))
 }
 
 #[cfg(test)]
@@ -141,7 +135,7 @@ mod tests {
                           > publish n1 \"a\"; deliver\n  an old log\n\nMore prose.\n\n> expect kept \"a\"\n";
 
     #[test]
-    fn a_script_keeps_its_words_and_gets_its_logs() {
+    fn a_script_keeps_its_prose_and_gets_new_logs() {
         let told = retell("x", SCRIPT).unwrap();
         assert!(
             told.starts_with("# A title\n\nProse,\n  indented too.\n\n> cluster 3\n     0.000 n1")
@@ -152,19 +146,19 @@ mod tests {
         );
         assert!(told.contains("commits 2") && told.contains("committed as 2"), "{told}");
         assert!(told.ends_with("\n\nMore prose.\n\n> expect kept \"a\"\n"));
-        // Told again, it is the same: what was told is no part of the script.
+        // The logs are not part of the script, so a second run gives the same text.
         assert_eq!(retell("x", &told).unwrap(), told);
     }
 
     #[test]
-    fn what_is_wrong_names_the_file_and_the_line() {
+    fn an_error_names_the_file_and_the_line() {
         for (script, error) in [
             ("A title.\n", "x:1: at the end: nothing happens in this script"),
             ("> deliver\n", "x:1: found no cluster yet, expected the command cluster"),
             ("A\n> cluster 3\n> dance\n", "x:3: unknown command \"dance\""),
             ("> cluster 3\n> crash n4\n", "x:2: there is no n4: the cluster has 3 machines"),
             ("> cluster 3\n> restart n1\n", "x:2: n1 runs already"),
-            ("> cluster 3\n> expect leader n1\n", "x:2: expected n1 to lead, but nobody does"),
+            ("> cluster 3\n> expect leader n1\n", "x:2: expected the leader n1, but found none"),
         ] {
             let found = retell("x", script).unwrap_err().to_string();
             assert_eq!(found.lines().next(), Some(error), "{found}");

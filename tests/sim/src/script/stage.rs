@@ -1,36 +1,36 @@
-//! The cluster that a script plays on.
+//! Runs the commands of a script on a cluster.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use jetwake::event::Request;
-use jetwake::ids::{GroupId, RequestId, Sequence};
+use jetwake::ids::{ByteCount, GroupId, RequestId, Sequence};
 use jetwake::time::Duration;
 
 use super::language::{Act, ClusterPlan, Expectation, Machines, Publish, Purge};
-use super::{tables, telling::Teller};
+use super::{formatter::LogFormatter, tables};
 use crate::client::{Told, told};
 use crate::cluster::Cluster;
 use crate::history::Publication;
 use crate::network::Machine;
 use crate::setup::Setup;
 use crate::story::Detail;
+use crate::wording;
 
 /// The only group of a script.
 pub(super) const GROUP: GroupId = GroupId(0);
-/// How long what is on its way may take.
+/// The time limit of the `deliver` command.
 const DELIVERY: Duration = Duration::from_secs(60);
-/// Election timers that do not run out by themselves while a script is watched.
+/// An election timeout that is longer than any script.
 const LONG: Duration = Duration::from_secs(600);
 
-/// A cluster, and what its script needs to know of it.
 #[derive(Debug)]
 pub(super) struct Stage {
     cluster: Cluster,
-    teller: Teller,
-    /// How many happenings were told.
+    formatter: LogFormatter,
+    /// The number of log entries that were printed.
     told: usize,
-    /// What clients asked and what the history must hear of the answer.
+    /// The outstanding requests, whose responses go into the history.
     asked: BTreeMap<RequestId, Asked>,
 }
 
@@ -43,10 +43,8 @@ enum Asked {
 
 impl Stage {
     pub(super) fn new(plan: &ClusterPlan) -> Self {
-        let mut setup = match plan.stream {
-            true => Setup::stream(plan.machines),
-            false => Setup::plain(plan.machines),
-        };
+        let mut setup =
+            if plan.stream { Setup::stream(plan.machines) } else { Setup::plain(plan.machines) };
         let millis = |millis| Duration::from_millis(millis)..Duration::from_millis(millis);
         setup.network.delay = millis(1);
         (setup.disk.sync, setup.disk.take, setup.disk.load) = (millis(2), millis(0), millis(1));
@@ -59,44 +57,49 @@ impl Stage {
             setup.timers.election_max = LONG;
         }
         if let Some(window) = plan.window {
-            // A cache that holds nothing: what is fed is read from disk.
-            setup.limits.log_catchup_in_flight = jetwake::ids::ByteCount::new(window);
-            // However little that is, twice as many records may be in flight.
+            setup.limits.log_catchup_in_flight = ByteCount::new(window);
+            // Twice this many records may be in flight, however small the window is. With no cache,
+            // the catchup reads from disk.
             setup.limits.append_entries_in_flight = 1;
-            setup.limits.log_cache = jetwake::ids::ByteCount::new(1);
+            setup.limits.log_cache = ByteCount::new(1);
         }
         if let Some(part) = plan.part {
-            setup.limits.snapshot_part = jetwake::ids::ByteCount::new(part);
-            setup.limits.snapshot_parts_in_flight = jetwake::ids::ByteCount::new(2 * part);
+            setup.limits.snapshot_part = ByteCount::new(part);
+            setup.limits.snapshot_parts_in_flight = ByteCount::new(2 * part);
         }
         let mut cluster = Cluster::new(plan.seed, setup);
         cluster.tell_links_now();
-        Self { cluster, teller: Teller::new(plan.machines), told: 0, asked: BTreeMap::new() }
+        Self {
+            cluster,
+            formatter: LogFormatter::new(plan.machines),
+            told: 0,
+            asked: BTreeMap::new(),
+        }
     }
 
-    /// Has a machine elected, and lets everything arrive.
+    /// Elects a machine, and delivers all resulting messages.
     pub(super) fn elect(&mut self, machine: Machine) -> Result<(), String> {
         self.act(Act::Campaign(machine))?;
         self.act(Act::Deliver)?;
         self.expect(&Expectation::Leader(Some(machine)))
     }
 
-    /// The last line of the log of what happened since it was asked last, in which a leader says
-    /// so.
+    /// Takes the new log lines, and returns the last one in which a machine becomes the leader.
     pub(super) fn outcome(&mut self) -> Option<String> {
         self.log().into_iter().rfind(|line| line.contains(" leads term "))
     }
 
-    /// The log of what happened since it was asked last.
+    /// Takes the log lines since the last call.
     pub(super) fn log(&mut self) -> Vec<String> {
         let record = self.cluster.record();
         let first = usize::try_from(record.left_out()).unwrap_or(usize::MAX);
-        let lines = self.teller.tell(record.happenings().skip(self.told.saturating_sub(first)));
+        let lines =
+            self.formatter.format(record.happenings().skip(self.told.saturating_sub(first)));
         self.told = first + record.happenings().len();
         lines
     }
 
-    /// That no rule is broken.
+    /// Fails if a rule was violated.
     pub(super) fn sound(&self) -> Result<(), String> {
         match self.cluster.violations().first() {
             Some(violation) => Err(format!("a rule is broken: {violation}")),
@@ -104,14 +107,13 @@ impl Stage {
         }
     }
 
-    /// Heals every fault, compares the replicas, and checks what clients were told.
+    /// Ends every fault, and runs the final checks.
     pub(super) fn end(&mut self) -> Result<(), String> {
         self.cluster.end_soundly(GROUP);
         self.sound()
     }
 
-    /// Does what a command says; the lines of a command that asks how things are, with the log
-    /// before them.
+    /// Performs a command. For one that prints a table, returns the log so far and the table.
     pub(super) fn perform(&mut self, act: Act) -> Result<Vec<String>, String> {
         let machines = self.cluster.machines().len();
         if let Some(stranger) = act.names().into_iter().find(|machine| machine.0 >= machines) {
@@ -123,7 +125,7 @@ impl Stage {
             Act::Contents => tables::contents(&self.cluster),
             other => {
                 self.act(other)?;
-                self.hear_answers()?;
+                self.record_answers()?;
                 return Ok(Vec::new());
             }
         };
@@ -139,7 +141,7 @@ impl Stage {
             Act::Deliver => {
                 if !cluster.deliver_all(DELIVERY) {
                     self.sound()?;
-                    return Err(format!("something is on its way for more than {DELIVERY:?}"));
+                    return Err(format!("something is in flight for more than {DELIVERY:?}"));
                 }
             }
             Act::Wait(time) => {
@@ -164,13 +166,13 @@ impl Stage {
             }
             Act::Transfer(to) => {
                 if cluster.leader(GROUP).is_none() {
-                    return Err("nobody leads, so nobody can hand over".into());
+                    return Err("there is no leader to transfer leadership".into());
                 }
                 cluster.step_down(GROUP, to);
             }
             Act::Change(change) => {
                 if cluster.change_membership(GROUP, change).is_none() {
-                    return Err("nobody leads, so nobody can change the members".into());
+                    return Err("there is no leader to change the members".into());
                 }
             }
             Act::Expect(expectation) => self.expect(&expectation)?,
@@ -179,14 +181,11 @@ impl Stage {
         Ok(())
     }
 
-    /// What happens to machines, links and disks.
+    /// Performs a command that affects machines, links or disks.
     fn fault(&mut self, act: Act) -> Result<(), String> {
         let cluster = &mut self.cluster;
         match act {
-            Act::Cut(one, other) => {
-                cluster.cut(one, other);
-                cluster.cut(other, one);
-            }
+            Act::Cut(one, other) => cluster.part(&[one], &[other]),
             Act::CutOneWay(from, to) => cluster.cut(from, to),
             Act::Isolate(machine) => cluster.isolate(machine),
             Act::Mend => cluster.mend(),
@@ -262,14 +261,15 @@ impl Stage {
         let filter = Bytes::from(purge.subject.clone());
         let below = if purge.below == 0 { Sequence::MAX } else { Sequence::new(purge.below) };
         let number = self.cluster.history_mut(GROUP).ask_purge(filter.clone(), below, 0);
-        // What is kept of a purge, the history does not know: then nothing must be gone.
+        // The history cannot tell which messages such a purge removes, so it requires none to be
+        // gone.
         let asked = Asked::Purge((purge.keep == 0 && purge.below > 0).then_some(number));
         let before = Sequence::new(purge.below);
         self.ask(machine, Request::Purge { filter, before, keep: purge.keep }, asked)
     }
 
-    /// Takes down what clients were told.
-    fn hear_answers(&mut self) -> Result<(), String> {
+    /// Records the responses in the history.
+    fn record_answers(&mut self) -> Result<(), String> {
         let answered: Vec<_> = self
             .asked
             .keys()
@@ -298,27 +298,23 @@ impl Stage {
         match expectation {
             Expectation::Leader(expected) => {
                 let leads = tables::leader(cluster);
-                let name = |one: Option<Machine>, nobody: &str| {
-                    one.map_or(nobody.to_string(), |one| one.to_string())
-                };
+                let name = |one: Option<Machine>| one.map_or("none".into(), |one| one.to_string());
                 if leads != *expected {
-                    let (expected, leads) = (name(*expected, "nobody"), name(leads, "nobody"));
-                    return Err(format!("expected {expected} to lead, but {leads} does"));
+                    let (expected, leads) = (name(*expected), name(leads));
+                    return Err(format!("expected the leader {expected}, but found {leads}"));
                 }
             }
             Expectation::Members(expected) => {
                 let found = tables::settled_members(cluster);
                 if found.as_ref() != Some(expected) {
-                    let name = |machines: &[Machine]| {
-                        machines.iter().map(Machine::to_string).collect::<Vec<_>>().join(" ")
-                    };
-                    let found = found.map_or("none that are settled".into(), |found| name(&found));
-                    let expected = name(expected);
+                    let found =
+                        found.as_deref().map_or("none that are settled".into(), wording::machines);
+                    let expected = wording::machines(expected);
                     return Err(format!("expected the members {expected}, but found {found}"));
                 }
             }
             Expectation::Aside(machine) if !cluster.stands_aside(*machine) => {
-                return Err(format!("expected {machine} to stand aside, but it takes part"));
+                return Err(format!("expected {machine} to have halted, but it is running"));
             }
             Expectation::CatchingUp(machine) if !tables::is_catching_up(cluster, *machine) => {
                 return Err(format!("expected {machine} to be catching up, but it is not"));
@@ -328,7 +324,9 @@ impl Stage {
                 if let Some((first, state)) = all.next()
                     && let Some((other, _)) = all.find(|(_, other)| *other != state)
                 {
-                    return Err(format!("expected all to be alike, but {other} is not as {first}"));
+                    return Err(format!(
+                        "expected identical replicas, but {other} differs from {first}"
+                    ));
                 }
             }
             Expectation::Kept(text) => {

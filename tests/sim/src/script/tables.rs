@@ -1,51 +1,44 @@
-//! How a script's cluster stands, for its reader.
+//! Describes the state of a script's cluster.
 
+use bytes::Bytes;
 use jetwake::command::Role;
 use jetwake::ids::{Index, Sequence};
 
 use super::stage::GROUP;
 use crate::cluster::Cluster;
+use crate::log::Log;
 use crate::network::Machine;
 use crate::records;
 use crate::wording;
 
-/// Who says that it leads, in the newest term.
+/// The machine that reports itself as the leader, in the highest term.
 pub(super) fn leader(cluster: &Cluster) -> Option<Machine> {
     let leads = |machine: Machine| {
-        let status = cluster.process(machine).node.as_ref()?.status(GROUP)?;
+        let status = cluster.status(machine, GROUP)?;
         (status.role == Some(Role::Leader)).then_some((status.term, machine))
     };
     cluster.machines().into_iter().filter_map(leads).max().map(|(_, machine)| machine)
 }
 
-/// Whether a machine's log is being caught up.
 pub(super) fn is_catching_up(cluster: &Cluster, machine: Machine) -> bool {
-    let node = cluster.process(machine).node.as_ref();
-    node.and_then(|node| node.status(GROUP)).is_some_and(|status| status.catching_up)
+    cluster.status(machine, GROUP).is_some_and(|status| status.catching_up)
 }
 
-/// The members as the leader counts them, if no change of them is under way.
+/// The leader's members, unless a change is in progress.
 pub(super) fn settled_members(cluster: &Cluster) -> Option<Vec<Machine>> {
-    let node = cluster.process(leader(cluster)?).node.as_ref()?;
-    let status = node.status(GROUP).filter(|status| status.change.is_none())?;
-    Some(machines_of(cluster, &status.members))
+    let status =
+        cluster.status(leader(cluster)?, GROUP).filter(|status| status.change.is_none())?;
+    Some(cluster.machines_of(&status.members))
 }
 
-fn machines_of(cluster: &Cluster, peers: &[jetwake::ids::PeerId]) -> Vec<Machine> {
-    let mut machines: Vec<_> = peers.iter().filter_map(|peer| cluster.machine_of(*peer)).collect();
-    machines.sort();
-    machines
-}
-
-/// Role, term, log and commit of every member.
+/// A table with the role, term, log and commit index of every machine.
 pub(super) fn status(cluster: &Cluster) -> Vec<String> {
     let titles = ["", "role", "term", "leader", "log", "commit", "applied", "members"];
     let mut rows = vec![titles.map(String::from)];
     let mut all_are_members = true;
     let mut lines = Vec::new();
     for machine in cluster.machines() {
-        let node = cluster.process(machine).node.as_ref();
-        let Some(status) = node.and_then(|node| node.status(GROUP)) else {
+        let Some(status) = cluster.status(machine, GROUP) else {
             let name = machine.to_string();
             let mut row = titles.map(|_| String::new());
             (row[0], row[1]) = (name, "down".into());
@@ -53,20 +46,17 @@ pub(super) fn status(cluster: &Cluster) -> Vec<String> {
             continue;
         };
         let role = match status.role {
-            Some(Role::Leader) => "leader",
-            Some(Role::Candidate) => "candidate",
-            Some(Role::Follower) => "follower",
-            Some(Role::Observer) => "observer",
-            None if status.aside.is_some() => "aside",
+            Some(role) => wording::role(role),
+            None if status.aside.is_some() => "halted",
             None => "opening",
         };
         let leader = status.leader.and_then(|leader| cluster.machine_of(leader));
         let log = match status.last.index {
             Index::ZERO => "empty".into(),
-            last if status.first > last => format!("empty behind {last}"),
+            last if status.first > last => format!("empty after {last}"),
             last => format!("{}..{last}", status.first),
         };
-        let members = machines_of(cluster, &status.members);
+        let members = cluster.machines_of(&status.members);
         all_are_members &= members.len() == cluster.machines().len();
         let catching_up = if status.catching_up { ", catching up" } else { "" };
         rows.push([
@@ -77,11 +67,11 @@ pub(super) fn status(cluster: &Cluster) -> Vec<String> {
             log,
             status.commit.to_string(),
             status.applied.to_string(),
-            members.iter().map(Machine::to_string).collect::<Vec<_>>().join(" "),
+            wording::machines(&members),
         ]);
     }
     let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
-    // Who is a member is of interest only where not everybody is.
+    // The members are shown only if some machine is not one.
     let columns = if all_are_members { titles.len() - 1 } else { titles.len() };
     let widths: Vec<_> = (0..columns).map(width).collect();
     for row in &rows {
@@ -91,7 +81,7 @@ pub(super) fn status(cluster: &Cluster) -> Vec<String> {
     lines
 }
 
-/// Every record of every log.
+/// One line with the records of each log.
 pub(super) fn logs(cluster: &Cluster) -> Vec<String> {
     let line = |machine: Machine| {
         let Some(log) = cluster.disk(machine).log(GROUP) else {
@@ -101,32 +91,27 @@ pub(super) fn logs(cluster: &Cluster) -> Vec<String> {
         if log.snapshot_index() > Index::ZERO {
             parts.push(format!("a snapshot through {}", log.snapshot_index()));
         }
-        if let Some((first, last)) = log.range() {
-            for index in (first.get()..=last.get()).map(Index::new) {
-                if let Some(record) = log.record(index) {
-                    parts.push(cluster.spell(&wording::record(index, record)));
-                }
-            }
-        }
-        match parts.is_empty() {
-            true => format!("{machine}  nothing"),
-            false => format!("{machine}  {}", parts.join("; ")),
+        parts.extend(log.records().map(|(index, it)| cluster.spell(&wording::record(index, it))));
+        if parts.is_empty() {
+            format!("{machine}  nothing")
+        } else {
+            format!("{machine}  {}", parts.join("; "))
         }
     };
     cluster.machines().into_iter().map(line).collect()
 }
 
-/// Every message of every store.
+/// One line with the state of each machine.
 pub(super) fn contents(cluster: &Cluster) -> Vec<String> {
     let line = |machine: Machine| format!("{machine}  {}", state(cluster, machine));
     cluster.machines().into_iter().map(line).collect()
 }
 
-/// What a machine holds, in words.
+/// Describes a machine's store or state machine.
 pub(super) fn state(cluster: &Cluster, machine: Machine) -> String {
     if let Some(store) = cluster.disk(machine).store(GROUP).filter(|store| store.mark().is_some()) {
         let mark = store.mark().unwrap_or_default();
-        let message = |(sequence, record): (&Sequence, &bytes::Bytes)| {
+        let message = |(sequence, record): (&Sequence, &Bytes)| {
             let message = records::stream_message(record);
             let body = message.map_or("?".into(), |message| wording::text(&message.payload));
             format!("{sequence} {body}")
@@ -142,7 +127,6 @@ pub(super) fn state(cluster: &Cluster, machine: Machine) -> String {
     format!("through {}: {}", plain.applied(), texts.join(", "))
 }
 
-/// Whether a machine has applied a text.
 pub(super) fn has_applied(cluster: &Cluster, machine: Machine, text: &str) -> bool {
     let plain = cluster.process(machine).machines.get(&GROUP);
     plain.is_some_and(|plain| plain.entries().contains_key(text.as_bytes()))
@@ -151,29 +135,18 @@ pub(super) fn has_applied(cluster: &Cluster, machine: Machine, text: &str) -> bo
 
 fn has_stored(cluster: &Cluster, machine: Machine, text: &str) -> bool {
     let store = cluster.disk(machine).store(GROUP);
-    store.is_some_and(|store| {
-        store.messages().values().any(|record| {
-            let message = records::stream_message(record);
-            message.is_some_and(|message| message.payload == text.as_bytes())
-        })
-    })
+    store.is_some_and(|store| store.messages().values().any(|record| has_payload(record, text)))
 }
 
-/// Whether a machine's log or store holds a text.
+fn has_payload(record: &Bytes, text: &str) -> bool {
+    records::stream_message(record).is_some_and(|message| message.payload == text.as_bytes())
+}
+
+/// Whether a machine's log or store has a text.
 pub(super) fn holds(cluster: &Cluster, machine: Machine, text: &str) -> bool {
-    let in_log = cluster.disk(machine).log(GROUP).is_some_and(|log| {
-        let (first, last) = log.range().unwrap_or((Index::new(1), Index::ZERO));
-        (first.get()..=last.get()).map(Index::new).filter_map(|index| log.record(index)).any(
-            |record| {
-                records::append_entry(record).is_some_and(|entry| {
-                    entry.entries.iter().any(|(_, data)| {
-                        let message = records::stream_message(data);
-                        *data == text.as_bytes()
-                            || message.is_some_and(|message| message.payload == text.as_bytes())
-                    })
-                })
-            },
-        )
-    });
+    let has_text = |data: &Bytes| *data == text.as_bytes() || has_payload(data, text);
+    let records = cluster.disk(machine).log(GROUP).into_iter().flat_map(Log::records);
+    let mut records = records.filter_map(|(_, record)| records::append_entry(record));
+    let in_log = records.any(|record| record.entries.iter().any(|(_, data)| has_text(data)));
     in_log || has_stored(cluster, machine, text)
 }

@@ -1,5 +1,5 @@
-//! Messages that became others behind everybody's back, as a bug or a bad processor would have it: their
-//! checksums are right.
+//! Falsifies messages as a bug or a faulty CPU would: the payload changes, and the checksum is
+//! valid.
 
 use bytes::{Bytes, BytesMut};
 use jetwake::ids::Sequence;
@@ -9,7 +9,8 @@ use jetwake::wire::{StreamMessage, StreamMessageView};
 use super::Store;
 
 impl Store {
-    /// Changes a message's payload; whether there is one to change.
+    /// Changes a message's payload. Returns false if there is no such message, or its payload is
+    /// empty.
     pub fn falsify(&mut self, sequence: Sequence) -> bool {
         let Some(record) = self.data.messages.get_mut(&sequence) else { return false };
         let Some(other) = falsified(record) else { return false };
@@ -18,7 +19,7 @@ impl Store {
         true
     }
 
-    /// Whether none of them is there any more.
+    /// Whether no falsified message remains.
     pub fn is_true(&self) -> bool {
         self.falsified
             .iter()
@@ -30,7 +31,7 @@ fn falsified(record: &Bytes) -> Option<Bytes> {
     let message = StreamMessage::decode(record, &Limits::default()).ok()?;
     let mut payload = message.payload().to_vec();
     let first = payload.first_mut()?;
-    // Never back to what it was, however often it changes.
+    // Unlike a bit flip, a second increment does not restore the original.
     *first = first.wrapping_add(1);
     let mut record = BytesMut::new();
     let other = StreamMessageView { payload: &payload, ..message.view() };

@@ -1,5 +1,5 @@
-//! The log below a command: one line for what several machines do alike in the same moment, and
-//! nothing twice that says nothing new.
+//! Formats the event log. Identical entries of several machines at one time share a line, and
+//! repeated heartbeats and acks are only counted.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,16 +9,16 @@ use jetwake::time::Time;
 
 use crate::network::Machine;
 use crate::record::{DEAF, DOWN, Happening, Kind};
-use crate::wording::{MessageKind, Said};
+use crate::wording::{self, MessageKind, Said};
 
-/// Puts happenings into lines.
+/// Formats log entries as lines.
 #[derive(Debug)]
-pub(crate) struct Teller {
-    /// How many columns the names of all machines take at most.
+pub(crate) struct LogFormatter {
+    /// The width of the column of machine names.
     width: usize,
-    /// Whether each line has to say which group it is about.
+    /// Whether each line names its group.
     groups: bool,
-    /// What was said last from one to another, of those messages that repeat.
+    /// The last heartbeat and the last ack on each link.
     last: BTreeMap<(Machine, Machine, MessageKind), String>,
 }
 
@@ -33,33 +33,32 @@ struct Line {
 #[derive(Debug, PartialEq, Eq)]
 enum Text {
     Words(String),
-    /// What is on disk.
+    /// The log writes that became durable.
     Durable(Vec<String>),
-    /// So many messages of a catchup came too late.
+    /// The number of messages that arrived after their catchup had ended.
     Ignored(usize),
 }
 
-impl Teller {
-    /// For a cluster of so many machines.
+impl LogFormatter {
     pub(crate) fn new(machines: usize) -> Self {
         let width = "n1 ".len() * machines + ">".len();
         Self { width, groups: false, last: BTreeMap::new() }
     }
 
-    /// For a cluster with several groups, which are told apart.
+    /// Like [`new`](Self::new), for a cluster with several groups.
     pub(crate) fn of_groups(machines: usize) -> Self {
         Self { groups: true, ..Self::new(machines) }
     }
 
-    /// The lines for what happened below one command.
-    pub(crate) fn tell<'a>(
+    /// Formats the entries that follow one command.
+    pub(crate) fn format<'a>(
         &mut self,
         happenings: impl Iterator<Item = &'a Happening>,
     ) -> Vec<String> {
         let mut single = Vec::new();
         let mut repeated = 0;
         for happening in happenings {
-            if self.says_nothing_new(happening) {
+            if self.is_repetition(happening) {
                 repeated += usize::from(is_heartbeat(happening));
             } else if let Some(mut line) = line(happening) {
                 if let Some(group) = happening.group.filter(|_| self.groups) {
@@ -85,8 +84,8 @@ impl Teller {
         told
     }
 
-    /// Whether this is a heartbeat or an ack that repeats the one before.
-    fn says_nothing_new(&mut self, happening: &Happening) -> bool {
+    /// Whether this is a heartbeat or an ack that repeats the previous one.
+    fn is_repetition(&mut self, happening: &Happening) -> bool {
         let (from, to, said, fate) = match (&happening.kind, happening.machine) {
             (Kind::Sent { to, said, arrivals }, Some(from)) => {
                 (from, *to, said, if arrivals.is_empty() { "lost" } else { "" })
@@ -125,7 +124,7 @@ fn clock(at: Time) -> String {
     format!("{:>4}.{:03}", millis / 1000, millis % 1000)
 }
 
-/// What a happening says below a command; nothing for what the command itself says.
+/// The line for an entry, or `None` if the command above it already says the same.
 fn line(happening: &Happening) -> Option<Line> {
     let from: Vec<_> = happening.machine.into_iter().collect();
     let mut to = Vec::new();
@@ -178,7 +177,7 @@ fn line(happening: &Happening) -> Option<Line> {
     Some(Line { at: happening.at, from, to, text })
 }
 
-/// Adds a line; what one machine has on disk in one moment is one line, and what it ignores.
+/// Adds a line. Simultaneous durable writes of a machine share one, and so do its ignored messages.
 fn add(lines: &mut Vec<Line>, line: Line) {
     if let Some(last) = lines.last_mut()
         && (last.at, &last.from) == (line.at, &line.from)
@@ -194,9 +193,9 @@ fn add(lines: &mut Vec<Line>, line: Line) {
     lines.push(line);
 }
 
-/// Adds a line, or its machine to a line that says the same of the same moment.
+/// Adds a line, or adds its machine to an identical line with the same time.
 fn join(lines: &mut Vec<Line>, line: Line) {
-    // What a machine did must stay in order: nothing is moved before its latest line.
+    // Each machine's lines stay in order, so none moves before that machine's previous line.
     for earlier in lines.iter_mut().rev().take_while(|earlier| earlier.at == line.at) {
         if earlier.text == line.text {
             if earlier.from == line.from && !line.to.is_empty() {
@@ -218,11 +217,12 @@ impl Line {
         let names = |machines: &[Machine]| {
             let mut machines = machines.to_vec();
             machines.sort();
-            machines.iter().map(Machine::to_string).collect::<Vec<_>>().join(" ")
+            wording::machines(&machines)
         };
-        match self.to.is_empty() {
-            true => names(&self.from),
-            false => format!("{} > {}", names(&self.from), names(&self.to)),
+        if self.to.is_empty() {
+            names(&self.from)
+        } else {
+            format!("{} > {}", names(&self.from), names(&self.to))
         }
     }
 }
@@ -258,10 +258,10 @@ mod tests {
     }
 
     #[test]
-    fn what_two_do_alike_is_one_line_but_keeps_each_ones_order() {
+    fn identical_entries_share_a_line_and_keep_each_machines_order() {
         let disk = |what: &str| Kind::Durable(what.into());
         let commit = |index| Kind::Committed(Index::new(index));
-        let told = Teller::new(3).tell(
+        let told = LogFormatter::new(3).format(
             [
                 at(5, 1, disk("2")),
                 at(5, 1, disk("3")),
@@ -289,15 +289,15 @@ mod tests {
 
     #[test]
     fn heartbeats_that_repeat_are_counted() {
-        let mut teller = Teller::new(3);
+        let mut formatter = LogFormatter::new(3);
         let ack = |nanos| at(nanos, 1, sent("ack 2", MessageKind::Answer));
-        assert_eq!(teller.tell([ack(1)].iter()), ["   0.001 n2 > n1     ack 2"]);
-        assert!(teller.tell([ack(2), ack(3)].iter()).is_empty());
+        assert_eq!(formatter.format([ack(1)].iter()), ["   0.001 n2 > n1     ack 2"]);
+        assert!(formatter.format([ack(2), ack(3)].iter()).is_empty());
         let beat = |nanos| at(nanos, 1, sent("heartbeat", MessageKind::Heartbeat));
-        assert_eq!(teller.tell([beat(3)].iter()).len(), 1);
-        let told = teller.tell([beat(4), ack(4), beat(5)].iter());
+        assert_eq!(formatter.format([beat(3)].iter()).len(), 1);
+        let told = formatter.format([beat(4), ack(4), beat(5)].iter());
         assert_eq!(told, ["     ...             (2 more heartbeats, and their acks)"]);
-        let told = teller.tell([at(4, 1, Kind::Started), ack(5)].iter());
+        let told = formatter.format([at(4, 1, Kind::Started), ack(5)].iter());
         assert_eq!(told.len(), 2);
     }
 }

@@ -1,45 +1,41 @@
-//! What goes bad on a disk while its process is down.
+//! Corruption of the disk model.
 //!
-//! Only what a driver finds at the next start is here: checksums cover each record with its place,
-//! each slot and each file, and a file that was made once is known to be missing. A log that lost
-//! its end at the border of two records, and an old copy of a whole disk, look like an earlier state
-//! of the disk; see [`Disk::copy`].
+//! It models only the damage that a driver can detect: checksums cover each record with its index,
+//! each vote slot and each file, and a missing file is noticed. A log that lost its end at a record
+//! boundary, or an old copy of the disk, looks like an earlier state: see [`Disk::copy`].
 
-use jetwake::event::{Damaged, Standing};
+use jetwake::event::{Damaged, RecoveryStatus};
 use jetwake::ids::{GroupId, Index};
 
 use super::{Disk, GroupDisk};
 use crate::log::Log;
 use crate::store::Store;
 
-/// A way for a group's part of a disk to go bad.
+/// A kind of damage to a group's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rot {
     /// A bit flips in a record.
     Record,
-    /// A write went to the wrong place: one record is overwritten, and another is not there.
+    /// A misdirected write: one record is overwritten, and another is missing.
     Misdirected,
-    /// The file with the records is gone.
     LogMissing,
     /// A bit flips in the snapshot.
     Snapshot,
-    /// The snapshot's file is too short.
+    /// The snapshot file is truncated.
     SnapshotShort,
-    /// The snapshot's file is gone.
     SnapshotMissing,
-    /// Neither slot with the term and vote can be read.
+    /// Both slots with the term and vote are unreadable.
     Votes,
     /// A bit flips in messages of the store.
     Messages,
-    /// A bit flips in what says which messages lie where.
+    /// A bit flips in the table that locates messages.
     MessageTable,
-    /// The store's database cannot be opened, and was moved aside.
+    /// The store cannot be opened, and was moved aside.
     StoreMissing,
-    /// Everything is gone.
+    /// All data is lost.
     Wiped,
 }
 
-/// Every way.
 const ALL: [Rot; 11] = [
     Rot::Record,
     Rot::Misdirected,
@@ -54,24 +50,22 @@ const ALL: [Rot; 11] = [
     Rot::Wiped,
 ];
 
-/// What a disk no longer has.
+/// The data that some damage destroys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lost {
-    /// The first record that is of no use any more.
+    /// The first unusable record.
     pub from: Index,
-    /// Whether the snapshot is lost.
     pub snapshot: bool,
 }
 
 impl Rot {
-    /// One of all ways.
     pub fn drawn(dice: &mut crate::dice::Dice) -> Self {
         ALL[dice.place(ALL.len())]
     }
 }
 
 impl Disk {
-    /// Something goes bad in a group's part; none if there was nothing to go bad.
+    /// Damages a group's data. Returns `None` if the group has no data of that kind.
     pub fn rot(&mut self, group: GroupId, rot: Rot) -> Option<Lost> {
         if rot == Rot::Wiped {
             self.groups.remove(&group)?;
@@ -89,7 +83,7 @@ impl Disk {
         let Some(GroupDisk { log, store, .. }) = self.groups.get_mut(&group) else { return false };
         let range = store.current().pick_range(self.dice.bits(), 1 + self.dice.below(16));
         if let Some((first, last)) = range.filter(|_| self.dice.chance(500_000)) {
-            // Messages that a crash takes back are written again, and are then intact.
+            // A crash can undo unsynced messages, which are then written again intact.
             return store.for_each_copy(|store| {
                 store.messages().contains_key(&last) && store.lose_range(first, last, true)
             });
@@ -116,52 +110,49 @@ impl Disk {
         self.store(group).is_some_and(|store| store.mark().is_some())
     }
 
-    /// Whether all that was ever reported as written for a group is there.
+    /// Whether a group is intact, and all its data is readable.
     pub fn is_sound(&self, group: GroupId) -> bool {
         let Some(disk) = self.groups.get(&group) else { return false };
         self.says_whole(group) && disk.log.durable().is_sound() && disk.store.durable().is_sound()
     }
 
-    /// Whether a stream's store does not have all that the group's snapshot stands for.
+    /// Whether a stream's store is missing messages that its snapshot covers.
     pub fn lacks_messages(&self, stream: GroupId) -> bool {
         let Some(disk) = self.groups.get(&stream) else { return false };
         let applied = disk.store.durable().mark().map_or(Index::ZERO, |mark| mark.applied);
         applied < disk.log.durable().snapshot_index()
     }
 
-    /// Whether a group has begun on it: the vote of who has no record does not count, unless all give
-    /// theirs.
+    /// Whether a group has a durable record. The vote of a member without one counts only in a
+    /// unanimous election.
     pub fn has_records(&self, group: GroupId) -> bool {
         self.groups.get(&group).is_some_and(|disk| disk.log.durable().last() > Index::ZERO)
     }
 
-    /// Whether it says that all that was promised is on it.
+    /// Whether a group's durable recovery state is `Whole`.
     pub fn says_whole(&self, group: GroupId) -> bool {
         let written = self.groups.get(&group).and_then(|disk| disk.log.durable().standing());
-        written.cloned().unwrap_or_else(|| self.unwritten(group)) == Standing::Whole
+        written.cloned().unwrap_or_else(|| self.unwritten(group)) == RecoveryStatus::Whole
     }
 
-    /// What it says of a group of which nothing is written.
-    pub(super) fn unwritten(&self, group: GroupId) -> Standing {
-        match self.wiped.contains(&group) {
-            true => Standing::Unknown,
-            false => Standing::Whole,
-        }
+    /// The recovery state of a group that has not written one.
+    pub(super) fn unwritten(&self, group: GroupId) -> RecoveryStatus {
+        if self.wiped.contains(&group) { RecoveryStatus::Unknown } else { RecoveryStatus::Whole }
     }
 
-    /// All that lies on it now, to be put back later.
+    /// Copies a group's data, for [`put_back`](Self::put_back).
     pub fn copy(&self, group: GroupId) -> DiskCopy {
         DiskCopy(self.groups.get(&group).cloned().unwrap_or_default())
     }
 
-    /// Puts an old copy in the place of what there is.
+    /// Replaces a group's data by an earlier copy.
     pub fn put_back(&mut self, group: GroupId, copy: DiskCopy) {
         self.groups.insert(group, copy.0);
         self.crash();
     }
 }
 
-/// An old copy of a group's part of a disk.
+/// A copy of a group's data.
 #[derive(Clone, Debug)]
 pub struct DiskCopy(GroupDisk);
 
@@ -177,7 +168,7 @@ impl Rot {
                 if self == Self::Record {
                     return Some(Lost { from: index, snapshot: false });
                 }
-                // The one that was meant is missing as well.
+                // The record that the write was meant for is missing too.
                 let meant = first.plus((pick >> 32) % records);
                 log.spoil_record(meant);
                 Some(Lost { from: index.min(meant), snapshot: false })
@@ -199,7 +190,7 @@ impl Rot {
                         file[at] ^= 1 << (pick >> 61);
                     }),
                 }
-                // A log that reaches back needs no snapshot.
+                // A log that starts at the first record needs no snapshot.
                 let from = if log.base() > Index::ZERO { Index::new(1) } else { behind };
                 Some(Lost { from, snapshot: true })
             }

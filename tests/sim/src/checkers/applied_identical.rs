@@ -1,4 +1,4 @@
-//! Every replica applies the same: one message a sequence, and one list of entries a record.
+//! All replicas store the same message at each sequence, and apply the same entries at each index.
 
 use std::collections::BTreeMap;
 
@@ -8,45 +8,36 @@ use jetwake::command::{Command, StoreChange};
 use jetwake::ids::{GroupId, Sequence};
 use rustc_hash::FxBuildHasher;
 
-use super::{Checker, Scene, Seen, Sight};
+use super::{Rule, Scene, Seen, Sight};
 use crate::by_index::ByIndex;
 use crate::known::Known;
 use crate::network::Machine;
 use crate::trace::digest;
 use crate::{plain, records};
 
-/// Remembers who first stored or applied what.
+/// The first machine that stored each message or applied each record, with a digest.
 #[derive(Debug, Default)]
-pub(super) struct AppliedAlike {
+pub(super) struct AppliedIdentical {
     messages: HashMap<(GroupId, Sequence), (Machine, u64), FxBuildHasher>,
     entries: BTreeMap<GroupId, ByIndex<Option<(Machine, u64)>>>,
-    /// Machines share the records of what they store.
+    /// A cache, because the machines share the bytes of their messages.
     digests: Known<u64>,
 }
 
-impl Checker for AppliedAlike {
-    fn rule(&self) -> &'static str {
-        "replicas apply the same"
-    }
-
-    fn sights(&self) -> &'static [Sight] {
-        &[Sight::Applies]
-    }
+impl Rule for AppliedIdentical {
+    const NAME: &str = "replicas apply the same";
+    const SIGHTS: &[Sight] = &[Sight::Applies];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, _: &Scene<'_>) -> Result<(), String> {
         match seen {
             Seen::Commanded(Command::Store { group, change, .. }) => {
-                let (block, places) = match change {
-                    StoreChange::Messages { block, places } => (block, places),
-                    StoreChange::Exchange(exchange) => (&exchange.block, &exchange.places),
-                    StoreChange::Mend(mend) => (&mend.block, &mend.places),
-                    _ => return Ok(()),
+                let messages = match change {
+                    StoreChange::Mend(repair) => Some((&repair.block, &repair.places[..])),
+                    _ => records::appended(change),
                 };
+                let Some((block, places)) = messages else { return Ok(()) };
                 for place in places {
-                    let start = place.offset as usize;
-                    let end = start + place.length as usize;
-                    let record =
-                        if end <= block.len() { block.slice(start..end) } else { continue };
+                    let Some(record) = records::at_place(block, place) else { continue };
                     self.message(machine, *group, place.sequence, &record)?;
                 }
                 Ok(())
@@ -64,7 +55,7 @@ impl Checker for AppliedAlike {
     }
 }
 
-impl AppliedAlike {
+impl AppliedIdentical {
     fn message(
         &mut self,
         machine: Machine,
@@ -102,7 +93,7 @@ mod tests {
     #[test]
     fn another_message_of_the_same_sequence_is_found() {
         let mut stage = Stage::new();
-        let mut checker = AppliedAlike::default();
+        let mut checker = AppliedIdentical::default();
         let mut see = |machine, payload: &[u8]| {
             stage.commanded(&mut checker, machine, &store_message(1, "id", payload))
         };
