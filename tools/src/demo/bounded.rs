@@ -8,7 +8,6 @@
 //! applies the stream's limits to its own model, message by message.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
 
 use bytes::Bytes;
 use indicatif::HumanCount;
@@ -20,7 +19,7 @@ use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use super::DemoError;
-use super::faults::{client_error, hung, is_transient};
+use super::faults::{RETRY_DELAY, STEP_TIMEOUT, hung, is_transient, leader};
 use super::nodes::{Nodes, SERVERS};
 use super::progress::ProgressGate;
 use super::replica::View;
@@ -48,10 +47,6 @@ const SNAPSHOT_ROUND: u64 = 55;
 const PURGE_ROUND: u64 = 70;
 /// Number of attempts after which a refusal for an incomplete batch is an error.
 const MAX_ATTEMPTS: u64 = 10;
-/// Delay before a retry.
-const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Time limit for finding the leader, and for its response.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The client's plan for a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,7 +103,7 @@ impl Bounded<'_> {
         let mut expected = ExpectedState::default();
         let mut client = None;
         for round in 0..ROUNDS {
-            self.gate.wait_for_acked(self.gate.percent(round)).await?;
+            self.gate.wait_for_percent(round).await;
             if round == SNAPSHOT_ROUND {
                 self.snapshot(&mut client).await?;
             } else if round == PURGE_ROUND {
@@ -172,7 +167,7 @@ impl Bounded<'_> {
     ) -> Result<Sent, DemoError> {
         const STEP: &str = "publishing batches";
         let mut connected = self.leader(client, STEP).await?;
-        let response = timeout(LEADER_TIMEOUT, send_batch(&mut connected, round, attempt)).await;
+        let response = timeout(STEP_TIMEOUT, send_batch(&mut connected, round, attempt)).await;
         let sent =
             response.map_err(|_| hung(STEP, format!("{} did not respond", connected.server())))?;
         match sent {
@@ -189,12 +184,10 @@ impl Bounded<'_> {
 
     /// Returns the previous connection, or a new one to the current leader.
     async fn leader(&self, client: &mut Option<Client>, step: &str) -> Result<Client, DemoError> {
-        if let Some(client) = client.take() {
-            return Ok(client);
+        match client.take() {
+            Some(client) => Ok(client),
+            None => leader(self.nodes, STREAM, step).await,
         }
-        let (nodes, access) = (self.nodes.addresses(), self.nodes.access());
-        let found = Client::connect_to_leader(&nodes, access, STREAM, LEADER_TIMEOUT).await;
-        found.map_err(|why| client_error(step, why))
     }
 
     /// Makes the leader compact its log, so that the stopped follower needs a stream catchup.
@@ -238,7 +231,7 @@ impl Bounded<'_> {
                 sleep(RETRY_DELAY).await;
             }
         };
-        let response = timeout(LEADER_TIMEOUT, response).await;
+        let response = timeout(STEP_TIMEOUT, response).await;
         response
             .unwrap_or_else(|_| Err(hung(step, "the leader did not complete the request".into())))
     }
@@ -471,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn what_differs_on_one_replica_is_noticed() {
+    fn a_difference_on_one_replica_is_found() {
         type Change = fn(&mut Vec<Message>);
         let changes: [(Change, &str); 4] = [
             (|all| drop(all.remove(3)), "is missing"),

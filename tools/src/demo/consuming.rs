@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::DemoError;
-use super::faults::{RETRY_DELAY, STEP_TIMEOUT, client_error, hung, is_transient};
+use super::faults::{self, RETRY_DELAY, STEP_TIMEOUT, client_error, hung, is_transient};
 use super::nodes::{Nodes, SERVERS};
 use super::reporter::{Reporter, format_duration};
 use crate::client::publisher::{Publisher, PublisherSettings, message_id_header};
@@ -251,12 +251,11 @@ async fn create(nodes: &Nodes, subject: String, body: Value) -> Result<(), DemoE
 
 /// Connects to a group's leader. The nodes may not have opened a new group yet.
 async fn leader(nodes: &Nodes, group: &str) -> Result<Client, DemoError> {
-    let (addresses, started) = (nodes.addresses(), Instant::now());
+    let (step, started) = (format!("finding the leader of {group}"), Instant::now());
     loop {
-        match Client::connect_to_leader(&addresses, nodes.access(), group, STEP_TIMEOUT).await {
-            Ok(client) => return Ok(client),
+        match faults::leader(nodes, group, &step).await {
             Err(_) if started.elapsed() < STEP_TIMEOUT => sleep(RETRY_DELAY).await,
-            Err(why) => return Err(client_error(&format!("finding the leader of {group}"), why)),
+            found => return found,
         }
     }
 }

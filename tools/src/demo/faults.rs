@@ -59,17 +59,17 @@ impl FaultInjector<'_> {
     /// Runs until all nodes have restarted and caught up.
     pub(super) async fn run(self) -> Result<FaultMetrics, DemoError> {
         let follower = self.kill_follower().await?;
-        self.gate.wait_for_acked(self.gate.percent(FOLLOWER_RESTARTED)).await?;
+        self.gate.wait_for_percent(FOLLOWER_RESTARTED).await;
         self.remove_and_compact(follower).await?;
         let catchup = self.recover_follower(follower).await?;
-        self.gate.wait_for_acked(self.gate.percent(LEADER_KILLED)).await?;
+        self.gate.wait_for_percent(LEADER_KILLED).await;
         let failover = self.kill_leader().await?;
         Ok(FaultMetrics { catchup, failover })
     }
 
     async fn kill_follower(&self) -> Result<usize, DemoError> {
-        self.gate.wait_for_acked(self.gate.percent(FOLLOWER_KILLED)).await?;
-        let leader = self.leader("finding a follower").await?.server().to_owned();
+        self.gate.wait_for_percent(FOLLOWER_KILLED).await;
+        let leader = leader(self.nodes, STREAM, "finding a follower").await?.server().to_owned();
         let follower = SERVERS.iter().position(|server| *server != leader).unwrap_or(0);
         self.nodes.kill(follower);
         self.gate.follower_killed(self.clock.now());
@@ -233,13 +233,6 @@ impl FaultInjector<'_> {
         }
     }
 
-    async fn leader(&self, step: &str) -> Result<Client, DemoError> {
-        let (nodes, access) = (self.nodes.addresses(), self.nodes.access());
-        Client::connect_to_leader(&nodes, access, STREAM, STEP_TIMEOUT)
-            .await
-            .map_err(|why| client_error(step, why))
-    }
-
     /// Sends a request to the current leader, retrying after transient errors. Returns the leader's
     /// name and its response.
     async fn request_leader(
@@ -249,7 +242,7 @@ impl FaultInjector<'_> {
     ) -> Result<(String, Value), DemoError> {
         let response = async {
             loop {
-                let mut client = self.leader(step).await?;
+                let mut client = leader(self.nodes, STREAM, step).await?;
                 match client.request_json(STREAM, request).await {
                     Ok(answer) => return Ok((client.server().to_owned(), answer)),
                     Err(ClientError::Refused(error)) if !is_transient(&error) => {
@@ -274,7 +267,7 @@ impl FaultInjector<'_> {
         let count = deletes.todo.len() as u64;
         let bar = self.reporter.bar("deleting", count);
         while !deletes.is_done() {
-            let mut client = self.leader(STEP).await?;
+            let mut client = leader(self.nodes, STREAM, STEP).await?;
             while !deletes.is_done() {
                 let is_leader = timeout(STEP_TIMEOUT, deletes.advance(&mut client)).await;
                 let node = || hung(STEP, format!("{} did not respond", client.server()));
@@ -347,6 +340,13 @@ impl Deletes {
         }
         Ok(still_leader)
     }
+}
+
+/// Connects to a group's leader.
+pub(super) async fn leader(nodes: &Nodes, group: &str, step: &str) -> Result<Client, DemoError> {
+    let (addresses, access) = (nodes.addresses(), nodes.access());
+    let found = Client::connect_to_leader(&addresses, access, group, STEP_TIMEOUT).await;
+    found.map_err(|why| client_error(step, why))
 }
 
 /// Waits until a started node accepts a connection.

@@ -35,8 +35,8 @@ use jetwake::wire::ApiError;
 use thiserror::Error;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::client::ClientError;
 use crate::client::publisher::{Publisher, PublisherSettings};
-use crate::client::{Client, ClientError};
 use crate::clock::Clock;
 use crate::transport::certificates::CertificateError;
 use crate::transport::tls::TlsError;
@@ -59,8 +59,6 @@ pub use workload::{FEWEST_MESSAGES, LARGEST_PAYLOAD, MOST_MESSAGES, Source};
 
 /// Maximum attempts to start the cluster, each on different ports.
 const MAX_STARTS: usize = 5;
-/// Time limit for electing the first leader.
-const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The settings of a demo run.
 #[derive(Clone, Debug)]
@@ -234,22 +232,13 @@ impl Demo<'_> {
         )?;
         self.start(&nodes).await?;
         let ledger = RefCell::new(Ledger::new(workload.messages()));
-        let expected = tokio::select! {
-            published = self.publish(&nodes, &workload, &ledger, summary) => published?,
-            error = nodes.watch() => return Err(error),
-        };
+        let expected = nodes.watch(self.publish(&nodes, &workload, &ledger, summary)).await?;
         let ledger = ledger.into_inner();
-        let verdict = tokio::select! {
-            compared = self.compare(&nodes, &ledger, &expected) => compared?,
-            error = nodes.watch() => return Err(error),
-        };
+        let verdict = nodes.watch(self.compare(&nodes, &ledger, &expected)).await?;
         summary.lost = verdict.lost;
         summary.duplicates = verdict.duplicates;
         summary.replicas_identical = verdict.identical;
-        *consumer = tokio::select! {
-            consumed = consuming::run(&nodes, self.reporter) => consumed?,
-            error = nodes.watch() => return Err(error),
-        };
+        *consumer = nodes.watch(consuming::run(&nodes, self.reporter)).await?;
         nodes.stop_all().await?;
         summary.memory.peak_bytes_per_node = nodes.peaks().to_vec();
         Ok(verdict)
@@ -274,13 +263,7 @@ impl Demo<'_> {
         let addresses: Vec<_> = nodes.addresses().iter().map(ToString::to_string).collect();
         let dir = self.dir.path().display();
         self.reporter.line(&format!("started {}; data in {dir}", addresses.join(", ")));
-        let (addresses, access) = (nodes.addresses(), nodes.access());
-        let leader = tokio::select! {
-            found = Client::connect_to_leader(&addresses, access, STREAM, FIRST_LEADER_TIMEOUT) => {
-                found.map_err(|why| DemoError::Client { step: "electing a leader".into(), why })?
-            }
-            error = nodes.watch() => return Err(error),
-        };
+        let leader = nodes.watch(faults::leader(nodes, STREAM, "electing a leader")).await?;
         self.reporter.line(&format!("{} is the leader", leader.server()));
         Ok(())
     }

@@ -125,14 +125,14 @@ impl Nodes {
             let address = listener.and_then(|listener| listener.local_addr());
             node.address.set(address.map_err(|why| file_error(Path::new("127.0.0.1:0"), why))?);
         }
-        for (node, server) in SERVERS.iter().enumerate() {
+        for node in 0..SERVERS.len() {
             let file = self.config_file(node);
             // The NATS server's URL in it may contain a password.
             let mut options = fs::File::options();
             std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
             let opened = options.write(true).create(true).truncate(true).open(&file);
             opened
-                .and_then(|mut opened| opened.write_all(self.config(server).as_bytes()))
+                .and_then(|mut opened| opened.write_all(self.config(node).as_bytes()))
                 .map_err(|why| file_error(&file, why))?;
         }
         (0..SERVERS.len()).try_for_each(|node| self.start(node))
@@ -147,14 +147,11 @@ impl Nodes {
     }
 
     /// Returns a node's settings in TOML. Paths are relative to the settings file.
-    fn config(&self, server: &str) -> String {
-        let addresses = SERVERS.iter().zip(&self.nodes);
+    fn config(&self, node: usize) -> String {
         let listing =
             |(name, node): (&&str, &Node)| format!("{name} = \"{}\"\n", node.address.get());
-        let peers: String = addresses.clone().map(listing).collect();
-        let own =
-            addresses.filter(|(name, _)| **name == server).map(|(_, node)| node.address.get());
-        let listen: String = own.map(|address| address.to_string()).collect();
+        let peers: String = SERVERS.iter().zip(&self.nodes).map(listing).collect();
+        let (server, listen) = (SERVERS[node], self.nodes[node].address.get());
         let cluster = &self.cluster;
         let nats_url = self.nats_url.as_ref().map_or_else(String::new, |url| {
             let url = url.escape_default();
@@ -263,16 +260,23 @@ impl Nodes {
         self.nodes[node].monitored.set(true);
     }
 
-    /// Completes with an error as soon as a monitored node exits.
-    pub(super) async fn watch(&self) -> DemoError {
-        loop {
-            for node in (0..SERVERS.len()).filter(|node| self.nodes[*node].monitored.get()) {
-                if let Err(error) = self.check(node) {
-                    return error;
+    /// Runs a step, which fails as soon as a monitored node exits.
+    pub(super) async fn watch<T>(
+        &self,
+        step: impl Future<Output = Result<T, DemoError>>,
+    ) -> Result<T, DemoError> {
+        let exit = async {
+            loop {
+                for node in (0..SERVERS.len()).filter(|node| self.nodes[*node].monitored.get()) {
+                    self.check(node)?;
+                    self.measure(node);
                 }
-                self.measure(node);
+                sleep(WATCH_INTERVAL).await;
             }
-            sleep(WATCH_INTERVAL).await;
+        };
+        tokio::select! {
+            result = step => result,
+            error = exit => error,
         }
     }
 
@@ -390,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_port_is_told_from_other_ends() {
+    fn a_taken_port_is_distinguished_from_other_exits() {
         let ended = |log: &str| DemoError::Ended {
             server: "n1",
             status: ExitStatus::default(),

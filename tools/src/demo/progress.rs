@@ -11,8 +11,6 @@ use std::time::Duration;
 use jetwake::time::Time;
 use tokio::sync::watch;
 
-use super::DemoError;
-
 /// The percentage of acknowledged messages at which the follower is killed.
 pub(super) const FOLLOWER_KILLED: u64 = 40;
 /// The percentage at which the follower is restarted.
@@ -119,11 +117,10 @@ impl ProgressGate {
         self.acked.send_replace(acked);
     }
 
-    /// Waits, without a time limit, until `acked` messages are acknowledged.
-    pub(super) async fn wait_for_acked(&self, acked: u64) -> Result<(), DemoError> {
+    /// Waits, without a time limit, until this percentage of the messages is acknowledged.
+    pub(super) async fn wait_for_percent(&self, percent: u64) {
         // `self` owns the sender, so the channel cannot close.
-        let reached = self.acked.subscribe().wait_for(|now| *now >= acked).await.is_ok();
-        if reached { Ok(()) } else { Err(DemoError::Input("the publisher has stopped".into())) }
+        let _ = self.acked.subscribe().wait_for(|acked| *acked >= self.percent(percent)).await;
     }
 
     /// Waits for the new leader's first acknowledgement, and returns the failover time.
@@ -133,10 +130,7 @@ impl ProgressGate {
             if let Some(failover) = self.failover.get() {
                 return failover;
             }
-            // `self` owns the sender, so the channel cannot close.
-            if acked.changed().await.is_err() {
-                std::future::pending::<()>().await;
-            }
+            let _ = acked.changed().await;
         }
     }
 }
@@ -150,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn each_event_has_room_before_and_behind_it() {
+    fn each_fault_has_messages_before_and_after_it() {
         for messages in [100, 101, 5000, 200_000, u64::MAX / 2] {
             let gate = ProgressGate::new(messages);
             let first = gate.allowed(at(0));

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_leaves_nothing_behind() {
+    fn a_removed_directory_leaves_nothing_behind() {
         let parent = tempfile::tempdir().expect("a temporary folder");
         let location = parent.path().join("new");
         let folder = RunDir::create(Some(&location)).expect("a folder");
@@ -79,14 +79,14 @@ mod tests {
     }
 
     #[test]
-    fn a_kept_folder_stays() {
+    fn a_kept_directory_stays() {
         let parent = tempfile::tempdir().expect("a temporary folder");
         let kept = RunDir::create(Some(parent.path())).expect("a folder").keep();
         assert!(kept.is_dir());
     }
 
     #[test]
-    fn a_folder_that_cannot_be_made_is_named() {
+    fn a_directory_that_cannot_be_made_is_named() {
         let parent = tempfile::tempdir().expect("a temporary folder");
         let location = parent.path().join("none").join("new");
         let error = RunDir::create(Some(&location)).expect_err("no parent").to_string();
