@@ -224,6 +224,24 @@ fn a_batch_is_refused_if_a_message_without_interest_would_evict_another() {
 }
 
 #[test]
+fn a_copy_without_interest_evicts_no_other() {
+    let origin = json!({"name": "O"});
+    for (kind, link) in [("mirror", origin.clone()), ("sources", json!([origin]))] {
+        let mut servers = Servers::serving(3);
+        servers.js_create(json!({"name": "O", "subjects": ["s.*"]}));
+        servers.js_create(json!({"name": "S", "retention": "interest", "num_replicas": 3,
+            "max_msgs": 2, kind: link}));
+        servers.js_consumer("S", "A", json!({"filter_subject": "s.a"}));
+        for letter in "ababbb".chars() {
+            servers.client_queue(&format!("s.{letter}"), "", "", "x");
+        }
+        expect(&mut servers, &[1, 3]);
+        publish(&mut servers, "ba");
+        expect(&mut servers, &[3, 8]);
+    }
+}
+
+#[test]
 fn a_publish_waits_no_longer_than_a_second_for_a_removal() {
     let mut servers = Servers::serving(3);
     servers.js_create(json!({"name": "S", "subjects": ["s.*"], "retention": "interest",

@@ -65,6 +65,9 @@ pub(super) struct Link {
     /// The identity of the origin of the first queued message.
     proposing: String,
     queue: VecDeque<Item>,
+    /// The number of items at the front of the queue that arrived before `barrier` began.
+    before_barrier: usize,
+    barrier: u64,
     queued_messages: u64,
     queued_bytes: u64,
     proposed: VecDeque<Run>,
@@ -131,6 +134,8 @@ impl Link {
             proposing: identity.clone(),
             identity,
             queue: VecDeque::new(),
+            before_barrier: 0,
+            barrier: 0,
             queued_messages: 0,
             queued_bytes: 0,
             proposed: VecDeque::new(),
@@ -251,6 +256,10 @@ impl Link {
             && stream.has_room_for_copies(cx.limits)
             && let Some(item) = self.queue.front()
         {
+            if self.before_barrier == 0 {
+                self.before_barrier = self.queue.len();
+                self.barrier = stream.deferred().map_or(0, |deferred| deferred.next_barrier());
+            }
             let result = match item {
                 Item::Message(message) => self.propose_message(message, stream, raft, cx),
                 Item::Gap(through) => stream.copy_gap(cx, raft, *through),
@@ -272,6 +281,7 @@ impl Link {
                         (messages, origin) = (messages + 1, message.sequence);
                     }
                     self.queue.pop_front();
+                    self.before_barrier -= 1;
                     self.refusal = None;
                 }
                 Err(NotCopied::Busy) => self.retry_at = Some(cx.now + AFTER_BUSY),
@@ -300,10 +310,10 @@ impl Link {
         let changed = changed.map(|to| Message { subject: to.into(), ..original.clone() });
         let message = changed.as_ref().unwrap_or(original);
         if self.is_mirror {
-            return stream.copy_mirrored(context, raft, message);
+            return stream.copy_mirrored(context, raft, message, self.barrier);
         }
         let field = source_field(&self.key, *sequence, subject, &self.proposing);
-        stream.copy_sourced(context, raft, message, &field)
+        stream.copy_sourced(context, raft, message, &field, self.barrier)
     }
 
     /// The state for stream info, given the stream's last stored sequence.

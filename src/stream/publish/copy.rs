@@ -19,7 +19,9 @@ use crate::limits::Limits;
 use crate::raft::Raft;
 use crate::stream::Stream;
 use crate::stream::index::message_size;
-use crate::wire::{ApiError, DeleteRange, DiscardPolicy, EntryKind, StreamMessageView};
+use crate::wire::{
+    ApiError, DeleteRange, DiscardPolicy, EntryKind, RetentionPolicy, StreamMessageView,
+};
 
 /// Copying pauses while this many bytes of messages are proposed and not yet applied.
 const WINDOW: u64 = 8 << 20;
@@ -134,12 +136,14 @@ impl Stream {
         Ok(())
     }
 
-    /// Like [`copy`](Self::copy), within the limits of a mirror's configuration.
+    /// Like [`copy`](Self::copy), within the limits of a mirror's configuration. `barrier` is the
+    /// result of `Deferred::next_barrier` at some time after the message had arrived.
     pub(crate) fn copy_mirrored(
         &mut self,
         context: &Context<'_>,
         raft: &mut Raft,
         message: &Message,
+        barrier: u64,
     ) -> Result<(), NotCopied> {
         let stripped;
         let mut message = message;
@@ -150,6 +154,13 @@ impl Stream {
         }
         let Message { subject, header, payload, .. } = message;
         self.check_configured(header, payload)?;
+        if self.config.retention == RetentionPolicy::Interest {
+            let [subject, header, payload] = [subject, header, payload].map(Bytes::clone);
+            let published = Published { subject, header, payload, origin: Origin::Stream };
+            if self.skips_copy(&published, message.sequence, barrier)? {
+                return self.copy_gap(context, raft, message.sequence);
+            }
+        }
         if self.config.discard == DiscardPolicy::New {
             self.check_leading(context).map_err(|_| NotCopied::Busy)?;
             let stored = self.stored_subject(&Staged::default(), subject)?;
@@ -167,6 +178,7 @@ impl Stream {
         raft: &mut Raft,
         message: &Message,
         source: &[u8],
+        barrier: u64,
     ) -> Result<(), NotCopied> {
         self.check_leading(context).map_err(|_| NotCopied::Busy)?;
         self.catch_up_with_purges();
@@ -178,12 +190,17 @@ impl Stream {
         if self.config.allow_msg_counter && self.lacks_sum(context, &message) {
             return Err(NotCopied::Busy);
         }
+        let sequence = self.copied_through().next();
+        let skips = self.skips_copy(&message, sequence, barrier)?;
         let checked = self.check_header(context, &Staged::default(), &message);
         if self.config.allow_msg_counter {
             let stored = self.stored_subject(&Staged::default(), &message.subject)?;
             self.forget_sums(&[stored]);
         }
         let proposal = match checked {
+            _ if skips && checked.as_ref().err().is_none_or(Refusal::is_full) => {
+                return self.copy_gap(context, raft, sequence);
+            }
             Ok(checked) => prepare(context, None, message, checked)?,
             // The message with the same id may never be committed.
             Err(Refusal::Error(e)) if e.is(&ApiError::STREAM_DUPLICATE_MESSAGE_CONFLICT) => {

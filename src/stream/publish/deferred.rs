@@ -1,4 +1,4 @@
-//! Publishes that meet a limit of a work queue or interest stream.
+//! Publishes and copies that meet a limit of a work queue or interest stream.
 //!
 //! A removal is a commit of its own, so such a stream briefly has messages that nobody needs.
 //! Invariant: those make no publish fail, and one without interest evicts no other message. A publish
@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::batch::{Origin, Published};
 use super::checks::Staged;
+use super::copy::NotCopied;
 use super::counter::Waiting;
 use super::header::{self, Trace};
 use super::inflight::{Flight, Pending, PendingKind};
@@ -54,6 +55,10 @@ pub(crate) struct Deferred {
     decided: u64,
     /// The number of publishes that had joined it when the last passed barrier began.
     confirmed: u64,
+    barriers_begun: u64,
+    barriers_passed: u64,
+    /// The number of the last barrier that a mirror or source has waited for.
+    copy_awaits: u64,
     /// The filters of an interest stream's consumers, mirrors and sources.
     interest: Vec<Filters>,
     /// The last proposed message that none of them matched.
@@ -72,11 +77,18 @@ impl Deferred {
         self.interest.iter().any(|filters| filters.matches(subject))
     }
 
-    /// If the first publish waits for a barrier, the number to [`confirm`](Self::confirm) after one
-    /// that begins now.
-    pub(crate) fn awaits_barrier(&self) -> Option<u64> {
+    /// If the first publish or a copy waits for a barrier, counts one that begins now, and returns
+    /// the number to [`confirm`](Self::confirm) after it.
+    pub(crate) fn awaits_barrier(&mut self) -> Option<u64> {
         let awaits = self.reason == Reason::Barrier && self.confirmed <= self.decided;
-        (awaits && !self.queue.is_empty()).then_some(self.decided + self.queue.len() as u64)
+        let begins = awaits && !self.queue.is_empty() || self.copy_awaits > self.barriers_begun;
+        self.barriers_begun += u64::from(begins);
+        begins.then_some(self.decided + self.queue.len() as u64)
+    }
+
+    /// The number of the first barrier that begins from now on.
+    pub(crate) const fn next_barrier(&self) -> u64 {
+        self.barriers_begun + 1
     }
 
     /// Takes the message id of a skip that is being applied.
@@ -86,7 +98,7 @@ impl Deferred {
 
     /// Records that a barrier was passed.
     pub(crate) const fn confirm(&mut self, publishes: u64) {
-        self.confirmed = publishes;
+        (self.confirmed, self.barriers_passed) = (publishes, self.barriers_begun);
     }
 }
 
@@ -216,6 +228,32 @@ impl Stream {
                 self.refuse_waiting(context, &waiting);
                 Ok(None)
             }
+        }
+    }
+
+    /// Whether a copy only takes its sequence, because no consumer wants it and the stream is full.
+    /// `barrier` is one that began after the copy had arrived.
+    pub(super) fn skips_copy(
+        &mut self,
+        message: &Published,
+        sequence: Sequence,
+        barrier: u64,
+    ) -> Result<bool, NotCopied> {
+        let Some((unwanted, reason)) = self.weigh(core::slice::from_ref(message), true) else {
+            return Ok(false);
+        };
+        let deferred = self.deferred().filter(|it| it.enabled).ok_or(NotCopied::Busy)?;
+        match reason {
+            Reason::Room => {
+                deferred.last_unwanted = unwanted.map(|_| sequence);
+                Ok(false)
+            }
+            Reason::Barrier if deferred.barriers_passed >= barrier => Ok(true),
+            Reason::Barrier => {
+                deferred.copy_awaits = deferred.copy_awaits.max(barrier);
+                Err(NotCopied::Busy)
+            }
+            Reason::Removal => Err(NotCopied::Busy),
         }
     }
 
