@@ -55,6 +55,9 @@ pub(crate) struct Group {
     pub(crate) copies: BTreeSet<u32>,
     /// The last record that erased a message. `copies` are shredded once it has left the log.
     pub(crate) erased_at: Option<u64>,
+    /// The log's last index when the group was opened.
+    #[serde(skip)]
+    pub(crate) opened_at: u64,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -153,3 +153,28 @@ fn a_read_waits_for_a_file_descriptor() {
     assert!(rig.contents() == workload.result());
     assert_eq!(rig.volume.files().without_descriptor, 0);
 }
+
+/// A node that repairs its log holds the intact record only in memory, and applies it from there.
+#[test]
+fn messages_are_not_stored_as_a_reference_to_a_corrupt_record() {
+    let (mut workload, mut rig) = (Workload::new(1), Rig::start(Files::default()));
+    let opens = workload.steps.len();
+    workload.publish(0, (2, 60), true, Vec::new());
+    let [append, store] = &workload.steps[opens..] else { panic!("a publish is two steps") };
+    for step in workload.steps[..opens].iter().chain([append, &Step::Commit, &Step::Tick]) {
+        rig.step(step);
+    }
+    let (files, expected) = (cut_power(&rig), &workload.result()[0]);
+    let name = newest_segment(&files);
+    let mut bytes = file(&files, &name);
+    let at = memchr::memmem::find(&bytes, &expected.records[0]).unwrap();
+    bytes[at] ^= 1;
+
+    let mut rig = Rig::start(with(&files, &name, bytes));
+    for step in workload.steps[..opens].iter().chain([store, &Step::Commit]) {
+        rig.step(step);
+    }
+    let found = rig.contents().remove(0);
+    assert_eq!(found.messages, expected.messages);
+    assert_eq!(found.faults.len(), 1, "only the record is corrupt: {:?}", found.faults);
+}

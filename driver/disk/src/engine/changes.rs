@@ -128,10 +128,7 @@ impl Engine {
         if places.is_empty() {
             return Ok(Vec::new());
         }
-        let group = &self.state.groups[&number];
-        let applied = [mark.applied, mark.applied.next()];
-        let mut records = applied.iter().filter_map(|index| Some(group.record(index.get())?.data));
-        if let Some(record) = records.find(|record| record.holds(data, self.state.seed)) {
+        if let Some(record) = self.record_with(number, data, mark) {
             return Ok(vec![Block::new(
                 record,
                 self.writer.put(encode_table(data, places)),
@@ -152,6 +149,18 @@ impl Engine {
             StoredMessage { sequence: place.sequence, record }
         };
         Ok(self.pack(&places.iter().map(message).collect::<Vec<_>>()))
+    }
+
+    /// The extent of the log record that is being applied, if it holds `data`.
+    fn record_with(&mut self, number: u64, data: &Bytes, mark: &StoreMark) -> Option<Extent> {
+        let group = &self.state.groups[&number];
+        let applied = [mark.applied.get(), mark.applied.next().get()].into_iter();
+        let mut records = applied.filter_map(|index| Some((index, group.record(index)?.data)));
+        let (index, record) = records.find(|(_, record)| record.holds(data, self.state.seed))?;
+        // A record of an earlier process may be corrupt on disk. The node then has it from a peer.
+        let is_intact = index > group.opened_at
+            || self.reader.unverified(&self.writer.source(record)).is_ok_and(|read| read == *data);
+        is_intact.then_some(record)
     }
 
     /// Stages copies of messages, whose sequences must ascend, in new blocks.

@@ -36,6 +36,7 @@ impl Engine {
         }
         let mut open =
             Open { number, log_failed: None, store_failed: None, surveyed: (0, false), removed: 0 };
+        self.state.groups.entry(number).and_modify(|group| group.opened_at = group.last());
         let group = &self.state.groups[&number];
         let (before, last) = (group.before, group.last());
         let mut opened = Opened {
