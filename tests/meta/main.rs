@@ -28,6 +28,7 @@ mod service;
 mod sourcing;
 mod stream_configs;
 mod told;
+mod tracing;
 mod upstream;
 
 use bytes::Bytes;
