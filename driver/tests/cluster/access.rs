@@ -44,7 +44,7 @@ fn a_node_warns_of_a_certificate_that_expires_within_30_days() {
         cluster.certify(&format!("n{} --days {days}", node + 1)).succeeds();
         cluster.run(node);
     }
-    assert_contains(&cluster.log(0), "n1.pem expires within 29 days");
+    assert_contains(cluster.log(0), "n1.pem expires within 29 days");
     assert!(!cluster.log(1).contains("expires"), "{}", cluster.log(1));
 }
 

@@ -435,7 +435,7 @@ fn sighup_applies_certificates() {
     }
     assert!(!info().contains("stream not found"), "the node still has the old CA");
     cluster.reload_settings(0);
-    assert_contains(&info(), "stream not found");
+    assert_contains(info(), "stream not found");
 }
 
 const MANUAL: &str = include_str!("../../../docs/configuration.md");
