@@ -100,7 +100,7 @@ impl RareChange {
     pub const ALL: [Self; 5] =
         [Self::Any, Self::Truncation, Self::Compaction, Self::Reset, Self::Snapshot];
 
-    /// Whether a command is a change of this kind.
+    /// Whether a command matches this kind of change.
     pub fn is_asked_by(self, command: &Command) -> bool {
         let Command::Write { change, .. } = command else { return false };
         match self {
