@@ -31,7 +31,7 @@ impl Node {
         &self.groups.config
     }
 
-    /// The options from the last [`Event::Options`].
+    /// The options from the last [`Event::Options`](crate::Event::Options).
     pub const fn options(&self) -> &Options {
         &self.groups.pace.options
     }
