@@ -65,9 +65,17 @@ impl Unreported {
         self.changes.contains_key(group)
     }
 
-    /// Drops the meta leader's response to a request that another node responds to.
+    /// Drops the responses to a request that another node responds to. The advisory is still due.
     pub(super) fn cancel(&mut self, reply: &Bytes) {
         self.fallbacks.remove(reply);
+        for Change { committed, claimed, .. } in self.changes.values_mut().flatten() {
+            if committed.reply.as_bytes() == reply
+                && !*claimed
+                && !creates(response_type(committed))
+            {
+                committed.reply.clear();
+            }
+        }
     }
 }
 
@@ -80,6 +88,11 @@ const fn response_type(change: &Committed) -> ResponseType {
         (true, Operation::Delete) => ResponseType::ConsumerDelete,
         (true, _) => ResponseType::ConsumerCreate,
     }
+}
+
+/// Whether only the group's leader gives this response.
+const fn creates(kind: ResponseType) -> bool {
+    matches!(kind, ResponseType::StreamCreate | ResponseType::ConsumerCreate)
 }
 
 impl Api {
@@ -103,8 +116,7 @@ impl Api {
     /// Keeps the meta leader's response to a committed change, in case the group gives none.
     pub(super) fn await_group_response(&mut self, groups: &Groups, deferred: Deferred) {
         let Deferred { reply, kind, json } = deferred;
-        let creates = matches!(kind, ResponseType::StreamCreate | ResponseType::ConsumerCreate);
-        if !creates && !reply.is_empty() {
+        if !creates(kind) && !reply.is_empty() {
             let unreported = &mut self.unreported;
             unreported.fallbacks.insert(reply, (groups.now + GROUP_RESPONSE_TIME, kind, json));
             unreported.next_check.get_or_insert(groups.now + CHECK_INTERVAL);
@@ -161,8 +173,7 @@ impl Api {
 
     /// Tells the meta leader that this node responds.
     fn claim(&mut self, groups: &mut Groups, change: &Committed) {
-        let kind = response_type(change);
-        if !matches!(kind, ResponseType::StreamCreate | ResponseType::ConsumerCreate) {
+        if !creates(response_type(change)) {
             self.announce_response(groups, &change.reply.clone().into());
         }
     }
@@ -212,6 +223,7 @@ impl Api {
         let idle = unreported.changes.is_empty() && unreported.fallbacks.is_empty();
         unreported.next_check = (!idle).then_some(now + CHECK_INTERVAL);
         for (reply, (_, kind, json)) in due {
+            self.announce_response(groups, &reply);
             link.respond(groups, &reply, kind, json);
         }
     }
