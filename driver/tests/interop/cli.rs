@@ -1,10 +1,11 @@
-//! The unchanged `nats` command line tool, on configured streams.
+//! The unchanged `nats` command line tool, on configured streams and through a leaf.
 
 use std::process::Command;
 
 use serde_json::{Value, json};
 
 use super::bed::{Bed, Plan, Release, nats_tool};
+use super::leaf::Rig;
 use super::nodes::Nodes;
 use crate::support::{Run, assert_contains, tempdir};
 
@@ -44,4 +45,25 @@ async fn the_nats_tool_publishes_to_configured_streams_and_shows_them() {
     prints("stream rmm ORDERS 2 --force", &[]);
     run("stream get ORDERS 2").fails(1, "no message found");
     prints("stream purge ORDERS --keep 1 --force", &["Purged 1 messages from ORDERS"]);
+}
+
+#[tokio::test]
+async fn a_trace_shows_the_stream_behind_a_leaf_and_stores_only_when_it_delivers() {
+    let Some(program) = nats_tool() else { return };
+    let Some(rig) = Rig::start(1).await else { return };
+    rig.create(&rig.client(0).await, json!({"name": "TRACED", "subjects": ["t.*"]})).await;
+    let home = tempdir();
+    let run = async |words: &str| {
+        let mut nats = Command::new(&program);
+        nats.env("HOME", home.path()).env("XDG_CONFIG_HOME", home.path());
+        nats.args(["--server", &rig.url(0)]).args(words.split(' ')).run_async().await.succeeds()
+    };
+    for (words, stored) in [("trace t.a x", 0), ("trace --deliver t.a x", 1)] {
+        let trace = run(words).await;
+        assert_contains(&trace, "--J JetStream");
+        assert_contains(&trace, "stream:\"TRACED\"");
+        let info: Value =
+            serde_json::from_str(&run("stream info TRACED --json").await).expect("JSON");
+        assert_eq!(info["state"]["messages"], stored, "{words}");
+    }
 }

@@ -354,6 +354,8 @@ impl Dialer {
                 "remote_account": "$G",
                 "domain": self.domain,
                 "version": LEAF_VERSION,
+                // From this level on, a server expects the leaf to report its hop of a trace.
+                "protocol": 3,
                 "headers": true,
             }),
         };
