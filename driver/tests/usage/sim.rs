@@ -121,3 +121,9 @@ fn a_signal_ends_it_with_the_results_so_far() {
     assert_contains(log.last().expect("a reason"), "stopped by a signal after ");
     assert_eq!(sim.exit_code(), Some(1));
 }
+
+/// In this run a replica has stored messages as references to a log record that becomes corrupt.
+#[test]
+fn a_corrupt_log_record_costs_no_stored_message() {
+    sim(&["--seed", "101245", "--minutes", "0.1"]).succeeds();
+}
