@@ -39,7 +39,7 @@ pub use steps::{Rules, StepError};
 pub(crate) const MAX_INBOXES: usize = 4096;
 
 /// One replica of a consumer. Memory is proportional to the pending messages, plus those that
-/// have exhausted their deliveries: about 10,000 with limits retention, otherwise all that are stored.
+/// have exhausted their deliveries: all that its stream stores, or about 10,000 without a stream.
 #[derive(Debug)]
 pub struct Consumer {
     config: ConsumerConfig,

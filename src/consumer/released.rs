@@ -21,6 +21,8 @@ const WITH_ACKED: u8 = 251;
 pub(crate) struct Released {
     /// The stream's policy. With limits retention, nothing is recorded.
     retention: RetentionPolicy,
+    /// Whether the consumer has a stream, whose removals bound the exhausted messages.
+    has_stream: bool,
     /// Acknowledged messages.
     pub(crate) acked: BTreeSet<Sequence>,
     /// With interest retention, an inclusive range that covers the messages that were passed
@@ -37,9 +39,10 @@ impl Released {
     }
 
     /// Whether a message that has exhausted its deliveries is remembered after the ack floor has
-    /// passed it. The stream keeps such a message until it is acknowledged.
-    pub(super) fn keeps_exhausted(&self) -> bool {
-        self.retention != RetentionPolicy::Limits
+    /// passed it. The stream keeps such a message until it is acknowledged. That includes limits
+    /// retention, which an update can change to interest.
+    pub(super) const fn keeps_exhausted(&self) -> bool {
+        self.has_stream
     }
 
     /// Records an installed snapshot, with the list that [`split_snapshot`] returned.
@@ -89,6 +92,7 @@ impl Consumer {
         if self.released.retention != retention {
             self.released = Released { retention, ..Released::default() };
         }
+        self.released.has_stream = true;
     }
 
     /// Whether the stream must keep a message that matches the consumer's filters. A message that

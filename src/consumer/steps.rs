@@ -6,10 +6,10 @@
 use crate::ids::Sequence;
 use crate::wire::{AckPolicy, ConsumerConfig, ConsumerOp, ConsumerState, Pending, SequencePair};
 
-/// With limits retention, the state has space for at least this many messages that have exhausted
-/// their deliveries, and forgets further ones. Not configurable: all replicas must forget the same
-/// messages. The other policies decide removals by this state, so it keeps every such message for
-/// as long as the stream does.
+/// The state of a consumer without a stream has space for at least this many messages that have
+/// exhausted their deliveries, and forgets further ones. Not configurable: all replicas must forget
+/// the same messages. A stream decides removals by this state, so its consumers keep every such
+/// message for as long as the stream does.
 const MAX_EXHAUSTED_DELIVERIES: usize = 10_000;
 
 /// The parts of a consumer's configuration that affect its state.

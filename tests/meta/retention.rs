@@ -86,10 +86,14 @@ fn a_work_queue_removes_acknowledged_and_terminated_messages_only() {
     expect(&mut servers, &[2, 3, 5]);
 }
 
+/// A stream's retention when deliveries are exhausted, and after a later update.
+const POLICIES: [(&str, &str); 3] =
+    [("workqueue", "workqueue"), ("interest", "interest"), ("limits", "interest")];
+
 #[test]
 fn an_exhausted_message_stays_until_it_is_terminated() {
-    for retention in ["workqueue", "interest"] {
-        let mut servers = with_stream(retention);
+    for (first, retention) in POLICIES {
+        let mut servers = with_stream(first);
         servers.js_consumer("S", "A", json!({"max_deliver": 1, "ack_wait": 100_000_000}));
         publish(&mut servers, "a");
         let dead = pull(&mut servers, "A", 1);
@@ -99,6 +103,7 @@ fn an_exhausted_message_stays_until_it_is_terminated() {
         ack(&mut servers, &next[0], "");
         (0..3).for_each(|at| servers.snapshot_consumer(at, "S", "A"));
         servers.restart();
+        configure(&mut servers, "UPDATE", retention, 3);
         expect(&mut servers, &[1]);
         servers.await_consumer_leader("S", "A");
         ack(&mut servers, &dead[0], "+TERM");
@@ -108,9 +113,9 @@ fn an_exhausted_message_stays_until_it_is_terminated() {
 
 #[test]
 fn any_number_of_exhausted_messages_stay_until_they_are_acknowledged() {
-    for retention in ["workqueue", "interest"] {
+    for (first, retention) in POLICIES {
         let mut servers = Servers::serving(1);
-        configure(&mut servers, "CREATE", retention, 1);
+        configure(&mut servers, "CREATE", first, 1);
         servers.listen("_PULL", "");
         let config = json!({"max_deliver": 1, "ack_wait": 1_000_000_000, "max_ack_pending": -1});
         servers.js_consumer("S", "A", config);
@@ -126,9 +131,10 @@ fn any_number_of_exhausted_messages_stay_until_they_are_acknowledged() {
         servers.snapshot_consumer(0, "S", "A");
         servers.restart();
         servers.await_consumer_leader("S", "A");
+        configure(&mut servers, "UPDATE", retention, 1);
         ack(&mut servers, &last[999], "");
         servers.wait(Duration::from_secs(3));
-        assert_eq!(servers.stored(0, "S"), Some(10_999), "{retention}");
+        assert_eq!(servers.stored(0, "S"), Some(10_999), "{first}, then {retention}");
     }
 }
 

@@ -22,6 +22,7 @@ mod barrier;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
+use alloc::vec;
 use alloc::vec::Vec;
 
 use self::barrier::Barriers;
@@ -435,6 +436,18 @@ impl Retention {
         let (policy, id) = (assigned.assignment.config.retention, groups.assigned_stream(key));
         let known = id.is_some_and(|id| self.streams.contains_key(&id));
         if policy == RetentionPolicy::Limits && !known {
+            // Only a change of the stream visits all consumers, so that a start takes linear time.
+            let names = match change {
+                Change::ConsumerAssigned(_, name) => vec![name],
+                Change::ConsumerRemoved(..) => Vec::new(),
+                _ => assigned.consumers().map(|consumer| &consumer.assignment.name).collect(),
+            };
+            let replicas = names.into_iter().filter_map(|name| groups.assigned_consumer(key, name));
+            for replica in replicas.collect::<Vec<_>>() {
+                if let Some(consumer) = groups.slots.consumer_mut(replica) {
+                    consumer.set_retention(policy);
+                }
+            }
             return;
         }
         let consumers = assigned.consumers().map(|consumer| {
