@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{
-    CheckpointId, GroupId, Index, LoadId, PeerId, RequestId, Sequence, StoreId, WriteId,
+    ByteCount, CheckpointId, GroupId, Index, LoadId, PeerId, RequestId, Sequence, StoreId, WriteId,
 };
 use crate::options::Options;
 use crate::subject::Subject;
@@ -17,6 +17,7 @@ use crate::time::Duration;
 mod client;
 mod disk;
 mod request;
+mod routed;
 
 #[doc(inline)]
 pub use crate::wire::control::{ClientMessage, Resources, Server};
@@ -26,6 +27,8 @@ pub use disk::{
     SnapshotFound, StoreMark, StoredMessage, StoredSummary, TermAndVote,
 };
 pub use request::{ConsumerAction, Query, Request};
+pub(crate) use routed::Call;
+pub use routed::{GroupChange, GroupPlacement, Routed};
 
 #[doc(hidden)]
 pub use self::{RecoveryStatus as Standing, StateMachineEvent as MachineSays};
@@ -325,6 +328,18 @@ pub enum StateMachineEvent {
         /// Bytes of snapshot data received so far, including this chunk.
         through: u64,
     },
+    /// Describes the state machine at its start. Send it before [`Event::Opened`].
+    Started {
+        /// The last record that its own storage holds. The node dispatches only later records, or a
+        /// newer snapshot. If the log has lost records, the node may dispatch earlier ones too, which
+        /// the state machine reports as applied and otherwise ignores.
+        applied: Index,
+        /// The bytes of dispatched records that are not processed yet, at which the node stops
+        /// dispatching.
+        window: ByteCount,
+    },
+    /// The state machine cannot continue, for this reason. Its member halts until the node restarts.
+    Failed(String),
 }
 
 /// A step of a checkpoint: a snapshot that a state machine writes while its group keeps running.

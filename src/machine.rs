@@ -1,8 +1,13 @@
 //! Replicates an application's state: the [`StateMachine`] trait, and the [`Adapter`] that performs
-//! the commands of a plain group for it.
+//! the commands of a plain group for it. A state in a database implements [`DurableMachine`] instead.
+//! [`Sessions`] adds client sessions.
 //!
 //! `docs/embedding.md` and the crate's `examples/` show complete drivers.
 
+mod directory;
+mod durable;
+mod placed;
+mod sessions;
 mod snapshot;
 
 use alloc::boxed::Box;
@@ -12,10 +17,14 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::command::{CheckpointUpdate, Command, Outcome, RequestError, Success};
-use crate::event::{CheckpointStep, Event, Query, Request, StateMachineEvent};
-use crate::ids::{GroupId, Index, RequestId};
+use crate::event::{CheckpointStep, Event, Query, Request, Routed, StateMachineEvent};
+use crate::ids::{ByteCount, GroupId, Index, RequestId};
 use crate::limits::Limits;
 
+pub use directory::Directory;
+pub use durable::{DurableMachine, ExportedParts, MachineError};
+pub use placed::{ACCOUNT, PlacedGroup, check_name, kind_tag};
+pub use sessions::{SessionId, SessionOutput, Sessions};
 use snapshot::SnapshotWriter;
 
 /// The reason why a state machine cannot restore a snapshot.
@@ -82,7 +91,7 @@ pub trait StateMachine {
 /// The result of a successful request.
 #[derive(Debug)]
 #[non_exhaustive]
-pub enum Reply<'a, M: StateMachine> {
+pub enum Reply<'a, M: DurableMachine> {
     /// The proposed entry is committed, and this replica has applied it.
     Applied {
         /// The log record that holds the entry.
@@ -107,17 +116,20 @@ enum Queued<O> {
 /// Runs a [`StateMachine`] for one plain group: applies entries, takes and restores snapshots, and
 /// matches results with requests. It does no I/O.
 ///
-/// A driver creates a new adapter with each new node, and then:
+/// A driver creates a new adapter with each new node, sends [`started`](Self::started) before the
+/// group's [`Event::Opened`], and then:
 ///
 /// 1. passes every command to [`perform`](Self::perform), in order;
 /// 2. passes the events from [`poll`](Self::poll) to the node, in order;
 /// 3. takes the result of each [`Event::Submit`] for the group from
 ///    [`poll_reply`](Self::poll_reply).
 #[derive(Debug)]
-pub struct Adapter<M: StateMachine> {
+pub struct Adapter<M: DurableMachine> {
     group: GroupId,
     machine: M,
     applied: Index,
+    /// The last record that the state held at the start.
+    recovered: Index,
     /// The bytes of an incoming snapshot that the state machine has not consumed.
     incoming: Vec<u8>,
     writer: SnapshotWriter,
@@ -128,19 +140,48 @@ pub struct Adapter<M: StateMachine> {
     replies: VecDeque<(RequestId, Queued<M::Output>)>,
 }
 
-impl<M: StateMachine> Adapter<M> {
-    /// Connects an empty state machine to a group of a node that has these limits.
+impl<M: DurableMachine> Adapter<M> {
+    /// Connects a state machine to a group of a node that has these limits. A [`StateMachine`] must be
+    /// empty.
     pub fn new(group: GroupId, machine: M, limits: &Limits) -> Self {
+        let recovered = machine.durable_index();
         Self {
             group,
             machine,
-            applied: Index::ZERO,
+            applied: recovered,
+            recovered,
             incoming: Vec::new(),
             writer: SnapshotWriter::new(limits),
             failure: None,
             committed: BTreeMap::new(),
             events: VecDeque::new(),
             replies: VecDeque::new(),
+        }
+    }
+
+    /// Returns the event that tells the node where the state machine continues, and to stop
+    /// dispatching while `window` bytes of records are not applied. Without it, the node dispatches
+    /// the last snapshot and all later records as fast as it can.
+    pub const fn started(&self, window: ByteCount) -> Event {
+        let says = StateMachineEvent::Started { applied: self.recovered, window };
+        Event::Machine { group: self.group, says }
+    }
+
+    /// Returns the event for a request that any replica takes. A proposal and a barrier have the
+    /// replies of [`propose`](Self::propose) and [`read`](Self::read).
+    pub const fn routed(&self, id: RequestId, request: Routed) -> Event {
+        Event::Submit { id, group: self.group, request: Request::Routed(request) }
+    }
+
+    /// Stops applying and halts the group's member, as an error of the state machine does.
+    pub fn fail(&mut self, error: MachineError) {
+        if self.failure.is_none() {
+            self.send(StateMachineEvent::Failed(alloc::format!("{error}")));
+            self.failure = Some(error);
+        }
+        self.writer.cancel();
+        for id in core::mem::take(&mut self.committed).into_values() {
+            self.replies.push_back((id, Queued::Other(Err(RequestError::Unknown))));
         }
     }
 
@@ -158,7 +199,10 @@ impl<M: StateMachine> Adapter<M> {
     /// has grown by [`Limits::log_before_snapshot`].
     pub fn take_snapshot(&mut self) {
         if self.failure.is_none() && self.writer.is_idle() {
-            self.writer.begin(self.applied, self.machine.snapshot_parts());
+            match self.machine.export() {
+                Ok(parts) => self.writer.begin(self.applied, parts),
+                Err(error) => return self.fail(error),
+            }
             self.send(StateMachineEvent::Checkpoint(CheckpointStep::Begin { force: true }));
         }
     }
@@ -195,10 +239,13 @@ impl<M: StateMachine> Adapter<M> {
 
     /// Returns the next event for the node.
     pub fn poll(&mut self) -> Option<Event> {
-        self.events.pop_front().or_else(|| {
-            let says = StateMachineEvent::Checkpoint(self.writer.next_step()?);
-            Some(Event::Machine { group: self.group, says })
-        })
+        if self.events.is_empty() {
+            match self.writer.next_step()? {
+                Ok(step) => self.send(StateMachineEvent::Checkpoint(step)),
+                Err(error) => self.fail(error),
+            }
+        }
+        self.events.pop_front()
     }
 
     /// Returns the next finished request, and its result.
@@ -225,27 +272,45 @@ impl<M: StateMachine> Adapter<M> {
         &self.machine
     }
 
+    /// Returns the state machine, for example to close its database.
+    pub fn into_state(self) -> M {
+        self.machine
+    }
+
     /// The last record with entries, or the snapshot, that the state contains.
     pub const fn applied(&self) -> Index {
         self.applied
     }
 
-    /// The error of a snapshot that the state machine could not restore.
+    /// The error of the state machine, which applies nothing more until its node restarts.
     ///
-    /// The adapter has then paused the group: the replica still votes and stores records, but
-    /// neither applies them nor leads until its node restarts.
+    /// If it could not restore a snapshot, the adapter has paused the group: the replica still votes
+    /// and stores records, but does not lead. After any other error the member has halted.
     pub const fn failure(&self) -> Option<&RestoreError> {
         self.failure.as_ref()
     }
 
     fn apply(&mut self, index: Index, entries: &[Bytes]) {
-        for (position, entry) in entries.iter().enumerate() {
-            let reply = match self.failure {
-                None => Queued::Applied(index, self.machine.apply(index, entry)),
-                Some(_) => Queued::Other(Err(RequestError::Unknown)),
-            };
+        let mut outputs = Vec::new();
+        if self.failure.is_none() && index > self.recovered {
+            match self.machine.apply_record(index, entries) {
+                Ok(all) if all.len() == entries.len() => outputs = all,
+                Ok(all) => {
+                    let (found, expected) = (all.len(), entries.len());
+                    self.fail(
+                        alloc::format!("found {found} outputs for {expected} entries").into(),
+                    );
+                }
+                Err(error) => self.fail(error),
+            }
+        }
+        let mut outputs = outputs.into_iter();
+        for position in 0..entries.len() {
+            let output = outputs.next();
             if let Some(id) = self.committed.remove(&(index, position)) {
-                self.replies.push_back((id, reply));
+                let unknown = Queued::Other(Err(RequestError::Unknown));
+                self.replies
+                    .push_back((id, output.map_or(unknown, |it| Queued::Applied(index, it))));
             }
         }
         self.report_applied(index);
@@ -258,8 +323,11 @@ impl<M: StateMachine> Adapter<M> {
         if offset == 0 {
             self.incoming.clear();
         }
-        self.incoming.extend_from_slice(part);
-        let restored = self.machine.restore_part(&mut self.incoming, offset == 0, last);
+        let mut restored = Ok(());
+        if index > self.recovered {
+            self.incoming.extend_from_slice(part);
+            restored = self.machine.import(index, &mut self.incoming, offset == 0, last);
+        }
         if last || restored.is_err() {
             self.incoming = Vec::new();
         }
@@ -280,8 +348,10 @@ impl<M: StateMachine> Adapter<M> {
         if self.failure.is_some() {
             return;
         }
-        self.applied = through;
-        self.writer.applied(through);
+        if through > self.recovered {
+            self.applied = through;
+            self.writer.applied(through);
+        }
         if let Some(Event::Applied { .. }) = self.events.back() {
             self.events.pop_back();
         }

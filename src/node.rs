@@ -25,6 +25,7 @@ use crate::config::{Config, ConfigError};
 use crate::event::Event;
 use crate::groups::Groups;
 use crate::groups::control::NO_GROUP;
+use crate::groups::machines::is_of_machine;
 use crate::ids::PeerId;
 use crate::jetstream::JetStream;
 use crate::subject::Subject;
@@ -160,7 +161,9 @@ impl Node {
                 jetstream.follow(groups);
                 for change in &changes.changes {
                     groups.follow_change(change);
-                    jetstream.follow_change(groups, change);
+                    if !is_of_machine(change) {
+                        jetstream.follow_change(groups, change);
+                    }
                 }
                 changes.gone.into_iter().for_each(|name| groups.erase_deleted(name));
             }

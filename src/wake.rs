@@ -33,4 +33,6 @@ pub enum Wake {
     Delivery,
     /// A mirror or source repeats a request, or its origin owes it a heartbeat.
     Sourcing,
+    /// A routed request, a requested snapshot or a learner's announcement is due.
+    Request,
 }

@@ -71,7 +71,9 @@ impl Meta {
 
     /// The configured stream that has the name or a subject of another stream.
     pub(crate) fn configured_like(&self, config: &StreamConfig) -> Option<&ConfiguredStream> {
-        self.configured_streams().iter().find(|other| {
+        // Only a plain group's name has a slash.
+        let is_stream = !config.name.contains('/');
+        self.configured_streams().iter().filter(|_| is_stream).find(|other| {
             let taken = |one: &String| {
                 other.subjects.iter().any(|two| collide(one.as_bytes(), two.as_bytes()))
             };
@@ -112,7 +114,7 @@ impl Meta {
         let stream = self.assignments.stream(&key);
         let exists = stream.is_some_and(|one| consumer.is_none_or(|c| one.consumer(c).is_some()));
         let operation = match consumer {
-            _ if is_replayed => return,
+            _ if is_replayed || key.account == crate::machine::ACCOUNT => return,
             _ if removes => Operation::Delete,
             // Until the replay ends, the assignments do not show what exists.
             _ if assigns && !pauses && !exists && (self.replay.is_none() || !reply.is_empty()) => {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::Routed;
 use crate::ids::{ByteCount, PeerId, Sequence};
 
 /// A client's request to a group, on the node that the client is connected to.
@@ -130,6 +131,12 @@ pub enum Request {
     /// A read that sees every change that was committed before the request arrived. Leader only.
     /// It costs one round trip to a quorum, which concurrent reads share, and no write.
     Linearizable(Query),
+    /// A request that followers and learners take too.
+    Routed(Routed),
+    /// Makes this node a learner of a configured plain group, whenever it is not a member: the leader
+    /// sends it the log, and it neither votes nor counts towards a quorum.
+    /// [`AddPeer`](Self::AddPeer) promotes it. Send it again after a restart.
+    Learn,
 }
 
 /// The subject of a [`Request::Linearizable`].

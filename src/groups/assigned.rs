@@ -348,7 +348,10 @@ impl Groups {
 
     fn open_stream(&mut self, key: &StreamKey, stream: StreamAssignment) -> Result<(), String> {
         let sync = (!stream.sync.is_empty()).then(|| Subject::from(stream.sync.clone()));
-        let kind = GroupKind::Stream(stream.config.clone());
+        let kind = match key.account.as_str() {
+            crate::machine::ACCOUNT => GroupKind::Plain,
+            _ => GroupKind::Stream(stream.config.clone()),
+        };
         let topic = Topic {
             account: key.account.clone(),
             stream: key.name.clone(),
@@ -390,7 +393,7 @@ impl Groups {
             .map(GroupId)
             .map_err(|_| String::from("this server has run out of group ids"))?;
         self.out.push(Command::OpenGroup { group, name: name.clone(), storage });
-        let topic = Some(topic);
+        let topic = (kind != GroupKind::Plain).then_some(topic);
         let new = NewGroup { name: name.clone(), members, kind, topic, sync, preferred, founding };
         self.add_group(group, new);
         let meta = self.meta_group();

@@ -12,7 +12,7 @@ use super::step::Effect;
 use super::{Groups, error_answer, names_of_peers};
 use crate::cluster::api::ApiRequest;
 use crate::command::Answer;
-use crate::event::{Event, Request, StateMachineEvent};
+use crate::event::{Event, Request, Routed, StateMachineEvent};
 use crate::ids::{GroupId, PeerId, RequestId};
 use crate::subject::Subject;
 use crate::wire::ApiError;
@@ -203,7 +203,8 @@ impl Groups {
         }
         let only_proposes = match &request {
             Request::Publish { header, .. } => header.is_empty(),
-            request => matches!(request, Request::Propose { .. }),
+            Request::Propose { .. } | Request::Routed(Routed::Propose { .. }) => true,
+            _ => false,
         };
         let mut request = Some(request);
         self.run_step(group, &mut |group, cx, names| {

@@ -11,9 +11,10 @@ use super::info::Names;
 use super::info_requests::PendingInfoRequests;
 use super::linearizable::Queries;
 use super::member_settings::MemberSettings;
-use super::membership::{Changes, check_server_removal};
+use super::membership::Changes;
 use super::plain::Plain;
 use super::resizing::ResizeTarget;
+use super::routing::{NEVER, Routing};
 use super::step::Effect;
 use super::{error_answer, refusal};
 use crate::cluster::info_request::Topic;
@@ -22,7 +23,7 @@ use crate::command::{Answer, Leadership, Report};
 use crate::config::{GroupConfig, GroupKind};
 use crate::consumer::{self, Consumer};
 use crate::context::Context;
-use crate::event::{Damaged, Failure, Opened, Request};
+use crate::event::{Damaged, Failure, Opened, Request, StoreMark};
 use crate::ids::{GroupId, GroupName, Index, LoadId, PeerId, RequestId, Term};
 use crate::limits::Limits;
 use crate::raft::{self, Change, Raft, StateForm, Status};
@@ -54,7 +55,8 @@ pub(crate) struct Group {
     /// The account that the group's storage is charged to.
     pub(crate) account: AccountNumber,
     /// Pending membership requests.
-    changes: Changes,
+    pub(super) changes: Changes,
+    pub(super) routing: Routing,
     /// The membership that the meta group has assigned.
     pub(super) wanted: Option<ResizeTarget>,
     /// The members' settings, if this is a self-managed stream.
@@ -171,6 +173,7 @@ impl Group {
             info,
             account: AccountNumber::default(),
             changes: Changes::default(),
+            routing: Routing::default(),
             wanted: None,
             settings: None,
             evacuation: Evacuation::default(),
@@ -200,7 +203,8 @@ impl Group {
     /// The next deadline of the group's parts other than Raft, and its reason.
     pub(super) fn deadline_besides_raft(&self) -> Option<(Time, Wake)> {
         let machine = match &self.machine {
-            StateMachine::Plain(_) | StateMachine::Consumer(_) => None,
+            StateMachine::Consumer(_) => None,
+            StateMachine::Plain(plain) => plain.deadline().map(|time| (time, Wake::Request)),
             StateMachine::Stream(stream) => stream.deadline(),
             StateMachine::Meta(meta) => meta.deadline().map(|time| (time, Wake::Recovery)),
         };
@@ -209,7 +213,8 @@ impl Group {
         let settings = self.settings.as_ref().and_then(MemberSettings::deadline);
         let changes = self.changes.deadline().into_iter().chain(wanted).chain(settings).min();
         let changes = changes.map(|time| (time, Wake::Members));
-        machine.into_iter().chain(info).chain(changes).min()
+        let routed = self.routing.deadline().map(|time| (time, Wake::Request));
+        machine.into_iter().chain(info).chain(changes).chain(routed).min()
     }
 
     pub(super) fn handle_deadline(&mut self, context: &mut Context<'_>) {
@@ -230,9 +235,13 @@ impl Group {
         let mark = disk.store;
         let store_damaged = disk.damage.iter().any(|damaged| matches!(damaged, Damaged::Store(_)));
         match &mut self.machine {
-            StateMachine::Plain(_) | StateMachine::Consumer(_) => {
-                self.raft.open(context, disk, None)
+            // Its state machine failed to start.
+            StateMachine::Plain(_) if self.raft.stands_aside() => {}
+            StateMachine::Plain(plain) => {
+                let mark = StoreMark { applied: plain.recovered, ..StoreMark::default() };
+                self.raft.open(context, disk, Some(mark));
             }
+            StateMachine::Consumer(_) => self.raft.open(context, disk, None),
             StateMachine::Stream(stream) => {
                 // The member must not lead until the store has been read.
                 self.raft.set_may_lead(false);
@@ -263,6 +272,10 @@ impl Group {
     ) -> Effect {
         if self.raft.is_forwarded(subject) {
             self.take_forwarded(context, from, payload);
+            return Effect::Any;
+        }
+        if self.raft.is_call(subject, payload) {
+            self.handle_call(context, from, reply, payload);
             return Effect::Any;
         }
         if let Some(sender) = self.settings.as_ref().and_then(|settings| settings.sender(subject)) {
@@ -348,12 +361,6 @@ impl Group {
         id: RequestId,
         request: Request,
     ) {
-        if let Request::RemovePeer { peer } = request
-            && self.raft.is_self_managed()
-            && let Err(error) = check_server_removal(self, peer, context.now, context.timers)
-        {
-            return context.out.answer(id, error_answer(error));
-        }
         match (&mut self.machine, request) {
             (_, Request::StepDown { to }) => {
                 let kind = ResponseType::StreamLeaderStepDown;
@@ -363,14 +370,9 @@ impl Group {
                 };
                 context.out.answer(id, Answer::Json(answer.to_bytes()));
             }
-            (machine, Request::AddPeer { peer }) => {
-                if let (StateMachine::Stream(stream), None) = (machine, self.raft.joining()) {
-                    stream.forget_of(context, peer);
-                }
-                self.changes.begin(context, &mut self.raft, id, Change::Add(peer));
-            }
+            (_, Request::AddPeer { peer }) => self.change_members(context, id, Change::Add(peer)),
             (_, Request::RemovePeer { peer }) => {
-                self.changes.begin(context, &mut self.raft, id, Change::Remove(peer));
+                self.change_members(context, id, Change::Remove(peer))
             }
             (_, Request::Campaign) => {
                 let answer = match self.raft.campaign_now(context) {
@@ -399,10 +401,8 @@ impl Group {
                 StateMachine::Plain(plain),
                 Request::Publish { payload, .. } | Request::Propose { entry: payload },
             ) => {
-                let encode = |buffer: &mut Vec<u8>| buffer.extend_from_slice(&payload);
-                match self.raft.propose(context, EntryKind::Normal, payload.len(), encode) {
-                    Ok(()) => plain.proposed(id),
-                    Err(error) => context.out.answer(id, error_answer(refusal(error))),
+                if let Err(error) = plain.propose(context, &mut self.raft, id, &payload) {
+                    context.out.answer(id, error_answer(error));
                 }
             }
             (_, Request::Info) => {
@@ -414,6 +414,16 @@ impl Group {
                 let answer = taken.map_or_else(error_answer, |()| done());
                 context.out.answer(id, answer);
             }
+            (StateMachine::Plain(plain), Request::Snapshot) => {
+                plain.request_snapshot(&self.raft);
+                self.snapshot_requests.push(id);
+            }
+            (StateMachine::Plain(_), Request::Learn) if self.wanted.is_none() => {
+                self.routing.announce_at = Some(context.now);
+                context.out.answer(id, done());
+            }
+            (_, Request::Learn) => context.out.answer(id, error_answer(ApiError::BAD_REQUEST)),
+            (_, Request::Routed(request)) => self.route(context, id, request),
             (StateMachine::Meta(_), Request::Snapshot) => {
                 self.snapshot_meta(context);
                 self.snapshot_requests.push(id);
@@ -435,6 +445,9 @@ impl Group {
     /// Exchanges the results of a step between Raft and the state machine, until neither has more.
     pub(super) fn settle(&mut self, context: &mut Context<'_>) {
         self.raft.settle(context);
+        if let StateMachine::Plain(plain) = &mut self.machine {
+            plain.check_recovered(context, &mut self.raft);
+        }
         loop {
             self.install(context);
             self.apply(context);
@@ -458,6 +471,7 @@ impl Group {
             self.take_notices(context);
         }
         self.settle_queries(context);
+        self.settle_routed(context);
         self.evacuate(context);
         self.propose_consumer_remaps(context);
         self.replace_snapshot(context);
@@ -474,7 +488,10 @@ impl Group {
         self.replace_assignments(context);
         let Some(installed) = self.raft.take_installed(context) else { return };
         match &mut self.machine {
-            StateMachine::Plain(plain) => plain.install(self.id, installed, context.out),
+            StateMachine::Plain(plain) => {
+                self.routing.snapshot_installed(context);
+                plain.install(self.id, installed, context.out);
+            }
             StateMachine::Stream(stream) => {
                 let position = installed.position;
                 let (index, term) = (position.index, position.term);
@@ -500,10 +517,16 @@ impl Group {
 
     fn apply(&mut self, context: &mut Context<'_>) {
         loop {
-            if matches!(&self.machine, StateMachine::Stream(stream) if stream.paused(context)) {
+            let is_full = match &mut self.machine {
+                StateMachine::Stream(stream) => stream.paused(context),
+                StateMachine::Plain(plain) => !plain.processed(self.raft.processed()),
+                StateMachine::Consumer(_) | StateMachine::Meta(_) => false,
+            };
+            if is_full {
                 return;
             }
             let Some(committed) = self.raft.next_committed(context) else { return };
+            self.routing.committed(context, self.raft.call_inbox(), &committed);
             match &mut self.machine {
                 StateMachine::Plain(plain) => {
                     let own = self.leading == Some(committed.entry.term);
@@ -602,6 +625,7 @@ impl Group {
             StateMachine::Meta(_) => self.meta_leadership_changed(context, false),
         }
         self.close_queries(context);
+        self.routing.expire(context, NEVER);
         for id in self.snapshot_requests.drain(..) {
             context.out.answer(id, not_available());
         }
@@ -611,8 +635,18 @@ impl Group {
     }
 
     fn answer_snapshots(&mut self, context: &mut Context<'_>) {
-        let writes = match &self.machine {
-            StateMachine::Plain(_) => return,
+        let writes = match &mut self.machine {
+            StateMachine::Plain(plain) => match plain.settle_snapshot(context, self.id, &self.raft)
+            {
+                None => return,
+                Some(true) => false,
+                Some(false) => {
+                    let description = "the state machine did not complete a snapshot".into();
+                    let error = ApiError { description, ..ApiError::CLUSTER_NOT_AVAIL };
+                    let fail = |id| context.out.answer(id, error_answer(error.clone()));
+                    return self.snapshot_requests.drain(..).for_each(fail);
+                }
+            },
             StateMachine::Stream(stream) => stream.snapshotting() || self.raft.snapshotting(),
             StateMachine::Consumer(_) | StateMachine::Meta(_) => self.raft.snapshotting(),
         };

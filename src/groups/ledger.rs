@@ -10,9 +10,8 @@ use crate::ids::{GroupId, Index, LoadId, StoreId, WriteId};
 use crate::raft::{Awaited, AwaitedCommand, Health};
 use crate::time::Time;
 
-/// Maximum entries for the records that one state machine has not processed. Nothing else limits
-/// their number, because a group never waits for its state machine. Beyond this, the last entry
-/// stands for all newer records.
+/// Maximum entries for the records that one state machine has not processed. Nothing else need limit
+/// their number. Beyond this, the last entry stands for all newer records.
 const MAX_APPLIES: usize = 64;
 
 /// The awaited commands of all groups.
@@ -93,6 +92,8 @@ impl Ledger {
             // The driver still completes the group's loads, as it does all earlier commands.
             Command::CloseGroup(group) => {
                 self.opening.remove(&group);
+                self.applies.remove(&group);
+                self.parts.remove(&group);
                 self.forget_writes(group);
             }
             _ => {}
@@ -142,7 +143,10 @@ impl Ledger {
                 }
             }
             // The state machine drops the commands that it has not applied.
-            Event::Machine { group, says: StateMachineEvent::NeedsSnapshot } => {
+            Event::Machine {
+                group,
+                says: StateMachineEvent::NeedsSnapshot | StateMachineEvent::Failed(_),
+            } => {
                 self.applies.remove(&group);
                 self.parts.remove(&group);
             }

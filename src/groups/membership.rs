@@ -61,6 +61,14 @@ impl Changes {
         }
     }
 
+    /// Records a request for a change that is in progress.
+    pub(super) fn join(&mut self, context: &mut Context<'_>, request: RequestId, change: Change) {
+        if self.waiting.len() >= context.limits.changes_waiting {
+            return answer(context, request, change, Err(ApiError::INSUFFICIENT_RESOURCES));
+        }
+        self.waiting.push(Waiting { request, change, until: None });
+    }
+
     /// Responds to the requests whose change is committed, has failed or has timed out.
     pub(super) fn settle(&mut self, context: &mut Context<'_>, raft: &Raft) {
         self.waiting.retain(|waiting| {
@@ -90,6 +98,29 @@ impl Changes {
     /// The time at which the next forwarded request times out.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.waiting.iter().filter_map(|waiting| waiting.until).min()
+    }
+}
+
+impl Group {
+    /// Begins a change of members that a client requested.
+    pub(super) fn change_members(
+        &mut self,
+        context: &mut Context<'_>,
+        id: RequestId,
+        change: Change,
+    ) {
+        if let Change::Remove(peer) = change
+            && self.raft.is_self_managed()
+            && let Err(error) = check_server_removal(self, peer, context.now, context.timers)
+        {
+            return context.out.answer(id, super::error_answer(error));
+        }
+        if let (Change::Add(peer), None) = (change, self.raft.joining())
+            && let Some(stream) = self.stream_mut()
+        {
+            stream.forget_of(context, peer);
+        }
+        self.changes.begin(context, &mut self.raft, id, change);
     }
 }
 

@@ -42,6 +42,12 @@ pub(crate) struct ApiChange {
 }
 
 impl ApiChange {
+    /// A change that did not arrive on an API subject.
+    pub(super) fn own(id: RequestId, request: ApiRequest, client: ClientInfo) -> Self {
+        let (subject, reply) = (Bytes::new(), String::new());
+        Self { id, request, client: Some(client), subject, reply, bound: false }
+    }
+
     /// The stream and the name of the consumer to be created or updated.
     fn consumer(&self) -> Option<(StreamKey, &str)> {
         let ApiRequest::CreateConsumer { stream, config, .. } = &self.request else { return None };
@@ -71,6 +77,10 @@ impl Groups {
     pub(crate) fn propose_change(&mut self, change: ApiChange) {
         let Some(meta) = self.meta else { return };
         let (id, kind) = (change.id, change.request.response_type());
+        if let Err(error) = self.check_apart_from_machines(&change.request, change.client.as_ref())
+        {
+            return self.out.answer(id, Answer::Json(api::refusal(kind, error)));
+        }
         let leader = self.leader_of_consumer(&change);
         self.with(meta, |group, cx| {
             if let Err(error) = group.decide(cx, change, leader) {
@@ -260,7 +270,7 @@ impl Group {
         self.raft.propose(context, EntryKind::Normal, entry.len(), encode).map_err(not_proposed)
     }
 
-    fn decide(
+    pub(super) fn decide(
         &mut self,
         context: &mut Context<'_>,
         change: ApiChange,

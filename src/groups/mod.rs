@@ -7,7 +7,8 @@
 // `stream`, `consumer` or `meta`. `events` finds the groups that an event concerns, and `step` runs
 // them. `assigned` opens and closes the groups that the meta group assigns here, and `replica_gc`
 // erases removed replicas. `resizing`, `scale_up` and `membership` change members. `api` responds
-// to clients and `info_requests` to other servers.
+// to clients and `info_requests` to other servers. `routing` passes requests to leaders, and
+// `machines` has the plain groups that are created at run time.
 pub(crate) mod api;
 mod assigned;
 pub(crate) mod consumer;
@@ -23,6 +24,7 @@ pub(crate) mod invariants;
 pub(crate) mod journal;
 mod ledger;
 mod linearizable;
+pub(crate) mod machines;
 mod member_settings;
 pub(crate) mod membership;
 mod meta;
@@ -30,6 +32,7 @@ mod outcomes;
 mod plain;
 mod replica_gc;
 mod resizing;
+mod routing;
 mod scale_up;
 mod server_report;
 pub(crate) mod slots;

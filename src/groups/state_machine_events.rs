@@ -4,6 +4,8 @@
 //! Streams, consumers and the meta group have their state machines in the core, so these events do
 //! not apply to them.
 
+use alloc::format;
+
 use bytes::Bytes;
 
 use super::group::{Group, StateMachine};
@@ -19,20 +21,31 @@ impl Group {
         context: &mut Context<'_>,
         event: StateMachineEvent,
     ) {
-        if !matches!(self.machine, StateMachine::Plain(_)) {
+        let StateMachine::Plain(plain) = &mut self.machine else {
             if matches!(event, StateMachineEvent::Checkpoint(_)) {
                 self.refuse_snapshot(context, SnapshotRefusal::OfAStream);
             }
             return;
-        }
+        };
         match event {
+            StateMachineEvent::Started { applied, window } => {
+                plain.window = Some(window.get());
+                if self.raft.is_opening() {
+                    plain.recovered = applied;
+                }
+            }
+            StateMachineEvent::Failed(why) => {
+                self.raft.stop(context, format!("the state machine failed: {why}"));
+            }
             StateMachineEvent::Processed { through, applied } => {
                 self.raft.machine_processed(through, applied);
             }
             StateMachineEvent::Paused => self.raft.pause_applies(context),
             StateMachineEvent::Resumed => self.raft.resume_applies(context),
             StateMachineEvent::NeedsSnapshot => {
-                self.raft.replay_snapshot(context);
+                if self.raft.replay_snapshot(context) {
+                    plain.processed(Index::MAX);
+                }
             }
             StateMachineEvent::Checkpoint(step) => self.raft.checkpoint(context, step),
             StateMachineEvent::TookPart { index, through } => {

@@ -9,14 +9,54 @@ use alloc::collections::BTreeMap;
 use bytes::Bytes;
 use serde::Deserialize;
 
-use crate::command::{Answer, Command, Outcome, RequestError, Success};
-use crate::event::Request;
-use crate::ids::{GroupId, RequestId, Sequence};
-use crate::wire::ApiError;
+use crate::command::{Answer, Command, Destination, Outcome, RequestError, Success};
+use crate::event::{Call, Request, Routed};
+use crate::ids::{GroupId, PeerId, RequestId, Sequence};
+use crate::subject::Subject;
+use crate::wire::{ApiError, PublishAckResponse};
 
 /// The pending requests of [`Event::Submit`](crate::event::Event::Submit).
 #[derive(Debug, Default)]
-pub(crate) struct Submitted(BTreeMap<RequestId, (GroupId, Effect)>);
+pub(crate) struct Submitted {
+    pending: BTreeMap<RequestId, (GroupId, Effect)>,
+    /// The pending requests that came from another replica.
+    remote: BTreeMap<RequestId, Caller>,
+    /// The number of ids drawn for such requests.
+    drawn: u64,
+}
+
+/// Requests from other replicas have ids from here on, far from those that drivers count up to.
+const FIRST_REMOTE_REQUEST: u64 = 7 << 60;
+
+/// A replica that waits for the response to a routed request.
+#[derive(Debug)]
+pub(crate) struct Caller {
+    pub(crate) peer: PeerId,
+    pub(crate) inbox: Subject,
+    pub(crate) serial: u64,
+}
+
+impl Caller {
+    /// The message with an outcome. The caller derives the same outcome from its JSON.
+    pub(crate) fn respond(self, outcome: Outcome) -> Command {
+        let json =
+            |error| PublishAckResponse { error: Some(error), ..Default::default() }.to_bytes();
+        let json = match outcome {
+            Ok(Success::Done(json)) => json,
+            Err(RequestError::NotLeader { .. }) => json(ApiError::CLUSTER_NOT_LEADER),
+            Err(RequestError::Refused(error)) => json(error),
+            _ => json(ApiError::CLUSTER_NOT_AVAIL),
+        };
+        let payload = Call::Response { serial: self.serial, json }.to_bytes();
+        let to = Destination::Peers([self.peer].into());
+        Command::Send { to, subject: self.inbox, reply: None, payload }
+    }
+}
+
+/// Whether a leader's response shows that it did not take the request.
+pub(crate) fn is_not_leader(json: &Bytes) -> bool {
+    matches!(typed(Effect::Change, Answer::Json(json.clone())), Err(RequestError::NotLeader { .. }))
+}
 
 /// The effect that a request can have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,22 +87,40 @@ impl Submitted {
             Request::Read { .. }
             | Request::ReadLast { .. }
             | Request::Linearizable(_)
+            | Request::Routed(Routed::Barrier)
             | Request::Info => Effect::None,
             Request::Publish { .. } | Request::Source { .. } => Effect::Message,
             _ => Effect::Change,
         };
-        self.0.insert(id, (group, effect));
+        self.pending.insert(id, (group, effect));
+    }
+
+    /// An id for a request from another replica.
+    pub(crate) fn unused_id(&mut self) -> RequestId {
+        loop {
+            self.drawn += 1;
+            let id = RequestId::new(FIRST_REMOTE_REQUEST + self.drawn);
+            if !self.contains(id) {
+                return id;
+            }
+        }
+    }
+
+    /// Records a change that another replica requested, to which the response then goes.
+    pub(crate) fn insert_remote(&mut self, id: RequestId, group: GroupId, caller: Caller) {
+        self.pending.insert(id, (group, Effect::Change));
+        self.remote.insert(id, caller);
     }
 
     /// Whether a request with this id is pending.
     pub(crate) fn contains(&self, id: RequestId) -> bool {
-        self.0.contains_key(&id)
+        self.pending.contains_key(&id)
     }
 
     /// Notes that the request's change is in the log, so that an error response leaves its outcome
     /// unknown.
     pub(crate) fn may_take_effect(&mut self, id: RequestId) {
-        if let Some((_, effect)) = self.0.get_mut(&id) {
+        if let Some((_, effect)) = self.pending.get_mut(&id) {
             *effect = Effect::Logged;
         }
     }
@@ -70,15 +128,19 @@ impl Submitted {
     /// Completes a request with a success that its JSON response does not describe in full. Returns
     /// `None` if the driver wants that response instead.
     pub(crate) fn succeed(&mut self, id: RequestId, success: Success) -> Option<Command> {
-        let (group, _) = self.0.remove(&id)?;
+        let (group, _) = self.pending.remove(&id)?;
         Some(Command::Outcome { id, group, outcome: Ok(success) })
     }
 
     /// Completes a request with the command that its driver expects.
     pub(crate) fn complete(&mut self, id: RequestId, answer: Answer) -> Command {
-        match self.0.remove(&id) {
-            Some((group, effect)) => Command::Outcome { id, group, outcome: typed(effect, answer) },
-            None => Command::Answer { id, answer },
+        let Some((group, effect)) = self.pending.remove(&id) else {
+            return Command::Answer { id, answer };
+        };
+        let outcome = typed(effect, answer);
+        match self.remote.remove(&id) {
+            Some(caller) => caller.respond(outcome),
+            None => Command::Outcome { id, group, outcome },
         }
     }
 }

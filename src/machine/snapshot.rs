@@ -5,7 +5,7 @@ use core::ops::Range;
 
 use bytes::Bytes;
 
-use super::SnapshotParts;
+use super::{ExportedParts, MachineError};
 use crate::command::CheckpointUpdate;
 use crate::event::CheckpointStep;
 use crate::ids::{CheckpointId, Index};
@@ -28,7 +28,7 @@ struct Task {
     valid: Range<Index>,
     /// The checkpoint and its index, once the node has begun it.
     begun: Option<(CheckpointId, Index)>,
-    parts: SnapshotParts,
+    parts: ExportedParts,
     /// The unsent rest of the current part.
     rest: Bytes,
     sent: u64,
@@ -52,7 +52,7 @@ impl SnapshotWriter {
     }
 
     /// Keeps the state at `applied` until the node begins or refuses the checkpoint.
-    pub(super) fn begin(&mut self, applied: Index, parts: SnapshotParts) {
+    pub(super) fn begin(&mut self, applied: Index, parts: ExportedParts) {
         let (valid, rest) = (applied..Index::MAX, Bytes::new());
         self.task = Some(Task { valid, begun: None, parts, rest, sent: 0, written: 0 });
     }
@@ -79,21 +79,29 @@ impl SnapshotWriter {
         }
     }
 
+    /// Drops the snapshot in progress.
+    pub(super) fn cancel(&mut self) {
+        self.task = None;
+    }
+
     /// Returns the next step; `None` while waiting for the node or its disk.
-    pub(super) fn next_step(&mut self) -> Option<CheckpointStep> {
+    pub(super) fn next_step(&mut self) -> Option<Result<CheckpointStep, MachineError>> {
         let task = self.task.as_mut()?;
         let (id, index) = task.begun?;
-        // Only a driver that reorders the adapter's events gets a checkpoint at another index.
+        // The state may be ahead of a log that is being recovered.
         if !task.valid.contains(&index) {
             self.task = None;
-            return Some(CheckpointStep::Abandon(id));
+            return Some(Ok(CheckpointStep::Abandon(id)));
         }
         while task.rest.is_empty() {
             let Some(part) = task.parts.next() else {
                 self.task = None;
-                return Some(CheckpointStep::Finish(id));
+                return Some(Ok(CheckpointStep::Finish(id)));
             };
-            task.rest = part;
+            match part {
+                Ok(part) => task.rest = part,
+                Err(error) => return Some(Err(error)),
+            }
         }
         // The node reports no progress until it has a full chunk, and one more byte for the first.
         let window =
@@ -101,6 +109,6 @@ impl SnapshotWriter {
         let room = window.saturating_sub(task.sent.saturating_sub(task.written));
         let part = task.rest.split_to(room.min(task.rest.len() as u64) as usize);
         task.sent += part.len() as u64;
-        (!part.is_empty()).then_some(CheckpointStep::Write { id, part })
+        (!part.is_empty()).then_some(Ok(CheckpointStep::Write { id, part }))
     }
 }

@@ -10,6 +10,7 @@ use crate::consumer::Consumer;
 use crate::groups::group::Group;
 use crate::ids::{GroupId, GroupName, Index};
 use crate::internal::client_link::ClientCounters;
+use crate::machine::{ACCOUNT, PlacedGroup};
 use crate::options::Options;
 use crate::raft;
 use crate::raft::Health;
@@ -107,6 +108,24 @@ impl Node {
         let assigned = &self.groups.assigned;
         let consumer = || assigned.consumer_of(group).map(|(key, name)| (key, Some(name)));
         assigned.stream_of(group).map(|key| (key, None)).or_else(consumer)
+    }
+
+    /// The plain groups that the meta group has placed, by kind and name, as far as this node has
+    /// applied its log.
+    pub fn placed_groups(&self) -> impl Iterator<Item = PlacedGroup> {
+        self.groups.placed_groups()
+    }
+
+    /// Looks up a plain group that the meta group has placed.
+    pub fn placed_group(&self, kind: &str, name: &str) -> Option<PlacedGroup> {
+        self.groups.placed_group(kind, name)
+    }
+
+    /// The kind and name of a plain group that the meta group placed on this server. A driver calls it
+    /// for each [`Command::OpenGroup`](crate::Command::OpenGroup), to create the state machine.
+    pub fn placed_as(&self, group: GroupId) -> Option<(&str, &str)> {
+        let key = self.groups.assigned.stream_of(group).filter(|key| key.account == ACCOUNT)?;
+        Some(key.name.split_once('/').unwrap_or(("", &key.name)))
     }
 
     /// Bytes of messages from NATS clients that the node has taken and not yet answered, including

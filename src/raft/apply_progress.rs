@@ -82,7 +82,7 @@ impl Raft {
     }
 
     /// The last record that the state machine has processed.
-    pub(super) fn processed(&self) -> Index {
+    pub(crate) fn processed(&self) -> Index {
         self.effective_index(self.apply_progress.processed)
     }
 

@@ -10,11 +10,14 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::{Change, Context, DropReason, ProposeError, Raft, State, send_to};
+use super::{Change, Context, DropReason, Position, ProposeError, Raft, State};
+use super::{check_identity, send_to};
+use crate::command::Report;
+use crate::event::Call;
 use crate::ids::PeerId;
 use crate::outbox::Outbox;
-use crate::subject::Subject;
-use crate::wire::{EntryKind, NamedPeer};
+use crate::subject::{self, Subject};
+use crate::wire::{EntryKind, Fault, NamedPeer, WireError};
 
 impl Raft {
     /// Whether a message on this subject is a forwarded proposal.
@@ -63,7 +66,67 @@ impl Raft {
         Ok(())
     }
 
-    fn other_leader(&self) -> Result<PeerId, ProposeError> {
+    /// Sends a call to the leader, if another member is known to lead.
+    pub(crate) fn call_leader(&mut self, context: &mut Context<'_>, call: &Call) {
+        let Ok(leader) = self.other_leader() else { return };
+        let inbox = self.call_inbox.get_or_insert_with(|| {
+            let inbox = subject::raft_reply(context.random);
+            context.out.subscribe(self.group, inbox.clone());
+            inbox
+        });
+        let subject = self.subjects.removals.clone();
+        context.out.push(send_to(leader, subject, Some(inbox.clone()), call.to_bytes()));
+    }
+
+    /// The inbox for responses to this member's calls, if it has made any.
+    pub(crate) const fn call_inbox(&self) -> Option<&Subject> {
+        self.call_inbox.as_ref()
+    }
+
+    /// Whether a message is a call or a response to one.
+    pub(crate) fn is_call(&self, subject: &Subject, payload: &[u8]) -> bool {
+        Call::is_one(payload)
+            && (*subject == self.subjects.removals || self.call_inbox.as_ref() == Some(subject))
+    }
+
+    /// Handles a call that concerns only Raft. Returns a routed request, or the response to one.
+    pub(crate) fn handle_call(
+        &mut self,
+        context: &mut Context<'_>,
+        sender: Option<PeerId>,
+        reply: Option<&Subject>,
+        payload: &[u8],
+    ) -> Option<Call> {
+        let mut handle = || -> Result<_, DropReason> {
+            let fault = Fault::Text("a call of this version");
+            let malformed = WireError { format: "call", field: "body", offset: 0, fault };
+            match (Call::decode(payload).ok_or(malformed)?, reply) {
+                (Call::Read { from, serial }, Some(inbox)) => {
+                    let peer = self.check_follower(sender, from)?;
+                    self.handle_question(context, peer, inbox.clone(), serial);
+                }
+                (Call::Committed { serial, index, term }, _) => {
+                    self.handle_committed(serial, Position { index, term });
+                }
+                (Call::Learn { from }, _) => {
+                    self.handle_learner(context, check_identity(sender, Some(from))?)?;
+                }
+                (call @ Call::Request { from, .. }, _) => {
+                    return self.check_follower(sender, from).map(|_| Some(call));
+                }
+                (call, _) => return Ok(Some(call)),
+            }
+            Ok(None)
+        };
+        handle().unwrap_or_else(|reason| {
+            let why = format!("a call: {reason}");
+            context.out.report(self.group, Report::Refused { from: sender, why });
+            None
+        })
+    }
+
+    /// The leader, if it is known and is another member.
+    pub(crate) fn other_leader(&self) -> Result<PeerId, ProposeError> {
         self.leader().filter(|leader| *leader != self.me).ok_or(ProposeError::NotLeader)
     }
 

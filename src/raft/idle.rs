@@ -28,7 +28,9 @@ impl Raft {
             State::Leader(leader) if leader.joining.is_none() && leader.leaving.is_none() => {
                 (leader.peers.get(&from?)?.idle_since(last)?, &self.subjects.append_replies)
             }
-            State::Follower(follower) if follower.leader == from && self.is_intact() => {
+            State::Follower(follower)
+                if follower.leader == from && self.is_intact() && self.questions.is_idle() =>
+            {
                 (follower.idle_since(last)?, &self.subjects.append_entries)
             }
             _ => return None,

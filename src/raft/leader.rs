@@ -18,6 +18,7 @@ use super::invariants::holds;
 use super::log::Log;
 use super::membership::{Joining, Leaving};
 use super::quorum::Members;
+use super::replica_reads::Question;
 use super::{Context, DropReason, PeerStatus, Position, Raft, State};
 use crate::canary::inject_bug;
 use crate::command::{Command, Destination, Report, Role};
@@ -62,8 +63,12 @@ pub(super) struct Leader {
     pub(super) leaving: Option<Leaving>,
     /// The newest log end reported by a non-member that asked whether its replica is still needed.
     pub(super) removed_replica_end: Position,
-    /// The recipients of append entries: the other members, `joining` and `leaving`.
-    recipients: Arc<[PeerId]>,
+    /// The time of each learner's last announcement.
+    pub(super) learners: BTreeMap<PeerId, Time>,
+    /// Each replica's unanswered request for the commit index.
+    pub(super) questions: BTreeMap<PeerId, Question>,
+    /// The recipients of append entries: the other members, `joining`, `leaving` and `learners`.
+    pub(super) recipients: Arc<[PeerId]>,
 }
 
 /// Maximum bytes that an append entry with a single entry adds to that entry's data.
@@ -248,6 +253,8 @@ impl Raft {
             join_blocked: false,
             leaving: None,
             removed_replica_end: Position::default(),
+            learners: BTreeMap::new(),
+            questions: BTreeMap::new(),
             recipients: self.others.clone(),
         });
         self.rounds.reset();
@@ -297,6 +304,28 @@ impl Raft {
         Ok(())
     }
 
+    /// Like [`propose`](Self::propose), for a normal entry that follows a label in the same record.
+    pub(crate) fn propose_labelled(
+        &mut self,
+        context: &Context<'_>,
+        (kind, label): (EntryKind, &[u8]),
+        entry: &[u8],
+    ) -> Result<(), ProposeError> {
+        let limits = context.limits;
+        let length = AppendEntryBuilder::entry_len(label.len()) + entry.len();
+        if length as u64 > limits.peer_message.get().saturating_sub(APPEND_ENTRY_OVERHEAD) {
+            return Err(ProposeError::TooLarge);
+        }
+        self.check_room(context, length as u64)?;
+        let State::Leader(leader) = &mut self.state else { return Err(ProposeError::NotLeader) };
+        leader.waiting_bytes += length as u64;
+        let max = (limits.append_entry_bytes.get(), limits.append_entry_entries.saturating_sub(1));
+        let builder = leader.open(length, false, max);
+        let taken = builder.push(kind, label) && builder.push(EntryKind::Normal, entry);
+        assert!(taken, "the open append entry can hold two more entries");
+        Ok(())
+    }
+
     /// Checks that consecutive entries of `bytes` in total can be proposed now. Any size is
     /// accepted while the queue is empty; otherwise a batch larger than the limit could never be
     /// proposed.
@@ -323,7 +352,9 @@ impl Raft {
 
     /// Whether [`flush`](Self::flush) would send anything now.
     pub fn has_to_flush(&self, limits: &Limits) -> bool {
-        let State::Leader(leader) = &self.state else { return false };
+        let State::Leader(leader) = &self.state else {
+            return self.questions.is_due() && !self.stands_aside();
+        };
         if self.rounds.wanted() {
             return true;
         }
@@ -345,7 +376,7 @@ impl Raft {
             && self.disk_has_capacity(context.limits)
             && self.send_waiting(context)
         {}
-        let State::Leader(leader) = &self.state else { return };
+        let State::Leader(leader) = &self.state else { return self.send_question(context) };
         if self.rounds.wanted() {
             self.send_heartbeat(context);
         } else if leader.announced < self.commit && leader.waiting.is_empty() {
@@ -449,6 +480,7 @@ impl Raft {
             return;
         }
         self.expire_non_members(context.now, lost);
+        self.expire_learners(context);
         let last = self.log.last().index;
         let State::Leader(leader) = &mut self.state else { return };
         leader.beats = [last, leader.beats[0]];
@@ -702,7 +734,10 @@ impl Raft {
         let joining = leader.joining.map(|joining| joining.peer);
         let leaving = leader.leaving.map(|leaving| leaving.peer);
         let non_members = joining.into_iter().chain(leaving);
-        leader.recipients = self.others.iter().copied().chain(non_members).collect();
+        let others = self.others.iter().copied().chain(non_members);
+        let is_new = |peer: &PeerId| !others.clone().any(|other| other == *peer);
+        let learners = leader.learners.keys().copied().filter(is_new);
+        leader.recipients = others.clone().chain(learners).collect();
     }
 
     fn is_leaving(&self, peer: PeerId) -> bool {
@@ -710,7 +745,7 @@ impl Raft {
         leader.leaving.is_some_and(|leaving| leaving.peer == peer)
     }
 
-    /// Checks that a response comes from a member, or from a peer that is joining or leaving.
+    /// Checks that a response comes from a member, a learner, or a peer that joins or leaves.
     pub(super) fn check_follower(
         &self,
         from: Option<PeerId>,

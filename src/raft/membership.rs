@@ -553,6 +553,8 @@ impl Raft {
         }
         let pending = self.membership.pending(self.commit).is_some();
         self.report_members(context, pending);
+        self.review_questions(context);
+        self.answer_questions(context);
         // The leader may have learned of its removal before it was elected.
         if !pending && matches!(self.state, State::Leader(_)) && !self.members().contains(&self.me)
         {

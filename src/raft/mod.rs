@@ -7,7 +7,8 @@
 //! documents list the differences from nats-server. A *record* is one Raft log entry, stored as one
 //! NRG append entry.
 //!
-//! * Roles: `election`, `first_election`, `term`, `leader`, `follower`, `forward`, `read_index`.
+//! * Roles: `election`, `first_election`, `term`, `leader`, `follower`, `forward`, `learners`.
+//! * Reads: `read_index`, `replica_reads`.
 //! * Replication: `log`, `catchup`, `snapshot`, `apply_progress`, `deferred_sends`.
 //! * Members: `membership`, `quorum`, `removed_replicas`.
 //! * Startup and failures: `startup`, `recovery`, `log_repair`, `sole_recovery`, `corruption`,
@@ -31,6 +32,7 @@ mod idle;
 mod injected;
 pub(crate) mod invariants;
 mod leader;
+mod learners;
 mod log;
 mod log_repair;
 mod membership;
@@ -38,6 +40,7 @@ mod quorum;
 mod read_index;
 mod recovery;
 mod removed_replicas;
+mod replica_reads;
 mod room;
 mod snapshot;
 mod sole_recovery;
@@ -142,6 +145,10 @@ pub struct Raft {
     deferred_sends: DeferredSends,
     /// The rounds that confirm linearizable reads.
     rounds: Rounds,
+    /// A follower's requests for the commit index, for linearizable reads.
+    questions: replica_reads::Questions,
+    /// The inbox for a leader's responses to calls, from the first call on.
+    call_inbox: Option<Subject>,
     /// Whether the state machine is complete enough for this member to lead.
     may_lead: bool,
     /// Whether this member follows, acknowledges and votes, but never campaigns.
@@ -264,6 +271,8 @@ impl Raft {
             loads: BTreeMap::new(),
             deferred_sends: DeferredSends::default(),
             rounds: Rounds::default(),
+            questions: replica_reads::Questions::default(),
+            call_inbox: None,
             may_lead: true,
             observer: false,
             preferred: false,
@@ -447,6 +456,11 @@ impl Raft {
     /// The index of the last record in the log.
     pub fn last_index(&self) -> Index {
         self.log.last().index
+    }
+
+    /// The last record that was compacted.
+    pub(crate) fn compacted(&self) -> Index {
+        self.log.base().index
     }
 
     /// The current leader, if known.

@@ -27,12 +27,12 @@ pub(super) struct Rounds {
 /// The conditions under which a read may be answered.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadIndex {
-    /// The leadership in which the read arrived.
-    term: Term,
-    /// The first round that began after the read arrived.
-    round: u64,
-    /// The commit index when the read arrived.
-    commit: Index,
+    /// The term in which the read arrived.
+    pub(super) term: Term,
+    /// The first round that began after the read arrived, or on a follower the first question.
+    pub(super) round: u64,
+    /// The commit index when the read arrived; `None` on a follower.
+    pub(super) commit: Option<Index>,
 }
 
 impl Rounds {
@@ -68,12 +68,17 @@ impl Raft {
         context: &mut Context<'_>,
     ) -> Result<ReadIndex, ProposeError> {
         let term = self.leadership().ok_or(ProposeError::NotLeader)?;
+        Ok(ReadIndex { term, round: self.want_round(context), commit: Some(self.commit) })
+    }
+
+    /// Makes the next append entry begin a round, and returns its number.
+    pub(super) fn want_round(&mut self, context: &mut Context<'_>) -> u64 {
         if !core::mem::replace(&mut self.rounds.subscribed, true) {
             let all = subject::round_reply(&self.subjects.append_replies, None);
             context.out.subscribe(self.group, all);
         }
         self.rounds.wanted = true;
-        Ok(ReadIndex { term, round: self.rounds.begun + 1, commit: self.commit })
+        self.rounds.begun + 1
     }
 
     /// Whether a quorum has confirmed the read's round, and the state machine has been given every
@@ -82,16 +87,17 @@ impl Raft {
     /// # Errors
     /// [`ProposeError::NotLeader`] if the leadership in which the read arrived has ended.
     pub(crate) fn is_readable(&self, read: ReadIndex) -> Result<bool, ProposeError> {
+        let Some(commit) = read.commit else { return self.is_readable_here(read) };
         if self.leadership() != Some(read.term) {
             return Err(ProposeError::NotLeader);
         }
         let confirmed = self.is_confirmed(read.round);
         inject_bug!(self, ReadWithoutQuorum, confirmed = true);
-        Ok(confirmed && self.dispatched >= read.commit)
+        Ok(confirmed && self.dispatched >= commit)
     }
 
     /// Whether a quorum, which may include this member, has acknowledged this round or a later one.
-    fn is_confirmed(&self, round: u64) -> bool {
+    pub(super) fn is_confirmed(&self, round: u64) -> bool {
         let State::Leader(leader) = &self.state else { return false };
         let confirming = self.members().iter().filter(|peer| {
             *peer == self.me || leader.peers.get(peer).is_some_and(|peer| peer.round >= round)

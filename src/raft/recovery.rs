@@ -146,7 +146,7 @@ pub(super) enum LostState {
 
 impl Raft {
     /// Whether this member may vote, campaign and acknowledge.
-    pub(super) const fn is_intact(&self) -> bool {
+    pub(crate) const fn is_intact(&self) -> bool {
         matches!(self.recovery, RecoveryState::Intact) && self.tail.is_none()
     }
 

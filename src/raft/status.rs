@@ -83,6 +83,8 @@ pub struct Status {
     pub joining: Option<PeerId>,
     /// Whether this member is an observer, which never campaigns.
     pub observer: bool,
+    /// The learners that a leader sends to. Empty on other members.
+    pub learners: Vec<PeerId>,
 }
 
 /// Another member, as a leader sees it.
@@ -152,6 +154,7 @@ impl Raft {
             change: self.membership.pending(self.commit),
             joining: self.joining(),
             observer: self.observer,
+            learners: self.learners(),
         }
     }
 }

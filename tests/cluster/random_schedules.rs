@@ -121,6 +121,7 @@ fn groups_that_come_and_go_keep_every_rule() {
             "streams created",
             "streams changed",
             "streams removed",
+            "plain groups assigned",
             "consumers created or changed",
             "members added",
             "members removed",

@@ -10,7 +10,9 @@ use jetwake::event::Request;
 use jetwake::ids::Index;
 use jetwake::machine::{RestoreError, StateMachine};
 use jetwake::wire::{AckPolicy, ApiError, ConsumerConfig, StreamConfig};
-use jetwake_driver::embed::{Builder, ConsumerHandle, GroupHandle, HandleError, MachineHandle};
+use jetwake_driver::embed::{
+    Builder, ConsumerHandle, GroupHandle, HandleError, JetStreamHandle, MachineHandle,
+};
 use jetwake_driver::server::Server;
 use jetwake_driver::settings::{JetStream, RawSettings, ServerConfig, Settings};
 use tokio::task::JoinHandle;
@@ -21,9 +23,9 @@ use crate::support::{
 
 /// The concatenation of all entries.
 #[derive(Default)]
-struct Tape {
-    bytes: Vec<u8>,
-    restored: bool,
+pub(crate) struct Tape {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) restored: bool,
 }
 
 impl StateMachine for Tape {
@@ -44,7 +46,13 @@ impl StateMachine for Tape {
     }
 }
 
-fn raw(dir: &Path, ports: &Ports, number: usize, servers: usize, more: &str) -> RawSettings {
+pub(crate) fn raw(
+    dir: &Path,
+    ports: &Ports,
+    number: usize,
+    servers: usize,
+    more: &str,
+) -> RawSettings {
     let address = |n| ports.address(n);
     RawSettings {
         name: Some(format!("n{number}")),
@@ -60,7 +68,7 @@ fn run(server: Server) -> JoinHandle<()> {
     tokio::spawn(async { server.run(std::future::pending()).await.unwrap() })
 }
 
-async fn leader<H: std::ops::Deref<Target = GroupHandle>>(handles: &[H]) -> usize {
+pub(crate) async fn leader<H: std::ops::Deref<Target = GroupHandle>>(handles: &[H]) -> usize {
     eventually("a leader", async || {
         for (place, handle) in handles.iter().enumerate() {
             if handle.watch_leader().await.is_ok_and(|leader| leader.borrow().takes_proposals) {
@@ -95,8 +103,12 @@ async fn a_state_machine_returns_results_and_a_new_member_gets_a_snapshot_in_par
     let mut watched = follower.watch_leader().await.unwrap();
     let name = watched.wait_for(|leader| leader.name.is_some()).await.unwrap().name.clone();
     assert_eq!(name, Some(format!("n{first}")));
-    assert_eq!(follower.propose("x").await, Err(HandleError::NotLeader { leader: name.clone() }));
-    assert_eq!(follower.read(|_| ()).await, Err(HandleError::NotLeader { leader: name.clone() }));
+    assert_eq!(follower.propose("").await, Ok(1_000_000));
+    assert_eq!(follower.read(|tape| tape.bytes.len()).await, Ok(1_000_000));
+    assert_eq!(
+        follower.step_down(None).await,
+        Err(HandleError::NotLeader { leader: name.clone() })
+    );
 
     eventually("the log is compacted", async || {
         let Ok(Success::Done(info)) = tapes[first].request(Request::Info).await else { panic!() };
@@ -258,4 +270,76 @@ fn the_key_value_example_survives_kills() {
     nodes.extend((1..=3).map(start));
     assert_eq!(ask(&mut nodes, "get a").1, "Some(\"2\")");
     assert!(include_str!("../../tokio/examples/kv.rs").lines().count() <= 120);
+}
+
+/// Starts one server with the meta group and the state machine `tape`.
+async fn alone(dir: &Path, ports: &Ports) -> (MachineHandle<Tape>, JetStreamHandle) {
+    let mut config = ServerConfig::from(raw(dir, ports, 0, 1, "").without_streams().unwrap());
+    config.jetstream = Some(JetStream::default());
+    let mut builder = Builder::new(config);
+    let tape = builder.machine("tape", Tape::default()).unwrap();
+    let server = builder.start().await.unwrap();
+    let jetstream = server.jetstream();
+    run(server);
+    leader(std::slice::from_ref(&tape)).await;
+    leader(std::slice::from_ref(&jetstream)).await;
+    (tape, jetstream)
+}
+
+#[tokio::test]
+async fn a_stream_never_reaches_a_state_machine_of_the_same_name() {
+    let (dir, ports) = (tempdir(), Ports::claim());
+    let (tape, jetstream) = alone(dir.path(), &ports).await;
+    let created = jetstream.create_stream(&StreamConfig::new("tape", ["in".into()])).await;
+    assert_contains(created.unwrap_err(), "name already in use");
+    assert_contains(jetstream.stream("tape").publish("in", "x").await.unwrap_err(), "not found");
+    let (client, subject) = (r#"{"acc":"$GROUPS"}"#.into(), "$JS.API.STREAM.CREATE.s".into());
+    let create = Request::Api { client, subject, payload: r#"{"name":"s"}"#.into() };
+    assert_contains(jetstream.request(create).await.unwrap_err(), "is reserved");
+    assert_eq!(tape.read(|tape| tape.bytes.len()).await, Ok(0));
+}
+
+#[tokio::test]
+async fn a_state_machine_takes_a_snapshot_on_request() {
+    let (dir, ports) = (tempdir(), Ports::claim());
+    let (tape, _) = alone(dir.path(), &ports).await;
+    tape.propose("x").await.unwrap();
+    // The second request finds nothing new.
+    for _ in 0..2 {
+        let done = tape.request(Request::Snapshot).await;
+        assert_eq!(done, Ok(Success::Done(r#"{"compacted":2}"#.into())));
+    }
+}
+
+#[tokio::test]
+async fn a_panic_in_a_read_reaches_only_its_caller() {
+    let (dir, ports) = (tempdir(), Ports::claim());
+    let (tape, _) = alone(dir.path(), &ports).await;
+    let (one, two) = (tape.clone(), tape.clone());
+    let read = tokio::spawn(async move { one.read(|tape| tape.bytes[7]).await });
+    assert!(read.await.unwrap_err().is_panic());
+    let local = tokio::spawn(async move { two.read_local(|tape| tape.bytes[7]).await });
+    assert!(local.await.unwrap_err().is_panic());
+    assert_eq!(tape.propose("x").await, Ok(1));
+}
+
+#[test]
+fn the_initial_members_of_a_state_machine_must_be_known_servers() {
+    let (dir, ports) = (tempdir(), Ports::claim());
+    let mut builder = Builder::new(raw(dir.path(), &ports, 0, 2, "").without_streams().unwrap());
+    for (members, why) in [(&[][..], "found no members"), (&["n0", "n7"], "\"n7\" is not among")] {
+        let added = builder.machine_with_members("tape", members.iter().copied(), Tape::default());
+        assert_contains(added.err().expect("it is refused"), why);
+    }
+}
+
+#[test]
+fn a_settings_file_of_an_application_needs_no_stream() {
+    let dir = tempdir();
+    let file = dir.path().join("n1.toml");
+    let text = "name = 'n1'\nlisten = '127.0.0.1:0'\nhttp = '127.0.0.1:0'\ndir = 'data'\n";
+    std::fs::write(&file, format!("{text}insecure_plaintext = true")).unwrap();
+    let config = ServerConfig::read(&file).unwrap();
+    assert_eq!(config.http.as_deref(), Some("127.0.0.1:0"));
+    assert_eq!(config.settings.dir, dir.path().join("data"));
 }

@@ -10,6 +10,8 @@ mod meta;
 mod monitoring;
 mod rig;
 mod safety;
+mod service_examples;
+mod services;
 mod settings;
 #[path = "../support/mod.rs"]
 mod support;

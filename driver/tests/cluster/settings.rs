@@ -113,7 +113,9 @@ fn invalid_options_are_refused_by_name() {
 fn jetstream_and_the_leaf_have_short_and_long_forms() {
     let read = |text: &str| {
         let (dir, path) = write(&format!("{SERVER}{text}"));
-        ServerConfig::read(&path).map(|config| (dir, config)).map_err(|error| error.to_string())
+        ServerConfig::load(Some(&path), Default::default(), &[])
+            .map(|config| (dir, config))
+            .map_err(|error| error.to_string())
     };
     let (_, short) = read("jetstream = true\nnats_leaf = 'nats://a'").expect("no stream is needed");
     assert_eq!(short.jetstream, Some(Default::default()));

@@ -2,7 +2,7 @@
 //!
 //!     cargo run --example kv -- 1 data 127.0.0.1:4201 127.0.0.1:4202 127.0.0.1:4203
 //!
-//! Type `put KEY VALUE` or `get KEY` into the leader. Any of them may be killed and started again.
+//! Type `put KEY VALUE` or `get KEY` into any of them. Each may be killed and started again.
 
 use std::collections::BTreeMap;
 use std::error::Error;

@@ -1,4 +1,4 @@
-//! Runs a node inside your program: replicates your own [`StateMachine`], and publishes to,
+//! Runs a node inside your program: replicates your own [`StateMachine`](jetwake::machine::StateMachine), and publishes to,
 //! reads and consumes streams without a socket.
 //!
 //! ```
@@ -40,110 +40,52 @@
 //! let server = builder.start().await?;
 //! tokio::spawn(server.run(std::future::pending()));
 //!
-//! total.watch_leader().await?.wait_for(|leader| leader.takes_proposals).await?;
 //! assert_eq!(total.propose("abc").await?, 3);
 //! assert_eq!(total.read(|total| total.0).await?, 3);
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! `examples/kv.rs` runs three such nodes as separate processes. For a stream, see
-//! [`Server::stream`], and for a consumer [`Server::jetstream`].
+//! | to | see |
+//! |---|---|
+//! | run three such nodes as processes | `examples/kv.rs` |
+//! | create groups at run time, with client sessions | [`Builder::kind`], [`MachineHandle::propose_once`], `examples/ledger` |
+//! | keep the state in a database | [`Builder::machine_on_thread`], `examples/archive.rs` |
+//! | add servers and learners | [`Builder::cluster`], [`GroupHandle::learn`] |
+//! | bring your own transport or storage | [`Builder::network`], [`Builder::start_with_storage`] |
+//! | use streams and consumers | [`Server::stream`](crate::server::Server::stream), [`JetStreamHandle`] |
 //!
-//! Handles are cheap to clone and work from any task. Their calls run on the node's event loop,
-//! and so do a state machine's methods and the closures that read it, so none of these may block.
-//! Dropping a call's future does not cancel the request.
+//! Handles are cheap to clone and work from any task. A closure that reads a state machine runs where
+//! the state machine does, so on the event loop it must not block. Dropping a call's future does not
+//! cancel the request.
 
+mod builder;
+mod cluster;
 mod consumer;
 mod exchange;
+mod groups;
 mod handle;
+mod host;
 mod hub;
 mod jetstream;
+mod machine;
+mod machines;
+mod network;
 mod remote;
+mod storage;
 
-use std::path::PathBuf;
-
-use jetwake::config::{ConfigError, GroupConfig, GroupKind};
-use jetwake::ids::GroupName;
-use jetwake::machine::{Adapter, StateMachine};
-
+pub use builder::Builder;
+pub use cluster::ClusterHandle;
+pub(crate) use cluster::DIRECTORY_GROUP;
 pub use consumer::{ConsumerHandle, Delivery};
 pub(crate) use exchange::serve_only_handles;
-pub use handle::{Ack, GroupHandle, HandleError, Leader, MachineHandle, StreamHandle};
+pub use groups::Groups;
+pub use handle::{Ack, GroupHandle, GroupStatus, HandleError, Leader, StreamHandle};
+pub use host::Replica;
 pub(crate) use hub::{FIRST_HANDLE_REQUEST, Hub};
 pub use jetstream::JetStreamHandle;
-
-use crate::server::{Server, StartError};
-use crate::settings::ServerConfig;
-
-/// Assembles a [`Server`] that replicates state machines beside the streams of its settings.
-pub struct Builder {
-    config: ServerConfig,
-    trace: Option<PathBuf>,
-    hub: Hub,
-}
-
-impl Builder {
-    /// Starts from [`Settings`](crate::settings::Settings) or a [`ServerConfig`].
-    pub fn new(config: impl Into<ServerConfig>) -> Self {
-        Self { config: config.into(), trace: None, hub: Hub::default() }
-    }
-
-    /// Adds a group whose initial members are this server and its peers. `machine` must be empty:
-    /// the node restores its state from the disk.
-    ///
-    /// # Errors
-    /// [`ConfigError`] if `name` is invalid or taken.
-    pub fn machine<M>(&mut self, name: &str, machine: M) -> Result<MachineHandle<M>, ConfigError>
-    where
-        M: StateMachine<Output: Send> + Send + 'static,
-    {
-        let settings = &self.config.settings;
-        let mut members: Vec<_> = settings.peers.keys().chain([&settings.name]).cloned().collect();
-        members.sort();
-        self.machine_with_members(name, members, machine)
-    }
-
-    /// Like [`machine`](Self::machine), with the names of the initial members. A server that is not
-    /// among them waits for [`GroupHandle::add_member`]. Once a group exists, its log decides who
-    /// its members are.
-    ///
-    /// # Errors
-    /// [`ConfigError`] if `name` is invalid or taken.
-    pub fn machine_with_members<M>(
-        &mut self,
-        name: &str,
-        members: impl IntoIterator<Item: Into<String>>,
-        machine: M,
-    ) -> Result<MachineHandle<M>, ConfigError>
-    where
-        M: StateMachine<Output: Send> + Send + 'static,
-    {
-        let invalid = |why: String| ConfigError { field: format!("machine {name:?}"), why };
-        let group = GroupName::new(name).map_err(|error| invalid(error.to_string()))?;
-        let settings = &mut self.config.settings;
-        let is_stream = |kind: &_| matches!(kind, GroupKind::Stream(stream) if stream.name == name);
-        if settings.groups.iter().any(|other| other.name == group || is_stream(&other.kind)) {
-            return Err(invalid("this server already has a group of that name".into()));
-        }
-        let id = (0..).map(jetwake::GroupId).nth(settings.groups.len());
-        let id = id.ok_or_else(|| invalid("too many groups".into()))?;
-        let members = members.into_iter().map(Into::into).collect();
-        settings.groups.push(GroupConfig { name: group, members, kind: GroupKind::Plain });
-        Ok(self.hub.host(name, Adapter::new(id, machine, &settings.limits)))
-    }
-
-    /// Records the run in a trace file.
-    pub fn trace(&mut self, path: impl Into<PathBuf>) -> &mut Self {
-        self.trace = Some(path.into());
-        self
-    }
-
-    /// Starts the server, like [`Server::start_with`]. The handles work once it runs.
-    ///
-    /// # Errors
-    /// [`StartError`] names the field, file or address that prevents the start.
-    pub async fn start(self) -> Result<Server, StartError> {
-        Server::assemble(&self.config, self.trace.as_deref(), self.hub).await
-    }
-}
+#[doc(no_inline)]
+pub use jetwake::event::GroupPlacement;
+pub use machine::MachineHandle;
+pub use network::{Network, NetworkInput};
+pub use storage::StorageServer;

@@ -12,6 +12,7 @@
 mod groups;
 mod monitoring;
 mod names;
+mod peers;
 mod requests;
 
 use std::future::Future;
@@ -32,6 +33,7 @@ use tokio::time::Instant;
 
 use self::monitoring::Monitoring;
 use self::names::Names;
+use self::peers::{ADDRESSES, Peers};
 use self::requests::{OpenRequests, Publish};
 use crate::LOG;
 use crate::clock::Clock;
@@ -155,6 +157,7 @@ pub struct Runtime<S> {
     interest: Interest,
     requests: OpenRequests,
     names: Names,
+    peers: Peers,
     throttle: LogThrottle,
     monitoring: Option<Monitoring>,
     /// The reason for which the node must stop.
@@ -204,6 +207,7 @@ impl<S: Storage> Runtime<S> {
             interest: Interest::default(),
             requests: OpenRequests::default(),
             names,
+            peers: Peers::default(),
             throttle: LogThrottle::default(),
             monitoring: None,
             conflict: None,
@@ -211,12 +215,13 @@ impl<S: Storage> Runtime<S> {
             hub,
         };
         let now = runtime.clock.now();
+        runtime.hub.machines.start(&runtime.node);
         runtime.learn_peers(now);
         for event in initial_events {
             runtime.handle(now, event);
         }
         for (group, disk) in (0..).map(GroupId).zip(opened) {
-            runtime.handle(now, Event::Opened { group, disk });
+            runtime.handle_disk_event(now, Event::Opened { group, disk });
         }
         runtime.perform(now);
         runtime
@@ -237,6 +242,9 @@ impl<S: Storage> Runtime<S> {
         mut disk: mpsc::UnboundedReceiver<Event>,
         stop: impl Future<Output = ()>,
     ) -> Result<(), RuntimeError> {
+        if let Some(own) = self.hub.network.as_mut().and_then(|own| own.inbound.take()) {
+            inbound = own;
+        }
         let mut stop = pin!(stop);
         let mut batches = Vec::with_capacity(MAX_BATCHES_PER_TURN);
         let mut events = Vec::with_capacity(MAX_DISK_EVENTS_PER_TURN);
@@ -287,6 +295,7 @@ impl<S: Storage> Runtime<S> {
             tokio::task::yield_now().await;
         }
         self.step_down().await;
+        self.hub.machines.stop().await;
         tracing::info!(target: LOG, "stopped: {}", self.transport.counters());
         Ok(())
     }
@@ -313,7 +322,7 @@ impl<S: Storage> Runtime<S> {
         }
         self.learn_peers(now);
         for event in events.drain(..) {
-            self.handle(now, event);
+            self.handle_disk_event(now, event);
         }
         for batch in batches.drain(..) {
             self.handle_inbound(now, batch);
@@ -332,11 +341,9 @@ impl<S: Storage> Runtime<S> {
         self.perform(now);
     }
 
-    /// Passes the names of the transport's peers to the log and to the node, if they have changed.
-    fn learn_peers(&mut self, now: Time) {
-        if let Some(names) = self.transport.changed_peers() {
-            self.names.add_servers(&names);
-            self.handle(now, Event::ServersNamed(names));
+    fn handle_disk_event(&mut self, now: Time, event: Event) {
+        if let Some(event) = self.hub.machines.admit(event) {
+            self.handle(now, event);
         }
     }
 
@@ -349,12 +356,19 @@ impl<S: Storage> Runtime<S> {
 
     fn handle_inbound(&mut self, now: Time, batch: Inbound) {
         match batch {
-            Inbound::Connected(peer) => self.handle(now, Event::Connected(peer)),
+            Inbound::Connected(peer) => {
+                self.send_addresses(peer);
+                self.handle(now, Event::Connected(peer));
+            }
             Inbound::Disconnected(peer) => self.handle(now, Event::Disconnected(peer)),
             Inbound::Messages { from, messages } => {
                 for message in messages {
                     if !self.interest.covers(&message.subject) {
-                        self.transport.counters().messages_unheard.add(1);
+                        if message.subject == ADDRESSES {
+                            self.receive_addresses(&message.payload);
+                        } else {
+                            self.transport.counters().messages_unheard.add(1);
+                        }
                         continue;
                     }
                     let event = Event::Received {
@@ -403,7 +417,7 @@ impl<S: Storage> Runtime<S> {
                 (None, _) => {}
             }
             let Some(command) = command else {
-                let event = self.hub.poll()?;
+                let event = self.hub.machines.poll()?;
                 self.handle(now, event);
                 continue;
             };
@@ -422,7 +436,7 @@ impl<S: Storage> Runtime<S> {
                     if std::mem::take(&mut first_send) {
                         self.transport.flush_clients();
                     }
-                    self.transport.send(&to, &subject, reply.as_ref(), &payload);
+                    self.send(&to, &subject, reply.as_ref(), &payload);
                 }
                 Command::Answer { id, answer } => {
                     if let Some(publish) = self.requests.answer(id, &answer)
@@ -473,6 +487,7 @@ impl<S: Storage> Runtime<S> {
                 | Command::Read { .. } => self.storage.perform(command),
                 Command::OpenGroup { .. } | Command::CloseGroup(_) | Command::EraseGroup(_) => {
                     self.note_group(&command);
+                    self.hub.machines.follow(&self.node, &command);
                     self.storage.perform(command);
                 }
                 other => {
@@ -480,6 +495,7 @@ impl<S: Storage> Runtime<S> {
                 }
             }
         }
+        self.follow_addresses();
         self.hub.update_watchers(&self.node, &|id| self.names.server(Some(id)));
         self.transport.flush_clients();
         self.transport.note_client_counters(self.node.client_counters());

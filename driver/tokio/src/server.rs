@@ -248,7 +248,10 @@ async fn open_disk(
 ) -> Result<(Disk, Vec<Opened>), DiskError> {
     let ((done, opened), dir) = (oneshot::channel(), &settings.dir);
     let (path, name) = (dir.clone(), settings.name.clone());
-    let alone = settings.way == PeerTransport::Direct && settings.peers.is_empty();
+    // Servers that were added at run time are not in the settings.
+    let may_have_grown = names.iter().any(|name| name.as_str() == crate::embed::DIRECTORY_GROUP);
+    let alone =
+        settings.way == PeerTransport::Direct && settings.peers.is_empty() && !may_have_grown;
     let open = move || {
         let owner = Owner { name: &name, alone };
         drop(done.send(Disk::open_as(&path, Some(owner), &names, report)));

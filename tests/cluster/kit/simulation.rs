@@ -3,25 +3,35 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use jetwake::ids::Index;
-use jetwake::machine::{RestoreError, StateMachine};
+use jetwake::machine::{DurableMachine, ExportedParts, MachineError, RestoreError};
+use jetwake::machine::{SessionId, Sessions, StateMachine};
 use jetwake::time::Duration;
 use jetwake_sim::Simulation;
+use jetwake_sim::dice::Dice;
 use jetwake_sim::faults::Fault;
-use jetwake_sim::simulation::{DETERMINISTIC, RESTORES};
+use jetwake_sim::simulation::{DETERMINISTIC, REOPENS, RESTORES};
 
 use super::adapter::Lines;
 
 /// `JETWAKE_APPLICATION_SEEDS` sets the number of seeds.
+fn seeds(default: u64) -> u64 {
+    std::env::var("JETWAKE_APPLICATION_SEEDS").map_or(default, |it| it.parse().unwrap())
+}
+
 #[test]
 fn a_correct_state_machine_passes_under_all_faults() {
-    let seeds = std::env::var("JETWAKE_APPLICATION_SEEDS").map_or(12, |it| it.parse().unwrap());
-    let line = |dice: &mut jetwake_sim::dice::Dice, _: &Lines| dice.bits().to_string().into_bytes();
+    let seeds = seeds(12);
+    let line = |dice: &mut Dice, _: &Lines| dice.bits().to_string().into_bytes();
     let simulation = Simulation::new(Lines::default, line).machines(0);
     let summary = simulation.run(0..seeds).unwrap();
     assert_eq!(summary.runs, seeds);
     for what in [
         "requests that succeeded",
+        "proposals on followers",
+        "reads on followers",
+        "requests that learners completed",
         "crashes",
         "snapshots installed",
         "snapshots written in parts",
@@ -29,6 +39,89 @@ fn a_correct_state_machine_passes_under_all_faults() {
     ] {
         assert!(summary.coverage.get(what) > 0, "no {what}: {}", summary.coverage);
     }
+}
+
+#[test]
+fn sessions_apply_repeated_entries_once_under_all_faults() {
+    let workload = |dice: &mut Dice, state: &Sessions<Lines>| {
+        // One time in four, it opens a session and may evict another.
+        let Some(session) = state.sessions().nth(dice.place(4)) else {
+            return SessionId::OPEN.into();
+        };
+        let serial = state.lines.len() as u64 / 4;
+        session.entry(serial, format!("{session:?} {serial}").as_bytes()).into()
+    };
+    let longest = Rc::new(Cell::new(0));
+    let seen = longest.clone();
+    let is_distinct = move |state: &Sessions<Lines>| {
+        seen.update(|longest| state.lines.len().max(longest));
+        state.lines.split_last().is_none_or(|(last, others)| !others.contains(last))
+    };
+    let simulation = Simulation::new(|| Sessions::new(Lines::default(), 3), workload);
+    simulation.invariant("no line is repeated", is_distinct).run(0..seeds(6)).unwrap();
+    assert!(longest.get() > 10);
+}
+
+/// A database with the number of entries after each of its transactions.
+#[derive(Debug)]
+struct Counts(Vec<(Index, u64)>);
+
+impl Counts {
+    fn last(&self) -> (Index, u64) {
+        self.0.last().copied().unwrap_or_default()
+    }
+}
+
+impl PartialEq for Counts {
+    fn eq(&self, other: &Self) -> bool {
+        self.last().1 == other.last().1
+    }
+}
+
+impl DurableMachine for Counts {
+    type Output = u64;
+
+    fn durable_index(&self) -> Index {
+        self.last().0
+    }
+
+    fn apply_record(&mut self, index: Index, entries: &[Bytes]) -> Result<Vec<u64>, MachineError> {
+        let before = self.last().1;
+        self.0.push((index, before + entries.len() as u64));
+        Ok((before..self.last().1).collect())
+    }
+
+    fn export(&self) -> Result<ExportedParts, MachineError> {
+        Ok(Box::new([Ok(format!("{:0200}", self.last().1).into())].into_iter()))
+    }
+
+    fn import(
+        &mut self,
+        at: Index,
+        data: &mut Vec<u8>,
+        _: bool,
+        last: bool,
+    ) -> Result<(), MachineError> {
+        if last {
+            self.0.push((at, std::str::from_utf8(data)?.parse()?));
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn a_state_in_a_database_continues_from_its_durable_index() {
+    let new = || Simulation::new(|| Counts(Vec::new()), |dice, _| dice.bits().to_string().into());
+    let lose_some = |dice: &mut Dice, mut counts: Counts| {
+        counts.0.truncate(counts.0.len().saturating_sub((1 << dice.below(8)) - 1));
+        counts
+    };
+    new().machines(0).reopen(lose_some).run(0..seeds(12)).unwrap();
+
+    // The index is stored in a later transaction than the record's effects.
+    let lose_index = |_: &mut Dice, counts: Counts| Counts(vec![(Index::ZERO, counts.last().1)]);
+    let simulation = new().reopen(lose_index).faults(&[Fault::Crash]).time(Duration::from_secs(4));
+    assert_eq!(simulation.run(0..50).unwrap_err().violation.rule, REOPENS);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -91,7 +184,7 @@ fn each_bug_is_found_shrunk_and_reported() {
     for (bug, rule, words) in [
         (Bug::StateDependsOnProcess, DETERMINISTIC, "after applying"),
         (Bug::OutputDependsOnProcess, DETERMINISTIC, "returns"),
-        (Bug::SnapshotLacksField, RESTORES, "entries: 0"),
+        (Bug::SnapshotLacksField, RESTORES, "\n+ Account { entries: 0"),
         (Bug::SnapshotIsUnreadable, RESTORES, "cannot restore"),
         (Bug::Overdraws, SOLVENT, "balance: -1"),
         (Bug::Panics, "nothing panics", "the fifth entry"),

@@ -1,17 +1,21 @@
-//! A client that creates, updates and deletes streams and consumers through the meta group, and
+//! A client that creates, updates and deletes streams, consumers and a plain group through the meta group, and
 //! tracks which of them must exist.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use jetwake::cluster::assignments::{Assignments, StreamKey};
-use jetwake::event::Request;
+use jetwake::event::{GroupChange, GroupPlacement, Request, Routed};
 use jetwake::wire::{Placement, StreamConfig};
 
 use crate::dice::{Dice, PerMillion};
+use crate::network::Machine;
 
 /// The names of the streams. Each has the subjects that start with its name.
 pub const NAMES: [&str; 3] = ["a", "b", "c"];
+/// The name that is a plain group's in some runs, and that group's kind.
+const PLAIN: &str = "c";
+pub(crate) const KIND: &str = "sim";
 /// The name of the consumer that each stream may have.
 const CONSUMER: &str = "d";
 /// The client info in every request.
@@ -48,6 +52,8 @@ struct ApiRequest {
     effect: Effect,
     subject: String,
     payload: Bytes,
+    /// The change, if the request concerns the plain group.
+    change: Option<GroupChange>,
 }
 
 /// The outcome of a request, according to its response.
@@ -72,13 +78,17 @@ struct Known {
 pub struct Administration {
     requests: Vec<ApiRequest>,
     known: BTreeMap<&'static str, Known>,
+    /// Whether [`PLAIN`] names a plain group.
+    pub(crate) has_plain: bool,
+    /// Whether a creation or deletion of that group may still be on its way to the leader.
+    has_stray: bool,
 }
 
 impl Default for Administration {
     fn default() -> Self {
         let nothing = Known { stream: Some(false), consumer: Some(false), waits: false };
         let known = NAMES.into_iter().map(|name| (name, nothing)).collect();
-        Self { requests: Vec::new(), known }
+        Self { requests: Vec::new(), known, has_plain: false, has_stray: false }
     }
 }
 
@@ -89,9 +99,10 @@ impl Administration {
         let stream = NAMES[dice.place(NAMES.len())];
         let known = self.known.get_mut(stream).filter(|known| !known.waits)?;
         known.waits = true;
+        let is_plain = self.has_plain && stream == PLAIN;
         let effect = match (known.stream, known.consumer) {
             (Some(true), _) if dice.chance(plan.removes) => Effect::Removes,
-            (Some(true), there) if dice.chance(plan.consumers) => {
+            (Some(true), there) if !is_plain && dice.chance(plan.consumers) => {
                 let removes = there == Some(true) && dice.chance(300_000);
                 if removes { Effect::RemovesConsumer } else { Effect::CreatesConsumer }
             }
@@ -118,12 +129,26 @@ impl Administration {
                 (format!("CONSUMER.DELETE.{stream}.{CONSUMER}"), Bytes::new())
             }
         };
-        self.requests.push(ApiRequest { stream, effect, subject, payload });
+        let placement = GroupPlacement::replicas(replicas as u8);
+        let change = is_plain.then(|| match effect {
+            Effect::Creates => GroupChange::Create(placement),
+            Effect::Removes => GroupChange::Delete,
+            _ if dice.chance(500_000) => GroupChange::Update(placement),
+            _ => GroupChange::MoveOff(Machine(dice.place(plan.machines)).to_string()),
+        });
+        self.requests.push(ApiRequest { stream, effect, subject, payload, change });
         Some(self.requests.len() - 1)
     }
 
     pub fn request(&self, number: usize) -> Request {
-        let ApiRequest { subject, payload, .. } = &self.requests[number];
+        let ApiRequest { subject, payload, change, .. } = &self.requests[number];
+        if let Some(change) = change.clone() {
+            return Request::Routed(Routed::Manage {
+                kind: KIND.into(),
+                name: PLAIN.into(),
+                change,
+            });
+        }
         Request::Api {
             client: Bytes::from_static(CLIENT),
             subject: format!("$JS.API.{subject}").into(),
@@ -133,7 +158,9 @@ impl Administration {
 
     /// Records a response or a timeout, and returns the state that it reaches.
     pub fn hear(&mut self, number: usize, outcome: Outcome) -> &'static str {
-        let ApiRequest { stream, effect, .. } = &self.requests[number];
+        let ApiRequest { stream, effect, change, .. } = &self.requests[number];
+        self.has_stray |=
+            change.is_some() && outcome == Outcome::Unknown && *effect != Effect::Changes;
         let Some(known) = self.known.get_mut(stream) else { return "API requests refused" };
         known.waits = false;
         match (outcome, effect) {
@@ -167,7 +194,14 @@ impl Administration {
     /// Checks that every created stream and consumer is assigned, and no deleted one.
     pub fn check(&self, assigned: &Assignments) -> Result<(), String> {
         for (name, known) in &self.known {
-            let key = StreamKey { account: ACCOUNT.into(), name: (*name).into() };
+            let mut key = StreamKey { account: ACCOUNT.into(), name: (*name).into() };
+            if self.has_plain && *name == PLAIN {
+                if self.has_stray {
+                    continue;
+                }
+                let account = jetwake::machine::ACCOUNT.into();
+                key = StreamKey { account, name: format!("{KIND}/{PLAIN}") };
+            }
             let stream = assigned.stream(&key);
             let consumer = stream.and_then(|stream| stream.consumer(CONSUMER));
             for (what, known, there) in [
@@ -210,7 +244,7 @@ mod tests {
     fn asked(effect: Effect) -> Administration {
         let mut all = Administration::default();
         let (subject, payload) = (String::new(), Bytes::new());
-        all.requests.push(ApiRequest { stream: "a", effect, subject, payload });
+        all.requests.push(ApiRequest { stream: "a", effect, subject, payload, change: None });
         all
     }
 

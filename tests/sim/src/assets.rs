@@ -92,7 +92,9 @@ impl Assets {
                 self.streams.entry(key).or_insert_with(|| (name.clone(), BTreeMap::new())).0 =
                     name.clone();
                 let (founders, stream_name) = (stream.group.peers, stream.config.name.clone());
-                let kind = GroupKind::Stream(stream.config);
+                let is_plain = stream_name.contains('/');
+                let kind =
+                    if is_plain { GroupKind::Plain } else { GroupKind::Stream(stream.config) };
                 news.new.push(Asset { name, founders, kind, stream: stream_name });
             }
             MetaOp::RemoveStream(stream) => {

@@ -1,16 +1,19 @@
-//! Runs an application's own [`StateMachine`] under the simulator's faults.
+//! Runs an application's own state machine under the simulator's faults: any [`DurableMachine`], which
+//! includes every `StateMachine` and `Sessions`.
 //!
 //! Each seed draws a cluster, its limits and its faults, and sends the workload's entries and
-//! linearizable reads to it. Beside the application's invariants and the simulator's rules for
-//! Raft, every run checks the rules [`DETERMINISTIC`], [`RESTORES`] and [`REPLIES`].
+//! linearizable reads to leaders, followers and learners. Beside the application's invariants and the
+//! simulator's rules for Raft, every run checks the rules [`DETERMINISTIC`], [`RESTORES`], [`REOPENS`]
+//! and [`REPLIES`]. A state that differs is reported with a diff of its `Debug` output.
 //! `examples/simulated_kv.rs` shows a complete use.
 
+mod diff;
 mod replicas;
 
 use std::fmt;
 use std::rc::Rc;
 
-use jetwake::machine::StateMachine;
+use jetwake::machine::DurableMachine;
 use jetwake::time::Duration;
 
 use crate::checkers::Violation;
@@ -27,19 +30,23 @@ use crate::workload::{self, Groups, Options, Outcome};
 pub const DETERMINISTIC: &str = "applying is deterministic";
 /// The rule that a restored snapshot gives the state that it was taken of.
 pub const RESTORES: &str = "a snapshot restores the whole state";
-/// The rule that a proposer gets the result of its own entry, and a read sees every acknowledged
-/// entry.
+/// The rule that a reopened state holds exactly the records up to its durable index.
+pub const REOPENS: &str = "a state matches its durable index";
+/// The rule that a proposer gets the result of its own entry, an entry is committed at most once and
+/// never after a refusal, and a read sees every acknowledged entry.
 pub const REPLIES: &str = "replies are linearizable";
 
 /// Maximum runs that shrinking tries.
 const SHRINK_RUNS: usize = 100;
 
 type Workload<M> = Rc<dyn Fn(&mut Dice, &M) -> Vec<u8>>;
+type Reopen<M> = Rc<dyn Fn(&mut Dice, M) -> M>;
 type Invariant<M> = (&'static str, Rc<dyn Fn(&M) -> bool>);
 
 /// A state machine with its workload and invariants.
 pub struct Simulation<M> {
     new_machine: Rc<dyn Fn() -> M>,
+    reopen: Option<Reopen<M>>,
     workload: Workload<M>,
     invariants: Vec<Invariant<M>>,
     options: Options,
@@ -77,7 +84,7 @@ pub struct Failure {
 
 impl<M> Simulation<M>
 where
-    M: StateMachine<Output: PartialEq + fmt::Debug> + PartialEq + fmt::Debug + 'static,
+    M: DurableMachine<Output: PartialEq + fmt::Debug> + PartialEq + fmt::Debug + 'static,
 {
     /// Creates a simulation of three machines with 10 simulated seconds of all kinds of fault.
     ///
@@ -91,10 +98,19 @@ where
         let (time, groups) = (Duration::from_secs(10), Groups::Plain);
         Self {
             new_machine: Rc::new(new_machine),
+            reopen: None,
             workload: Rc::new(workload),
             invariants: Vec::new(),
             options: Options { machines: 3, time, groups, ..Options::default() },
         }
+    }
+
+    /// Keeps the state across restarts. `reopen` takes the state machine of a crashed process, and
+    /// returns that of the next one, which may have lost its newest records.
+    #[must_use]
+    pub fn reopen(mut self, reopen: impl Fn(&mut Dice, M) -> M + 'static) -> Self {
+        self.reopen = Some(Rc::new(reopen));
+        self
     }
 
     /// Adds a rule that must hold for the state after every entry.

@@ -8,7 +8,7 @@ use jetwake::limits::{Limits, Timers};
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{AckPolicy, ConsumerConfig, StreamConfig};
 
-use crate::administration::AdministrationPlan;
+use crate::administration::{AdministrationPlan, KIND};
 use crate::batches::BatchPlan;
 use crate::bounds;
 use crate::checkers::Violation;
@@ -33,6 +33,9 @@ const BOUNDS: u64 = 0x62_6f_75_6e_64_73;
 const META: u64 = 0x6d_65_74_61;
 /// The share of the mixed runs that have a meta group.
 const WITH_META: PerMillion = 50_000;
+/// Separates the choice of runs whose meta group places a plain group, and their share.
+const PLACED: u64 = 0x70_6c_61_63_65_64;
+const WITH_PLACED: PerMillion = 400_000;
 
 /// Separates the choice of JetStream runs from all other random numbers of a seed.
 const JETSTREAM: u64 = 0x6a_65_74;
@@ -189,6 +192,10 @@ pub(crate) fn attempt_with(
         // An application's bugs show in restarts and snapshots, so its runs have many of both.
         setup.timers = quick_timers();
         setup.limits.log_before_snapshot = ByteCount::new(250 << apart.below(6));
+        if setup.machines > 1 && apart.chance(300_000) {
+            // The last machine can then be a learner from the start.
+            setup.founders = setup.founders.min(setup.machines - 1);
+        }
     }
     limit_long_runs(&mut setup, options.time);
     (setup.detail, setup.digest) = (detail, options.digest);
@@ -197,13 +204,18 @@ pub(crate) fn attempt_with(
         // Applying then waits for the slow store after every message.
         setup.limits.store_in_flight = ByteCount::new(1);
     }
+    let places = options.groups == Groups::Meta && Dice::new(seed ^ PLACED).chance(WITH_PLACED);
     // An application has a driver of its own, which need not send any of the optional events.
     let mut cluster = if application.is_some() {
         Cluster::new(dice.bits(), setup)
     } else {
-        let driver = Driver::draw(&mut setup, engine, Dice::new(seed ^ DRIVER));
+        let mut driver = Driver::draw(&mut setup, engine, Dice::new(seed ^ DRIVER));
+        if places {
+            driver.offer_kind(KIND);
+        }
         Cluster::with_driver(dice.bits(), setup, driver)
     };
+    cluster.history_mut(GroupId(0)).administration.has_plain = places;
     if let Some(new_replicas) = application {
         cluster.add_application(new_replicas(&cluster.setup().limits), dice);
     } else {

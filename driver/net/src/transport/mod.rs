@@ -164,6 +164,8 @@ pub enum PeerTransport {
     Direct,
     /// Through a NATS server, on the subjects that nats-servers use.
     Nats(Box<nats::NatsAccess>),
+    /// The application carries the messages. The transport neither listens nor dials.
+    External,
 }
 
 #[doc(hidden)]
@@ -252,8 +254,11 @@ impl Transport {
         let TransportSettings { name, cluster, listen, peers, way, security, bounds, seed } =
             settings;
         let failed = |why| TransportError::Listen { address: listen.clone(), why };
-        let listener = listener::bind(&listen).await.map_err(failed)?;
-        let address = listener.local_addr().map_err(failed)?;
+        let (mut listener, mut address) = (None, SocketAddr::from(([0; 4], 0)));
+        if way != PeerTransport::External {
+            let bound = listener.insert(listener::bind(&listen).await.map_err(failed)?);
+            address = bound.local_addr().map_err(failed)?;
+        }
         let (inbound, receiver) = mpsc::channel(bounds.batches.max(1));
         let shared = Arc::new(Shared {
             hello: Hello { name, cluster, role: Role::Peer, largest: bounds.peer_message },
@@ -272,12 +277,14 @@ impl Transport {
         peer_names.mark_changed();
         let mut tasks = JoinSet::new();
         let nats = match &way {
-            PeerTransport::Direct => None,
+            PeerTransport::Direct | PeerTransport::External => None,
             PeerTransport::Nats(access) => {
                 Some(nats::PeersLink::start(access, &shared, &mut tasks).await?)
             }
         };
-        tasks.spawn(listener::listen(listener, Arc::clone(&shared)));
+        if let Some(listener) = listener {
+            tasks.spawn(listener::listen(listener, Arc::clone(&shared)));
+        }
         tasks.spawn(reload::dial_peers(Arc::clone(&shared)));
         tasks.spawn(reload::warn_of_expiry(Arc::clone(&shared)));
         let transport = Self {

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::exchange::Exchange;
 use super::hub::Action;
+use super::hub::Target;
 use super::{GroupHandle, HandleError};
 
 /// The time after which an ack without a confirmation has an unknown outcome. An overloaded leader
@@ -155,9 +156,8 @@ impl ConsumerHandle {
         let tokens = || subject.split(|byte| *byte == b'.');
         // The long form has a domain and an account hash before the names.
         let names = tokens().skip(if tokens().count() > 9 { 4 } else { 2 }).take(2);
-        if !names.eq(self.name.split('.').map(str::as_bytes))
-            || AckSubject::parse(&subject).is_none()
-        {
+        let (Target::Stream(name) | Target::Machine(name)) = &self.target;
+        if !names.eq(name.split('.').map(str::as_bytes)) || AckSubject::parse(&subject).is_none() {
             return Err(HandleError::bad_request("the delivery is not one of this consumer"));
         }
         let mut replies = self.exchange(Some(subject), body).await?;

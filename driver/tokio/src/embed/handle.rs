@@ -1,26 +1,24 @@
 //! The handles through which a program uses the groups of its own node.
 
-use std::marker::PhantomData;
 use std::ops::Deref;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use jetwake::command::{Message, Success};
-use jetwake::event::{Query, Request};
-use jetwake::ids::{ByteCount, PeerId, Sequence, Term};
-use jetwake::machine::{Reply, StateMachine};
+use jetwake::command::{Message, Role, Success};
+use jetwake::event::{Query, Request, Routed};
+use jetwake::ids::{ByteCount, Index, PeerId, Sequence, Term};
+use jetwake::node::Node;
 use jetwake::wire::ApiError;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::hub::{Action, Call, Host};
+use super::hub::{Action, Call, Target};
 
 /// The reason why a call did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum HandleError {
-    /// This node does not lead the group, or does not take proposals yet. The call had no effect,
-    /// so it is safe to repeat it.
+    /// This node does not lead the group, or does not take proposals yet. For a call that any replica
+    /// takes, it reached no leader in time. The call had no effect, so it is safe to repeat it.
     #[error("not the leader; the leader is {}", .leader.as_deref().unwrap_or("not known"))]
     NotLeader {
         /// The name of the other server that leads the group, if known.
@@ -36,11 +34,27 @@ pub enum HandleError {
     /// The node had stopped before the call, which had no effect.
     #[error("the node has stopped")]
     Stopped,
+    /// This replica's state machine has failed, for this reason. The call had no effect.
+    #[error("the state machine has failed: {0}")]
+    Failed(String),
+    /// The group has no replica on this server. The call had no effect.
+    #[error("no replica on this server; the group is on {}", .servers.join(", "))]
+    NoReplica {
+        /// The names of the servers that have one.
+        servers: Vec<String>,
+    },
+    /// The session was evicted, or has sent a later entry. The entry may have been applied earlier.
+    #[error("the session has expired")]
+    SessionExpired,
 }
 
 impl HandleError {
     pub(super) fn bad_request(why: impl Into<String>) -> Self {
         Self::Refused(ApiError { description: why.into().into(), ..ApiError::BAD_REQUEST })
+    }
+
+    pub(super) fn not_found(why: impl Into<String>) -> Self {
+        Self::Refused(ApiError { description: why.into().into(), ..ApiError::STREAM_NOT_FOUND })
     }
 }
 
@@ -54,6 +68,29 @@ pub struct Leader {
     pub term: Term,
     /// Whether this node leads, and takes proposals and linearizable reads.
     pub takes_proposals: bool,
+}
+
+/// A replica's view of its group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupStatus {
+    /// The role; `None` while the replica starts, and after it has halted. A learner is a follower.
+    pub role: Option<Role>,
+    /// The leader and the term.
+    pub leader: Leader,
+    /// The names of the voting members, sorted.
+    pub members: Vec<String>,
+    /// The names of the learners, sorted. Only the leader knows them.
+    pub learners: Vec<String>,
+    /// The last record that is known to be committed.
+    pub commit: Index,
+    /// The last record that this replica's state contains.
+    pub applied: Index,
+    /// What the replica waits for, if its disk is new or has lost data. Until then it neither votes nor
+    /// counts towards a quorum.
+    pub recovery: Option<String>,
+    /// The reason why this replica applies nothing more until its node restarts.
+    pub failure: Option<String>,
 }
 
 /// A message that a quorum has on disk.
@@ -71,7 +108,7 @@ pub struct Ack {
 /// Every call can fail with a [`HandleError`].
 #[derive(Clone, Debug)]
 pub struct GroupHandle {
-    pub(super) name: Arc<str>,
+    pub(super) target: Target,
     pub(super) calls: mpsc::Sender<Call>,
 }
 
@@ -79,7 +116,26 @@ impl GroupHandle {
     /// Returns a receiver that sees each change of the group's leadership, until the node stops or
     /// closes the group.
     pub async fn watch_leader(&self) -> Result<watch::Receiver<Leader>, HandleError> {
+        self.call(Action::WatchLeader).await
+    }
+
+    /// Like [`watch_leader`](Self::watch_leader), for the whole status. Each watched group costs the
+    /// event loop some time in every turn, until its receivers are dropped.
+    pub async fn watch(&self) -> Result<watch::Receiver<GroupStatus>, HandleError> {
         self.call(Action::Watch).await
+    }
+
+    /// Makes this server a learner of a state machine from the [`Builder`](super::Builder), whenever it
+    /// is not a member. A learner takes proposals and reads, but does not vote or count towards a quorum.
+    /// Call it after each start.
+    pub async fn learn(&self) -> Result<(), HandleError> {
+        self.request(Request::Learn).await.map(drop)
+    }
+
+    /// Makes a learner a voting member once it has caught up. Any replica takes the call, and it
+    /// succeeds if the server is a member already.
+    pub async fn promote(&self, server: &str) -> Result<(), HandleError> {
+        self.routed(Routed::AddMember(PeerId::from_name(server))).await
     }
 
     /// Returns the server names of the members, as this replica knows them.
@@ -90,7 +146,7 @@ impl GroupHandle {
     /// Adds a member, and returns once the change is committed. Leader only.
     ///
     /// The server must be running, and be a peer of the members: see
-    /// [`Reloader`](crate::server::Reloader).
+    /// [`ClusterHandle`](super::ClusterHandle) or [`Reloader`](crate::server::Reloader).
     pub async fn add_member(&self, server: &str) -> Result<(), HandleError> {
         self.request(Request::AddPeer { peer: PeerId::from_name(server) }).await.map(drop)
     }
@@ -110,7 +166,18 @@ impl GroupHandle {
         self.call(|done| Action::Request(request, done)).await
     }
 
-    async fn call<T>(
+    pub(super) async fn routed(&self, request: Routed) -> Result<(), HandleError> {
+        self.request(Request::Routed(request)).await.map(drop)
+    }
+
+    pub(super) async fn inspect<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&Node) -> T + Send + 'static,
+    ) -> Result<T, HandleError> {
+        self.call(|done| Action::Inspect(Box::new(|node| drop(done.send(node.map(look)))))).await
+    }
+
+    pub(super) async fn call<T>(
         &self,
         action: impl FnOnce(oneshot::Sender<Result<T, HandleError>>) -> Action,
     ) -> Result<T, HandleError> {
@@ -120,92 +187,13 @@ impl GroupHandle {
     }
 
     pub(super) async fn send(&self, action: Action) -> Result<(), HandleError> {
-        let call = Call { group: Arc::clone(&self.name), action };
+        let call = Call { target: self.target.clone(), action };
         self.calls.send(call).await.map_err(|_| HandleError::Stopped)
     }
 
     /// The handle of another group of the same node.
     pub(super) fn sibling(&self, name: &str) -> Self {
-        Self { name: name.into(), calls: self.calls.clone() }
-    }
-}
-
-/// A replicated state machine, from [`Builder::machine`](super::Builder::machine).
-///
-/// Every call can fail with a [`HandleError`].
-#[derive(Debug)]
-pub struct MachineHandle<M> {
-    pub(super) group: GroupHandle,
-    pub(super) machine: PhantomData<fn() -> M>,
-}
-
-impl<M: StateMachine<Output: Send> + Send + 'static> MachineHandle<M> {
-    /// Proposes an entry. Returns the result of applying it, once a quorum has it on disk. Leader
-    /// only.
-    pub async fn propose(&self, entry: impl Into<Bytes>) -> Result<M::Output, HandleError> {
-        self.submit(Request::Propose { entry: entry.into() }, |reply| match reply {
-            Reply::Applied { output, .. } => Some(output),
-            _ => None,
-        })
-        .await
-    }
-
-    /// Reads a state that contains every entry acknowledged before this call, on any node. Leader
-    /// only. It costs one round trip to a quorum, and no write.
-    pub async fn read<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&M) -> T + Send + 'static,
-    ) -> Result<T, HandleError> {
-        self.submit(Request::Linearizable(Query::Barrier), |reply| match reply {
-            Reply::Read(state) => Some(read(state)),
-            _ => None,
-        })
-        .await
-    }
-
-    /// Reads this replica's state, which may lag behind the leader's.
-    pub async fn read_local<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&M) -> T + Send + 'static,
-    ) -> Result<T, HandleError> {
-        let action = |done: oneshot::Sender<_>| {
-            Host::<M>::action(move |host, _| {
-                let _ = done.send(Ok(read(host.state())));
-                None
-            })
-        };
-        self.group.call(action).await
-    }
-
-    async fn submit<T: Send + 'static>(
-        &self,
-        request: Request,
-        take: impl FnOnce(Reply<'_, M>) -> Option<T> + Send + 'static,
-    ) -> Result<T, HandleError> {
-        let action = |done: oneshot::Sender<_>| {
-            Host::<M>::action(move |host, id| {
-                host.expect(id, move |reply| {
-                    let taken = reply.and_then(|reply| take(reply).ok_or(HandleError::Unknown));
-                    let _ = done.send(taken);
-                });
-                Some(request)
-            })
-        };
-        self.group.call(action).await
-    }
-}
-
-impl<M> Clone for MachineHandle<M> {
-    fn clone(&self) -> Self {
-        Self { group: self.group.clone(), machine: PhantomData }
-    }
-}
-
-impl<M> Deref for MachineHandle<M> {
-    type Target = GroupHandle;
-
-    fn deref(&self) -> &GroupHandle {
-        &self.group
+        Self { target: Target::Stream(name.into()), calls: self.calls.clone() }
     }
 }
 

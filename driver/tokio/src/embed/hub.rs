@@ -1,22 +1,20 @@
-//! The event loop's side of the handles: takes their calls, runs the state machines, and returns
-//! the results.
+//! The event loop's side of the handles: takes their calls, and returns the results.
 
-use std::any::Any;
 use std::collections::BTreeMap;
-use std::marker::PhantomData;
 use std::sync::Arc;
 
 use jetwake::command::{Command, Leadership, RequestError, Success};
 use jetwake::event::{Event, Request};
 use jetwake::ids::{GroupId, PeerId, RequestId};
-use jetwake::machine::{Adapter, Reply, StateMachine};
 use jetwake::node::Node;
 use jetwake::wire::ApiError;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::exchange::{Exchange, Exchanges};
-use super::{GroupHandle, HandleError, Leader, MachineHandle, StreamHandle};
-use crate::LOG;
+use super::host::{MachineCall, named};
+use super::machines::Machines;
+use super::network::OwnNetwork;
+use super::{GroupHandle, GroupStatus, HandleError, Leader, StreamHandle};
 use crate::client::META_GROUP;
 
 /// Maximum calls that wait for the event loop, and maximum calls in one turn. Further callers wait.
@@ -28,21 +26,31 @@ pub(crate) const FIRST_HANDLE_REQUEST: u64 = 1 << 62;
 type Done<T> = oneshot::Sender<Result<T, HandleError>>;
 /// Returns a server's name.
 pub(super) type ServerName<'a> = &'a dyn Fn(PeerId) -> String;
+/// A read-only query of the node, or the reason why there is none.
+pub(super) type Inspection = Box<dyn FnOnce(Result<&Node, HandleError>) + Send>;
 
-type MachineCall = Box<dyn FnOnce(&mut dyn Any, RequestId) -> Option<Request> + Send>;
+/// The name of a handle's group. Streams and state machines have separate names.
+#[derive(Clone, Debug)]
+pub(super) enum Target {
+    /// A stream, a consumer or the meta group.
+    Stream(Arc<str>),
+    Machine(Arc<str>),
+}
 
 /// A call of a handle.
 pub(crate) struct Call {
-    pub(super) group: Arc<str>,
+    pub(super) target: Target,
     pub(super) action: Action,
 }
 
 pub(super) enum Action {
     Request(Request, Done<Success>),
-    Watch(Done<watch::Receiver<Leader>>),
+    WatchLeader(Done<watch::Receiver<Leader>>),
+    Watch(Done<watch::Receiver<GroupStatus>>),
     Members(Done<Vec<String>>),
-    /// Runs on the group's [`Host`], and may return a request to submit with the ID.
-    Machine(MachineCall),
+    Inspect(Inspection),
+    /// Runs on the group's state machine, and then submits the request.
+    Machine(MachineCall, Option<Request>),
     Exchange(Exchange),
 }
 
@@ -53,9 +61,10 @@ pub(crate) struct Hub {
     taken: Vec<Call>,
     requests: u64,
     pending: BTreeMap<RequestId, Done<Success>>,
-    machine_groups: BTreeMap<Arc<str>, GroupId>,
-    machines: BTreeMap<GroupId, Box<dyn AnyHost>>,
-    watched: BTreeMap<GroupId, (Leadership, watch::Sender<Leader>)>,
+    pub(crate) machines: Machines,
+    pub(crate) network: Option<OwnNetwork>,
+    leaders: BTreeMap<GroupId, (Leadership, watch::Sender<Leader>)>,
+    statuses: BTreeMap<GroupId, watch::Sender<GroupStatus>>,
     exchanges: Exchanges,
 }
 
@@ -68,39 +77,32 @@ impl Default for Hub {
             taken: Vec::new(),
             requests: 0,
             pending: BTreeMap::new(),
-            machine_groups: BTreeMap::new(),
-            machines: BTreeMap::new(),
-            watched: BTreeMap::new(),
+            machines: Machines::default(),
+            network: None,
+            leaders: BTreeMap::new(),
+            statuses: BTreeMap::new(),
             exchanges: Exchanges::default(),
         }
     }
 }
 
 impl Hub {
-    pub(super) fn host<M>(&mut self, name: &str, adapter: Adapter<M>) -> MachineHandle<M>
-    where
-        M: StateMachine<Output: Send> + Send + 'static,
-    {
-        let group = self.handle(name);
-        let name = Arc::clone(&group.name);
-        self.machine_groups.insert(Arc::clone(&name), adapter.group());
-        let host = Host { name, adapter, pending: BTreeMap::new(), failure_logged: false };
-        self.machines.insert(host.adapter.group(), Box::new(host));
-        MachineHandle { group, machine: PhantomData }
-    }
-
     pub(crate) fn stream(&self, name: &str) -> StreamHandle {
         StreamHandle(self.handle(name))
     }
 
     pub(super) fn handle(&self, name: &str) -> GroupHandle {
-        GroupHandle { name: name.into(), calls: self.sender.clone() }
+        GroupHandle { target: Target::Stream(name.into()), calls: self.sender.clone() }
     }
 
-    /// Waits for a call. Cancel safe.
+    /// Waits for a call, or for a state machine's thread. Cancel safe.
     pub(crate) async fn called(&mut self) {
-        // The hub holds a sender, so the channel never closes.
-        self.receiver.recv_many(&mut self.taken, MAX_CALLS).await;
+        tokio::select! {
+            biased;
+            // The hub holds a sender, so the channel never closes.
+            _ = self.receiver.recv_many(&mut self.taken, MAX_CALLS) => {}
+            () = self.machines.noted() => {}
+        }
     }
 
     /// Takes the waiting calls, and returns their events. `stream` finds a stream's group.
@@ -115,17 +117,22 @@ impl Hub {
         {
             self.taken.push(call);
         }
+        self.machines.take_notes();
         self.exchanges.review(node);
         let calls = std::mem::take(&mut self.taken).into_iter();
-        let events = calls.filter_map(|Call { group: name, action }| {
-            let Some(group) = self.machine_groups.get(&name).copied().or_else(|| stream(&name))
-            else {
-                action.refuse(not_found(&name));
+        let events = calls.filter_map(|Call { target, action }| {
+            let (name, group) = match &target {
+                Target::Stream(name) => (name, stream(name)),
+                Target::Machine(name) => (name, self.machines.group(name)),
+            };
+            // The node may have closed the group earlier in this turn.
+            let Some(group) = group.filter(|group| node.applied(*group).is_some()) else {
+                action.refuse(not_found(&target));
                 return None;
             };
             self.requests += 1;
             let id = RequestId::new(FIRST_HANDLE_REQUEST + self.requests);
-            let request = self.begin(node, server, (id, &name, group), action)?;
+            let request = self.begin(node, server, (id, name, group), action)?;
             Some(Event::Submit { id, group, request })
         });
         let mut events: Vec<_> = events.collect();
@@ -147,21 +154,27 @@ impl Hub {
                 self.pending.insert(id, done);
                 return Some(request);
             }
-            Action::Machine(run) => return run(&mut **self.machines.get_mut(&group)?, id),
+            Action::Machine(call, request) => {
+                return self.machines.call(group, id, call).then_some(request).flatten();
+            }
             Action::Exchange(exchange) => {
                 self.exchanges.begin((node, server), (name, group), exchange);
             }
+            Action::Inspect(inspect) => inspect(Ok(node)),
             Action::Members(done) => {
-                let members = node.status(group)?.members;
-                let mut names: Vec<_> = members.into_iter().map(server).collect();
-                names.sort();
-                let _ = done.send(Ok(names));
+                drop(done.send(Ok(sorted(node.status(group)?.members, server))))
             }
-            Action::Watch(done) => {
+            Action::WatchLeader(done) => {
                 let leadership = node.leadership(group)?;
-                let (_, sender) = self.watched.entry(group).or_insert_with(|| {
+                let (_, sender) = self.leaders.entry(group).or_insert_with(|| {
                     (leadership, watch::Sender::new(leader(leadership, server)))
                 });
+                let _ = done.send(Ok(sender.subscribe()));
+            }
+            Action::Watch(done) => {
+                let status = status(node, &self.machines, group, server)?;
+                let sender =
+                    self.statuses.entry(group).or_insert_with(|| watch::Sender::new(status));
                 let _ = done.send(Ok(sender.subscribe()));
             }
         }
@@ -170,41 +183,41 @@ impl Hub {
 
     /// Performs a command for a state machine or a handle. Returns any other command.
     pub(crate) fn perform(&mut self, command: Command, server: ServerName<'_>) -> Option<Command> {
-        let group = match command {
+        let leader = match &command {
+            Command::Outcome { outcome: Err(RequestError::NotLeader { leader }), .. } => {
+                leader.map(server)
+            }
+            _ => None,
+        };
+        match command {
             Command::Outcome { id, outcome, .. } if self.pending.contains_key(&id) => {
-                let outcome = outcome.map_err(|error| named(error, server));
+                let outcome = outcome.map_err(|error| named(error, || leader));
                 let _ = self.pending.remove(&id)?.send(outcome);
-                return None;
+                None
             }
-            Command::Client(command) => {
-                return self.exchanges.perform(command).map(Command::Client);
-            }
+            Command::Client(command) => self.exchanges.perform(command).map(Command::Client),
             Command::Outcome { group, .. }
             | Command::Apply { group, .. }
             | Command::ApplySnapshot { group, .. }
             | Command::ApplySnapshotPart { group, .. }
-            | Command::Checkpoint { group, .. } => group,
-            other => return Some(other),
-        };
-        match self.machines.get_mut(&group) {
-            Some(host) => host.perform(command, server),
-            None => Some(command),
+            | Command::Checkpoint { group, .. } => self.machines.perform(group, command, leader),
+            other => Some(other),
         }
     }
 
-    /// Returns the next event of a state machine.
-    pub(crate) fn poll(&mut self) -> Option<Event> {
-        self.machines.values_mut().find_map(|host| host.poll())
-    }
-
-    /// Passes changes of leadership to the watchers, and to the calls of consumers.
+    /// Passes changes to the watchers, and those of leadership to the calls of consumers.
     pub(crate) fn update_watchers(&mut self, node: &Node, server: ServerName<'_>) {
         self.exchanges.review(node);
-        self.watched.retain(|group, (sent, sender)| {
+        self.leaders.retain(|group, (sent, sender)| {
             let Some(leadership) = node.leadership(*group) else { return false };
             if std::mem::replace(sent, leadership) != leadership {
                 sender.send_replace(leader(leadership, server));
             }
+            !sender.is_closed()
+        });
+        self.statuses.retain(|group, sender| {
+            let Some(status) = status(node, &self.machines, *group, server) else { return false };
+            sender.send_if_modified(|sent| std::mem::replace(sent, status) != *sent);
             !sender.is_closed()
         });
     }
@@ -214,21 +227,29 @@ impl Action {
     fn refuse(self, error: HandleError) {
         match self {
             Self::Request(_, done) => drop(done.send(Err(error))),
+            Self::WatchLeader(done) => drop(done.send(Err(error))),
             Self::Watch(done) => drop(done.send(Err(error))),
             Self::Members(done) => drop(done.send(Err(error))),
+            Self::Inspect(inspect) => inspect(Err(error)),
             Self::Exchange(exchange) => drop(exchange.replies.send(Err(error))),
-            // A state machine's group is never closed.
-            Self::Machine(_) => {}
+            Self::Machine(call, _) => call(Err(error)),
         }
     }
 }
 
 /// The error for a name that has no group on this node.
-fn not_found(name: &str) -> HandleError {
-    match name {
-        META_GROUP => HandleError::bad_request("this server runs without jetstream"),
-        _ if name.contains('.') => HandleError::Refused(ApiError::CONSUMER_NOT_FOUND),
-        _ => HandleError::Refused(ApiError::STREAM_NOT_FOUND),
+fn not_found(target: &Target) -> HandleError {
+    match target {
+        Target::Machine(name) => {
+            HandleError::not_found(format!("this server has no replica of {name}"))
+        }
+        Target::Stream(name) if **name == *META_GROUP => {
+            HandleError::bad_request("this server runs without jetstream")
+        }
+        Target::Stream(name) if name.contains('.') => {
+            HandleError::Refused(ApiError::CONSUMER_NOT_FOUND)
+        }
+        Target::Stream(_) => HandleError::Refused(ApiError::STREAM_NOT_FOUND),
     }
 }
 
@@ -237,68 +258,27 @@ fn leader(leadership: Leadership, server: ServerName<'_>) -> Leader {
     Leader { name: leader.map(server), term, takes_proposals }
 }
 
-fn named(error: RequestError, server: ServerName<'_>) -> HandleError {
-    match error {
-        RequestError::NotLeader { leader } => HandleError::NotLeader { leader: leader.map(server) },
-        RequestError::Refused(error) => HandleError::Refused(error),
-        _ => HandleError::Unknown,
-    }
+fn sorted(peers: Vec<PeerId>, server: ServerName<'_>) -> Vec<String> {
+    let mut names: Vec<_> = peers.into_iter().map(server).collect();
+    names.sort();
+    names
 }
 
-type Completion<M> = Box<dyn FnOnce(Result<Reply<'_, M>, HandleError>) + Send>;
-
-/// One state machine, and the calls that wait for its results.
-pub(super) struct Host<M: StateMachine> {
-    name: Arc<str>,
-    adapter: Adapter<M>,
-    pending: BTreeMap<RequestId, Completion<M>>,
-    failure_logged: bool,
-}
-
-impl<M: StateMachine + 'static> Host<M> {
-    pub(super) fn action(
-        run: impl FnOnce(&mut Self, RequestId) -> Option<Request> + Send + 'static,
-    ) -> Action {
-        Action::Machine(Box::new(|host, id| run(host.downcast_mut()?, id)))
-    }
-
-    pub(super) const fn state(&self) -> &M {
-        self.adapter.state()
-    }
-
-    pub(super) fn expect(
-        &mut self,
-        id: RequestId,
-        complete: impl FnOnce(Result<Reply<'_, M>, HandleError>) + Send + 'static,
-    ) {
-        self.pending.insert(id, Box::new(complete));
-    }
-}
-
-/// A [`Host`] without the type of its state machine.
-trait AnyHost: Any + Send {
-    fn perform(&mut self, command: Command, server: ServerName<'_>) -> Option<Command>;
-    fn poll(&mut self) -> Option<Event>;
-}
-
-impl<M: StateMachine<Output: Send> + Send + 'static> AnyHost for Host<M> {
-    fn perform(&mut self, command: Command, server: ServerName<'_>) -> Option<Command> {
-        let other = self.adapter.perform(command);
-        while let Some((id, reply)) = self.adapter.poll_reply() {
-            if let Some(complete) = self.pending.remove(&id) {
-                complete(reply.map_err(|error| named(error, server)));
-            }
-        }
-        if let Some(error) = self.adapter.failure()
-            && !std::mem::replace(&mut self.failure_logged, true)
-        {
-            let group = &*self.name;
-            tracing::error!(target: LOG, group, "paused: the state machine cannot restore a snapshot: {error}");
-        }
-        other
-    }
-
-    fn poll(&mut self) -> Option<Event> {
-        self.adapter.poll()
-    }
+fn status(
+    node: &Node,
+    machines: &Machines,
+    group: GroupId,
+    server: ServerName<'_>,
+) -> Option<GroupStatus> {
+    let status = node.status(group)?;
+    Some(GroupStatus {
+        role: status.role,
+        leader: leader(node.leadership(group)?, server),
+        members: sorted(status.members, server),
+        learners: sorted(status.learners, server),
+        commit: status.commit,
+        applied: status.machine_applied,
+        recovery: status.repair,
+        failure: machines.failure(group).cloned().or(status.aside),
+    })
 }

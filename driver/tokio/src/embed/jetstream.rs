@@ -64,7 +64,7 @@ impl Server {
 /// # }
 /// ```
 #[derive(Clone, Debug)]
-pub struct JetStreamHandle(GroupHandle);
+pub struct JetStreamHandle(pub(super) GroupHandle);
 
 impl JetStreamHandle {
     /// Returns the handle of a stream, which need not exist yet.

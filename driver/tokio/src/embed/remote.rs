@@ -84,7 +84,7 @@ fn refusal(error: HandleError) -> Answer {
     let error = match error {
         HandleError::NotLeader { .. } => ApiError::CLUSTER_NOT_LEADER,
         HandleError::Refused(error) => error,
-        HandleError::Unknown | HandleError::Stopped => ApiError::CLUSTER_NOT_AVAIL,
+        _ => ApiError::CLUSTER_NOT_AVAIL,
     };
     Answer::Json(json!({ "error": error }).to_string().into())
 }

@@ -8,6 +8,7 @@ use jetwake::cluster::assignments::StreamKey;
 use jetwake::command::Command;
 use jetwake::event::Request;
 use jetwake::ids::GroupId;
+use jetwake::machine::ACCOUNT;
 use jetwake::wire::{ApiError, ClientInfo};
 use serde_json::{Value, json};
 
@@ -71,7 +72,7 @@ impl<S: Storage> Runtime<S> {
             return json!({ "streams": streams });
         };
         let mut consumers = Vec::new();
-        for (key, stream) in assignments.streams() {
+        for (key, stream) in assignments.streams().filter(|(key, _)| key.account != ACCOUNT) {
             streams.insert(&key.name);
             let names = stream.consumers().map(|consumer| &consumer.assignment.name);
             consumers.extend(names.map(|name| format!("{}.{name}", key.name)));

@@ -228,7 +228,7 @@ impl<S: Storage> Runtime<S> {
         let me = PeerId::from_name(&self.node.config().name);
         let (mut streams, mut consumers) = (0, 0);
         for (key, stream) in assignments.streams() {
-            streams += 1;
+            streams += u64::from(key.account != jetwake::machine::ACCOUNT);
             consumers += stream.consumers().len() as u64;
             if let Some(why) = stream.offline()
                 && stream.assignment.group.peers.contains(&me)

@@ -7,6 +7,7 @@ use jetwake::command::{Report, Role};
 use jetwake::config::GroupKind;
 use jetwake::event::Request;
 use jetwake::ids::{GroupId, GroupName, PeerId, Sequence, Term};
+use jetwake::machine::ACCOUNT;
 use jetwake::node::Node;
 
 use crate::LOG;
@@ -64,6 +65,7 @@ impl Names {
     /// Names a group that the meta group has assigned. The node may have closed it again already.
     pub(super) fn opened(&mut self, node: &Node, id: GroupId, group: &GroupName) {
         let (name, kind) = match node.assigned_to(id) {
+            Some((key, None)) if key.account == ACCOUNT => (key.name.clone(), Kind::Other),
             Some((stream, None)) => (stream.name.clone(), Kind::Stream),
             Some((stream, Some(consumer))) => {
                 (format!("{}.{consumer}", stream.name), Kind::Consumer)

@@ -53,12 +53,23 @@ impl Draft {
     }
 
     pub(super) fn validate(self) -> Result<ServerConfig, SettingsError> {
+        let is_idle = self.streams.is_empty() && self.jetstream.is_none();
+        let config = self.validate_for_application()?;
+        if is_idle {
+            return invalid_field("stream", "missing, expected at least one stream, or jetstream");
+        }
+        Ok(config)
+    }
+
+    /// Like `validate`, for a server that may have only state machines.
+    pub(super) fn validate_for_application(self) -> Result<ServerConfig, SettingsError> {
         let Self { raw, streams, http, jetstream, nats_leaf, .. } = self;
         #[cfg(feature = "nats")]
         let clients = raw.nats_clients.clone();
         let mut settings = raw.without_streams()?;
-        if streams.is_empty() && jetstream.is_none() {
-            return invalid_field("stream", "missing, expected at least one stream, or jetstream");
+        #[cfg(feature = "nats")]
+        if clients.is_some() && nats_leaf.is_some() {
+            return invalid_field("nats_leaf", "cannot be combined with nats_clients");
         }
         settings.groups = groups::groups(&streams, &settings)?;
         #[cfg(feature = "nats")]

@@ -40,12 +40,14 @@ impl From<Settings> for ServerConfig {
 }
 
 impl ServerConfig {
-    /// Reads and validates a settings file. Relative paths in it start at its directory.
+    /// Reads and validates a settings file. Relative paths in it start at its directory. Unlike
+    /// [`load`](Self::load), it needs no stream, because the application may add state machines.
     ///
     /// # Errors
     /// [`SettingsError`] names the file and line, or the field.
     pub fn read(path: &Path) -> Result<Self, SettingsError> {
-        Self::load(Some(path), RawSettings::default(), &[])
+        super::Draft::read(&super::resolve_path("config", Path::new(""), path)?)?
+            .validate_for_application()
     }
 
     /// Combines a settings file with `overrides`, as [`RawSettings::or`] does, and validates the

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use jetwake::command::Command;
-use jetwake::event::Event;
+use jetwake::command::{Command, Role, Success};
+use jetwake::event::{Event, Request};
 use jetwake::ids::{GroupId, RequestId};
 use jetwake::time::{Duration, Time};
 
@@ -16,13 +16,16 @@ use crate::story::Detail;
 /// The plain group that an application runs on.
 pub(crate) const GROUP: GroupId = GroupId(0);
 
+/// The request that makes a machine a learner. It is completed at once.
+const LEARN: RequestId = RequestId::new(1 << 60);
+
 /// A broken rule, with a description.
 pub(crate) type Broken = (&'static str, String);
 
 /// An application's state machines, one per machine, without their type.
 pub(crate) trait Replicas {
-    /// Replaces a machine's state machine with an empty one.
-    fn reset(&mut self, machine: Machine);
+    /// Opens the state machine of a machine's new process, and returns its first event.
+    fn restart(&mut self, machine: Machine, dice: &mut Dice) -> Result<Event, Broken>;
 
     /// Performs a command for a state machine and checks the result, or returns the command.
     /// Describes what happened in `story`, if there is one.
@@ -49,9 +52,10 @@ pub(crate) trait Replicas {
 /// An application in a cluster.
 pub(super) struct Application {
     replicas: Box<dyn Replicas>,
-    /// For each machine, the incarnation that its state machine belongs to, and the time of that
-    /// state machine's last event. No event overtakes another.
-    processes: Vec<(u32, Time)>,
+    /// The time of each state machine's last event. No event overtakes another.
+    last_events: Vec<Time>,
+    /// Whether the machines that are not members are learners.
+    has_learners: bool,
     dice: Dice,
     /// Maximum time between two requests.
     interval: Duration,
@@ -66,10 +70,24 @@ impl fmt::Debug for Application {
 impl Cluster {
     /// Starts an application on a new cluster whose only group is a plain one.
     pub(crate) fn add_application(&mut self, replicas: Box<dyn Replicas>, mut dice: Dice) {
-        let processes = vec![(0, Time::ZERO); self.setup.machines];
+        let (last_events, has_learners) =
+            (vec![Time::ZERO; self.setup.machines], dice.chance(700_000));
         let interval = Duration::from_millis(50 << dice.below(4)).max(self.setup.client_interval);
-        self.application = Some(Box::new(Application { replicas, processes, dice, interval }));
+        let application = Application { replicas, last_events, has_learners, dice, interval };
+        self.application = Some(Box::new(application));
+        self.machines().into_iter().for_each(|machine| self.start_application(machine));
         self.agenda.put(self.now, Due::ApplicationActs);
+    }
+
+    /// Opens the state machine of a new process, before its group.
+    pub(super) fn start_application(&mut self, machine: Machine) {
+        let Some(Application { replicas, dice, .. }) = self.application.as_deref_mut() else {
+            return;
+        };
+        match replicas.restart(machine, dice) {
+            Ok(started) => self.deliver(machine, started),
+            Err((rule, what)) => self.violate(rule, format!("{machine} {what}")),
+        }
     }
 
     /// Runs a step on a machine's state machine, and schedules the events that result. Returns
@@ -79,12 +97,8 @@ impl Cluster {
         machine: Machine,
         step: impl FnOnce(&mut dyn Replicas, &mut Dice) -> T,
     ) -> Option<T> {
-        let Application { replicas, processes, dice, .. } = self.application.as_deref_mut()?;
-        let (incarnation, (owner, last)) =
-            (self.incarnations[machine.0], &mut processes[machine.0]);
-        if std::mem::replace(owner, incarnation) != incarnation {
-            replicas.reset(machine);
-        }
+        let Application { replicas, last_events, dice, .. } = self.application.as_deref_mut()?;
+        let (incarnation, last) = (self.incarnations[machine.0], &mut last_events[machine.0]);
         let result = step(&mut **replicas, dice);
         while let Some(event) = replicas.poll(machine) {
             *last = (*last).max(self.now + dice.duration(&(Duration::ZERO..self.setup.applying)));
@@ -105,8 +119,22 @@ impl Cluster {
         match &command {
             Command::Apply { group, index, .. } => self.applies(machine, *group, *index),
             Command::ApplySnapshotPart { .. } => self.coverage.count("parts of snapshots applied"),
-            Command::Outcome { outcome: Ok(_), .. } => {
-                self.coverage.count("requests that succeeded")
+            Command::Outcome { id, .. } if *id == LEARN => return None,
+            Command::Outcome { outcome: Ok(success), .. } => {
+                self.coverage.count("requests that succeeded");
+                let process = &self.processes[machine.0];
+                let is_member = match process.members.get(&GROUP) {
+                    Some((members, _)) => members.contains(&process.peer),
+                    None => self.members_of(GROUP).contains(&machine),
+                };
+                if !is_member {
+                    self.coverage.count("requests that learners completed");
+                } else if matches!(process.roles.get(&GROUP), Some((Role::Follower, ..))) {
+                    self.coverage.count(match success {
+                        Success::Readable { .. } => "reads on followers",
+                        _ => "proposals on followers",
+                    });
+                }
             }
             _ => {}
         }
@@ -128,10 +156,12 @@ impl Cluster {
         self.with_application(machine, |replicas, _| replicas.take_snapshot(machine)).is_some()
     }
 
-    /// Sends a request, usually to the leader, until the faults are over.
+    /// Sends a request, often to the leader, until the faults are over.
     pub(super) fn application_acts(&mut self) {
         let leader = self.leader(GROUP);
-        let Some(Application { dice, interval, .. }) = self.application.as_deref_mut() else {
+        let Some(Application { dice, interval, has_learners, .. }) =
+            self.application.as_deref_mut()
+        else {
             return;
         };
         if self.healed {
@@ -140,9 +170,16 @@ impl Cluster {
         self.agenda
             .put(self.now + dice.duration(&(Duration::ZERO..*interval)), Due::ApplicationActs);
         let any = Machine(dice.place(self.setup.machines));
-        let machine = leader.filter(|_| dice.chance(900_000)).unwrap_or(any);
+        let machine = leader.filter(|_| dice.chance(400_000)).unwrap_or(any);
         // Requests come in bursts, so that several entries share a record.
-        for _ in 0..=dice.below(8) / 3 {
+        let burst = dice.below(8) / 3;
+        if *has_learners && self.is_up(machine) {
+            self.deliver(
+                machine,
+                Event::Submit { id: LEARN, group: GROUP, request: Request::Learn },
+            );
+        }
+        for _ in 0..=burst {
             if !self.is_up(machine) {
                 return;
             }

@@ -113,10 +113,12 @@ impl Cluster {
         plan.root = NAMES.into_iter().find(|name| *name == stream).unwrap_or(plan.root);
         match &kind {
             GroupKind::Stream(config) => history.reference = Some(Reference::new(config.clone())),
+            GroupKind::Plain => {}
             _ => plan.deliveries = Some(workload::draw_deliveries(&mut dice)),
         }
         self.coverage.count(match kind {
             GroupKind::Stream(_) => "groups of streams assigned",
+            GroupKind::Plain => "plain groups assigned",
             _ => "groups of consumers assigned",
         });
         self.groups.push(kind.clone());
@@ -164,6 +166,8 @@ impl Cluster {
         let process = &mut self.processes[machine.0];
         process.roles.remove(&group);
         process.members.remove(&group);
+        process.machines.remove(&group);
+        process.makings.remove(&group);
     }
 
     pub(super) fn erase_group(&mut self, machine: Machine, name: &GroupName) {

@@ -52,6 +52,7 @@ impl Cluster {
         self.start_engine(machine);
         self.start_driver(machine);
         self.start_leaf(machine);
+        self.start_application(machine);
         for group in 0..self.setup.groups.len() {
             let group = GroupId(group as u32);
             let disk = self.disks[machine.0].opened(group);

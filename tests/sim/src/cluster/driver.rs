@@ -93,6 +93,11 @@ impl Driver {
         Self { options, self_managed, hosts, surveyed: BTreeSet::new(), dice, engines }
     }
 
+    /// Makes the nodes offer to run plain groups of this kind.
+    pub(crate) fn offer_kind(&mut self, kind: &str) {
+        self.options.server.get_or_insert_default().tags.push(jetwake::machine::kind_tag(kind));
+    }
+
     /// Makes the nodes serve NATS clients, as `jetwake node --jetstream --nats-leaf` does.
     pub(super) fn serve_clients(&mut self) {
         let mut clients = ClientOptions::default();

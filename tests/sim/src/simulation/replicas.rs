@@ -6,13 +6,14 @@ use std::fmt::Debug;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use jetwake::command::{Command, Success};
-use jetwake::event::Event;
-use jetwake::ids::{Index, RequestId};
+use jetwake::command::{Command, RequestError, Success};
+use jetwake::event::{Event, Routed};
+use jetwake::ids::{ByteCount, Index, RequestId};
 use jetwake::limits::Limits;
-use jetwake::machine::{Adapter, Reply, StateMachine};
+use jetwake::machine::{Adapter, DurableMachine, Reply};
 
-use super::{DETERMINISTIC, Invariant, REPLIES, RESTORES, Simulation, Workload};
+use super::diff::diff;
+use super::{DETERMINISTIC, Invariant, REOPENS, REPLIES, RESTORES, Reopen, Simulation, Workload};
 use crate::cluster::application::{Broken, GROUP, Replicas};
 use crate::dice::{Dice, PerMillion};
 use crate::network::Machine;
@@ -20,12 +21,15 @@ use crate::record::Kind;
 use crate::wording;
 
 /// The share of requests that are linearizable reads.
-const READS: PerMillion = 100_000;
+const READS: PerMillion = 200_000;
+/// The share of requests that any replica takes. Only a leader takes the others.
+const ROUTED: PerMillion = 800_000;
 /// Maximum characters of a state or output in a description.
 const SHOWN: usize = 600;
 
-pub(super) struct Checked<M: StateMachine> {
+pub(super) struct Checked<M: DurableMachine> {
     new_machine: Rc<dyn Fn() -> M>,
+    reopen: Option<Reopen<M>>,
     workload: Workload<M>,
     invariants: Vec<Invariant<M>>,
     limits: Limits,
@@ -33,7 +37,9 @@ pub(super) struct Checked<M: StateMachine> {
     reference: M,
     /// The committed entries by record and position, with the reference's outputs.
     log: BTreeMap<(Index, usize), (Bytes, M::Output)>,
-    /// The last record whose proposer has its reply.
+    /// For each entry, the proposals that were neither refused nor committed.
+    open: BTreeMap<Bytes, usize>,
+    /// The last record that a reply has shown.
     acknowledged: Index,
     pending: BTreeMap<RequestId, Pending>,
 }
@@ -47,17 +53,19 @@ enum Pending {
 
 impl<M> Checked<M>
 where
-    M: StateMachine<Output: PartialEq + Debug> + PartialEq + Debug + 'static,
+    M: DurableMachine<Output: PartialEq + Debug> + PartialEq + Debug + 'static,
 {
     pub(super) fn boxed(simulation: &Simulation<M>, limits: &Limits) -> Box<dyn Replicas> {
         Box::new(Self {
             new_machine: simulation.new_machine.clone(),
+            reopen: simulation.reopen.clone(),
             workload: simulation.workload.clone(),
             invariants: simulation.invariants.clone(),
             limits: limits.clone(),
             adapters: BTreeMap::new(),
             reference: (simulation.new_machine)(),
             log: BTreeMap::new(),
+            open: BTreeMap::new(),
             acknowledged: Index::ZERO,
             pending: BTreeMap::new(),
         })
@@ -75,7 +83,8 @@ where
     /// Applies a record to the reference, and checks the invariants after each entry.
     fn commit(&mut self, index: Index, entries: &[Bytes]) -> Result<(), Broken> {
         for (position, entry) in entries.iter().enumerate() {
-            let output = self.reference.apply(index, entry);
+            close(&mut self.open, entry)?;
+            let output = apply(&mut self.reference, index, entry)?;
             self.log.insert((index, position), (entry.clone(), output));
             if let Some((rule, _)) = self.invariants.iter().find(|it| !it.1(&self.reference)) {
                 let (entry, state) = (wording::text(entry), show(&self.reference));
@@ -88,18 +97,18 @@ where
         Ok(())
     }
 
-    /// Compares a replica with the reference. One that lags is compared only after a restore, which
-    /// takes a replay of the log.
-    fn check_state(&self, machine: Machine, restored: bool) -> Result<(), Broken> {
+    /// Compares a replica with the reference. One that lags is compared only after a restore or a
+    /// restart, which takes a replay of the log.
+    fn check_state(&self, machine: Machine, rule: &'static str) -> Result<(), Broken> {
         let adapter = &self.adapters[&machine];
         let (index, state) = (adapter.applied(), adapter.state());
         let mut replayed;
         let expected = if index >= self.last() {
             &self.reference
-        } else if restored {
+        } else if rule != DETERMINISTIC {
             replayed = (self.new_machine)();
             for ((index, _), (entry, _)) in self.log.range(..(index.next(), 0)) {
-                replayed.apply(*index, entry);
+                apply(&mut replayed, *index, entry)?;
             }
             &replayed
         } else {
@@ -108,10 +117,13 @@ where
         if state == expected {
             return Ok(());
         }
-        let (rule, verb) =
-            if restored { (RESTORES, "restoring") } else { (DETERMINISTIC, "applying") };
-        let (state, expected) = (show(state), show(expected));
-        Err((rule, format!("has {state} after {verb} {index}, expected {expected}")))
+        let verb = match rule {
+            RESTORES => "restoring",
+            REOPENS => "reopening at",
+            _ => "applying",
+        };
+        let diff = diff(expected, state);
+        Err((rule, format!("has another state (+) than expected (-) after {verb} {index}:{diff}")))
     }
 
     fn check_replies(
@@ -123,8 +135,15 @@ where
         let applied = adapter.applied();
         while let Some((id, reply)) = adapter.poll_reply() {
             let answer = match (self.pending.remove(&id), reply) {
+                (Some(Pending::Proposal { entry, .. }), Err(error))
+                    if error != RequestError::Unknown =>
+                {
+                    close(&mut self.open, &entry)?;
+                    error.to_string()
+                }
                 (Some(_), Err(error)) => error.to_string(),
                 (Some(Pending::Read(floor)), Ok(Reply::Read(_))) if applied >= floor => {
+                    self.acknowledged = self.acknowledged.max(applied);
                     format!("the state at {applied}")
                 }
                 (
@@ -164,10 +183,15 @@ where
 
 impl<M> Replicas for Checked<M>
 where
-    M: StateMachine<Output: PartialEq + Debug> + PartialEq + Debug + 'static,
+    M: DurableMachine<Output: PartialEq + Debug> + PartialEq + Debug + 'static,
 {
-    fn reset(&mut self, machine: Machine) {
-        self.adapters.remove(&machine);
+    fn restart(&mut self, machine: Machine, dice: &mut Dice) -> Result<Event, Broken> {
+        if let Some((crashed, reopen)) = self.adapters.remove(&machine).zip(self.reopen.as_ref()) {
+            let state = reopen(dice, crashed.into_state());
+            self.adapters.insert(machine, Adapter::new(GROUP, state, &self.limits));
+            self.check_state(machine, REOPENS)?;
+        }
+        Ok(self.adapter(machine).started(ByteCount::new(1 << dice.below(23))))
     }
 
     fn perform(
@@ -208,10 +232,14 @@ where
             return Ok(Some(other));
         }
         if let Some(error) = adapter.failure() {
-            return Err((RESTORES, format!("cannot restore a snapshot: {error}")));
+            return Err(if applies {
+                (DETERMINISTIC, format!("cannot apply a record: {error}"))
+            } else {
+                (RESTORES, format!("cannot restore a snapshot: {error}"))
+            });
         }
         if applies || restores {
-            self.check_state(machine, restores)?;
+            self.check_state(machine, if restores { RESTORES } else { DETERMINISTIC })?;
         }
         self.check_replies(machine, story).map(|()| None)
     }
@@ -225,20 +253,49 @@ where
     }
 
     fn request(&mut self, machine: Machine, id: RequestId, dice: &mut Dice) -> (Event, String) {
+        let is_routed = dice.chance(ROUTED);
         if dice.chance(READS) {
             self.pending.insert(id, Pending::Read(self.acknowledged));
-            return (self.adapter(machine).read(id), format!("request {id}: read"));
+            let adapter = self.adapter(machine);
+            let event =
+                if is_routed { adapter.routed(id, Routed::Barrier) } else { adapter.read(id) };
+            return (event, format!("request {id}: read"));
         }
         let workload = self.workload.clone();
         let entry = Bytes::from(workload(dice, self.adapter(machine).state()));
         let asked = format!("request {id}: propose {}", wording::text(&entry));
         self.pending.insert(id, Pending::Proposal { entry: entry.clone(), position: 0 });
-        (self.adapter(machine).propose(id, entry), asked)
+        *self.open.entry(entry.clone()).or_default() += 1;
+        let adapter = self.adapter(machine);
+        if is_routed {
+            return (adapter.routed(id, Routed::Propose { entry }), asked);
+        }
+        (adapter.propose(id, entry), asked)
     }
 
     fn is_current(&self, machine: Machine) -> bool {
         self.adapters.get(&machine).map_or(Index::ZERO, Adapter::applied) >= self.last()
     }
+}
+
+/// Notes that a proposal of an entry was committed or refused.
+fn close(open: &mut BTreeMap<Bytes, usize>, entry: &Bytes) -> Result<(), Broken> {
+    let count = open.get_mut(entry).filter(|count| **count > 0).ok_or_else(|| {
+        (REPLIES, format!("commits {} twice, or also refuses it", wording::text(entry)))
+    })?;
+    *count -= 1;
+    Ok(())
+}
+
+/// Applies one entry, so that the invariants see every state.
+fn apply<M: DurableMachine>(
+    state: &mut M,
+    index: Index,
+    entry: &Bytes,
+) -> Result<M::Output, Broken> {
+    let outputs = state.apply_record(index, std::slice::from_ref(entry));
+    let output = outputs.and_then(|mut all| all.pop().ok_or_else(|| "no output".into()));
+    output.map_err(|error| (DETERMINISTIC, format!("cannot apply a record: {error}")))
 }
 
 fn show(value: &dyn Debug) -> String {

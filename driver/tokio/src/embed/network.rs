@@ -1,0 +1,109 @@
+//! An application's own transport between servers.
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, BufMut, Bytes};
+use jetwake::command::Destination;
+use jetwake::ids::PeerId;
+use jetwake::subject::Subject;
+use tokio::sync::mpsc;
+
+use super::HandleError;
+use crate::transport::Inbound;
+use crate::transport::body::PeerMessage;
+
+/// The first byte of a message: the version of its format.
+const VERSION: u8 = 1;
+/// Maximum messages that wait for the event loop. Further calls of [`NetworkInput`] wait.
+const MAX_QUEUED: usize = 1024;
+
+/// Carries messages between servers, in place of jetwake's connections.
+///
+/// A message may be lost, duplicated or delayed, but must not be changed. The transport authenticates
+/// the servers: the node believes the sender's name.
+pub trait Network: Send + 'static {
+    /// Sends a message to the named server, which passes it to [`NetworkInput::receive`]. It runs on the
+    /// event loop, so it drops the message rather than block.
+    fn send(&mut self, to: &str, message: Bytes);
+
+    /// Reports an address from the [`ClusterHandle`](super::ClusterHandle), or its removal. It may repeat
+    /// the current one.
+    fn set_address(&mut self, server: &str, address: Option<&str>) {
+        let _ = (server, address);
+    }
+}
+
+/// Passes a [`Network`]'s input to its node.
+#[derive(Clone, Debug)]
+pub struct NetworkInput(mpsc::Sender<Inbound>);
+
+impl NetworkInput {
+    /// Passes on a message from the named server, and waits while the node is busy.
+    ///
+    /// # Errors
+    /// [`HandleError::Refused`] if it is not a message of [`Network::send`], or [`HandleError::Stopped`].
+    pub async fn receive(&self, from: &str, message: Bytes) -> Result<(), HandleError> {
+        let malformed = || HandleError::bad_request(format!("malformed message from {from:?}"));
+        let messages = vec![decode(message).ok_or_else(malformed)?];
+        self.pass(Inbound::Messages { from: Some(PeerId::from_name(from)), messages }).await
+    }
+
+    /// Reports that messages can now be sent to a server, so that the node updates it at once.
+    ///
+    /// # Errors
+    /// [`HandleError::Stopped`].
+    pub async fn connected(&self, server: &str) -> Result<(), HandleError> {
+        self.pass(Inbound::Connected(PeerId::from_name(server))).await
+    }
+
+    async fn pass(&self, input: Inbound) -> Result<(), HandleError> {
+        self.0.send(input).await.map_err(|_| HandleError::Stopped)
+    }
+}
+
+fn decode(mut message: Bytes) -> Option<PeerMessage> {
+    message.try_get_u8().ok().filter(|version| *version == VERSION)?;
+    let mut subject = || {
+        let length = usize::try_from(message.try_get_u32_le().ok()?).ok()?;
+        (length <= message.len()).then(|| Subject::from_bytes(message.split_to(length)))
+    };
+    let (subject, reply) = (subject()?, subject()?);
+    let reply = Some(reply).filter(|reply| !reply.as_bytes().is_empty());
+    Some(PeerMessage { subject, reply, payload: message })
+}
+
+/// The event loop's side of a [`Network`].
+pub(crate) struct OwnNetwork {
+    pub(crate) network: Box<dyn Network>,
+    pub(crate) inbound: Option<mpsc::Receiver<Inbound>>,
+    pub(crate) peers: BTreeMap<PeerId, String>,
+}
+
+impl OwnNetwork {
+    pub(super) fn new(network: impl Network) -> (Self, NetworkInput) {
+        let (input, inbound) = mpsc::channel(MAX_QUEUED);
+        let network = Box::new(network);
+        (Self { network, inbound: Some(inbound), peers: BTreeMap::new() }, NetworkInput(input))
+    }
+
+    pub(crate) fn send(
+        &mut self,
+        to: &Destination,
+        subject: &Subject,
+        reply: Option<&Subject>,
+        payload: &Bytes,
+    ) {
+        let mut message = vec![VERSION];
+        for subject in [&subject.as_bytes()[..], reply.map_or(&[], |reply| reply.as_bytes())] {
+            message.put_u32_le(subject.len() as u32);
+            message.put_slice(subject);
+        }
+        message.put_slice(payload);
+        let message = Bytes::from(message);
+        for (peer, name) in &self.peers {
+            if !matches!(to, Destination::Peers(peers) if !peers.contains(peer)) {
+                self.network.send(name, message.clone());
+            }
+        }
+    }
+}
