@@ -76,6 +76,12 @@ impl Block {
         self.bytes_of(self.live_from(0))
     }
 
+    /// An estimate of the bytes that the live messages take in their segment.
+    pub(crate) fn live_stored_bytes(&self) -> u64 {
+        let scaled = self.live_bytes() * u64::from(self.data.stored());
+        scaled.checked_div(self.data.length.into()).unwrap_or_else(|| self.live_bytes())
+    }
+
     fn remove(&mut self, (from, to): Run) {
         let low = self.live.partition_point(|run| run.1 < from);
         let high = self.live.partition_point(|run| run.0 <= to);

@@ -14,9 +14,11 @@ use jetwake::event::{Damage, Failure};
 use jetwake::ids::Index;
 
 use crate::blocks::Block;
-use crate::data_dir::{self, DataDir, SEGMENTS};
+use crate::codec::Cipher;
+use crate::data_dir::{self, DataDir, Format, SEGMENTS};
 use crate::engine::{Engine, Outputs, Sizes};
 use crate::failure::{damage, into_error};
+use crate::keys::{DataKey, Encryption};
 use crate::reader::{BlockSource, Reader, Source, Wanted};
 use crate::replay::End;
 use crate::restore::Restored;
@@ -42,8 +44,22 @@ pub struct Checked {
 /// `dir` is in use, has another format or no usable index, or a file operation failed for a reason
 /// other than corruption. A node refuses an incomplete copy.
 pub fn check(dir: &Path, salvage: Option<&Path>) -> Result<Checked, DiskError> {
+    check_encrypted(dir, salvage, None)
+}
+
+/// Like [`check`], for a directory that may be encrypted. With a key, the copy is encrypted.
+///
+/// # Errors
+/// As [`check`], or the key does not fit.
+pub fn check_encrypted(
+    dir: &Path,
+    salvage: Option<&Path>,
+    encryption: Option<&Encryption>,
+) -> Result<Checked, DiskError> {
     let _lock = DataDir::inspect(dir)?;
-    let volume = Arc::new(ReadOnly(Directory(dir.join(SEGMENTS))));
+    let key = DataKey::unlock(dir, encryption)?;
+    let cipher = key.as_ref().map(DataKey::cipher);
+    let volume = Arc::new(ReadOnly(Directory(dir.join(SEGMENTS), cipher)));
     let restored = Restored::read(&*volume, true)?;
     let mut checked = Checked::default();
     checked.damage.extend(restored.harmless.iter().map(Damage::to_string));
@@ -60,13 +76,20 @@ pub fn check(dir: &Path, salvage: Option<&Path>) -> Result<Checked, DiskError> {
     let mut state = State::default();
     if let Some((index, end)) = restored.replayed {
         state = index.state;
+        if volume.cipher().is_some() && !index.encrypted {
+            state.to_shred.extend(restored.segments.keys());
+        }
         if let End::Broken(_, found) = end {
             state.groups.values_mut().for_each(|group| group.note_loss(&found, true));
             checked.damage.push(found.to_string());
         }
     }
+    // The copy gets a data key of its own.
+    let mut copy_key = None;
     let copy = salvage.map(|to| {
-        let volume = Arc::new(Directory(data_dir::begin_copy(to)?));
+        let segments = data_dir::begin_copy(to)?;
+        copy_key = DataKey::unlock(to, encryption)?;
+        let volume = Arc::new(Directory(segments, copy_key.as_ref().map(DataKey::cipher)));
         Engine::start(volume.clone(), Sizes::of(volume.space()), &[], Outputs::discarded())
     });
     let reader = Reader::new(volume, state.seed);
@@ -77,9 +100,16 @@ pub fn check(dir: &Path, salvage: Option<&Path>) -> Result<Checked, DiskError> {
         let name = segment::name(*kept);
         walk.checked.contents.push(format!("{name} was kept after earlier damage, and {still}"));
     }
+    let pending = state.to_shred.iter().filter(|it| restored.segments.contains_key(it)).count();
+    if key.is_some() && pending > 0 {
+        let remark = "segment(s) with unencrypted or erased data are still to be overwritten";
+        walk.checked.contents.push(format!("{pending} {remark}"));
+    }
     if let Some((engine, to)) = walk.copy.zip(salvage) {
         engine.close().map_err(into_error)?;
-        data_dir::complete_copy(dir, to)?;
+        copy_key.iter().try_for_each(|key| key.write(to))?;
+        let format = copy_key.map_or(Format::Plain, |_| Format::Encrypted);
+        data_dir::complete_copy(dir, to, format)?;
     }
     Ok(walk.checked)
 }
@@ -168,7 +198,7 @@ impl Walk {
             };
             readable += messages.len();
             self.write(|copy| {
-                let blocks = lost.map_or_else(|| copy.pack(&messages), |lost| vec![lost]);
+                let blocks = lost.map_or_else(|| copy.pack(number, &messages), |lost| vec![lost]);
                 copy.apply(number, Change::MoveMessages { run, blocks })
             })?;
         }
@@ -262,6 +292,10 @@ impl Volume for ReadOnly<Directory> {
 
     fn random(&self) -> u64 {
         self.0.random()
+    }
+
+    fn cipher(&self) -> Option<Cipher> {
+        self.0.cipher()
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod conformance;
 mod damage;
+mod encoding;
 mod rig;
 
 use std::ops::RangeInclusive;

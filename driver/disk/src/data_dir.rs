@@ -14,15 +14,33 @@ const FORMAT: &str = "format";
 const SERVER: &str = "server";
 /// A newly created file system contains this directory.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
-/// The contents of `format`. The number increases with every change that older releases cannot
-/// read.
-const VERSION: &str = "jetwake disk 3\n";
-/// The format that a start converts.
-const LEGACY_VERSION: &str = "jetwake disk 2\n";
 /// The subdirectories of format 2.
 const LEGACY_DIRECTORIES: [&str; 5] = ["log", "store", "votes", "standing", "snapshots"];
 /// The subdirectory with all data.
 pub(super) const SEGMENTS: &str = "segments";
+
+/// The contents of `format`. The number increases with every change that older releases cannot
+/// read. A directory has the lowest format that describes it, and never returns to a lower one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Format {
+    /// The format that a start converts.
+    Legacy,
+    Plain,
+    Compressed,
+    /// It may be compressed too.
+    Encrypted,
+}
+
+impl Format {
+    const fn text(self) -> &'static str {
+        match self {
+            Self::Legacy => "jetwake disk 2\n",
+            Self::Plain => "jetwake disk 3\n",
+            Self::Compressed => "jetwake disk 4\n",
+            Self::Encrypted => "jetwake disk 4 encrypted\n",
+        }
+    }
+}
 
 /// A data directory, locked exclusively for as long as this value lives.
 #[derive(Debug)]
@@ -62,7 +80,7 @@ impl DataDir {
     pub(super) fn inspect(path: &Path) -> Result<Option<File>, DiskError> {
         let file = path.join(FORMAT);
         let found = fs::read(&file).map_err(|error| DiskError::io(&file, error))?;
-        if found != VERSION.as_bytes() {
+        if format(path)? < Some(Format::Plain) {
             return Err(other_format(file, &found));
         }
         match File::open(path.join(LOCK)) {
@@ -85,7 +103,7 @@ impl DataDir {
     /// Durably marks the directory as having the current format.
     #[cfg(feature = "format-2")]
     pub(super) fn set_format(&self) -> Result<(), DiskError> {
-        write_format(&self.path)
+        raise_format(&self.path, Format::Plain)
     }
 
     /// Returns the directory of the segments, after creating it if necessary.
@@ -162,9 +180,9 @@ pub(super) fn begin_copy(to: &Path) -> Result<PathBuf, DiskError> {
 }
 
 /// Makes a copy a data directory of the same server as the original.
-pub(super) fn complete_copy(from: &Path, to: &Path) -> Result<(), DiskError> {
+pub(super) fn complete_copy(from: &Path, to: &Path, format: Format) -> Result<(), DiskError> {
     server(from)?.map_or(Ok(()), |name| write_server(to, &name))?;
-    write_format(to)
+    raise_format(to, format)
 }
 
 fn write_server(dir: &Path, name: &str) -> Result<(), DiskError> {
@@ -174,48 +192,53 @@ fn write_server(dir: &Path, name: &str) -> Result<(), DiskError> {
 
 fn other_format(file: PathBuf, found: &[u8]) -> DiskError {
     let found = String::from_utf8_lossy(&found[..found.len().min(64)]).into_owned();
-    DiskError::Format { file, found, expected: VERSION }
+    DiskError::Format { file, found, expected: Format::Plain.text() }
+}
+
+/// The format of a directory, or `None` if it has no `format` file.
+pub(super) fn format(dir: &Path) -> Result<Option<Format>, DiskError> {
+    let path = dir.join(FORMAT);
+    let found = match fs::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        found => found.map_err(|error| DiskError::io(&path, error))?,
+    };
+    let known = [Format::Legacy, Format::Plain, Format::Compressed, Format::Encrypted];
+    let known = known.into_iter().find(|format| format.text().as_bytes() == found);
+    known.map(Some).ok_or_else(|| other_format(path, &found))
 }
 
 /// Whether the directory has format 2.
 pub(super) fn is_legacy(dir: &Path) -> Result<bool, DiskError> {
-    let path = dir.join(FORMAT);
-    match fs::read(&path) {
-        Ok(found) => Ok(found == LEGACY_VERSION.as_bytes()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(DiskError::io(&path, error)),
-    }
+    Ok(format(dir)? == Some(Format::Legacy))
 }
 
-/// Accepts the formats that this build can open, and gives an empty directory the current one.
+/// Accepts the known formats, and gives an empty directory the plain one.
 fn check_format(dir: &Path) -> Result<(), DiskError> {
-    let path = dir.join(FORMAT);
-    match fs::read(&path) {
-        Ok(found) if found == VERSION.as_bytes() => Ok(()),
-        Ok(found) if found == LEGACY_VERSION.as_bytes() && cfg!(feature = "format-2") => Ok(()),
-        Ok(found) => Err(other_format(path, &found)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let entries = fs::read_dir(dir).map_err(|error| DiskError::io(dir, error))?;
-            let temporary = temporary(&path);
-            let allowed = [Path::new(LOCK), Path::new(LOST_AND_FOUND)].map(|name| dir.join(name));
-            for entry in entries {
-                let entry = entry.map_err(|error| DiskError::io(dir, error))?;
-                if !allowed.contains(&entry.path()) && entry.path() != temporary {
-                    return Err(DiskError::Foreign {
-                        folder: dir.to_owned(),
-                        file: entry.file_name().to_string_lossy().into_owned(),
-                    });
-                }
-            }
-            write_format(dir)
-        }
-        Err(error) => Err(DiskError::io(&path, error)),
+    if format(dir)?.is_some() {
+        return Ok(());
     }
+    let allowed = [dir.join(LOCK), dir.join(LOST_AND_FOUND), temporary(&dir.join(FORMAT))];
+    for entry in fs::read_dir(dir).map_err(|error| DiskError::io(dir, error))? {
+        let entry = entry.map_err(|error| DiskError::io(dir, error))?;
+        if !allowed.contains(&entry.path()) {
+            return Err(DiskError::Foreign {
+                folder: dir.to_owned(),
+                file: entry.file_name().to_string_lossy().into_owned(),
+            });
+        }
+    }
+    raise_format(dir, Format::Plain)
 }
 
-fn write_format(dir: &Path) -> Result<(), DiskError> {
+/// Durably sets the format, unless the directory has that or a higher one.
+pub(super) fn raise_format(dir: &Path, to: Format) -> Result<(), DiskError> {
     let path = dir.join(FORMAT);
-    replace(&path, VERSION.as_bytes()).map_err(|error| DiskError::io(&path, error))
+    let raised = match format(dir)? < Some(to) {
+        true => replace(&path, to.text().as_bytes()),
+        // An earlier attempt may have failed after its rename.
+        false => sync_dir(dir),
+    };
+    raised.map_err(|error| DiskError::io(&path, error))
 }
 
 /// The name that a file has until it is renamed to `path`.
@@ -225,7 +248,7 @@ fn temporary(path: &Path) -> PathBuf {
 
 /// Replaces a file atomically and durably: writes a temporary file, fsyncs it, renames it, and
 /// fsyncs the directory.
-fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = temporary(path);
     let mut file = create_private(&temporary)?;
     file.write_all(bytes)?;

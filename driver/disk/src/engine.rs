@@ -6,6 +6,7 @@
 //! [`tick`](Engine::tick).
 
 mod changes;
+mod compression;
 mod reads;
 mod reclaim;
 mod space;
@@ -23,6 +24,7 @@ use jetwake::memory::MemoryDisk;
 use jetwake::wire::StorageType;
 use tokio::time::Instant;
 
+use self::compression::Compression;
 use self::reclaim::Reclaim;
 use self::space::Room;
 use self::verify::Verifier;
@@ -137,6 +139,7 @@ pub(crate) struct Engine {
     room: Room,
     reclaim: Reclaim,
     verifier: Verifier,
+    compression: Compression,
     /// The encoding of the last change, kept for its allocation.
     encoded: Vec<u8>,
 }
@@ -298,6 +301,7 @@ impl Engine {
 
     /// Applies a change to the state, and stages it.
     pub(crate) fn apply(&mut self, number: u64, change: Change) -> Result<(), Failure> {
+        self.compression.observe(number, &change);
         self.encoded.clear();
         self.encoded = encode(&(number, &change), std::mem::take(&mut self.encoded));
         self.state.apply(number, change).map_err(|why| self.refused(number, &why))?;

@@ -6,6 +6,7 @@
 
 use std::io;
 
+use crate::codec::{self, Cipher};
 use crate::failure::{WriteError, from_io};
 use crate::segment::{Position, Seed};
 use crate::state::{Group, State, encode};
@@ -26,6 +27,8 @@ pub(crate) struct Index {
     pub(crate) degraded: bool,
     /// Whether the release that wrote it keeps the file `synced`.
     pub(crate) has_watermark: bool,
+    /// Whether it is encrypted. If so, all segments with unencrypted bytes are to be shredded.
+    pub(crate) encrypted: bool,
 }
 
 /// Replaces the index durably, and returns its length. The segments must be durable up to
@@ -36,7 +39,9 @@ pub(crate) fn write(
     state: &State,
 ) -> Result<u64, WriteError> {
     // A reader that does not know the last field ignores it.
-    let mut copy = encode(&(position, state, true), MAGIC.to_vec());
+    let body = encode(&(position, state, true), Vec::new());
+    let mut copy = codec::seal_metadata(volume.cipher().as_ref(), body);
+    copy.splice(..0, *MAGIC);
     copy.extend(Seed(0).sum(&copy).to_le_bytes());
     let replace = |name, copies: &[&[u8]]| {
         let file = volume.create(TEMPORARY)?;
@@ -63,18 +68,19 @@ pub(crate) fn read(volume: &dyn Volume, name: &str, length: u64) -> io::Result<O
     // If the file's length has changed, the first copy ends at the second's magic or at the end.
     let ends = memchr::memmem::find_iter(&bytes, MAGIC).chain([bytes.len()]);
     let mut copies = [first, second].into_iter().chain(ends.map(|end| &bytes[..end]));
-    let index = copies.find_map(verify).and_then(decode);
+    let index = copies.find_map(verify).and_then(|body| decode(volume.cipher().as_ref(), body));
     Ok(index.map(|index| Index { degraded: name == NAME && first != second, ..index }))
 }
 
-fn decode(body: &[u8]) -> Option<Index> {
+fn decode(cipher: Option<&Cipher>, stored: &[u8]) -> Option<Index> {
+    let (body, encrypted) = (&codec::open_metadata(cipher, stored)?, codec::is_sealed(stored));
     let ((position, state), rest) = postcard::take_from_bytes::<(Position, State)>(body).ok()?;
     let is_valid = |group: &Group| {
         group.blocks.is_valid() && group.before.checked_add(group.log.len() as u64).is_some()
     };
     let has_watermark = rest.first() == Some(&1);
     let valid = state.groups.values().all(is_valid);
-    valid.then_some(Index { position, state, degraded: false, has_watermark })
+    valid.then_some(Index { position, state, degraded: false, has_watermark, encrypted })
 }
 
 fn verify(copy: &[u8]) -> Option<&[u8]> {

@@ -12,6 +12,7 @@
 //! | `lock` | locked by the node that uses the directory; holds its process ID |
 //! | `format` | the format version |
 //! | `server` | the name of the server that the directory belongs to |
+//! | `key`, `key.backup` | with [`Encryption`]: the key of the data, encrypted |
 //! | `segments/0000000001.seg`, … | data, and the changes that refer to it |
 //! | `segments/synced` | the position up to which the segments were fsynced |
 //! | `segments/index`, `index.backup` | the state of all groups as of one position in the segments |
@@ -20,6 +21,7 @@
 mod blocks;
 #[doc(hidden)]
 pub mod check;
+mod codec;
 #[cfg(feature = "format-2")]
 mod compat;
 #[cfg(test)]
@@ -33,6 +35,7 @@ mod files;
 pub mod fuzzing;
 mod gaps;
 mod index;
+mod keys;
 mod reader;
 mod replay;
 mod restore;
@@ -65,6 +68,8 @@ use self::engine::{Engine, FsyncHook, Outputs, Sizes};
 use self::failure::damage;
 #[doc(hidden)]
 pub use self::files::{Usage, create_private, usage};
+use self::keys::DataKey;
+pub use self::keys::{Encryption, KeySources};
 use self::reader::Job;
 use self::volume::{Directory, Volume};
 
@@ -159,6 +164,14 @@ pub enum DiskError {
     NeedsConversion {
         /// The data directory.
         folder: PathBuf,
+    },
+    /// An encryption key is missing, invalid, or not that of the directory.
+    #[error("{origin}: {why}")]
+    Key {
+        /// The setting or the data directory.
+        origin: String,
+        /// The reason.
+        why: String,
     },
 }
 
@@ -276,13 +289,43 @@ impl Disk {
         groups: &[GroupName],
         report: impl Fn(Event) + Send + Sync + 'static,
     ) -> Result<(Self, Vec<Opened>), DiskError> {
+        Self::open_with(dir, owner, None, groups, report)
+    }
+
+    /// Like [`open`](Self::open), and encrypts all data. If the directory is not encrypted yet, its
+    /// data is rewritten in the background.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open), or [`DiskError::Key`] if the directory has another key.
+    pub fn open_encrypted(
+        dir: &Path,
+        encryption: &Encryption,
+        groups: &[GroupName],
+        report: impl Fn(Event) + Send + Sync + 'static,
+    ) -> Result<(Self, Vec<Opened>), DiskError> {
+        Self::open_with(dir, None, Some(encryption), groups, report)
+    }
+
+    /// Like [`open_as`](Self::open_as), with or without encryption.
+    #[doc(hidden)]
+    pub fn open_with(
+        dir: &Path,
+        owner: Option<Owner<'_>>,
+        encryption: Option<&Encryption>,
+        groups: &[GroupName],
+        report: impl Fn(Event) + Send + Sync + 'static,
+    ) -> Result<(Self, Vec<Opened>), DiskError> {
         let dir = DataDir::open(dir)?;
+        let key = DataKey::unlock(dir.path(), encryption)?;
         owner.map_or(Ok(()), |owner| dir.claim(owner.name))?;
-        let volume: Arc<dyn Volume> = Arc::new(Directory(dir.segments()?));
+        let segments = dir.segments()?;
+        let volume = |cipher| -> Arc<dyn Volume> { Arc::new(Directory(segments.clone(), cipher)) };
         #[cfg(feature = "format-2")]
         if data_dir::is_legacy(dir.path())? {
-            compat::convert(&dir, &volume, groups)?;
+            compat::convert(&dir, &volume(None), groups)?;
         }
+        key.iter().try_for_each(|key| key.store(dir.path()))?;
+        let volume = volume(key.as_ref().map(DataKey::cipher));
         data_dir::remove_legacy_files(dir.path());
         files::restrict_all(dir.path());
 

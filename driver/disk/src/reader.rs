@@ -15,6 +15,7 @@ use jetwake::event::{Damage, Damaged, Event, Failure, LostMessages, StoredMessag
 use jetwake::ids::{GroupId, LoadId, Sequence};
 
 use crate::blocks::{Block, Run, decode_summary, decode_table};
+use crate::codec::{self, Cipher};
 use crate::failure::{damage, from_io, is_corrupt, is_out_of_descriptors};
 use crate::segment::{self, Extent, Seed};
 use crate::volume::{File, Volume, await_descriptor, write_zeros};
@@ -91,6 +92,7 @@ struct Contents {
 
 pub(crate) struct Reader {
     volume: Arc<dyn Volume>,
+    cipher: Option<Cipher>,
     seed: Seed,
     files: BTreeMap<u32, Box<dyn File>>,
     /// The most recently read blocks, newest first.
@@ -101,7 +103,8 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub(crate) fn new(volume: Arc<dyn Volume>, seed: Seed) -> Self {
-        Self { volume, seed, files: BTreeMap::new(), recent: VecDeque::new(), corrupt: None }
+        let (cipher, files, recent) = (volume.cipher(), BTreeMap::new(), VecDeque::new());
+        Self { volume, cipher, seed, files, recent, corrupt: None }
     }
 
     /// Performs a job, and returns the event that completes it.
@@ -134,8 +137,8 @@ impl Reader {
                 (id, self.read_blocks(id, &group, wanted, &blocks, next))
             }
             Job::Prefetch(extents) => {
-                for Extent { segment, offset, length, .. } in extents {
-                    self.file(segment).ok()?.prefetch(offset, length.into());
+                for extent in extents {
+                    self.file(extent.segment).ok()?.prefetch(extent.offset, extent.stored().into());
                 }
                 return None;
             }
@@ -293,8 +296,8 @@ impl Reader {
             let what = format!("{}: lost to earlier damage", what());
             return Err(Failure::Damaged(damage(self.volume.path(), None, what)));
         }
-        match self.unverified(source) {
-            Ok(bytes) if extent.holds(&bytes, self.seed) => Ok(bytes),
+        match self.stored(source).map(|stored| self.decode(extent, stored)) {
+            Ok(Some(bytes)) if extent.holds(&bytes, self.seed) => Ok(bytes),
             Ok(_) => Err(self.corrupt(extent, what, "wrong checksum")),
             Err(error) if is_corrupt(&error) || error.kind() == io::ErrorKind::NotFound => {
                 Err(self.corrupt(extent, what, &error.to_string()))
@@ -303,9 +306,14 @@ impl Reader {
         }
     }
 
-    /// Reads an extent's bytes, whatever they are.
-    pub(crate) fn unverified(&mut self, source: &Source) -> io::Result<Bytes> {
-        let Extent { segment, offset, length, .. } = source.extent;
+    /// Decrypts and decompresses the stored bytes of an extent, without verifying the result.
+    pub(crate) fn decode(&self, extent: Extent, stored: Bytes) -> Option<Bytes> {
+        codec::decode(self.cipher.as_ref(), extent, stored)
+    }
+
+    /// Reads the bytes that are stored at an extent, whatever they are.
+    pub(crate) fn stored(&mut self, source: &Source) -> io::Result<Bytes> {
+        let (Extent { segment, offset, .. }, length) = (source.extent, source.extent.stored());
         if source.staged.is_some() || length == 0 {
             return Ok(source.staged.clone().unwrap_or_default());
         }

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 
 use jetwake::event::Damage;
 
+use crate::codec::{self, Cipher};
 use crate::failure::{damage, is_full, unless_corrupt};
 use crate::gaps::AfterGap;
 use crate::segment::{self, DATA, HEADER, Header, MAGIC, Position, Seed};
@@ -47,8 +48,9 @@ impl Batch {
         self.at.offset + self.header.length()
     }
 
-    fn decode(&self) -> Option<Vec<(u64, Change)>> {
-        let (mut changes, mut rest) = (Vec::new(), &self.changes[..]);
+    fn decode(&self, cipher: Option<&Cipher>) -> Option<Vec<(u64, Change)>> {
+        let plain = codec::open_metadata(cipher, &self.changes)?;
+        let (mut changes, mut rest) = (Vec::new(), &plain[..]);
         while !rest.is_empty() {
             let change;
             (change, rest) = postcard::take_from_bytes(rest).ok()?;
@@ -110,7 +112,7 @@ pub(crate) fn replay_after_gap(
                 continue;
             }
             let Some(batch) = segment.batch(at).map_err(failed)? else { continue };
-            let Some(changes) = batch.decode() else { continue };
+            let Some(changes) = batch.decode(segment.cipher.as_ref()) else { continue };
             if at != next {
                 after_gap = AfterGap::default();
             }
@@ -131,6 +133,7 @@ struct Segment {
     path: PathBuf,
     length: u64,
     seed: Seed,
+    cipher: Option<Cipher>,
 }
 
 impl Segment {
@@ -138,7 +141,7 @@ impl Segment {
         let name = segment::name(number);
         let path = volume.path().join(&name);
         let file = volume.open(&name).map_err(|error| DiskError::io(&path, error))?;
-        Ok(Self { file, path, length, seed })
+        Ok(Self { file, path, length, seed, cipher: volume.cipher() })
     }
 
     /// Returns `None` if the batches continue in the next segment.
@@ -175,7 +178,7 @@ impl Segment {
         };
         let (mut end, mut last) = (from, false);
         for batch in batches {
-            let Some(changes) = batch.decode() else {
+            let Some(changes) = batch.decode(self.cipher.as_ref()) else {
                 return broken(end.offset, "the changes of a batch cannot be decoded");
             };
             if batch.end() > synced && !self.adopt(&batch, &changes)? {
@@ -253,8 +256,10 @@ impl Segment {
         let extents = changes.iter().flat_map(|(_, change)| change.extents());
         for extent in extents.filter(|extent| extent.position() >= batch.at) {
             let start = extent.offset.wrapping_sub(batch.at.offset) as usize;
-            let data = bytes.get(start..).and_then(|rest| rest.get(..extent.length as usize));
-            if !data.is_some_and(|data| extent.holds(data, self.seed)) {
+            let data = bytes.get(start..).and_then(|rest| rest.get(..extent.stored() as usize));
+            let decode =
+                |data: &[u8]| codec::decode(self.cipher.as_ref(), extent, data.to_vec().into());
+            if !data.and_then(decode).is_some_and(|data| extent.holds(&data, self.seed)) {
                 return Ok(false);
             }
         }

@@ -96,7 +96,7 @@ impl Restored {
         let mark = self.watermark.filter(|_| self.segments.keys().copied().eq(1..=*last))?;
         let state = State { seed: mark.seed, ..State::default() };
         let position = Position { segment: 1, offset: 0 };
-        Some(Index { position, state, degraded: true, has_watermark: true })
+        Some(Index { position, state, degraded: true, has_watermark: true, encrypted: false })
     }
 
     /// The finding for a volume that has held data, but has no usable index.

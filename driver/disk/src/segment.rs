@@ -46,18 +46,41 @@ pub(crate) struct Position {
     pub(crate) offset: u64,
 }
 
-/// The location and checksum of a piece of data.
+/// The location of a piece of data, and its length and checksum before any [encoding](crate::codec).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredExtent", into = "StoredExtent")]
 pub(crate) struct Extent {
     pub(crate) segment: u32,
     pub(crate) offset: u64,
     pub(crate) length: u32,
+    /// The length of the compressed or encrypted form, or zero if the data is stored as it is.
+    pub(crate) encoded: u32,
     pub(crate) sum: u64,
+}
+
+/// Both lengths share one varint, so an extent of plain data has the bytes that it has in format 3.
+type StoredExtent = (u32, u64, u64, u64);
+
+impl From<Extent> for StoredExtent {
+    fn from(Extent { segment, offset, length, encoded, sum }: Extent) -> Self {
+        (segment, offset, u64::from(encoded) << 32 | u64::from(length), sum)
+    }
+}
+
+impl From<StoredExtent> for Extent {
+    fn from((segment, offset, lengths, sum): StoredExtent) -> Self {
+        Self { segment, offset, length: lengths as u32, encoded: (lengths >> 32) as u32, sum }
+    }
 }
 
 impl Extent {
     /// Stands for data that is known to be lost. Reading it fails.
-    pub(crate) const LOST: Self = Self { segment: 0, offset: 0, length: 0, sum: 0 };
+    pub(crate) const LOST: Self = Self { segment: 0, offset: 0, length: 0, encoded: 0, sum: 0 };
+
+    /// The bytes that the data takes in its segment.
+    pub(crate) const fn stored(&self) -> u32 {
+        if self.encoded == 0 { self.length } else { self.encoded }
+    }
 
     pub(crate) const fn position(&self) -> Position {
         Position { segment: self.segment, offset: self.offset }

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use jetwake::random::Random;
 use rustix::io::Errno;
 
+use crate::codec::Cipher;
 use crate::volume::{File, Space, Volume};
 
 /// A write is torn in units of this many bytes, which is far less than a disk's sector.
@@ -56,6 +57,7 @@ pub(crate) struct Files {
     unsynced_links: Vec<Link>,
     /// The size of the file system, if it is limited.
     pub(crate) capacity: Option<u64>,
+    pub(crate) cipher: Option<Cipher>,
     /// The number of operations so far that change something.
     pub(crate) operations: usize,
     /// The bytes written so far.
@@ -99,6 +101,7 @@ impl Files {
             }
             after.put(&name, bytes);
         }
+        after.cipher.clone_from(&self.cipher);
         after
     }
 
@@ -169,6 +172,10 @@ impl Simulated {
 impl Volume for Simulated {
     fn path(&self) -> &Path {
         Path::new("simulated")
+    }
+
+    fn cipher(&self) -> Option<Cipher> {
+        self.files().cipher.clone()
     }
 
     fn list(&self) -> io::Result<Vec<(String, u64)>> {

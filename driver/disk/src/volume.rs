@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::LOG;
-use crate::data_dir::sync_dir;
+use crate::codec::Cipher;
+use crate::data_dir::{Format, raise_format, sync_dir};
 use crate::failure::{is_out_of_descriptors, unless_corrupt};
 use crate::files::private_file;
 
@@ -37,6 +38,12 @@ pub(crate) trait Volume: Send + Sync {
     fn space(&self) -> Option<Space>;
     /// A number that clients cannot guess.
     fn random(&self) -> u64;
+    /// The cipher for everything that is written, if the directory is encrypted.
+    fn cipher(&self) -> Option<Cipher>;
+    /// Durably bars the releases that cannot read compressed data. Returns whether that succeeded.
+    fn allow_compression(&self) -> bool {
+        true
+    }
 }
 
 /// An open file. Changes are durable only after [`sync`](Self::sync).
@@ -105,8 +112,8 @@ pub(crate) fn await_descriptor<T>(
     operation()
 }
 
-/// A directory of the operating system.
-pub(crate) struct Directory(pub(crate) PathBuf);
+/// The directory of the segments in a data directory, and its cipher.
+pub(crate) struct Directory(pub(crate) PathBuf, pub(crate) Option<Cipher>);
 
 impl Volume for Directory {
     fn path(&self) -> &Path {
@@ -162,6 +169,16 @@ impl Volume for Directory {
         // Fall back to the clock if the system has no source of randomness.
         let nanos = || std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64;
         getrandom::u64().unwrap_or_else(|_| nanos())
+    }
+
+    fn cipher(&self) -> Option<Cipher> {
+        self.1.clone()
+    }
+
+    fn allow_compression(&self) -> bool {
+        let raised = self.0.parent().map(|dir| raise_format(dir, Format::Compressed));
+        let warn = |error| tracing::warn!(target: LOG, "{error}; the data is not compressed");
+        raised.is_some_and(|raised| raised.map_err(warn).is_ok())
     }
 }
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jetwake::event::Failure;
 
+use crate::codec::{self, Cipher};
 use crate::failure::{WriteError, from_io};
 use crate::reader::Source;
 use crate::segment::{self, DATA, Extent, Header, Position, Seed};
@@ -41,6 +42,7 @@ impl Batch {
 
 pub(crate) struct Writer {
     volume: Arc<dyn Volume>,
+    cipher: Option<Cipher>,
     seed: Seed,
     segment_bytes: u64,
     /// The length of each segment on disk.
@@ -75,6 +77,7 @@ impl Writer {
     ) -> Self {
         segments.insert(end.segment, end.offset);
         Self {
+            cipher: volume.cipher(),
             volume,
             seed,
             segment_bytes,
@@ -106,12 +109,14 @@ impl Writer {
         self.queue.iter().chain([&self.open]).map(|batch| batch.length() - DATA).sum()
     }
 
-    /// Stages data of less than 4 GiB for the next change.
-    pub(crate) fn put(&mut self, bytes: Bytes) -> Extent {
+    /// Stages data of at most 2 GiB for the next change.
+    pub(crate) fn put(&mut self, bytes: Bytes, compress: bool) -> Extent {
         let (segment, offset) =
             (self.open.at.segment, self.open.at.offset + DATA + self.open.data_bytes);
-        let extent =
-            Extent { segment, offset, length: bytes.len() as u32, sum: self.seed.sum(&bytes) };
+        let (length, sum) = (bytes.len() as u32, self.seed.sum(&bytes));
+        let form = (length > 0).then(|| codec::encode(self.cipher.as_ref(), &bytes, compress));
+        let (encoded, bytes) = form.flatten().map_or((0, bytes), |form| (form.len() as u32, form));
+        let extent = Extent { segment, offset, length, encoded, sum };
         if !bytes.is_empty() {
             self.open.data_bytes += bytes.len() as u64;
             self.open.data.push((offset, bytes));
@@ -135,6 +140,8 @@ impl Writer {
 
     fn close_batch(&mut self) {
         let Position { segment, offset } = self.open.at;
+        let changes = std::mem::take(&mut self.open.changes);
+        self.open.changes = codec::seal_metadata(self.cipher.as_ref(), changes);
         let at = match self.open.last {
             true => Position { segment: segment + 1, offset: 0 },
             false => Position { segment, offset: offset + self.open.length() },

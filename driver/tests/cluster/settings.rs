@@ -464,7 +464,7 @@ fn the_manual_has_every_key() {
         list.split(", ").map(|key| key.trim_matches('`').to_owned()).collect()
     };
     #[cfg(feature = "nats")]
-    let later_keys = ["http", "jetstream", "nats_leaf"].map(str::to_owned);
+    let later_keys = ["encryption", "http", "jetstream", "nats_leaf"].map(str::to_owned);
     let sections = [
         #[cfg(feature = "nats")]
         ("Server", listed("").into_iter().chain(later_keys).collect()),
@@ -472,6 +472,7 @@ fn the_manual_has_every_key() {
         #[cfg(feature = "nats")]
         ("NATS", listed("[nats]")),
         ("TLS", listed("[tls]")),
+        ("Encryption", listed("[encryption]")),
         ("Streams", listed("[[stream]]")),
         ("Timers", fields(json!(Timers::default()))),
         ("Limits", fields(json!(Limits::default()))),
@@ -488,7 +489,7 @@ fn the_manual_has_every_flag() {
     let flags = help.lines().filter_map(|line| line.strip_prefix("      --")?.split(' ').next());
     // The flags for logging belong to every command.
     let flags = flags.filter(|flag| !flag.starts_with("log")).map(|flag| format!("--{flag}"));
-    let rows = ["Server", "JetStream", "TLS", "NATS"].into_iter().flat_map(table);
+    let rows = ["Server", "JetStream", "TLS", "Encryption", "NATS"].into_iter().flat_map(table);
     let documented: BTreeSet<_> = rows.filter_map(|row| code(row[1])).map(str::to_owned).collect();
     assert_eq!(documented, flags.collect());
 }

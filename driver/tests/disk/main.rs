@@ -1,5 +1,6 @@
 //! The disk of a node, on real files.
 
+mod encryption;
 mod faults;
 mod groups;
 mod log;

@@ -167,7 +167,7 @@ impl Server {
         // Before the disk is opened, so that health checks get a 503 while the node reads it.
         let start_monitor = |address| Monitor::start(address, &settings.dir);
         let monitor = server.http.as_deref().map(start_monitor).transpose()?;
-        let (disk, opened) = open_disk(settings, names, report).await?;
+        let (disk, opened) = open_disk(settings, server.encryption.clone(), names, report).await?;
         if let Some(monitor) = &monitor {
             let Fsyncs { log, store } = monitor.fsyncs().clone();
             disk.observe_fsyncs(
@@ -243,6 +243,7 @@ impl Server {
 /// survives an exit at any point.
 async fn open_disk(
     settings: &Settings,
+    encryption: Option<crate::disk::Encryption>,
     names: Vec<GroupName>,
     report: impl Fn(Event) + Send + Sync + 'static,
 ) -> Result<(Disk, Vec<Opened>), DiskError> {
@@ -251,7 +252,7 @@ async fn open_disk(
     let alone = settings.way == PeerTransport::Direct && settings.peers.is_empty();
     let open = move || {
         let owner = Owner { name: &name, alone };
-        drop(done.send(Disk::open_as(&path, Some(owner), &names, report)));
+        drop(done.send(Disk::open_with(&path, Some(owner), encryption.as_ref(), &names, report)));
     };
     let failed = |error| DiskError::Io { file: dir.to_owned(), error };
     std::thread::Builder::new().name("disk-open".into()).spawn(open).map_err(failed)?;

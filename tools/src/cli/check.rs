@@ -5,9 +5,10 @@ use std::path::PathBuf;
 
 use anyhow::anyhow;
 use clap::Args;
-use jetwake_tokio::disk::check::check;
+use jetwake_tokio::disk::check::check_encrypted;
 
 use super::Failure;
+use super::keys::KeyArguments;
 use crate::text::printable;
 
 /// Verify the data directory of a stopped node, without changing it.
@@ -25,6 +26,9 @@ pub(super) struct CheckArguments {
     /// copy knows what was lost.
     #[arg(long, value_name = "NEWDIR")]
     salvage: Option<PathBuf>,
+
+    #[command(flatten)]
+    keys: KeyArguments,
 }
 
 const EXAMPLE: &str = "\
@@ -33,8 +37,9 @@ Examples:
   jetwake check data/n1 --salvage /mnt/new/n1";
 
 /// Runs the command.
-pub(super) fn run(CheckArguments { dir, salvage }: &CheckArguments) -> Result<(), Failure> {
-    let checked = check(dir, salvage.as_deref())?;
+pub(super) fn run(CheckArguments { dir, salvage, keys }: &CheckArguments) -> Result<(), Failure> {
+    let encryption = keys.sources().map(|sources| sources.read()).transpose()?;
+    let checked = check_encrypted(dir, salvage.as_deref(), encryption.as_ref())?;
     let damage = checked.damage.iter().map(|found| format!("damaged: {found}"));
     let (last, result) = match (salvage, checked.damage.len()) {
         (Some(to), _) => (Some(format!("copied what is readable to {}", to.display())), Ok(())),

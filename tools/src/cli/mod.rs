@@ -13,6 +13,7 @@ mod decode;
 mod demo;
 mod get;
 mod info;
+mod keys;
 mod log;
 #[cfg(feature = "nats")]
 mod nats_access;

@@ -17,6 +17,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
 use super::access::TlsArguments;
+use super::keys::KeyArguments;
 #[cfg(feature = "nats")]
 use super::nats_access::NatsArguments;
 use super::{Failure, block_on, name_and_value};
@@ -120,6 +121,9 @@ pub(super) struct NodeArguments {
 
     #[command(flatten)]
     tls: TlsArguments,
+
+    #[command(flatten)]
+    keys: KeyArguments,
 
     /// Record every event in a file, for `jetwake replay`.
     #[arg(long, value_name = "FILE", help_heading = "For tests and tools")]
@@ -317,6 +321,7 @@ fn sources(arguments: NodeArguments) -> Result<Sources, Failure> {
     }
     let insecure_plaintext = arguments.tls.insecure_plaintext;
     let mut sources = Sources::default();
+    sources.encryption = arguments.keys.sources();
     #[cfg(feature = "nats")]
     {
         sources.nats_leaf = arguments.nats.with_servers(arguments.nats_leaf);

@@ -97,7 +97,7 @@ impl Conversion {
                 }
             };
             if lost.is_some() || bytes >= PACK_BYTES || at + 1 == firsts.len() {
-                let mut blocks = self.engine.pack(&std::mem::take(&mut collected));
+                let mut blocks = self.engine.pack(new, &std::mem::take(&mut collected));
                 blocks.extend(lost.filter(Block::is_valid));
                 // No message has the sequence zero, so this replaces none.
                 self.apply(new, Change::MoveMessages { run: (0, 0), blocks })?;

@@ -293,7 +293,7 @@ impl Workload {
         self.change_to(group, change, self.mark(group));
     }
 
-    fn change_to(&mut self, group: usize, change: StoreChange, mut mark: StoreMark) {
+    pub(super) fn change_to(&mut self, group: usize, change: StoreChange, mut mark: StoreMark) {
         mark.applied = mark.applied.max(self.log(group).last());
         self.push(Step::Command(Command::Store {
             id: StoreId::new(self.id()),

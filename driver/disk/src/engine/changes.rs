@@ -18,7 +18,7 @@ impl Engine {
         let change = match change {
             LogChange::Append { index, record } => {
                 self.check_length(number, &record)?;
-                Change::Append { index: index.get(), data: self.writer.put(record) }
+                Change::Append { index: index.get(), data: self.put(number, record) }
             }
             LogChange::Truncate { last } => Change::Truncate { last: last.get() },
             LogChange::Compact { through } => Change::Compact { through: through.get() },
@@ -26,10 +26,10 @@ impl Engine {
             LogChange::TermAndVote(vote) => Change::Vote(vote),
             LogChange::Standing(status) => Change::Recovery(status),
             LogChange::Snapshot { index, file, .. } => {
-                Change::Snapshot { index: index.get(), chunks: self.put_chunks(&file) }
+                Change::Snapshot { index: index.get(), chunks: self.put_chunks(number, &file) }
             }
             LogChange::SnapshotPart { offset, part } => {
-                Change::Part { offset, chunks: self.put_chunks(&part) }
+                Change::Part { offset, chunks: self.put_chunks(number, &part) }
             }
             LogChange::PlaceSnapshot { index, length, .. } => {
                 Change::Place { index: index.get(), length }
@@ -52,9 +52,9 @@ impl Engine {
         }
     }
 
-    fn put_chunks(&mut self, bytes: &Bytes) -> Vec<Extent> {
+    fn put_chunks(&mut self, number: u64, bytes: &Bytes) -> Vec<Extent> {
         let chunks = bytes.chunks(self.sizes.block as usize);
-        chunks.map(|chunk| self.writer.put(bytes.slice_ref(chunk))).collect()
+        chunks.map(|chunk| self.put(number, bytes.slice_ref(chunk))).collect()
     }
 
     pub(crate) fn store(
@@ -131,7 +131,7 @@ impl Engine {
         if let Some(record) = self.record_with(number, data, mark) {
             return Ok(vec![Block::new(
                 record,
-                self.writer.put(encode_table(data, places)),
+                self.put(number, encode_table(data, places)),
                 places,
             )]);
         }
@@ -142,13 +142,13 @@ impl Engine {
             && length <= 2 * self.sizes.block
             && places.windows(2).all(is_packed)
         {
-            return Ok(vec![self.put_block(data.clone(), places)]);
+            return Ok(vec![self.put_block(number, data.clone(), places)]);
         }
         let message = |place: &Place| {
             let record = data.slice(place.offset as usize..(place.offset + place.length) as usize);
             StoredMessage { sequence: place.sequence, record }
         };
-        Ok(self.pack(&places.iter().map(message).collect::<Vec<_>>()))
+        Ok(self.pack(number, &places.iter().map(message).collect::<Vec<_>>()))
     }
 
     /// The extent of the log record that is being applied, if it holds `data`.
@@ -158,13 +158,15 @@ impl Engine {
         let mut records = applied.filter_map(|index| Some((index, group.record(index)?.data)));
         let (index, record) = records.find(|(_, record)| record.holds(data, self.state.seed))?;
         // A record of an earlier process may be corrupt on disk. The node then has it from a peer.
-        let is_intact = index > group.opened_at
-            || self.reader.unverified(&self.writer.source(record)).is_ok_and(|read| read == *data);
+        let is_intact = index > group.opened_at || {
+            let stored = self.reader.stored(&self.writer.source(record)).ok();
+            stored.and_then(|it| self.reader.decode(record, it)).is_some_and(|read| read == *data)
+        };
         is_intact.then_some(record)
     }
 
     /// Stages copies of messages, whose sequences must ascend, in new blocks.
-    pub(crate) fn pack(&mut self, mut messages: &[StoredMessage]) -> Vec<Block> {
+    pub(crate) fn pack(&mut self, number: u64, mut messages: &[StoredMessage]) -> Vec<Block> {
         let mut blocks = Vec::new();
         while !messages.is_empty() {
             let (mut places, mut length) = (Vec::new(), 0);
@@ -183,13 +185,13 @@ impl Engine {
             (packed, messages) = messages.split_at(places.len());
             let mut data = Vec::with_capacity(length);
             packed.iter().for_each(|message| data.extend_from_slice(&message.record));
-            blocks.push(self.put_block(data.into(), &places));
+            blocks.push(self.put_block(number, data.into(), &places));
         }
         blocks
     }
 
-    fn put_block(&mut self, data: Bytes, places: &[Place]) -> Block {
+    fn put_block(&mut self, number: u64, data: Bytes, places: &[Place]) -> Block {
         let table = encode_table(&data, places);
-        Block::new(self.writer.put(data), self.writer.put(table), places)
+        Block::new(self.put(number, data), self.put(number, table), places)
     }
 }

@@ -179,17 +179,17 @@ impl Engine {
         for group in self.state.groups.values() {
             visit_log(group, |_, extent| {
                 used.entry(extent.segment).or_default().bytes +=
-                    u64::from(extent.length) + RECORD_COST;
+                    u64::from(extent.stored()) + RECORD_COST;
                 items += 1;
             });
             let mut small_before = None;
             for block in group.blocks.iter() {
                 let changes = BLOCK_COST.0 + BLOCK_COST.1 * block.live.len() as u64;
                 used.entry(block.table.segment).or_default().bytes +=
-                    u64::from(block.table.length) + changes;
+                    u64::from(block.table.stored()) + changes;
                 let small = self.is_small(block).then_some(block.data.segment);
                 let data = used.entry(block.data.segment).or_default();
-                data.bytes += block.live_bytes();
+                data.bytes += block.live_stored_bytes();
                 data.neighbours += u64::from(small.is_some() && small == small_before);
                 small_before = small;
                 items += 1;
@@ -340,12 +340,12 @@ impl Engine {
         match *item {
             Item::Record(index) => {
                 let data = Some(group.record(index)?.data).filter(|data| self.must_move(*data))?;
-                Some(Change::MoveRecord { index, data: self.copy(data)? })
+                Some(Change::MoveRecord { index, data: self.copy(number, data)? })
             }
             Item::Chunk { parts, at } => {
                 let data =
                     Some(group.chunks(parts)?.0.get(at)?.1).filter(|data| self.must_move(*data))?;
-                Some(Change::MoveChunk { parts, at, data: self.copy(data)? })
+                Some(Change::MoveChunk { parts, at, data: self.copy(number, data)? })
             }
             Item::Block(run) => {
                 let block = group.blocks.overlapping(run).next()?.clone();
@@ -356,8 +356,8 @@ impl Engine {
                     }
                     let (run, data, table) = (
                         (block.first(), block.last()),
-                        self.copy(block.data)?,
-                        self.copy(block.table)?,
+                        self.copy(number, block.data)?,
+                        self.copy(number, block.table)?,
                     );
                     Some(Change::MoveMessages { run, blocks: vec![Block { data, table, ..block }] })
                 })
@@ -367,15 +367,22 @@ impl Engine {
 
     /// Stages a copy of an extent if its segment is being emptied. Corrupt bytes are copied as they
     /// are, with the checksum that they should have.
-    fn copy(&mut self, extent: Extent) -> Option<Extent> {
+    fn copy(&mut self, number: u64, extent: Extent) -> Option<Extent> {
         if !self.must_move(extent) {
             return Some(extent);
         }
-        let Ok(bytes) = self.reader.unverified(&self.writer.source(extent)) else {
+        let Ok(stored) = self.reader.stored(&self.writer.source(extent)) else {
             self.reclaim.unreadable.insert(extent.segment);
             return None;
         };
-        Some(Extent { sum: extent.sum, ..self.writer.put(bytes) })
+        let copy = match self.reader.decode(extent, stored.clone()) {
+            Some(bytes) if bytes.len() == extent.length as usize => self.put(number, bytes),
+            _ => {
+                let copy = self.writer.put(stored, false);
+                Extent { length: extent.length, encoded: copy.stored(), ..copy }
+            }
+        };
+        Some(Extent { sum: extent.sum, ..copy })
     }
 
     /// Packs the live messages of consecutive selected blocks, from `first` on, into new ones.
@@ -399,6 +406,6 @@ impl Engine {
             }
             last = Some(block.last());
         }
-        Some(Change::MoveMessages { run: (first, last?), blocks: self.pack(&messages) })
+        Some(Change::MoveMessages { run: (first, last?), blocks: self.pack(number, &messages) })
     }
 }

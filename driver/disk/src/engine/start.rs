@@ -8,6 +8,7 @@ use jetwake::event::Damage;
 use jetwake::ids::GroupName;
 use jetwake::memory::MemoryDisk;
 
+use super::compression::Compression;
 use super::space::{RESERVE, Room};
 use super::{Engine, Indexed, Outputs, Reclaim, Sizes, Verifier, Waiting};
 use crate::failure::into_error;
@@ -65,7 +66,13 @@ impl Engine {
         let (mut state, end) = match replayed {
             Some((index, end)) => {
                 indexed.position = index.position;
-                (index.state, Some(end))
+                let mut state = index.state;
+                if volume.cipher().is_some() && !index.encrypted {
+                    tracing::info!(target: LOG, "{}: encrypting the existing data in the background", volume.path().display());
+                    state.to_shred.extend(segments.keys());
+                    degraded = true;
+                }
+                (state, Some(end))
             }
             None => {
                 let state = State { seed: Seed(volume.random()), ..State::default() };
@@ -135,6 +142,7 @@ impl Engine {
             reclaim: Reclaim::default(),
             verifier: Verifier::default(),
             encoded: Vec::new(),
+            compression: Compression::default(),
         };
         if alone {
             (engine.reader.corrupt, engine.reclaim.corrupt) = Some(channel()).unzip();

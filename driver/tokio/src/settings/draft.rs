@@ -17,6 +17,7 @@ pub(super) struct Draft {
     pub(super) http: Option<String>,
     pub(super) jetstream: Option<JetStream>,
     pub(super) nats_leaf: Option<NatsAccess>,
+    pub(super) encryption: Option<crate::disk::KeySources>,
     /// Whether the source is one stream in JSON, which other sources add to instead of replacing it.
     pub(super) is_json: bool,
 }
@@ -39,6 +40,7 @@ impl Draft {
             http: self.http.or(other.http),
             jetstream: self.jetstream.or(other.jetstream),
             nats_leaf: self.nats_leaf.or(other.nats_leaf),
+            encryption: self.encryption.or(other.encryption),
             ..self
         }
     }
@@ -53,6 +55,11 @@ impl Draft {
     }
 
     pub(super) fn validate(self) -> Result<ServerConfig, SettingsError> {
+        let encryption = self.encryption.as_ref().map(|keys| keys.read()).transpose();
+        let encryption = encryption.map_err(|error| match error {
+            crate::disk::DiskError::Key { origin, why } => SettingsError::field(origin, why),
+            other => SettingsError::field("encryption", other.to_string()),
+        })?;
         let Self { raw, streams, http, jetstream, nats_leaf, .. } = self;
         #[cfg(feature = "nats")]
         let clients = raw.nats_clients.clone();
@@ -74,6 +81,6 @@ impl Draft {
         let leaf = |access| nats_clients::service("nats_leaf", access, &streams, &settings);
         let leaf_streams = nats_leaf.clone().map(leaf).transpose()?.map(|leaf| leaf.streams);
         let leaf_streams = leaf_streams.unwrap_or_default();
-        Ok(ServerConfig { settings, http, jetstream, nats_leaf, leaf_streams })
+        Ok(ServerConfig { settings, http, jetstream, nats_leaf, encryption, leaf_streams })
     }
 }

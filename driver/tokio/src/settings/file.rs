@@ -61,6 +61,7 @@ impl Toml<'_> {
         }
         let jetstream = root.remove("jetstream").map(|value| self.jetstream(value)).transpose()?;
         let nats_leaf = root.remove("nats_leaf").map(|value| self.leaf(value)).transpose()?;
+        let encryption = root.remove("encryption").map(|value| self.value(value)).transpose()?;
         let raw = RawSettings::deserialize(Deserializer::from(document))
             .map_err(|error| self.invalid(error))?;
         let mut draft = Draft {
@@ -69,6 +70,7 @@ impl Toml<'_> {
             http,
             jetstream: jetstream.flatten(),
             nats_leaf,
+            encryption,
             is_json: false,
         };
         draft.resolve_paths(self.base)?;

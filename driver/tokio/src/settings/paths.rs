@@ -36,6 +36,10 @@ impl Draft {
             let (ca, certificate, key) = (&mut tls.ca, &mut tls.certificate, &mut tls.key);
             paths.extend([("tls.ca", ca), ("tls.certificate", certificate), ("tls.key", key)]);
         }
+        if let Some(keys) = &mut self.encryption {
+            let files = keys.key_file.iter_mut().chain(&mut keys.previous_key_file);
+            paths.extend(files.map(|file| ("encryption", file)));
+        }
         for (field, path) in paths {
             *path = resolve_path(field, base, path)?;
         }

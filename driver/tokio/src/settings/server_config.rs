@@ -28,6 +28,8 @@ pub struct ServerConfig {
     /// The NATS server whose clients the node serves over a leaf connection. It excludes
     /// `settings.nats_clients`.
     pub nats_leaf: Option<NatsAccess>,
+    /// The keys of the data directory, if it is encrypted.
+    pub encryption: Option<crate::disk::Encryption>,
     /// The streams of the settings file, including those that this node does not store. Empty
     /// without `nats_leaf`.
     pub(super) leaf_streams: Vec<ServedStream>,
@@ -35,7 +37,14 @@ pub struct ServerConfig {
 
 impl From<Settings> for ServerConfig {
     fn from(settings: Settings) -> Self {
-        Self { settings, http: None, jetstream: None, nats_leaf: None, leaf_streams: Vec::new() }
+        Self {
+            settings,
+            http: None,
+            jetstream: None,
+            nats_leaf: None,
+            encryption: None,
+            leaf_streams: Vec::new(),
+        }
     }
 }
 
@@ -125,6 +134,7 @@ impl ServerConfig {
             ("http", old_server.http != new_server.http),
             ("jetstream", old_server.meta_options() != new_server.meta_options()),
             ("nats_leaf", old_server.nats_leaf != new_server.nats_leaf),
+            ("encryption", old_server.encryption != new_server.encryption),
             ("dir", old.dir != new.dir),
             ("seed", old.seed != new.seed),
             ("insecure_plaintext", old.tls.is_some() != new.tls.is_some()),

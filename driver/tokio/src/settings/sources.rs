@@ -32,6 +32,8 @@ pub struct Sources {
     pub domain: Option<String>,
     /// Credentials and TLS files for every NATS connection of the file. Its other fields are unused.
     pub nats_login: NatsAccess,
+    /// Replaces the section `[encryption]`.
+    pub encryption: Option<crate::disk::KeySources>,
 }
 
 impl Sources {
@@ -47,6 +49,7 @@ impl Sources {
         };
         let (http, nats_leaf) = (self.http.clone(), self.nats_leaf.clone());
         let mut overrides = Draft { http, nats_leaf, ..self.overrides.clone().into() };
+        overrides.encryption.clone_from(&self.encryption);
         overrides.resolve_paths(here)?;
         for path in &self.stream_files {
             overrides.streams.push(read_stream(&resolve_path("stream", here, path)?)?);
