@@ -43,7 +43,8 @@ pub struct Options {
     pub repair_logs: bool,
     /// Whether a member that has started gets a heartbeat at once, instead of at the next interval:
     /// it announces itself, and leaders react to [`Event::Connected`](crate::event::Event::Connected).
-    /// Default: false.
+    /// A follower also campaigns within about a tenth of the shortest election timeout after
+    /// [`Event::Disconnected`](crate::event::Event::Disconnected) names its leader. Default: false.
     pub quick_rejoin: bool,
     /// Whether a leader asks for no response to a heartbeat that only announces a commit. Leave it
     /// off if a member is a nats-server, which always needs a reply subject. Default: false.

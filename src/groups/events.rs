@@ -15,10 +15,14 @@ use crate::command::Answer;
 use crate::event::{Event, Request, Routed, StateMachineEvent};
 use crate::ids::{GroupId, PeerId, RequestId};
 use crate::subject::Subject;
+use crate::time::Duration;
 use crate::wire::ApiError;
 
 /// The number of consecutive times that a handled deadline may recur before it counts as a bug.
 const MAX_DEADLINE_REPEATS: u32 = 8;
+
+/// The interval between the campaigns of the groups whose leader has disconnected.
+const CAMPAIGN_SPACING: Duration = Duration::from_micros(200);
 
 impl Groups {
     /// Handles an event that concerns only groups.
@@ -27,7 +31,17 @@ impl Groups {
             Event::Opened { group, disk } => self.opened(group, disk),
             Event::Connected(peer) if self.pace.options.quick_rejoin => {
                 for group in self.ids().collect::<Vec<_>>() {
-                    self.with(group, |group, cx| group.raft.greet(cx, peer));
+                    self.with(group, |group, cx| group.raft.peer_connected(cx, peer));
+                }
+            }
+            Event::Disconnected(peer) if self.pace.options.quick_rejoin => {
+                let mut later = Duration::ZERO;
+                for group in self.ids().collect::<Vec<_>>() {
+                    self.with(group, |group, cx| {
+                        if group.raft.peer_disconnected(cx, peer, later) {
+                            later += CAMPAIGN_SPACING;
+                        }
+                    });
                 }
             }
             Event::Connected(_) | Event::Disconnected(_) => {}

@@ -3,13 +3,14 @@
 //! A vote is sent only after it is durable, and the candidate's own vote also counts only then. A
 //! member in contact with a live leader ignores vote requests until that leader has been silent for
 //! the minimum election timeout (Raft thesis, section 6.4.1), unless the leader announced a
-//! transfer.
+//! transfer or its connection has closed.
 
 use alloc::collections::BTreeSet;
 
 use bytes::Bytes;
 
 use super::catchup::follower::Cancelled;
+use super::failover::short_timeout;
 use super::follower::Follower;
 use super::recovery::RecoveryState;
 use super::{Context, DropReason, Raft, State, check_identity, send_to};
@@ -41,6 +42,8 @@ pub(super) struct Candidate {
     pub(super) until: Time,
     /// The time that the other members have to respond.
     timeout: Duration,
+    /// The lower bound from which `timeout` was drawn.
+    shortest: Duration,
     /// The write of the candidate's own vote, until it is durable.
     own_vote: Option<WriteId>,
     /// The lowest term whose leader the candidate may still follow, as long as it has no vote from
@@ -72,14 +75,24 @@ impl Raft {
             (State::Follower(_), CampaignReason::Timeout) => Some(self.term),
             _ => None,
         };
+        // After a leader's failure a split vote is retried soon, with exponential backoff.
+        let timers = context.timers;
+        let shortest = match &self.state {
+            State::Follower(Follower { suspected_since: Some(_), .. }) => short_timeout(context),
+            State::Candidate(candidate) => candidate.shortest * 2,
+            _ => timers.election_min,
+        }
+        .min(timers.election_min);
+        let longest =
+            if shortest < timers.election_min { shortest * 2 } else { timers.election_max };
         self.term = self.hard_state.term.next();
         self.hard_state = TermAndVote { term: self.term, vote: Some(self.me) };
         let own_vote = self.write_term_and_vote(context.out);
-        let timers = context.timers;
-        let timeout = context.random.duration(timers.election_min..timers.election_max);
+        let timeout = context.random.duration(shortest..longest);
         self.state = State::Candidate(Candidate {
             until: context.now + timeout,
             timeout,
+            shortest,
             own_vote: Some(own_vote),
             fallback_term,
             granted: BTreeSet::new(),
@@ -280,6 +293,7 @@ impl Raft {
             self.hard_state.vote = Some(request.candidate);
             if let State::Follower(follower) = &mut self.state {
                 follower.last_contact = context.now;
+                follower.end_suspicion(context);
             }
             return true;
         }
@@ -301,6 +315,7 @@ impl Raft {
             State::Follower(follower) => {
                 follower.leader.is_some()
                     && !follower.transfer
+                    && follower.suspected_since.is_none()
                     && context.now.since(follower.last_contact) < lease
             }
             State::Leader(leader) => {

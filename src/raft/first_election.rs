@@ -55,7 +55,7 @@ impl Raft {
     }
 
     /// Sends a heartbeat if this member leads a group that includes `peer`.
-    pub(crate) fn greet(&mut self, context: &mut Context<'_>, peer: PeerId) {
+    pub(super) fn greet(&mut self, context: &mut Context<'_>, peer: PeerId) {
         if matches!(self.state, State::Leader(_)) && self.others.contains(&peer) {
             self.send_heartbeat(context);
         }

@@ -38,6 +38,8 @@ pub(super) struct Follower {
     pub(super) timeout: Duration,
     /// Whether the leader has announced a leadership transfer.
     pub(super) transfer: bool,
+    /// When the connection to the leader closed, until the leader or a successor shows that it runs.
+    pub(super) suspected_since: Option<Time>,
     /// The last record that a live append entry of this term showed to match the leader's log.
     matched: Index,
     /// The destination of acks, cached: a list with only the leader.
@@ -88,6 +90,7 @@ impl Follower {
             last_contact: now,
             timeout,
             transfer: false,
+            suspected_since: None,
             matched: Index::ZERO,
             acks_to: None,
             reply: None,
@@ -199,6 +202,11 @@ impl Raft {
         let new = follower.leader != Some(leader);
         follower.leader = Some(leader);
         follower.last_contact = context.now;
+        // A leader's last messages can arrive just after its connection has closed.
+        let in_flight = super::failover::short_timeout(context) / 2;
+        if follower.suspected_since.is_some_and(|at| new || context.now.since(at) >= in_flight) {
+            follower.end_suspicion(context);
+        }
         if new || follower.acks_to.is_none() {
             follower.acks_to = Some(Arc::from([leader]));
         }

@@ -23,6 +23,7 @@ mod deferred_sends;
 mod drop_reason;
 mod election;
 mod fail_stop;
+mod failover;
 mod first_election;
 mod follower;
 mod forward;

@@ -6,6 +6,7 @@ mod cluster;
 mod common;
 mod damage;
 mod disk_faults;
+mod failover;
 #[path = "../golden/mod.rs"]
 mod golden;
 mod group;

@@ -1,0 +1,61 @@
+//! Starts an election early when the connection to the leader closes.
+//!
+//! A closed connection is only a hint, and safety does not depend on it. It shortens this member's
+//! election timeout and ends the leader's lease here. The members that still reach the leader ignore
+//! the campaign, and the candidate follows again at the leader's next heartbeat.
+
+use super::follower::Follower;
+use super::{Context, Raft, State};
+use crate::ids::PeerId;
+use crate::time::Duration;
+
+/// The unit of the shortened timeouts: 250 ms with the default timers.
+pub(super) fn short_timeout(context: &Context<'_>) -> Duration {
+    (context.timers.election_min / 16).max(Duration::from_millis(1))
+}
+
+impl Follower {
+    /// Returns to a full election timeout, if a closed connection has shortened it.
+    pub(super) fn end_suspicion(&mut self, context: &mut Context<'_>) {
+        if self.suspected_since.take().is_some() {
+            let timers = context.timers;
+            self.timeout = context.random.duration(timers.election_min..timers.election_max);
+            self.last_contact = context.now;
+        }
+    }
+}
+
+impl Raft {
+    /// Suspects the leader if it is `peer`, and returns whether it is. The campaign starts `later`
+    /// than it could, so that the elections of many groups do not delay each other's votes.
+    pub(crate) fn peer_disconnected(
+        &mut self,
+        context: &mut Context<'_>,
+        peer: PeerId,
+        later: Duration,
+    ) -> bool {
+        let intact = self.is_intact();
+        let State::Follower(follower) = &mut self.state else { return false };
+        if follower.leader != Some(peer) {
+            return false;
+        }
+        follower.suspected_since = Some(context.now);
+        // The lower bound leaves time for a reconnect, and for the others to notice the loss too.
+        let unit = short_timeout(context);
+        let soon = context.random.duration(unit / 2..unit * 3 / 2) + later;
+        if intact && context.now + soon < follower.last_contact + follower.timeout {
+            (follower.last_contact, follower.timeout) = (context.now, soon);
+        }
+        true
+    }
+
+    /// Ends the suspicion of a leader that this node has reached again, and greets a follower.
+    pub(crate) fn peer_connected(&mut self, context: &mut Context<'_>, peer: PeerId) {
+        match &mut self.state {
+            State::Follower(follower) if follower.leader == Some(peer) => {
+                follower.end_suspicion(context);
+            }
+            _ => self.greet(context, peer),
+        }
+    }
+}
