@@ -22,7 +22,6 @@ mod barrier;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
-use alloc::vec;
 use alloc::vec::Vec;
 
 use self::barrier::Barriers;
@@ -434,53 +433,54 @@ impl Retention {
         | Change::ConsumerRemoved(key, _)) = change;
         let Some(assigned) = groups.assignment(key) else { return };
         let (policy, id) = (assigned.assignment.config.retention, groups.assigned_stream(key));
-        let known = id.is_some_and(|id| self.streams.contains_key(&id));
-        if policy == RetentionPolicy::Limits && !known {
-            // Only a change of the stream visits all consumers, so that a start takes linear time.
-            let names = match change {
-                Change::ConsumerAssigned(_, name) => vec![name],
-                Change::ConsumerRemoved(..) => Vec::new(),
-                _ => assigned.consumers().map(|consumer| &consumer.assignment.name).collect(),
-            };
-            let replicas = names.into_iter().filter_map(|name| groups.assigned_consumer(key, name));
-            for replica in replicas.collect::<Vec<_>>() {
-                if let Some(consumer) = groups.slots.consumer_mut(replica) {
-                    consumer.set_retention(policy);
-                }
+        let (limits, known) = (
+            policy == RetentionPolicy::Limits,
+            id.is_some_and(|id| self.streams.contains_key(&id)),
+        );
+        // A consumer's change visits no other consumer, so that a start takes linear time.
+        let only = match change {
+            Change::ConsumerAssigned(_, name) | Change::ConsumerRemoved(_, name) => {
+                Some(name).filter(|_| known || limits || id.is_none())
             }
-            return;
-        }
-        let consumers = assigned.consumers().map(|consumer| {
+            _ => None,
+        };
+        let changed: Vec<_> = match only {
+            Some(name) => assigned.consumer(name).into_iter().collect(),
+            None => assigned.consumers().collect(),
+        };
+        let changed = changed.into_iter().map(|consumer| {
             let name = consumer.assignment.name.clone();
             let filters = Filters::new(filters(&consumer.assignment.config));
             let replica = groups.assigned_consumer(key, &name);
             (name, Interest { filters, replica, prune_at: 0 })
         });
-        let consumers: BTreeMap<_, _> = consumers.collect();
-        for replica in consumers.values().filter_map(|interest| interest.replica) {
+        let changed: BTreeMap<_, _> = changed.collect();
+        for replica in changed.values().filter_map(|interest| interest.replica) {
             if let Some(consumer) = groups.slots.consumer_mut(replica) {
                 consumer.set_retention(policy);
             }
-            self.consumers.extend(id.map(|id| (replica, id)));
+            self.consumers.extend(id.filter(|_| !limits).map(|id| (replica, id)));
         }
-        if policy != RetentionPolicy::Limits {
+        if !limits {
             self.subscribe_to_barriers(groups);
         }
         let Some(id) = id else { return };
-        if policy == RetentionPolicy::Limits {
+        if limits {
             self.streams.remove(&id);
             return;
         }
         let retained = self.streams.entry(id).or_default();
-        let narrowed = retained
-            .consumers
-            .iter()
-            .any(|(name, old)| consumers.get(name).is_none_or(|new| new.filters != old.filters));
+        let replaced = match only {
+            Some(name) => retained.consumers.remove_entry(name).into_iter().collect(),
+            None => core::mem::take(&mut retained.consumers),
+        };
+        let narrowed = (replaced.iter())
+            .any(|(name, old)| changed.get(name).is_none_or(|new| new.filters != old.filters));
         if let Some(own) = &mut retained.leading {
             own.sweep_again |= narrowed;
         }
         retained.is_work_queue = policy == RetentionPolicy::WorkQueue;
-        retained.consumers = consumers;
+        retained.consumers.extend(changed);
         self.due.insert(id);
     }
 
