@@ -6,6 +6,7 @@
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -93,6 +94,26 @@ pub enum ApiRequest {
         /// The name or id of the server that gives up its replica.
         peer: String,
     },
+    /// Move one of a stream's replicas to another server.
+    MoveStream {
+        /// The stream name.
+        stream: String,
+        /// The server that gives up its replica; any if empty.
+        server: String,
+        /// Tags that the new server must have, beyond those of the stream's placement.
+        tags: Vec<String>,
+    },
+    /// Return a moving stream to the servers that it is leaving.
+    CancelMove(String),
+    /// Move a consumer's replica to another server of its stream.
+    RemoveConsumerPeer {
+        /// The stream name.
+        stream: String,
+        /// The consumer name.
+        consumer: String,
+        /// The name or id of the server that gives up its replica.
+        peer: String,
+    },
 }
 
 /// The paging offset and filter of a list request.
@@ -168,6 +189,16 @@ impl ApiRequest {
         let parsed = match call.kind {
             T::StreamCreate => stream_config(call.stream, payload, limits)
                 .map(|(config, pedantic)| Self::CreateStream { config, pedantic }),
+            T::StreamUpdate if call.form == Form::Move => stream_move(call.stream, payload, limits),
+            T::StreamCancelMove => Ok(Self::CancelMove(call.stream.into())),
+            T::ConsumerRemovePeer | T::ConsumerEvacuatePeer => {
+                let (stream, consumer) = names();
+                peer(payload, limits).map(|peer| Self::RemoveConsumerPeer {
+                    stream,
+                    consumer,
+                    peer,
+                })
+            }
             T::StreamUpdate => stream_config(call.stream, payload, limits)
                 .map(|(config, pedantic)| Self::UpdateStream { config, pedantic }),
             T::StreamDelete => empty(payload).map(|()| Self::DeleteStream(call.stream.into())),
@@ -183,7 +214,7 @@ impl ApiRequest {
                 let named = match call.form {
                     Form::Named => NameInSubject::Present { name: call.consumer, filter },
                     Form::Durable => NameInSubject::Durable(call.consumer),
-                    Form::Plain | Form::Direct => NameInSubject::Absent,
+                    Form::Plain | Form::Direct | Form::Move => NameInSubject::Absent,
                 };
                 consumer(call.stream, named, payload, limits)
             }
@@ -224,6 +255,9 @@ impl ApiRequest {
             Self::ConsumerNames(..) => ResponseType::ConsumerNames,
             Self::ConsumerList(..) => ResponseType::ConsumerList,
             Self::RemoveStreamPeer { .. } => ResponseType::StreamRemovePeer,
+            Self::MoveStream { .. } => ResponseType::StreamUpdate,
+            Self::CancelMove(_) => ResponseType::StreamCancelMove,
+            Self::RemoveConsumerPeer { .. } => ResponseType::ConsumerRemovePeer,
         }
     }
 
@@ -239,6 +273,9 @@ impl ApiRequest {
                 | Self::PauseConsumer { .. }
                 | Self::DeleteConsumer { .. }
                 | Self::RemoveStreamPeer { .. }
+                | Self::MoveStream { .. }
+                | Self::CancelMove(_)
+                | Self::RemoveConsumerPeer { .. }
         )
     }
 }
@@ -370,6 +407,24 @@ fn peer(payload: &Bytes, limits: &Limits) -> Result<String, ApiError> {
     }
     let Removal { peer } = read_required(payload, limits)?;
     if peer.is_empty() { Err(ApiError::BAD_REQUEST) } else { Ok(peer) }
+}
+
+/// Parses the payload of a request to move a stream. A server's name is unique, so its `cluster` and
+/// `domain` add nothing.
+fn stream_move(stream: &str, payload: &Bytes, limits: &Limits) -> Result<ApiRequest, ApiError> {
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Move {
+        server: Option<String>,
+        tags: Option<Vec<String>>,
+        #[serde(rename = "cluster")]
+        _cluster: Option<String>,
+        #[serde(rename = "domain")]
+        _domain: Option<String>,
+    }
+    let Move { server, tags, .. } = read(payload, limits)?;
+    let (server, tags) = (server.unwrap_or_default(), tags.unwrap_or_default());
+    Ok(ApiRequest::MoveStream { stream: stream.into(), server, tags })
 }
 
 /// The payload of a pause request.

@@ -17,6 +17,8 @@ pub(crate) enum Form {
     Durable,
     /// `CONSUMER.CREATE.<stream>.<consumer>`, which a filter may follow.
     Named,
+    /// `ACCOUNT.STREAM.MOVE.<account>.<stream>`, which is an update.
+    Move,
 }
 
 /// An API request, as far as its subject describes it.
@@ -28,6 +30,8 @@ pub(crate) struct Call<'a> {
     pub(crate) stream: &'a str,
     /// The consumer that it concerns, or empty.
     pub(crate) consumer: &'a str,
+    /// The account that the subject names, or empty.
+    pub(crate) account: &'a str,
     /// The form of the subject, where one operation has several.
     pub(crate) form: Form,
     /// Whether it concerns consumers.
@@ -73,14 +77,37 @@ impl<'a> Call<'a> {
             }
             ["META", "LEADER", "STEPDOWN"] => (T::MetaLeaderStepDown, "", ""),
             ["SERVER", "REMOVE"] => (T::MetaServerRemove, "", ""),
+            ["SERVER", "EVACUATE"] => (T::MetaServerEvacuate, "", ""),
+            ["META", "RESCUE"] => (T::MetaRescue, "", ""),
+            ["ACCOUNT", "PURGE", _] => (T::AccountPurge, "", ""),
+            ["ACCOUNT", "STREAM", "MOVE", _, stream] => (T::StreamUpdate, stream, ""),
+            ["STREAM", "CANCEL_MOVE", stream] | ["ACCOUNT", "STREAM", "CANCEL_MOVE", _, stream] => {
+                (T::StreamCancelMove, stream, "")
+            }
+            ["CONSUMER", "PEER", "REMOVE", stream, name] => (T::ConsumerRemovePeer, stream, name),
+            ["CONSUMER", "PEER", "EVACUATE", stream, name] => {
+                (T::ConsumerEvacuatePeer, stream, name)
+            }
             _ => (T::System, "", ""),
         };
         let form = match (kind, &tokens[..]) {
             (T::MessageGet, ["DIRECT", ..]) => Form::Direct,
             (T::ConsumerCreate, [_, "DURABLE", ..]) => Form::Durable,
             (T::ConsumerCreate, [_, _, _, _, ..]) => Form::Named,
+            (T::StreamUpdate, ["ACCOUNT", ..]) => Form::Move,
             _ => Form::Plain,
         };
-        Self { kind, stream, consumer, form, of_consumers: tokens.first() == Some(&"CONSUMER") }
+        let account = match tokens[..] {
+            ["ACCOUNT", "PURGE", account] | ["ACCOUNT", "STREAM", _, account, _] => account,
+            _ => "",
+        };
+        Self {
+            kind,
+            stream,
+            consumer,
+            account,
+            form,
+            of_consumers: tokens.first() == Some(&"CONSUMER"),
+        }
     }
 }

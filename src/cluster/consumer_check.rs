@@ -83,7 +83,7 @@ pub fn set_defaults(
         refuse(limits.inactive_threshold > 0, why)?;
         config.inactive_threshold = limits.inactive_threshold;
     }
-    if acks && config.max_ack_pending == 0 {
+    if config.ack_policy != AckPolicy::None && config.max_ack_pending == 0 {
         let max = server_limits.max_ack_pending;
         config.max_ack_pending =
             if max > 0 { max.min(DEFAULT_MAX_ACK_PENDING) } else { DEFAULT_MAX_ACK_PENDING };
@@ -94,6 +94,9 @@ pub fn set_defaults(
     }
     if config.priority_policy == PriorityPolicy::PinnedClient && config.priority_timeout == 0 {
         config.priority_timeout = DEFAULT_PINNED_TTL;
+    }
+    if config.ack_policy == AckPolicy::FlowControl && !pedantic {
+        (config.flow_control, config.idle_heartbeat) = (true, SECOND);
     }
     Ok(())
 }
@@ -169,11 +172,19 @@ fn check_replicas(config: &ConsumerConfig, stream: &StreamConfig) -> Result<(), 
 }
 
 fn check_acks(config: &ConsumerConfig) -> Result<(), ApiError> {
-    let known = config.ack_policy != AckPolicy::FlowControl;
-    ensure(known, &invalid("ack policy \"flow_control\" is not supported"))?;
     let positive = config.backoff.iter().all(|wait| *wait >= 0);
     ensure(positive, &ApiError::CONSUMER_BACK_OFF_NEGATIVE)?;
     ensure(config.ack_wait >= 0, &ApiError::CONSUMER_ACK_WAIT_NEGATIVE)?;
+    if config.ack_policy == AckPolicy::FlowControl {
+        ensure(!config.deliver_subject.is_empty(), &ApiError::CONSUMER_ACK_FC_REQUIRES_PUSH)?;
+        ensure(config.flow_control, &ApiError::CONSUMER_ACK_FC_REQUIRES_FC)?;
+        let why = "flow control ack policy heartbeat needs to be 1s";
+        ensure(config.idle_heartbeat == SECOND, &invalid(why))?;
+        ensure(config.max_ack_pending > 0, &ApiError::CONSUMER_ACK_FC_REQUIRES_MAX_ACK_PENDING)?;
+        let waits = config.ack_wait != 0 || !config.backoff.is_empty();
+        ensure(!waits, &ApiError::CONSUMER_ACK_FC_REQUIRES_NO_ACK_WAIT)?;
+        ensure(config.max_deliver <= 0, &ApiError::CONSUMER_ACK_FC_REQUIRES_NO_MAX_DELIVER)?;
+    }
     check_backoff(config)?;
     let short = config.description.len() <= MAX_DESCRIPTION_LEN;
     let long = ApiError::CONSUMER_DESCRIPTION_TOO_LONG.with(&[("max", &MAX_DESCRIPTION_LEN)]);
@@ -393,6 +404,7 @@ pub fn check_update(
         (before.deliver_policy == next.deliver_policy, "deliver policy"),
         (before.mem_storage == next.mem_storage, "storage type"),
         (before.direct == next.direct, "direct"),
+        (before.sourcing() == next.sourcing(), "sourcing"),
         (before.opt_start_seq == next.opt_start_seq, "start sequence"),
         (before.opt_start_time == next.opt_start_time, "start time"),
         (before.ack_policy == next.ack_policy, "ack policy"),

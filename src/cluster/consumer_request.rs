@@ -97,6 +97,7 @@ pub(super) fn decide_within(
     let key = request.stream.clone();
     let stream = grounds.foresight.stream(&key).ok_or(ApiError::STREAM_NOT_FOUND)?;
     let mut config = request.config.clone();
+    prepare_sourcing(&mut config, &stream.config, random);
     let limits = grounds.bounds;
     consumer_check::set_defaults(&mut config, &stream.config, limits, request.pedantic)?;
     consumer_check::check(&config, &stream.config, limits)?;
@@ -110,7 +111,7 @@ pub(super) fn decide_within(
     };
     let before = existing.map(|existing| &existing.config);
     consumer_check::lower_limits(&mut config, before, max_pending, request.pedantic)?;
-    if request.action != Action::Update && existing.is_none() {
+    if request.action != Action::Update && existing.is_none() && !config.serves_origin_link() {
         check_count(&key, &stream.config, grounds)?;
     }
     match existing {
@@ -120,8 +121,23 @@ pub(super) fn decide_within(
     }
 }
 
-/// Enforces the consumer limit. Updates skip this check, and direct consumers, which serve mirrors,
-/// are not counted.
+/// Adjusts the request of a mirror or source, which always uses the same name. A stream that removes
+/// consumed messages gets a durable consumer, which keeps them until they are copied.
+fn prepare_sourcing(config: &mut ConsumerConfig, stream: &StreamConfig, random: &mut Random) {
+    if !(config.direct && config.sourcing()) || config.name.is_empty() {
+        return;
+    }
+    if stream.retention == RetentionPolicy::Limits {
+        config.name = alloc::format!("{}-{}", config.name, token(random));
+    } else {
+        (config.direct, config.ack_policy) = (false, AckPolicy::FlowControl);
+        (config.ack_wait, config.max_deliver, config.inactive_threshold) = (0, 0, 0);
+        config.durable_name.clone_from(&config.name);
+    }
+}
+
+/// Enforces the consumer limit. Updates skip this check, and consumers that serve mirrors and
+/// sources are not counted.
 fn check_count(
     key: &StreamKey,
     stream: &StreamConfig,
@@ -132,7 +148,8 @@ fn check_count(
         true => of_account,
         false => of_stream,
     };
-    let counts = |one: &&ConsumerAssignment| one.unsupported.is_none() && !one.config.direct;
+    let counts =
+        |one: &&ConsumerAssignment| one.unsupported.is_none() && !one.config.serves_origin_link();
     let count = || grounds.foresight.consumers(key).filter(counts).count();
     match usize::try_from(max) {
         Ok(max @ 1..) if count() >= max => Err(ApiError::MAXIMUM_CONSUMERS_LIMIT),
@@ -215,10 +232,10 @@ fn check_work_queue(
     stream: &StreamConfig,
     grounds: Grounds<'_>,
 ) -> Result<(), ApiError> {
-    if stream.retention != RetentionPolicy::WorkQueue || config.direct {
+    if stream.retention != RetentionPolicy::WorkQueue || config.serves_origin_link() {
         return Ok(());
     }
-    if config.ack_policy != AckPolicy::Explicit {
+    if !matches!(config.ack_policy, AckPolicy::Explicit | AckPolicy::FlowControl) {
         return Err(ApiError::CONSUMER_WQ_REQUIRES_EXPLICIT_ACK);
     }
     if config.deliver_policy != DeliverPolicy::All {
@@ -226,7 +243,7 @@ fn check_work_queue(
     }
     let unfiltered = |config| filters(config).next().is_none();
     for other in grounds.foresight.consumers(key) {
-        if other.name == name || other.config.direct {
+        if other.name == name || other.config.serves_origin_link() {
             continue;
         }
         if unfiltered(config) {
@@ -248,11 +265,17 @@ fn change(
     random: &mut Random,
 ) -> Result<ConsumerAssignment, ApiError> {
     keep_consumer_level(&mut config, &existing.config);
+    if config.sourcing() && !config.durable_name.is_empty() {
+        // It resumes at its ack floor, whatever the mirror or source asks for.
+        let ConsumerConfig { deliver_policy, opt_start_seq, opt_start_time, .. } = existing.config;
+        config = ConsumerConfig { deliver_policy, opt_start_seq, opt_start_time, ..config };
+    }
     if request.action == Action::Create && config != existing.config {
         return Err(ApiError::CONSUMER_ALREADY_EXISTS);
     }
     if config != existing.config {
-        consumer_check::check_update(&existing.config, &config, grounds.bound)?;
+        let bound = grounds.bound && !config.sourcing();
+        consumer_check::check_update(&existing.config, &config, bound)?;
         check_work_queue(&request.stream, &existing.name, &config, &stream.config, grounds)?;
     }
     if grounds.servers.all_offline(&existing.group.peers) {

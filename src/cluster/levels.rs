@@ -7,7 +7,7 @@ use alloc::string::{String, ToString};
 
 use crate::stream::RESTORE_MARK;
 use crate::wire::api_level::{API_LEVEL, REQUIRED_LEVEL};
-use crate::wire::{ConsumerConfig, PersistMode, PriorityPolicy, StreamConfig};
+use crate::wire::{AckPolicy, ConsumerConfig, PersistMode, PriorityPolicy, StreamConfig};
 
 /// The metadata key for the responding server's version. Set in responses, never stored.
 const VERSION: &str = "_nats.ver";
@@ -27,7 +27,8 @@ pub fn note_consumer_level(config: &mut ConsumerConfig) {
     let prioritized = config.priority_policy != PriorityPolicy::None
         || config.priority_timeout != 0
         || !config.priority_groups.is_empty();
-    let level = u32::from(paused || prioritized);
+    let by_flow_control = config.ack_policy == AckPolicy::FlowControl;
+    let level = if by_flow_control { 4 } else { u32::from(paused || prioritized) };
     config.metadata.insert(REQUIRED_LEVEL.into(), level.to_string());
 }
 
@@ -48,7 +49,13 @@ pub fn note_stream_level(config: &mut StreamConfig) {
         || config.allow_atomic
         || config.allow_msg_schedules
         || config.persist_mode == PersistMode::Async;
-    let level = if newer { 2 } else { u32::from(uses_ttl) };
+    let newest = config.allow_batched()
+        || config.origins_with_consumers().any(|(_, consumer)| consumer.is_some());
+    let level = match () {
+        () if newest => 4,
+        () if newer => 2,
+        () => u32::from(uses_ttl),
+    };
     config.metadata.insert(REQUIRED_LEVEL.into(), level.to_string());
 }
 

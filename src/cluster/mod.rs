@@ -29,6 +29,7 @@ pub mod info_fanout;
 pub mod info_request;
 pub mod levels;
 pub mod meta;
+mod moves;
 mod origin_check;
 pub mod placement;
 pub mod recovery;

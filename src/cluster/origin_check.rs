@@ -7,12 +7,13 @@ use alloc::format;
 use alloc::string::String;
 
 use super::assignments::StreamKey;
+use super::consumer_check::is_reserved;
 use super::inflight::Foresight;
 use super::stream_check::{ensure, invalid, is_valid_name};
 use crate::stream::source_key;
 use crate::subject::{collide, is_subset, is_valid_publish};
 use crate::subject_transform::{Transform, TransformError};
-use crate::wire::{ApiError, StreamConfig, StreamSource};
+use crate::wire::{ApiError, SourceConsumer, StreamConfig, StreamSource};
 
 /// Maximum subject transforms of one mirror or source. They are compared in pairs.
 const MAX_TRANSFORMS: usize = 1024;
@@ -45,6 +46,7 @@ fn require(holds: bool, error: ApiError) -> Result<(), ApiError> {
 
 /// The checks of a mirror and of sources that need no other stream.
 pub(super) fn check_origins(config: &StreamConfig) -> Result<(), ApiError> {
+    check_consumers(config)?;
     if let Some(mirror) = &config.mirror {
         ensure(
             config.subject_delete_marker_ttl <= 0,
@@ -75,6 +77,29 @@ pub(super) fn check_origins(config: &StreamConfig) -> Result<(), ApiError> {
             let names: [(_, &dyn core::fmt::Display); 2] = [("prefix", api), ("subject", api)];
             return Err(ApiError::STREAM_EXTERNAL_API_OVERLAP.with(&names));
         }
+    }
+    Ok(())
+}
+
+/// Checks the durable consumers that a mirror or sources name. These set the start and the filter.
+fn check_consumers(config: &StreamConfig) -> Result<(), ApiError> {
+    let mut used = BTreeSet::new();
+    for (source, consumer) in config.origins_with_consumers() {
+        let Some(SourceConsumer { name, deliver_subject }) = consumer else { continue };
+        let valid = is_valid_name(&name)
+            && !name.contains(['\\', '/'])
+            && is_valid_publish(deliver_subject.as_bytes())
+            && !is_reserved(&deliver_subject)
+            && (source.opt_start_seq, source.opt_start_time) == (0, None)
+            && source.filter_subject.is_empty();
+        let error = match config.mirror {
+            Some(_) => ApiError::MIRROR_DURABLE_CONSUMER_INVALID,
+            None => ApiError::SOURCE_DURABLE_CONSUMER_INVALID,
+        };
+        require(valid, error)?;
+        let api = source.external.as_ref().map(|external| &external.api);
+        let is_new = used.insert((api, &source.name, name));
+        require(is_new, ApiError::SOURCE_DURABLE_CONSUMER_DUPLICATE)?;
     }
     Ok(())
 }

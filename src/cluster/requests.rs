@@ -12,6 +12,7 @@ use super::consumer_request::{self, ConsumerRequest};
 use super::inflight::Foresight;
 use super::levels::note_consumer_level;
 use super::meta::Meta;
+use super::moves;
 use super::servers::Servers;
 use super::stream_request::{self, StreamRequest};
 use crate::ids::{PeerId, RequestId};
@@ -160,6 +161,15 @@ impl Meta {
             client: client.clone(),
             subject: subject.clone(),
         };
+        type Change<'a> =
+            &'a mut dyn FnMut(&StreamAssignment) -> Result<StreamAssignment, ApiError>;
+        let update = |name: &str, change: Change<'_>| {
+            let key = key(name);
+            let existing = foresight.stream(&key).ok_or(ApiError::STREAM_NOT_FOUND)?;
+            self.check_online(&key)?;
+            let stream = Box::new(change(existing)?);
+            Ok((Decided::Stream(StreamChange::Update, stream), waiting(key, None)))
+        };
         match request {
             ApiRequest::CreateStream { config, pedantic } => {
                 let request = to_request(config, pedantic);
@@ -185,15 +195,25 @@ impl Meta {
                 let waits = waiting(key(&name), None);
                 Ok((Decided::Stream(StreamChange::Remove, Box::new(stream)), waits))
             }
-            ApiRequest::RemoveStreamPeer { stream, peer } => {
+            ApiRequest::RemoveStreamPeer { stream, peer } => update(&stream, &mut |existing| {
+                let peer = moves::peer_named(&peer, &existing.group);
+                stream_request::replace_peer(existing, peer, grounds, random)
+            }),
+            ApiRequest::MoveStream { stream, server, tags } => update(&stream, &mut |existing| {
+                moves::move_stream(existing, (&server, tags.clone()), grounds, random)
+            }),
+            ApiRequest::CancelMove(stream) => {
+                update(&stream, &mut |existing| moves::cancel_move(existing, context.servers))
+            }
+            ApiRequest::RemoveConsumerPeer { stream, consumer, peer } => {
                 let key = key(&stream);
-                let existing = foresight.stream(&key).ok_or(ApiError::STREAM_NOT_FOUND)?;
+                let stream = foresight.stream(&key).ok_or(ApiError::STREAM_NOT_FOUND)?;
                 self.check_online(&key)?;
-                let by_id = peer.as_bytes().try_into().ok().and_then(PeerId::from_wire);
-                let by_id = by_id.filter(|peer| existing.group.peers.contains(peer));
-                let peer = by_id.unwrap_or_else(|| PeerId::from_name(&peer));
-                let stream = stream_request::replace_peer(existing, peer, grounds, random)?;
-                Ok((Decided::Stream(StreamChange::Update, Box::new(stream)), waiting(key, None)))
+                let existing =
+                    foresight.consumer(&key, &consumer).ok_or(ApiError::CONSUMER_NOT_FOUND)?;
+                let moved = moves::replace_consumer_peer(existing, stream, &peer, context.servers)?;
+                let waits = waiting(key, Some(consumer));
+                Ok((Decided::Consumer(ConsumerChange::Assign, Box::new(moved)), waits))
             }
             ApiRequest::CreateConsumer { stream, config, action, pedantic } => {
                 let stream = key(&stream);

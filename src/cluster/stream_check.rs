@@ -224,6 +224,7 @@ fn check_mirror(config: &StreamConfig) -> Result<(), ApiError> {
         (!config.sources.is_empty(), ApiError::MIRROR_WITH_SOURCES),
         (config.allow_msg_counter, ApiError::MIRROR_WITH_COUNTERS),
         (config.allow_atomic, ApiError::MIRROR_WITH_ATOMIC_PUBLISH),
+        (config.allow_batched(), ApiError::MIRROR_WITH_BATCH_PUBLISH),
         (config.allow_msg_schedules, ApiError::MIRROR_WITH_MSG_SCHEDULES),
     ] {
         if applies {
@@ -301,7 +302,7 @@ pub fn check_update(old: &StreamConfig, new: &mut StreamConfig) -> Result<(), Ap
     ] {
         ensure(now || !before, &format!("stream configuration update can not {why}"))?;
     }
-    if new.mirror.is_some() && new.mirror != old.mirror {
+    if new.mirror.is_some() && !new.origins_with_consumers().eq(old.origins_with_consumers()) {
         return Err(ApiError::STREAM_MIRROR_NOT_UPDATABLE);
     }
     check_discard(new)?;

@@ -248,8 +248,7 @@ fn check_consumers(
 /// [`RaftGroup::staying`]).
 ///
 /// When scaling down, nats-server drops peers at once, whether or not the remaining ones have
-/// caught up, and keeps the leader, which it finds by querying the group. It also has a separate
-/// request to cancel a move.
+/// caught up, and keeps the leader, which it finds by querying the group.
 fn replace(
     config: &StreamConfig,
     existing: &StreamAssignment,
@@ -278,7 +277,9 @@ fn replace(
         group.peers.extend(peers);
         group.cluster = cluster;
     } else if moves {
-        let RaftGroup { peers, cluster, .. } = create_group(config, client, grounds, random)?;
+        let RaftGroup { mut peers, cluster, .. } = create_group(config, client, grounds, random)?;
+        // A cancellation takes the first ones for those that join.
+        peers.sort_by_key(|peer| group.peers.contains(peer));
         group.peers.retain(|peer| !peers.contains(peer));
         group.peers.extend(peers);
         group.cluster = cluster;

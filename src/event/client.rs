@@ -45,4 +45,7 @@ pub enum ClientEvent {
         /// The reply subject, or empty.
         reply: Bytes,
     },
+    /// All ack and flow control subjects are to name the domain and the account, as with
+    /// nats-server's feature flag `js_ack_fc_v2`. Send it after the options, before any group opens.
+    UseLongAckSubjects,
 }

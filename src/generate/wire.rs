@@ -338,11 +338,7 @@ fn stream_assignment(u: &mut Unstructured<'_>) -> Result<StreamAssignment> {
 }
 
 fn consumer_assignment(u: &mut Unstructured<'_>) -> Result<ConsumerAssignment> {
-    let mut config: ConsumerConfig = any(u)?;
-    if config.ack_policy == AckPolicy::FlowControl {
-        // Decoders mark an assignment with this policy as unsupported.
-        config.ack_policy = AckPolicy::Explicit;
-    }
+    let config: ConsumerConfig = any(u)?;
     Ok(ConsumerAssignment {
         client: any(u)?,
         created: any(u)?,

@@ -334,8 +334,8 @@ impl Group {
 
     fn outcome(&self, now: Time, waiting: &Waiting) -> Result<Bytes, ApiError> {
         let kind = waiting.kind;
-        use ResponseType::{ConsumerDelete, StreamDelete, StreamRemovePeer};
-        if matches!(kind, StreamDelete | ConsumerDelete | StreamRemovePeer) {
+        use ResponseType::{ConsumerDelete, ConsumerRemovePeer, StreamDelete, StreamRemovePeer};
+        if matches!(kind, StreamDelete | ConsumerDelete | StreamRemovePeer | ConsumerRemovePeer) {
             return Ok(ApiResponse::success(kind).to_bytes());
         }
         let meta = self.meta().ok_or(ApiError::CLUSTER_NOT_AVAIL)?;

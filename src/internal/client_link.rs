@@ -5,7 +5,7 @@
 
 mod recent;
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -100,6 +100,12 @@ pub(crate) struct ClientLink {
     pub(super) routes: FilterTree<Vec<(Route, Bytes)>>,
     /// Responses to the requests that the node made for NATS clients.
     pub(crate) answers: VecDeque<(RequestId, Answer)>,
+    /// The deliver subjects of the durable consumers that mirrors and sources in this cluster read.
+    /// A NATS server would not pass these messages back.
+    pub(crate) looped_subjects: BTreeSet<Bytes>,
+    /// Messages from and to those consumers, until they are passed to all nodes. The consumers'
+    /// flow control limits them.
+    pub(crate) looped: VecDeque<ClientMessage>,
     pub(crate) counters: ClientCounters,
     pub(crate) recent: Recent,
 }

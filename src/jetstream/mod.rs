@@ -107,6 +107,7 @@ impl JetStream {
                 self.parts.transfers.wake();
             }
             ClientEvent::Discarded { subject, reply } => refuse_discarded(groups, &subject, &reply),
+            ClientEvent::UseLongAckSubjects => self.parts.link.long_ack_subjects = true,
             ClientEvent::Stopping => self.parts.delivery.stop(groups, &mut self.parts.link),
             ClientEvent::Congested(congested) => {
                 self.parts.link.congested = congested;
@@ -145,6 +146,10 @@ impl JetStream {
                 self.routes.retain(is_publish);
             }
         }
+        self.pass_to_routes(groups, message);
+    }
+
+    fn pass_to_routes(&mut self, groups: &mut Groups, mut message: ClientMessage) {
         while let Some(route) = self.routes.pop() {
             let message = if self.routes.is_empty() {
                 core::mem::take(&mut message)
@@ -208,7 +213,16 @@ impl JetStream {
                 }
             }
             Notice::Credit(subject) => delivery.grant_credit(groups, &subject),
+            Notice::Loop(message) => self.route_looped(groups, message),
         }
+    }
+
+    /// Routes a message between a link and its consumer in this cluster. No stream captures it.
+    fn route_looped(&mut self, groups: &mut Groups, message: ClientMessage) {
+        groups.out.clients.routes(&message.subject, &mut self.routes);
+        self.routes.retain(|route| !matches!(route, Route::Publish(_)));
+        let subject = groups.out.clients.without_domain(message.subject);
+        self.pass_to_routes(groups, ClientMessage { subject, ..message });
     }
 
     /// Lets every part note the changes to groups, and those that lower parts have made.
@@ -241,13 +255,19 @@ impl JetStream {
     pub(crate) fn is_due(&self, groups: &Groups) -> bool {
         self.api.is_due(groups, &self.parts)
             || self.parts.delivery.is_due()
+            || !groups.out.clients.looped.is_empty()
             || self.retention.is_due()
             || self.parts.sourcing.is_due()
     }
 
     /// Runs the first part that is due. Returns whether there was one.
     pub(crate) fn run(&mut self, groups: &mut Groups) -> bool {
-        if self.retention.is_due() {
+        if !groups.out.clients.looped.is_empty() {
+            for message in core::mem::take(&mut groups.out.clients.looped) {
+                send_notice(groups, Notice::Loop(message.clone()));
+                self.route_looped(groups, message);
+            }
+        } else if self.retention.is_due() {
             self.retention.run(groups, &self.parts.sourcing);
         } else if self.parts.sourcing.is_due() {
             self.parts.sourcing.run(groups, &mut self.parts.link);

@@ -330,9 +330,6 @@ impl Stream {
         };
         let now = message.timestamp;
         inject_bug!(context.limits, EndsByOwnClock, now = context.wall_time().as_timestamp());
-        if !self.contents.only_adds() {
-            self.contents.schedules.forget_idle(&self.contents.index, message.timestamp);
-        }
         self.contents.expire(now, &mut changes.removed);
         if context.out.clients.enabled {
             self.republish(sequence, &message);

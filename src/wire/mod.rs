@@ -85,6 +85,7 @@ pub use api::consumer_info::{
 };
 pub use api::error::{ApiError, ApiResponse, ResponseType};
 pub use api::list::{ConsumerList, StreamList, Untold};
+pub(crate) use api::newer_config::SourceConsumer;
 pub use api::publish_ack::{PublishAck, PublishAckResponse, PublishAckTemplate};
 pub(crate) use api::stream_config::MAX_NAME_LEN;
 pub use api::stream_config::{

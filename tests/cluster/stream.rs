@@ -526,7 +526,7 @@ fn a_server_has_so_many_batches_open_whichever_streams_they_are_for() {
     let (begins, ends) =
         ("Nats-Batch-Sequence: 1", "Nats-Batch-Sequence: 2\r\nNats-Batch-Commit: 1");
     assert_eq!(send(first, "A.1", begins), "");
-    assert!(send(second, "B.1", begins).contains("10176"), "the server has one already");
+    assert!(send(second, "B.1", begins).contains("10210"), "the server has one already");
     assert!(send(first, "A.1", ends).contains(r#""count":2"#));
     assert_eq!(send(second, "B.1", begins), "");
 }

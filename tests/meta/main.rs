@@ -1,5 +1,6 @@
 //! The meta group: what it assigns, what a restart makes of its log, and what stays offline.
 
+mod administration;
 mod alternates;
 mod api;
 mod backup;
@@ -8,6 +9,7 @@ mod cluster;
 mod consumer_steps;
 mod consumers;
 mod delivery;
+mod fast_batches;
 mod founding;
 mod gets;
 mod info;

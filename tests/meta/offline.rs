@@ -82,7 +82,7 @@ fn consumer_requiring(level: Option<i64>) -> ConsumerAssignment {
 }
 
 fn unsupported(level: i64) -> String {
-    format!("unsupported - required API level: {level}, current API level: 3")
+    format!("unsupported - required API level: {level}, current API level: 5")
 }
 
 /// Checks that every server reports the stream as offline for this reason, and stays healthy.

@@ -465,7 +465,8 @@ fn advisories_reach_clients_and_the_streams_that_capture_them() {
             ["CREATED", "DELETED", "LEADER_ELECTED"].map(|e| format!("CONSUMER.{e}.S.C"));
         let of_stream =
             ["CREATED", "DELETED", "LEADER_ELECTED", "UPDATED"].map(|e| format!("STREAM.{e}.S"));
-        assert_eq!(subjects, [&of_consumer[..], &of_stream].concat());
+        let of_api = ["API"; 5].map(String::from);
+        assert_eq!(subjects, [&of_api[..], &of_consumer, &of_stream].concat());
     }
     assert_eq!(servers.js("STREAM.INFO.LOG", "")["state"]["messages"], 4 * 7);
 }

@@ -114,7 +114,10 @@ fn batches_are_bounded_in_number_length_and_bytes() {
     let mut pair = Pair::with(&atomic(), &limits);
     pair.part("a", 1, "");
     pair.part("b", 1, "");
-    assert_eq!(pair.part("c", 1, "").answer(), incomplete());
+    assert_eq!(
+        pair.part("c", 1, "").answer(),
+        error(429, 10210, "atomic publish too many inflight")
+    );
     pair.part("a", 2, "");
     pair.part("a", 3, "");
     let large = pair.part("a", 4, COMMIT).answer();

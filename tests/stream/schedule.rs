@@ -147,7 +147,7 @@ fn what_is_wrong_with_a_schedule_is_said_as_upstream_does() {
     let source = error(400, 10203, "message schedules source is invalid");
     for (fields, refused) in [
         (
-            "Nats-Schedule: @hourly".to_string(),
+            "Nats-Schedule: @often".to_string(),
             error(400, 10189, "message schedules pattern is invalid"),
         ),
         ("Nats-Schedule: @every 1s".to_string(), target.clone()),
@@ -160,7 +160,20 @@ fn what_is_wrong_with_a_schedule_is_said_as_upstream_does() {
         ),
         (format!("{every}\r\nNats-Schedule-Source: s.out"), source.clone()),
         (format!("{every}\r\nNats-Schedule-Source: s.a"), source.clone()),
+        (format!("{every}\r\nNats-Schedule-Source: t.a"), source.clone()),
         (format!("{every}\r\nNats-Schedule-Source: s.>"), source),
+        (
+            format!("{every}\r\nNats-Schedule-Time-Zone: UTC"),
+            error(400, 10189, "message schedules pattern is invalid"),
+        ),
+        (
+            "Nats-Schedule: @daily\r\nNats-Schedule-Time-Zone: Mars/Olympus".to_string(),
+            error(400, 10223, "message schedules time zone is invalid"),
+        ),
+        (
+            format!("{every}\r\nNats-Schedule-Rollup: all"),
+            error(400, 10192, "message schedules invalid rollup"),
+        ),
         (
             format!("{every}\r\nNats-Rollup: all"),
             error(400, 10192, "message schedules invalid rollup"),
@@ -340,24 +353,34 @@ fn a_schedule_that_never_sent_is_overdue_after_a_restart() {
     pair.assert_same();
 }
 
-/// Fails if only the leader of the time knows that there was nothing to send.
 #[test]
-fn a_schedule_without_anything_to_send_is_forgotten_by_all() {
+fn a_schedule_sends_its_own_message_while_its_source_has_none() {
     let mut pair = Pair::new(&scheduling());
-    let source = "Nats-Schedule-Target: s.out\r\nNats-Schedule-Source: s.price";
-    let fields = format!("{}\r\n{source}", at(&pair.one, 2));
-    pair.publish_with("s.later", &fields, "x");
-    let fields = format!("{}\r\n{source}", at(&pair.one, 6));
-    pair.publish_with("s.latest", &fields, "x").commit();
-    for replica in [&mut pair.one, &mut pair.two] {
-        replica.pass(&mut pair.log, Duration::from_secs(4));
-    }
-    pair.publish("s.price", "7").commit();
+    let fields = format!("{}\r\nNats-Schedule-Source: s.price", schedule(&pair.one, 2, "s.out"));
+    pair.publish_with("s.later", &fields, "unknown").commit();
+    pair.run_for_ms(3000);
+    assert_eq!((pair.one.kept(), pair.one.message(2).2), (vec![2], "unknown".into()));
+    pair.assert_same();
+}
+
+#[test]
+fn a_cron_schedule_fires_in_its_zone_under_each_leader_and_rolls_up() {
+    let mut pair = Pair::new(&scheduling());
+    // The clock starts in January 1970, when this zone was 44 minutes and 30 seconds behind UTC.
+    let fields = "Nats-Schedule: 0 * * * * *\r\nNats-Schedule-Time-Zone: Africa/Monrovia\r\n\
+        Nats-Schedule-Target: s.out\r\nNats-Schedule-Rollup: sub";
+    let first = (pair.one.now.as_nanos() / 1_000_000_000 + 30) / 60 * 60 + 30;
+    pair.publish_with("s.cron", fields, "tick").commit();
+    pair.run_for_ms((first + 1) * 1000 - pair.one.now.as_nanos() / 1_000_000);
+    let next = GoTime::from_unix_nanos((first as i64 + 60) * 1_000_000_000);
+    let expected = format!(
+        "NATS/1.0\r\nNats-Scheduler: s.cron\r\nNats-Schedule-Next: {next}\r\nNats-Rollup: sub\r\n\r\n"
+    );
+    assert_eq!(pair.one.message(2), ("s.out".into(), expected, "tick".into()));
+    pair.two = pair.two.restart();
     pair.hand_over();
-    pair.run_for_ms(1000);
-    assert_eq!(pair.two.kept(), [1, 2, 3], "it is too late");
-    pair.run_for_ms(4000);
-    assert_eq!(pair.two.kept(), [1, 3, 4], "the other has something to send");
+    pair.run_for_ms(125_000);
+    assert_eq!(pair.two.kept(), [1, 4]);
     pair.assert_same();
 }
 
@@ -392,19 +415,17 @@ fn a_schedule_and_what_it_sends_are_stored_apart() {
     pair.assert_same();
 }
 
-/// One schedule that was cancelled by a message that has ended, one that had nothing to send in its time, and the
-/// message that it would send by now. Time stands at 110 s, and the first would send at 200 s.
+/// A schedule that was cancelled by a message that has expired, and two other messages. Time stands at 110 s, and the first would send at 200 s.
 fn with_ended_schedules() -> Pair {
     let mut pair = Pair::new(&scheduling());
     pair.log.reconfigure(&mut pair.one, &scheduling());
     let target = "Nats-Schedule-Target: s.out";
     let every = format!("Nats-Schedule: @every 200s\r\n{target}");
     pair.publish_with("s.cancelled", &every, "x");
-    let idle = format!("{}\r\n{target}\r\nNats-Schedule-Source: s.price", at(&pair.one, 70));
-    pair.publish_with("s.idle", &idle, "x");
+    pair.publish("s.other", "x");
     pair.publish_with("s.cancelled", "Nats-TTL: 100s", "no more").commit();
     pair.run_for_ms(80_000);
-    pair.publish("s.price", "too late").commit();
+    pair.publish("s.price", "7").commit();
     pair.run_for_ms(30_000);
     assert_eq!(pair.one.kept(), [1, 2, 4], "what cancelled the first has ended");
     pair

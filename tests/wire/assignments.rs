@@ -176,7 +176,7 @@ fn an_unsupported_assignment_stays_offline_and_intact() {
         (r#","consumer_limits":{"a.b":1}"#, r#"config error: unknown field "a.b""#),
         (r#","retention":"forever""#, "config error: unknown variant"),
         (r#","max_msgs":"many""#, "config error: invalid type"),
-        (r#","metadata":{"_nats.req.level":"4"}"#, "required API level: 4, current API level: 3"),
+        (r#","metadata":{"_nats.req.level":"6"}"#, "required API level: 6, current API level: 5"),
         (r#","metadata":{"_nats.req.level":"x"}"#, "required API level: x"),
     ];
     for (rest, reason) in unsupported {
@@ -197,7 +197,7 @@ fn an_unsupported_assignment_stays_offline_and_intact() {
     }
     let supported = [
         "",
-        r#","metadata":{"_nats.req.level":"3","x":"y"}"#,
+        r#","metadata":{"_nats.req.level":"5","x":"y"}"#,
         r#","metadata":{"_nats.req.level":""}"#,
         r#","metadata":{"_nats.req.level":"-1"}"#,
     ];
@@ -205,7 +205,7 @@ fn an_unsupported_assignment_stays_offline_and_intact() {
         let assignment = StreamAssignment::decode(&with_config(rest), &Limits::default());
         assert_eq!(assignment.expect(rest).unsupported, None, "{rest}");
     }
-    assert_eq!(API_LEVEL, 3);
+    assert_eq!(API_LEVEL, 5);
     assert!(is_supported(&[].into()));
 }
 
@@ -220,15 +220,30 @@ fn consumers_that_are_not_understood_are_kept_too() {
     assert_eq!(&unsupported.config[..], br#"{"name":"C","new":1}"#);
 }
 
-/// Servers since 2.14 have it, and write that it takes level 4.
 #[test]
-fn acknowledging_by_flow_control_is_known_and_not_done() {
-    let json = r#"{"name":"C","stream":"S","consumer":{"ack_policy":"flow_control"},"group":null}"#;
+fn the_fields_of_level_4_survive_a_round_trip() {
+    let json =
+        r#"{"name":"C","stream":"S","consumer":{"ack_policy":"flow_control","sourcing":true}}"#;
     let bytes = Bytes::from(["\u{1}", json].concat());
     let assignment = ConsumerAssignment::decode(&bytes, &Limits::default()).expect("kept");
-    assert_eq!(assignment.config.ack_policy, AckPolicy::FlowControl);
-    let reason = assignment.unsupported.expect("unsupported").reason;
-    assert_eq!(reason, r#"unsupported - config error: ack policy "flow_control""#);
+    assert_eq!(
+        (assignment.config.ack_policy, assignment.unsupported),
+        (AckPolicy::FlowControl, None)
+    );
+    assert!(assignment.config.to_bytes().ends_with(br#""num_replicas":0,"sourcing":true}"#));
+
+    let fields =
+        r#","sources":[{"name":"A"},{"name":"B","consumer":{"name":"C"}}],"allow_batched":true"#;
+    let stream = StreamAssignment::decode(&with_config(fields), &Limits::default()).expect("kept");
+    assert_eq!(stream.unsupported, None);
+    assert!(stream.config.to_bytes().ends_with(format!("{fields}}}").as_bytes()));
+    let forged = with_config(r#","metadata":{"_jetwake.field.allow_batched":""}"#);
+    assert!(
+        !StreamAssignment::decode(&forged, &Limits::default())
+            .expect("kept")
+            .config
+            .allow_batched()
+    );
 }
 
 #[test]

@@ -106,7 +106,11 @@ fn the_server_finds_the_same_unsupported() {
             // The server drops these.
             assert!(found.is_some(), "{} was taken", vector.name);
         } else {
-            assert_eq!(found, vector.reason, "{}", vector.name);
+            // The server that wrote the vectors had level 3.
+            let reason = vector.reason.as_ref().filter(|_| vector.name != "level_4");
+            let reason =
+                reason.map(|it| it.replace("current API level: 3", "current API level: 5"));
+            assert_eq!(found, reason, "{}", vector.name);
         }
     }
 }

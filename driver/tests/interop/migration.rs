@@ -174,6 +174,54 @@ async fn mirrors_and_sources_in_both_directions_survive_kills() {
 }
 
 #[tokio::test]
+async fn work_queues_are_drained_by_durable_sourcing_in_both_directions() {
+    let Some(mut rig) = two_domains() else { return };
+    let client = rig.client(0).await;
+    let sides = ["hub", "edge"].map(|name| (name, jetstream::with_domain(client.clone(), name)));
+    for ((name, js), replicas) in sides.iter().zip([1, 3]) {
+        for stream in ["AUTO", "NAMED"] {
+            let subjects = [format!("{name}.{stream}")];
+            let config = json!({ "name": stream, "subjects": subjects, "retention": "workqueue", "num_replicas": replicas });
+            create(js, config).await;
+            publish(&client, &subjects[0], 0, "early").await;
+        }
+        let config = json!({ "durable_name": "C", "ack_policy": "flow_control", "deliver_subject": format!("from.{name}") });
+        let request = json!({ "stream_name": "NAMED", "config": config });
+        let created: Value =
+            js.request("CONSUMER.CREATE.NAMED.C", &request).await.expect("a response");
+        assert_eq!(created["config"]["max_ack_pending"], 1000, "{created}");
+    }
+    for ((_, js), (from, replicas)) in sides.iter().zip([("edge", 1), ("hub", 3)]) {
+        let external = json!({ "api": format!("$JS.{from}.API") });
+        let consumer = json!({ "name": "C", "deliver_subject": format!("from.{from}") });
+        let sources = json!([
+            { "name": "AUTO", "external": external },
+            { "name": "NAMED", "external": external, "consumer": consumer },
+        ]);
+        create(js, json!({ "name": "S", "sources": sources, "num_replicas": replicas })).await;
+    }
+    for round in 1..=2 {
+        for subject in ["hub.AUTO", "hub.NAMED", "edge.AUTO", "edge.NAMED"] {
+            publish(&client, subject, round, "late").await;
+        }
+        for (_, js) in &sides {
+            await_info(js, "S", |info| info["state"]["messages"] == 2 + 2 * round).await;
+            for stream in ["AUTO", "NAMED"] {
+                await_info(js, stream, |info| info["state"]["messages"] == 0).await;
+            }
+        }
+        if round == 1 {
+            (0..3).for_each(|node| rig.kill(node));
+            (0..3).for_each(|node| rig.run(node));
+        }
+    }
+    for ((_, js), (_, other)) in sides.iter().zip(sides.iter().rev()) {
+        js.delete_stream("S").await.expect("a deletion");
+        await_info(other, "AUTO", |info| info["state"]["consumer_count"] == 0).await;
+    }
+}
+
+#[tokio::test]
 async fn a_bucket_is_mirrored_from_another_domain() {
     let Some(rig) = two_domains() else { return };
     let client = rig.client(0).await;

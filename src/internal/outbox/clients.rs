@@ -76,6 +76,10 @@ impl Outbox {
 
     /// Publishes a message to NATS clients. A message that is not sent is counted.
     pub(crate) fn publish_to_clients(&mut self, message: ClientMessage) -> Result<(), NotSent> {
+        if self.clients.looped_subjects.contains(&message.subject) {
+            self.clients.looped.push_back(message);
+            return Ok(());
+        }
         self.admit_to_clients(&message)?;
         self.push(Command::Client(ClientCommand::Publish(message)));
         Ok(())
@@ -88,6 +92,12 @@ impl Outbox {
         (to, queue): Subscription,
         message: ClientMessage,
     ) -> Result<(), NotSent> {
+        if self.clients.looped_subjects.contains(&to) {
+            // As a NATS server passes a delivery to a leaf.
+            let reply = [&message.reply[..], b"@", &message.subject].concat().into();
+            self.clients.looped.push_back(ClientMessage { subject: to, reply, ..message });
+            return Ok(());
+        }
         let message = self.clients.shorten(message);
         let admitted = self.admit_to_clients(&message);
         self.clients.counters.undeliverable += u64::from(admitted == Err(NotSent::TooLarge));

@@ -15,6 +15,7 @@ use crate::event::{ClientMessage, Request};
 use crate::groups::Groups;
 use crate::groups::membership::check_server_removal;
 use crate::ids::{GroupId, PeerId};
+use crate::internal::client_link::API;
 use crate::jetstream::link::{Link, send_notice};
 use crate::time::Duration;
 use crate::wire::control::Notice;
@@ -141,21 +142,43 @@ fn successor(
     others.iter().find(fits).copied().ok_or_else(|| no_peer("no replacement peer connected".into()))
 }
 
+/// The member of the meta group that a request names.
+fn named_server(groups: &Groups, message: &ClientMessage) -> Result<PeerId, ApiError> {
+    let ServerRemoval { name, peer_id } = read_required(&message.payload, &groups.config.limits)?;
+    let peer = match peer_id.is_empty() {
+        true => Some(PeerId::from_name(&name)),
+        false => peer_id.as_bytes().try_into().ok().and_then(PeerId::from_wire),
+    };
+    let meta = groups.meta_group().ok_or(ApiError::CLUSTER_NOT_AVAIL)?;
+    peer.filter(|peer| meta.has(*peer)).ok_or(ApiError::CLUSTER_SERVER_NOT_MEMBER)
+}
+
 pub(super) fn serve_server_removal(
     groups: &mut Groups,
     link: &mut Link,
     meta: GroupId,
     message: &ClientMessage,
 ) -> Result<(), ApiError> {
-    let ServerRemoval { name, peer_id } = read_required(&message.payload, &groups.config.limits)?;
-    let peer = match peer_id.is_empty() {
-        true => Some(PeerId::from_name(&name)),
-        false => peer_id.as_bytes().try_into().ok().and_then(PeerId::from_wire),
-    };
+    let peer = named_server(groups, message)?;
     let group = groups.group_at(meta).ok_or(ApiError::CLUSTER_NOT_AVAIL)?;
-    let peer = peer.filter(|peer| group.has(*peer)).ok_or(ApiError::CLUSTER_SERVER_NOT_MEMBER)?;
     check_server_removal(group, peer, groups.now, &groups.config.timers)?;
     let call = (message, ResponseType::MetaServerRemove);
     link.forward_to_group(groups, meta, call, Request::RemovePeer { peer });
     Ok(())
+}
+
+/// Moves every replica of the account's streams off a server, which stays a member.
+pub(super) fn serve_server_evacuation(
+    groups: &mut Groups,
+    link: &mut Link,
+    meta: GroupId,
+    message: &ClientMessage,
+) -> Result<(), ApiError> {
+    let peer = named_server(groups, message)?;
+    let all = groups.assignments().into_iter().flat_map(|all| all.of_account(&link.account));
+    let hosted =
+        all.filter(|(_, it)| it.offline().is_none() && it.assignment.group.peers.contains(&peer));
+    let subjects = hosted.map(|(key, _)| format!("{API}STREAM.PEER.REMOVE.{}", key.name)).collect();
+    let client = (meta, ResponseType::MetaServerEvacuate, message.reply.clone());
+    link.start_bulk(groups, client, subjects, format!(r#"{{"peer":"{peer}"}}"#).into())
 }

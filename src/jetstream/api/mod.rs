@@ -5,7 +5,7 @@
 //! Commands reach the NATS server in order, so a client that uses a stream or consumer right after
 //! the response finds it.
 //!
-//! * `review` follows the local groups, and sets their subscriptions.
+//! * `review` follows the local groups, and sets their subscriptions. `servers` follows the servers.
 //! * `route` routes requests, and `responder` selects the node that responds. `streams` and
 //!   `leaders` serve them. `changes` responds to committed changes of the meta group.
 
@@ -14,6 +14,7 @@ mod leaders;
 mod responder;
 mod review;
 mod route;
+mod servers;
 mod streams;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -34,6 +35,7 @@ use crate::wake::Wake;
 pub(super) struct Api {
     standby: Standby,
     unreported: Unreported,
+    servers: servers::Servers,
     /// The state of each open group at its last review.
     reviewed: BTreeMap<GroupId, Reviewed>,
     /// The groups that had an event since their last review.
@@ -75,6 +77,7 @@ impl Api {
                 self.await_group_response(groups, deferred);
             }
         }
+        self.servers.review_disk(groups, &mut parts.link);
         self.collect_changes(groups);
         self.follow(groups);
         let mut leaders_changed = false;

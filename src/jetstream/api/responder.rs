@@ -102,7 +102,7 @@ impl Api {
     pub(super) fn stand_by(
         &mut self,
         groups: &mut Groups,
-        link: &Link,
+        link: &mut Link,
         message: ClientMessage,
         arrived: Option<Time>,
         due: Time,
@@ -118,7 +118,7 @@ impl Api {
     pub(super) fn await_assignments(
         &mut self,
         groups: &mut Groups,
-        link: &Link,
+        link: &mut Link,
         message: ClientMessage,
         after: Index,
     ) {
@@ -130,13 +130,13 @@ impl Api {
     }
 
     /// Keeps a request, unless too many are waiting.
-    fn keep(&mut self, groups: &mut Groups, link: &Link, waiting: Waiting) {
+    fn keep(&mut self, groups: &mut Groups, link: &mut Link, waiting: Waiting) {
         let due = waiting.due;
         let (standby, limit) = (&mut self.standby, link.options.backlog.get() / 8);
         let bytes = standby.bytes + weight(&waiting.message);
         if standby.requests.len() >= groups.config.limits.info_requests || bytes > limit {
             groups.out.clients.counters.over_backlog += 1;
-            return;
+            return link.note_dropped_request(groups);
         }
         standby.requests.push(waiting);
         standby.bytes = bytes;

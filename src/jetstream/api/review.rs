@@ -70,6 +70,7 @@ impl Api {
         let mut last = self.reviewed.remove(&id).unwrap_or_default();
         let Some(group) = groups.group_at(id) else {
             parts.link.serving.remove(&id);
+            parts.link.end_fast_batches(id);
             parts.link.change_usage(groups, last.usage, [0; 2]);
             self.report_removal(
                 groups,
@@ -87,11 +88,15 @@ impl Api {
             (leading.is_some() && leading != last.leading, Some(id) == groups.meta);
         let (changed, replicated) =
             (elected || leader != last.leader, !group.raft.others().is_empty());
+        if last.leading.is_some() && leading != last.leading {
+            parts.link.end_fast_batches(id);
+        }
         if elected {
             // The group proposes its configuration at its next step, and takes no message before.
             groups.with(id, |_, _| {});
         }
         review_stream(groups, &mut parts.link, id, &mut last);
+        advise_of_abandoned_batches(groups, &mut parts.link, id);
         if changed {
             last.leaderless_since = leader.is_none().then_some(groups.now);
         }
@@ -107,6 +112,9 @@ impl Api {
         }
         if elected && !groups.out.clients.leaf && groups.consumer(id).is_some() {
             self.consumer_serving(groups, parts, id);
+        }
+        if is_meta {
+            self.servers.review_meta(groups, &mut parts.link, id, elected);
         }
         if is_meta && changed {
             parts.link.schedule_usage_announcement(groups);
@@ -153,6 +161,16 @@ fn review_stream(groups: &mut Groups, link: &mut Link, id: GroupId, last: &mut R
         (last.direct_gets, last.mirror_gets) = (direct_gets, mirror_gets);
     }
     link.change_usage(groups, core::mem::replace(&mut last.usage, usage), usage);
+}
+
+fn advise_of_abandoned_batches(groups: &mut Groups, link: &mut Link, id: GroupId) {
+    while let Some(stream) = groups.stream_mut(id)
+        && let Some((batch, reason)) = stream.take_abandoned_batch()
+    {
+        let asset = Asset { stream: stream.config().name.clone(), consumer: None };
+        let fields = serde_json::json!({ "batch": batch, "reason": reason });
+        link.advise_of(groups, &asset, ("BATCH_ABANDONED", "batch_abandoned"), fields);
+    }
 }
 
 /// Publishes that this node was elected, or that a group has lost its quorum.

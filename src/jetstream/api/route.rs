@@ -7,7 +7,7 @@ use alloc::format;
 use bytes::Bytes;
 
 use super::Api;
-use super::leaders::{serve_server_removal, serve_step_down};
+use super::leaders::{serve_server_evacuation, serve_server_removal, serve_step_down};
 use super::responder::{Responder, Scope, responder};
 use super::streams::{
     list_configured_streams, respond_with_consumer_info, serve_get, serve_message_delete,
@@ -19,7 +19,9 @@ use crate::event::{ClientMessage, Request};
 use crate::groups::Groups;
 use crate::ids::GroupId;
 use crate::internal::client_link::{API, Route};
-use crate::jetstream::link::{Link, NEEDS_LEAF, bad_request, check_api_level};
+use crate::jetstream::link::{
+    Link, NEEDS_LEAF, STREAM_IDENTITY, bad_request, check_api_level, identity,
+};
 use crate::jetstream::parts::Parts;
 use crate::stream::header_field;
 use crate::time::Time;
@@ -80,15 +82,18 @@ impl Call<'_> {
     /// have reached the previous one.
     const fn must_not_repeat(&self) -> bool {
         use ResponseType as T;
-        matches!(
-            self.kind,
-            T::StreamPurge
-                | T::StreamDelete
-                | T::ConsumerDelete
-                | T::StreamLeaderStepDown
-                | T::ConsumerLeaderStepDown
-                | T::MetaLeaderStepDown
-        )
+        matches!(self.form, Form::Move)
+            || matches!(
+                self.kind,
+                T::StreamPurge
+                    | T::StreamDelete
+                    | T::ConsumerDelete
+                    | T::AccountPurge
+                    | T::StreamCancelMove
+                    | T::StreamLeaderStepDown
+                    | T::ConsumerLeaderStepDown
+                    | T::MetaLeaderStepDown
+            )
     }
 }
 
@@ -117,6 +122,9 @@ impl Api {
             }
             return;
         }
+        if arrived.is_none() {
+            parts.link.note_api_request(groups, &message);
+        }
         let scope = match refusal_here(groups, parts, call) {
             Some(_) => Scope::Cluster,
             None => call.scope(),
@@ -124,10 +132,10 @@ impl Api {
         let group = match responder(groups, &parts.link, scope, call, arrived) {
             Responder::Other => return,
             Responder::Unknown { due } => {
-                return self.stand_by(groups, &parts.link, message, arrived, due);
+                return self.stand_by(groups, &mut parts.link, message, arrived, due);
             }
             Responder::Unapplied(index) => {
-                return self.await_assignments(groups, &parts.link, message, index);
+                return self.await_assignments(groups, &mut parts.link, message, index);
             }
             Responder::This(_) if arrived.is_some() && call.must_not_repeat() => {
                 Err(ApiError::CLUSTER_NOT_AVAIL)
@@ -161,15 +169,29 @@ fn refusal_here(groups: &Groups, parts: &Parts, call: Call<'_>) -> Option<ApiErr
     let configured = parts.link.configured_streams().iter().any(|one| one.name == stream);
     let changes = matches!(
         kind,
-        T::StreamUpdate | T::StreamDelete | T::StreamRemovePeer | T::StreamEvacuatePeer
+        T::StreamUpdate
+            | T::StreamDelete
+            | T::StreamRemovePeer
+            | T::StreamEvacuatePeer
+            | T::StreamCancelMove
     );
     let of_meta = matches!(
         kind,
-        T::StreamCreate | T::StreamRestore | T::MetaLeaderStepDown | T::MetaServerRemove
+        T::StreamCreate
+            | T::StreamRestore
+            | T::MetaLeaderStepDown
+            | T::MetaServerRemove
+            | T::MetaServerEvacuate
+            | T::AccountPurge
     );
     let lists = matches!(kind, T::ConsumerNames | T::ConsumerList);
     Some(match groups.meta {
         _ if kind == T::System && !call.of_consumers => ApiError::BAD_REQUEST,
+        _ if !call.account.is_empty() && call.account != parts.link.account => ApiError::NO_ACCOUNT,
+        _ if kind == T::MetaRescue => {
+            let why = "a smaller quorum could lose committed changes";
+            ApiError::CLUSTER_RESCUE.with(&[("err", &why)])
+        }
         _ if parts.transfers.is_being_restored(&parts.link, stream)
             && !of_meta
             && kind != T::StreamDelete =>
@@ -215,6 +237,14 @@ fn serve(
             _ => list_configured_streams(groups, &mut parts.link, call.kind, message),
         };
     };
+    if call.kind == T::ConsumerCreate
+        && let Some(expected) = header_field(&message.header, STREAM_IDENTITY)
+        && let Some(stream) = groups.assignment(&parts.link.stream_key(call.stream))
+        && let found = identity(stream.assignment.created)
+        && found.as_bytes() != expected
+    {
+        return Err(ApiError::CONSUMER_STREAM_IDENTITY_MISMATCH.with(&[("msg", &found)]));
+    }
     match call.kind {
         T::AccountInfo => parts.link.serve_account_info(groups, message),
         T::StreamInfo => serve_stream_info(groups, parts, group, message),
@@ -239,6 +269,13 @@ fn serve(
             serve_step_down(groups, &mut parts.link, group, call.kind, message)
         }
         T::MetaServerRemove => serve_server_removal(groups, &mut parts.link, group, message),
+        T::MetaServerEvacuate => serve_server_evacuation(groups, &mut parts.link, group, message),
+        T::AccountPurge => {
+            let all = groups.assignments().into_iter().flat_map(|all| all.of_account(call.account));
+            let subjects = all.map(|(key, _)| format!("{API}STREAM.DELETE.{}", key.name)).collect();
+            let client = (group, call.kind, message.reply.clone());
+            parts.link.start_bulk(groups, client, subjects, Bytes::new())
+        }
         kind => {
             let subject = match kind {
                 // A removal already keeps the replica until its successor has caught up.

@@ -15,7 +15,7 @@ use crate::groups::Groups;
 use crate::groups::api::{MAX_LIST_ITEMS, MAX_LIST_NAMES, captures, page};
 use crate::groups::group::Group;
 use crate::ids::{GroupId, Sequence};
-use crate::jetstream::link::{Link, bad_request};
+use crate::jetstream::link::{Link, bad_request, identity_header};
 use crate::jetstream::parts::Parts;
 use crate::wire::{
     ApiError, ConsumerInfoResponse, Page, ResponseType, StreamInfoResponse, StreamList, Untold,
@@ -113,8 +113,22 @@ pub(super) fn respond_with_consumer_info(
 ) -> Result<(), ApiError> {
     parts.delivery.refresh_consumer(groups, &mut parts.link, id);
     let info = groups.inspect(id, Group::consumer_info_for_clients).flatten();
-    let info = info.ok_or(ApiError::CONSUMER_NOT_FOUND)?;
-    parts.link.respond(groups, reply, kind, ConsumerInfoResponse::info(kind, info).to_bytes());
+    let (mut info, mut header) = (info.ok_or(ApiError::CONSUMER_NOT_FOUND)?, Bytes::new());
+    if kind == ResponseType::ConsumerCreate {
+        header = identity_header(groups, id);
+        let consumer =
+            groups.consumer(id).filter(|it| it.config().sourcing() && !it.config().direct);
+        if let Some(state) = consumer.map(|consumer| consumer.state()) {
+            // The mirror or source skips what counts as delivered, and the consumer is about to
+            // deliver its pending messages again.
+            let first = state.pending.keys().next();
+            info.delivered.stream_seq =
+                first.map_or(state.delivered.stream, |it| it.previous()).get();
+            info.delivered.consumer_seq = 0;
+        }
+    }
+    let json = ConsumerInfoResponse::info(kind, info).to_bytes();
+    parts.link.respond_with_header(groups, reply, kind, header, json);
     Ok(())
 }
 

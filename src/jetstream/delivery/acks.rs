@@ -96,6 +96,8 @@ fn ack_wait(consumer: &Consumer, count: u64) -> i64 {
     let wait = match config.backoff.get(step).or(config.backoff.last()) {
         Some(backoff) => *backoff,
         None if config.ack_wait > 0 => config.ack_wait,
+        // Only a reset delivers its messages again.
+        None if config.ack_policy == AckPolicy::FlowControl => MAX_WAIT,
         None => DEFAULT_ACK_WAIT,
     };
     wait.clamp(0, MAX_WAIT)

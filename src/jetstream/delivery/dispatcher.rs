@@ -99,6 +99,8 @@ pub(super) struct Dispatcher {
     pub(super) last_ack: Option<Time>,
     /// The start of the reply subjects of deliveries.
     pub(super) ack_prefix: Bytes,
+    /// Whether a mirror or source has taken the consumer over, so that it restarts at its ack floor.
+    pub(super) has_new_link: bool,
     serving: bool,
     /// The stream's record that a new consumer waits for, and the end of that wait.
     start_after: Option<(Index, Time)>,
@@ -134,6 +136,7 @@ impl Dispatcher {
             active: now,
             last_delivery: None,
             last_ack: None,
+            has_new_link: false,
             serving: false,
             start_after: None,
             unable_since: None,
@@ -150,6 +153,7 @@ impl Dispatcher {
     pub(super) fn run(&mut self, turn: &mut Turn<'_>) {
         let now = turn.context.now;
         self.position(turn);
+        self.rewind_for_new_link(turn);
         if [self.held.until, self.acks.deadline()].into_iter().flatten().any(|time| time <= now) {
             self.apply_held(turn);
         }
@@ -157,14 +161,14 @@ impl Dispatcher {
         let responded = self.respond(turn);
         self.run_timers(turn);
         let stop = match turn.source {
-            _ if responded || !self.responses.is_empty() => Stop::Busy,
+            _ if self.has_new_link || responded || !self.responses.is_empty() => Stop::Busy,
             Some(source) if self.reader.is_some() => self.deliver(turn, source.index),
             _ => Stop::Behind,
         };
         let idle = matches!(stop, Stop::Drained | Stop::Ineligible | Stop::Paused(_));
         let lagging = idle && self.pulls.end_no_wait(turn, &mut self.outgoing);
         if let Some(push) = &mut self.push {
-            push.send_heartbeat(now, &mut self.outgoing, self.delivered);
+            push.send_heartbeat(turn, &mut self.outgoing, self.delivered);
         }
         self.outgoing.release(turn);
         self.awaits = match stop {
@@ -498,6 +502,7 @@ impl Dispatcher {
         self.reader = Some(Reader::start(turn.consumer.config(), index, Some(from)).0);
         (self.delivered, self.acks) = (turn.consumer.projected().delivered, Acks::default());
         (self.last_delivery, self.last_ack) = (None, None);
+        self.push.iter_mut().for_each(Push::restart_flow);
     }
 }
 

@@ -328,12 +328,17 @@ impl Delivery {
         if let Some(stream) = stream {
             self.watches.entry(stream).or_default().insert(id, filters.clone());
         }
-        dispatcher.push = Push::new(&config, &dispatcher.names)
+        let moved =
+            dispatcher.push.as_ref().is_some_and(|old| old.subject != config.deliver_subject);
+        dispatcher.has_new_link |= moved && config.sourcing();
+        let (domain, long) = (&groups.config.domain, link.long_ack_subjects);
+        let names = if long { dispatcher.long_names(domain) } else { dispatcher.names.clone() };
+        dispatcher.push = Push::new(&config, &names)
             .map(|new| dispatcher.push.take().filter(|old| old.is_like(&new)).unwrap_or(new));
         if let Some(push) = &dispatcher.push {
             self.pushing.insert((push.subject.clone(), id));
         }
-        let subscriptions = dispatcher.subscribe(&config, &groups.config.domain);
+        let subscriptions = dispatcher.subscribe(&config, domain, long);
         groups.out.set_client_subscriptions(Route::Consumer(id), subscriptions);
         (dispatcher.stream, dispatcher.revision, dispatcher.filters) = (stream, revision, filters);
         dispatcher.active = groups.now;

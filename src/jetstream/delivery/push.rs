@@ -14,7 +14,7 @@ use super::turn::{Turn, positive};
 use crate::event::ClientMessage;
 use crate::jetstream::link::Captured;
 use crate::time::{Duration, Time};
-use crate::wire::{ConsumerConfig, SequencePair};
+use crate::wire::{AckPolicy, ConsumerConfig, SequencePair};
 
 /// The flow control window starts at this many bytes, and doubles with each response.
 const FIRST_WINDOW: u64 = 2 << 20;
@@ -38,8 +38,10 @@ pub(super) struct Push {
 
 #[derive(Debug)]
 struct Flow {
-    /// `$JS.FC.<stream>.<consumer>`.
+    /// `$JS.FC.<stream>.<consumer>`, or the longer form with a domain and an account.
     prefix: String,
+    /// Whether a response acknowledges the deliveries before its request.
+    acknowledges: bool,
     window: u64,
     /// Bytes sent that the client has not confirmed.
     unconfirmed: u64,
@@ -48,10 +50,11 @@ struct Flow {
 }
 
 impl Push {
-    /// Returns `None` for a pull consumer. `names` is `<stream>.<consumer>`.
+    /// Returns `None` for a pull consumer. `names` follows `$JS.FC.` in flow control requests.
     pub(super) fn new(config: &ConsumerConfig, names: &str) -> Option<Self> {
         let flow = || Flow {
             prefix: format!("$JS.FC.{names}"),
+            acknowledges: config.ack_policy == AckPolicy::FlowControl,
             window: FIRST_WINDOW,
             unconfirmed: 0,
             request: None,
@@ -84,17 +87,23 @@ impl Push {
     }
 
     pub(super) fn check_interest(&mut self, turn: &Turn<'_>) {
-        let has_client = turn.link.interest.has(&self.subject, &self.queue);
+        let has_client = turn.link.interest.has(&self.subject, &self.queue)
+            || turn.context.out.clients.looped_subjects.contains(&self.subject);
         if has_client != self.has_client {
             self.last_sent = turn.context.now;
             // A new subscriber never saw the open request.
-            if let Some(flow) = &mut self.flow {
-                (flow.unconfirmed, flow.request) = (0, None);
-            }
+            self.restart_flow();
         }
         self.has_client = has_client;
         self.bound =
             has_client || self.capture.kind == Captured::Literally && self.queue.is_empty();
+    }
+
+    /// Forgets the open flow control request, and the bytes that were sent.
+    pub(super) fn restart_flow(&mut self) {
+        if let Some(flow) = &mut self.flow {
+            (flow.unconfirmed, flow.request) = (0, None);
+        }
     }
 
     /// Sends a message once `step` is committed.
@@ -115,13 +124,21 @@ impl Push {
         if let Some(flow) = self.flow.as_mut().filter(|_| self.has_client) {
             flow.unconfirmed += size;
         }
-        self.request_flow(turn, outgoing);
+        self.request_flow(turn, outgoing, false);
     }
 
-    /// Asks the client to respond when it gets this far, if half of the window is used.
-    fn request_flow(&mut self, turn: &mut Turn<'_>, outgoing: &mut Outgoing) {
-        let Some(flow) = &mut self.flow else { return };
-        if flow.request.is_none() && flow.unconfirmed > flow.window / 2 {
+    /// Asks the client to respond when it gets this far, if half of the window is used. If the
+    /// response acknowledges, then also at `max_ack_pending`, and for any pending message when `idle`.
+    pub(super) fn request_flow(
+        &mut self,
+        turn: &mut Turn<'_>,
+        outgoing: &mut Outgoing,
+        idle: bool,
+    ) {
+        let Some(flow) = self.flow.as_mut().filter(|flow| flow.request.is_none()) else { return };
+        let enough = if idle { 1 } else { turn.consumer.max_ack_pending(turn.context.limits) };
+        let needs_ack = flow.acknowledges && turn.consumer.projected().pending.len() >= enough;
+        if needs_ack || flow.unconfirmed > flow.window / 2 {
             let reply = format!("{}.{:08x}", flow.prefix, turn.context.random.bits() >> 32);
             let request = status(self.subject.clone(), "100 FlowControl Request");
             outgoing.publish(0, ClientMessage { reply: reply.clone().into(), ..request });
@@ -129,24 +146,23 @@ impl Push {
         }
     }
 
-    /// Handles a client's response to a flow control request.
-    pub(super) fn confirm(&mut self, turn: &mut Turn<'_>, outgoing: &mut Outgoing, subject: &[u8]) {
-        if let Some(flow) = &mut self.flow
-            && let Some((_, bytes)) = flow.request.take_if(|(reply, _)| reply.as_bytes() == subject)
-        {
-            flow.unconfirmed = flow.unconfirmed.saturating_sub(bytes);
-            flow.window = (flow.window * 2).min(MAX_WINDOW);
-            // One large message may have filled the new window too.
-            self.request_flow(turn, outgoing);
-        }
+    /// Handles a client's response to a flow control request. Returns whether it acknowledges.
+    pub(super) fn confirm(&mut self, subject: &[u8]) -> bool {
+        let Some(flow) = &mut self.flow else { return false };
+        let request = flow.request.take_if(|(reply, _)| reply.as_bytes() == subject);
+        let Some((_, bytes)) = request else { return false };
+        flow.unconfirmed = flow.unconfirmed.saturating_sub(bytes);
+        flow.window = (flow.window * 2).min(MAX_WINDOW);
+        flow.acknowledges
     }
 
     pub(super) fn send_heartbeat(
         &mut self,
-        now: Time,
+        turn: &mut Turn<'_>,
         outgoing: &mut Outgoing,
         last: SequencePair,
     ) {
+        let now = turn.context.now;
         if self.deadline().is_none_or(|due| due > now) {
             return;
         }
@@ -156,5 +172,6 @@ impl Push {
             text = format!("{text}\r\nNats-Consumer-Stalled: {reply}");
         }
         outgoing.status(self.subject.clone(), &text);
+        self.request_flow(turn, outgoing, true);
     }
 }

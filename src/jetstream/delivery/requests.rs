@@ -20,6 +20,7 @@ use crate::event::{ClientMessage, ConsumerAction};
 use crate::ids::{PeerId, Sequence};
 use crate::jetstream::link::check_api_level;
 use crate::outbox::Outbox;
+use crate::stream::header_field;
 use crate::wire::{
     Ack, AckPolicy, AckSubject, ApiError, ApiResponse, ConsumerConfig, ConsumerOp, DeliverPolicy,
     PullRequest, ResponseType, read_json,
@@ -41,6 +42,12 @@ pub(super) fn is_own_message(turn: &Turn<'_>, ack: &AckSubject) -> bool {
 }
 
 impl Dispatcher {
+    /// `<domain>.<account hash>.<stream>.<consumer>`. The hash is computed like a server's id.
+    pub(super) fn long_names(&self, domain: &str) -> String {
+        let domain = if domain.is_empty() { "_" } else { domain };
+        format!("{domain}.{}.{}", PeerId::from_name(&self.key.account), self.names)
+    }
+
     /// Chooses the form of the ack subjects, and returns the subscriptions of the consumer's leader.
     ///
     /// Acks cross domains, so in a domain they name it. The exception is a direct consumer: it
@@ -49,22 +56,28 @@ impl Dispatcher {
         &mut self,
         config: &ConsumerConfig,
         domain: &str,
+        always_long: bool,
     ) -> Vec<(Bytes, Bytes)> {
         let names = &self.names;
         let mut subjects = Vec::from([NEXT, RESET, UNPIN].map(|prefix| format!("{prefix}{names}")));
-        let prefix = if domain.is_empty() || config.direct {
+        let prefix = if !always_long && (domain.is_empty() || config.direct) {
             subjects.push(format!("$JS.ACK.{names}.*.*.*.*.*"));
             if domain.is_empty() && config.ack_policy != AckPolicy::None {
                 subjects.push(format!("$JS.ACK._.*.{names}.*.*.*.*.>"));
             }
             format!("$JS.ACK.{names}")
         } else {
-            subjects.push(format!("$JS.ACK.{domain}.*.{names}.*.*.*.*.>"));
-            // An account's hash is computed like a server's id.
-            format!("$JS.ACK.{domain}.{}.{names}", PeerId::from_name(&self.key.account))
+            if domain.is_empty() {
+                // Deliveries from before the change of the setting have the short form.
+                subjects.push(format!("$JS.ACK.{names}.*.*.*.*.*"));
+            }
+            let own = if domain.is_empty() { "_" } else { domain };
+            subjects.push(format!("$JS.ACK.{own}.*.{names}.*.*.*.*.>"));
+            format!("$JS.ACK.{}", self.long_names(domain))
         };
         self.ack_prefix = prefix.into();
         if config.flow_control {
+            let names = if always_long { &self.long_names(domain) } else { names };
             subjects.push(format!("$JS.FC.{names}.*"));
         }
         subjects.into_iter().map(|subject| (subject.into(), Bytes::new())).collect()
@@ -80,9 +93,7 @@ impl Dispatcher {
                 turn.context.out.clients.counters.ignored_acks += 1;
             }
         } else if is("$JS.FC.") {
-            if let Some(push) = &mut self.push {
-                push.confirm(turn, &mut self.outgoing, subject);
-            }
+            self.confirm_flow(turn, message);
         } else if !reply.is_empty() {
             let level = check_api_level(header);
             if is(NEXT) && level.is_err() {
@@ -99,6 +110,36 @@ impl Dispatcher {
                 let refusal = ApiResponse::error(ResponseType::ConsumerReset, error).to_bytes();
                 respond(turn.context.out, reply.clone(), with_reset_seq(&refusal, Sequence::ZERO));
             }
+        }
+    }
+
+    /// Handles the response to a flow control request.
+    fn confirm_flow(&mut self, turn: &mut Turn<'_>, response: &ClientMessage) {
+        let Some(push) = &mut self.push else { return };
+        let last = header_field(&response.header, "Nats-Last-Stream");
+        let last = last.and_then(|last| core::str::from_utf8(last).ok()?.parse().ok());
+        if push.confirm(&response.subject)
+            && let Some(last) = last.map(Sequence::new)
+            && turn.has_room()
+        {
+            self.acks.acknowledge(turn, last);
+            self.last_ack = Some(turn.context.wall_time());
+        }
+        // One large message may have filled the new window too.
+        push.request_flow(turn, &mut self.outgoing, false);
+    }
+
+    /// Delivers the unacknowledged messages again, if a mirror or source has renewed its request.
+    pub(super) fn rewind_for_new_link(&mut self, turn: &mut Turn<'_>) {
+        if self.has_new_link
+            && let Some(source) = turn.source.filter(|_| self.reader.is_some() && turn.has_room())
+        {
+            let state = turn.consumer.projected();
+            let stream = state.pending.keys().next().copied();
+            let stream = stream.unwrap_or(state.delivered.stream.next());
+            turn.propose(&ConsumerOp::ResetSequence { stream, reply: Bytes::new() });
+            self.restart(turn, source.index, stream);
+            self.has_new_link = false;
         }
     }
 

@@ -8,11 +8,12 @@ use serde_json::Value;
 
 use super::Delivery;
 use super::dispatcher::Dispatcher;
-use super::requests::{respond, with_reset_seq};
+use super::requests::with_reset_seq;
 use super::turn::{Advisory, Task};
+use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::ids::{GroupId, Sequence};
-use crate::jetstream::link::{Link, send_notice};
+use crate::jetstream::link::{Link, identity_header, send_notice};
 use crate::stream::Reader;
 use crate::wire::control::Notice;
 use crate::wire::{ConsumerAssignment, ConsumerInfoResponse, ResponseType};
@@ -96,10 +97,14 @@ pub(super) fn assignment_of<'a>(
 }
 
 fn confirm_reset(groups: &mut Groups, id: GroupId, reply: Bytes, sequence: Sequence) {
+    let header = identity_header(groups, id);
     groups.with_names(id, |group, cx, names| {
         let Some(info) = group.consumer_info_for_clients(cx, names) else { return };
         let json = ConsumerInfoResponse::info(ResponseType::ConsumerReset, info).to_bytes();
-        respond(cx.out, reply, with_reset_seq(&json, sequence));
+        let payload = with_reset_seq(&json, sequence);
+        // The outbox counts a failure.
+        let response = ClientMessage { subject: reply, header, payload, ..Default::default() };
+        let _ = cx.out.publish_to_clients(response);
     });
 }
 

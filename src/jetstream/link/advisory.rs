@@ -104,15 +104,19 @@ impl Link {
         if !self.options.leaf || self.store_locally(groups, &message.subject, &message) {
             return;
         }
-        let (account, subject) = (&self.account, &message.subject[..]);
+        if self.is_captured(groups, &message.subject) {
+            send_notice(groups, Notice::Publish(message));
+        }
+    }
+
+    /// Whether one of the account's streams captures a subject.
+    pub(super) fn is_captured(&self, groups: &Groups, subject: &[u8]) -> bool {
+        let account = &self.account;
         let mut configured = self.configured_streams().iter().flat_map(|s| &s.subjects);
-        if configured.any(|filter| matches(filter.as_bytes(), subject))
+        configured.any(|filter| matches(filter.as_bytes(), subject))
             || groups
                 .assignments()
                 .is_some_and(|all| all.any_overlapping(account, subject, &|_| true))
-        {
-            send_notice(groups, Notice::Publish(message));
-        }
     }
 
     /// Passes a message, without its reply subject, to the streams that capture the subject `to` and

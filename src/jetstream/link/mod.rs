@@ -2,11 +2,15 @@
 //! advisories that they get, and their subscriptions. All other parts reach clients through it.
 //!
 //! * `pending` passes publishes and other requests to a group, and sends the responses.
-//! * `interest` knows who receives a subject, and `advisory` publishes events.
+//!   `fast_batch` does so for the messages of fast batches, and `bulk` for many streams at once.
+//! * `interest` knows who receives a subject, and `advisory` and `audit` publish events.
 //! * `account` adds up the account's usage, and `tracing` reports the hop of a traced message.
 
 mod account;
 mod advisory;
+mod audit;
+mod bulk;
+mod fast_batch;
 mod interest;
 mod pending;
 mod tracing;
@@ -14,8 +18,13 @@ mod tracing;
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 
+use bytes::Bytes;
+
 use self::account::Accounting;
 pub(super) use self::advisory::Asset;
+use self::audit::Audit;
+use self::bulk::Bulk;
+use self::fast_batch::FastBatches;
 pub(super) use self::interest::{Captured, Interest};
 use self::pending::PendingRequests;
 pub(super) use self::pending::refuse_discarded;
@@ -27,12 +36,12 @@ use crate::command::Destination;
 use crate::config::GroupKind;
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
-use crate::ids::{GroupId, Term};
+use crate::ids::{GroupId, PeerId, Term};
 use crate::options::{ClientOptions, ConfiguredStream};
 use crate::stream::header_field;
 use crate::time::Time;
 use crate::wire::control::{Control, Notice};
-use crate::wire::{API_LEVEL, ApiError, GoTime, StreamInfo};
+use crate::wire::{API_LEVEL, AckPolicy, ApiError, GoTime, StreamInfo};
 
 /// The error description for a consumer request on a plain client connection.
 pub(super) const NEEDS_LEAF: &str =
@@ -52,6 +61,27 @@ pub(super) fn check_api_level(header: &[u8]) -> Result<(), ApiError> {
     }
 }
 
+/// The header field with which a mirror or source recognizes an origin that was recreated.
+pub(super) const STREAM_IDENTITY: &str = "Nats-Stream-Identity";
+
+/// Distinguishes streams of the same name. Upstream: `identity` of `streamAssignment`.
+pub(super) fn identity(created: GoTime) -> String {
+    PeerId::from_name(&created.to_string()).to_string()
+}
+
+/// The header of a response about a consumer. It names the stream's identity if the consumer can
+/// serve a mirror or source, and is empty otherwise.
+pub(super) fn identity_header(groups: &Groups, consumer: GroupId) -> Bytes {
+    let config = groups.consumer(consumer).map(|consumer| consumer.config());
+    let serves =
+        config.filter(|it| it.serves_origin_link() || it.ack_policy == AckPolicy::FlowControl);
+    let stream = serves.and_then(|_| groups.assignment(groups.assigned.consumer_of(consumer)?.0));
+    stream.map_or_else(Bytes::new, |stream| {
+        let identity = identity(stream.assignment.created);
+        alloc::format!("NATS/1.0\r\n{STREAM_IDENTITY}: {identity}\r\n\r\n").into()
+    })
+}
+
 /// The state of the service to one account's clients.
 #[derive(Debug)]
 pub(crate) struct Link {
@@ -62,11 +92,16 @@ pub(crate) struct Link {
     pub(super) interest: Interest,
     /// Whether the connection has too much unsent output. Deliveries, gets and backups then pause.
     pub(super) congested: bool,
+    /// Whether all ack and flow control subjects name the domain and the account.
+    pub(super) long_ack_subjects: bool,
     /// For each consumer, the term in which this node began to take its pulls and acks.
     pub(super) serving: BTreeMap<GroupId, Term>,
     /// The bytes that unanswered gets add to the backlog.
     pub(super) get_bytes: u64,
     pending: PendingRequests,
+    batches: FastBatches,
+    bulk: Option<Bulk>,
+    audit: Audit,
     accounting: Accounting,
 }
 
@@ -78,9 +113,13 @@ impl Link {
             configured: BTreeMap::new(),
             interest: Interest::default(),
             congested: false,
+            long_ack_subjects: false,
             serving: BTreeMap::new(),
             get_bytes: 0,
             pending: PendingRequests::default(),
+            batches: FastBatches::default(),
+            bulk: None,
+            audit: Audit::default(),
             accounting: Accounting::default(),
         }
     }
@@ -136,7 +175,7 @@ impl Link {
 
     /// Bytes of the clients' messages that are taken and not yet answered.
     pub(crate) const fn backlog(&self) -> u64 {
-        self.pending.bytes() + self.get_bytes
+        self.pending.bytes() + self.batches.bytes + self.get_bytes
     }
 
     /// Whether the node serves only configured streams, on a plain client connection. It may then

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::Deserialize;
 
+use super::fast_batch::{Member, batch_reply};
 use super::{Captured, Hop, Link};
 use crate::cluster::api::refusal;
 use crate::command::Answer;
@@ -40,6 +41,14 @@ struct Pending {
     weight: u64,
     /// Set for a traced publish.
     hop: Option<Box<Hop>>,
+    part_of: Option<Series>,
+}
+
+/// The series of requests that a client gets its responses for as a whole.
+#[derive(Debug)]
+enum Series {
+    FastBatch(Member),
+    Bulk,
 }
 
 /// The meta leader's response to a committed change, which the assigned group should give instead.
@@ -167,10 +176,27 @@ impl Link {
             self.report_hop(groups, hop, Some(&ApiError::STREAM_TOO_MANY_REQUESTS));
             return refuse_as_too_many(groups, group, &message.reply);
         }
+        match batch_reply(&message) {
+            Some(reply) => self.publish_in_fast_batch(groups, group, (message, &reply), hop),
+            None => _ = self.publish(groups, group, message, hop, None),
+        }
+    }
+
+    /// Passes an admitted publish to its stream.
+    pub(super) fn publish(
+        &mut self,
+        groups: &mut Groups,
+        group: GroupId,
+        message: ClientMessage,
+        hop: Option<Box<Hop>>,
+        member: Option<Member>,
+    ) -> RequestId {
         let weight = weight(&message);
         let ClientMessage { subject, reply, header, payload } = message;
-        let id = self.pending.insert(Pending { reply, kind: None, weight, hop });
+        let part_of = member.map(Series::FastBatch);
+        let id = self.pending.insert(Pending { reply, kind: None, weight, hop, part_of });
         self.request(groups, id, group, Request::Publish { subject, header, payload });
+        id
     }
 
     /// Passes an API request to a group, whose response goes to the client.
@@ -182,11 +208,24 @@ impl Link {
         request: Request,
     ) {
         if !self.admit_to_backlog(groups, message) {
+            self.note_dropped_request(groups);
             return self.refuse(groups, &message.reply, kind, ApiError::STREAM_TOO_MANY_REQUESTS);
         }
         let (reply, weight) = (message.reply.clone(), weight(message));
-        let id = self.pending.insert(Pending { reply, kind: Some(kind), weight, hop: None });
+        let id = self.pending.insert(Pending {
+            reply,
+            kind: Some(kind),
+            weight,
+            hop: None,
+            part_of: None,
+        });
         self.request(groups, id, group, request);
+    }
+
+    pub(super) fn request_in_bulk(&mut self, groups: &mut Groups, meta: GroupId, request: Request) {
+        let (reply, part_of) = (Bytes::new(), Some(Series::Bulk));
+        let id = self.pending.insert(Pending { reply, kind: None, weight: 0, hop: None, part_of });
+        self.request(groups, id, meta, request);
     }
 
     /// Sends a group's response to the client that waits for it, unless that is deferred.
@@ -196,15 +235,22 @@ impl Link {
         id: RequestId,
         answer: Answer,
     ) -> Option<Deferred> {
-        let Pending { reply, kind, hop, .. } = self.pending.remove(id)?;
+        let Pending { reply, kind, hop, part_of, .. } = self.pending.remove(id)?;
         let (json, silent) = match answer {
             Answer::Json(json) => (json, false),
             Answer::Silent(json) => (json, true),
             Answer::Messages { .. } => return None,
         };
         match (kind, error_in(&json)) {
+            (_, error) if matches!(part_of, Some(Series::Bulk)) => {
+                self.complete_in_bulk(groups, error)
+            }
             (None, error) => {
                 self.report_hop(groups, hop, error.as_ref());
+                if let Some(Series::FastBatch(member)) = part_of {
+                    self.complete_in_fast_batch(groups, member, (json, error));
+                    return None;
+                }
                 // The stream's new leader may have the message too, and then it responds.
                 let deposed = error.as_ref().is_some_and(|e| e.is(&ApiError::CLUSTER_NOT_LEADER));
                 error.iter().for_each(|error| count_refusal(groups, error));
@@ -220,7 +266,11 @@ impl Link {
                 return Some(Deferred { reply, kind, json });
             }
             (
-                Some(kind @ (ResponseType::MetaServerRemove | ResponseType::StreamEvacuatePeer)),
+                Some(
+                    kind @ (ResponseType::MetaServerRemove
+                    | ResponseType::StreamEvacuatePeer
+                    | ResponseType::ConsumerEvacuatePeer),
+                ),
                 None,
             ) => {
                 self.respond(groups, &reply, kind, ApiResponse::success(kind).to_bytes());
@@ -238,8 +288,20 @@ impl Link {
         kind: ResponseType,
         json: Bytes,
     ) {
+        self.respond_with_header(groups, reply, kind, Bytes::new(), json);
+    }
+
+    /// Like [`respond`](Self::respond), with a header.
+    pub(crate) fn respond_with_header(
+        &mut self,
+        groups: &mut Groups,
+        reply: &Bytes,
+        kind: ResponseType,
+        header: Bytes,
+        json: Bytes,
+    ) {
         let bytes = json.len();
-        if send_reply(groups, reply, Bytes::new(), json) == Err(NotSent::TooLarge) {
+        if send_reply(groups, reply, header, json.clone()) == Err(NotSent::TooLarge) {
             let max = groups.out.clients.max_payload().unwrap_or_default();
             let why = format!(
                 "the response of {bytes} bytes exceeds the NATS server's max_payload of {max}"
@@ -252,6 +314,7 @@ impl Link {
             );
         }
         self.count_api_request(groups);
+        self.audit_response(groups, reply, &json);
     }
 
     /// Sends the error response to an API request.
@@ -266,12 +329,13 @@ impl Link {
         groups.out.clients.counters.api_errors += 1;
         count_refusal(groups, &error);
         let json = refusal(kind, error.clone());
-        if send_reply(groups, reply, Bytes::new(), json) == Err(NotSent::TooLarge) {
+        if send_reply(groups, reply, Bytes::new(), json.clone()) == Err(NotSent::TooLarge) {
             let description =
                 "the error's description exceeds the NATS server's max_payload".into();
             let json = refusal(kind, ApiError { description, ..error });
             let _ = send_reply(groups, reply, Bytes::new(), json);
         }
+        self.audit_response(groups, reply, &json);
     }
 
     pub(crate) fn check_invariants(&self) -> Result<(), String> {
@@ -302,7 +366,7 @@ fn refuse_as_too_many(groups: &mut Groups, group: GroupId, reply: &Bytes) {
     refuse_publish(groups, group, reply, TOO_MANY_REQUESTS, ApiError::STREAM_TOO_MANY_REQUESTS);
 }
 
-fn refuse_publish(
+pub(super) fn refuse_publish(
     groups: &mut Groups,
     group: GroupId,
     reply: &Bytes,
@@ -315,12 +379,12 @@ fn refuse_publish(
     let _ = send_reply(groups, reply, Bytes::from_static(header), json);
 }
 
-fn count_refusal(groups: &mut Groups, error: &ApiError) {
+pub(super) fn count_refusal(groups: &mut Groups, error: &ApiError) {
     *groups.out.clients.counters.refusals.entry(error.err_code).or_default() += 1;
 }
 
 /// Publishes to a reply subject, unless it is empty.
-fn send_reply(
+pub(super) fn send_reply(
     groups: &mut Groups,
     reply: &Bytes,
     header: Bytes,

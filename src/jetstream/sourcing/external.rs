@@ -1,8 +1,10 @@
-//! Copies an origin in another JetStream, through a push consumer there.
+//! Copies an origin through a push consumer: one that the link creates in another JetStream, or a
+//! durable one that the configuration names.
 //!
 //! The subjects are nats-server's, so the account imports and permissions that its mirrors need also
-//! serve these. Whenever a delivery is missing, the link abandons the consumer, which expires, and
-//! creates another at its own position.
+//! serve these. Whenever a delivery is missing, the link repeats its request, and the origin starts
+//! again at the link's position or at the consumer's ack floor. Invariant: the link acknowledges only
+//! what its stream has committed.
 //!
 //! Upstream: `setupMirrorConsumer` and `trySetupSourceConsumer` in `server/stream.go`.
 
@@ -16,13 +18,16 @@ use serde_json::json;
 use super::link::Link;
 use crate::command::Message;
 use crate::event::ClientMessage;
-use crate::ids::Sequence;
+use crate::ids::{PeerId, Sequence};
 use crate::internal::client_link::ClientLink;
+use crate::jetstream::link::STREAM_IDENTITY;
 use crate::limits::Limits;
 use crate::random::Random;
 use crate::stream::header_field;
 use crate::time::{Duration, Time};
-use crate::wire::{AckSubject, ApiError, ExternalStream, SequenceActivity, read_json};
+use crate::wire::{
+    AckPolicy, AckSubject, ApiError, ExternalStream, SequenceActivity, SequencePair, read_json,
+};
 
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// The time without a response, delivery or heartbeat after which the link starts again.
@@ -37,9 +42,17 @@ const MAX_QUEUED: u64 = 64 << 20;
 const FLOW_CONTROL: &[u8] = b"$JS.FC.";
 
 /// The state of a link's consumer.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct External {
     prefixes: ExternalStream,
+    /// Whether the consumer is in this cluster, so that messages do not go through the NATS server.
+    pub(super) is_looped: bool,
+    /// The name in requests for a consumer, which is the same for every leader.
+    name: String,
+    /// Whether the next request leaves out `sourcing`, because the origin has refused that field.
+    is_legacy: bool,
+    /// Whether responses to flow control requests acknowledge the consumer's messages.
+    acknowledges: bool,
     state: State,
     /// The earliest time for the next request.
     next_request: Time,
@@ -47,18 +60,19 @@ pub(super) struct External {
     silent_at: Time,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 enum State {
     /// There is no consumer.
+    #[default]
     Idle,
     Creating {
         reply: Bytes,
         deliver: Bytes,
     },
-    /// `delivered` is the consumer sequence of the last delivery.
+    /// `delivered` is the last delivery.
     Receiving {
         deliver: Bytes,
-        delivered: u64,
+        delivered: SequencePair,
     },
 }
 
@@ -69,6 +83,14 @@ struct Created {
     delivered: Option<SequenceActivity>,
     #[serde(default)]
     num_pending: u64,
+    #[serde(default)]
+    config: Policy,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Policy {
+    ack_policy: AckPolicy,
 }
 
 /// Splits the reply subject of a delivery over a leaf connection into the ack subject and the stored
@@ -84,8 +106,28 @@ fn number(header: &[u8], name: &str) -> Option<u64> {
 }
 
 impl External {
-    pub(super) const fn new(prefixes: ExternalStream) -> Self {
-        Self { prefixes, state: State::Idle, next_request: Time::ZERO, silent_at: Time::ZERO }
+    /// `owner` identifies the link's stream.
+    pub(super) fn new(prefixes: ExternalStream, owner: &str, link: &Link) -> Self {
+        let kind = if link.is_mirror { "MIRROR" } else { "SRC" };
+        let name = format!("JS_{kind}_{}", PeerId::from_name(&format!("{owner} {}", link.key)));
+        Self { prefixes, name, ..Self::default() }
+    }
+
+    /// For a durable consumer in this cluster.
+    pub(super) fn looped(domain: &str) -> Self {
+        let api = if domain.is_empty() { "$JS.API".into() } else { format!("$JS.{domain}.API") };
+        let prefixes = ExternalStream { api, deliver: String::new() };
+        Self { prefixes, is_looped: true, ..Self::default() }
+    }
+
+    /// The request to delete the link's consumer, if the origin has made it durable.
+    pub(super) fn deletion(&self, link: &Link) -> Option<ClientMessage> {
+        let (api, name) = (&self.prefixes.api, &self.name);
+        (self.acknowledges && link.consumer.is_none()).then(|| ClientMessage {
+            subject: format!("{api}.CONSUMER.DELETE.{}.{name}", link.source.name).into(),
+            reply: format!("$JSC.R.{name}").into(),
+            ..ClientMessage::default()
+        })
     }
 
     /// The subject that the link must subscribe to.
@@ -131,11 +173,21 @@ impl External {
 
     fn request(&mut self, link: &Link, random: &mut Random) -> ClientMessage {
         let token: String = random.inbox_token().into_iter().map(char::from).collect();
-        let (kind, name) = if link.is_mirror { ("M", "MIRROR") } else { ("S", "SRC") };
-        let ExternalStream { api, deliver } = &self.prefixes;
+        let (ExternalStream { api, deliver }, stream) = (&self.prefixes, &link.source.name);
+        let reply = Bytes::from(format!("$JSC.R.{token}"));
+        if let Some(consumer) = &link.consumer {
+            let deliver = Bytes::from(consumer.deliver_subject.clone());
+            let reply = if self.is_looped { deliver.clone() } else { reply };
+            self.state = State::Creating { reply: reply.clone(), deliver };
+            let subject = format!("{api}.CONSUMER.RESET.{stream}.{}", consumer.name).into();
+            // With this field, nats-server names the stream's identity in its response.
+            let header = format!("NATS/1.0\r\n{STREAM_IDENTITY}: {}\r\n\r\n", link.identity).into();
+            return ClientMessage { subject, reply, header, payload: Bytes::new() };
+        }
+        let kind = if link.is_mirror { "M" } else { "S" };
         let deliver =
             format!("{}.{kind}.{token}", if deliver.is_empty() { "$JS" } else { deliver });
-        let (stream, name) = (&link.source.name, format!("JS_{name}_{token}"));
+        let name = if self.is_legacy { &format!("{}_{token}", self.name) } else { &self.name };
         let mut subject = format!("{api}.CONSUMER.CREATE.{stream}");
         let mut config = json!({
             "name": name,
@@ -146,8 +198,8 @@ impl External {
             "inactive_threshold": INACTIVE.as_nanos() as u64,
             "flow_control": true,
             "direct": true,
-            "mem_storage": true,
         });
+        config[if self.is_legacy { "mem_storage" } else { "sourcing" }] = json!(true);
         match link.start() {
             (_, Some(time)) => {
                 config["deliver_policy"] = json!("by_start_time");
@@ -166,10 +218,14 @@ impl External {
             }
             filters => config["filter_subjects"] = json!(filters),
         }
-        let reply = Bytes::from(format!("$JSC.R.{token}"));
         self.state = State::Creating { reply: reply.clone(), deliver: deliver.into() };
         let payload = format!("{}", json!({ "stream_name": stream, "config": config })).into();
-        ClientMessage { subject: subject.into(), reply, header: Bytes::new(), payload }
+        // A recreated origin refuses the request, and so makes no durable consumer that starts late.
+        let header = match link.is_mirror || link.identity.is_empty() {
+            true => Bytes::new(),
+            false => format!("NATS/1.0\r\n{STREAM_IDENTITY}: {}\r\n\r\n", link.identity).into(),
+        };
+        ClientMessage { subject: subject.into(), reply, header, payload }
     }
 
     /// Handles a message to the inbox.
@@ -180,15 +236,22 @@ impl External {
         limits: &Limits,
         message: ClientMessage,
     ) {
+        // A looped response shares its subject with the deliveries from before the reset.
+        let is_response = message.reply.is_empty() && !message.payload.is_empty();
+        if self.is_looped && matches!(self.state, State::Creating { .. }) && !is_response {
+            return;
+        }
         self.silent_at = now + SILENCE;
         let goes_on = match &mut self.state {
             State::Idle => false,
             State::Creating { deliver, .. } => {
-                self.state = State::Receiving { deliver: core::mem::take(deliver), delivered: 0 };
+                let (deliver, delivered) = (core::mem::take(deliver), SequencePair::default());
+                self.state = State::Receiving { deliver, delivered };
                 self.created(link, now, limits, &message)
             }
             State::Receiving { delivered, .. } => {
-                receive(link, now, delivered, message) && link.queued_bytes() < MAX_QUEUED
+                receive(link, now, delivered, self.acknowledges, message)
+                    && link.queued_bytes() < MAX_QUEUED
             }
         };
         if !goes_on {
@@ -198,7 +261,7 @@ impl External {
 
     /// Handles the response to the request, and returns whether the consumer is usable.
     fn created(
-        &self,
+        &mut self,
         link: &mut Link,
         now: Time,
         limits: &Limits,
@@ -206,9 +269,17 @@ impl External {
     ) -> bool {
         let api = &self.prefixes.api;
         match read_json::<Created>("consumer_create_response", &message.payload, limits) {
-            Ok(Created { error: Some(error), .. }) => link.fail_with(error),
-            Ok(Created { delivered: Some(delivered), num_pending, .. }) => {
-                let identity = header_field(&message.header, "Nats-Stream-Identity");
+            Ok(Created { error: Some(error), .. }) => self.refused(link, now, error),
+            Ok(Created { delivered: Some(delivered), num_pending, config, .. }) => {
+                self.acknowledges = config.ack_policy == AckPolicy::FlowControl;
+                if link.consumer.is_some() && !self.acknowledges {
+                    link.fail_with(match link.is_mirror {
+                        true => ApiError::MIRROR_CONSUMER_REQUIRES_ACK_FC,
+                        false => ApiError::SOURCE_CONSUMER_REQUIRES_ACK_FC,
+                    });
+                    return false;
+                }
+                let identity = header_field(&message.header, STREAM_IDENTITY);
                 let identity = identity.and_then(|text| core::str::from_utf8(text).ok());
                 let identity = identity.filter(|text| text.bytes().all(|c| c.is_ascii_graphic()));
                 if identity.is_some_and(|identity| link.identify(identity)) {
@@ -227,41 +298,75 @@ impl External {
         }
         false
     }
+
+    fn refused(&mut self, link: &mut Link, now: Time, error: ApiError) {
+        let identity = error.description.rsplit(' ').next().unwrap_or_default();
+        let is_recreated = error.is(&ApiError::CONSUMER_STREAM_IDENTITY_MISMATCH)
+            && identity.bytes().all(|byte| byte.is_ascii_graphic())
+            && link.identify(identity);
+        let is_older = error.is(&ApiError::INVALID_JSON) && !self.is_legacy;
+        self.is_legacy |= is_older;
+        if is_older {
+            self.next_request = now;
+        } else if !is_recreated {
+            link.fail_with(error);
+        }
+    }
 }
 
 /// Handles a delivery or a status, and returns whether the link has every delivery so far.
-fn receive(link: &mut Link, now: Time, delivered: &mut u64, message: ClientMessage) -> bool {
+fn receive(
+    link: &mut Link,
+    now: Time,
+    delivered: &mut SequencePair,
+    acknowledges: bool,
+    message: ClientMessage,
+) -> bool {
     let ClientMessage { reply, header, payload, .. } = message;
     if let Some((ack, subject)) = split_reply(&reply) {
-        *delivered += 1;
-        if ack.consumer.get() != *delivered {
+        if ack.consumer != delivered.consumer.next() || ack.stream <= delivered.stream {
             return false;
         }
+        *delivered = SequencePair { consumer: ack.consumer, stream: ack.stream };
         let time = Time::from_nanos(ack.timestamp);
-        link.receive(Message { sequence: ack.stream, time, subject, header, payload });
+        let message = Message { sequence: ack.stream, time, subject, header, payload };
+        if acknowledges && link.has_passed_over(&message) {
+            link.fail(&format!("the origin has a new message at sequence {}", ack.stream));
+            return false;
+        }
+        link.receive(message);
         link.hear(now, Some(ack.pending));
         return true;
     }
     if !header.starts_with(b"NATS/1.0 100") {
         return false;
     }
+    let SequencePair { consumer, stream } = *delivered;
+    let position = || match acknowledges {
+        true => format!(
+            "NATS/1.0\r\nNats-Last-Consumer: {consumer}\r\nNats-Last-Stream: {stream}\r\n\r\n"
+        )
+        .into(),
+        false => Bytes::new(),
+    };
     if reply.starts_with(FLOW_CONTROL) {
-        link.confirm(reply);
+        link.confirm(reply, position());
         return true;
     }
-    if number(&header, "Nats-Last-Consumer") != Some(*delivered) {
+    if number(&header, "Nats-Last-Consumer") != Some(consumer.get()) {
         return false;
     }
     match header_field(&header, "Nats-Consumer-Stalled") {
         Some(reply) => {
             if link.is_drained() && reply.starts_with(FLOW_CONTROL) {
-                link.confirm(header.slice_ref(reply));
+                link.confirm(header.slice_ref(reply), position());
             }
             link.hear(now, None);
         }
         None => {
             // As in nats-server, a filtered mirror ends at its last match.
-            let last = number(&header, "Nats-Last-Stream").filter(|_| link.filters.is_empty());
+            let is_unfiltered = link.filters.is_empty() && link.consumer.is_none();
+            let last = number(&header, "Nats-Last-Stream").filter(|_| is_unfiltered);
             link.skip(Sequence::new(last.unwrap_or_default()));
             link.hear(now, Some(0));
         }

@@ -65,7 +65,9 @@ impl Sourcing {
     pub(super) fn reassign_holds(&mut self, groups: &Groups, key: &StreamKey) {
         let assigned = groups.assignment(key);
         let config = assigned.map(|assigned| &assigned.assignment.config);
-        let sources = config.into_iter().flat_map(|it| it.mirror.iter().chain(&it.sources));
+        // A durable consumer keeps its messages itself.
+        let sources = config.into_iter().flat_map(|it| it.origins_with_consumers());
+        let sources = sources.filter_map(|(source, consumer)| consumer.is_none().then_some(source));
         let links =
             sources.filter(|source| is_local(source, &groups.config.domain)).map(|source| {
                 let origin = StreamKey { account: key.account.clone(), name: source.name.clone() };

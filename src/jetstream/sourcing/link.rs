@@ -14,11 +14,12 @@ use crate::event::ClientMessage;
 use crate::ids::Sequence;
 use crate::limits::Limits;
 use crate::raft::Raft;
+use crate::stream::index::Filters;
 use crate::stream::{NotCopied, Progress, Stream, source_field, source_key};
 use crate::subject::is_valid_filter;
 use crate::subject_transform::Transform;
 use crate::time::{Duration, Time};
-use crate::wire::{ApiError, GoTime, StreamSource};
+use crate::wire::{ApiError, GoTime, SourceConsumer, StreamSource};
 
 /// The pause before a message is offered again to a stream that was busy.
 const AFTER_BUSY: Duration = Duration::from_millis(2);
@@ -35,8 +36,8 @@ enum Item {
     Gap(Sequence),
     /// The following messages come from the origin with this identity.
     Identity(String),
-    /// The subject on which the origin waits to hear that the link got this far.
-    Confirm(Bytes),
+    /// The response to a flow control request. With a header, it acknowledges the messages so far.
+    Confirm(ClientMessage),
 }
 
 /// Messages that were proposed together.
@@ -53,6 +54,8 @@ struct Run {
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) source: StreamSource,
+    /// The durable consumer that the configuration names.
+    pub(super) consumer: Option<SourceConsumer>,
     pub(super) key: String,
     pub(super) is_mirror: bool,
     /// The subjects to copy; empty for all.
@@ -60,6 +63,8 @@ pub(super) struct Link {
     transforms: Vec<Transform>,
     /// The origin's sequence through which everything is queued, proposed or stored.
     received: Sequence,
+    /// The time of a mirror's newest message, if it is known.
+    newest: Option<Time>,
     /// The identity of the origin that `received` refers to; empty if it is unknown.
     pub(super) identity: String,
     /// The identity of the origin of the first queued message.
@@ -71,6 +76,8 @@ pub(super) struct Link {
     queued_messages: u64,
     queued_bytes: u64,
     proposed: VecDeque<Run>,
+    /// The response to the last flow control request, until the stream has stored this sequence.
+    confirmation: Option<(Sequence, ClientMessage)>,
     /// The origin's sequence through which everything is stored.
     pub(super) committed: Sequence,
     /// The origin's messages after `received`.
@@ -105,7 +112,12 @@ pub(super) fn filters(source: &StreamSource) -> Vec<String> {
 
 impl Link {
     /// Starts at the stream's position. None of the origin's messages may be in flight.
-    pub(super) fn new(stream: &Stream, source: &StreamSource, limits: &Limits) -> Self {
+    pub(super) fn new(
+        stream: &Stream,
+        source: &StreamSource,
+        consumer: Option<SourceConsumer>,
+        limits: &Limits,
+    ) -> Self {
         let (key, is_mirror) = (source_key(source), stream.config().mirror.is_some());
         let (received, identity) = match is_mirror {
             true => (stream.copied_through(), String::new()),
@@ -121,16 +133,20 @@ impl Link {
             SourceResumesEarly,
             received = if is_mirror { received } else { received.previous() }
         );
+        let last = stream.index().last_matching(&Filters::default()).filter(|_| is_mirror);
+        let newest = last.and_then(|last| stream.index().get(last));
         let transforms = source.subject_transforms.iter();
         // The meta leader has refused invalid transforms.
         let transforms = transforms.filter_map(|one| Transform::new(&one.src, &one.dest).ok()?);
         Self {
             source: source.clone(),
+            consumer,
             key,
             is_mirror,
             filters: filters(source),
             transforms: transforms.collect(),
             received,
+            newest: newest.map(|message| Time::from_nanos(message.timestamp.cast_unsigned())),
             proposing: identity.clone(),
             identity,
             queue: VecDeque::new(),
@@ -139,6 +155,7 @@ impl Link {
             queued_messages: 0,
             queued_bytes: 0,
             proposed: VecDeque::new(),
+            confirmation: None,
             committed: received,
             pending: 0,
             heard: None,
@@ -149,7 +166,8 @@ impl Link {
     }
 
     pub(super) fn is_like(&self, other: &Self) -> bool {
-        self.source == other.source && self.is_mirror == other.is_mirror
+        (&self.source, &self.consumer, self.is_mirror)
+            == (&other.source, &other.consumer, other.is_mirror)
     }
 
     /// The first sequence that the link still needs, and the time that its first message must have.
@@ -195,10 +213,17 @@ impl Link {
         recreated
     }
 
+    /// Whether a mirror has used a message's sequence before the message was stored. Then the origin
+    /// was recreated.
+    pub(super) fn has_passed_over(&self, message: &Message) -> bool {
+        message.sequence <= self.received && self.newest.is_some_and(|time| time < message.time)
+    }
+
     /// Queues the origin's next message, unless the link has it already.
     pub(super) fn receive(&mut self, message: Message) {
         if message.sequence > self.received {
             self.received = message.sequence;
+            self.newest = self.newest.max(self.is_mirror.then_some(message.time));
             self.queued_messages += 1;
             self.push(Item::Message(message));
         }
@@ -214,9 +239,14 @@ impl Link {
         }
     }
 
-    /// Publishes to a subject once everything queued so far is proposed.
-    pub(super) fn confirm(&mut self, subject: Bytes) {
-        self.push(Item::Confirm(subject));
+    /// Sends a response once everything queued so far is proposed or, if it has a header, committed.
+    pub(super) fn confirm(&mut self, subject: Bytes, header: Bytes) {
+        self.push(Item::Confirm(ClientMessage { subject, header, ..ClientMessage::default() }));
+    }
+
+    /// The response that is due, given the stream's last stored sequence.
+    pub(super) fn take_confirmation(&mut self, last: Sequence) -> Option<ClientMessage> {
+        self.confirmation.take_if(|(through, _)| *through <= last).map(|(_, response)| response)
     }
 
     fn push(&mut self, item: Item) {
@@ -267,10 +297,11 @@ impl Link {
                     self.proposing.clone_from(identity);
                     Ok(())
                 }
-                Item::Confirm(subject) => {
-                    // The outbox counts a failure, and the origin repeats its request.
-                    let message = ClientMessage { subject: subject.clone(), ..Default::default() };
-                    let _ = cx.out.publish_to_clients(message);
+                Item::Confirm(response) => {
+                    let acknowledges = !response.header.is_empty();
+                    let through =
+                        if acknowledges { stream.copied_through() } else { Sequence::ZERO };
+                    self.confirmation = Some((through, response.clone()));
                     Ok(())
                 }
             };

@@ -6,7 +6,8 @@
 //!
 //! * `link` is the part that all origins share.
 //! * `pull` fetches from an origin in this cluster, where `serve` responds.
-//! * `external` consumes an origin in another JetStream, over the leaf connection.
+//! * `external` reads an origin through a consumer: one in another JetStream, over the leaf
+//!   connection, or a durable one that the configuration names.
 //! * `holds` tells an origin's retention what its links still need.
 
 mod external;
@@ -17,7 +18,6 @@ mod serve;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -39,11 +39,11 @@ use crate::groups::timers::Timers;
 use crate::ids::{GroupId, PeerId, Term};
 use crate::internal::client_link::Route;
 use crate::jetstream::link::Link as AccountLink;
-use crate::stream::Stream;
+use crate::stream::{Stream, source_key};
 use crate::time::Time;
 use crate::wake::Wake;
 use crate::wire::control::{Channel, Exchange};
-use crate::wire::{ClientInfo, StreamAlternate, StreamInfo, StreamSource};
+use crate::wire::{ClientInfo, SourceConsumer, StreamAlternate, StreamInfo, StreamSource};
 
 /// A mirror serves its origin's direct gets once it lags by fewer messages. Upstream:
 /// `dgetCaughtUpThresh`.
@@ -59,6 +59,8 @@ pub(super) struct Sourcing {
     /// For each local origin, the links that it serves, by their node and id.
     sessions: BTreeMap<GroupId, BTreeMap<(PeerId, u64), Session>>,
     holds: holds::Holds,
+    /// For each stream, the deliver subjects of the durable consumers that it reads in this cluster.
+    looped: BTreeMap<StreamKey, Vec<Bytes>>,
     due: BTreeSet<GroupId>,
     timers: Timers,
     bookmark: Bookmark,
@@ -72,6 +74,7 @@ pub(super) struct Sourcing {
 #[derive(Debug, Default)]
 struct Copier {
     term: Term,
+    stream: Option<StreamKey>,
     /// The stream's revision when the links were last compared with its configuration.
     revision: Option<(u64, u64)>,
     /// Whether the desired configuration is in the log. Nothing is copied until it is.
@@ -107,8 +110,9 @@ impl Sourcing {
 }
 
 impl Copier {
-    /// Keeps the links whose origin is unchanged, and starts the others.
-    fn reconfigure(&mut self, stream: &Stream, node: &Config) {
+    /// Keeps the links whose origin is unchanged, and starts the others. `owner` distinguishes the
+    /// stream from all others, in any system.
+    fn reconfigure(&mut self, stream: &Stream, owner: &str, node: &Config) {
         let config = stream.config();
         self.revision = Some(stream.revision());
         self.configured = stream.logged_config() == Some(config);
@@ -117,17 +121,22 @@ impl Copier {
         }
         let old = core::mem::take(&mut self.links).into_iter();
         let mut old: BTreeMap<_, _> = old.map(|both| (both.0.key.clone(), both)).collect();
-        let start = |source: &StreamSource| {
-            let link = Link::new(stream, source, &node.limits);
+        let start = |(source, consumer): (&StreamSource, Option<SourceConsumer>)| {
+            let link = Link::new(stream, source, consumer, &node.limits);
             let kept = old.remove(&link.key).filter(|(old, _)| old.is_like(&link));
-            kept.unwrap_or_else(|| match &source.external {
-                Some(external) if !is_local(source, &node.domain) => {
-                    (link, Transport::External(External::new(external.clone())))
-                }
-                _ => (link, Transport::Pull(Pull::default())),
+            kept.unwrap_or_else(|| {
+                let external = source.external.clone().filter(|_| !is_local(source, &node.domain));
+                let transport = match (external, &link.consumer) {
+                    (Some(prefixes), _) => {
+                        Transport::External(External::new(prefixes, owner, &link))
+                    }
+                    (None, Some(_)) => Transport::External(External::looped(&node.domain)),
+                    (None, None) => Transport::Pull(Pull::default()),
+                };
+                (link, transport)
             })
         };
-        self.links = config.mirror.iter().chain(&config.sources).map(start).collect();
+        self.links = config.origins_with_consumers().map(start).collect();
     }
 
     fn deadline(&self) -> Option<Time> {
@@ -172,12 +181,48 @@ impl Sourcing {
             return;
         };
         self.reassign_holds(groups, key);
+        self.reassign_looped(groups, key);
+        self.delete_unused_consumers(groups, key);
         if !self.listening
             && let Some(assigned) = groups.assignment(key)
             && assigned.assignment.config.has_origins()
         {
             groups.listen(Channel::Source);
             self.listening = true;
+        }
+    }
+
+    fn reassign_looped(&mut self, groups: &mut Groups, key: &StreamKey) {
+        let config = groups.assignment(key).map(|assigned| &assigned.assignment.config);
+        let origins = config.into_iter().flat_map(|config| config.origins_with_consumers());
+        let local = origins.filter(|(source, _)| is_local(source, &groups.config.domain));
+        let subjects: Vec<_> =
+            local.filter_map(|(_, consumer)| Some(consumer?.deliver_subject.into())).collect();
+        let changed = if subjects.is_empty() {
+            self.looped.remove(key).is_some()
+        } else {
+            self.looped.insert(key.clone(), subjects);
+            true
+        };
+        if changed {
+            groups.out.clients.looped_subjects = self.looped.values().flatten().cloned().collect();
+        }
+    }
+
+    /// Asks external origins to delete the durable consumers of links that a stream no longer has.
+    fn delete_unused_consumers(&self, groups: &mut Groups, key: &StreamKey) {
+        let copiers = self.copiers.values().filter(|copier| copier.stream.as_ref() == Some(key));
+        for (link, transport) in copiers.flat_map(|copier| &copier.links) {
+            let Transport::External(external) = transport else { continue };
+            let config = groups.assignment(key).map(|assigned| &assigned.assignment.config);
+            let is_used = config
+                .into_iter()
+                .flat_map(|it| it.origins_with_consumers())
+                .any(|(source, named)| named.is_none() && source_key(source) == link.key);
+            if !is_used && let Some(request) = external.deletion(link) {
+                // The outbox counts a failure, and the consumer then stays.
+                let _ = groups.out.publish_to_clients(request);
+            }
         }
     }
 
@@ -258,7 +303,10 @@ impl Sourcing {
         let (term, key) = (term?, key.clone());
         let mut copier = old.unwrap_or(Copier { term, ..Copier::default() });
         if copier.revision != Some(stream.revision()) {
-            copier.reconfigure(stream, &groups.config);
+            let created = groups.assignment(&key).map(|it| it.assignment.created);
+            let owner = format!("{} {} {}", key.account, key.name, created.unwrap_or_default());
+            copier.reconfigure(stream, &owner, &groups.config);
+            copier.stream = Some(key.clone());
         }
         if copier.configured {
             let has_work = copier.links.iter().any(|(link, _)| link.has_work(now));
@@ -298,8 +346,12 @@ impl Sourcing {
                     self.step_pull(groups, clients, (id, key, count), link, pull)
                 }
                 Transport::External(external) => {
+                    let last = groups.stream(id).map(|stream| stream.index().last());
+                    let confirmation = link.take_confirmation(last.unwrap_or_default());
                     let (clients, random) = (&groups.out.clients, &mut groups.random);
-                    requests.extend(external.step(link, groups.now, clients, random));
+                    let request = external.step(link, groups.now, clients, random);
+                    let all = confirmation.into_iter().chain(request);
+                    requests.extend(all.map(|message| (external.is_looped, message)));
                 }
             }
         }
@@ -312,9 +364,13 @@ impl Sourcing {
             let wanted = copier.inboxes.iter().map(|inbox| (inbox.clone(), Bytes::new()));
             groups.out.set_client_subscriptions(Route::Source(id), wanted.collect());
         }
-        for request in requests {
-            // The outbox counts a failure, and the link times out.
-            let _ = groups.out.publish_to_clients(request);
+        for (is_looped, request) in requests {
+            if is_looped {
+                groups.out.clients.looped.push_back(request);
+            } else {
+                // The outbox counts a failure, and the link times out.
+                let _ = groups.out.publish_to_clients(request);
+            }
         }
     }
 
@@ -346,9 +402,4 @@ fn propose_copies(groups: &mut Groups, id: GroupId, copier: &mut Copier) {
 /// The part of an identity that follows from the origin's assignment.
 fn assigned_part(identity: &str) -> &str {
     identity.split_once('-').map_or(identity, |(assigned, _)| assigned)
-}
-
-/// Distinguishes streams of the same name. Upstream: `identity` of `streamAssignment`.
-fn identity(created: crate::wire::GoTime) -> String {
-    format!("{}", PeerId::from_name(&format!("{created}")))
 }

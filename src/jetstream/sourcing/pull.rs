@@ -11,12 +11,13 @@ use alloc::vec::Vec;
 
 use super::link::Link;
 use super::serve::HOLD;
-use super::{Sourcing, Transport, assigned_part, identity};
+use super::{Sourcing, Transport, assigned_part};
 use crate::cluster::assignments::StreamKey;
 use crate::command::Message;
 use crate::groups::Groups;
 use crate::ids::{GroupId, PeerId};
 use crate::jetstream::link::Link as AccountLink;
+use crate::jetstream::link::identity;
 use crate::raft::Health;
 use crate::stream::index::Filters;
 use crate::time::{Duration, Time};

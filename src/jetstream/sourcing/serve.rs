@@ -6,12 +6,13 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use super::holds::has_holds;
-use super::{Sourcing, assigned_part, identity};
+use super::{Sourcing, assigned_part};
 use crate::canary::inject_bug;
 use crate::cluster::assignments::StreamKey;
 use crate::command::Message;
 use crate::groups::Groups;
 use crate::ids::{GroupId, GroupName, LoadId, PeerId, Sequence};
+use crate::jetstream::link::identity;
 use crate::raft::Health;
 use crate::stream::index::{Cursor, Filters, StreamIndex};
 use crate::stream::{Fetched, Reader};

@@ -4,7 +4,7 @@
 //! `server/jetstream_batching.go`. The leader buffers the messages, and drops them when its
 //! leadership ends. It checks their expectations in order when the batch is committed.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -94,17 +94,21 @@ struct OpenBatch {
 
 /// The batches of one leadership.
 #[derive(Debug, Default)]
-pub(in crate::stream) struct Batches(BTreeMap<Bytes, OpenBatch>);
+pub(in crate::stream) struct Batches {
+    open: BTreeMap<Bytes, OpenBatch>,
+    /// The id of each abandoned batch and the reason, until its advisory is published.
+    abandoned: VecDeque<(String, &'static str)>,
+}
 
 impl Batches {
     /// The earliest timeout of a batch.
     pub(in crate::stream) fn deadline(&self) -> Option<Time> {
-        self.0.values().map(|batch| batch.until).min()
+        self.open.values().map(|batch| batch.until).min()
     }
 
     /// Drops all batches, because the stream no longer allows them.
     pub(in crate::stream) fn clear(&mut self) {
-        self.0.clear();
+        self.open.clear();
     }
 
     /// Takes the open batch with this id, or opens one for a first message if the limits allow.
@@ -115,15 +119,17 @@ impl Batches {
         (number, size): (u64, u64),
     ) -> Result<OpenBatch, ApiError> {
         let limits = context.limits;
-        if let Some(batch) = self.0.remove(id) {
+        if let Some(batch) = self.open.remove(id) {
             return Ok(batch);
         }
         if number != 1 && size > limits.batch_messages as u64 {
             return Err(too_large_batch(limits.batch_messages));
         }
-        let full = self.0.len() >= limits.batches || context.batches.count() >= limits.node_batches;
-        if number != 1 || full {
+        if number != 1 {
             return Err(ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH);
+        }
+        if self.open.len() >= limits.batches || context.batches.count() >= limits.node_batches {
+            return Err(ApiError::ATOMIC_PUBLISH_TOO_MANY_INFLIGHT);
         }
         Ok(OpenBatch {
             _open: context.batches.share(),
@@ -136,13 +142,24 @@ impl Batches {
     /// Abandons the batches that have timed out.
     fn expire(&mut self, context: &mut Context<'_>, group: GroupId) {
         let now = context.now;
-        self.0.retain(|id, batch| {
-            let lives = now < batch.until;
-            if !lives {
-                abandoned(context, group, id, "timeout");
-            }
-            lives
-        });
+        let expired: Vec<_> = self.open.extract_if(.., |_, batch| batch.until <= now).collect();
+        expired.iter().for_each(|(id, _)| self.abandon(context, group, id, "timeout"));
+    }
+
+    /// Reports a batch that was dropped, and keeps it for an advisory.
+    fn abandon(
+        &mut self,
+        context: &mut Context<'_>,
+        group: GroupId,
+        id: &[u8],
+        reason: &'static str,
+    ) {
+        let id = String::from_utf8_lossy(id);
+        let why = format!("batch {id:?} is abandoned: {reason}");
+        context.out.report(group, Report::Refused { from: None, why });
+        if context.out.clients.enabled && self.abandoned.len() < context.limits.node_batches {
+            self.abandoned.push_back((id.into(), reason));
+        }
     }
 }
 
@@ -228,24 +245,25 @@ impl Stream {
         let end = end?;
         if let Some(level) = fields.required_api_level {
             if header::number(level) > u64::from(API_LEVEL) {
+                leadership.batches.abandon(context, self.group, &id, "unsupported");
                 return Err(ApiError::REQUIRED_API_LEVEL);
             }
             message.header = header_edit::remove(&header, header::REQUIRED_API_LEVEL);
         }
         if number != batch.messages.len() as u64 + 1 {
-            abandoned(context, self.group, &id, "incomplete");
+            leadership.batches.abandon(context, self.group, &id, "incomplete");
             return Err(ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH);
         }
         batch.bytes = batch.bytes.saturating_add(message.bytes());
         if size > limits.batch_messages as u64 || batch.bytes > limits.batch_bytes.get() {
-            abandoned(context, self.group, &id, "large");
+            leadership.batches.abandon(context, self.group, &id, "large");
             return Err(too_large_batch(limits.batch_messages));
         }
         if end != End::BeforeThis {
             batch.messages.push(message);
         }
         if end == End::NotYet {
-            leadership.batches.0.insert(id, batch);
+            leadership.batches.open.insert(id, batch);
             return Ok(Outcome::Kept);
         }
         let Some(last) = batch.messages.last_mut() else {
@@ -311,6 +329,11 @@ impl Stream {
         self.leadership.as_ref()?.batches.deadline()
     }
 
+    /// The id of the next abandoned batch, and the reason.
+    pub(crate) fn take_abandoned_batch(&mut self) -> Option<(String, &'static str)> {
+        self.leadership.as_mut()?.batches.abandoned.pop_front()
+    }
+
     /// Handles an expired [`batch_deadline`](Self::batch_deadline).
     pub(in crate::stream) fn expire_batches(&mut self, context: &mut Context<'_>) {
         if let Some(leadership) = &mut self.leadership {
@@ -321,11 +344,4 @@ impl Stream {
 
 fn too_large_batch(max: usize) -> ApiError {
     ApiError::ATOMIC_PUBLISH_TOO_LARGE_BATCH.with(&[("size", &max)])
-}
-
-/// Reports an abandoned batch. nats-server sends an advisory instead.
-fn abandoned(context: &mut Context<'_>, group: GroupId, id: &[u8], why: &str) {
-    let id = String::from_utf8_lossy(id);
-    let why = format!("batch {id:?} is abandoned: {why}");
-    context.out.report(group, Report::Refused { from: None, why });
 }

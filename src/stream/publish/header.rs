@@ -108,6 +108,10 @@ fields! {
     schedule_target = "Nats-Schedule-Target";
     /// The subject whose last message a schedule publishes.
     schedule_source = "Nats-Schedule-Source";
+    /// The time zone of a cron pattern. An empty value counts as present, and is invalid.
+    schedule_zone = "Nats-Schedule-Time-Zone";
+    /// The rollup of the messages that a schedule produces.
+    schedule_rollup = "Nats-Schedule-Rollup";
     /// The subject of the schedule that produced the message.
     scheduler = SCHEDULER;
     /// The time at which that schedule fires next, or [`SCHEDULE_DONE`].
@@ -146,9 +150,10 @@ impl<'a> Fields<'a> {
             }
         }
         if some_empty {
-            let Self { batch_commit, request_info, .. } = fields;
+            let Self { batch_commit, request_info, schedule_zone, .. } = fields;
             fields.drop_empty();
             (fields.batch_commit, fields.request_info) = (batch_commit, request_info);
+            fields.schedule_zone = schedule_zone;
         }
         fields
     }

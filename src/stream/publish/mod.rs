@@ -199,6 +199,12 @@ impl Stream {
         self.resume(context, waiting)
     }
 
+    /// Whether the last proposal in flight is that of this request.
+    pub(crate) fn has_proposed(&self, request: RequestId) -> bool {
+        let last = self.leadership.as_ref().and_then(|own| own.pending.back());
+        last.is_some_and(|last| last.request == Some(request))
+    }
+
     fn catch_up_with_purges(&mut self) {
         if let Some(leadership) = &mut self.leadership {
             // A purge may have moved the last sequence up.
@@ -531,6 +537,14 @@ pub(super) fn prepare(
     };
     let (schedule, traced) = (None, false);
     Ok(Proposal { earlier: Vec::new(), entry, pending, id, sum, time, schedule, traced })
+}
+
+/// The header of a batch's message as it is stored.
+pub(crate) fn without_api_level(header: &Bytes) -> Bytes {
+    match header::field(header, header::REQUIRED_API_LEVEL) {
+        Some(_) => header_edit::remove(header, header::REQUIRED_API_LEVEL),
+        None => header.clone(),
+    }
 }
 
 /// The error response to a publish.

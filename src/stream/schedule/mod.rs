@@ -5,6 +5,7 @@
 //! their messages as if a client had published them. Each produced message carries the next firing
 //! time, or marks the schedule as done. A restart begins from the persisted times (see `persist`).
 
+mod cron;
 pub(super) mod persist;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -13,6 +14,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use self::cron::{Cron, Zone};
 use self::persist::{PersistTimer, PersistedSchedules};
 use super::Stream;
 use super::duration;
@@ -36,40 +38,52 @@ const MAX_FIRINGS_PER_STEP: usize = 256;
 const STEP_INTERVAL: Duration = Duration::from_millis(250);
 /// The delay before a schedule whose message was rejected is retried.
 const RETRY: Duration = Duration::from_secs(5);
-/// An error from nats-server versions newer than the error table.
-const SCHEDULER_INVALID: ApiError =
-    ApiError::new(400, 10_212, "message schedules invalid scheduler");
 /// Entries of deleted messages are never pruned below this many entries.
 const PRUNE_THRESHOLD: usize = 1024;
+
+/// The rhythm of a schedule that fires more than once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Repeat {
+    /// An interval in nanoseconds.
+    Every(i64),
+    Cron(Cron),
+}
 
 /// A schedule's next firing time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct When {
     next: i64,
-    /// The interval in nanoseconds, or `None` if it fires once.
-    every: Option<i64>,
+    /// `None` if it fires once.
+    repeat: Option<Repeat>,
 }
 
-/// A schedule pattern that cannot be parsed.
-struct BadPattern;
+/// Parses the pattern and time zone of a schedule that was stored or last fired at `from`.
+/// Upstream: `nextMessageSchedule`.
+fn parse(fields: &Fields<'_>, from: i64, now: i64) -> Result<When, ApiError> {
+    let zone = |name| Zone::named(name).ok_or(ApiError::MESSAGE_SCHEDULES_TIME_ZONE_INVALID);
+    let zone = fields.schedule_zone.map(zone).transpose()?;
+    let pattern = fields.schedule.and_then(|pattern| core::str::from_utf8(pattern).ok());
+    let when = pattern.and_then(|pattern| parse_pattern(pattern, zone, from, now));
+    when.ok_or(ApiError::MESSAGE_SCHEDULES_PATTERN_INVALID)
+}
 
-/// Parses `@at <time>` or `@every <duration>`, for a schedule that was stored or last fired at
-/// `from`. Upstream: `parseMsgSchedule`.
-fn parse(pattern: &[u8], from: i64, now: i64) -> Result<When, BadPattern> {
-    let text = core::str::from_utf8(pattern).map_err(|_| BadPattern)?;
-    if let Some(at) = text.strip_prefix("@at ") {
-        let next = GoTime::parse(at).ok().and_then(GoTime::unix_nanos).ok_or(BadPattern)?;
-        return Ok(When { next, every: None });
+fn parse_pattern(text: &str, zone: Option<Zone>, from: i64, now: i64) -> Option<When> {
+    if let (Some(at), None) = (text.strip_prefix("@at "), zone) {
+        return Some(When { next: GoTime::parse(at).ok()?.unix_nanos()?, repeat: None });
     }
-    let every = text.strip_prefix("@every ").ok_or(BadPattern)?;
-    let every = duration::parse(every.as_bytes()).filter(|every| *every >= SECOND);
-    let every = every.ok_or(BadPattern)?;
-    let mut next = rounded(from).saturating_add(every);
-    if next < now {
-        // Missed firings collapse into one.
-        next = rounded(now).saturating_add(every);
-    }
-    Ok(When { next, every: Some(every) })
+    let repeat = match (text.strip_prefix("@every "), zone) {
+        (Some(every), None) => {
+            Repeat::Every(duration::parse(every.as_bytes()).filter(|every| *every >= SECOND)?)
+        }
+        _ => Repeat::Cron(Cron::parse(text, zone)?),
+    };
+    let after = |time| match repeat {
+        Repeat::Every(every) => Some(rounded(time).saturating_add(every)),
+        Repeat::Cron(cron) => cron.after(time),
+    };
+    // Missed firings collapse into one.
+    let next = after(from).filter(|next| *next >= now).or_else(|| after(rounded(now)))?;
+    Some(When { next, repeat: Some(repeat) })
 }
 
 /// The nearest whole second.
@@ -82,10 +96,8 @@ const fn rounded(nanos: i64) -> i64 {
 struct Schedule {
     sequence: Sequence,
     next: i64,
-    /// The interval, until a produced message has set the next firing time.
-    interval: Option<i64>,
-    /// The subject whose last message it publishes, instead of its own message.
-    source: Option<Bytes>,
+    /// The rhythm, until a produced message has set the next firing time.
+    repeat: Option<Repeat>,
     /// The time of this node's next attempt: `next`, or later after a rejection.
     due: i64,
 }
@@ -96,8 +108,6 @@ pub(super) struct Schedules {
     on: bool,
     by_subject: BTreeMap<Bytes, Schedule>,
     by_time: BTreeSet<(i64, Bytes)>,
-    /// Schedules with a source subject that has not yet been checked for a message.
-    sourced: BTreeSet<(i64, Bytes)>,
     /// The messages of ended schedules. They may outlive the message that ended them.
     ended: BTreeSet<Sequence>,
     /// The persisted schedules, until the store has been read.
@@ -158,12 +168,11 @@ impl Schedules {
         }
         let subject = Bytes::copy_from_slice(message.subject);
         let schedule = fields.schedule.filter(|_| !self.ended.contains(&sequence));
-        let when = schedule.map(|text| parse(text, message.timestamp, message.timestamp));
+        let when = schedule.map(|_| parse(fields, message.timestamp, message.timestamp));
         match when {
-            Some(Ok(When { next, every })) => {
-                let source = fields.schedule_source.map(Bytes::copy_from_slice);
+            Some(Ok(When { next, repeat })) => {
                 let next = persisted.flatten().unwrap_or(next);
-                let schedule = Schedule { sequence, next, interval: every, source, due: next };
+                let schedule = Schedule { sequence, next, repeat, due: next };
                 self.set(&subject, schedule);
             }
             _ => self.remove(message.subject),
@@ -174,7 +183,7 @@ impl Schedules {
             && let Some(next) = next.unix_nanos()
             && let Some(schedule) = self.by_subject.get(scheduler).cloned()
         {
-            let schedule = Schedule { next, due: next, interval: None, ..schedule };
+            let schedule = Schedule { next, due: next, repeat: None, ..schedule };
             self.set(&Bytes::copy_from_slice(scheduler), schedule);
         }
     }
@@ -184,9 +193,6 @@ impl Schedules {
         self.ended.remove(&schedule.sequence);
         self.persist_timer.due = true;
         self.by_time.insert((schedule.due, subject.clone()));
-        if schedule.source.is_some() {
-            self.sourced.insert((schedule.next, subject.clone()));
-        }
         self.by_subject.insert(subject.clone(), schedule);
     }
 
@@ -200,22 +206,15 @@ impl Schedules {
         let past: Vec<_> = past.map(|(_, subject)| subject.clone()).collect();
         for subject in past {
             let Some(schedule) = self.by_subject.get(&subject).cloned() else { continue };
-            let Some(every) = schedule.interval else { continue };
-            let missed = last.saturating_sub(schedule.next) / every + 1;
-            let next = schedule.next.saturating_add(missed.saturating_mul(every));
+            let next = match schedule.repeat {
+                None => continue,
+                Some(Repeat::Cron(cron)) => cron.after(last).unwrap_or(schedule.next),
+                Some(Repeat::Every(every)) => {
+                    let missed = last.saturating_sub(schedule.next) / every + 1;
+                    schedule.next.saturating_add(missed.saturating_mul(every))
+                }
+            };
             self.set(&subject, Schedule { next, due: next, ..schedule });
-        }
-    }
-
-    /// Ends the schedules whose source subject was empty when they were due. `now` is the timestamp
-    /// of the message being applied, whereas nats-server uses each replica's clock.
-    pub(super) fn forget_idle(&mut self, index: &StreamIndex, now: i64) {
-        while self.sourced.first().is_some_and(|(next, _)| *next <= now) {
-            let Some((_, subject)) = self.sourced.pop_first() else { break };
-            let source = self.by_subject.get(&subject).and_then(|found| found.source.as_ref());
-            if source.is_some_and(|source| index.last_of(source).is_none()) {
-                self.remove(&subject);
-            }
         }
     }
 
@@ -224,7 +223,6 @@ impl Schedules {
         if let Some((subject, schedule)) = self.by_subject.remove_entry(subject) {
             self.persist_timer.due = true;
             self.ended.insert(schedule.sequence);
-            self.sourced.remove(&(schedule.next, subject.clone()));
             self.by_time.remove(&(schedule.due, subject));
         }
     }
@@ -261,7 +259,6 @@ impl Schedules {
     pub(super) fn clear(&mut self) {
         self.by_subject.clear();
         self.by_time.clear();
-        self.sourced.clear();
     }
 
     /// Prunes the entries of deleted messages once there are over twice as many entries as
@@ -273,10 +270,7 @@ impl Schedules {
         }
         if too_many(self.by_subject.len()) {
             self.by_subject.retain(|_, schedule| index.contains(schedule.sequence));
-            let Self { by_subject, by_time, sourced, .. } = self;
-            for entries in [by_time, sourced] {
-                entries.retain(|(_, subject)| by_subject.contains_key(subject));
-            }
+            self.by_time.retain(|(_, subject)| self.by_subject.contains_key(subject));
         }
     }
 }
@@ -294,7 +288,10 @@ struct Firing {
 #[derive(Debug)]
 struct Settings {
     target: Bytes,
+    /// The subject whose last message it publishes, instead of its own message.
+    source: Option<Bytes>,
     ttl: Option<Bytes>,
+    rollup: Option<Bytes>,
     when: When,
 }
 
@@ -369,45 +366,33 @@ impl Stream {
         messages: &[StoredMessage],
     ) {
         let Some(leadership) = &mut self.leadership else { return };
-        let (in_flight, firings) = (leadership.messages() > 0, &mut leadership.firings);
+        let firings = &mut leadership.firings;
         let Some(firing) = firings.reads.remove(&load) else { return };
         let Firing { subject, schedule, found } = firing;
         let message = messages.first();
         let message =
             message.and_then(|found| StreamMessage::decode(&found.record, context.limits).ok());
         let Some(message) = message else {
-            // The schedule or its source was deleted. nats-server also drops the schedule then.
+            // The message was deleted. A schedule that still exists is tried again.
+            firings.busy.remove(&subject);
+            if found.is_none() {
+                self.contents.schedules.end(&subject, &schedule);
+            }
+            return;
+        };
+        let is_source = found.is_some();
+        let now = context.wall_time().as_timestamp();
+        let Some(found) = found.or_else(|| read_schedule(&message, schedule.next, now)) else {
             firings.busy.remove(&subject);
             return self.contents.schedules.end(&subject, &schedule);
         };
-        let found = match found {
-            Some(found) => found,
-            None => {
-                match read_schedule(&message, schedule.next, context.wall_time().as_timestamp()) {
-                    None => {
-                        firings.busy.remove(&subject);
-                        return self.contents.schedules.end(&subject, &schedule);
-                    }
-                    Some((found, None)) => found,
-                    Some((found, Some(source))) => {
-                        let Some(last) = self.contents.index.last_of(&source) else {
-                            if in_flight {
-                                // The source message may be in flight, and then the other replicas
-                                // keep the schedule.
-                                return self.schedule_refused(context, &subject);
-                            }
-                            firings.busy.remove(&subject);
-                            return self.contents.schedules.end(&subject, &schedule);
-                        };
-                        let load =
-                            context.out.read(self.group, (last, last), 1, context.limits.load);
-                        let found = Some(found);
-                        firings.reads.insert(load, Firing { subject, schedule, found });
-                        return;
-                    }
-                }
-            }
-        };
+        // While its source subject has no message, a schedule sends its own.
+        let source = found.source.as_ref().filter(|_| !is_source);
+        if let Some(last) = source.and_then(|source| self.contents.index.last_of(source)) {
+            let load = context.out.read(self.group, (last, last), 1, context.limits.load);
+            firings.reads.insert(load, Firing { subject, schedule, found: Some(found) });
+            return;
+        }
         let sent = sent(&subject, &found, &message);
         firings.ready.push_back((subject, schedule, sent));
     }
@@ -453,17 +438,21 @@ impl Stream {
         header: &Bytes,
         fields: &Fields<'_>,
     ) -> Result<Option<Bytes>, ApiError> {
-        let Some(pattern) = fields.schedule else { return Ok(None) };
+        if fields.schedule.is_none() {
+            return Ok(None);
+        }
         let now = context.wall_time().as_timestamp();
         if !self.config.allow_msg_schedules {
             return Err(ApiError::MESSAGE_SCHEDULES_DISABLED);
         }
-        parse(pattern, now, now).map_err(|_| ApiError::MESSAGE_SCHEDULES_PATTERN_INVALID)?;
-        if let Some(ttl) = fields.schedule_ttl {
-            Ttl::parse(ttl).map_err(|_| ApiError::MESSAGE_SCHEDULES_TTL_INVALID)?;
-            if !self.config.allow_msg_ttl {
-                return Err(ApiError::MESSAGE_TTL_DISABLED);
-            }
+        parse(fields, now, now)?;
+        let ttl = fields.schedule_ttl.map(Ttl::parse).transpose();
+        let ttl = ttl.map_err(|_| ApiError::MESSAGE_SCHEDULES_TTL_INVALID)?;
+        if fields.schedule_rollup.is_some_and(|rollup| rollup != header::ROLLUP_SUBJECT) {
+            return Err(ApiError::MESSAGE_SCHEDULES_ROLLUP_INVALID);
+        }
+        if ttl.is_some() && !self.config.allow_msg_ttl {
+            return Err(ApiError::MESSAGE_TTL_DISABLED);
         }
         let target = fields.schedule_target.filter(|target| {
             // Both are literal, so they collide only if they are the same.
@@ -479,8 +468,14 @@ impl Stream {
         {
             return Err(ApiError::MESSAGE_SCHEDULES_SOURCE_INVALID);
         }
-        if !self.config.subjects.iter().any(|own| subject::matches(own.as_bytes(), target)) {
+        let captures = |subject| {
+            self.config.subjects.iter().any(|own| subject::matches(own.as_bytes(), subject))
+        };
+        if !captures(target) {
             return Err(ApiError::MESSAGE_SCHEDULES_TARGET_INVALID);
+        }
+        if !fields.schedule_source.is_none_or(captures) {
+            return Err(ApiError::MESSAGE_SCHEDULES_SOURCE_INVALID);
         }
         match fields.rollup {
             None => {
@@ -510,7 +505,7 @@ impl Stream {
             .filter(|scheduler| {
                 ends && *scheduler != subject && subject::is_valid_publish(scheduler)
             })
-            .ok_or(SCHEDULER_INVALID)?;
+            .ok_or(ApiError::MESSAGE_SCHEDULES_SCHEDULER_INVALID)?;
         if !self.config.allow_msg_schedules {
             return Err(ApiError::MESSAGE_SCHEDULES_DISABLED);
         }
@@ -518,23 +513,24 @@ impl Stream {
         let other = self.contents.index.last_of(scheduler).is_some()
             && !self.contents.schedules.by_subject.contains_key(scheduler);
         match own == Some(true) || other {
-            true => Err(SCHEDULER_INVALID),
+            true => Err(ApiError::MESSAGE_SCHEDULES_SCHEDULER_INVALID),
             false => Ok(()),
         }
     }
 }
 
-/// Reads a stored schedule's settings and its source subject, if any.
-fn read_schedule(message: &StreamMessage, due: i64, now: i64) -> Option<(Settings, Option<Bytes>)> {
+/// Reads a stored schedule's settings.
+fn read_schedule(message: &StreamMessage, due: i64, now: i64) -> Option<Settings> {
     let fields = Fields::of(message.header());
-    let share = |field: &[u8]| message.share(field);
-    let when = parse(fields.schedule?, due, now).ok()?;
-    let target = share(fields.schedule_target?);
-    let ttl = match fields.schedule_ttl {
-        Some(ttl) => Some(share(ttl).clone()).filter(|_| Ttl::parse(ttl).is_ok()).map(Some)?,
-        None => None,
-    };
-    Some((Settings { target, ttl, when }, fields.schedule_source.map(share)))
+    let share = |field: Option<&[u8]>| field.map(|field| message.share(field));
+    fields.schedule_ttl.map(Ttl::parse).transpose().ok()?;
+    Some(Settings {
+        target: share(fields.schedule_target)?,
+        source: share(fields.schedule_source),
+        ttl: share(fields.schedule_ttl),
+        rollup: share(fields.schedule_rollup),
+        when: parse(&fields, due, now).ok()?,
+    })
 }
 
 /// Builds the message that a schedule produces: the payload and header of `message`, without the
@@ -550,13 +546,15 @@ fn sent(schedule: &Bytes, found: &Settings, message: &StreamMessage) -> Publishe
     };
     let mut header = header_edit::remove_lines(&message.share(message.header()), gone);
     header = header_edit::append(&header, header::SCHEDULER, schedule);
-    let next = match found.when.every.is_some() {
+    let next = match found.when.repeat.is_some() {
         true => GoTime::from_unix_nanos(found.when.next).to_string(),
         false => header::SCHEDULE_DONE.to_string(),
     };
     header = header_edit::append(&header, header::SCHEDULE_NEXT, next.as_bytes());
-    if let Some(ttl) = &found.ttl {
-        header = header_edit::append(&header, header::TTL, ttl);
+    for (name, value) in [(header::TTL, &found.ttl), (header::ROLLUP, &found.rollup)] {
+        if let Some(value) = value {
+            header = header_edit::append(&header, name, value);
+        }
     }
     let payload = message.share(message.payload());
     Published { subject: found.target.clone(), header, payload, origin: Origin::Schedule }
@@ -568,10 +566,11 @@ mod tests {
 
     #[test]
     fn patterns_are_read_as_upstream_reads_them() {
-        let parse = |text: &str, from, now| parse(text.as_bytes(), from, now).ok();
+        let parse = |text: &str, from, now| parse_pattern(text, None, from, now);
         let at = "@at 1970-01-01T00:00:07Z";
-        assert_eq!(parse(at, 0, 0), Some(When { next: 7 * SECOND, every: None }));
-        let every = |next, every: i64| Some(When { next, every: Some(every * SECOND) });
+        assert_eq!(parse(at, 0, 0), Some(When { next: 7 * SECOND, repeat: None }));
+        let every =
+            |next, every: i64| Some(When { next, repeat: Some(Repeat::Every(every * SECOND)) });
         assert_eq!(parse("@every 2s", SECOND * 3 / 2, 0), every(4 * SECOND, 2));
         assert_eq!(parse("@every 1m", 0, 3600 * SECOND + 1), every(3660 * SECOND, 60));
         for text in ["", "@at", "@at soon", "@every 999ms", "@every", "@every x", "* * * * *"] {
@@ -586,8 +585,7 @@ mod tests {
         for number in 1..=5000_u64 {
             let (sequence, subject) = (Sequence::new(number), number.to_string());
             assert!(index.append(sequence, subject.as_bytes(), 10, 0));
-            let (next, interval, source) = (SECOND, None, Some(Bytes::from_static(b"a")));
-            let schedule = Schedule { sequence, next, interval, source, due: next };
+            let schedule = Schedule { sequence, next: SECOND, repeat: None, due: SECOND };
             schedules.set(&Bytes::from(subject), schedule);
         }
         schedules.prune(&index);
@@ -596,7 +594,7 @@ mod tests {
         schedules.ended.extend((1..=5000).map(Sequence::new));
         schedules.prune(&index);
         assert!(schedules.by_subject.contains_key(&b"5000"[..]), "its message is there");
-        let Schedules { by_subject, by_time, sourced, ended, .. } = schedules;
-        assert_eq!([by_subject.len(), by_time.len(), sourced.len(), ended.len()], [1; 4]);
+        let Schedules { by_subject, by_time, ended, .. } = schedules;
+        assert_eq!([by_subject.len(), by_time.len(), ended.len()], [1; 3]);
     }
 }

@@ -173,8 +173,7 @@ pub enum AckPolicy {
     All,
     /// Every message is acknowledged individually.
     Explicit,
-    /// Like [`All`](Self::All), but through flow control responses. Added in nats-server 2.14;
-    /// jetwake marks such a consumer as [`Unsupported`](crate::wire::Unsupported).
+    /// Like [`All`](Self::All), but through flow control responses. Mirrors and sources use it.
     #[serde(rename = "flow_control")]
     FlowControl,
 }

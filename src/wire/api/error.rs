@@ -166,6 +166,21 @@ pub enum ResponseType {
     /// Move a stream's replica off a server.
     #[serde(rename = "io.nats.jetstream.api.v1.stream_evacuate_peer_response")]
     StreamEvacuatePeer,
+    /// Cancel a stream's move.
+    #[serde(rename = "io.nats.jetstream.api.v1.stream_cancel_move_response")]
+    StreamCancelMove,
+    /// Remove a peer from a consumer.
+    #[serde(rename = "io.nats.jetstream.api.v1.consumer_remove_peer_response")]
+    ConsumerRemovePeer,
+    /// Move a consumer's replica off a peer.
+    #[serde(rename = "io.nats.jetstream.api.v1.consumer_evacuate_peer_response")]
+    ConsumerEvacuatePeer,
+    /// Move all replicas off a server.
+    #[serde(rename = "io.nats.jetstream.api.v1.meta_server_evacuate_response")]
+    MetaServerEvacuate,
+    /// Lower the meta group's quorum.
+    #[serde(rename = "io.nats.jetstream.api.v1.meta_rescue_response")]
+    MetaRescue,
 }
 
 /// A response that carries only success or an error. A response with additional fields can still be

@@ -275,4 +275,36 @@ errors! {
     CLUSTER_SERVER_MEMBER_CHANGE_INFLIGHT = 400, 10202, "cluster member change is in progress";
     MESSAGE_SCHEDULES_SOURCE_INVALID = 400, 10203, "message schedules source is invalid";
     CONSUMER_INVALID_RESET = 400, 10204, "invalid reset: {err}";
+    BATCH_PUBLISH_DISABLED = 400, 10205, "batch publish is disabled";
+    BATCH_PUBLISH_INVALID_PATTERN = 400, 10206, "batch publish pattern is invalid";
+    BATCH_PUBLISH_INVALID_BATCH_ID = 400, 10207, "batch publish ID is invalid";
+    BATCH_PUBLISH_UNKNOWN_BATCH_ID = 400, 10208, "batch publish ID unknown";
+    MIRROR_WITH_BATCH_PUBLISH = 400, 10209, "stream mirrors can not also use batch publishing";
+    ATOMIC_PUBLISH_TOO_MANY_INFLIGHT = 429, 10210, "atomic publish too many inflight";
+    BATCH_PUBLISH_TOO_MANY_INFLIGHT = 429, 10211, "batch publish too many inflight";
+    MESSAGE_SCHEDULES_SCHEDULER_INVALID = 400, 10212, "message schedules invalid scheduler";
+    MIRROR_DURABLE_CONSUMER_INVALID = 400, 10213, "stream mirror consumer config is invalid";
+    MIRROR_CONSUMER_REQUIRES_ACK_FC = 400, 10214,
+        "stream mirror consumer requires flow control ack policy";
+    SOURCE_DURABLE_CONSUMER_INVALID = 400, 10215, "stream source consumer config is invalid";
+    SOURCE_DURABLE_CONSUMER_DUPLICATE = 400, 10216, "duplicate stream source consumer detected";
+    SOURCE_CONSUMER_REQUIRES_ACK_FC = 400, 10217,
+        "stream source consumer requires flow control ack policy";
+    CONSUMER_ACK_FC_REQUIRES_PUSH = 400, 10218,
+        "flow control ack policy requires a push based consumer";
+    CONSUMER_ACK_FC_REQUIRES_FC = 400, 10219, "flow control ack policy requires flow control";
+    CONSUMER_ACK_FC_REQUIRES_MAX_ACK_PENDING = 400, 10220,
+        "flow control ack policy requires max ack pending";
+    CONSUMER_ACK_FC_REQUIRES_NO_ACK_WAIT = 400, 10221,
+        "flow control ack policy requires unset ack wait";
+    CONSUMER_ACK_FC_REQUIRES_NO_MAX_DELIVER = 400, 10222,
+        "flow control ack policy requires unset max deliver";
+    MESSAGE_SCHEDULES_TIME_ZONE_INVALID = 400, 10223, "message schedules time zone is invalid";
+    CLUSTER_RESCUE = 400, 10224, "JetStream system rescue not applied: {err}";
+    CONSUMER_STREAM_IDENTITY_MISMATCH = 400, 10225,
+        "consumer's stream identity does not match: {msg}";
+    STREAM_RECONFIGURE_IN_PROGRESS = 400, 10226, "stream reconfiguration already in progress";
+    MESSAGE_SOURCE_HEADER_NOT_ALLOWED = 400, 10227, "message stream source header is not allowed";
+    SOURCE_CONSUMER_FLOW_CONTROL_STALLED = 500, 10228,
+        "stream source consumer stalled on flow control";
 }

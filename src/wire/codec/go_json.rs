@@ -468,13 +468,13 @@ pub(crate) fn empty_as_null<T: Serialize, S: Serializer>(
 /// Lets binary serde formats carry a JSON wire type. They carry it as a JSON string, because a
 /// format without field names cannot handle omitted fields.
 ///
-/// The type must derive both serde traits with `#[serde(remote = "Self")]`.
+/// The type must have the methods `to_json` and `from_json`.
 macro_rules! json_within_binary {
     ($type:ty) => {
         impl serde::Serialize for $type {
             fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
                 if serializer.is_human_readable() {
-                    return <$type>::serialize(self, serializer);
+                    return self.to_json(serializer);
                 }
                 serializer.serialize_str(&$crate::wire::codec::go_json::to_string(self))
             }
@@ -483,7 +483,7 @@ macro_rules! json_within_binary {
         impl<'de> serde::Deserialize<'de> for $type {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 if deserializer.is_human_readable() {
-                    return <$type>::deserialize(deserializer);
+                    return Self::from_json(deserializer);
                 }
                 let text = alloc::string::String::deserialize(deserializer)?;
                 $crate::wire::codec::go_json::from_slice(text.as_bytes())

@@ -1,6 +1,7 @@
 //! Building blocks of the formats: buffers, varints, Go-compatible JSON and S2 compression.
 
 pub(super) mod buffer;
+pub(super) mod extra_fields;
 pub(crate) mod go_json;
 mod go_shapes;
 pub(super) mod go_time;

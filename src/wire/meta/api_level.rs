@@ -10,12 +10,12 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
-use crate::wire::api::consumer_config::{AckPolicy, ConsumerConfig};
+use crate::wire::api::consumer_config::ConsumerConfig;
 use crate::wire::api::stream_config::StreamConfig;
 use crate::wire::codec::go_json;
 
 /// The highest JetStream API level that jetwake supports.
-pub const API_LEVEL: u32 = 3;
+pub const API_LEVEL: u32 = 5;
 
 /// The metadata key that holds a configuration's required API level.
 pub const REQUIRED_LEVEL: &str = "_nats.req.level";
@@ -38,8 +38,6 @@ pub(crate) trait Configuration: Default + DeserializeOwned {
     fn metadata(&self) -> &BTreeMap<String, String>;
     /// Creates a placeholder for a configuration that cannot be parsed.
     fn unreadable(name: String, metadata: BTreeMap<String, String>) -> Self;
-    /// Names a setting that can be parsed but is not implemented, if the configuration has one.
-    fn unsupported_feature(&self) -> Option<&'static str>;
 }
 
 impl Configuration for StreamConfig {
@@ -50,10 +48,6 @@ impl Configuration for StreamConfig {
     fn unreadable(name: String, metadata: BTreeMap<String, String>) -> Self {
         Self { name, metadata, ..Self::default() }
     }
-
-    fn unsupported_feature(&self) -> Option<&'static str> {
-        None
-    }
 }
 
 impl Configuration for ConsumerConfig {
@@ -63,10 +57,6 @@ impl Configuration for ConsumerConfig {
 
     fn unreadable(name: String, metadata: BTreeMap<String, String>) -> Self {
         Self { name, metadata, ..Self::default() }
-    }
-
-    fn unsupported_feature(&self) -> Option<&'static str> {
-        (self.ack_policy == AckPolicy::FlowControl).then_some("ack policy \"flow_control\"")
     }
 }
 
@@ -95,12 +85,7 @@ pub(crate) fn read<C: Configuration>(
                 Some(field) => {
                     Some(alloc::format!("unsupported - config error: unknown field {field:?}"))
                 }
-                None => level_reason(config.metadata()).or_else(|| {
-                    Some(alloc::format!(
-                        "unsupported - config error: {}",
-                        config.unsupported_feature()?
-                    ))
-                }),
+                None => level_reason(config.metadata()),
             };
             (config, reason)
         }

@@ -92,6 +92,36 @@ fn a_link_answers_flow_control_and_no_other_reply_subject() {
 }
 
 #[test]
+fn a_link_acknowledges_only_what_its_stream_has_committed_and_deletes_its_consumer() {
+    let mut origin = Origin::new("sources");
+    origin.respond(
+        "A",
+        r#"{"delivered":{"consumer_seq":0,"stream_seq":0},"config":{"ack_policy":"flow_control"}}"#,
+    );
+    let leader = origin.servers.stream_leader("S").expect("a leader");
+    origin.servers.cut_off(leader, true);
+    origin.deliver(1, 5);
+    origin.status("$JS.FC.O.C.1", "100 FlowControl Request");
+    assert_eq!(origin.servers.received("$JS.FC.>"), []);
+    origin.servers.cut_off(leader, false);
+    origin.servers.wait(Duration::from_secs(3));
+    let responses = origin.servers.received("$JS.FC.>");
+    let headers: Vec<_> = responses.iter().map(|one| text(&one.header)).collect();
+    assert_eq!(headers, ["NATS/1.0\r\nNats-Last-Consumer: 1\r\nNats-Last-Stream: 5\r\n\r\n"]);
+    ok(origin.servers.js("STREAM.DELETE.S", ""));
+    assert_eq!(origin.servers.received("$JS.hub.API.CONSUMER.DELETE.O.*").len(), 1);
+}
+
+#[test]
+fn a_link_leaves_out_sourcing_for_an_origin_that_refuses_it() {
+    let mut origin = Origin::new("mirror");
+    origin.respond("A", r#"{"error":{"code":400,"err_code":10025,"description":"invalid JSON"}}"#);
+    let requests = origin.servers.received("$JS.hub.API.CONSUMER.CREATE.O");
+    let fields: Vec<_> = requests.iter().map(|it| json(it)["config"]["sourcing"].take()).collect();
+    assert_eq!(fields, [Value::Null]);
+}
+
+#[test]
 fn a_source_reports_bad_responses_and_starts_over_with_a_new_origin() {
     let mut origin = Origin::new("sources");
     for (response, why) in [

@@ -1,5 +1,6 @@
 //! Mirrors, sources and republishing, in simulated time.
 
+mod durable;
 mod external;
 mod failures;
 mod removals;

@@ -64,7 +64,10 @@ fn jetstream_atomic_batch_publish_limits() {
     assert_eq!(long, error(400, 10179, "atomic publish batch ID is invalid"));
 
     pair.part("uuid", 1, "");
-    assert_eq!(pair.alone("exceeds_threshold", "").answer(), incomplete());
+    assert_eq!(
+        pair.alone("exceeds_threshold", "").answer(),
+        error(429, 10210, "atomic publish too many inflight")
+    );
     pair.pass(Duration::from_secs(2));
     assert_eq!(pair.one.stream.deadline(), None, "the first is given up");
     assert_eq!(pair.part("uuid", 2, COMMIT).answer(), incomplete());
@@ -147,7 +150,10 @@ fn jetstream_atomic_batch_publish_config_opts() {
     for number in 0..10 {
         assert_eq!(pair.part(&format!("b{number}"), 1, "").answer(), "");
     }
-    assert_eq!(pair.part("b10", 1, "").answer(), incomplete());
+    assert_eq!(
+        pair.part("b10", 1, "").answer(),
+        error(429, 10210, "atomic publish too many inflight")
+    );
     assert_eq!(pair.one.wait(), batch_time);
     let large = pair.batch("large", 101).answer();
     let why = "atomic publish batch is too large: 100";

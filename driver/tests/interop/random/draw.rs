@@ -109,6 +109,10 @@ impl Draw {
             if config["discard"] == "new" && !config["max_msgs_per_subject"].is_null() {
                 self.maybe(2, &mut config["discard_new_per_subject"], &[true]);
             }
+            self.maybe(2, &mut config["allow_batched"], &[true]);
+            if config["discard"].is_null() && !append_only {
+                self.maybe(3, &mut config["allow_msg_schedules"], &[true]);
+            }
             if config["allow_msg_ttl"] == true {
                 self.maybe(3, &mut config["subject_delete_marker_ttl"], &[HOUR]);
             }
@@ -202,6 +206,9 @@ impl Draw {
 
     fn publish(&mut self, index: usize) {
         let index = if self.streams[index].config["subjects"].is_null() { 0 } else { index };
+        if self.one_in(if self.streams[index].config["allow_batched"] == true { 3 } else { 40 }) {
+            return self.fast_batch(index);
+        }
         let mut options = json!({"to": self.pick(&TOKENS)});
         self.maybe(5, &mut options["size"], &[60, 150]);
         let ids = [1, 2, 3].map(|id| format!("{}-{id}", self.id_generation));
@@ -217,10 +224,42 @@ impl Draw {
             &mut options["Nats-Rollup"],
             &["sub", "sub", "all"],
         );
+        // A standalone server checks a schedule before the id, and a cluster after it.
+        if options["Nats-Msg-Id"].is_null() && self.one_in(rarity("allow_msg_schedules")) {
+            // None of these fires while the test runs.
+            let patterns =
+                ["0 0 0 29 2 *", "5/9 0 3 29 feb ?", "@every 9h", "0 0 0 30 2 *", "* * *"];
+            options = json!({"to": options["to"], "Nats-Schedule": self.pick(&patterns)});
+            options["Nats-Schedule-Target"] = format!("{}.t", self.streams[index].name).into();
+            self.maybe(3, &mut options["Nats-Schedule-Time-Zone"], &["UTC", "Asia/Tokyo", "Mars"]);
+            self.maybe(3, &mut options["Nats-Schedule-Rollup"], &["sub", "sub", "all"]);
+            return self.push("publish", self.streams[index].name, options);
+        }
         // A message could expire before it is copied.
         let ttls = &["1h", "never", SHORT_TTL][..if self.copies { 2 } else { 3 }];
         self.maybe(rarity("allow_msg_ttl"), &mut options["Nats-TTL"], ttls);
         self.push("publish", self.streams[index].name, options);
+    }
+
+    fn fast_batch(&mut self, index: usize) {
+        let (count, mut number, mut messages) = (self.up_to(5), 0, Vec::new());
+        for position in 1..=count {
+            number += 1 + usize::from(position > 1 && self.one_in(8));
+            let operation = match position {
+                1 if count == 1 => 2,
+                1 => 0,
+                _ if position == count => self.pick(&[2, 3]),
+                _ => 1,
+            };
+            let field = match self.random.below(12) {
+                0 | 1 => format!("/Nats-Msg-Id:{1}-{0}", self.up_to(3), self.id_generation),
+                2 => "/Nats-Expected-Stream:other".into(),
+                _ => String::new(),
+            };
+            messages.push(format!("{}/{number}.{operation}{field}", self.pick(&TOKENS)));
+        }
+        let options = json!({"gap": self.pick(&["ok", "fail"]), "messages": messages.join(" ")});
+        self.push("batch", self.streams[index].name, options);
     }
 
     fn change_limits(&mut self, index: usize) {

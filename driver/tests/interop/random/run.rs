@@ -54,6 +54,42 @@ fn compare(path: &str, [real, ours]: [&Value; 2], found: &mut Vec<(String, [Valu
     }
 }
 
+/// Sends a fast batch, and returns its gaps, its errors and its end. The times of the flow control
+/// responses, and the refusals of messages after the end, depend on when the stream has stored.
+async fn fast_batch(
+    client: &Client,
+    stream: &str,
+    options: &Value,
+    index: usize,
+) -> Result<Value, Value> {
+    let (inbox, gap) = (client.new_inbox(), options["gap"].as_str().unwrap_or("fail"));
+    let mut responses = client.subscribe(format!("{inbox}.>")).await.expect("a subscription");
+    for message in options["messages"].as_str().unwrap_or("x/1.2").split(' ') {
+        let mut parts = message.split('/');
+        let [token, position] = [(); 2].map(|()| parts.next().expect("a subject and a position"));
+        let (subject, payload) = (format!("{stream}.{token}"), index.to_string().into());
+        let reply = format!("{inbox}.b{index}.2.{gap}.{position}.$FI");
+        let mut headers = HeaderMap::new();
+        for (name, value) in parts.filter_map(|field| field.split_once(':')) {
+            headers.insert(name, value);
+        }
+        let sent = client.publish_with_reply_and_headers(subject, reply, headers, payload);
+        sent.await.expect("a connection");
+    }
+    let mut seen = Vec::new();
+    loop {
+        let response = timeout(PATIENCE, responses.next()).await.ok().flatten();
+        let response = response.ok_or(json!({"err_code": "the batch does not end"}))?;
+        let mut response: Value = serde_json::from_slice(&response.payload).expect("JSON");
+        response["error"] = response["error"]["err_code"].clone();
+        let kind = response["type"].clone();
+        seen.extend((kind != "ack").then_some(response));
+        if kind.is_null() {
+            return Ok(seen.into());
+        }
+    }
+}
+
 /// One system, as the script's client knows it.
 #[derive(Default)]
 struct Side {
@@ -122,6 +158,7 @@ impl Side {
                 let ack = request(client, subject, message).await;
                 ack.get("error").cloned().map_or(Ok(ack), Err)
             }
+            "batch" => fast_batch(client, stream, options, index).await,
             "delete" => api(client, &format!("STREAM.MSG.DELETE.{stream}"), options).await,
             "purge" => api(client, &format!("STREAM.PURGE.{stream}"), options).await,
             "consumer" => {

@@ -46,6 +46,8 @@ pub struct JetStream {
     pub max_ack_pending: u32,
     /// Maximum messages of a pull request; zero means unlimited.
     pub max_request_batch: u32,
+    /// Whether all ack and flow control subjects name the domain and the account.
+    pub js_ack_fc_v2: bool,
 }
 
 fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {

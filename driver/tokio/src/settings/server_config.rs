@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use jetwake::config::{Config, ConfigError, GroupKind};
-use jetwake::event::Event;
+use jetwake::event::{ClientEvent, Event};
 use jetwake::ids::GroupId;
 use jetwake::options::{ClientOptions, Options};
 use serde_json::{Value, json};
@@ -86,7 +86,10 @@ impl ServerConfig {
     pub(crate) fn initial_events(&self, clients: Option<ClientOptions>) -> Vec<Event> {
         let mut events = vec![Event::Options(Box::new(self.options(clients)))];
         events.extend(self.settings.assigned());
-        if self.jetstream.is_some() {
+        if let Some(jetstream) = &self.jetstream {
+            events.extend(
+                jetstream.js_ack_fc_v2.then_some(Event::Client(ClientEvent::UseLongAckSubjects)),
+            );
             let group = GroupId(u32::try_from(self.settings.groups.len()).unwrap_or(u32::MAX));
             events.push(Event::SelfManaged { group });
         }

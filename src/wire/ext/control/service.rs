@@ -22,6 +22,8 @@ pub enum Notice {
     AskForCredit(Bytes),
     /// The reply to that: the sender leads the stream, and has room.
     Credit(Bytes),
+    /// A message between a mirror or source and its durable consumer in the same cluster.
+    Loop(ClientMessage),
 }
 
 /// One node's share of the account's usage.

@@ -1,0 +1,63 @@
+//! Publishes the advisories about servers: the meta leader's election, a removal, and a full disk.
+//!
+//! Upstream: `server/jetstream_events.go`.
+
+use alloc::collections::BTreeMap;
+use alloc::string::{String, ToString};
+
+use serde_json::{Value, json};
+
+use crate::groups::Groups;
+use crate::ids::{GroupId, PeerId};
+use crate::jetstream::link::Link;
+
+/// The state of the servers at the last review.
+#[derive(Debug, Default)]
+pub(super) struct Servers {
+    /// The members of the meta group, with their names.
+    members: BTreeMap<PeerId, String>,
+    disk_full: bool,
+}
+
+fn describe(groups: &Groups, id: PeerId, name: &str) -> Value {
+    json!({ "server": name, "server_id": id.to_string(), "cluster": groups.cluster })
+}
+
+impl Servers {
+    pub(super) fn review_disk(&mut self, groups: &mut Groups, link: &mut Link) {
+        let was_full = core::mem::replace(&mut self.disk_full, groups.pace.disk_full);
+        if self.disk_full && !was_full {
+            let fields = describe(groups, groups.me, &groups.config.name);
+            link.advise(groups, "SERVER.OUT_OF_STORAGE", "server_out_of_space", fields);
+        }
+    }
+
+    /// Reviews the meta group, which may just have `elected` this node.
+    pub(super) fn review_meta(
+        &mut self,
+        groups: &mut Groups,
+        link: &mut Link,
+        id: GroupId,
+        elected: bool,
+    ) {
+        if elected {
+            let cluster = groups.inspect(id, |group, cx, names| group.cluster_info(cx, names));
+            let replicas = cluster.map(|cluster| cluster.replicas).unwrap_or_default();
+            let fields = json!({ "leader": groups.config.name, "replicas": replicas, "cluster": groups.cluster });
+            link.advise(groups, "DOMAIN.LEADER_ELECTED", "domain_leader_elected", fields);
+        }
+        let Some(meta) = groups.group_at(id) else { return };
+        for (peer, name) in groups.peers.iter().filter(|(peer, _)| meta.has(**peer)) {
+            self.members.entry(*peer).or_insert_with(|| name.clone());
+        }
+        let gone = self.members.keys().copied().find(|peer| !meta.has(*peer));
+        // A leader that has removed itself has stepped down by the time that this is committed.
+        if let Some(peer) = gone.filter(|_| meta.raft.status().change.is_none())
+            && let Some(name) = self.members.remove(&peer)
+            && (meta.leading.is_some() || meta.raft.leader().is_none() && peer == groups.me)
+        {
+            let fields = describe(groups, peer, &name);
+            link.advise(groups, "SERVER.REMOVED", "server_removed", fields);
+        }
+    }
+}

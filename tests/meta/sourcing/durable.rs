@@ -1,0 +1,148 @@
+//! Mirrors and sources that read a durable consumer, and the consumers that serve those of other
+//! systems.
+
+use super::*;
+use crate::rig::code;
+use crate::rig::nats::json;
+
+/// The work queue `O` with a message for each token.
+fn with_work_queue(tokens: &str) -> Servers {
+    let mut servers = Servers::serving(3);
+    let config =
+        json!({ "name": "O", "subjects": ["o.>"], "num_replicas": 3, "retention": "workqueue" });
+    servers.js_create(config);
+    publish(&mut servers, tokens);
+    servers
+}
+
+fn add_consumer(servers: &mut Servers, ack_policy: &str) {
+    let config = json!({
+        "ack_policy": ack_policy, "deliver_subject": "to.copy", "filter_subject": "o.a", "max_ack_pending": 2,
+    });
+    servers.js_consumer("O", "C", config);
+}
+
+fn add_copy(servers: &mut Servers, field: &str) -> Value {
+    let origin = json!({ "name": "O", "consumer": { "name": "C", "deliver_subject": "to.copy" } });
+    let origin = if field == "mirror" { origin } else { json!([origin]) };
+    let created = servers.js_create(json!({ "name": "S", field: origin, "num_replicas": 3 }));
+    assert_eq!(created["config"][field], origin);
+    created
+}
+
+#[test]
+fn a_named_consumer_selects_the_copies_and_releases_them_under_any_leaders() {
+    for (field, expected) in
+        [("mirror", "1:o.a 3:o.a 4:o.a 5:o.a 7:o.a"), ("sources", "1:o.a 2:o.a 3:o.a 4:o.a 5:o.a")]
+    {
+        let mut servers = with_work_queue("a b a a");
+        add_consumer(&mut servers, "flow_control");
+        assert_eq!(add_copy(&mut servers, field)["config"]["metadata"]["_nats.req.level"], "4");
+        for (leader, tokens) in
+            [("STREAM.LEADER.STEPDOWN.S", "a b"), ("CONSUMER.LEADER.STEPDOWN.O.C", "a")]
+        {
+            publish(&mut servers, tokens);
+            ok(servers.js(leader, ""));
+        }
+        servers.wait(Duration::from_secs(10));
+        assert_eq!(listing(&mut servers, "S"), expected);
+        assert_eq!(listing(&mut servers, "O"), "2:o.b 6:o.b");
+    }
+}
+
+#[test]
+fn a_source_follows_a_recreated_origin_and_a_mirror_releases_none_of_its_messages() {
+    for (field, copies, left) in [("sources", "1:o.a 2:o.a", ""), ("mirror", "1:o.a", "1:o.a")] {
+        let mut servers = with_work_queue("a");
+        add_consumer(&mut servers, "flow_control");
+        add_copy(&mut servers, field);
+        servers.wait(Duration::from_secs(3));
+        let config = info(&mut servers, "O")["config"].take();
+        ok(servers.js("STREAM.DELETE.O", ""));
+        servers.js_create(config);
+        publish(&mut servers, "a");
+        add_consumer(&mut servers, "flow_control");
+        servers.wait(Duration::from_secs(10));
+        assert_eq!([listing(&mut servers, "S"), listing(&mut servers, "O")], [copies, left]);
+    }
+}
+
+#[test]
+fn bad_consumers_are_refused_or_reported() {
+    let mut servers = with_work_queue("a");
+    add_consumer(&mut servers, "explicit");
+    add_copy(&mut servers, "mirror");
+    servers.wait(Duration::from_secs(2));
+    assert_eq!(code(&info(&mut servers, "S")["mirror"]), Some(10214));
+    let named = json!({ "name": "C", "deliver_subject": "d" });
+    let transformed = json!({ "name": "O", "consumer": named, "subject_transforms": [{ "src": "o.a", "dest": "x" }] });
+    for (field, origin, expected) in [
+        ("mirror", json!({ "name": "O", "consumer": { "name": "C" } }), 10213),
+        ("mirror", json!({ "name": "O", "consumer": { "other": 1 } }), 10025),
+        ("sources", json!([{ "name": "O", "consumer": named, "opt_start_seq": 2 }]), 10215),
+        ("sources", json!([{ "name": "O", "consumer": named }, transformed]), 10216),
+    ] {
+        let config = json!({ "name": "T", field: origin }).to_string();
+        assert_eq!(code(&servers.js("STREAM.CREATE.T", &config)), Some(expected), "{config}");
+    }
+    for (field, value, expected) in [
+        ("deliver_subject", json!(""), 10218),
+        ("max_ack_pending", json!(-1), 10220),
+        ("ack_wait", json!(1), 10221),
+        ("max_deliver", json!(1), 10222),
+    ] {
+        let mut config = json!({ "ack_policy": "flow_control", "deliver_subject": "d" });
+        config[field] = value;
+        let request = json!({ "stream_name": "O", "config": config }).to_string();
+        assert_eq!(code(&servers.js("CONSUMER.CREATE.O.D", &request)), Some(expected), "{field}");
+    }
+}
+
+#[test]
+fn a_work_queue_keeps_its_messages_for_a_source_in_another_system() {
+    let mut servers = with_work_queue("a b c");
+    servers.listen("to.1", "");
+    servers.listen("to.2", "");
+    let request = |servers: &mut Servers, to: &str, identity: &str| {
+        let config = json!({
+            "name": "JS_SRC_1", "deliver_subject": to, "direct": true, "sourcing": true, "max_deliver": 1,
+        });
+        let header = format!("NATS/1.0\r\nNats-Stream-Identity: {identity}\r\n\r\n");
+        let request = json!({ "stream_name": "O", "config": config }).to_string();
+        servers.request("$JS.API.CONSUMER.CREATE.O", &header, &request).expect("a response")
+    };
+    assert_eq!(code(&json(&request(&mut servers, "to.1", "other"))), Some(10225));
+    let first = request(&mut servers, "to.1", "");
+    assert_eq!(json(&first)["config"]["ack_policy"], "flow_control");
+    servers.wait(Duration::from_secs(60));
+    let sent = servers.received("to.1");
+    assert_eq!(sent.iter().filter(|one| one.reply.starts_with(b"$JS.ACK.")).count(), 3);
+    let flow = sent.iter().find(|one| one.reply.starts_with(b"$JS.FC.")).expect("a request");
+    servers.client_send(&text(&flow.reply), "", "NATS/1.0\r\nNats-Last-Stream: 1\r\n\r\n", "");
+    assert_eq!(listing(&mut servers, "O"), "2:o.b 3:o.c");
+
+    let header = text(&first.header);
+    let identity = header.split_whitespace().last().expect("an identity");
+    let second = json(&request(&mut servers, "to.2", identity));
+    assert_eq!(second["delivered"]["stream_seq"], 1);
+    servers.wait(Duration::from_millis(500));
+    let acks = servers.received("to.2").into_iter().map(|one| text(&one.reply)[..24].to_owned());
+    assert_eq!(acks.collect::<Vec<_>>(), ["$JS.ACK.O.JS_SRC_1.1.2.1", "$JS.ACK.O.JS_SRC_1.1.3.2"]);
+}
+
+#[test]
+fn ack_and_flow_control_subjects_can_name_the_account() {
+    let mut servers = Servers::serving(1);
+    servers.client_event(0, jetwake::event::ClientEvent::UseLongAckSubjects);
+    servers.js_create(json!({ "name": "O", "subjects": ["o.>"] }));
+    publish(&mut servers, "a");
+    servers.listen("to.copy", "");
+    add_consumer(&mut servers, "flow_control");
+    servers.wait(Duration::from_millis(1500));
+    let replies: Vec<_> = servers.received("to.copy").iter().map(|one| text(&one.reply)).collect();
+    let [ack, _heartbeat, flow] = &replies[..] else { panic!("{replies:?}") };
+    assert!(ack.starts_with("$JS.ACK._.szMpdrwD.O.C.1.1.1."), "{ack}");
+    assert!(flow.starts_with("$JS.FC._.szMpdrwD.O.C."), "{flow}");
+    servers.client_send(flow, "", "NATS/1.0\r\nNats-Last-Stream: 1\r\n\r\n", "");
+    assert_eq!(servers.js("CONSUMER.INFO.O.C", "")["num_ack_pending"], 0);
+}
