@@ -124,4 +124,7 @@ canaries! {
     QueueKeepsCopied = 69, "A work queue keeps the messages that its sources have copied";
     VotesByReadableLog = 70, "A member with a corrupt record votes by the records before it";
     SequencesReused = 71, "A sole member that lost the end of its log assigns the same sequences again";
+    KeysForgotten = 80, "A consumer's new leader forgets which keys have unacknowledged messages";
+    LetterReleasedEarly = 81, "A message is acknowledged before its dead letter is committed";
+    GetWithoutReadIndex = 82, "A replica answers a linearizable get without waiting for a read index";
 }

@@ -149,6 +149,7 @@ pub fn check(
     check_filters(config)?;
     check_start(config)?;
     check_rest(config)?;
+    check_extensions(config, stream)?;
     let preferred = stream.placement.as_ref().map_or("", |placement| &placement.preferred);
     ensure(preferred.is_empty(), &invalid("preferred server not permitted in placement"))
 }
@@ -327,6 +328,18 @@ fn check_start(config: &ConsumerConfig) -> Result<(), ApiError> {
     let filtered = filters(config).next().is_some();
     let needs = config.deliver_policy == DeliverPolicy::LastPerSubject;
     ensure(!needs || filtered, &missing(name, "filter subject"))
+}
+
+/// Checks the metadata for order by key and dead letters. A consumer that read its own dead letters
+/// would multiply them.
+fn check_extensions(config: &ConsumerConfig, stream: &StreamConfig) -> Result<(), ApiError> {
+    let is_forbidden = |subject: &str| {
+        let matches = |filter: &str| is_subset(subject.as_bytes(), filter.as_bytes());
+        let is_wanted = filters(config).next().is_none() || filters(config).any(matches);
+        is_reserved(subject) || is_wanted && stream.subjects.iter().any(|filter| matches(filter))
+    };
+    let invalid = |why: String| ApiError::CONSUMER_CREATE.with(&[("err", &why)]);
+    config.check_extensions(is_forbidden).map_err(invalid)
 }
 
 fn check_rest(config: &ConsumerConfig) -> Result<(), ApiError> {

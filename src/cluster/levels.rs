@@ -29,6 +29,8 @@ pub fn note_consumer_level(config: &mut ConsumerConfig) {
         || !config.priority_groups.is_empty();
     let by_flow_control = config.ack_policy == AckPolicy::FlowControl;
     let level = if by_flow_control { 4 } else { u32::from(paused || prioritized) };
+    let level =
+        if config.has_extensions() { level.max(crate::wire::EXTENSIONS_LEVEL) } else { level };
     config.metadata.insert(REQUIRED_LEVEL.into(), level.to_string());
 }
 

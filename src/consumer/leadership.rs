@@ -4,10 +4,11 @@
 //! `resetStartingSeq` in `server/consumer.go` that decide what to propose.
 
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::{Consumer, steps};
+use super::{Consumer, extensions};
 use crate::event::ConsumerAction;
 use crate::ids::{RequestId, Sequence};
 use crate::limits::Limits;
@@ -19,6 +20,10 @@ use crate::wire::{AckPolicy, ApiError, ConsumerOp, ConsumerState, DeliverPolicy,
 pub(super) struct Leadership {
     /// The state as it will be once all proposals are committed.
     projected: ConsumerState,
+    /// Whether that state has reordered deliveries.
+    reordered: bool,
+    /// The messages that have stopped being pending or deferred, while a dispatcher asks for them.
+    settled: Option<Vec<Sequence>>,
     /// The number of steps proposed in this leadership.
     proposed: u64,
     /// The number of those steps that are committed and applied.
@@ -49,7 +54,9 @@ impl Consumer {
     pub fn leadership_gained(&mut self) {
         let projected = self.state.clone();
         let waiting = VecDeque::new();
-        self.leadership = Some(Leadership { projected, proposed: 0, committed: 0, waiting });
+        let (reordered, settled) = (self.extensions.reordered, None);
+        self.leadership =
+            Some(Leadership { projected, reordered, settled, proposed: 0, committed: 0, waiting });
     }
 
     /// Called when this node loses leadership. Returns the waiting requests, whose clients must be
@@ -226,8 +233,34 @@ impl Consumer {
         let Some(leadership) = &mut self.leadership else { return };
         // Cannot fail: the step was decided on this same state.
         let keeps_exhausted = self.released.keeps_exhausted();
-        let _ = steps::apply(&mut leadership.projected, &self.rules, step, keeps_exhausted);
+        let state = (&mut leadership.projected, &mut leadership.reordered);
+        let _ = extensions::apply(state, &self.rules, step, keeps_exhausted);
         leadership.proposed += 1;
+        if let Some(settled) = &mut leadership.settled
+            && let ConsumerOp::Acks { stream, .. }
+            | ConsumerOp::Delivered { stream, .. }
+            | ConsumerOp::DeadLetter { stream, .. } = *step
+            && !leadership.projected.pending.contains_key(&stream)
+            && !leadership.projected.is_deferred(stream)
+        {
+            settled.push(stream);
+        }
+    }
+
+    /// Returns the messages that steps have settled since the last call, and records further ones.
+    pub(crate) fn take_settled(&mut self) -> Vec<Sequence> {
+        self.leadership.as_mut().and_then(|it| it.settled.replace(Vec::new())).unwrap_or_default()
+    }
+
+    /// Ends the recording that [`take_settled`](Self::take_settled) began.
+    pub(crate) fn ignore_settled(&mut self) {
+        self.leadership.iter_mut().for_each(|leadership| leadership.settled = None);
+    }
+
+    /// Whether the consumer orders its messages by key, or has done so.
+    pub(crate) fn has_keys(&self) -> bool {
+        let reordered = self.leadership.as_ref().is_some_and(|leadership| leadership.reordered);
+        reordered || self.config.key_order().is_some()
     }
 }
 

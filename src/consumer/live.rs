@@ -29,11 +29,22 @@ impl Consumer {
     /// Completes the info, if this replica delivers to clients. The result includes uncommitted
     /// steps, so that a client sees the effect of the acknowledgements that it has sent.
     pub(crate) fn add_live_info(&self, info: &mut ConsumerInfo) {
-        let Some(live) = &self.live else { return };
-        let state = self.projected();
+        let state = if self.live.is_some() { self.projected() } else { &self.state };
         let count = |length: usize| i64::try_from(length).unwrap_or(i64::MAX);
+        let deferred =
+            if self.has_keys() || self.extensions.reordered { state.deferred().count() } else { 0 };
+        if self.config.max_deliver != 1 {
+            info.num_redelivered = count(state.redelivered.len() - deferred);
+        }
+        let Some(live) = &self.live else { return };
         // No step moves the ack floor without a delivery, so the state lags behind a purge.
-        let first_pending = state.pending.keys().next();
+        let first_pending = state
+            .pending
+            .keys()
+            .copied()
+            .take(1)
+            .chain(state.deferred().take(deferred.min(1)))
+            .min();
         let removed =
             first_pending.map_or(live.removed, |first| live.removed.min(first.previous()));
         // As in nats-server, a replicated consumer that starts after a purge has no floor yet.
@@ -48,11 +59,8 @@ impl Consumer {
         info.delivered = at(state.delivered, live.last_delivery);
         info.ack_floor = at(state.ack_floor, live.last_ack);
         info.num_ack_pending = count(state.pending.len());
-        if self.config.max_deliver != 1 {
-            info.num_redelivered = count(state.redelivered.len());
-        }
         info.num_waiting = count(live.waiting);
-        (info.num_pending, info.push_bound) = (live.undelivered, live.bound);
+        (info.num_pending, info.push_bound) = (live.undelivered + deferred as u64, live.bound);
         let pin = live.pin.as_ref();
         let group = self.config.priority_groups.first().map(|group| PriorityGroupState {
             group: group.clone(),

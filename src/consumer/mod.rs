@@ -11,6 +11,7 @@
 //! `consumerMemStore` in `server/memstore.go`, `applyConsumerEntries` in
 //! `server/jetstream_cluster.go`, and the proposing code in `server/consumer.go`.
 
+mod extensions;
 mod leadership;
 mod live;
 mod released;
@@ -25,11 +26,13 @@ use crate::ids::Index;
 use crate::time::Time;
 use crate::wire::{ConsumerConfig, ConsumerOp, ConsumerState, WireError};
 
+use extensions::Extensions;
 use leadership::Leadership;
 use released::Released;
 
 #[doc(hidden)]
 pub use crate::event::ConsumerAction as Wish;
+pub(crate) use extensions::Letter;
 pub use leadership::Decided;
 pub(crate) use live::LiveInfo;
 pub use released::split_snapshot;
@@ -57,6 +60,7 @@ pub struct Consumer {
     /// Set while this replica delivers to clients.
     pub(crate) live: Option<LiveInfo>,
     pub(crate) released: Released,
+    pub(crate) extensions: Extensions,
 }
 
 /// A committed step or snapshot that cannot be applied. The member must halt.
@@ -98,6 +102,7 @@ impl Consumer {
             inboxes: BTreeSet::new(),
             live: None,
             released: Released::default(),
+            extensions: Extensions::default(),
         }
     }
 
@@ -124,6 +129,12 @@ impl Consumer {
     /// The inboxes on which clients may be waiting for the leader.
     pub(crate) const fn inboxes(&self) -> &BTreeSet<Bytes> {
         &self.inboxes
+    }
+
+    /// The committed dead letters that follow a number, each with its own.
+    pub(crate) fn next_letters(&self, after: u64) -> impl Iterator<Item = (u64, &Letter)> {
+        let letters = self.extensions.letters.range(after.saturating_add(1)..);
+        letters.map(|(number, letter)| (*number, letter))
     }
 
     /// The last record that was applied.
@@ -156,7 +167,9 @@ impl Consumer {
             return Err(ConsumerError::Unknown(op.as_u8()));
         }
         self.note_released(&step);
-        steps::apply(&mut self.state, &self.rules, &step, self.released.keeps_exhausted())?;
+        self.extensions.note(&self.state, &step);
+        let state = (&mut self.state, &mut self.extensions.reordered);
+        extensions::apply(state, &self.rules, &step, self.released.keeps_exhausted())?;
         match step {
             ConsumerOp::AddPendingRequest { reply } => {
                 if self.inboxes.len() < MAX_INBOXES {
@@ -188,10 +201,13 @@ impl Consumer {
     /// The snapshot cannot be decoded (see [`ConsumerState::decode`]) or holds an impossible state.
     /// The state is unchanged on error.
     pub fn install(&mut self, index: Index, data: &Bytes) -> Result<(), ConsumerError> {
-        let (acked, data) = split_snapshot(data)?;
+        let (mut extensions, data) = Extensions::split(data)?;
+        let (acked, data) = split_snapshot(&data)?;
         let (state, _) = ConsumerState::decode(&data)?;
         steps::check(&state)?;
         self.released.installed(acked, state.delivered.stream);
+        extensions.installed(&state);
+        self.extensions = extensions;
         (self.state, self.applied, self.started) = (state, index, true);
         Ok(())
     }
@@ -200,6 +216,7 @@ impl Consumer {
     pub fn snapshot(&self) -> Bytes {
         // Times are encoded as offsets; the earliest delivery as base keeps them short.
         let first = self.state.pending.values().map(|pending| pending.timestamp).min();
-        self.released.prepend_to(self.state.to_bytes(first.unwrap_or(0) / 1_000_000_000))
+        let state = self.state.to_bytes(first.unwrap_or(0) / 1_000_000_000);
+        self.extensions.prepend_to(self.released.prepend_to(state))
     }
 }

@@ -71,6 +71,7 @@ impl Released {
 /// # Errors
 /// The list of messages is malformed.
 pub fn split_snapshot(data: &Bytes) -> Result<(Vec<Sequence>, Bytes), WireError> {
+    let data = &super::Extensions::split(data)?.1;
     let Some(list) = data.strip_prefix(&[WITH_ACKED]) else {
         return Ok((Vec::new(), data.clone()));
     };
@@ -119,6 +120,11 @@ impl Consumer {
             ConsumerOp::Delivered { stream, .. }
                 if acks == AckPolicy::None
                     || self.config.deliver_policy == DeliverPolicy::LastPerSubject =>
+            {
+                released.pass(next, stream);
+            }
+            ConsumerOp::Defer { stream }
+                if self.config.deliver_policy == DeliverPolicy::LastPerSubject =>
             {
                 released.pass(next, stream);
             }

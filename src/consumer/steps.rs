@@ -91,6 +91,8 @@ pub(super) fn apply(
         }
         // Inboxes are not part of the state.
         ConsumerOp::AddPendingRequest { .. } | ConsumerOp::RemovePendingRequest { .. } => {}
+        // `extensions::apply` has handled these.
+        ConsumerOp::Defer { .. } | ConsumerOp::DeadLetter { .. } => {}
         // Already rejected after decoding.
         ConsumerOp::Unknown { .. } => {}
     }

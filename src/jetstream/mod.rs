@@ -212,6 +212,12 @@ impl JetStream {
                     send_notice(groups, Notice::Credit(subject));
                 }
             }
+            Notice::Letters(names, letters) => {
+                _ = delivery.store_letters(groups, link, &names, &letters)
+            }
+            Notice::LettersStored(names, number) => {
+                delivery.letters_stored(groups, link, &names, number)
+            }
             Notice::Credit(subject) => delivery.grant_credit(groups, &subject),
             Notice::Loop(message) => self.route_looped(groups, message),
         }

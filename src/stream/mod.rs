@@ -35,6 +35,7 @@ pub(crate) mod duration;
 mod fetch;
 mod from_backup;
 mod invariants;
+mod letters;
 mod origins;
 mod peer_completeness;
 mod publish;

@@ -112,7 +112,17 @@ impl Origins {
         };
         let (key, sequence) =
             ([origin, filters, destinations].join(&b' '), header::number(sequence));
-        let has_room = self.positions.len() < config.sources.len() + 2 * MAX_UNCONFIGURED;
+        let is_letter = |key: &[u8]| key.starts_with(super::letters::ORIGIN.as_bytes());
+        if is_letter(&key) && !self.positions.contains_key(&key) {
+            // The number of a dead letter is a time, so this forgets the longest idle consumer.
+            let senders = || self.positions.iter().filter(|(key, _)| is_letter(key));
+            let idle = senders().min_by_key(|(_, (last, _))| *last).map(|(key, _)| key.clone());
+            if let Some(idle) = idle.filter(|_| senders().count() >= MAX_UNCONFIGURED) {
+                self.positions.remove(&idle);
+            }
+        }
+        let has_room =
+            is_letter(&key) || self.positions.len() < config.sources.len() + 2 * MAX_UNCONFIGURED;
         if sequence != u64::MAX && (has_room || self.positions.contains_key(&key)) {
             let position = self.positions.entry(key).or_default();
             position.0 = Sequence::new(sequence);
@@ -127,7 +137,8 @@ impl Origins {
         } else if self.positions.len() > MAX_UNCONFIGURED {
             let keys: BTreeSet<Vec<u8>> =
                 config.sources.iter().map(|it| source_key(it).into()).collect();
-            self.positions.retain(|key, _| keys.contains(key));
+            let letters = super::letters::ORIGIN.as_bytes();
+            self.positions.retain(|key, _| keys.contains(key) || key.starts_with(letters));
         }
     }
 

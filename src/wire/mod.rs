@@ -104,6 +104,7 @@ pub use codec::newer_fields::NewerFields;
 pub(crate) use codec::{go_json, peer_text};
 pub use codec::{s2, s2_stream};
 pub use consumer::ack::{Ack, AckSubject};
+pub(crate) use consumer::extensions::{KeyOrder, LEVEL as EXTENSIONS_LEVEL};
 pub use consumer::initial_state::InitialState;
 pub use consumer::ops::ConsumerOp;
 pub use consumer::pull::PullRequest;

@@ -197,3 +197,28 @@ fn a_get_shares_a_recent_message_with_the_cache_and_keeps_no_block_of_the_store(
         assert_eq!(get(&mut servers, "", r#"{"seq":1}"#), "404 Message Not Found");
     }
 }
+
+#[test]
+fn a_replica_that_is_cut_off_answers_no_linearizable_get() {
+    let mut servers = Servers::serving(3);
+    create(&mut servers, r#","num_replicas":3,"metadata":{"jetwake.linearizable":"true"}"#);
+    let mirror = r#"{"name":"M","mirror":{"name":"S"},"mirror_direct":true}"#;
+    ok(servers.js("STREAM.CREATE.M", mirror));
+    servers.js_publish("s.a", "old");
+    servers.wait(Duration::from_secs(5));
+    for _ in 0..12 {
+        assert_eq!(get(&mut servers, ".s.a", ""), "1");
+    }
+    let leader = servers.await_stream_leader("S").0;
+    (0..3).for_each(|at| servers.cut_off(at, true));
+    for _ in 0..12 {
+        assert_eq!(get(&mut servers, ".s.a", ""), "");
+    }
+    servers.listen("_LEADER", "");
+    servers.client_send("$JS.API.STREAM.MSG.GET.S", "_LEADER", "", r#"{"seq":1}"#);
+    assert!(servers.received("_LEADER").is_empty(), "server {leader} has no quorum");
+    servers.wait(Duration::from_secs(30));
+    assert_eq!(responses(&mut servers), ["503 Stream Replica Not Available"; 12].join(", "));
+    let refusal = crate::rig::nats::json(&servers.received("_LEADER")[0]);
+    assert_eq!(refusal["error"]["code"], 503);
+}

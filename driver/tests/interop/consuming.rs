@@ -1,5 +1,6 @@
 //! Consumers, key-value buckets and object stores, as async-nats uses them.
 
+mod extensions;
 mod promises;
 mod volume;
 

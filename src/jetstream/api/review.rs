@@ -142,6 +142,7 @@ fn review_stream(groups: &mut Groups, link: &mut Link, id: GroupId, last: &mut R
     let direct_gets = offered && config.allow_direct && (group.leading.is_some() || current());
     let serves_origin = offered && config.mirror_direct && stream.origins.caught_up;
     let origin = config.mirror.as_ref().filter(|_| serves_origin).map(|origin| &origin.name);
+    let origin = origin.filter(|name| !crate::jetstream::get::is_linearizable(groups, link, name));
     let mirror_gets = origin.is_some();
     let names = direct_gets.then_some(&config.name).into_iter().chain(origin);
     let direct = ((direct_gets, mirror_gets) != (last.direct_gets, last.mirror_gets))

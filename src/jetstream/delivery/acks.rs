@@ -13,6 +13,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
 
+use super::keys::Keys;
 use super::turn::{Advisory, Turn, positive};
 use crate::consumer::Consumer;
 use crate::ids::Sequence;
@@ -29,6 +30,8 @@ const MAX_WAIT: i64 = 50 * 365 * 86_400 * 1_000_000_000;
 const REMOVAL_CHECK: Duration = Duration::from_millis(500);
 /// Maximum bytes of a client's reason that an advisory repeats.
 const MAX_REASON: usize = 4096;
+/// The same for a dead letter.
+const MAX_LETTER_REASON: usize = 256;
 
 /// The messages to deliver again, in the order in which they became due.
 #[derive(Debug, Default)]
@@ -52,7 +55,7 @@ impl Redeliveries {
         self.tickets.get(&sequence).copied()
     }
 
-    fn push(&mut self, sequence: Sequence) {
+    pub(super) fn push(&mut self, sequence: Sequence) {
         self.tickets.entry(sequence).or_insert_with(|| {
             self.last_ticket += 1;
             self.queue.insert(self.last_ticket, sequence);
@@ -77,6 +80,12 @@ impl Redeliveries {
 #[derive(Debug, Default)]
 pub(super) struct Acks {
     pub(super) due: Redeliveries,
+    /// The state of order by key; `None` without that, and until it is built.
+    pub(super) keys: Option<Keys>,
+    /// Whether `keys` follows the current configuration.
+    has_checked_keys: bool,
+    /// Whether every exhausted message is known to be a dead letter, if the consumer has those.
+    has_checked_letters: bool,
     /// No pending message times out before this time.
     timeout_at: Option<Time>,
     /// The stream's count of removals at the last comparison with it.
@@ -115,6 +124,43 @@ impl Acks {
     /// Makes the next run examine all pending messages.
     pub(super) fn review(&mut self, now: Time) {
         (self.timeout_at, self.compare_at, self.removals) = (Some(now), Some(now), None);
+        (self.has_checked_keys, self.has_checked_letters) = (false, false);
+    }
+
+    /// Brings the order by key up to date. Returns false if the replica must catch up first.
+    pub(super) fn follow_keys(&mut self, turn: &mut Turn<'_>) -> bool {
+        if !self.has_checked_keys {
+            let source = turn.source.filter(|_| turn.consumer.has_keys());
+            self.keys = source.and_then(|source| Keys::new(turn, source.index, &mut self.due));
+            self.has_checked_keys = self.keys.is_some() || !turn.consumer.has_keys();
+            if self.keys.is_none() {
+                turn.consumer.ignore_settled();
+            }
+        }
+        if let Some(keys) = &mut self.keys {
+            keys.follow(turn, &mut self.due);
+        }
+        self.has_checked_keys
+    }
+
+    /// Makes dead letters of the messages that were exhausted before the consumer had those.
+    fn check_letters(&mut self, turn: &mut Turn<'_>) {
+        if core::mem::replace(&mut self.has_checked_letters, true)
+            || turn.consumer.config().dead_letter_subject().is_none()
+        {
+            return;
+        }
+        let (state, letters) = (turn.consumer.projected(), &turn.consumer.extensions);
+        let exhausted = state.redelivered.iter().filter(|(at, count)| {
+            **count > 0 && !state.pending.contains_key(at) && !letters.has_letter(**at)
+        });
+        for sequence in exhausted.map(|(sequence, _)| *sequence).collect::<Vec<_>>() {
+            if !turn.has_room() {
+                self.has_checked_letters = false;
+                return;
+            }
+            propose_letter(turn, sequence, None);
+        }
     }
 
     fn time_out_after(&mut self, now: Time, nanos: i64) {
@@ -132,6 +178,13 @@ impl Acks {
     /// Acknowledges a message and, with the policy `all`, every earlier one.
     pub(super) fn acknowledge(&mut self, turn: &mut Turn<'_>, sequence: Sequence) {
         if turn.consumer.config().ack_policy == AckPolicy::Explicit {
+            // A client has not seen a deferred message, and is too late for a dead letter.
+            if pending(turn, sequence).is_none()
+                && (turn.consumer.projected().is_deferred(sequence)
+                    || turn.consumer.config().dead_letter_subject().is_some())
+            {
+                return;
+            }
             self.due.remove(sequence);
             return propose_ack(turn, sequence);
         }
@@ -160,7 +213,11 @@ impl Acks {
     }
 
     pub(super) fn terminate(&mut self, turn: &mut Turn<'_>, ack: &AckSubject, reason: &[u8]) {
-        self.acknowledge(turn, ack.stream);
+        if pending(turn, ack.stream).is_some() && propose_letter(turn, ack.stream, Some(reason)) {
+            self.due.remove(ack.stream);
+        } else {
+            self.acknowledge(turn, ack.stream);
+        }
         let mut fields = describe(ack.consumer, ack.stream, ack.deliveries);
         if !reason.is_empty() {
             let reason = reason.get(..MAX_REASON).unwrap_or(reason);
@@ -201,7 +258,9 @@ impl Acks {
             return self.due.push(sequence);
         }
         self.due.remove(sequence);
-        propose_exhausted(turn, sequence);
+        if !propose_letter(turn, sequence, None) {
+            propose_exhausted(turn, sequence);
+        }
         // Not held back for the commit: after a crash, a repeated advisory is better than none.
         turn.advise(
             Advisory::MaxDeliveries,
@@ -211,6 +270,7 @@ impl Acks {
 
     pub(super) fn run_timers(&mut self, turn: &mut Turn<'_>) {
         let now = turn.context.now;
+        self.check_letters(turn);
         if self.compare_at.is_some_and(|at| at <= now) {
             self.drop_removed(turn);
         }
@@ -283,7 +343,7 @@ impl Acks {
 }
 
 /// Proposes the acknowledgement of a message, if it is pending or exhausted.
-fn propose_ack(turn: &mut Turn<'_>, stream: Sequence) {
+pub(super) fn propose_ack(turn: &mut Turn<'_>, stream: Sequence) {
     let state = turn.consumer.projected();
     let first = match state.pending.get(&stream) {
         Some(pending) => pending.sequence,
@@ -293,6 +353,18 @@ fn propose_ack(turn: &mut Turn<'_>, stream: Sequence) {
     // A step at or below the floor would count as a replay, and change nothing.
     let consumer = first.max(state.ack_floor.consumer.next());
     turn.propose(&ConsumerOp::Acks { consumer, stream });
+}
+
+/// Proposes to make a message a dead letter. Returns false if the consumer has none.
+fn propose_letter(turn: &mut Turn<'_>, stream: Sequence, terminated: Option<&[u8]>) -> bool {
+    if turn.consumer.config().dead_letter_subject().is_none() {
+        return false;
+    }
+    let keep =
+        |reason: &[u8]| Bytes::copy_from_slice(&reason[..reason.len().min(MAX_LETTER_REASON)]);
+    let timestamp = turn.context.wall_time().as_nanos();
+    turn.propose(&ConsumerOp::DeadLetter { stream, timestamp, terminated: terminated.map(keep) });
+    true
 }
 
 /// Proposes to end the deliveries of a pending message.

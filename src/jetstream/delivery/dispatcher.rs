@@ -16,6 +16,8 @@ use bytes::Bytes;
 use super::acks::{Acks, deliveries};
 use super::held::Held;
 use super::inboxes::Inboxes;
+use super::keys::{Admission, Keys};
+use super::letters::Letters;
 use super::outgoing::{Outgoing, with_field};
 use super::pacing::Pacing;
 use super::pulls::{Backlog, Pulls, REPLICA_WAIT};
@@ -52,7 +54,7 @@ enum Stop {
     Ineligible,
     Paused(Time),
     Paced(Time),
-    /// `max_ack_pending` is reached.
+    /// `max_ack_pending` is reached, or the limit of deferred messages.
     Unacknowledged,
     /// The next message must be read first.
     Reading,
@@ -83,6 +85,7 @@ pub(super) struct Dispatcher {
     pub(super) push: Option<Push>,
     pub(super) acks: Acks,
     pub(super) held: Held,
+    pub(super) letters: Letters,
     pub(super) outgoing: Outgoing,
     pub(super) inboxes: Option<Inboxes>,
     /// Responses that precede any further delivery, each with the step that it waits for.
@@ -127,6 +130,7 @@ impl Dispatcher {
             push: None,
             acks: Acks::default(),
             held: Held::default(),
+            letters: Letters::default(),
             outgoing: Outgoing::default(),
             inboxes: None,
             responses: VecDeque::new(),
@@ -160,6 +164,8 @@ impl Dispatcher {
         self.outgoing.release(turn);
         let responded = self.respond(turn);
         self.run_timers(turn);
+        let next_letters = self.send_letters(turn);
+        self.acks.follow_keys(turn);
         let stop = match turn.source {
             _ if self.has_new_link || responded || !self.responses.is_empty() => Stop::Busy,
             Some(source) if self.reader.is_some() => self.deliver(turn, source.index),
@@ -187,6 +193,7 @@ impl Dispatcher {
         self.limit_held(turn);
         let deadlines = [
             resume,
+            next_letters,
             self.held.until,
             self.pulls.deadline().filter(|_| turn.is_connected()),
             self.acks.deadline(),
@@ -271,7 +278,8 @@ impl Dispatcher {
 
     /// Whether a client may still be working on a message.
     fn is_awaiting_acks(&self, turn: &Turn<'_>) -> bool {
-        turn.consumer.projected().pending.len() > self.acks.due.len()
+        turn.consumer.projected().pending.len() + self.acks.keys.as_ref().map_or(0, Keys::offered)
+            > self.acks.due.len()
     }
 
     /// The number of messages that clients can take, counted no further than one read.
@@ -297,7 +305,7 @@ impl Dispatcher {
                 break stop;
             }
         };
-        if self.delivered != before {
+        if self.delivered.consumer != before.consumer {
             (self.last_delivery, self.may_skip) = (Some(turn.context.wall_time()), true);
             if turn.consumer.config().ack_policy == AckPolicy::None {
                 // Without acknowledgements, the last delivery implies all earlier ones.
@@ -339,6 +347,9 @@ impl Dispatcher {
         {
             return Err(Stop::Busy);
         }
+        if !self.acks.follow_keys(turn) {
+            return Err(Stop::Behind);
+        }
         let reader = self.reader.as_mut().ok_or(Stop::Behind)?;
         let unacknowledged = turn.consumer.projected().pending.len();
         inject_bug!(
@@ -363,12 +374,29 @@ impl Dispatcher {
         let undelivered = reader.undelivered(index);
         let (message, again) = reader.peek(index, &self.acks.due).ok_or(Stop::Reading)?;
         let sequence = message.sequence;
-        if again && !turn.consumer.projected().pending.contains_key(&sequence) {
+        let deferred = again && turn.consumer.projected().is_deferred(sequence);
+        let is_first = deferred || !again;
+        if !is_first && !turn.consumer.projected().pending.contains_key(&sequence) {
             // An application's action has acknowledged it.
             self.acks.due.remove(sequence);
             return Ok(());
         }
-        let count = if again { deliveries(turn.consumer, sequence).saturating_add(1) } else { 1 };
+        if !again && let Some(keys) = &mut self.acks.keys {
+            match keys.admit(&message.subject) {
+                Admission::Deliver => {}
+                Admission::Wait => return Err(Stop::Unacknowledged),
+                Admission::Defer => {
+                    keys.deferred(sequence, &message.subject);
+                    reader.take(now, index, false);
+                    turn.propose(&ConsumerOp::Defer { stream: sequence });
+                    self.delivered.stream = sequence;
+                    return Ok(());
+                }
+            }
+        }
+        let undelivered = undelivered + self.acks.keys.as_ref().map_or(0, Keys::len) as u64;
+        let count =
+            if is_first { 1 } else { deliveries(turn.consumer, sequence).saturating_add(1) };
         if turn.consumer.exceeds(count) {
             // An update has lowered `max_deliver` since the message became due.
             self.acks.time_out(turn, sequence);
@@ -387,7 +415,7 @@ impl Dispatcher {
             stream: sequence,
             consumer: at.consumer,
             timestamp: message.time.as_nanos(),
-            pending: undelivered.saturating_sub(u64::from(!again)),
+            pending: undelivered.saturating_sub(u64::from(is_first)),
         };
         let reply = ack_subject(turn, &self.ack_prefix, &ack);
         let bare = turn.consumer.config().headers_only.then(|| {
@@ -405,6 +433,9 @@ impl Dispatcher {
         }
 
         let message = reader.take(now, index, again).ok_or(Stop::Reading)?;
+        if is_first && let Some(keys) = &mut self.acks.keys {
+            keys.delivered(sequence, &message.subject);
+        }
         let config = turn.consumer.config();
         self.pacing.sent(now, &message, size, config.rate_limit_bps);
         self.delivered = SequencePair { stream: self.delivered.stream.max(sequence), ..at };

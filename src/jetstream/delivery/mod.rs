@@ -6,12 +6,15 @@
 
 // `dispatcher` decides what to send next. `requests` takes the messages of clients, `pulls` and
 // `push` hold the recipients, `reader` the messages, `acks` the unacknowledged ones, and `outgoing`
-// those that wait for a commit. `capture` paces deliveries into another stream.
+// those that wait for a commit. `capture` paces deliveries into another stream. `keys` orders
+// messages by key, and `letters` sends dead letters.
 mod acks;
 mod capture;
 mod dispatcher;
 mod held;
 mod inboxes;
+mod keys;
+mod letters;
 mod outgoing;
 mod pacing;
 mod pulls;
@@ -73,6 +76,8 @@ pub(super) struct Delivery {
     subjects_digest: u64,
     /// The consumers that ran while the connection was congested.
     stalled: BTreeSet<GroupId>,
+    /// For each stream that this node leads, the consumers that wait for the commit of a dead letter.
+    letters: BTreeMap<GroupId, BTreeMap<String, u64>>,
 }
 
 impl Delivery {
@@ -238,6 +243,7 @@ impl Delivery {
                 watch.wake(index, &mut self.due);
             }
             self.collect_reads(groups, link, id);
+            self.confirm_letters(groups, link, id);
             self.follow(groups);
             let leads = |group: &Group| {
                 group.leading.is_some() && matches!(group.machine, StateMachine::Consumer(_))
@@ -282,7 +288,10 @@ impl Delivery {
         {
             let mut result = Some((fetched.id, fetched.messages));
             self.dispatch(groups, link, consumer, &mut |dispatcher, turn| {
-                if let (Some(reader), Some(result)) = (&mut dispatcher.reader, result.take()) {
+                let Some(result) = result.take() else { return };
+                if dispatcher.letters.load == Some(result.0) {
+                    dispatcher.letters_fetched(turn, result.1);
+                } else if let Some(reader) = &mut dispatcher.reader {
                     reader.fetched(turn.context.now, &dispatcher.acks.due, result);
                 }
             });

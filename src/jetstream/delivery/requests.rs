@@ -166,6 +166,7 @@ impl Dispatcher {
         })?;
         self.pulls.check(turn, &request)?;
         (self.active, self.may_skip) = (turn.context.now, true);
+        self.acks.follow_keys(turn);
         if request.no_wait
             && let (Some(reader), Some(source)) = (&mut self.reader, turn.source)
         {

@@ -2,17 +2,21 @@
 
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 use serde_json::Value;
 
 use super::Delivery;
 use super::dispatcher::Dispatcher;
+use super::letters::MAX_BYTES;
 use super::requests::with_reset_seq;
 use super::turn::{Advisory, Task};
 use crate::event::ClientMessage;
 use crate::groups::Groups;
+use crate::groups::group::StateMachine;
 use crate::ids::{GroupId, Sequence};
+use crate::internal::client_link::Route;
 use crate::jetstream::link::{Link, identity_header, send_notice};
 use crate::stream::Reader;
 use crate::wire::control::Notice;
@@ -31,6 +35,18 @@ impl Delivery {
         let Some(dispatcher) = self.dispatchers.get(&id) else { return false };
         match task {
             Task::Read(sequences, bytes) => self.read_for(groups, id, &sequences, bytes),
+            Task::ReadLetters(sequences) => {
+                let read = |it| groups.fetch(it, Reader::Consumer(id), &sequences, MAX_BYTES);
+                let load = dispatcher.stream.and_then(read);
+                self.dispatchers.get_mut(&id).into_iter().for_each(|it| it.letters.load = load);
+            }
+            Task::SendLetters(letters) => {
+                if let Some(names) = sender_of_letters(groups, dispatcher)
+                    && !self.store_letters(groups, link, &names, &letters)
+                {
+                    send_notice(groups, Notice::Letters(names, letters));
+                }
+            }
             Task::Serving => {
                 self.refresh_consumer(groups, link, id);
                 return true;
@@ -77,6 +93,62 @@ impl Delivery {
         }
     }
 
+    /// Passes dead letters to the stream that captures their subject. Returns false unless this node
+    /// leads it.
+    pub(crate) fn store_letters(
+        &mut self,
+        groups: &mut Groups,
+        link: &Link,
+        names: &str,
+        letters: &[(u64, ClientMessage)],
+    ) -> bool {
+        let mut routes = Vec::new();
+        if let Some((_, first)) = letters.first() {
+            groups.out.clients.routes(&first.subject, &mut routes);
+        }
+        let Some(&Route::Publish(id)) = routes.iter().find(|it| matches!(it, Route::Publish(_)))
+        else {
+            return false;
+        };
+        let mut last = None;
+        groups.with(id, |group, cx| {
+            if let (StateMachine::Stream(stream), Some(_)) = (&mut group.machine, group.leading) {
+                last = Some(stream.store_letters((cx, &mut group.raft), names, letters));
+            }
+        });
+        let Some(last) = last else { return false };
+        self.letters.entry(id).or_default().insert(names.into(), last);
+        self.confirm_letters(groups, link, id);
+        true
+    }
+
+    /// Notifies the consumers whose dead letters a stream has committed.
+    pub(super) fn confirm_letters(&mut self, groups: &mut Groups, link: &Link, id: GroupId) {
+        for (names, last) in self.letters.remove(&id).unwrap_or_default() {
+            let leads = groups.group_at(id).is_some_and(|group| group.leading.is_some());
+            let Some(stream) = groups.stream_mut(id).filter(|_| leads) else { return };
+            if stream.last_letter(&names) < last {
+                self.letters.entry(id).or_default().insert(names, last);
+            } else {
+                self.letters_stored(groups, link, &names, last);
+                send_notice(groups, Notice::LettersStored(names, last));
+            }
+        }
+    }
+
+    /// Records that a consumer's dead letters are committed up to a number, if this node leads it.
+    pub(crate) fn letters_stored(&mut self, groups: &Groups, link: &Link, names: &str, last: u64) {
+        let mut tokens = names.split('.');
+        if let (Some(stream), Some(name)) = (tokens.next(), tokens.next())
+            && let Some(id) = groups.assigned_consumer(&link.stream_key(stream), name)
+            && let Some(dispatcher) = self.dispatchers.get_mut(&id)
+            && sender_of_letters(groups, dispatcher).is_some_and(|own| own == names)
+        {
+            dispatcher.letters.confirm(last);
+            self.due.insert(id);
+        }
+    }
+
     fn read_for(&mut self, groups: &mut Groups, id: GroupId, sequences: &[Sequence], bytes: u64) {
         let stream = self.dispatchers.get(&id).and_then(|dispatcher| dispatcher.stream);
         let load = stream.and_then(|it| groups.fetch(it, Reader::Consumer(id), sequences, bytes));
@@ -94,6 +166,13 @@ pub(super) fn assignment_of<'a>(
 ) -> Option<&'a ConsumerAssignment> {
     let stream = groups.assignment(&dispatcher.key)?;
     Some(&stream.consumer(&dispatcher.name)?.assignment)
+}
+
+/// The name under which a stream records a consumer's last dead letter. It differs from that of an
+/// earlier consumer with the same name.
+fn sender_of_letters(groups: &Groups, dispatcher: &Dispatcher) -> Option<String> {
+    let created = assignment_of(groups, dispatcher)?.created.unix_nanos().unwrap_or(0);
+    Some(format!("{}.{created}", dispatcher.names))
 }
 
 fn confirm_reset(groups: &mut Groups, id: GroupId, reply: Bytes, sequence: Sequence) {

@@ -30,6 +30,10 @@ pub(super) struct Shared {
 pub(crate) enum Task {
     /// Read these messages, up to this many bytes.
     Read(Vec<Sequence>, u64),
+    /// Read the messages of these dead letters.
+    ReadLetters(Vec<Sequence>),
+    /// Pass these dead letters, each with its number, to the stream that captures them.
+    SendLetters(Vec<(u64, ClientMessage)>),
     /// The consumer is ready to deliver, and has not done so in this leadership.
     Serving,
     /// Publish an advisory.

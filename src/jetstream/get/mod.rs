@@ -3,6 +3,9 @@
 //! A request selects its messages only when it may read them: while the connection is not
 //! congested, and the node's reads are within their budget. A batch reads in parts, and queues
 //! again after each. So a waiting request holds no messages.
+//!
+//! A linearizable get first waits for a read index: `STREAM.MSG.GET` always, and a direct get if the
+//! stream asks for it.
 
 mod batch;
 mod request;
@@ -18,6 +21,7 @@ use bytes::Bytes;
 use self::batch::{Batch, NOT_FOUND};
 use self::request::GetRequest;
 use super::link::{Link, check_api_level, weight};
+use crate::canary::inject_bug;
 use crate::command::Message;
 use crate::event::ClientMessage;
 use crate::groups::Groups;
@@ -26,9 +30,10 @@ use crate::groups::invariants::check_sum;
 use crate::ids::{GroupId, Index, LoadId, Sequence};
 use crate::internal::client_link::NotSent;
 use crate::internal::outbox::Outbox;
+use crate::raft::ReadIndex;
 use crate::stream::index::{Filters, StreamIndex};
 use crate::stream::{Fetched, Reader, Stream};
-use crate::wire::{ApiError, ResponseType};
+use crate::wire::{ApiError, ResponseType, StreamConfig};
 
 /// No further read starts while the node's gets are reading this many bytes.
 const MAX_READING: u64 = 8 << 20;
@@ -42,6 +47,8 @@ const BATCH_OVERHEAD: u64 = 8192;
 /// The gets of a node that are not answered yet.
 #[derive(Debug, Default)]
 pub(super) struct Gets {
+    /// Linearizable requests that wait for their read index, in the order in which it will come.
+    unconfirmed: BTreeMap<GroupId, VecDeque<(ReadIndex, Get)>>,
     /// Requests that wait until their follower has applied a record.
     behind: BTreeMap<GroupId, VecDeque<(Index, Get)>>,
     /// Requests that wait for their turn to read.
@@ -155,6 +162,20 @@ impl Get {
     }
 }
 
+impl StreamConfig {
+    /// Whether the stream's direct gets are linearizable.
+    pub(crate) fn is_linearizable(&self) -> bool {
+        self.metadata.get("jetwake.linearizable").is_some_and(|value| value != "false")
+    }
+}
+
+/// Whether a stream's direct gets are linearizable, so that its mirrors must not serve them.
+pub(super) fn is_linearizable(groups: &Groups, link: &Link, stream: &str) -> bool {
+    groups
+        .assignment(&link.stream_key(stream))
+        .is_some_and(|it| it.assignment.config.is_linearizable())
+}
+
 impl Group {
     /// The record that a follower applies before it serves a get that arrives now: the last in its
     /// log, whose publisher the leader may already have acknowledged.
@@ -223,12 +244,54 @@ impl Gets {
             return end_get(groups, link, get.reply, end);
         }
         link.get_bytes += weight;
+        let config = groups.stream(id).map(Stream::config);
+        // A mirror serves its origin's gets until it notices that these have become linearizable.
+        let origin = config.and_then(|it| it.mirror.as_ref()).map(|origin| &origin.name);
+        let named = message.subject.split(|byte| *byte == b'.').nth(4);
+        let origin = origin.filter(|origin| direct && named == Some(origin.as_bytes()));
+        if origin.is_some_and(|origin| is_linearizable(groups, link, origin)) {
+            let end = get.unavailable();
+            return finish(groups, link, get, end);
+        }
+        let linearizable = !direct || config.is_some_and(StreamConfig::is_linearizable);
+        inject_bug!(groups.config.limits, GetWithoutReadIndex, linearizable = false);
         let required = groups.group_at(id).map(|group| (group.readable_after(), group.applied()));
         match required.filter(|(required, applied)| required > applied) {
+            _ if linearizable => self.begin_read(groups, link, get),
             Some((required, _)) => self.behind.entry(id).or_default().push_back((required, get)),
             None => self.ready.push_back(get),
         }
         self.start_reads(groups, link);
+    }
+
+    fn begin_read(&mut self, groups: &mut Groups, link: &mut Link, get: Get) {
+        let (id, mut read) = (get.group, None);
+        groups.with(id, |group, context| read = group.raft.begin_replica_read(context).ok());
+        let Some(read) = read else {
+            let end = get.unavailable();
+            return finish(groups, link, get, end);
+        };
+        self.unconfirmed.entry(id).or_default().push_back((read, get));
+        self.follow_reads(groups, link, id);
+    }
+
+    /// Releases the gets whose read index has come, and fails those whose leader has changed.
+    fn follow_reads(&mut self, groups: &mut Groups, link: &mut Link, id: GroupId) {
+        let Some(waiting) = self.unconfirmed.get_mut(&id) else { return };
+        while let Some((read, _)) = waiting.front()
+            && let readable = groups.group_at(id).and_then(|it| it.raft.is_readable(*read).ok())
+            && let Some((_, get)) = waiting.pop_front_if(|_| readable != Some(false))
+        {
+            if readable.is_some() {
+                self.ready.push_back(get);
+            } else {
+                let end = get.unavailable();
+                finish(groups, link, get, end);
+            }
+        }
+        if waiting.is_empty() {
+            self.unconfirmed.remove(&id);
+        }
     }
 
     /// Continues the gets of a group that had an event, or was closed.
@@ -236,6 +299,7 @@ impl Gets {
         if link.get_bytes == 0 {
             return;
         }
+        self.follow_reads(groups, link, id);
         if let Some(mut behind) = self.behind.remove(&id) {
             // The log may have been truncated, or the leader lost.
             let waits = |group: &&Group| group.readable_after() > group.applied();
@@ -306,6 +370,7 @@ impl Gets {
             self.reading.values().map(|(bytes, _)| *bytes),
         )?;
         let behind = self.behind.values().flatten().map(|(_, get)| get);
+        let behind = behind.chain(self.unconfirmed.values().flatten().map(|(_, get)| get));
         let all = behind.chain(&self.ready).chain(self.reading.values().map(|(_, get)| get));
         check_sum("bytes of gets", link.get_bytes, all.map(|get| get.weight))
     }

@@ -191,7 +191,9 @@ impl Stream {
             return Err(NotCopied::Busy);
         }
         let sequence = self.copied_through().next();
-        let skips = self.skips_copy(&message, sequence, barrier)?;
+        // A dead letter is stored even without interest, because its consumer waits for that.
+        let is_letter = source.starts_with(crate::stream::letters::ORIGIN.as_bytes());
+        let skips = !is_letter && self.skips_copy(&message, sequence, barrier)?;
         let checked = self.check_header(context, &Staged::default(), &message);
         if self.config.allow_msg_counter {
             let stored = self.stored_subject(&Staged::default(), &message.subject)?;

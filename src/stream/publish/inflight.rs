@@ -92,6 +92,8 @@ pub(in crate::stream) struct Leadership {
     pub(in crate::stream) counters: Counters,
     /// Publishes that wait for retention to make room.
     pub(in crate::stream) deferred: Deferred,
+    /// Dead letters in flight.
+    pub(in crate::stream) letters: crate::stream::letters::Proposed,
     /// Schedules that are firing.
     pub(in crate::stream) firings: Firings,
     /// Traced messages in flight, by proposed sequence.
@@ -128,6 +130,7 @@ impl Leadership {
             batches: Batches::default(),
             counters: Counters::default(),
             deferred: Deferred::default(),
+            letters: BTreeMap::new(),
             firings: Firings::default(),
             traces: BTreeMap::new(),
             expiring: 0,

@@ -2,6 +2,7 @@
 //! clients.
 
 pub(super) mod ack;
+pub(super) mod extensions;
 pub(super) mod initial_state;
 pub(super) mod ops;
 pub(super) mod pull;

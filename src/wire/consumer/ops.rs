@@ -14,6 +14,10 @@ use crate::wire::codec::varint;
 use crate::wire::error::{Fault, WireError};
 use crate::wire::op::Op;
 
+/// The ops that nats-server lacks, numbered down from 255 to stay clear of its own.
+const DEFER: u8 = 248;
+const DEAD_LETTER: u8 = 247;
+
 /// One replicated change to a consumer's state. Cloning does not allocate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -67,6 +71,20 @@ pub enum ConsumerOp {
         /// The entry's complete data, including the op byte. Shares the entry's memory.
         bytes: Bytes,
     },
+    /// The consumer passed a message, which waits for earlier ones of its key (op 248).
+    Defer {
+        /// The stream sequence.
+        stream: Sequence,
+    },
+    /// A message gets no further delivery, and must be stored as a dead letter (op 247).
+    DeadLetter {
+        /// The stream sequence.
+        stream: Sequence,
+        /// The time in nanoseconds since the Unix epoch.
+        timestamp: u64,
+        /// The text of a terminate; `None` if the message has exhausted its deliveries.
+        terminated: Option<Bytes>,
+    },
 }
 
 impl ConsumerOp {
@@ -114,6 +132,21 @@ impl ConsumerOp {
                 let reply = reader.borrow("reply", reader.left() as u64)?;
                 Self::ResetSequence { stream, reply: keep(reply) }
             }
+            Op::Unknown(DEFER) => {
+                Self::Defer { stream: Sequence::new(reader.uvarint("stream sequence")?) }
+            }
+            Op::Unknown(DEAD_LETTER) => {
+                let stream = Sequence::new(reader.uvarint("stream sequence")?);
+                let timestamp = reader.uvarint("time")?;
+                let terminated = match reader.left() {
+                    0 => None,
+                    _ => {
+                        reader.constant("terminated", 1, "1")?;
+                        Some(keep(reader.borrow("reason", reader.left() as u64)?))
+                    }
+                };
+                Self::DeadLetter { stream, timestamp, terminated }
+            }
             Op::Unknown(_) => return Ok(Self::Unknown { op, bytes: keep(data) }),
             other => {
                 let found = u64::from(other.as_u8());
@@ -135,6 +168,8 @@ impl ConsumerOp {
             Self::RemovePendingRequest { .. } => Op::RemovePendingRequest,
             Self::ResetSequence { .. } => Op::ResetSequence,
             Self::Unknown { op, .. } => *op,
+            Self::Defer { .. } => Op::Unknown(DEFER),
+            Self::DeadLetter { .. } => Op::Unknown(DEAD_LETTER),
         }
     }
 
@@ -154,6 +189,11 @@ impl ConsumerOp {
             Self::AddPendingRequest { reply } | Self::RemovePendingRequest { reply } => reply.len(),
             Self::ResetSequence { reply, .. } => 8 + reply.len(),
             Self::Unknown { bytes, .. } => return bytes.len(),
+            Self::Defer { stream } => varint::len(stream.get()),
+            Self::DeadLetter { stream, timestamp, terminated } => {
+                let reason = terminated.as_ref().map_or(0, |reason| 1 + reason.len());
+                varint::len(stream.get()) + varint::len(*timestamp) + reason
+            }
         };
         1 + body
     }
@@ -184,6 +224,15 @@ impl ConsumerOp {
             Self::ResetSequence { stream, reply } => {
                 buffer.put_u64_le(stream.get());
                 buffer.put_slice(reply);
+            }
+            Self::Defer { stream } => varint::put(buffer, stream.get()),
+            Self::DeadLetter { stream, timestamp, terminated } => {
+                varint::put(buffer, stream.get());
+                varint::put(buffer, *timestamp);
+                if let Some(reason) = terminated {
+                    buffer.put_u8(1);
+                    buffer.put_slice(reason);
+                }
             }
             // Already appended above.
             Self::Unknown { .. } => {}

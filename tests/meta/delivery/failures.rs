@@ -8,7 +8,7 @@ use crate::rig::{Servers, consumer_request};
 
 impl Client {
     /// Crashes the consumer's leader, and waits for the next one.
-    fn crash_leader(&mut self) {
+    pub(super) fn crash_leader(&mut self) {
         let leader = self.leader();
         self.servers.stop(leader);
         self.servers.wait_for("the next leaders", |servers| {

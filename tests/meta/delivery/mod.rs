@@ -3,6 +3,8 @@
 
 mod acks;
 mod failures;
+mod keys;
+mod letters;
 mod pulls;
 mod pushes;
 mod starts;

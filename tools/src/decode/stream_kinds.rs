@@ -175,6 +175,10 @@ pub(super) fn consumer_op(message: &Message) -> Outcome {
             vec![("step", "acks".into()), ("dseq", sequence(consumer)), ("sseq", sequence(stream))]
         }
         ConsumerOp::Skip { stream } => vec![("step", "skip".into()), ("sseq", sequence(stream))],
+        ConsumerOp::Defer { stream } => vec![("step", "defer".into()), ("sseq", sequence(stream))],
+        ConsumerOp::DeadLetter { stream, .. } => {
+            vec![("step", "dead_letter".into()), ("sseq", sequence(stream))]
+        }
         ConsumerOp::AddPendingRequest { reply } => {
             vec![("step", "add_pending_request".into()), ("reply", text(&reply))]
         }

@@ -45,6 +45,8 @@ pub(super) fn consumer_step(step: &ConsumerOp) -> String {
         }
         ConsumerOp::Acks { stream, .. } => format!("acknowledgement of message {stream}"),
         ConsumerOp::Skip { stream } => format!("skip to message {stream}"),
+        ConsumerOp::Defer { stream } => format!("deferral of message {stream}"),
+        ConsumerOp::DeadLetter { stream, .. } => format!("dead letter of message {stream}"),
         ConsumerOp::AddPendingRequest { reply } => pending(reply),
         ConsumerOp::RemovePendingRequest { reply } => format!("end of {}", pending(reply)),
         ConsumerOp::ResetSequence { stream, .. } => format!("reset to message {stream}"),

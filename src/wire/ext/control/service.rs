@@ -1,5 +1,8 @@
 //! The messages on `$JSC.SERVICE`, between the nodes that serve NATS clients.
 
+use alloc::string::String;
+use alloc::vec::Vec;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +27,11 @@ pub enum Notice {
     Credit(Bytes),
     /// A message between a mirror or source and its durable consumer in the same cluster.
     Loop(ClientMessage),
+    /// A consumer of the sender has these dead letters, each with its number. The consumer's name
+    /// is `<stream>.<consumer>.<creation time>`.
+    Letters(String, Vec<(u64, ClientMessage)>),
+    /// The reply to that: the sender's stream has committed the letters up to this number.
+    LettersStored(String, u64),
 }
 
 /// One node's share of the account's usage.

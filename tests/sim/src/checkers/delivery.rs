@@ -7,6 +7,7 @@ use jetwake::ids::{Sequence, Term};
 use jetwake::subject::matches;
 use jetwake::wire::{AckPolicy, ConsumerConfig, ConsumerOp};
 
+use super::extensions::Extensions;
 use crate::jetstream::server::Connection;
 
 pub(crate) const AT_LEAST_ONCE: &str = "a matching message is delivered at least once";
@@ -41,6 +42,9 @@ impl<'a> Delivery<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Deliveries {
     pub(crate) config: ConsumerConfig,
+    pub(crate) extensions: Extensions,
+    /// From the log: the messages that wait for earlier ones of their key.
+    deferred: BTreeSet<Sequence>,
     /// From the log: the last message that was delivered.
     last: Sequence,
     /// From the log: the unacknowledged messages, each with its first consumer sequence.
@@ -62,7 +66,7 @@ pub(crate) struct Deliveries {
 
 impl Deliveries {
     pub(crate) fn new(config: ConsumerConfig) -> Self {
-        Self { config, ..Self::default() }
+        Self { extensions: Extensions::new(&config), config, ..Self::default() }
     }
 
     fn max_deliver(&self) -> u64 {
@@ -83,7 +87,9 @@ impl Deliveries {
                     self.pending.remove(&stream);
                     return Ok(());
                 }
-                if stream > self.last && self.config.ack_policy != AckPolicy::None {
+                if (self.deferred.remove(&stream) || stream > self.last)
+                    && self.config.ack_policy != AckPolicy::None
+                {
                     self.pending.insert(stream, consumer);
                 }
                 self.last = self.last.max(stream);
@@ -97,6 +103,12 @@ impl Deliveries {
                     self.pending = self.pending.split_off(&stream);
                 }
                 self.acked.insert(stream);
+            }
+            ConsumerOp::Defer { stream } => _ = self.deferred.insert(stream),
+            // The ack that follows is the consumer's own; `extensions` checks that it may give it.
+            ConsumerOp::DeadLetter { stream, .. } => {
+                self.pending.remove(&stream);
+                self.answered.insert(stream);
             }
             _ => {}
         }

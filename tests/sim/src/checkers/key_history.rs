@@ -1,8 +1,8 @@
-//! A key's history of creates and updates is linearizable.
+//! A key's history of creates, updates and linearizable gets is linearizable.
 //!
 //! Revisions order the writes of a key, so no search is needed. A stored write must expect the
 //! revision before it. A refused write must never be stored, and the revision in its refusal must
-//! not be older than one that any client knew before the write began.
+//! not be older than one that any client knew before the write began. Neither may that of a get.
 
 use std::collections::BTreeMap;
 
@@ -35,11 +35,24 @@ struct Write {
 pub(crate) struct KeyHistory {
     writes: BTreeMap<u64, Write>,
     floors: BTreeMap<Bytes, u64>,
+    /// The answered gets: the key, its latest known revision when the get began, and the result.
+    gets: Vec<(Bytes, u64, u64)>,
 }
 
 impl KeyHistory {
+    /// A key's latest revision in any response so far.
+    pub(crate) fn floor(&self, key: &Bytes) -> u64 {
+        self.floors.get(key).copied().unwrap_or(0)
+    }
+
+    /// Records the revision that a get returned, or zero, and the floor at which it began.
+    pub(crate) fn got(&mut self, key: Bytes, floor: u64, revision: u64) {
+        self.floors.insert(key.clone(), revision.max(self.floor(&key)));
+        self.gets.push((key, floor, revision));
+    }
+
     pub(crate) fn begin(&mut self, number: u64, key: Bytes, expected: u64) {
-        let floor = self.floors.get(&key).copied().unwrap_or(0);
+        let floor = self.floor(&key);
         self.writes.insert(number, Write { key, expected, floor, response: None });
     }
 
@@ -65,8 +78,13 @@ impl KeyHistory {
                 return Err(format!("revision {revision} follows {previous}, and is {write:?}"));
             }
         }
+        let key_of = |revision| Some(&self.writes.get(stored.get(&revision)?)?.key);
+        for (key, floor, revision) in &self.gets {
+            if revision < floor || *revision > 0 && key_of(*revision) != Some(key) {
+                return Err(format!("a get of {key:?} returns revision {revision} after {floor}"));
+            }
+        }
         for (number, write) in &self.writes {
-            let key_of = |revision| Some(&self.writes.get(stored.get(&revision)?)?.key);
             let possible = match write.response {
                 Some(Response::Stored(revision)) => stored.get(&revision) == Some(number),
                 Some(Response::Found(revision)) => {

@@ -37,6 +37,7 @@ mod differences_have_cause;
 mod durability_order;
 mod elected_by_members;
 pub mod erased_for_cause;
+pub(crate) mod extensions;
 mod halt_for_cause;
 mod impaired_are_silent;
 mod indexes_in_order;

@@ -17,10 +17,11 @@ use super::settle::{KEPT, MAX_EXTENSIONS, PROGRESS};
 use crate::checkers::acked_kept::Contents;
 use crate::checkers::copies::{MIRROR, Origin, SOURCE};
 use crate::checkers::delivery::{AT_LEAST_ONCE, Broken, Deliveries, Delivery, WORK_QUEUE};
+use crate::checkers::extensions::Streams;
 use crate::checkers::key_history;
 use crate::checkers::removals::{self, Account, Readers, Reason};
 use crate::jetstream::clients::{CONFIRMATIONS, Clients, publish_number};
-use crate::jetstream::plan::{BUCKET, ORDERS};
+use crate::jetstream::plan::{BUCKET, DEAD, ORDERS};
 use crate::network::Machine;
 use crate::numbers::Member;
 use crate::records::StreamMessage;
@@ -175,6 +176,13 @@ impl Cluster {
             return;
         };
         let mut broken = Vec::new();
+        let none = Contents::new();
+        let [orders, dead] = [ORDERS, DEAD].map(|name| promises.streams.get(name)?.last().copied());
+        let [stored, letters] =
+            [orders, dead].map(|it| it.map_or(&none, |it| &promises.stored[&it]));
+        let model = orders.and_then(|group| self.histories[group.0 as usize].reference.as_ref());
+        let has = |sequence| model.is_some_and(|model| model.messages().contains_key(&sequence));
+        let streams = Streams { stored, has: &has, letters };
         for (name, (group, followed, deliveries)) in &mut promises.consumers {
             while Some(*followed) < node.applied(*group)
                 && let Some(log) = self.disks[machine.0].log(*group)
@@ -183,7 +191,10 @@ impl Cluster {
                 *followed = followed.next();
                 let normal = record.entries.iter().filter(|(kind, _)| *kind == 0);
                 for step in normal.filter_map(|(_, data)| ConsumerOp::decode(data).ok()) {
-                    let error = deliveries.commit(&step).err();
+                    self.coverage
+                        .add("messages deferred", matches!(step, ConsumerOp::Defer { .. }).into());
+                    let extended = deliveries.extensions.commit(&step, &streams);
+                    let error = deliveries.commit(&step).and(extended).err();
                     broken.extend(error.map(|(rule, what)| (rule, format!("{name}: {what}"))));
                 }
             }
@@ -294,6 +305,11 @@ impl Cluster {
         let retention = orders.config().retention;
         let is_copied = promises.links.iter().any(|(_, source)| source.name == ORDERS);
         for (name, (.., deliveries)) in &promises.consumers {
+            if promises.streams.contains_key(DEAD) {
+                let [stored, letters] =
+                    [group, promises.group(DEAD)].map(|it| &promises.stored[&it]);
+                deliveries.extensions.check_final(&Streams { stored, has: &|_| true, letters })?;
+            }
             let config = &deliveries.config;
             let has_all = config.deliver_policy == DeliverPolicy::All
                 && (retention == RetentionPolicy::Limits
@@ -419,7 +435,12 @@ impl Cluster {
         if let Err(what) = clients.keys.check(&revisions.collect()) {
             return self.violate(key_history::RULE, what);
         }
-        for (stream, state) in [("MIRROR", "messages mirrored"), ("MERGED", "messages sourced")] {
+        let copies = [
+            ("MIRROR", "messages mirrored"),
+            ("MERGED", "messages sourced"),
+            (DEAD, "dead letters stored"),
+        ];
+        for (stream, state) in copies.into_iter().filter(|it| promises.streams.contains_key(it.0)) {
             self.coverage.add(state, promises.stored[&promises.group(stream)].len() as u64);
         }
     }

@@ -23,6 +23,7 @@ const KEYS: usize = 2;
 /// The `err_code`s of a wrong expected sequence: with the actual one, and without.
 const WRONG_LAST_SEQUENCE: u64 = 10071;
 const WRONG_LAST_SEQUENCE_CONSTANT: u64 = 10164;
+const NO_MESSAGE_FOUND: u64 = 10037;
 
 /// A request that awaits its response.
 #[derive(Debug)]
@@ -35,6 +36,8 @@ enum Request {
     Write {
         key: usize,
     },
+    /// A get of a key, with the key's latest revision in any earlier response.
+    Get(Bytes, u64),
 }
 
 #[derive(Debug)]
@@ -169,6 +172,7 @@ impl Clients {
             return Duration::from_millis(20);
         }
         self.write();
+        self.get();
         self.dice.duration(&(Duration::ZERO..self.interval * 2))
     }
 
@@ -180,8 +184,11 @@ impl Clients {
             let sources = config["sources"].as_array().into_iter().flatten();
             sources.chain([&config["mirror"]]).any(|source| source["name"] == origin["name"])
         };
-        matches!(text(&origin["retention"]), "workqueue" | "interest")
-            && self.changes.values().any(copies)
+        // A mirror serves its origin's direct gets unless it knows that these are linearizable.
+        let bucket = format!("STREAM.CREATE.{BUCKET}");
+        self.plan.gets.1 && origin["mirror"]["name"] == BUCKET && self.changes.contains_key(&bucket)
+            || matches!(text(&origin["retention"]), "workqueue" | "interest")
+                && self.changes.values().any(copies)
     }
 
     /// The header of the next publish to a stream, with these fields and perhaps an id.
@@ -255,6 +262,18 @@ impl Clients {
                 self.publish(ORDERS, subject, fields);
             }
         }
+    }
+
+    fn get(&mut self) {
+        if !self.plan.gets.0 {
+            return;
+        }
+        let key = format!("$KV.B.{}", self.dice.place(KEYS));
+        let is_direct = self.plan.gets.1 && self.dice.chance(700_000);
+        let verb = if is_direct { "DIRECT.GET" } else { "STREAM.MSG.GET" };
+        let (body, key) = (json!({ "last_by_subj": key }).to_string(), Bytes::from(key));
+        let request = Request::Get(key.clone(), self.keys.floor(&key));
+        self.request(format!("$JS.API.{verb}.{BUCKET}"), "", body, request);
     }
 
     fn work(&mut self, now: Time, at: usize, server: &mut Server) {
@@ -353,6 +372,17 @@ impl Clients {
                 } else {
                     "key writes refused"
                 });
+            }
+            Request::Get(key, floor) => {
+                let header = String::from_utf8_lossy(&message.header);
+                let direct = header.lines().find_map(|line| line.strip_prefix("Nats-Sequence: "));
+                let is_absent =
+                    header.starts_with("NATS/1.0 404") || error["err_code"] == NO_MESSAGE_FOUND;
+                let found = direct.and_then(last_number).or(response["message"]["seq"].as_u64());
+                if let Some(revision) = found.or(is_absent.then_some(0)) {
+                    self.keys.got(key, floor, revision);
+                    self.reached.push("key gets answered");
+                }
             }
             _ if !error.is_null() => {}
             Request::Publish(stream) => {

@@ -11,6 +11,9 @@ pub(crate) const BUCKET: &str = "KV_B";
 /// A stream with one replica in memory and no consumers, with the subject `buffer`.
 pub(crate) const BUFFER: &str = "BUFFER";
 
+/// The stream of the dead letters.
+pub(crate) const DEAD: &str = "DEAD";
+
 const MILLISECOND: u64 = 1_000_000;
 
 /// The configurations of a run.
@@ -23,6 +26,8 @@ pub(crate) struct Plan {
     pub(crate) message_ids: bool,
     /// The share of deliveries that workers reject at once, which makes dead letters.
     pub(crate) rejections: PerMillion,
+    /// Whether clients get keys from the leader, and whether with linearizable direct gets too.
+    pub(crate) gets: (bool, bool),
 }
 
 fn one_of<T: Copy, const N: usize>(dice: &mut Dice, choices: [T; N]) -> T {
@@ -89,7 +94,32 @@ impl Plan {
         let consumers = consumers.collect();
         let rejections =
             if retention == "interest" { one_of(dice, [0, 500_000, 500_000]) } else { 0 };
-        Self { streams, consumers, message_ids: dice.chance(400_000), rejections }
+        let message_ids = dice.chance(400_000);
+        let mut plan = Self { streams, consumers, message_ids, rejections, gets: (false, false) };
+        // A generator of its own leaves the other runs as they would be without these features.
+        plan.extend(machines, &mut Dice::new(!dice.clone().bits()));
+        plan
+    }
+
+    /// Adds order by key, dead letters and linearizable gets to half of the runs.
+    fn extend(&mut self, machines: usize, dice: &mut Dice) {
+        if dice.chance(500_000) {
+            return;
+        }
+        self.gets = (true, dice.chance(600_000));
+        self.streams[1]["metadata"] = json!({ "jetwake.linearizable": self.gets.1.to_string() });
+        let replicas = one_of(dice, [1, 3, 3]).min(machines);
+        self.streams
+            .insert(4, json!({ "name": DEAD, "subjects": ["dead"], "num_replicas": replicas }));
+        for config in self.consumers.iter_mut().filter(|it| it["ack_policy"] == "explicit") {
+            if dice.chance(700_000) {
+                let limit = one_of(dice, ["1", "1", "2"]);
+                config["metadata"]["jetwake.max_ack_pending_per_key"] = limit.into();
+            }
+            if dice.chance(700_000) {
+                config["metadata"]["jetwake.dead_letter"] = "dead".into();
+            }
+        }
     }
 }
 

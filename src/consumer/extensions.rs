@@ -1,0 +1,178 @@
+//! The replicated state of order by key and of dead letters.
+//!
+//! A deferred message is in `redelivered` with a count of zero, and a dead letter is there as an
+//! exhausted message. Retention, snapshots and backups therefore keep both without knowing them.
+//! The stream's ack floor never passes a deferred message.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::steps::{self, Rules, StepError};
+use crate::ids::Sequence;
+use crate::wire::{AckPolicy, ConsumerOp, ConsumerState, Fault, Pending, WireError};
+
+/// The first byte of a snapshot that starts with this state.
+const IN_SNAPSHOT: u8 = 249;
+/// The pending messages that one acknowledgement examines on average, to move the floor.
+const SCANNED_PER_ACK: u64 = 32;
+
+/// A message that must be stored under the dead letter subject.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Letter {
+    pub(crate) sequence: Sequence,
+    pub(crate) deliveries: u64,
+    /// The text of a terminate; `None` if the message has exhausted its deliveries.
+    pub(crate) terminated: Option<Bytes>,
+}
+
+/// The state that nats-server's snapshots have no place for.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Extensions {
+    /// Whether a message was ever deferred. Deliveries then no longer follow the stream's order.
+    pub(super) reordered: bool,
+    /// The number of the last dead letter. Numbers increase, also from one life of a consumer in
+    /// memory to the next, because each is at least the time of its step.
+    last_letter: u64,
+    /// The letters that are not known to be stored, by number.
+    pub(crate) letters: BTreeMap<u64, Letter>,
+    #[serde(skip)]
+    numbers: BTreeMap<Sequence, u64>,
+}
+
+impl ConsumerState {
+    /// Whether a message waits for its first delivery although later ones have had theirs.
+    pub(crate) fn is_deferred(&self, sequence: Sequence) -> bool {
+        self.redelivered.get(&sequence) == Some(&0) && !self.pending.contains_key(&sequence)
+    }
+
+    /// The deferred messages, in ascending order.
+    pub(crate) fn deferred(&self) -> impl Iterator<Item = Sequence> {
+        let undelivered = self.redelivered.iter().filter(|(_, count)| **count == 0);
+        undelivered.map(|(sequence, _)| *sequence).filter(|at| !self.pending.contains_key(at))
+    }
+
+    /// The number of deliveries of a pending or exhausted message.
+    fn deliveries(&self, sequence: Sequence) -> u64 {
+        let count = self.redelivered.get(&sequence).copied().unwrap_or(0);
+        count.saturating_add(self.pending.contains_key(&sequence).into())
+    }
+}
+
+impl Extensions {
+    /// Whether a message is among the letters.
+    pub(crate) fn has_letter(&self, sequence: Sequence) -> bool {
+        self.numbers.contains_key(&sequence)
+    }
+
+    /// Updates the letters for a committed step. Call it before the step is applied to `state`.
+    pub(super) fn note(&mut self, state: &ConsumerState, step: &ConsumerOp) {
+        match step {
+            ConsumerOp::DeadLetter { stream, timestamp, terminated } => {
+                let deliveries = state.deliveries(*stream);
+                if deliveries > 0 && !self.has_letter(*stream) {
+                    self.last_letter = self.last_letter.saturating_add(1).max(*timestamp);
+                    let terminated = terminated.clone();
+                    let letter = Letter { sequence: *stream, deliveries, terminated };
+                    self.letters.insert(self.last_letter, letter);
+                    self.numbers.insert(*stream, self.last_letter);
+                }
+            }
+            ConsumerOp::Acks { consumer, stream } if *consumer > state.ack_floor.consumer => {
+                if let Some(number) = self.numbers.remove(stream) {
+                    self.letters.remove(&number);
+                }
+            }
+            ConsumerOp::ResetSequence { .. } => (self.letters, self.numbers) = Default::default(),
+            _ => {}
+        }
+    }
+
+    /// Puts this state before the rest of a snapshot, unless the consumer has never used it.
+    pub(super) fn prepend_to(&self, rest: Bytes) -> Bytes {
+        if !self.reordered && self.last_letter == 0 {
+            return rest;
+        }
+        let own = postcard::to_allocvec(&(IN_SNAPSHOT, self)).expect("maps have a length");
+        [&own[..], &rest[..]].concat().into()
+    }
+
+    /// Splits a snapshot into this state and the rest.
+    pub(super) fn split(data: &Bytes) -> Result<(Self, Bytes), WireError> {
+        let Some(own) = data.strip_prefix(&[IN_SNAPSHOT]) else {
+            return Ok((Self::default(), data.clone()));
+        };
+        let (mut this, rest) = postcard::take_from_bytes::<Self>(own).map_err(|_| {
+            let fault = Fault::Text("a list of dead letters");
+            WireError { format: "consumer_state", field: "extensions", offset: 1, fault }
+        })?;
+        this.numbers = this.letters.iter().map(|(number, it)| (it.sequence, *number)).collect();
+        Ok((this, data.slice_ref(rest)))
+    }
+
+    /// Notices deferred or reordered messages in a state from a backup, which has only that part.
+    pub(super) fn installed(&mut self, state: &ConsumerState) {
+        let deliveries: Vec<_> = state.pending.values().map(|pending| pending.sequence).collect();
+        self.reordered |= !deliveries.is_sorted() || state.deferred().next().is_some();
+    }
+}
+
+/// Like [`steps::apply`], for a consumer that may have these features.
+pub(super) fn apply(
+    (state, reordered): (&mut ConsumerState, &mut bool),
+    rules: &Rules,
+    step: &ConsumerOp,
+    keeps_exhausted: bool,
+) -> Result<(), StepError> {
+    match *step {
+        _ if rules.acks != AckPolicy::Explicit => {}
+        ConsumerOp::Defer { stream } if stream > state.delivered.stream => {
+            state.redelivered.insert(stream, 0);
+            (state.delivered.stream, *reordered) = (stream, true);
+        }
+        ConsumerOp::Delivered { consumer, stream, timestamp, .. }
+            if *reordered
+                && consumer > state.delivered.consumer
+                && stream > state.ack_floor.stream
+                && state.is_deferred(stream) =>
+        {
+            state.redelivered.remove(&stream);
+            state.pending.insert(stream, Pending { sequence: consumer, timestamp });
+        }
+        ConsumerOp::Acks { consumer, stream } if *reordered => {
+            if consumer > state.ack_floor.consumer {
+                state.pending.remove(&stream);
+                state.redelivered.remove(&stream);
+                raise_floor(state, consumer);
+            }
+            return Ok(());
+        }
+        ConsumerOp::DeadLetter { stream, .. } => {
+            if let Some(pending) = state.pending.get(&stream) {
+                // The floor moves as for an acknowledgement, but the message stays needed.
+                let consumer = pending.sequence.max(state.ack_floor.consumer.next());
+                let (ack, deliveries) =
+                    (ConsumerOp::Acks { consumer, stream }, state.deliveries(stream));
+                apply((state, reordered), rules, &ack, keeps_exhausted)?;
+                state.redelivered.insert(stream, deliveries);
+            }
+        }
+        _ => {}
+    }
+    steps::apply(state, rules, step, keeps_exhausted)
+}
+
+/// Moves both floors after the acknowledgement of a delivery, if deliveries are reordered.
+fn raise_floor(state: &mut ConsumerState, acknowledged: Sequence) {
+    let (from, floor) = (state.ack_floor.stream.next(), &mut state.ack_floor);
+    let end = state.pending.keys().next().copied().unwrap_or(state.delivered.stream.next());
+    let deferred = state.redelivered.range(from..end.max(from)).find(|(_, count)| **count == 0);
+    floor.stream = floor.stream.max(deferred.map_or(end, |(first, _)| *first).previous());
+    // Only a scan finds the oldest delivery, so with many pending messages this floor lags a little.
+    if acknowledged.get().is_multiple_of(state.pending.len() as u64 / SCANNED_PER_ACK + 1) {
+        let oldest = state.pending.values().map(|pending| pending.sequence.previous()).min();
+        floor.consumer = floor.consumer.max(oldest.unwrap_or(state.delivered.consumer));
+    }
+}

@@ -1,0 +1,148 @@
+//! Order by key: decides which messages wait for earlier ones of their key.
+//!
+//! Invariant: a key has at most its limit of active messages, and these are its oldest unsettled
+//! ones. All of this follows from the replicated state and the subjects, so a new leader rebuilds it.
+//! A delivery's step follows the step that made room for it, and the delivery waits for its commit.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+
+use super::acks::Redeliveries;
+use super::turn::Turn;
+use crate::canary::inject_bug;
+use crate::ids::Sequence;
+use crate::stream::index::StreamIndex;
+use crate::wire::KeyOrder;
+
+/// Maximum deferred messages of a consumer. At the limit, it passes no further message.
+const MAX_DEFERRED: usize = 1_000_000;
+
+#[derive(Debug)]
+pub(super) struct Keys {
+    order: KeyOrder,
+    /// The key of each pending or deferred message.
+    key_of: BTreeMap<Sequence, u64>,
+    /// The number of each key's messages that are pending, ready or offered.
+    active: BTreeMap<u64, usize>,
+    /// The deferred messages whose key has no room.
+    waiting: BTreeSet<(u64, Sequence)>,
+    /// Those that wait only for room below `max_ack_pending`.
+    ready: BTreeSet<Sequence>,
+    /// Those that are queued with the redeliveries.
+    offered: BTreeSet<Sequence>,
+}
+
+/// The fate of a message that the consumer reaches for the first time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    Deliver,
+    Defer,
+    /// Too many messages are deferred.
+    Wait,
+}
+
+impl Keys {
+    /// Rebuilds the state. Returns `None` while the replica is missing one of the messages.
+    pub(super) fn new(
+        turn: &mut Turn<'_>,
+        index: &StreamIndex,
+        due: &mut Redeliveries,
+    ) -> Option<Self> {
+        turn.consumer.take_settled();
+        let state = turn.consumer.projected();
+        let last = state.pending.keys().next_back().max(state.redelivered.keys().next_back());
+        if last.is_some_and(|last| *last > index.last()) {
+            return None;
+        }
+        let order = turn.consumer.config().key_order().unwrap_or(KeyOrder::NONE);
+        let (key_of, active, waiting, ready, offered) = Default::default();
+        let mut keys = Self { order, key_of, active, waiting, ready, offered };
+        for sequence in state.pending.keys().copied() {
+            inject_bug!(turn.context.limits, KeysForgotten, { break });
+            if let Some((subject, _)) = index.subject_of(sequence) {
+                keys.delivered(sequence, subject);
+            }
+        }
+        for sequence in state.deferred() {
+            due.remove(sequence);
+            // A removed message is released when its turn comes, under any key.
+            let subject = index.subject_of(sequence).map_or(&[][..], |(subject, _)| subject);
+            keys.deferred(sequence, subject);
+        }
+        Some(keys)
+    }
+
+    /// The number of deferred messages.
+    pub(super) fn len(&self) -> usize {
+        self.waiting.len() + self.ready.len() + self.offered.len()
+    }
+
+    /// The number of deferred messages among the redeliveries.
+    pub(super) fn offered(&self) -> usize {
+        self.offered.len()
+    }
+
+    pub(super) fn admit(&self, subject: &[u8]) -> Admission {
+        if self.has_room(self.order.key(subject)) {
+            Admission::Deliver
+        } else if self.len() < MAX_DEFERRED {
+            Admission::Defer
+        } else {
+            Admission::Wait
+        }
+    }
+
+    fn has_room(&self, key: u64) -> bool {
+        self.active.get(&key).is_none_or(|active| *active < self.order.limit)
+    }
+
+    /// Records the first delivery of a message.
+    pub(super) fn delivered(&mut self, sequence: Sequence, subject: &[u8]) {
+        if !self.offered.remove(&sequence) {
+            let key = self.order.key(subject);
+            self.key_of.insert(sequence, key);
+            *self.active.entry(key).or_default() += 1;
+        }
+    }
+
+    /// Records that a message is deferred.
+    pub(super) fn deferred(&mut self, sequence: Sequence, subject: &[u8]) {
+        let key = self.order.key(subject);
+        self.key_of.insert(sequence, key);
+        self.waiting.insert((key, sequence));
+        self.promote(key);
+    }
+
+    /// Gives a key's oldest waiting message its turn, if there is room.
+    fn promote(&mut self, key: u64) {
+        let oldest = self.waiting.range((key, Sequence::ZERO)..=(key, Sequence::MAX)).next();
+        if let Some(&(_, sequence)) = oldest.filter(|_| self.has_room(key)) {
+            self.waiting.remove(&(key, sequence));
+            self.ready.insert(sequence);
+            *self.active.entry(key).or_default() += 1;
+        }
+    }
+
+    /// Frees the keys of settled messages, and queues the messages that may now be delivered.
+    pub(super) fn follow(&mut self, turn: &mut Turn<'_>, due: &mut Redeliveries) {
+        for sequence in turn.consumer.take_settled() {
+            let Some(key) = self.key_of.remove(&sequence) else { continue };
+            if self.waiting.remove(&(key, sequence)) {
+                continue;
+            }
+            self.ready.remove(&sequence);
+            self.offered.remove(&sequence);
+            match self.active.get_mut(&key) {
+                Some(active) if *active > 1 => *active -= 1,
+                _ => _ = self.active.remove(&key),
+            }
+            self.promote(key);
+        }
+        let pending = turn.consumer.projected().pending.len();
+        while pending + self.offered.len() < turn.consumer.max_ack_pending(turn.context.limits)
+            && let Some(sequence) = self.ready.pop_first()
+        {
+            self.offered.insert(sequence);
+            due.push(sequence);
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Order by key.
+
+use super::{Client, run};
+
+#[test]
+fn a_key_has_one_message_at_a_time_and_delays_no_other() {
+    run(&[
+        (
+            "by subject",
+            r#"consumer {"metadata":{"jetwake.order_by":"subject"}}
+            publish a a b a b c
+            pull a 9 => a:1 #1 +5, a:3 #2 +4, a:6 #3 +3
+            info => {"num_pending":3,"num_ack_pending":3,"num_redelivered":0}
+            ack 3 => a:5 #4 +2
+            ack 1 -NAK => a:1 #5 +2 x2
+            ack 1 => a:2 #6 +1
+            ack 5
+            ack 6
+            info => {"ack_floor":{"consumer_seq":5,"stream_seq":1}}
+            ack 2 => a:4 #7 +0
+            ack 4
+            info => {"ack_floor":{"consumer_seq":7,"stream_seq":6},"num_pending":0}"#,
+        ),
+        (
+            "by tokens, with a limit",
+            r#"consumer {"metadata":{"jetwake.order_by":"3","jetwake.max_ack_pending_per_key":"2"}}
+            publish a.x b.x c.x a.y
+            pull a 9 => a:1 #1 +3, a:2 #2 +2, a:4 #3 +1
+            ack 2 => a:3 #4 +0"#,
+        ),
+        (
+            "the last delivery, a terminate and a removal free the key",
+            r#"consumer {"max_deliver":1,"metadata":{"jetwake.order_by":"subject"}}
+            publish a a a a a
+            pull a 9 => a:1 #1 +4
+            ack 1 -NAK => a:2 #2 +3
+            api STREAM.MSG.DELETE.S {"seq":3}
+            ack 2 +TERM => a:4 #3 +1
+            api STREAM.MSG.DELETE.S {"seq":4}
+            wait 600 => a:5 #4 +0"#,
+        ),
+        (
+            "an ack of a deferred message is ignored, and a reset to the floor keeps it",
+            r#"consumer {"metadata":{"jetwake.order_by":"subject"}}
+            publish a a b
+            pull a 2 => a:1 #1 +2, a:3 #2 +1
+            send $JS.ACK.S.C.1.2.2.0.0 => a:confirmed
+            ack 1
+            ack 3
+            api CONSUMER.RESET.S.C => {"reset_seq":2}"#,
+        ),
+        (
+            "deferred messages obey max_ack_pending, also after the order is turned off",
+            r#"consumer {"max_ack_pending":2,"metadata":{"jetwake.order_by":"subject"}}
+            publish a a a a
+            pull a 9 => a:1 #1 +3
+            consumer {"metadata":{}}
+            nothing => a:2 #2 +2
+            ack 2 => a:3 #3 +1"#,
+        ),
+    ]);
+}
+
+#[test]
+fn the_order_survives_a_leader_change_and_a_snapshot() {
+    let mut client = Client::new();
+    client.script(
+        r#"consumer {"ack_wait":600000000000,"metadata":{"jetwake.order_by":"subject"}}
+        publish a a b b a
+        pull a 9 => a:1 #1 +4, a:3 #2 +3
+        ask 3 => a:confirmed, a:4 #3 +2"#,
+    );
+    (0..3).for_each(|at| client.servers.snapshot_consumer(at, "S", "C"));
+    for _ in 0..2 {
+        client.crash_leader();
+        client.take();
+    }
+    client.script(
+        r#"publish b c
+        pull b 9 => b:7 #4 +3
+        ack 1 => b:2 #5 +2
+        ack 4 => b:6 #6 +1
+        info => {"ack_floor":{"consumer_seq":3,"stream_seq":1}}"#,
+    );
+}
+
+#[test]
+fn invalid_settings_are_refused() {
+    let mut client = Client::new();
+    for (policy, key, value, why) in [
+        ("explicit", "order_by", "0", "jetwake.order_by must be"),
+        ("explicit", "order_by", "", "jetwake.order_by must be"),
+        ("explicit", "max_ack_pending_per_key", "-1", "must be a positive number"),
+        ("all", "order_by", "subject", "ack policy explicit"),
+        ("explicit", "dead_letter", "dead.*", "without wildcards"),
+        ("explicit", "dead_letter", "s.dead", "that the consumer reads"),
+        ("explicit", "dead_letter", "$JS.API.STREAM.PURGE.S", "reserved"),
+    ] {
+        let config =
+            format!(r#"{{"ack_policy":"{policy}","metadata":{{"jetwake.{key}":"{value}"}}}}"#);
+        let error = client.step("consumer", &config).expect("a response")["error"].to_string();
+        assert!(error.contains(why), "{config}: {error}");
+    }
+}
