@@ -2,7 +2,7 @@
 # Measures jetwake beside nats-server with the same nats.go client, and prints a table of medians.
 # Needs Linux and Go, and 10 GB of disk for the purge. JETWAKE and NATS_SERVER name programs to use
 # instead of building them.
-# Usage: jetstream.sh [-list] [-run REGEXP] [-systems REGEXP] [-runs 3] [-scale 1] [-dir DIR]
+# Usage: jetstream.sh [-list] [-serve] [-run REGEXP] [-systems REGEXP] [-runs 3] [-scale 1] [-dir DIR]
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 target=${CARGO_TARGET_DIR:-$root/target}

@@ -7,6 +7,7 @@ pub mod checks;
 pub mod documents;
 pub mod frames;
 pub mod nats;
+pub mod router;
 pub mod structured;
 mod transport;
 

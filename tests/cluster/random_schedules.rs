@@ -162,6 +162,18 @@ fn jetstream_clients_get_what_is_promised() {
 }
 
 #[test]
+fn clients_of_the_routers_get_what_is_promised() {
+    let options = Options { time: Duration::from_secs(4), ..Options::default() };
+    let run = |seed, options: &_| {
+        jetstream::attempt_routed_on(seed, options, Detail::from_environment(Detail::Events), None)
+    };
+    assert_covers(
+        &play_from(1, "clients_of_the_routers_get_what_is_promised", &options, run),
+        &["acks confirmed", "crashes", "messages pulled", "messages pushed", "routes lost"],
+    );
+}
+
+#[test]
 fn many_groups_of_both_kinds_keep_every_rule() {
     let coverage = play("many_groups_of_both_kinds_keep_every_rule", &of(Groups::Mixed));
     assert_covers(

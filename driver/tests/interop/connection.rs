@@ -622,3 +622,23 @@ async fn an_event_loop_of_the_first_release_gets_requests_and_answers_them() {
     let answer = eventually("an answer", async || client.request("s", ack.into()).await).await;
     assert_eq!(answer.payload, ack);
 }
+
+#[tokio::test]
+async fn mappings_replace_the_default_domain_also_in_a_cluster_with_accounts() {
+    let manual = include_str!("../../../docs/jetstream.md");
+    let mappings = manual.lines().find(|line| line.starts_with("mappings {")).expect("an example");
+    let account =
+        format!("accounts {{ APP {{ users: [{{ user: app }}], {mappings} }} }}\nno_auth_user: app");
+    for (servers, config) in [(1, mappings.to_owned()), (2, account)] {
+        let layout = Layout { servers, config, ..Layout::of(1) }.flags(&["--domain", "jetwake"]);
+        let Some(rig) = Rig::start_with(layout).await else { return };
+        let context = async_nats::jetstream::new(rig.client(servers - 1).await);
+        let config = async_nats::jetstream::kv::Config { bucket: "B".into(), ..Default::default() };
+        let bucket = context.create_key_value(config).await.expect("a bucket");
+        bucket.put("key", "value".into()).await.expect("an ack");
+        assert_eq!(bucket.get("key").await.expect("a response").expect("a value"), "value");
+        let mut watch = bucket.watch_with_history("key").await.expect("a consumer");
+        let first = futures_util::StreamExt::next(&mut watch).await.expect("an entry");
+        assert_eq!(first.expect("an entry").revision, 1);
+    }
+}

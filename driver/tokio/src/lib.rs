@@ -28,8 +28,10 @@
 pub mod clock;
 pub mod embed;
 mod log_throttle;
-mod monitor;
-mod open_files;
+#[doc(hidden)]
+pub mod monitor;
+#[doc(hidden)]
+pub mod open_files;
 pub mod runtime;
 pub mod server;
 pub mod settings;

@@ -12,7 +12,7 @@ use crate::transport::MAX_HANDSHAKES;
 const OTHERS: usize = 256;
 
 /// Raises the soft limit to the hard limit if possible, and returns the limit in effect.
-pub(crate) fn raise_limit() -> usize {
+pub fn raise_limit() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     // A system that reports no hard limit still rejects an unlimited soft limit.
     let target = maximum.or(current.max(Some(10_240)));

@@ -22,9 +22,11 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 
+use jetwake::command::Command;
 use jetwake::config::ConfigError;
 use jetwake::event::{Event, Opened};
-use jetwake::ids::{GroupName, PeerId};
+use jetwake::ids::{GroupId, GroupName, PeerId};
+use jetwake::memory::MemoryDisk;
 use jetwake::node::Node;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
@@ -33,10 +35,10 @@ use crate::LOG;
 use crate::clock::Clock;
 use crate::disk::{Disk, DiskError, Owner};
 use crate::embed::{Hub, StreamHandle};
-use crate::monitor::{Fsyncs, Monitor};
+use crate::monitor::{About, Fsyncs, Monitor};
 use crate::open_files;
 use crate::randomness;
-use crate::runtime::{Observer, Runtime, RuntimeError};
+use crate::runtime::{Observer, Runtime, RuntimeError, Storage};
 use crate::settings::{ServerConfig, Settings};
 use crate::trace_file::TraceFile;
 use crate::transport::PeerTransport;
@@ -84,9 +86,51 @@ pub enum StartError {
 /// `async fn`, and every task that it spawns, would be compiled in each crate that awaits it.
 type Compiled<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
+/// The parts with which `jetwake-serve` makes a node into a NATS server.
+#[doc(hidden)]
+#[derive(Default)]
+pub struct Extension<'a> {
+    /// Called before the node starts.
+    pub attach: Option<Attach<'a>>,
+    /// Replaces the monitor of [`ServerConfig::http`].
+    pub monitor: Option<Monitor>,
+    /// Whether to leave the data directory alone, and store everything in memory.
+    pub in_memory: bool,
+}
+
+type Attach<'a> = Box<dyn FnOnce(&mut Transport) + Send + 'a>;
+
+/// A server's storage.
+enum Backend {
+    Disk(Box<Disk>),
+    Memory(Box<MemoryDisk>, mpsc::UnboundedSender<Event>),
+}
+
+impl Storage for Backend {
+    fn perform(&mut self, command: Command) {
+        match self {
+            Self::Disk(disk) => Storage::perform(&mut **disk, command),
+            Self::Memory(disk, _) => drop(disk.perform(command)),
+        }
+    }
+
+    fn turn_ends(&mut self) {
+        match self {
+            Self::Disk(disk) => disk.turn_ends(),
+            Self::Memory(disk, events) => {
+                std::iter::from_fn(|| disk.poll()).for_each(|event| drop(events.send(event)));
+            }
+        }
+    }
+
+    fn has_ended(&self) -> bool {
+        matches!(self, Self::Disk(disk) if disk.has_ended())
+    }
+}
+
 /// A node that is ready to run.
 pub struct Server {
-    runtime: Runtime<Disk>,
+    runtime: Runtime<Backend>,
     inbound: mpsc::Receiver<Inbound>,
     disk: mpsc::UnboundedReceiver<Event>,
     /// Weak, so that the channel closes when the disk's threads exit.
@@ -125,13 +169,23 @@ impl Server {
         trace: Option<&'a Path>,
         hub: Hub,
     ) -> Compiled<'a, Result<Self, StartError>> {
-        Box::pin(Self::start_parts(server, trace, hub))
+        Box::pin(Self::start_parts(server, trace, hub, Extension::default()))
+    }
+
+    /// Like [`start_with`](Self::start_with), with further parts.
+    #[doc(hidden)]
+    pub fn start_extended<'a>(
+        server: &'a ServerConfig,
+        extension: Extension<'a>,
+    ) -> Compiled<'a, Result<Self, StartError>> {
+        Box::pin(Self::start_parts(server, None, Hub::default(), extension))
     }
 
     async fn start_parts(
         server: &ServerConfig,
         trace: Option<&Path>,
         hub: Hub,
+        Extension { attach, monitor, in_memory }: Extension<'_>,
     ) -> Result<Self, StartError> {
         let settings = &server.settings;
         let seed = settings.seed.unwrap_or_else(randomness::draw);
@@ -162,23 +216,37 @@ impl Server {
         transport.bounds.clients = max_clients(&transport, names.len())?;
         let (events, disk_events) = mpsc::unbounded_channel();
         let weak = events.downgrade();
-        // Sending fails only after the loop has ended, when events no longer matter.
-        let report = move |event| drop(events.send(event));
         // Before the disk is opened, so that health checks get a 503 while the node reads it.
-        let start_monitor = |address| Monitor::start(address, &settings.dir);
-        let monitor = server.http.as_deref().map(start_monitor).transpose()?;
-        let (disk, opened) = open_disk(settings, server.encryption.clone(), names, report).await?;
-        if let Some(monitor) = &monitor {
-            let Fsyncs { log, store } = monitor.fsyncs().clone();
-            disk.observe_fsyncs(
-                move |took| log.lock().observe(took),
-                move |took| store.lock().observe(took),
-            );
-        }
+        let start_monitor =
+            |address| Monitor::start(Some(address), &settings.dir, About::node(settings));
+        let monitor =
+            monitor.map(Ok).or_else(|| server.http.as_deref().map(start_monitor)).transpose()?;
+        let (disk, opened) = if in_memory {
+            let mut disk = Box::new(MemoryDisk::new());
+            let opened =
+                (0..).map(GroupId).zip(&names).map(|(id, name)| disk.open(id, name)).collect();
+            (Backend::Memory(disk, events), opened)
+        } else {
+            // Sending fails only after the loop has ended, when events no longer matter.
+            let (disk, opened) =
+                open_disk(settings, server.encryption.clone(), names, move |event| {
+                    drop(events.send(event))
+                })
+                .await?;
+            if let Some(monitor) = &monitor {
+                let Fsyncs { log, store } = monitor.fsyncs().clone();
+                disk.observe_fsyncs(
+                    move |took| log.lock().observe(took),
+                    move |took| store.lock().observe(took),
+                );
+            }
+            (Backend::Disk(Box::new(disk)), opened)
+        };
         let (mut transport, inbound) = Transport::start(transport).await?;
         if let Some(service) = server.service() {
             transport.serve_nats(service, server.nats_leaf.is_some()).await?;
         }
+        attach.into_iter().for_each(|attach| attach(&mut transport));
         let address = transport.address();
         let reloader =
             Reloader { started: Arc::new(server.clone()), transport: transport.reloader() };

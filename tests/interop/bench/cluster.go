@@ -21,7 +21,7 @@ import (
 type system string
 
 const (
-	// Three jetwake nodes as leaves of one plain nats-server.
+	// Three jetwake nodes as leaves of one plain nats-server, or with -serve on their own.
 	jetwake system = "jetwake"
 	// Three nats-servers that fsync every write.
 	natsAlways system = "always"
@@ -70,7 +70,7 @@ func (c *cluster) start() {
 		check(os.WriteFile(file, []byte(config), 0o600))
 		return []string{*serverProgram, "-c", file}
 	}
-	if c.system == jetwake {
+	if c.system == jetwake && !*serve {
 		config := fmt.Sprintf("listen: %q\nleafnodes { listen: %q }\ndefault_js_domain { \"$G\": \"\" }\n", hub, leaves)
 		c.hub = &node{name: "hub", arguments: server("hub", config)}
 		c.run(c.hub)
@@ -81,7 +81,12 @@ func (c *cluster) start() {
 		if *countLosses {
 			n.createVolume()
 		}
-		if c.system == jetwake {
+		if c.system == jetwake && *serve {
+			n.url = clients[i]
+			n.arguments = append([]string{*jetwakeProgram, "serve"}, server(n.name, fmt.Sprintf(
+				"server_name: %s\nlisten: %q\nhttp: %q\njetstream { store_dir: %q }\ncluster { routes: [n1=%s, n2=%s, n3=%s] }\n",
+				n.name, clients[i], monitors[i], n.data, peers[0], peers[1], peers[2]))[1:]...)
+		} else if c.system == jetwake {
 			n.url = hub
 			n.arguments = []string{*jetwakeProgram, "node", "--name", n.name, "--listen", peers[i], "--http", monitors[i],
 				"--dir", n.data, "--insecure-plaintext", "--jetstream", "--nats-leaf", "nats://" + leaves,

@@ -48,8 +48,13 @@ var workloads = []workload{
 	{"filtered", []row{{"filtered read, one subject of 100,000, reads/s", "1x"}}, filtered},
 	{"kv", []row{
 		{"key-value put, 1/s", "1x"},
-		{"key-value get, 1/s", "1x"},
+		{"key-value get, 1/s", "1.3x"},
 		{"key-value watch until its first value, 1/s", "1x"}}, keyValue},
+	{"kv-32", []row{{"key-value get, 32 clients, 1/s", "1.3x"}}, concurrentGets},
+	{"core", []row{
+		{"core publish to another node, 128 B, messages/s", "1x"},
+		{"core request to another node, one at a time, 1/s", "1x"}}, core},
+	{"connections", []row{{"10,000 idle connections, MiB of their server", "below 1x"}}, idleConnections},
 }
 
 // noise is larger than any compressor's window, so that payloads from it do not compress.

@@ -241,6 +241,26 @@ pub fn attempt_jetstream_on(
     detail: Detail,
     engine: Option<StartEngine>,
 ) -> Outcome {
+    attempt_with_clients(seed, options, detail, engine, false)
+}
+
+/// Like [`attempt_jetstream_on`], but the clients connect to the nodes, as with `jetwake serve`.
+pub fn attempt_routed_on(
+    seed: u64,
+    options: &Options,
+    detail: Detail,
+    engine: Option<StartEngine>,
+) -> Outcome {
+    attempt_with_clients(seed, options, detail, engine, true)
+}
+
+fn attempt_with_clients(
+    seed: u64,
+    options: &Options,
+    detail: Detail,
+    engine: Option<StartEngine>,
+    is_routed: bool,
+) -> Outcome {
     let options = &Options { groups: Groups::Meta, ..options.for_engine(engine) };
     let mut dice = Dice::new(seed);
     let mut setup = draw_setup(options, &mut dice);
@@ -260,7 +280,7 @@ pub fn attempt_jetstream_on(
         plan.leaves_behind(&options.faults, &mut dice);
     }
     let driver = Driver::draw(&mut setup, engine, Dice::new(seed ^ DRIVER));
-    finish(seed, Cluster::with_jetstream(setup, driver, &mut dice), plan, options)
+    finish(seed, Cluster::with_jetstream(setup, driver, is_routed, &mut dice), plan, options)
 }
 
 /// Injects the faults, lets the cluster settle, and collects the result.

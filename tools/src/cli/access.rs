@@ -14,7 +14,7 @@ use clap::Args;
 use super::{Failure, flag_or_variable};
 
 /// The TLS files, or the choice of plain TCP.
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(super) struct TlsArguments {
     /// The cluster's CA certificate, in PEM (`jetwake certify` creates one).
     #[arg(long, value_name = "FILE", help_heading = "Security")]

@@ -1,10 +1,14 @@
 //! The log on stderr: its level, its format, and the lines of the storage engine.
 
 use std::fmt::Debug;
-use std::io::stderr;
+use std::fs::File;
+use std::io::{Write, stderr};
+use std::path::Path;
+use std::sync::Arc;
 
 use crate::decode::JsonEscaper;
 use crate::text::printable;
+use anyhow::Context;
 use clap::{Args, ValueEnum};
 use tracing::field::Field;
 use tracing::level_filters::LevelFilter;
@@ -19,8 +23,8 @@ const VERBOSE_LIBRARIES: [&str; 3] = ["fjall", "lsm_tree", "sfa"];
 
 #[derive(Args)]
 pub(super) struct LogArguments {
-    /// The log level on stderr: off, error, warn, info, debug or trace [default: info for `node`
-    /// and `adopt`, otherwise warn] [env: JETWAKE_LOG]
+    /// The log level on stderr: off, error, warn, info, debug or trace [default: info for `serve`,
+    /// `node` and `adopt`, otherwise warn] [env: JETWAKE_LOG]
     #[arg(long, global = true, value_name = "LEVEL")]
     log: Option<LevelFilter>,
 
@@ -37,8 +41,25 @@ pub(super) enum LogFormat {
 }
 
 impl LogArguments {
-    /// Installs the logger, which also receives the records of the `log` crate.
-    pub(super) fn install(self, default: LevelFilter) -> Result<LogFormat, Failure> {
+    /// Installs the logger, which also receives the records of the `log` crate. A `file` receives
+    /// the lines instead of stderr.
+    pub(super) fn install(
+        self,
+        default: LevelFilter,
+        file: Option<&Path>,
+    ) -> Result<LogFormat, Failure> {
+        let open = |path: &Path| {
+            let file = File::options().create(true).append(true).open(path);
+            file.map(Arc::new).with_context(|| format!("log file {}", path.display()))
+        };
+        let file = file.map(open).transpose()?;
+        let colours = file.is_none() && uses_colours(&stderr());
+        let output = move || -> Box<dyn Write> {
+            match &file {
+                Some(file) => Box::new(Arc::clone(file)),
+                None => Box::new(stderr().lock()),
+            }
+        };
         let level = flag_or_variable(self.log, "JETWAKE_LOG", str::parse)?.unwrap_or(default);
         let format = flag_or_variable(self.log_format, "JETWAKE_LOG_FORMAT", |text| {
             LogFormat::from_str(text, true).map_err(|_| "expected text or json")
@@ -54,15 +75,13 @@ impl LogArguments {
         let lines = tracing_subscriber::fmt::layer().with_target(false);
         let lines = match format {
             LogFormat::Text => lines
-                .with_ansi(uses_colours(&stderr()))
+                .with_ansi(colours)
                 .fmt_fields(debug_fn(write_field))
-                .with_writer(stderr)
+                .with_writer(output)
                 .boxed(),
-            LogFormat::Json => lines
-                .json()
-                .flatten_event(true)
-                .with_writer(|| JsonEscaper(stderr().lock()))
-                .boxed(),
+            LogFormat::Json => {
+                lines.json().flatten_event(true).with_writer(move || JsonEscaper(output())).boxed()
+            }
         };
         tracing_subscriber::registry().with(lines).with(filter).init();
         Ok(format)

@@ -22,6 +22,7 @@ mod peer;
 mod print;
 mod publish;
 mod replay;
+mod serve;
 #[cfg(feature = "nats")]
 mod shadow;
 mod sim;
@@ -56,7 +57,10 @@ struct CommandLine {
 }
 
 const FIRST_STEPS: &str = "\
-Start a three-node cluster on one machine:
+Start a durable JetStream for NATS clients on 127.0.0.1:4222:
+  jetwake serve
+
+Start a three-node cluster for jetwake's own client on one machine:
   jetwake certify --dir certs n1 n2 n3 --client me
   jetwake node --name n1 --listen 127.0.0.1:4101 --dir data/n1 --stream 'ORDERS=orders.>' \\
       --peer n2=127.0.0.1:4102 --peer n3=127.0.0.1:4103 \\
@@ -70,6 +74,7 @@ Start a three-node cluster on one machine:
 
 #[derive(Subcommand)]
 enum Command {
+    Serve(Box<serve::ServeArguments>),
     Demo(demo::DemoArguments),
     Node(Box<node::NodeArguments>),
     Pub(publish::PublishArguments),
@@ -106,16 +111,32 @@ impl<E: Into<anyhow::Error>> From<E> for Failure {
 
 /// Runs the program.
 pub fn main() -> ExitCode {
-    let CommandLine { log, command } = match CommandLine::try_parse() {
-        Ok(parsed) => parsed,
-        Err(help) if !help.use_stderr() => help.exit(),
-        // The error quotes the argument, which may be a URL with a password.
-        Err(error) => {
-            print_stderr(error.to_string().trim_end());
-            return ExitCode::from(2);
-        }
+    let CommandLine { log, command } =
+        match CommandLine::try_parse_from(serve::normalize(std::env::args_os().collect())) {
+            Ok(parsed) => parsed,
+            Err(help) if !help.use_stderr() => help.exit(),
+            // The error quotes the argument, which may be a URL with a password.
+            Err(error) => {
+                print_stderr(error.to_string().trim_end());
+                return ExitCode::from(2);
+            }
+        };
+    let serving = match &command {
+        Command::Serve(arguments) => match arguments
+            .run_instead()
+            .and_then(|done| (!done).then(|| arguments.load()).transpose())
+        {
+            Ok(Some(config)) => Some(config),
+            Ok(None) => return ExitCode::SUCCESS,
+            Err(failure) => return report(failure, LogFormat::Text),
+        },
+        _ => None,
     };
     let (default_level, stores_payloads) = match command {
+        Command::Serve(_) if serving.as_ref().is_some_and(|it| it.debug) => {
+            (LevelFilter::DEBUG, true)
+        }
+        Command::Serve(_) => (LevelFilter::INFO, true),
         Command::Node(_) => (LevelFilter::INFO, true),
         #[cfg(feature = "nats")]
         Command::Adopt(_) => (LevelFilter::INFO, true),
@@ -127,15 +148,20 @@ pub fn main() -> ExitCode {
         // The storage engine creates its files with the default mode.
         rustix::process::umask(Mode::from_raw_mode(0o077));
     }
-    let format = match log.install(default_level) {
-        Ok(format) => format,
-        Err(failure) => return report(failure, LogFormat::Text),
-    };
-    run(command).map_or_else(|failure| report(failure, format), |()| ExitCode::SUCCESS)
+    let format =
+        match log.install(default_level, serving.as_ref().and_then(|it| it.log_file.as_deref())) {
+            Ok(format) => format,
+            Err(failure) => return report(failure, LogFormat::Text),
+        };
+    run(command, serving).map_or_else(|failure| report(failure, format), |()| ExitCode::SUCCESS)
 }
 
-fn run(command: Command) -> Result<(), Failure> {
+/// `serving` is the configuration of `serve`, which the logger has needed already.
+fn run(command: Command, serving: Option<jetwake_serve::Config>) -> Result<(), Failure> {
     match command {
+        Command::Serve(arguments) => {
+            serving.map_or(Ok(()), |config| serve::run(&arguments, &config))
+        }
         Command::Demo(arguments) => demo::run(arguments),
         Command::Node(arguments) => node::run(*arguments),
         Command::Pub(arguments) => publish::run(arguments),

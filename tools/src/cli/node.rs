@@ -228,7 +228,7 @@ pub(super) fn timer(text: &str) -> Result<(String, Span), String> {
     Ok((name, value.parse()?))
 }
 
-fn limit(text: &str) -> Result<(String, toml::Value), String> {
+pub(super) fn limit(text: &str) -> Result<(String, toml::Value), String> {
     let (name, value) = name_and_value(text)?;
     Ok((name, value.parse::<i64>().map_or_else(|_| value.into(), Into::into)))
 }

@@ -133,13 +133,15 @@ enum Kind {
     /// JetStream clients, which create streams and consumers, publish, consume and write keys through
     /// a NATS server.
     Jetstream,
+    /// The same clients, connected to the nodes' own routers as with `jetwake serve`.
+    Serve,
 }
 
 impl Kind {
     /// The kind of a run with these options, which shrinking may have narrowed.
     const fn narrowed(self, options: &Options) -> Self {
         match options.groups {
-            _ if matches!(self, Self::Jetstream) => self,
+            _ if matches!(self, Self::Jetstream | Self::Serve) => self,
             Groups::Plain => Self::Plain,
             Groups::Stream => Self::Stream,
             Groups::Mixed => Self::Mixed,
@@ -152,7 +154,7 @@ impl Kind {
             Self::Plain => Groups::Plain,
             Self::Stream => Groups::Stream,
             Self::Mixed => Groups::Mixed,
-            Self::Meta | Self::Jetstream => Groups::Meta,
+            Self::Meta | Self::Jetstream | Self::Serve => Groups::Meta,
         }
     }
 }
@@ -185,6 +187,7 @@ impl Shape {
         // The engine would log every injected fault.
         tracing::subscriber::with_default(NoSubscriber::new(), || match self.groups {
             Kind::Jetstream => attempt_jetstream_on(seed, options, detail, engine),
+            Kind::Serve => jetstream::attempt_routed_on(seed, options, detail, engine),
             _ => attempt_on(seed, options, detail, engine),
         })
     }
@@ -193,6 +196,11 @@ impl Shape {
     fn states(self) -> Vec<&'static str> {
         let mut states = match self.groups {
             Kind::Jetstream => jetstream::STATES.to_vec(),
+            Kind::Serve => {
+                let routed =
+                    |state| if state == "leaf connections lost" { "routes lost" } else { state };
+                jetstream::STATES.iter().copied().map(routed).collect()
+            }
             Kind::Mixed => [STATES, jetstream::STATES].concat(),
             _ => STATES.to_vec(),
         };

@@ -76,6 +76,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { reader, buffer: BytesMut::new(), limit: HELLO_LIMIT }
     }
 
+    /// Returns the stream, and the input after the last frame.
+    pub(crate) fn into_parts(self) -> (R, BytesMut) {
+        (self.reader, self.buffer)
+    }
+
     /// Sets the size limit for later frames from the maximum size of one item.
     pub(crate) fn set_max_item(&mut self, max_item: u64) {
         let max_item = usize::try_from(max_item).unwrap_or(usize::MAX);

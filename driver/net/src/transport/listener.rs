@@ -76,7 +76,8 @@ pub(super) async fn listen(listener: TcpListener, shared: Arc<Shared>) {
                             _ = displaced => Err(ConnectionError::Displaced),
                         };
                         let ended = match done {
-                            Ok((accepted, proof)) => {
+                            Ok(None) => return,
+                            Ok(Some((accepted, proof))) => {
                                 shared.counters.connections_accepted.add(1);
                                 tokio::select! {
                                     biased;
@@ -162,10 +163,12 @@ struct Accepted {
     rights: Rights,
 }
 
+/// Returns `None` for a route, which the NATS router takes.
 async fn handshake(
     stream: TcpStream,
     shared: &Shared,
-) -> Result<(Accepted, Option<Proof>), ConnectionError> {
+) -> Result<Option<(Accepted, Option<Proof>)>, ConnectionError> {
+    let Some(stream) = super::routes::divert(stream, shared).await? else { return Ok(None) };
     stream.set_nodelay(true)?;
     keep_alive(&stream)?;
     let security = shared.security.borrow().clone();
@@ -182,7 +185,7 @@ async fn handshake(
             let answer = Hello { largest, ..shared.hello.clone() };
             write_frame(&mut writer, Kind::Hello, &[answer]).await?;
             let rights = proof.as_ref().map_or(Rights::Full, |proof| proof.identity.rights);
-            Ok((Accepted { frames, writer, hello, rights }, proof))
+            Ok(Some((Accepted { frames, writer, hello, rights }, proof)))
         }
         Err(why) => {
             write_frame(&mut writer, Kind::Refusal, &[&why]).await?;
@@ -201,7 +204,7 @@ fn keep_alive(stream: &TcpStream) -> std::io::Result<()> {
 }
 
 /// Checks the other side's cluster and, for a peer, its name and certificate.
-fn admit(hello: &Hello, proof: Option<&Proof>, shared: &Shared) -> Result<(), String> {
+pub(super) fn admit(hello: &Hello, proof: Option<&Proof>, shared: &Shared) -> Result<(), String> {
     let Hello { name, cluster, role, .. } = hello;
     let own = &shared.hello.cluster;
     if cluster != own {

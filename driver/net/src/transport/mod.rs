@@ -20,11 +20,14 @@ mod listener;
 pub mod nats;
 mod outbox;
 mod peer_link;
-mod pem;
+#[doc(hidden)]
+pub mod pem;
 mod redact;
 mod reload;
 mod requester;
 mod rights;
+#[doc(hidden)]
+pub mod routes;
 mod serving;
 pub mod tls;
 mod trust;
@@ -62,6 +65,8 @@ pub use requester::Requester as Asker;
 pub use requester::published_bytes;
 pub use requester::{ClientRequest, Requester};
 pub use rights::Rights;
+#[doc(hidden)]
+pub use serving::LocalClients;
 pub(crate) use tls::Connection;
 
 use body::{Envelope, Hello, PeerMessage, Role};
@@ -227,6 +232,8 @@ struct Shared {
     drops: Arc<Drops>,
     inbound: mpsc::Sender<Inbound>,
     counters: Arc<Counters>,
+    /// Takes the incoming routes, if the node has a NATS router.
+    routes: std::sync::OnceLock<mpsc::Sender<std::net::TcpStream>>,
 }
 
 /// All connections of one node. Dropping it closes them.
@@ -236,6 +243,7 @@ pub struct Transport {
     peer_names: watch::Receiver<Vec<String>>,
     nats: Option<Arc<nats::PeersLink>>,
     clients: Option<nats::ClientsLink>,
+    local: Option<Box<dyn LocalClients>>,
     #[cfg(feature = "nats")]
     forwarding: Option<nats::compat::ForwardingLink>,
     address: SocketAddr,
@@ -271,6 +279,7 @@ impl Transport {
             seed,
             inbound,
             counters: Arc::default(),
+            routes: std::sync::OnceLock::new(),
         });
         shared.set_peers(peers);
         let mut peer_names = shared.peer_names.subscribe();
@@ -292,6 +301,7 @@ impl Transport {
             peer_names,
             nats,
             clients: None,
+            local: None,
             #[cfg(feature = "nats")]
             forwarding: None,
             address,

@@ -29,14 +29,14 @@ pub(super) fn sections<T: PemObject>(
 }
 
 /// The certificates in a file: at least one.
-pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let expected = "certificates in PEM";
     let found = sections(path, expected)?;
     if found.is_empty() { Err(TlsError::file(path, expected, "there is none")) } else { Ok(found) }
 }
 
 /// The first private key in a file.
-pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+pub fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let expected = "a private key in PEM";
     let first = sections(path, expected)?.into_iter().next();
     first.ok_or_else(|| TlsError::file(path, expected, "there is none, or it is encrypted"))

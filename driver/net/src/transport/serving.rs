@@ -1,5 +1,7 @@
 //! The transport's interface to NATS clients. Without a connection for them, its methods do nothing.
 
+use std::task::{Context, Poll};
+
 use jetwake::command::{ClientCommand, Role};
 use jetwake::event::ClientEvent;
 use jetwake::node::ClientCounters;
@@ -7,7 +9,28 @@ use jetwake::options::ClientOptions;
 
 use super::{Transport, TransportError, nats};
 
+/// NATS clients that connect to this process. The methods do what those of [`Transport`] do for a
+/// leaf connection.
+pub trait LocalClients: std::fmt::Debug + Send + Sync {
+    /// See [`Transport::client_options`].
+    fn options(&self) -> ClientOptions;
+    /// See [`Transport::clients_ready`].
+    fn poll_ready(&mut self, context: &mut Context<'_>, backlog: u64) -> Poll<()>;
+    /// See [`Transport::client_events`].
+    fn take(&mut self, backlog: u64) -> Option<Vec<ClientEvent>>;
+    /// See [`Transport::perform_for_clients`].
+    fn perform(&mut self, command: ClientCommand);
+    /// See [`Transport::flush_clients`].
+    fn flush(&mut self);
+}
+
 impl Transport {
+    /// Serves the clients of a listener in this process, instead of those of a NATS server.
+    #[doc(hidden)]
+    pub fn serve_local(&mut self, clients: Box<dyn LocalClients>) {
+        self.local = Some(clients);
+    }
+
     /// Connects to a NATS server as a client, so that its other clients can publish to streams and
     /// use the JetStream API. If no server is up, the transport waits for one in the background.
     ///
@@ -51,13 +74,17 @@ impl Transport {
 
     /// The options that the core needs to serve this transport's NATS clients, if it has any.
     pub fn client_options(&self) -> Option<ClientOptions> {
-        Some(self.clients.as_ref()?.options.clone())
+        let local = self.local.as_ref().map(|local| local.options());
+        local.or_else(|| Some(self.clients.as_ref()?.options.clone()))
     }
 
     /// Waits until [`client_events`](Self::client_events) has events. Cancel safe.
     pub async fn clients_ready(&mut self, backlog: u64) {
         if let Some(clients) = &mut self.clients {
             return clients.ready(backlog).await;
+        }
+        if let Some(local) = &mut self.local {
+            return std::future::poll_fn(|context| local.poll_ready(context, backlog)).await;
         }
         std::future::pending().await
     }
@@ -70,6 +97,9 @@ impl Transport {
     /// [`perform_for_clients`](Self::perform_for_clients) for the core's commands, and then
     /// [`flush_clients`](Self::flush_clients).
     pub fn client_events(&mut self, backlog: u64) -> Option<Vec<ClientEvent>> {
+        if let Some(local) = &mut self.local {
+            return local.take(backlog);
+        }
         self.clients.as_mut()?.take(backlog)
     }
 
@@ -77,6 +107,8 @@ impl Transport {
     pub fn perform_for_clients(&mut self, command: ClientCommand) {
         if let Some(clients) = &mut self.clients {
             clients.perform(command);
+        } else if let Some(local) = &mut self.local {
+            local.perform(command);
         }
     }
 
@@ -84,6 +116,8 @@ impl Transport {
     pub fn flush_clients(&mut self) {
         if let Some(clients) = &mut self.clients {
             clients.flush();
+        } else if let Some(local) = &mut self.local {
+            local.flush();
         }
     }
 

@@ -103,7 +103,8 @@ impl fmt::Debug for Security {
 }
 
 /// An established byte stream, with or without TLS.
-pub(crate) trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
+#[doc(hidden)]
+pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
 impl Security {

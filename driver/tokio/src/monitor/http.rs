@@ -1,21 +1,21 @@
-//! The HTTP server: connection limits, routes and the health verdict.
+//! The HTTP server: connection limits and routes.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jetwake::raft::Health;
+use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
-use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
+use super::inspector::PROBE_TIMEOUT;
 use super::metrics::Scrape;
-use super::{Fsyncs, GroupSample, Probe, Sample};
+use super::{Fsyncs, Inspector, Purpose};
 use crate::LOG;
-use crate::text::printable;
 use crate::transport::Count;
 
 /// Maximum number of open connections. One more closes the oldest, so that idle connections cannot
@@ -27,14 +27,8 @@ const MAX_HEAD_BYTES: usize = 8192;
 const MAX_HEADERS: usize = 100;
 /// Maximum lifetime of a connection, which serves one request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time for the event loop to answer a probe.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Minimum time between two probes. It limits the load that HTTP clients can put on the loop.
-const PROBE_INTERVAL: Duration = Duration::from_millis(20);
-/// Number of further probes, `APPLY_WAIT` apart, within which a group must apply its backlog.
-const APPLY_PROBES: u32 = 10;
-const APPLY_WAIT: Duration = Duration::from_millis(50);
 
+const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -70,8 +64,7 @@ impl Response {
 }
 
 struct Server {
-    probes: mpsc::Sender<Probe>,
-    pace: Mutex<Interval>,
+    inspector: Inspector,
     /// Locked during a walk, so that a slow disk occupies one thread at most.
     dir: Arc<Mutex<PathBuf>>,
     fsyncs: Fsyncs,
@@ -81,14 +74,12 @@ struct Server {
 /// Serves connections until it is cancelled.
 pub(super) async fn serve(
     listener: TcpListener,
-    probes: mpsc::Sender<Probe>,
+    inspector: Inspector,
     dir: PathBuf,
     fsyncs: Fsyncs,
 ) {
-    let mut pace = interval(PROBE_INTERVAL);
-    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (pace, dir) = (Mutex::new(pace), Arc::new(Mutex::new(dir)));
-    let server = Arc::new(Server { probes, pace, dir, fsyncs, dropped: Count::default() });
+    let dir = Arc::new(Mutex::new(dir));
+    let server = Arc::new(Server { inspector, dir, fsyncs, dropped: Count::default() });
     let mut connections = VecDeque::<JoinHandle<()>>::new();
     loop {
         let stream = match listener.accept().await {
@@ -134,7 +125,7 @@ impl Server {
             match request.parse(&head[..length]) {
                 Ok(httparse::Status::Complete(_)) => {
                     let (method, target) = (request.method?, request.path?);
-                    let response = self.respond(method, path(target)).await;
+                    let response = self.respond(method, target).await;
                     return response.send(stream, method != "HEAD").await.ok();
                 }
                 Ok(httparse::Status::Partial) if length < MAX_HEAD_BYTES => {}
@@ -146,33 +137,33 @@ impl Server {
         None
     }
 
-    async fn respond(&self, method: &str, path: &str) -> Response {
-        let answered = match (method, path) {
-            ("GET" | "HEAD", "/healthz") => self.healthz().await,
-            ("GET" | "HEAD", "/metrics") => self.metrics().await,
-            (_, "/healthz" | "/metrics") => Ok(Response::text(METHOD_NOT_ALLOWED, "use GET\n")),
-            _ => Ok(Response::text(NOT_FOUND, "try /healthz or /metrics\n")),
+    async fn respond(&self, method: &str, target: &str) -> Response {
+        let (path, options) = (path(target), options(target));
+        if !matches!(method, "GET" | "HEAD") {
+            return Response::text(METHOD_NOT_ALLOWED, "use GET\n");
+        }
+        // A node without a listener for NATS clients answers a plain health check in text.
+        let has_option =
+            options.as_object().is_some_and(|all| all.keys().any(|key| key.starts_with("js-")));
+        let answered = match path {
+            "/healthz" if !has_option && self.inspector.about.pages.is_none() => {
+                self.inspector.check_health().await.map(|()| Response::text(OK, "ok\n"))
+            }
+            "/metrics" => self.metrics().await,
+            _ => Ok(match self.inspector.page(path.trim_matches('/'), &options).await {
+                Some(page) => {
+                    let status = if page.is_ok() { OK } else { UNAVAILABLE };
+                    let body = page.unwrap_or_else(|failure| failure).to_string();
+                    Response { status, content_type: JSON, body }
+                }
+                None => Response::text(NOT_FOUND, "try /healthz or /metrics\n"),
+            }),
         };
         answered.unwrap_or_else(|why| Response::text(UNAVAILABLE, why))
     }
 
-    async fn healthz(&self) -> Result<Response, String> {
-        let line = |group: &GroupSample| {
-            Some(format!("{}: {}\n", printable(&group.name), group.problem.as_ref()?))
-        };
-        let Sample { groups, totals, problems, .. } = self.sample(false).await?;
-        let others = problems.iter().map(|problem| format!("{}\n", printable(problem)));
-        let mut lines: Vec<_> = others.chain(groups.iter().filter_map(line)).collect();
-        let unhealthy: u64 = totals.values().map(|totals| totals.unhealthy).sum();
-        if unhealthy > lines.len() as u64 {
-            lines.push(format!("{unhealthy} replicas are unhealthy in all\n"));
-        }
-        let problems = lines.concat();
-        if problems.is_empty() { Ok(Response::text(OK, "ok\n")) } else { Err(problems) }
-    }
-
     async fn metrics(&self) -> Result<Response, String> {
-        let sample = self.sample(true).await?;
+        let sample = self.inspector.sample(Purpose::Metrics).await?;
         let walk = async {
             let dir = Arc::clone(&self.dir).lock_owned().await;
             tokio::task::spawn_blocking(move || crate::disk::usage(&dir)).await.ok()
@@ -183,41 +174,13 @@ impl Server {
         let body = Scrape { sample, disk, fsyncs, http_dropped }.into_text();
         Ok(Response { status: OK, content_type: OPEN_METRICS, body })
     }
+}
 
-    /// Samples the node. Under load a follower nearly always has committed records to apply, so a
-    /// group with such a backlog counts as healthy if it applies that backlog promptly.
-    async fn sample(&self, with_info: bool) -> Result<Sample, String> {
-        let is_applying = |group: &GroupSample| matches!(group.health, Health::Applying { .. });
-        let undecided = |group: &GroupSample| is_applying(group) && group.problem.is_some();
-        let mut sample = self.probe(with_info).await?;
-        for _ in 0..APPLY_PROBES {
-            if !sample.groups.iter().any(undecided) {
-                break;
-            }
-            sleep(APPLY_WAIT).await;
-            let later = self.probe(false).await?.groups;
-            for group in sample.groups.iter_mut().filter(|group| is_applying(group)) {
-                // A group that is no longer sampled is healthy or closed.
-                let place = later.binary_search_by_key(&group.id, |later| later.id).ok();
-                if place.is_none_or(|at| later[at].status.machine_applied >= group.status.commit) {
-                    group.problem = None;
-                }
-            }
-        }
-        Ok(sample)
-    }
-
-    async fn probe(&self, with_info: bool) -> Result<Sample, String> {
-        self.pace.lock().await.tick().await;
-        let (reply, sample) = oneshot::channel();
-        let asked = async {
-            self.probes.send(Probe { with_info, reply }).await.ok()?;
-            sample.await.ok()
-        };
-        timeout(PROBE_TIMEOUT, asked).await.ok().flatten().ok_or_else(|| {
-            "the event loop does not answer: the node is starting, stopping or stalled\n".into()
-        })
-    }
+/// The parameters of a request's target, as the JSON options of the same request over NATS.
+fn options(target: &str) -> Value {
+    let query = target.split_once('?').map_or("", |(_, query)| query);
+    let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
+    pairs.map(|(key, value)| (key, value.replace("%24", "$"))).collect()
 }
 
 /// The path of a request's target. A proxy sends a whole URL.
@@ -234,14 +197,22 @@ mod tests {
     use jetwake::config::Config;
     use jetwake::ids::{GroupId, GroupName, Index};
     use jetwake::node::Node;
+    use jetwake::raft::Health;
+    use tokio::sync::mpsc;
 
+    use super::super::{About, GroupSample, Probe, Sample};
     use super::*;
 
     /// Starts a server. The test plays the event loop through the receiver.
     async fn start() -> (std::net::SocketAddr, mpsc::Receiver<Probe>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, (sender, probes)) = (listener.local_addr().unwrap(), mpsc::channel(1));
-        tokio::spawn(serve(listener, sender, PathBuf::new(), Fsyncs::default()));
+        tokio::spawn(serve(
+            listener,
+            Inspector::new(sender, About::default()),
+            PathBuf::new(),
+            Fsyncs::default(),
+        ));
         (address, probes)
     }
 

@@ -6,12 +6,14 @@
 //! loop.
 
 mod http;
+mod inspector;
+mod jetstream;
 mod latency;
 mod metrics;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -23,12 +25,16 @@ use jetwake::raft::{Health, Status};
 use jetwake::time::Time;
 use tokio::sync::{mpsc, oneshot};
 
+pub use self::inspector::{About, Inspector, Pages};
+pub(crate) use self::jetstream::{JetStreamSample, Replica};
 pub(crate) use self::latency::{Latencies, SharedLatencies};
 use crate::LOG;
 use crate::transport::{Counters, Drops, TransportError};
 
 /// A running HTTP server. Dropping it closes the port.
-pub(crate) struct Monitor {
+pub struct Monitor {
+    inspector: Inspector,
+    address: Option<SocketAddr>,
     probes: mpsc::Receiver<Probe>,
     fsyncs: Fsyncs,
     stop: Option<oneshot::Sender<()>>,
@@ -44,9 +50,22 @@ pub(crate) struct Fsyncs {
 
 /// A request from the HTTP server to the event loop.
 pub(crate) struct Probe {
-    /// Whether the sample must include [`GroupSample::info`].
-    pub(crate) with_info: bool,
+    pub(crate) purpose: Purpose,
     pub(crate) reply: oneshot::Sender<Sample>,
+}
+
+/// The work that a probe needs beyond the health of the groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Health,
+    /// Fill in [`GroupSample::info`].
+    Metrics,
+    /// Fill in [`Sample::jetstream`].
+    JetStream {
+        consumers: bool,
+    },
+    /// Hand over the leadership of every group that has another member.
+    StepDown,
 }
 
 /// The state of a node between two iterations of its event loop.
@@ -70,6 +89,7 @@ pub(crate) struct Sample {
     pub(crate) nats_connected: Option<bool>,
     pub(crate) nats: ClientCounters,
     pub(crate) nats_backlog: u64,
+    pub(crate) jetstream: JetStreamSample,
 }
 
 /// What a group replicates.
@@ -108,29 +128,47 @@ pub(crate) struct GroupSample {
 }
 
 impl Monitor {
-    /// Listens on `address` (`HOST:PORT`) and reports the size of the data directory `dir`. Both
-    /// endpoints answer 503 until a runtime has taken the monitor and runs.
-    pub(crate) fn start(address: &str, dir: &Path) -> Result<Self, TransportError> {
-        let failed = |why| TransportError::Listen { address: address.to_owned(), why };
-        let listener = TcpListener::bind(address).map_err(failed)?;
-        let bound = listener.local_addr().map_err(failed)?;
-        let monitor = Self::serve(listener, dir).map_err(failed)?;
-        tracing::info!(target: LOG, "serving /healthz and /metrics on http://{bound}");
+    /// Listens on `address` (`HOST:PORT`), if there is one, and reports the size of the data
+    /// directory `dir`. The endpoints answer 503 until a runtime has taken the monitor and runs.
+    ///
+    /// # Errors
+    /// [`TransportError::Listen`].
+    pub fn start(address: Option<&str>, dir: &Path, about: About) -> Result<Self, TransportError> {
+        let (sender, probes) = mpsc::channel(http::MAX_CONNECTIONS);
+        let (inspector, fsyncs) = (Inspector::new(sender, about), Fsyncs::default());
+        let mut monitor =
+            Self { inspector, address: None, probes, fsyncs, stop: None, thread: None };
+        if let Some(address) = address {
+            let failed = |why| TransportError::Listen { address: address.to_owned(), why };
+            let listener = TcpListener::bind(address).map_err(failed)?;
+            let bound = listener.local_addr().map_err(failed)?;
+            monitor.address = Some(bound);
+            monitor.serve(listener, dir).map_err(failed)?;
+            tracing::info!(target: LOG, "serving /healthz and /metrics on http://{bound}");
+        }
         Ok(monitor)
     }
 
-    fn serve(listener: TcpListener, dir: &Path) -> io::Result<Self> {
-        let (sender, probes) = mpsc::channel(http::MAX_CONNECTIONS);
+    /// The address of the HTTP server, if there is one.
+    pub const fn address(&self) -> Option<SocketAddr> {
+        self.address
+    }
+
+    /// A handle that asks the node what the HTTP server asks it.
+    pub fn inspector(&self) -> Inspector {
+        self.inspector.clone()
+    }
+
+    fn serve(&mut self, listener: TcpListener, dir: &Path) -> io::Result<()> {
         let (stop, stopped) = oneshot::channel();
-        let fsyncs = Fsyncs::default();
-        let (dir, shared) = (dir.to_owned(), fsyncs.clone());
+        let (dir, shared, inspector) = (dir.to_owned(), self.fsyncs.clone(), self.inspector());
         listener.set_nonblocking(true)?;
         let run = move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let served = runtime.block_on(async {
                 let listener = tokio::net::TcpListener::from_std(listener)?;
                 tokio::select! {
-                    () = http::serve(listener, sender, dir, shared) => {}
+                    () = http::serve(listener, inspector, dir, shared) => {}
                     _ = stopped => {}
                 }
                 Ok::<_, io::Error>(())
@@ -144,7 +182,8 @@ impl Monitor {
                 tracing::error!(target: LOG, "cannot serve /healthz and /metrics: {error}");
             }
         })?;
-        Ok(Self { probes, fsyncs, stop: Some(stop), thread: Some(thread) })
+        (self.stop, self.thread) = (Some(stop), Some(thread));
+        Ok(())
     }
 
     pub(crate) const fn fsyncs(&self) -> &Fsyncs {

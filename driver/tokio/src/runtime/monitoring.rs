@@ -10,11 +10,14 @@ use jetwake::event::{ClientEvent, Event, Request};
 use jetwake::ids::{GroupId, PeerId};
 use jetwake::raft::Health;
 use jetwake::time::Time;
+use jetwake::wire::GoTime;
 
 use super::requests::Publish;
-use super::{Runtime, Storage};
+use super::{OWN_REQUEST, Runtime, Storage};
 use crate::LOG;
-use crate::monitor::{GroupSample, Kind, Latencies, Monitor, Probe, Sample};
+use crate::monitor::{
+    GroupSample, JetStreamSample, Kind, Latencies, Monitor, Probe, Purpose, Replica, Sample,
+};
 use crate::transport::{Drops, Requester};
 
 /// Maximum number of created streams with metrics of their own, and of further unhealthy groups
@@ -154,8 +157,19 @@ impl<S: Storage> Runtime<S> {
         let now = self.clock.now();
         self.sample_groups(now, &monitoring.commits, &mut sample);
         self.sample_assignments(&mut sample);
-        if probe.with_info {
-            self.add_infos(now, &mut sample.groups);
+        match probe.purpose {
+            Purpose::Health => {}
+            Purpose::Metrics => {
+                let shown = sample.groups.iter().filter(|group| group.has_metrics);
+                let mut infos = self.infos(now, shown.map(|group| group.id).collect());
+                for group in &mut sample.groups {
+                    group.info = infos.remove(&group.id.0.into()).unwrap_or_default();
+                }
+            }
+            Purpose::JetStream { consumers } => {
+                sample.jetstream = self.sample_jetstream(now, consumers)
+            }
+            Purpose::StepDown => self.hand_over(now),
         }
         // The HTTP client may have left meanwhile.
         let _ = probe.reply.send(sample);
@@ -210,16 +224,18 @@ impl<S: Storage> Runtime<S> {
 
     /// Whether a client created this group so recently that it need not have a leader yet.
     fn is_starting(&self, group: GroupId, now: Time) -> bool {
-        let created = || {
-            let (key, consumer) = self.node.assigned_to(group)?;
-            let stream = self.node.assignments()?.stream(key)?;
-            let created = match consumer {
-                Some(name) => stream.consumer(name)?.assignment.created,
-                None => stream.assignment.created,
-            };
-            u64::try_from(created.unix_nanos()?).ok().map(Time::from_nanos)
-        };
-        created().is_some_and(|created| now.since(created) < STARTUP_GRACE)
+        let created = self.created(group).and_then(|it| u64::try_from(it.unix_nanos()?).ok());
+        created.is_some_and(|nanos| now.since(Time::from_nanos(nanos)) < STARTUP_GRACE)
+    }
+
+    /// The time at which a client created this stream or consumer.
+    fn created(&self, group: GroupId) -> Option<GoTime> {
+        let (key, consumer) = self.node.assigned_to(group)?;
+        let stream = self.node.assignments()?.stream(key)?;
+        Some(match consumer {
+            Some(name) => stream.consumer(name)?.assignment.created,
+            None => stream.assignment.created,
+        })
     }
 
     /// Counts the cluster's streams and consumers, and names those that should run here but cannot.
@@ -242,18 +258,55 @@ impl<S: Storage> Runtime<S> {
         (sample.assigned_streams, sample.assigned_consumers) = (streams, consumers);
     }
 
-    /// Asks each group with metrics for its info. These are ordinary requests, so a trace records
-    /// them and replays with the same result.
-    fn add_infos(&mut self, now: Time, groups: &mut [GroupSample]) {
-        let infos = Arc::new(Infos::default());
-        for group in groups.iter().filter(|group| group.has_metrics) {
-            let id = self.requests.open(infos.clone(), group.id.0.into(), 0, None);
-            self.handle(now, Event::Request { id, group: group.id, request: Request::Info });
+    /// Describes all streams and the meta group, and the consumers with or without their infos.
+    fn sample_jetstream(&mut self, now: Time, consumers: bool) -> JetStreamSample {
+        let shown = self.names.groups().filter(|(_, it)| consumers || it.kind != Kind::Consumer);
+        let mut infos = self.infos(now, shown.map(|(id, _)| id).collect());
+        let replicas = self.names.groups().filter_map(|(id, named)| {
+            let status = self.node.status(id)?;
+            let (leads, members) = (status.role == Some(Role::Leader), status.members.len());
+            let info = infos.remove(&id.0.into()).unwrap_or_default();
+            Some(Replica {
+                kind: named.kind,
+                name: named.name.clone(),
+                leads,
+                created: self.created(id),
+                members,
+                info,
+            })
+        });
+        let (server, counters) = (self.node.options().server.as_ref(), self.node.client_counters());
+        let signed = |bytes: jetwake::ids::ByteCount| bytes.get().min(i64::MAX as u64);
+        JetStreamSample {
+            replicas: replicas.collect(),
+            domain: self.node.config().domain.clone(),
+            max_memory: server.map_or(0, |server| signed(server.memory)),
+            max_storage: server.map_or(0, |server| signed(server.disk)),
+            api_requests: counters.api_requests,
+            api_errors: counters.api_errors,
+        }
+    }
+
+    /// Steps down in every group that has another member.
+    fn hand_over(&mut self, now: Time) {
+        for group in self.node.groups().collect::<Vec<_>>() {
+            if self.node.status(group).is_some_and(|status| status.members.len() > 1) {
+                let request = Request::StepDown { to: None };
+                self.handle(now, Event::Request { id: OWN_REQUEST, group, request });
+            }
         }
         self.perform(now);
-        let mut infos = infos.0.lock().unwrap_or_else(PoisonError::into_inner);
+    }
+
+    /// Asks groups for their infos. These are ordinary requests, so a trace records them and replays
+    /// with the same result.
+    fn infos(&mut self, now: Time, groups: Vec<GroupId>) -> BTreeMap<u64, Bytes> {
+        let infos = Arc::new(Infos::default());
         for group in groups {
-            group.info = infos.remove(&group.id.0.into()).unwrap_or_default();
+            let id = self.requests.open(infos.clone(), group.0.into(), 0, None);
+            self.handle(now, Event::Request { id, group, request: Request::Info });
         }
+        self.perform(now);
+        std::mem::take(&mut infos.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

@@ -13,6 +13,7 @@ use crate::dice::Dice;
 use crate::faults::Fault;
 use crate::jetstream::clients::Clients;
 use crate::jetstream::plan::Plan;
+use crate::jetstream::routers::{Routers, Segment};
 use crate::jetstream::server::{Connection, Frame, Server};
 use crate::network::Machine;
 use crate::numbers::Member;
@@ -54,14 +55,21 @@ pub(super) enum Step {
     },
     ClientsAct,
     Publish(ClientMessage),
+    Route(Segment),
 }
 
 impl Cluster {
     /// A cluster whose only configured group is the meta group, and whose nodes serve JetStream
-    /// clients.
-    pub(crate) fn with_jetstream(setup: Setup, mut driver: Driver, dice: &mut Dice) -> Self {
+    /// clients: through their own routers if it `is_routed`, and otherwise through a NATS server.
+    pub(crate) fn with_jetstream(
+        setup: Setup,
+        mut driver: Driver,
+        is_routed: bool,
+        dice: &mut Dice,
+    ) -> Self {
         driver.serve_clients();
         let mut server = Server::new(setup.machines, dice.fork());
+        server.routers = is_routed.then(|| Routers::new(dice.fork()));
         let plan = Plan::draw(setup.machines, dice);
         let clients = Clients::new(plan, setup.client_interval * 4, &mut server, dice.fork());
         let promises = Promises::default();
@@ -79,6 +87,7 @@ impl Cluster {
 
     /// Schedules what the server and the clients have sent.
     fn flush_jetstream(&mut self) {
+        self.flush_routers();
         let Some(JetStream { server, clients, .. }) = self.jetstream.as_deref_mut() else { return };
         clients.reached.drain(..).for_each(|state| self.coverage.count(state));
         let frames = server.sent.drain(..).map(|(at, on, frame)| (at, Step::Arrival(on, frame)));
@@ -89,10 +98,29 @@ impl Cluster {
         }
     }
 
+    /// Passes the routers' output to the clients, and schedules the rest.
+    fn flush_routers(&mut self) {
+        let Some(JetStream { server, clients, .. }) = self.jetstream.as_deref_mut() else { return };
+        let Some(routers) = &mut server.routers else { return };
+        let (events, error) = (routers.flush(self.now), routers.errors.pop());
+        routers
+            .received
+            .drain(..)
+            .for_each(|(to, message)| clients.receive(self.now, to, &message));
+        for (at, segment) in routers.sent.drain(..) {
+            self.agenda.put(at, Due::JetStream(Box::new(Step::Route(segment))));
+        }
+        events.into_iter().for_each(|(to, event)| server.send(self.now, to, Frame::ToNode(event)));
+        if let Some(error) = error {
+            self.violate(CONTRACT, format!("a router reports {error}"));
+        }
+    }
+
     /// Lets a new process connect to the NATS server.
     pub(super) fn start_leaf(&mut self, machine: Machine) {
         let Some(jetstream) = &mut self.jetstream else { return };
         jetstream.server.close(machine);
+        jetstream.server.routers.iter_mut().for_each(|routers| routers.stop(self.now, machine));
         let (incarnation, until) = (self.incarnations[machine.0], self.now);
         self.schedule(self.now + RECONNECT, Step::Connect { machine, incarnation, until });
     }
@@ -100,7 +128,10 @@ impl Cluster {
     /// Closes the connection of a process that has died. Its last output may still arrive.
     pub(super) fn end_leaf(&mut self, machine: Machine) {
         let Some(JetStream { server, dice, .. }) = self.jetstream.as_deref_mut() else { return };
-        if dice.chance(500_000) {
+        if let Some(routers) = &mut server.routers {
+            routers.stop(self.now, machine);
+            server.close(machine);
+        } else if dice.chance(500_000) {
             server.send(self.now, machine, Frame::Close)
         } else {
             server.close(machine);
@@ -116,7 +147,10 @@ impl Cluster {
             });
         }
         let Some(jetstream) = &mut self.jetstream else { return };
-        jetstream.server.send(self.now, machine, Frame::ToServer(command));
+        match &mut jetstream.server.routers {
+            Some(routers) => routers.perform(self.now, machine, &command),
+            None => jetstream.server.send(self.now, machine, Frame::ToServer(command)),
+        }
         self.flush_jetstream();
     }
 
@@ -156,15 +190,22 @@ impl Cluster {
             }
             Step::Connect { machine, .. } => {
                 server.connect(now, machine);
+                server.routers.iter_mut().for_each(|routers| routers.start(machine));
                 self.log(machine, None, |_| Kind::Reported("connects to the NATS server".into()));
                 self.deliver(
                     machine,
                     Event::Client(ClientEvent::Connected { max_payload: 1 << 20 }),
                 );
             }
+            Step::Route(segment) => {
+                if let Some(routers) = &mut server.routers {
+                    routers.arrive(now, segment);
+                }
+            }
             Step::ClientsAct if *stopped => {}
             Step::ClientsAct => {
                 clients.draining = self.healed;
+                server.routers.iter_mut().for_each(|routers| routers.reconnect(now));
                 let pause = clients.act(now, server);
                 self.schedule(now + pause, Step::ClientsAct);
             }
@@ -191,7 +232,8 @@ impl Cluster {
                 | Step::Arrival(_, Frame::ToNode(ClientEvent::Message(message))) => {
                     !message.subject.starts_with(b"$JS.API.CONSUMER.MSG.NEXT.")
                 }
-                Step::Arrival(_, Frame::ToServer(ClientCommand::Deliver { .. })) => true,
+                Step::Arrival(_, Frame::ToServer(ClientCommand::Deliver { .. }))
+                | Step::Route(_) => true,
                 _ => false,
             },
             _ => false,
@@ -215,6 +257,10 @@ impl Cluster {
         match fault {
             Fault::Members => clients.resize(self.setup.machines),
             _ if dice.chance(400_000) => {}
+            Fault::CutOneWay | Fault::Isolate | Fault::Partition if server.routers.is_some() => {
+                server.routers.iter_mut().for_each(|routers| routers.cut(now, machine, until));
+                self.note(Some(machine), "routes lost");
+            }
             Fault::CutOneWay | Fault::Isolate | Fault::Partition if server.close(machine) => {
                 let (incarnation, notice) =
                     (self.incarnations[machine.0], Duration::ZERO..lasts / 2);
@@ -224,6 +270,7 @@ impl Cluster {
             }
             Fault::Clog | Fault::SlowLink => {
                 server.clog(machine, until);
+                server.routers.iter_mut().for_each(|routers| routers.clog(machine, until));
                 for (at, congested) in [(now + lasts / 2, true), (until, false)] {
                     let frame = Frame::ToNode(ClientEvent::Congested(congested));
                     server.sent.push((at, server.connection(machine), frame));

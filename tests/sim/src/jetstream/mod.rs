@@ -1,13 +1,14 @@
 //! Runs in which the nodes serve JetStream clients over leaf connections to a NATS server.
 //!
 //! `server` routes the messages, `plan` draws the streams and consumers, and `clients` creates and
-//! uses them through the JetStream API.
+//! uses them through the JetStream API. With [`attempt_routed_on`], `routers` takes the server's place.
 
 pub(crate) mod clients;
 pub(crate) mod plan;
+pub(crate) mod routers;
 pub mod server;
 
-pub use crate::workload::attempt_jetstream as attempt;
+pub use crate::workload::{attempt_jetstream as attempt, attempt_routed_on};
 
 /// The states that a few hundred of these runs reach.
 pub const STATES: &[&str] = &[

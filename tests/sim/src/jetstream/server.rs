@@ -11,6 +11,7 @@ use jetwake::event::{ClientEvent, ClientMessage};
 use jetwake::subject::matches;
 use jetwake::time::{Duration, Time};
 
+use super::routers::Routers;
 use crate::dice::Dice;
 use crate::network::Machine;
 
@@ -51,6 +52,8 @@ pub struct Server {
     dice: Dice,
     leaves: Vec<Leaf>,
     clients: BTreeMap<Subscription, BTreeSet<usize>>,
+    /// The nodes' own routers. With them, this server only carries each node's events and commands.
+    pub(crate) routers: Option<Routers>,
     /// The frames that were sent, each with its arrival. The cluster schedules them.
     pub sent: Vec<(Time, Connection, Frame)>,
 }
@@ -59,7 +62,7 @@ impl Server {
     /// A server without connections or subscriptions.
     pub fn new(machines: usize, dice: Dice) -> Self {
         let leaves = vec![Leaf::default(); machines];
-        Self { dice, leaves, clients: BTreeMap::new(), sent: Vec::new() }
+        Self { dice, leaves, clients: BTreeMap::new(), routers: None, sent: Vec::new() }
     }
 
     /// A node's latest connection, whether or not it is open.
@@ -106,6 +109,9 @@ impl Server {
 
     /// Begins or ends a client's subscription.
     pub fn subscribe(&mut self, now: Time, client: usize, to: Subscription, present: bool) {
+        if let Some(routers) = &mut self.routers {
+            return routers.subscribe(now, client, to, present);
+        }
         let before = self.clients.contains_key(&to);
         let members = self.clients.entry(to.clone()).or_default();
         let _ = if present { members.insert(client) } else { members.remove(&client) };
@@ -122,6 +128,9 @@ impl Server {
     /// Routes a client's message: once to each leaf that subscribes, and to one leaf of each queue
     /// group.
     pub fn publish(&mut self, now: Time, message: &ClientMessage) {
+        if let Some(routers) = &mut self.routers {
+            return routers.publish(now, message);
+        }
         let mut queues = BTreeMap::<&Bytes, Vec<usize>>::new();
         for (at, leaf) in self.leaves.iter().enumerate() {
             let matching =

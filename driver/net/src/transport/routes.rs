@@ -1,0 +1,183 @@
+//! Connections between the NATS routers of the nodes. They share the peers' port and certificates.
+//!
+//! A route begins with [`MAGIC`] in plain text, so that the listener can pass the socket to the
+//! routers' thread before the TLS handshake. Of two nodes, the one with the lower name dials.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use jetwake::ids::PeerId;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::body::Role;
+use super::connection::{ConnectionError, FrameReader, write_frame};
+use super::frame::Kind;
+use super::listener::admit;
+use super::reload::distrusted;
+use super::tls::{Connection, Proof};
+use super::{MAX_HANDSHAKES, Shared, Transport};
+use crate::LOG;
+
+/// Neither a frame nor a TLS record begins like this.
+const MAGIC: &[u8; 8] = b"JWROUTE1";
+
+/// An authenticated connection to the router of a peer.
+pub struct Route {
+    /// The peer's name.
+    pub name: String,
+    /// The connection.
+    pub stream: Box<dyn Connection>,
+    /// The input that was read together with the handshake.
+    pub input: BytesMut,
+}
+
+/// The source of a node's routes.
+#[derive(Debug)]
+pub struct Routes {
+    shared: Arc<Shared>,
+    accepted: mpsc::Receiver<std::net::TcpStream>,
+}
+
+impl Transport {
+    /// Starts to accept routes. Only the result of the first call gets any.
+    #[doc(hidden)]
+    pub fn routes(&self) -> Routes {
+        let (sender, accepted) = mpsc::channel(MAX_HANDSHAKES);
+        let _ = self.shared.routes.set(sender);
+        Routes { shared: Arc::clone(&self.shared), accepted }
+    }
+
+    /// Closes the port and all connections, for a node that has neither peers nor native clients.
+    #[doc(hidden)]
+    pub fn close_port(&mut self) {
+        self.tasks.abort_all();
+    }
+}
+
+/// Passes an incoming connection on if it is a route, and otherwise returns it.
+pub(super) async fn divert(
+    stream: TcpStream,
+    shared: &Shared,
+) -> std::io::Result<Option<TcpStream>> {
+    let Some(routes) = shared.routes.get() else { return Ok(Some(stream)) };
+    let mut start = [0; MAGIC.len()];
+    stream.peek(&mut start).await?;
+    if start != *MAGIC {
+        return Ok(Some(stream));
+    }
+    // If the queue is full, the peer dials again.
+    let _ = routes.try_send(stream.into_std()?);
+    Ok(None)
+}
+
+impl Routes {
+    /// Keeps a route to each peer, and runs `serve` for each. Dropping the future closes them.
+    pub async fn run<F>(mut self, serve: impl Fn(Route) -> F + Clone + Send + Sync + 'static)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let (mut peers, mut dialed) = (self.shared.peers.subscribe(), BTreeSet::new());
+        let mut tasks = JoinSet::new();
+        peers.mark_changed();
+        loop {
+            tokio::select! {
+                Ok(()) = peers.changed() => {
+                    for peer in peers.borrow_and_update().values() {
+                        if self.shared.hello.name < peer.name && dialed.insert(peer.id) {
+                            tasks.spawn(redial(peer.id, Arc::clone(&self.shared), serve.clone()));
+                        }
+                    }
+                }
+                Some(stream) = self.accepted.recv(), if tasks.len() < 2 * MAX_HANDSHAKES => {
+                    let (shared, serve) = (Arc::clone(&self.shared), serve.clone());
+                    tasks.spawn(async move { run_one(&shared, accept(stream, &shared), &serve).await; });
+                }
+                Some(_) = tasks.join_next() => {}
+            }
+        }
+    }
+}
+
+type Established = Result<(Route, Option<Proof>), ConnectionError>;
+
+async fn redial<F: Future<Output = ()>>(
+    id: PeerId,
+    shared: Arc<Shared>,
+    serve: impl Fn(Route) -> F,
+) {
+    loop {
+        // The peer's Raft connection reports failures, and shows when dialing is worthwhile.
+        let peer = shared.peers.borrow().get(&id).filter(|peer| peer.outbox.is_open()).cloned();
+        let failed = match peer {
+            Some(peer) => !run_one(&shared, dial(&peer.name, &peer.address, &shared), &serve).await,
+            None => false,
+        };
+        sleep(if failed { shared.bounds.reconnect_max } else { shared.bounds.reconnect_min }).await;
+    }
+}
+
+/// Serves a route until it ends, or its peer is no longer trusted. Returns whether it began.
+async fn run_one<F: Future<Output = ()>>(
+    shared: &Shared,
+    handshake: impl Future<Output = Established>,
+    serve: &impl Fn(Route) -> F,
+) -> bool {
+    let (reloads, limit) = (shared.security.subscribe(), shared.bounds.handshake);
+    match timeout(limit, handshake).await.unwrap_or(Err(ConnectionError::Silent(limit))) {
+        Ok((route, proof)) => {
+            let (id, mut peers) = (PeerId::from_name(&route.name), shared.peers.subscribe());
+            tokio::select! {
+                () = serve(route) => {}
+                _ = distrusted(reloads, proof.as_ref()) => {}
+                _ = peers.wait_for(|peers| !peers.contains_key(&id)) => {}
+            }
+            true
+        }
+        Err(error) => {
+            tracing::warn!(target: LOG, "cannot establish a route; does every node run `jetwake serve`? {error}");
+            false
+        }
+    }
+}
+
+async fn dial(name: &str, address: &str, shared: &Shared) -> Established {
+    let mut stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    stream.write_all(MAGIC).await?;
+    let security = shared.security.borrow().clone();
+    let (route, proof) = greet(security.connect(stream, name).await?, shared).await?;
+    if route.name != name {
+        let text = format!("found server {:?}, expected {name:?}", route.name);
+        return Err(ConnectionError::Identity(text));
+    }
+    Ok((route, proof))
+}
+
+async fn accept(stream: std::net::TcpStream, shared: &Shared) -> Established {
+    let mut stream = TcpStream::from_std(stream)?;
+    stream.set_nodelay(true)?;
+    stream.read_exact(&mut [0; MAGIC.len()]).await?;
+    let security = shared.security.borrow().clone();
+    greet(security.accept(stream).await?, shared).await
+}
+
+/// Exchanges hellos, and checks that the other side is a peer.
+async fn greet(
+    (mut stream, proof): (Box<dyn Connection>, Option<Proof>),
+    shared: &Shared,
+) -> Established {
+    write_frame(&mut stream, Kind::Hello, &[&shared.hello]).await?;
+    let mut frames = FrameReader::new(stream);
+    let hello = frames.hello().await?;
+    if hello.role != Role::Peer {
+        return Err(ConnectionError::Identity("found a client, expected a server".into()));
+    }
+    admit(&hello, proof.as_ref(), shared).map_err(ConnectionError::Identity)?;
+    let (stream, input) = frames.into_parts();
+    Ok((Route { name: hello.name, stream, input }, proof))
+}

@@ -1,0 +1,471 @@
+//! The operations of NATS clients. Upstream: `client.go`, whose error texts libraries compare.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use jetwake::Time;
+use jetwake::subject::{is_valid_filter, is_valid_publish};
+use jetwake::wire::API_LEVEL;
+use serde_json::json;
+
+use crate::access::{Role, User};
+use crate::connection::{ConnectionId, Peer};
+use crate::forward::{Origin, SYSTEM_REPLY};
+use crate::frame::{Frame, Routed};
+use crate::protocol::{
+    AUTHORIZATION, Connect, MALFORMED, Message, Operation, Parsed, Violation, parse,
+};
+use crate::table::{Key, Space, Subscription};
+use crate::{Identity, Limits, NATS_VERSION, Router};
+
+/// The queue group of JetStream's own subscriptions, which clients may not join.
+const SYSTEM_QUEUE: &[u8] = b"_sys_";
+/// A reply subject with one of these prefixes could make a responder send a privileged request.
+const RESERVED_REPLIES: [&[u8]; 5] = [b"$JS.", b"$SYS.REQ.", b"_R_.", b"_GR_.", SYSTEM_REPLY];
+/// The JetStream requests that change the cluster, and need a privileged role.
+const OPERATOR_API: [&[u8]; 3] = [b"$JS.API.SERVER.", b"$JS.API.META.", b"$JS.API.ACCOUNT."];
+const MONITORING: &[u8] = b"$SYS.REQ.SERVER.";
+/// Maximum reply subjects that a client with `allow_responses` may have open. The oldest expires.
+const MAX_RESPONSES: usize = 4096;
+/// The memory that each token of a subscription's subject can take in the filter tree.
+const TOKEN_BYTES: usize = 512;
+
+/// The state of a client's connection.
+#[derive(Debug)]
+pub struct Client {
+    /// The client's address, if the driver knows it.
+    pub address: Option<SocketAddr>,
+    /// The text that an nkey must sign, or empty.
+    pub nonce: String,
+    /// The client's options and credentials.
+    pub connect: Connect,
+    user: Option<Arc<User>>,
+    login: Login,
+    /// Whether the client has had its first `PONG`, and may get further `INFO`s.
+    is_established: bool,
+    unanswered_pings: u32,
+    pub(crate) subscriptions: BTreeMap<Bytes, usize>,
+    /// The reply subjects that the client may publish to, with their expiry and remaining uses.
+    responses: VecDeque<(Box<[u8]>, Time, u64)>,
+    /// The memory of the subscriptions and responses.
+    pub(crate) held: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Login {
+    /// No `CONNECT` has arrived.
+    Expected,
+    /// The driver has yet to take the credentials.
+    Due,
+    Checking,
+    Done,
+}
+
+impl Client {
+    /// The user, once the client has logged in.
+    pub fn user(&self) -> Option<&User> {
+        self.user.as_deref()
+    }
+
+    pub(crate) const fn is_waiting(&self) -> bool {
+        matches!(self.login, Login::Due | Login::Checking)
+    }
+
+    pub(crate) fn allow_response(&mut self, now: Time, reply: &[u8]) {
+        let Some((uses, time)) = self.user().and_then(|user| user.permissions.responses) else {
+            return;
+        };
+        if !reply.is_empty() {
+            self.held += reply.len();
+            self.responses.push_back((reply.into(), now + time, uses));
+        }
+        while let Some((reply, until, uses)) = self.responses.front()
+            && (*until <= now || *uses == 0 || self.responses.len() > MAX_RESPONSES)
+        {
+            self.held -= reply.len();
+            self.responses.pop_front();
+        }
+    }
+
+    fn may_publish(&mut self, now: Time, subject: &[u8]) -> bool {
+        let Some(user) = &self.user else { return false };
+        user.permissions.publish.allows_publish(subject)
+            || user.permissions.responses.is_some()
+                && (self.responses.iter_mut())
+                    .find(|(reply, until, uses)| **reply == *subject && now < *until && *uses > 0)
+                    .map(|(.., uses)| *uses -= 1)
+                    .is_some()
+    }
+}
+
+fn memory(key: &Key, sid: &[u8]) -> usize {
+    let tokens = key.subject.split(|byte| *byte == b'.').take(33).count();
+    tokens * TOKEN_BYTES + 2 * (key.subject.len() + key.queue.len()) + sid.len()
+}
+
+/// Quotes a client's text for an error message.
+fn quoted(text: &[u8]) -> String {
+    format!("{:?}", String::from_utf8_lossy(text))
+}
+
+fn subscription_violation(subject: &[u8], queue: &[u8]) -> String {
+    let queue =
+        if queue.is_empty() { String::new() } else { format!(" using queue {}", quoted(queue)) };
+    format!("Permissions Violation for Subscription to {}{queue}", quoted(subject))
+}
+
+impl Router {
+    /// Adds a client, and queues its `INFO`. The nonce must be random if a user may have an nkey.
+    pub fn accept(
+        &mut self,
+        now: Time,
+        address: Option<SocketAddr>,
+        nonce: String,
+    ) -> ConnectionId {
+        let anyone = || Arc::new(User { role: Role::Unrestricted, ..User::default() });
+        let client = Client {
+            address,
+            nonce,
+            connect: Connect::default(),
+            user: (!self.identity.checks_logins).then(anyone),
+            login: Login::Expected,
+            is_established: false,
+            unanswered_pings: 0,
+            subscriptions: BTreeMap::new(),
+            responses: VecDeque::new(),
+            held: 0,
+        };
+        let Limits { auth_timeout, ping_interval, .. } = self.limits;
+        let wait = if client.user.is_some() { ping_interval } else { auth_timeout };
+        let id = self.add(now, Peer::Client(Box::new(client)));
+        self.counters.clients += 1;
+        self.counters.total_clients += 1;
+        self.set_timer(id, Some(now + wait));
+        self.write_info(id);
+        if self.counters.clients > self.limits.max_connections {
+            self.fail(id, "maximum connections exceeded");
+        }
+        self.sweep();
+        id
+    }
+
+    /// Returns the client once if its credentials need a check. Its input then waits for
+    /// [`admit`](Self::admit).
+    pub fn take_login(&mut self, id: ConnectionId) -> Option<&Client> {
+        let client = self.connections.get_mut(id.0)?.client_mut()?;
+        (client.login == Login::Due).then(|| {
+            client.login = Login::Checking;
+            &*client
+        })
+    }
+
+    /// Ends the check of a client's credentials. Without a user, the connection is closed.
+    pub fn admit(&mut self, now: Time, id: ConnectionId, user: Option<Arc<User>>) {
+        let connection = self.connections.get_mut(id.0).filter(|it| it.closed.is_none());
+        let Some(client) = connection.and_then(|it| it.client_mut()) else { return };
+        // The users have changed during the check, and another one is due.
+        if client.login != Login::Checking {
+            return;
+        }
+        let old = client.user().map(|user| user.role.space());
+        let Some(user) = user.filter(|user| old.is_none_or(|old| old == user.role.space())) else {
+            self.fail(id, AUTHORIZATION);
+            return self.sweep();
+        };
+        (client.login, client.user) = (Login::Done, Some(Arc::clone(&user)));
+        for (sid, subscription) in client.subscriptions.clone() {
+            let entry = self.table.subscriptions[subscription].entry;
+            let Key { subject, queue, .. } = &self.table.entries[entry].key;
+            if !user.permissions.subscribe.allows_subscription(subject, queue) {
+                let text = subscription_violation(subject, queue);
+                self.write_error(id, &format!("{text} (sid {})", quoted(&sid)));
+                self.unsubscribe(subscription);
+            }
+        }
+        if old.is_none() {
+            self.write_ok(id);
+        }
+        self.set_timer(id, Some(now + self.limits.ping_interval));
+        self.wake(id);
+        self.receive(now, id, &[]);
+        self.sweep();
+    }
+
+    /// Applies new settings, and has the credentials of every client checked again.
+    pub fn reconfigure(&mut self, identity: Identity, limits: Limits) {
+        (self.identity, self.limits) = (identity, limits);
+        for id in self.client_ids() {
+            let client = self.client_mut(id);
+            if client.login != Login::Expected || client.user.is_some() {
+                client.login = Login::Due;
+                self.wake(id);
+            }
+        }
+    }
+
+    fn client_ids(&self) -> Vec<ConnectionId> {
+        self.connections().filter(|(_, it)| it.client().is_some()).map(|(id, _)| id).collect()
+    }
+
+    fn client_mut(&mut self, id: ConnectionId) -> &mut Client {
+        self.connections[id.0].client_mut().expect("the caller has checked the kind of connection")
+    }
+
+    /// Sends a new `INFO` to the clients that understand one.
+    pub(crate) fn update_clients(&mut self) {
+        for id in self.client_ids() {
+            let client = self.client_mut(id);
+            if client.is_established && client.connect.protocol >= 1 {
+                self.write_info(id);
+            }
+        }
+    }
+
+    fn write_info(&mut self, id: ConnectionId) {
+        let (identity, connection) = (&self.identity, &self.connections[id.0]);
+        let Some(client) = connection.client() else { return };
+        let urls = self.connect_urls();
+        let mut info = json!({
+            "server_id": identity.id, "server_name": identity.name, "version": NATS_VERSION,
+            "proto": 1, "go": "none", "host": identity.host, "port": identity.port, "headers": true,
+            "max_payload": self.limits.max_payload, "jetstream": identity.jetstream, "api_lvl": API_LEVEL,
+            "client_id": connection.number, "jetwake": env!("CARGO_PKG_VERSION"),
+            "client_ip": client.address.map(|address| address.ip().to_canonical().to_string()),
+            "auth_required": identity.auth_required, "tls_required": identity.tls_required,
+            "tls_verify": identity.tls_verify, "nonce": client.nonce, "cluster": identity.cluster,
+            "domain": identity.domain, "ldm": self.is_lame_duck,
+            "connect_urls": (!urls.is_empty()).then_some(urls),
+        });
+        if let Some(fields) = info.as_object_mut() {
+            fields.retain(|_, value| !value.is_null() && *value != false && *value != "");
+        }
+        self.write(id, |out| out.extend(format!("INFO {info} \r\n").bytes()));
+    }
+
+    pub(crate) fn write_error(&mut self, id: ConnectionId, text: &str) {
+        self.write(id, |out| out.extend(format!("-ERR '{text}'\r\n").bytes()));
+    }
+
+    fn write_ok(&mut self, id: ConnectionId) {
+        if self.client_mut(id).connect.verbose {
+            self.write(id, |out| out.extend(b"+OK\r\n"));
+        }
+    }
+
+    pub(crate) fn client_timer(&mut self, id: ConnectionId) {
+        let Limits { ping_interval, ping_max, .. } = self.limits;
+        let connection = &self.connections[id.0];
+        let (now, due) = (self.now, connection.last_input + ping_interval);
+        let is_unread = !connection.wants_input();
+        let client = self.client_mut(id);
+        if client.user.is_none() && client.login == Login::Expected {
+            return self.fail(id, "Authentication Timeout");
+        }
+        if due > now {
+            client.unanswered_pings = 0;
+            return self.set_timer(id, Some(due));
+        }
+        if !is_unread {
+            if client.unanswered_pings >= ping_max {
+                return self.fail(id, "Stale Connection");
+            }
+            client.unanswered_pings += 1;
+            self.write(id, |out| out.extend(b"PING\r\n"));
+        }
+        self.set_timer(id, Some(now + ping_interval.max(std::time::Duration::from_millis(1))));
+    }
+
+    pub(crate) fn handle_operation(
+        &mut self,
+        id: ConnectionId,
+        input: &[u8],
+    ) -> Result<Parsed<()>, Violation> {
+        let is_admitted = self.client_mut(id).user.is_some();
+        let (operation, length) = match parse(input, &self.limits, is_admitted)? {
+            Parsed::Complete(operation, length) => (operation, length),
+            Parsed::Needs(length) => return Ok(Parsed::Needs(length)),
+        };
+        match operation {
+            Operation::Connect(json) => self.handle_connect(id, json)?,
+            Operation::Publish(message) => self.handle_publish(id, message)?,
+            Operation::Subscribe { subject, queue, sid } => self.subscribe(id, subject, queue, sid),
+            Operation::Unsubscribe { sid, max } => {
+                if let Some(&subscription) = self.client_mut(id).subscriptions.get(sid) {
+                    self.table.subscriptions[subscription].max = max;
+                    if max <= self.table.subscriptions[subscription].delivered {
+                        self.unsubscribe(subscription);
+                    }
+                }
+                self.write_ok(id);
+            }
+            Operation::Ping => {
+                self.write(id, |out| out.extend(b"PONG\r\n"));
+                let client = self.client_mut(id);
+                let is_first = !std::mem::replace(&mut client.is_established, true);
+                // The cluster may have changed since the first `INFO`.
+                if is_first && client.connect.protocol >= 1 && !self.identity.cluster.is_empty() {
+                    self.write_info(id);
+                }
+            }
+            Operation::Pong => self.client_mut(id).unanswered_pings = 0,
+            Operation::Ignored => {}
+        }
+        Ok(Parsed::Complete((), length))
+    }
+
+    fn handle_connect(&mut self, id: ConnectionId, json: &[u8]) -> Result<(), Violation> {
+        let connect: Connect = serde_json::from_slice(json).map_err(|_| MALFORMED)?;
+        if !(0..=1).contains(&connect.protocol) {
+            return Err("invalid client protocol");
+        }
+        if connect.no_responders && !connect.headers {
+            return Err("no responders requires headers support");
+        }
+        let checks_logins = self.identity.checks_logins;
+        let client = self.client_mut(id);
+        // A second `CONNECT` must not change the user of existing subscriptions.
+        if checks_logins && client.login != Login::Expected {
+            return Err(AUTHORIZATION);
+        }
+        client.connect = connect;
+        if checks_logins || client.user.is_none() {
+            client.login = Login::Due;
+            self.wake(id);
+        } else {
+            client.login = Login::Done;
+            self.write_ok(id);
+        }
+        Ok(())
+    }
+
+    fn subscribe(&mut self, id: ConnectionId, subject: &[u8], queue: &[u8], sid: &[u8]) {
+        let most = self.limits.max_subscriptions;
+        let client = self.client_mut(id);
+        let Some(user) = client.user() else { return };
+        if !is_valid_filter(subject) {
+            return self.write_error(id, "Invalid Subject");
+        }
+        if queue == SYSTEM_QUEUE || !user.permissions.subscribe.allows_subscription(subject, queue)
+        {
+            return self.write_error(id, &subscription_violation(subject, queue));
+        }
+        if client.subscriptions.contains_key(sid) {
+            return self.write_ok(id);
+        }
+        if client.subscriptions.len() >= most {
+            return self.write_error(id, "maximum subscriptions exceeded");
+        }
+        let key = Key::new(user.role.space(), subject, queue);
+        client.held += memory(&key, sid);
+        let (entry, sid) = (self.table.entry(key), Bytes::copy_from_slice(sid));
+        let subscription = self.table.subscriptions.insert(Subscription {
+            connection: id,
+            sid: sid.clone(),
+            entry,
+            position: self.table.entries[entry].clients.len(),
+            delivered: 0,
+            max: 0,
+        });
+        self.client_mut(id).subscriptions.insert(sid, subscription);
+        self.change_entry(entry, |entry| entry.clients.push(subscription));
+        self.charge(id);
+        self.write_ok(id);
+    }
+
+    pub(crate) fn unsubscribe(&mut self, id: usize) {
+        let Subscription { connection, sid, entry, position, .. } =
+            self.table.subscriptions.remove(id);
+        let freed = memory(&self.table.entries[entry].key, &sid);
+        if let Some(&last) = self.table.entries[entry].clients.last().filter(|last| **last != id) {
+            self.table.subscriptions[last].position = position;
+        }
+        self.change_entry(entry, |entry| _ = entry.clients.swap_remove(position));
+        let client = self.client_mut(connection);
+        client.subscriptions.remove(&sid);
+        client.held -= freed;
+        self.charge(connection);
+    }
+
+    pub(crate) fn forget_client(&mut self, id: ConnectionId) {
+        while let Some((_, subscription)) = self.client_mut(id).subscriptions.pop_last() {
+            self.unsubscribe(subscription);
+        }
+        self.counters.clients -= 1;
+    }
+
+    /// Removes this server's JetStream domain from a subject.
+    fn without_domain(&self, subject: &[u8]) -> Option<Vec<u8>> {
+        let domain = Some(self.identity.domain.as_bytes()).filter(|domain| !domain.is_empty())?;
+        let rest = subject.strip_prefix(b"$JS.")?.strip_prefix(domain)?.strip_prefix(b".API.")?;
+        let is_bucket = rest.starts_with(b"$KV.") || rest.starts_with(b"$OBJ.");
+        Some([if is_bucket { &b""[..] } else { b"$JS.API." }, rest].concat())
+    }
+
+    fn handle_publish(&mut self, id: ConnectionId, message: Message<'_>) -> Result<(), Violation> {
+        let (now, mapped) = (self.now, self.without_domain(message.subject));
+        let message = Message { subject: mapped.as_deref().unwrap_or(message.subject), ..message };
+        let Message { subject, reply, .. } = message;
+        self.count_received(id, message.size());
+        let client = self.client_mut(id);
+        let Connect { pedantic, echo, headers, no_responders, .. } = client.connect;
+        let role = client.user().map_or(Role::Application, |user| user.role);
+        if !message.header.is_empty() && !headers {
+            return Err("message headers not supported");
+        }
+        let refusal = if !client.may_publish(now, subject) {
+            Some(format!("to {}", quoted(subject)))
+        } else {
+            let is_reserved = RESERVED_REPLIES.iter().any(|prefix| reply.starts_with(prefix));
+            is_reserved.then(|| format!("with Reply of {}", quoted(reply)))
+        };
+        if let Some(refusal) = refusal {
+            self.write_error(id, &format!("Permissions Violation for Publish {refusal}"));
+            return Ok(());
+        }
+        if pedantic && !is_valid_publish(subject) {
+            self.write_error(id, "Invalid Publish Subject");
+        }
+        self.write_ok(id);
+        let is_received = self.publish(Origin::Client((!echo).then_some(id)), role, message);
+        if !is_received && no_responders && !reply.is_empty() {
+            self.report_no_responders(id, role.space(), &message);
+        }
+        Ok(())
+    }
+
+    /// Forwards a client's message as far as its role allows. Returns whether it has a receiver.
+    fn publish(&mut self, origin: Origin<'_>, role: Role, message: Message<'_>) -> bool {
+        let (to, space) = (message.subject, role.space());
+        if to.split(|byte| *byte == b'.').any(<[u8]>::is_empty) {
+            return false;
+        }
+        if role != Role::Application && to.starts_with(MONITORING) && !message.reply.is_empty() {
+            self.queue_request(space, &message);
+            self.broadcast(&Frame::Request(space, message));
+            return true;
+        }
+        let needs_operator = OPERATOR_API.iter().any(|prefix| to.starts_with(prefix));
+        if needs_operator && role == Role::System && !message.reply.is_empty() {
+            let reply = &[SYSTEM_REPLY, message.reply].concat();
+            let (space, message) = (Space::Application, Message { reply, ..message });
+            return self.forward(origin, &Routed { space, to, for_nodes: true, message });
+        }
+        let for_nodes = !needs_operator || role == Role::Unrestricted;
+        self.forward(origin, &Routed { space, to, for_nodes, message })
+    }
+
+    fn report_no_responders(&mut self, id: ConnectionId, space: Space, request: &Message<'_>) {
+        let mut matched = Vec::new();
+        self.table.matching(space, request.reply, &mut matched);
+        let mut subscriptions =
+            matched.iter().flat_map(|entry| &self.table.entries[*entry].clients);
+        if let Some(&own) = subscriptions.find(|it| self.table.subscriptions[**it].connection == id)
+        {
+            let header =
+                &[b"NATS/1.0 503\r\nNats-Subject: ", request.subject, b"\r\n\r\n"].concat();
+            self.deliver(own, Message { subject: request.reply, header, ..Message::default() });
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! The server side of the NATS client protocol, and the routing of messages between the nodes of a
+//! cluster, as a state machine without I/O or a clock.
+//!
+//! A [`Router`] has three kinds of neighbours: NATS clients, the routers of the other nodes (over
+//! *routes*), and its own node's JetStream. A driver passes it the bytes that arrive and the node's
+//! commands, and takes the bytes to write and the node's events.
+//!
+//! * A message crosses at most one route, and the messages of one publisher stay in order.
+//! * Each subscription gets one copy, and each queue group one in the whole cluster.
+//! * A message from a node's JetStream reaches only clients.
+//! * All connections together hold a limited amount of memory; see [`Limits`].
+//!
+//! ```
+//! use jetwake::Time;
+//! use jetwake_router::{Identity, Limits, Router};
+//!
+//! let mut router = Router::new(Identity::default(), Limits::default(), 1);
+//! let client = router.accept(Time::ZERO, None, String::new());
+//! router.take_output(client); // INFO
+//! router.receive(Time::ZERO, client, b"CONNECT {\"verbose\":false}\r\nSUB a.* 7\r\nPUB a.b 2\r\nhi\r\n");
+//! assert_eq!(router.take_output(client), b"MSG a.b 7 2\r\nhi\r\n");
+//! ```
+
+mod access;
+mod client;
+mod connection;
+mod forward;
+mod frame;
+mod node;
+mod protocol;
+mod route;
+mod router;
+mod table;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+pub use access::{Permissions, Role, Rules, User};
+pub use client::Client;
+pub use connection::{Connection, ConnectionId, Traffic};
+pub use forward::Request;
+pub use protocol::Connect;
+pub use router::{Counters, Router};
+
+/// The nats-server version that the router announces. Libraries enable features by it.
+pub const NATS_VERSION: &str = "2.15.3";
+
+/// The server as it describes itself in `INFO`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Identity {
+    /// An identifier that differs for each start of each server.
+    pub id: String,
+    /// The server's name.
+    pub name: String,
+    /// The cluster's name; empty for a single server.
+    pub cluster: String,
+    /// The JetStream domain, or empty.
+    pub domain: String,
+    /// The host that the server listens on.
+    pub host: String,
+    /// The port that the server listens on.
+    pub port: u16,
+    /// The `HOST:PORT` at which clients of other nodes can reach this one. If it is empty, the
+    /// server announces no addresses.
+    pub advertise: String,
+    /// Whether the server has a JetStream.
+    pub jetstream: bool,
+    /// Whether clients must wait for [`Router::admit`].
+    pub checks_logins: bool,
+    /// Whether clients must send credentials.
+    pub auth_required: bool,
+    /// Whether clients must start TLS.
+    pub tls_required: bool,
+    /// Whether clients must present a certificate.
+    pub tls_verify: bool,
+}
+
+/// The limits on clients. Those that nats-server has too have its names and defaults.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Limits {
+    /// Maximum bytes of a message's header and payload. A larger message closes the connection.
+    pub max_payload: usize,
+    /// Maximum bytes of an operation's arguments. A longer line closes the connection.
+    pub max_control_line: usize,
+    /// Maximum clients. Further clients get an error.
+    pub max_connections: usize,
+    /// Maximum subscriptions of one client. Further subscriptions get an error.
+    pub max_subscriptions: usize,
+    /// Maximum unwritten bytes for one client. Past it, the connection is closed.
+    pub max_pending: usize,
+    /// Maximum bytes that all clients hold together, in unwritten output, incomplete input and
+    /// subscriptions. Past it, the connection that holds most is closed.
+    pub max_client_memory: usize,
+    /// The idle time after which a client gets a `PING`.
+    pub ping_interval: Duration,
+    /// Maximum unanswered pings. Then the connection is closed as stale.
+    pub ping_max: u32,
+    /// The time within which a client must send its credentials.
+    pub auth_timeout: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            max_payload: 1 << 20,
+            max_control_line: 4096,
+            max_connections: 65_536,
+            max_subscriptions: usize::MAX,
+            max_pending: 64 << 20,
+            max_client_memory: 1 << 30,
+            ping_interval: Duration::from_mins(2),
+            ping_max: 2,
+            auth_timeout: Duration::from_secs(2),
+        }
+    }
+}

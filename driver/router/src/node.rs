@@ -1,0 +1,123 @@
+//! The router's interface to its own node's JetStream, for which it stands in for a leaf connection.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use jetwake::Time;
+use jetwake::command::ClientCommand;
+use jetwake::event::{ClientEvent, ClientMessage};
+
+use crate::Router;
+use crate::forward::{Origin, SYSTEM_REPLY};
+use crate::frame::Routed;
+use crate::protocol::{Message, is_one_argument};
+use crate::route::ROUTE_HIGH_MARK;
+use crate::table::{Entry, Key, Members, Space};
+
+/// The size of the queue at which the connections that add to it stall.
+const HIGH_MARK: usize = 8 << 20;
+/// The bytes that an event counts beyond its contents.
+const EVENT_OVERHEAD: usize = 160;
+
+/// The events that the node has not taken yet.
+#[derive(Debug, Default)]
+pub(crate) struct NodeQueue {
+    events: VecDeque<(ClientEvent, usize)>,
+    pub(crate) bytes: usize,
+}
+
+impl NodeQueue {
+    pub(crate) const fn is_full(&self) -> bool {
+        self.bytes >= HIGH_MARK
+    }
+
+    fn push(&mut self, event: ClientEvent, bytes: usize) {
+        self.bytes += bytes + EVENT_OVERHEAD;
+        self.events.push_back((event, bytes + EVENT_OVERHEAD));
+    }
+
+    pub(crate) fn push_message(&mut self, message: &Message<'_>) {
+        let Message { subject, reply, header, payload } = *message;
+        let mut all = Bytes::from([subject, reply, header, payload].concat());
+        let bytes = all.len();
+        let [subject, reply, header] = [subject, reply, header].map(|it| all.split_to(it.len()));
+        self.push(
+            ClientEvent::Message(ClientMessage { subject, reply, header, payload: all }),
+            bytes,
+        );
+    }
+}
+
+impl Router {
+    /// Whether [`node_event`](Self::node_event) has an event.
+    pub fn has_node_events(&self) -> bool {
+        !self.node.events.is_empty()
+    }
+
+    /// Takes the next event for the node, which has had `ClientEvent::Connected` from the driver.
+    /// While the node takes none, the connections that send to it stall.
+    pub fn node_event(&mut self) -> Option<ClientEvent> {
+        let (event, bytes) = self.node.events.pop_front()?;
+        let was_full = self.node.is_full();
+        self.node.bytes -= bytes;
+        if was_full && !self.node.is_full() {
+            self.resume();
+        }
+        Some(event)
+    }
+
+    /// Whether a route has so much unwritten output that the node should pause its deliveries. A
+    /// slow client never causes this.
+    pub fn is_congested(&self) -> bool {
+        self.routes.values().any(|id| self.connections[id.0].pending() >= ROUTE_HIGH_MARK)
+    }
+
+    /// Performs a command of the node.
+    pub fn perform(&mut self, now: Time, command: &ClientCommand) {
+        self.now = now;
+        match command {
+            ClientCommand::Subscribe { subject, queue }
+            | ClientCommand::Unsubscribe { subject, queue } => {
+                let entry = self.table.entry(Key::new(Space::Application, subject, queue));
+                let subscribes = matches!(command, ClientCommand::Subscribe { .. });
+                self.change_entry(entry, |entry| entry.node = subscribes);
+            }
+            ClientCommand::Publish(message) => self.send_for_node(&message.subject, message),
+            // Every queue group that matches gets a copy, so the named one needs no special case.
+            ClientCommand::Deliver { to, message, .. } => self.send_for_node(to, message),
+            _ => {}
+        }
+        self.sweep();
+    }
+
+    fn send_for_node(&mut self, to: &[u8], message: &ClientMessage) {
+        let ClientMessage { subject, reply, header, payload } = message;
+        let (space, to, subject) = match to.strip_prefix(SYSTEM_REPLY) {
+            Some(inbox) => (Space::System, inbox, inbox),
+            // A stored subject can hold any bytes. A consumer must still get past its message.
+            None if subject.is_empty() || !is_one_argument(subject) => (Space::Application, to, to),
+            None => (Space::Application, to, &subject[..]),
+        };
+        if is_one_argument(to) && is_one_argument(reply) {
+            let message = Message { subject, reply, header, payload };
+            self.forward(Origin::Node, &Routed { space, to, for_nodes: false, message });
+        }
+    }
+
+    /// Changes the subscribers of an entry, and reports the change to the routes and to the node.
+    pub(crate) fn change_entry(&mut self, id: usize, change: impl FnOnce(&mut Entry)) {
+        let entry = &mut self.table.entries[id];
+        let before: (Members, bool) = (entry.local(), entry.has_clients());
+        change(entry);
+        let (members, present, key) = (entry.local(), entry.has_clients(), entry.key.clone());
+        self.table.prune(id);
+        if members != before.0 {
+            self.announce(&key, members);
+        }
+        if present != before.1 && key.space == Space::Application {
+            let bytes = key.subject.len() + key.queue.len();
+            let Key { subject, queue, .. } = key;
+            self.node.push(ClientEvent::Interest { subject, queue, present }, bytes);
+        }
+    }
+}

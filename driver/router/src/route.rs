@@ -1,0 +1,156 @@
+//! Routes: one ordered connection to the router of each other node, for interest and messages.
+//!
+//! A route never drops a frame. If it cannot keep up, it is closed, both sides forget each other's
+//! subscriptions, and the next route begins with all of them.
+
+use std::collections::BTreeSet;
+use std::mem::take;
+use std::time::Duration;
+
+use jetwake::Time;
+use jetwake::subject::is_valid_filter;
+
+use crate::Router;
+use crate::connection::{ConnectionId, Peer};
+use crate::forward::Origin;
+use crate::frame::Frame;
+use crate::protocol::{Parsed, Violation};
+use crate::table::{Key, Members};
+
+/// The unwritten bytes of a route at which its publishers stall.
+pub(crate) const ROUTE_HIGH_MARK: usize = 8 << 20;
+/// The unwritten bytes at which a route is closed.
+pub(crate) const MAX_ROUTE_PENDING: usize = 256 << 20;
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// The time without input after which a route is closed.
+const SILENCE: Duration = Duration::from_secs(8);
+
+#[derive(Debug)]
+pub(crate) struct Route {
+    pub(crate) name: String,
+    /// The other node's address for clients, or empty.
+    address: String,
+    /// The entries in which the other node has subscribers.
+    pub(crate) entries: BTreeSet<usize>,
+}
+
+impl Router {
+    /// Adds a route to a node that the driver has authenticated. It replaces an older one.
+    pub fn add_route(&mut self, now: Time, name: &str) -> ConnectionId {
+        if let Some(&old) = self.routes.get(name) {
+            self.close(old, "Duplicate Route");
+        }
+        let route = Route { name: name.into(), address: String::new(), entries: BTreeSet::new() };
+        let id = self.add(now, Peer::Route(route));
+        self.routes.insert(name.into(), id);
+        let mut frames = Vec::new();
+        for (_, entry) in
+            self.table.entries.iter().filter(|(_, it)| it.local() != Members::default())
+        {
+            let Key { space, subject, queue } = &entry.key;
+            Frame::Interest { space: *space, subject, queue, members: entry.local() }
+                .write(&mut frames);
+        }
+        Frame::Address(self.own_address().as_bytes()).write(&mut frames);
+        self.write(id, |out| *out = frames);
+        self.set_timer(id, Some(now + PING_INTERVAL));
+        self.sweep();
+        id
+    }
+
+    /// Tells the clients that this server will stop, and the other nodes to stop advertising it.
+    pub fn enter_lame_duck(&mut self) {
+        self.is_lame_duck = true;
+        self.broadcast(&Frame::Address(b""));
+        self.update_clients();
+        self.sweep();
+    }
+
+    fn own_address(&self) -> &str {
+        if self.is_lame_duck { "" } else { &self.identity.advertise }
+    }
+
+    /// The addresses at which clients can reach the cluster; none if this server advertises none.
+    pub fn connect_urls(&self) -> Vec<&str> {
+        let others = self.routes.values().filter_map(|id| match &self.connections[id.0].peer {
+            Peer::Route(route) => Some(&route.address[..]),
+            Peer::Client(_) => None,
+        });
+        let all = [self.own_address()].into_iter().chain(others);
+        all.filter(|address| !address.is_empty() && !self.identity.advertise.is_empty()).collect()
+    }
+
+    pub(crate) fn broadcast(&mut self, frame: &Frame<'_>) {
+        for id in self.routes.values().copied().collect::<Vec<_>>() {
+            self.write(id, |out| frame.write(out));
+        }
+    }
+
+    pub(crate) fn announce(&mut self, Key { space, subject, queue }: &Key, members: Members) {
+        self.broadcast(&Frame::Interest { space: *space, subject, queue, members });
+    }
+
+    fn route_mut(&mut self, id: ConnectionId) -> &mut Route {
+        match &mut self.connections[id.0].peer {
+            Peer::Route(route) => route,
+            Peer::Client(_) => unreachable!("the caller has checked the kind of connection"),
+        }
+    }
+
+    pub(crate) fn handle_frame(
+        &mut self,
+        id: ConnectionId,
+        input: &[u8],
+    ) -> Result<Parsed<()>, Violation> {
+        let (frame, length) = match Frame::parse(input)? {
+            Parsed::Complete(frame, length) => (frame, length),
+            Parsed::Needs(length) => return Ok(Parsed::Needs(length)),
+        };
+        match frame {
+            Frame::Ping => {}
+            Frame::Address(address) => {
+                self.route_mut(id).address = String::from_utf8_lossy(address).into();
+                self.update_clients();
+            }
+            Frame::Interest { subject, .. } if !is_valid_filter(subject) => {}
+            Frame::Interest { space, subject, queue, members } => {
+                let entry = self.table.entry(Key::new(space, subject, queue));
+                self.set_members(id, entry, members);
+            }
+            Frame::Message(routed, queues) => {
+                self.count_received(id, routed.message.size());
+                self.forward(Origin::Route(queues), &routed);
+            }
+            Frame::Request(space, message) => self.queue_request(space, &message),
+        }
+        Ok(Parsed::Complete((), length))
+    }
+
+    fn set_members(&mut self, id: ConnectionId, entry: usize, members: Members) {
+        let is_present = members != Members::default();
+        let entries = &mut self.route_mut(id).entries;
+        let _ = if is_present { entries.insert(entry) } else { entries.remove(&entry) };
+        self.change_entry(entry, |entry| {
+            entry.routes.retain(|(route, _)| *route != id);
+            entry.routes.extend(is_present.then_some((id, members)));
+        });
+    }
+
+    pub(crate) fn route_timer(&mut self, id: ConnectionId) {
+        let connection = &self.connections[id.0];
+        if !connection.is_stalled && self.now.since(connection.last_input) >= SILENCE {
+            return self.doom(id, "Stale Connection");
+        }
+        self.write(id, |out| Frame::Ping.write(out));
+        self.set_timer(id, Some(self.now + PING_INTERVAL));
+    }
+
+    pub(crate) fn forget_route(&mut self, id: ConnectionId) {
+        self.routes.retain(|_, route| *route != id);
+        for entry in take(&mut self.route_mut(id).entries) {
+            self.set_members(id, entry, Members::default());
+        }
+        self.update_clients();
+        self.resume();
+    }
+}

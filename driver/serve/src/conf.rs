@@ -1,0 +1,203 @@
+//! Reads nats-server's configuration file. Every key is either applied or refused by name and line.
+
+mod syntax;
+#[cfg(test)]
+mod tests;
+mod users;
+mod values;
+
+use std::path::{Path, PathBuf};
+
+use jetwake_net::transport::tls::TlsFiles;
+use jetwake_tokio::settings::resolve_path;
+
+use self::values::{Block, Setting};
+use crate::config::{ClientTls, Config, host_and_port};
+use crate::error::ServeError;
+
+type Result<T> = std::result::Result<T, ServeError>;
+
+impl Config {
+    /// Applies a file in nats-server's format. Relative paths in it start at the working directory,
+    /// except those of includes. `docs/serve.md` lists the keys.
+    ///
+    /// # Errors
+    /// [`ServeError`] names the file, line and key. The configuration is then unchanged.
+    pub fn read(&mut self, path: &Path) -> Result<()> {
+        self.apply(&syntax::read(path)?)
+    }
+
+    /// Like [`read`](Self::read), with the text of the file at `path`.
+    ///
+    /// # Errors
+    /// Those of [`read`](Self::read).
+    pub fn read_text(&mut self, path: &Path, text: &str) -> Result<()> {
+        self.apply(&syntax::parse(path, text)?)
+    }
+
+    fn apply(&mut self, value: &syntax::Value) -> Result<()> {
+        let (mut top, mut config) = (Setting { name: String::new(), value }.block()?, self.clone());
+        addresses(&mut top, &mut config)?;
+        limits(&mut top, &mut config)?;
+        process(&mut top, &mut config)?;
+        users::read(&mut top, &mut config)?;
+        top.set("tls", &mut config.tls, tls)?;
+        top.get("jetstream", |it| jetstream(it, &mut config))?;
+        top.get("cluster", |it| cluster(it, &mut config))?;
+        top.set("store_dir storedir", &mut config.store_dir, path)?;
+        if let Some(tags) = top.take("server_tags")? {
+            let tags = tags.items().iter().map(Setting::text).collect::<Result<Vec<_>>>()?;
+            config.jetstream.iter_mut().for_each(|jetstream| jetstream.tags.clone_from(&tags));
+        }
+        if let Some(mut flags) = top.get("feature_flags", Setting::block)? {
+            let is_set = flags.get("js_ack_fc_v2", Setting::boolean)?.unwrap_or(false);
+            config.jetstream.iter_mut().for_each(|jetstream| jetstream.js_ack_fc_v2 = is_set);
+            flags.finish()?;
+        }
+        top.finish().map(|()| *self = config)
+    }
+}
+
+fn path(setting: &Setting<'_>) -> Result<PathBuf> {
+    resolve_path(&setting.name, Path::new(""), Path::new(&setting.text()?))
+        .map_err(|why| setting.value.error(why))
+}
+
+fn port(setting: &Setting<'_>) -> Result<u16> {
+    setting
+        .number()
+        .map(Option::unwrap_or_default)
+        .map_err(|_| setting.error("expected a port, or -1"))
+}
+
+/// `HOST:PORT`, `:PORT` or `PORT`. The host is empty if there is none.
+fn address(setting: &Setting<'_>) -> Result<(String, u16)> {
+    let text = setting.text()?;
+    let (host, port) = text.rsplit_once(':').unwrap_or(("", &text));
+    let port = if port == "-1" { Ok(0) } else { port.parse() };
+    let port = port.map_err(|_| setting.error("expected HOST:PORT, or a port"))?;
+    Ok((host.trim_matches(['[', ']']).into(), port))
+}
+
+/// Reads `listen`, `host` and `port`, and leaves what the block does not set.
+fn listen(block: &mut Block<'_>, host: &mut String, number: &mut u16) -> Result<()> {
+    if let Some((named, port)) = block.get("listen", address)? {
+        *number = port;
+        if !named.is_empty() {
+            *host = named;
+        }
+    }
+    block.set("host net", host, Setting::text)?;
+    block.set("port", number, port)
+}
+
+fn addresses(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
+    top.set("server_name", &mut config.server_name, Setting::text)?;
+    listen(top, &mut config.host, &mut config.port)?;
+    top.set("client_advertise", &mut config.client_advertise, Setting::text)?;
+    top.set("insecure_no_auth", &mut config.insecure_no_auth, Setting::boolean)?;
+    if let Some((host, port)) = top.get("http http_port monitor_port", address)? {
+        config.http = Some(host_and_port(if host.is_empty() { &config.host } else { &host }, port));
+    }
+    Ok(())
+}
+
+fn limits(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
+    let limits = &mut config.limits;
+    let numbers = [
+        ("max_payload", &mut limits.max_payload),
+        ("max_control_line", &mut limits.max_control_line),
+        ("max_connections max_conn", &mut limits.max_connections),
+        ("max_subscriptions max_subs", &mut limits.max_subscriptions),
+        ("max_pending", &mut limits.max_pending),
+        ("max_client_memory", &mut limits.max_client_memory),
+    ];
+    for (names, target) in numbers {
+        *target = top.get(names, Setting::limit)?.flatten().unwrap_or(*target);
+    }
+    limits.ping_max = top.get("ping_max", Setting::number)?.flatten().unwrap_or(limits.ping_max);
+    top.set("ping_interval", &mut limits.ping_interval, Setting::duration)?;
+    top.set("write_deadline", &mut config.write_deadline, Setting::duration)?;
+    top.set("lame_duck_duration", &mut config.lame_duck_duration, Setting::duration)?;
+    top.set("lame_duck_grace_period", &mut config.lame_duck_grace_period, Setting::duration)
+}
+
+fn process(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
+    top.set("pid_file pidfile", &mut config.pid_file, path)?;
+    top.set("ports_file_dir", &mut config.ports_file_dir, path)?;
+    top.set("log_file logfile", &mut config.log_file, path)?;
+    for name in ["debug", "trace"] {
+        config.debug |= top.get(name, Setting::boolean)?.unwrap_or(false);
+    }
+    // Log lines always have a time.
+    top.get("logtime", Setting::boolean).map(drop)
+}
+
+fn tls(setting: &Setting<'_>) -> Result<ClientTls> {
+    let mut block = setting.block()?;
+    let files = block.get("cert_file", path)?.zip(block.get("key_file", path)?);
+    let mut tls = files
+        .clone()
+        .map_or_else(|| ClientTls::new("", ""), |(cert, key)| ClientTls::new(cert, key));
+    block.set("ca_file", &mut tls.ca_file, path)?;
+    block.set("verify", &mut tls.verify, Setting::boolean)?;
+    block.set("handshake_first first immediate", &mut tls.handshake_first, Setting::boolean)?;
+    block.set("timeout", &mut tls.timeout, Setting::duration)?;
+    block.finish()?;
+    files.map(|_| tls).ok_or_else(|| setting.error("expected a cert_file and a key_file"))
+}
+
+fn jetstream(setting: &Setting<'_>, config: &mut Config) -> Result<()> {
+    let mut jetstream = config.jetstream.take().unwrap_or_default();
+    if !setting.is_block() {
+        config.jetstream = setting.boolean()?.then_some(jetstream);
+        return Ok(());
+    }
+    let mut block = setting.block()?;
+    block.set("store_dir store storedir", &mut config.store_dir, path)?;
+    block.set(
+        "max_memory_store max_mem_store max_mem",
+        &mut jetstream.max_memory_store,
+        Setting::number::<u64>,
+    )?;
+    block.set("max_file_store max_file", &mut jetstream.max_file_store, Setting::number::<u64>)?;
+    block.set("domain", &mut config.domain, Setting::text)?;
+    block.set("unique_tag", &mut jetstream.unique_tag, Setting::text)?;
+    if let Some(key) = block.take("key ek encryption_key")? {
+        return Err(key.error("pass --encryption-key-file or --encryption-key-env instead"));
+    }
+    // Every acknowledged write is fsynced, which satisfies any interval.
+    block.get("sync_interval sync", Setting::text)?;
+    config.jetstream =
+        block.get("enabled enable", Setting::boolean)?.unwrap_or(true).then_some(jetstream);
+    block.finish()
+}
+
+fn cluster(setting: &Setting<'_>, config: &mut Config) -> Result<()> {
+    let (mut block, cluster) = (setting.block()?, &mut config.cluster);
+    block.set("name", &mut cluster.name, Setting::text)?;
+    let (mut host, mut port) = ("0.0.0.0".to_owned(), 0);
+    listen(&mut block, &mut host, &mut port)?;
+    if port != 0 {
+        cluster.listen = Some(host_and_port(&host, port));
+    }
+    for route in block.take("routes")?.iter().flat_map(Setting::items) {
+        cluster.add_route(&route.text()?).map_err(|why| route.error(why))?;
+    }
+    block.set("no_advertise", &mut cluster.no_advertise, Setting::boolean)?;
+    block.set("insecure_plaintext", &mut cluster.insecure_plaintext, Setting::boolean)?;
+    if let Some(setting) = block.take("tls")? {
+        let ClientTls { cert_file: certificate, key_file: key, ca_file, .. } = tls(&setting)?;
+        let ca = ca_file.ok_or_else(|| setting.error("expected a ca_file"))?;
+        cluster.tls = Some(TlsFiles { ca, certificate, key });
+    }
+    // The Docker image has this block without routes, and a server without routes opens no port.
+    if let Some(authorization) = block.take("authorization")? {
+        cluster.refusal = Some(
+            authorization
+                .error("servers authenticate with certificates: use cluster.tls instead")
+                .to_string(),
+        );
+    }
+    block.finish()
+}

@@ -1,0 +1,265 @@
+//! The syntax of `nats.conf`: JSON with optional quotes, commas and outer braces, and with comments,
+//! variables and includes. Upstream: `conf/lex.go` and `conf/parse.go`.
+
+use std::cell::Cell;
+use std::path::Path;
+use std::rc::Rc;
+
+use jetwake_net::text::read_file;
+
+use crate::error::ServeError;
+
+/// Maximum nesting of blocks, lists and includes.
+const MAX_DEPTH: usize = 32;
+/// Maximum values in a configuration, with variables and includes expanded.
+const MAX_VALUES: usize = 1_000_000;
+/// Maximum includes in a configuration.
+const MAX_INCLUDES: usize = 10_000;
+
+#[derive(Clone, Debug)]
+pub(super) enum Kind {
+    /// A string, number or boolean.
+    Text(Rc<str>),
+    List(Rc<[Value]>),
+    Block(Rc<[(Key, Value)]>),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Key {
+    pub(super) name: String,
+    /// Whether a variable refers to the key, which then need not be a setting.
+    pub(super) is_variable: Cell<bool>,
+}
+
+/// A value, with the place of its key.
+#[derive(Clone, Debug)]
+pub(super) struct Value {
+    pub(super) kind: Kind,
+    path: Rc<Path>,
+    line: usize,
+    /// The number of values that it consists of.
+    size: usize,
+}
+
+impl Value {
+    pub(super) fn error(&self, why: impl ToString) -> ServeError {
+        ServeError::File { path: self.path.to_path_buf(), line: self.line, why: why.to_string() }
+    }
+}
+
+/// Reads a file as one block.
+pub(super) fn read(path: &Path) -> Result<Value, ServeError> {
+    let text = read_file(path).map_err(ServeError::io(format!("read {}", path.display())))?;
+    parse(path, &text)
+}
+
+pub(super) fn parse(path: &Path, text: &str) -> Result<Value, ServeError> {
+    let mut shared = Scopes { blocks: vec![Vec::new()], values: 0, includes: 0 };
+    let mut parser =
+        Parser { path: path.into(), rest: text, line: 1, depth: 0, scopes: &mut shared };
+    parser.file()?;
+    let kind = Kind::Block(shared.blocks.concat().into());
+    Ok(Value { kind, path: path.into(), line: 1, size: shared.values })
+}
+
+/// The state that a file shares with those that it includes.
+struct Scopes {
+    /// The open blocks, outermost first.
+    blocks: Vec<Vec<(Key, Value)>>,
+    values: usize,
+    includes: usize,
+}
+
+struct Parser<'a> {
+    path: Rc<Path>,
+    rest: &'a str,
+    line: usize,
+    depth: usize,
+    scopes: &'a mut Scopes,
+}
+
+impl<'a> Parser<'a> {
+    fn error(&self, why: impl ToString) -> ServeError {
+        ServeError::File { path: self.path.to_path_buf(), line: self.line, why: why.to_string() }
+    }
+
+    fn take_while(&mut self, keep: impl Fn(char) -> bool) -> &'a str {
+        let (taken, rest) =
+            self.rest.split_at(self.rest.find(|it| !keep(it)).unwrap_or(self.rest.len()));
+        let lone_returns = taken.matches('\r').count() - taken.matches("\r\n").count();
+        (self.rest, self.line) = (rest, self.line + taken.matches('\n').count() + lone_returns);
+        taken
+    }
+
+    fn eat(&mut self, expected: &[char]) -> bool {
+        self.rest.strip_prefix(expected).map(|rest| self.rest = rest).is_some()
+    }
+
+    /// Skips white space, comments and these separators.
+    fn skip(&mut self, separators: &str) {
+        loop {
+            self.take_while(|it| it.is_whitespace() || separators.contains(it));
+            if !self.rest.starts_with('#') && !self.rest.starts_with("//") {
+                return;
+            }
+            self.take_while(|it| it != '\n' && it != '\r');
+        }
+    }
+
+    fn file(&mut self) -> Result<(), ServeError> {
+        self.skip("");
+        if self.eat(&['{']) {
+            self.entries(true)?;
+        }
+        self.entries(false)
+    }
+
+    /// Adds entries to the innermost block, up to its brace or the end of the file.
+    fn entries(&mut self, has_brace: bool) -> Result<(), ServeError> {
+        let opened = self.line;
+        loop {
+            self.skip(",;");
+            if has_brace && self.eat(&['}']) || !has_brace && self.rest.is_empty() {
+                return Ok(());
+            }
+            if self.rest.is_empty() {
+                return Err(self.error(format!("expected }} for the block of line {opened}")));
+            }
+            let line = self.line;
+            let name = self.text("=:{[")?.ok_or_else(|| self.error("expected a key"))?;
+            self.take_while(|it| it == ' ' || it == '\t');
+            let has_separator = self.eat(&['=', ':']);
+            self.take_while(|it| it == ' ' || it == '\t');
+            // Only a block or a list may begin on a later line, so that a key without a value cannot
+            // take the next key for one.
+            let value_line = self.line;
+            self.skip("");
+            if self.line != value_line && !self.rest.starts_with(['{', '[']) {
+                self.line = line;
+                return Err(self.error("expected a value after the key"));
+            }
+            let value = Value { line, ..self.value()? };
+            match &value.kind {
+                Kind::Text(file) if name.eq_ignore_ascii_case("include") && !has_separator => {
+                    self.include(file)?
+                }
+                _ => {
+                    let entry = (Key { name, is_variable: Cell::new(false) }, value);
+                    self.scopes
+                        .blocks
+                        .last_mut()
+                        .into_iter()
+                        .for_each(|block| block.push(entry.clone()));
+                }
+            }
+        }
+    }
+
+    fn include(&mut self, file: &str) -> Result<(), ServeError> {
+        self.scopes.includes += 1;
+        if self.depth + 1 >= MAX_DEPTH || self.scopes.includes > MAX_INCLUDES {
+            return Err(self.error("too many includes: does a file include itself?"));
+        }
+        let path = self.path.parent().unwrap_or(Path::new("")).join(file);
+        let text = read_file(&path)
+            .map_err(|why| self.error(format!("cannot read {}: {why}", path.display())))?;
+        Parser {
+            path: path.into(),
+            rest: &text,
+            line: 1,
+            depth: self.depth + 1,
+            scopes: self.scopes,
+        }
+        .file()
+    }
+
+    fn value(&mut self) -> Result<Value, ServeError> {
+        let (line, before) = (self.line, self.scopes.values);
+        self.depth += 1;
+        self.scopes.values += 1;
+        if self.depth > MAX_DEPTH || before > MAX_VALUES {
+            return Err(
+                self.error(format!("expected at most {MAX_DEPTH} levels and {MAX_VALUES} values"))
+            );
+        }
+        let kind = if self.eat(&['{']) {
+            self.scopes.blocks.push(Vec::new());
+            self.entries(true)?;
+            Kind::Block(self.scopes.blocks.pop().unwrap_or_default().into())
+        } else if self.eat(&['[']) {
+            let mut items = Vec::new();
+            self.skip(",");
+            while !self.eat(&[']']) {
+                if self.rest.is_empty() {
+                    return Err(self.error(format!("expected ] for the list of line {line}")));
+                }
+                items.push(self.value()?);
+                self.skip(",");
+            }
+            Kind::List(items.into())
+        } else {
+            let is_variable = self.rest.starts_with('$') && !self.rest.starts_with("$2");
+            let text = self.text("")?.ok_or_else(|| self.error("expected a value"))?;
+            if is_variable { self.variable(&text[1..])? } else { Kind::Text(text.into()) }
+        };
+        self.depth -= 1;
+        Ok(Value { kind, path: Rc::clone(&self.path), line, size: self.scopes.values - before })
+    }
+
+    /// The value of an earlier key in an enclosing block, or else of an environment variable.
+    fn variable(&mut self, name: &str) -> Result<Kind, ServeError> {
+        if let Some((key, value)) =
+            self.scopes.blocks.iter().flatten().rfind(|(key, _)| key.name == name)
+        {
+            key.is_variable.set(true);
+            self.scopes.values += value.size;
+            return Ok(value.kind.clone());
+        }
+        let text = std::env::var(name).map_err(|_| {
+            self.error(
+                "found a variable that is not defined; put text that begins with $ in quotes",
+            )
+        })?;
+        if !text.starts_with(['[', '{', '"', '\'']) {
+            return Ok(Kind::Text(text.into()));
+        }
+        let (path, line, depth) = (Rc::clone(&self.path), self.line, self.depth);
+        Ok(Parser { path, rest: &text, line, depth, scopes: self.scopes }.value()?.kind)
+    }
+
+    /// Reads a quoted text, or a bare one that also ends at one of `ends`.
+    fn text(&mut self, ends: &str) -> Result<Option<String>, ServeError> {
+        if self.rest.starts_with(['“', '”', '‘', '’', '„']) {
+            return Err(self.error("found a typographic quote, expected \" or '"));
+        }
+        let Some(quote) = self.rest.chars().next().filter(|it| matches!(it, '"' | '\'')) else {
+            let bare = self
+                .take_while(|it| !it.is_whitespace() && !",;]}".contains(it) && !ends.contains(it));
+            return Ok(Some(bare.to_owned()).filter(|bare| !bare.is_empty()));
+        };
+        self.eat(&[quote]);
+        let mut text = String::new();
+        loop {
+            text +=
+                self.take_while(|it| it != quote && it != '\n' && (it != '\\' || quote == '\''));
+            if self.eat(&[quote]) {
+                return Ok(Some(text));
+            }
+            if !self.eat(&['\\']) {
+                return Err(self.error(format!("expected a closing {quote}")));
+            }
+            let hex = || u8::from_str_radix(self.rest.get(1..3)?, 16).ok().filter(u8::is_ascii);
+            let (escaped, length) = match self.rest.chars().next() {
+                Some('n') => (Some('\n'), 1),
+                Some('r') => (Some('\r'), 1),
+                Some('t') => (Some('\t'), 1),
+                Some('x') => (hex().map(char::from), 3),
+                other => (other.filter(|it| matches!(it, '"' | '\\')), 1),
+            };
+            text.push(
+                escaped.ok_or_else(|| self.error(r#"expected n, r, t, x, " or \ after a \"#))?,
+            );
+            self.rest = &self.rest[length..];
+        }
+    }
+}

@@ -1,0 +1,107 @@
+use std::path::Path;
+use std::time::Duration;
+
+use crate::{Config, Credentials, Role};
+
+fn read(text: &str) -> Result<Config, String> {
+    let mut config = Config::in_directory("data");
+    let result = config.read_text(Path::new("nats.conf"), text).and_then(|()| config.check());
+    result.map(|()| config).map_err(|error| error.to_string())
+}
+
+#[test]
+fn the_manuals_example_is_read() {
+    let manual =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/serve.md"))
+            .unwrap();
+    let text = manual.split("```conf\n").nth(1).unwrap().split("```").next().unwrap();
+    let mut config = Config::in_memory();
+    config.read_text(Path::new("nats.conf"), text).unwrap();
+    assert_eq!(
+        (&*config.host, config.port, config.http.as_deref()),
+        ("0.0.0.0", 4222, Some("127.0.0.1:8222"))
+    );
+    assert_eq!(config.cluster.peers.keys().collect::<Vec<_>>(), ["n1", "n2", "n3"]);
+    assert_eq!(config.jetstream.unwrap().max_file_store, Some(10 << 30));
+    let roles: Vec<_> = config.logins.iter().map(|login| login.role).collect();
+    assert_eq!(roles, [Role::Application, Role::Application, Role::System]);
+    assert_eq!(config.logins[1].permissions.subscribe.allow, Some(vec!["_INBOX.>".into()]));
+}
+
+#[test]
+fn all_spellings_give_the_same_settings() {
+    for text in [
+        "port: 5000\nmax_payload: 2Ki\nwrite_deadline: 1m30s\nauthorization { user: a, password: 'p#\"' }",
+        r#"{"port":5000,"max_payload":2048,"write_deadline":90,"authorization":{"user":"a","pass":"p#\""}}"#,
+        "P = 5000 # a comment\n// another\nLISTEN $P; Max_Payload=2kb; write_deadline \"90s\"\n\
+         authorization\n{\n users = [\n {user a, password \"p\\x23\\\"\"}, # first\n ]\n}",
+    ] {
+        let Config { port, limits, write_deadline, logins, .. } = read(text).unwrap();
+        assert_eq!(
+            (port, limits.max_payload, write_deadline),
+            (5000, 2048, Duration::from_secs(90))
+        );
+        assert_eq!(
+            logins,
+            [Credentials::Password { user: "a".into(), password: "p#\"".into() }.into()]
+        );
+    }
+}
+
+#[test]
+fn errors_name_the_line_and_the_key_but_no_secret() {
+    let (deep, routes) = (format!("a: {}", "[".repeat(9999)), "routes: ['jetwake=a:1', 'b:1']");
+    let bomb: String = (1..30).map(|n| format!("v{n}: [$v{0}, $v{0}]\n", n - 1)).collect();
+    for (text, expected) in [
+        (
+            "port: 1\nwebsocket { port: 80 }",
+            "nats.conf:2: websocket: `jetwake serve` does not support",
+        ),
+        ("tls { cert_file: a, key_file: b\nverify_and_map: true }", ":2: tls.verify_and_map: "),
+        (
+            "authorization { users: [{user: a, allowed_connection_types: []}] }",
+            "users.allowed_connection_types",
+        ),
+        (
+            "authorization { token: secret }\nauthorization { }",
+            ":2: authorization: found a second time",
+        ),
+        ("authorization { password: secret }", "a password without a user"),
+        ("authorization { token: $secret }", ":1: found a variable that is not defined"),
+        ("authorization { token: \"secret }", "expected a closing \""),
+        ("authorization { token:\n timeout: 2 }", ":1: expected a value after the key"),
+        ("authorization { users: [{nkey: SUsecret}] }", "not a user's public key"),
+        ("accounts { A {}\nB {} }", ":2: accounts.B: `jetwake serve` has one account"),
+        ("no_auth_user: a", "there is no user \"a\""),
+        ("port: 70000", "port: expected a port"),
+        ("max_payload: 1.5MB", "max_payload: expected a whole number"),
+        ("max_payload: 65MB", "max_payload: found 68157440, expected 1 to"),
+        ("host: 0.0.0.0", "--insecure-no-auth"),
+        ("host: 0.0.0.0\naccounts { $SYS { users: [{user: a}] } }", "--insecure-no-auth"),
+        ("cluster { routes: [nats://10.0.0.1:6222] }", "as in n1=10.0.0.1:6222"),
+        ("cluster { routes: [nats://a:secret@n1:6222] }", "found credentials in a URL"),
+        ("cluster { routes: ['jetwake=10.0.0.1:1', 'b=10.0.0.2:1'] }", "--insecure-plaintext"),
+        (&format!("cluster {{ {routes}, authorization {{ user: a }} }}"), "use cluster.tls"),
+        ("jetstream {\n", "expected } for the block of line 1"),
+        ("include missing.conf", ":1: cannot read missing.conf"),
+        (&deep, "at most 32 levels"),
+        (&format!("v0: 1\n{bomb}"), "1000000 values"),
+    ] {
+        let error = read(text).expect_err(text);
+        assert!(error.contains(expected) && !error.contains("secret"), "{text}: {error}");
+    }
+}
+
+#[test]
+fn includes_start_at_their_file_and_cannot_loop() {
+    let dir = tempfile::tempdir().unwrap();
+    for (name, text) in [("a", "include b\nport: $P"), ("b", "P: 7"), ("loop", "include loop")] {
+        std::fs::write(dir.path().join(name), text).unwrap();
+    }
+    let mut config = Config::in_memory();
+    config.read(&dir.path().join("a")).unwrap();
+    assert_eq!(config.port, 7);
+    assert!(
+        config.read(&dir.path().join("loop")).unwrap_err().to_string().contains("include itself")
+    );
+}

@@ -1,0 +1,149 @@
+//! Reads the blocks of a configuration. A key that no code takes is an error.
+
+use std::time::Duration;
+
+use super::syntax::{Key, Kind, Value};
+use crate::error::ServeError;
+
+type Result<T> = std::result::Result<T, ServeError>;
+
+/// A value, with the path of its key for errors. Errors do not quote values, which may be secrets.
+#[derive(Clone)]
+pub(super) struct Setting<'a> {
+    pub(super) name: String,
+    pub(super) value: &'a Value,
+}
+
+/// The entries of a block that have not been taken yet.
+pub(super) struct Block<'a> {
+    prefix: String,
+    entries: Vec<&'a (Key, Value)>,
+}
+
+impl<'a> Setting<'a> {
+    pub(super) fn error(&self, why: impl std::fmt::Display) -> ServeError {
+        self.value.error(format!("{}: {why}", self.name))
+    }
+
+    pub(super) const fn is_block(&self) -> bool {
+        matches!(self.value.kind, Kind::Block(_))
+    }
+
+    pub(super) fn block(&self) -> Result<Block<'a>> {
+        let Kind::Block(entries) = &self.value.kind else {
+            return Err(self.error("expected a block in braces"));
+        };
+        let prefix = if self.name.is_empty() { String::new() } else { format!("{}.", self.name) };
+        Ok(Block { prefix, entries: entries.iter().collect() })
+    }
+
+    /// The items of a list. Any other value is a list of one.
+    pub(super) fn items(&self) -> Vec<Self> {
+        let Kind::List(items) = &self.value.kind else { return vec![self.clone()] };
+        items.iter().map(|value| Self { name: self.name.clone(), value }).collect()
+    }
+
+    pub(super) fn text(&self) -> Result<String> {
+        let Kind::Text(text) = &self.value.kind else { return Err(self.error("expected text")) };
+        Ok(text.to_string())
+    }
+
+    pub(super) fn boolean(&self) -> Result<bool> {
+        match &*self.text()?.to_lowercase() {
+            "true" | "on" | "yes" | "enabled" | "enable" => Ok(true),
+            "false" | "off" | "no" | "disabled" | "disable" => Ok(false),
+            _ => Err(self.error("expected true or false")),
+        }
+    }
+
+    /// A whole number, or `None` for a negative one. `1K` is 1,000; `1KB` and `1Ki` are 1,024.
+    pub(super) fn number<T: TryFrom<u64>>(&self) -> Result<Option<T>> {
+        let text = self.text()?.to_lowercase();
+        let (digits, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+        let factor = match unit.split_at_checked(1) {
+            None => unit.is_empty().then_some(1),
+            Some((prefix, rest)) => "kmgtpe".find(prefix).and_then(|at| match rest {
+                "" => Some(1000_u64.pow(at as u32 + 1)),
+                "b" | "i" | "ib" => Some(1024_u64.pow(at as u32 + 1)),
+                _ => None,
+            }),
+        };
+        let expected = || self.error("expected a whole number in range, such as 100 or 8MB");
+        let (number, factor) =
+            digits.trim().parse::<i64>().ok().zip(factor).ok_or_else(expected)?;
+        let Ok(number) = u64::try_from(number) else { return Ok(None) };
+        number.checked_mul(factor).and_then(|it| it.try_into().ok()).map(Some).ok_or_else(expected)
+    }
+
+    /// A limit, or `None` if it is zero or negative.
+    pub(super) fn limit(&self) -> Result<Option<usize>> {
+        Ok(self.number()?.filter(|limit| *limit > 0))
+    }
+
+    /// A duration such as `2m`, or a number of seconds.
+    pub(super) fn duration(&self) -> Result<Duration> {
+        let text = self.text()?;
+        let seconds =
+            text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+        let duration = seconds.or_else(|| humantime::parse_duration(&text).ok());
+        let duration = duration.filter(|it| !it.is_zero() && *it <= Duration::from_hours(365 * 24));
+        duration.ok_or_else(|| {
+            self.error("expected a duration such as \"10s\", above zero and up to a year")
+        })
+    }
+}
+
+impl<'a> Block<'a> {
+    /// Takes the setting with one of these names, which are separated by spaces. A repeated key is an
+    /// error, because one of its values would be ignored.
+    pub(super) fn take(&mut self, names: &str) -> Result<Option<Setting<'a>>> {
+        let is_named = |(key, _): &mut &(Key, Value)| {
+            names.split(' ').any(|it| key.name.eq_ignore_ascii_case(it))
+        };
+        let found: Vec<_> = self.entries.extract_if(.., is_named).collect();
+        let mut found = found.into_iter().map(|entry| self.setting(entry));
+        match (found.next(), found.next()) {
+            (_, Some(second)) => Err(second.error("found a second time")),
+            (first, None) => Ok(first),
+        }
+    }
+
+    /// Takes and converts a setting.
+    pub(super) fn get<T>(
+        &mut self,
+        names: &str,
+        read: impl FnOnce(&Setting<'a>) -> Result<T>,
+    ) -> Result<Option<T>> {
+        self.take(names)?.as_ref().map(read).transpose()
+    }
+
+    /// Replaces a value if the block has the setting.
+    pub(super) fn set<T, U: Into<T>>(
+        &mut self,
+        names: &str,
+        target: &mut T,
+        read: impl FnOnce(&Setting<'a>) -> Result<U>,
+    ) -> Result<()> {
+        if let Some(value) = self.get(names, read)? {
+            *target = value.into();
+        }
+        Ok(())
+    }
+
+    /// The remaining entries with their keys, except those that define variables.
+    pub(super) fn rest(&self) -> impl Iterator<Item = (&'a str, Setting<'a>)> {
+        let entries = self.entries.iter().filter(|(key, _)| !key.is_variable.get());
+        entries.map(|entry| (&*entry.0.name, self.setting(entry)))
+    }
+
+    /// Fails if a key has not been taken.
+    pub(super) fn finish(self) -> Result<()> {
+        let why = "`jetwake serve` does not support this key; for the features of a full nats-server, \
+                   run one and connect jetwake as its leaf (`jetwake node --nats-leaf`)";
+        self.rest().next().map_or(Ok(()), |(_, setting)| Err(setting.error(why)))
+    }
+
+    fn setting(&self, (key, value): &'a (Key, Value)) -> Setting<'a> {
+        Setting { name: format!("{}{}", self.prefix, key.name), value }
+    }
+}

@@ -1,0 +1,419 @@
+//! The configuration of a server, and the checks that keep an open server from being exposed.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, ToSocketAddrs};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use jetwake_net::transport::tls::TlsFiles;
+use jetwake_router::{Limits, Permissions, Role};
+use jetwake_tokio::disk::KeySources;
+use jetwake_tokio::settings::{DEFAULT_CLUSTER, JetStream, RawSettings, ServerConfig, Sources};
+
+use crate::error::ServeError;
+use crate::login::public_key;
+
+/// The highest `max_payload`, as in nats-server.
+const MAX_PAYLOAD: usize = 64 << 20;
+/// The highest `max_control_line`.
+const MAX_CONTROL_LINE: usize = 1 << 20;
+
+/// The configuration of a [`Server`](crate::Server). Where nats-server has a setting, the field has
+/// its name and default.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Config {
+    /// The server's name, which the data directory remembers. The default is `jetwake`.
+    pub server_name: String,
+    /// The host to listen on for clients. The default is `127.0.0.1`.
+    pub host: String,
+    /// The port for clients. Zero selects a free one.
+    pub port: u16,
+    /// The `HOST:PORT` that a cluster announces for this server, if not the one it listens on.
+    pub client_advertise: Option<String>,
+    /// The `HOST:PORT` for monitoring over HTTP, if any.
+    pub http: Option<String>,
+    /// The data directory. Without one, all streams are in memory and end with the server.
+    pub store_dir: Option<PathBuf>,
+    /// The keys that encrypt the data directory, if any.
+    pub encryption: Option<KeySources>,
+    /// The settings of JetStream. Without them, the server has only core NATS.
+    pub jetstream: Option<JetStream>,
+    /// A JetStream domain that clients may name, or empty.
+    pub domain: String,
+    /// The other servers.
+    pub cluster: Cluster,
+    /// The users. Without any, every client is admitted with all rights.
+    pub logins: Vec<Login>,
+    /// The user that a client without credentials becomes.
+    pub no_auth_user: Option<String>,
+    /// Whether clients without credentials may use the application's account while only the system
+    /// account has users.
+    pub open_application_account: bool,
+    /// Whether the server may listen beyond loopback although clients need no credentials.
+    pub insecure_no_auth: bool,
+    /// The TLS that clients must use, if any.
+    pub tls: Option<ClientTls>,
+    /// The limits on clients.
+    pub limits: Limits,
+    /// The time after which a client that takes no output is disconnected.
+    pub write_deadline: Duration,
+    /// The time between the start of a lame duck and its first disconnection of a client.
+    pub lame_duck_grace_period: Duration,
+    /// Maximum duration of a lame duck.
+    pub lame_duck_duration: Duration,
+    /// Further settings of the node. Only `timers`, `limits` and `seed` are used.
+    pub node: RawSettings,
+    /// For the program: the file for its process ID.
+    pub pid_file: Option<PathBuf>,
+    /// For the program: the directory for a file with its addresses.
+    pub ports_file_dir: Option<PathBuf>,
+    /// For the program: the file that its log is appended to.
+    pub log_file: Option<PathBuf>,
+    /// For the program: whether it logs at the debug level.
+    pub debug: bool,
+}
+
+/// A server's place in a cluster. Without peers, the server runs alone and opens no port for them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Cluster {
+    /// The cluster's name. The default is `jetwake`.
+    pub name: Option<String>,
+    /// The `HOST:PORT` to listen on for peers. The default is this server's entry in `peers`.
+    pub listen: Option<String>,
+    /// The `HOST:PORT` of each server, by name. It may include this server.
+    pub peers: BTreeMap<String, String>,
+    /// The certificates with which the servers authenticate each other.
+    pub tls: Option<TlsFiles>,
+    /// Whether the servers may use plain TCP although they are not all on loopback, or clients need
+    /// credentials. Whoever reaches that port has all rights.
+    pub insecure_plaintext: bool,
+    /// Whether to keep the addresses of the servers from clients.
+    pub no_advertise: bool,
+    /// The error for a setting of the file that is harmless only while there are no peers.
+    pub(crate) refusal: Option<String>,
+}
+
+impl Cluster {
+    /// Adds a server, given as `NAME=HOST:PORT`, or as `nats://HOST:PORT` if the first label of the
+    /// host is its name.
+    ///
+    /// # Errors
+    /// The reason why the route is invalid.
+    pub fn add_route(&mut self, route: &str) -> Result<(), String> {
+        let (name, url) = route
+            .trim()
+            .split_once('=')
+            .map_or((None, route.trim()), |(name, url)| (Some(name), url));
+        let address = route_address(url)?;
+        let host = address.rsplit_once(':').map_or("", |(host, _)| host);
+        let is_ip = host.starts_with('[') || host.parse::<IpAddr>().is_ok();
+        let Some(name) = name.or_else(|| host.split('.').next().filter(|_| !is_ip)) else {
+            return Err(format!(
+                "found {address}, expected the server's name too, as in n1={address}"
+            ));
+        };
+        match self.peers.insert(name.into(), address.clone()) {
+            Some(other) if other != address => {
+                Err(format!("{other} and {address} are both named {name:?}: write NAME=HOST:PORT"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Sets [`listen`](Self::listen) from `HOST:PORT` or a URL.
+    ///
+    /// # Errors
+    /// The reason why the address is invalid.
+    pub fn set_listen(&mut self, url: &str) -> Result<(), String> {
+        self.listen = Some(route_address(url)?);
+        Ok(())
+    }
+}
+
+fn route_address(url: &str) -> Result<String, String> {
+    let address = url.split_once("://").map_or(url, |(_, rest)| rest).trim_end_matches('/');
+    if url.contains('@') {
+        return Err("found credentials in a URL, but servers authenticate with certificates".into());
+    }
+    Ok(if jetwake_net::client::has_port(address) {
+        address.into()
+    } else {
+        format!("{address}:6222")
+    })
+}
+
+pub(crate) fn host_and_port(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+/// One way to log in, and the rights that it gives.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Login {
+    /// The proof that a client must give.
+    pub credentials: Credentials,
+    /// The user's account.
+    pub role: Role,
+    /// The subjects that the user may use.
+    pub permissions: Permissions,
+}
+
+impl From<Credentials> for Login {
+    fn from(credentials: Credentials) -> Self {
+        Self { credentials, role: Role::Application, permissions: Permissions::default() }
+    }
+}
+
+/// The proof of a login. A token or password may be a bcrypt hash.
+#[derive(Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Credentials {
+    /// A token.
+    Token(String),
+    /// A user and a password.
+    Password {
+        /// The user's name.
+        user: String,
+        /// The password.
+        password: String,
+    },
+    /// A signature by the user with this public nkey.
+    Nkey(String),
+}
+
+impl Credentials {
+    pub(crate) fn name(&self) -> &str {
+        match self {
+            Self::Token(_) => "",
+            Self::Password { user: name, .. } | Self::Nkey(name) => name,
+        }
+    }
+}
+
+/// Leaves out the secrets.
+impl std::fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Credentials").field(&self.name()).finish()
+    }
+}
+
+/// TLS 1.3 for clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClientTls {
+    /// The server's certificate chain, in PEM.
+    pub cert_file: PathBuf,
+    /// The certificate's private key.
+    pub key_file: PathBuf,
+    /// The certificate authorities for `verify`.
+    pub ca_file: Option<PathBuf>,
+    /// Whether clients must present a certificate from one of those authorities.
+    pub verify: bool,
+    /// Whether the handshake comes before the server's `INFO`.
+    pub handshake_first: bool,
+    /// Maximum duration of a handshake.
+    pub timeout: Duration,
+}
+
+impl ClientTls {
+    /// TLS with this certificate and key, and without client certificates.
+    pub fn new(cert_file: impl Into<PathBuf>, key_file: impl Into<PathBuf>) -> Self {
+        let (cert_file, key_file, timeout) =
+            (cert_file.into(), key_file.into(), Duration::from_secs(2));
+        Self { cert_file, key_file, ca_file: None, verify: false, handshake_first: false, timeout }
+    }
+}
+
+impl Config {
+    /// A single server on a free loopback port, which keeps nothing after it stops.
+    pub fn in_memory() -> Self {
+        Self {
+            server_name: "jetwake".into(),
+            host: "127.0.0.1".into(),
+            port: 0,
+            client_advertise: None,
+            http: None,
+            store_dir: None,
+            encryption: None,
+            jetstream: Some(JetStream::default()),
+            domain: String::new(),
+            cluster: Cluster::default(),
+            logins: Vec::new(),
+            no_auth_user: None,
+            open_application_account: false,
+            insecure_no_auth: false,
+            tls: None,
+            limits: Limits::default(),
+            write_deadline: Duration::from_secs(10),
+            lame_duck_grace_period: Duration::from_secs(10),
+            lame_duck_duration: Duration::from_mins(2),
+            node: RawSettings::default(),
+            pid_file: None,
+            ports_file_dir: None,
+            log_file: None,
+            debug: false,
+        }
+    }
+
+    /// A single, durable server on a free loopback port. The directory is created if it is missing.
+    pub fn in_directory(dir: impl Into<PathBuf>) -> Self {
+        Self { store_dir: Some(dir.into()), ..Self::in_memory() }
+    }
+
+    /// Serves monitoring on this port of the host for clients.
+    pub fn set_http_port(&mut self, port: u16) {
+        self.http = Some(host_and_port(&self.host, port));
+    }
+
+    /// Whether the server has peers.
+    pub fn is_clustered(&self) -> bool {
+        self.cluster.peers.keys().any(|name| *name != self.server_name)
+    }
+
+    pub(crate) fn cluster_name(&self) -> &str {
+        self.cluster.name.as_deref().unwrap_or(DEFAULT_CLUSTER)
+    }
+
+    /// Checks the settings and reads the certificates for clients, without starting anything.
+    ///
+    /// # Errors
+    /// [`ServeError`] names the setting.
+    pub fn check(&self) -> Result<(), ServeError> {
+        self.check_clients()?;
+        crate::login::Gate::new(self)?;
+        self.node_config().map(drop)
+    }
+
+    pub(crate) fn check_clients(&self) -> Result<(), ServeError> {
+        let Limits { max_payload, max_control_line, max_pending, .. } = self.limits;
+        let ranges = [
+            ("max_payload", max_payload, MAX_PAYLOAD.min(max_pending)),
+            ("max_control_line", max_control_line, MAX_CONTROL_LINE),
+        ];
+        if let Some((name, found, most)) =
+            ranges.iter().find(|(_, it, most)| !(1..=*most).contains(it))
+        {
+            return Err(ServeError::setting(name, format!("found {found}, expected 1 to {most}")));
+        }
+        if self
+            .domain
+            .contains(|it: char| it.is_whitespace() || it.is_control() || ".*>".contains(it))
+        {
+            let why = format!("found {:?}, expected one token of a subject", self.domain);
+            return Err(ServeError::setting("domain", why));
+        }
+        let mut names = std::collections::BTreeSet::new();
+        for Login { credentials, .. } in &self.logins {
+            let why = match credentials {
+                Credentials::Token(token) if token.is_empty() => "found an empty token".into(),
+                Credentials::Password { user, .. } if user.is_empty() => {
+                    "found a user without a name".into()
+                }
+                Credentials::Nkey(key) if public_key(key).is_none() => {
+                    "found an nkey that is not a user's public key, which begins with U".into()
+                }
+                _ if !names.insert(credentials.name()) => {
+                    format!("found {:?} twice", credentials.name())
+                }
+                _ => continue,
+            };
+            return Err(ServeError::setting("authorization", why));
+        }
+        let is_open = self.logins.is_empty()
+            || self.open_application_account
+                && self.logins.iter().all(|it| it.role == Role::System);
+        let verifies = self.tls.as_ref().is_some_and(|tls| tls.verify);
+        if is_open && !verifies && !self.insecure_no_auth && !is_loopback((&*self.host, 0)) {
+            let why = format!(
+                "{:?} is not a loopback address, and clients need no credentials: configure users, or \
+                 pass --insecure-no-auth",
+                self.host
+            );
+            return Err(ServeError::setting("host", why));
+        }
+        Ok(())
+    }
+
+    /// The settings of the node, unless JetStream is off.
+    pub(crate) fn node_config(&self) -> Result<Option<ServerConfig>, ServeError> {
+        let is_clustered = self.is_clustered();
+        if is_clustered && (self.jetstream.is_none() || self.store_dir.is_none()) {
+            return Err(ServeError::setting("cluster", "needs jetstream and a store_dir"));
+        }
+        let Some(jetstream) = &self.jetstream else { return Ok(None) };
+        let mut sources = Sources::default();
+        sources.overrides = RawSettings {
+            name: Some(self.server_name.clone()),
+            cluster: Some(self.cluster_name().into()),
+            listen: Some("127.0.0.1:0".into()),
+            dir: Some(self.store_dir.clone().unwrap_or_else(|| "memory".into())),
+            insecure_plaintext: true,
+            seed: self.node.seed,
+            timers: self.node.timers.clone(),
+            limits: self.node.limits.clone(),
+            ..RawSettings::default()
+        };
+        if is_clustered {
+            self.add_peers(&mut sources.overrides)?;
+        }
+        (sources.jetstream, sources.joins) = (true, jetstream.joins);
+        sources.encryption.clone_from(&self.encryption);
+        let mut config = sources.load()?;
+        config.jetstream = Some(jetstream.clone());
+        if !self.node.limits.contains_key("message") {
+            let limit = &mut config.settings.limits.message;
+            *limit = (*limit).max(jetwake::ids::ByteCount::new(self.limits.max_payload as u64));
+        }
+        Ok(Some(config))
+    }
+
+    fn add_peers(&self, node: &mut RawSettings) -> Result<(), ServeError> {
+        let Cluster { listen, peers, tls, insecure_plaintext, .. } = &self.cluster;
+        if let Some(why) = &self.cluster.refusal {
+            return Err(ServeError::setting("cluster", why));
+        }
+        let own = peers.get(&self.server_name);
+        let Some(listen) = listen.as_ref().or(own) else {
+            let why = format!(
+                "this server, {:?}, is not among the peers: set its --name, or give its address with \
+                 --cluster",
+                self.server_name
+            );
+            return Err(ServeError::setting("cluster", why));
+        };
+        // Plain TCP is implied only where the port for clients gives the same processes all rights.
+        let is_private = || {
+            let is_open = self.logins.is_empty() && self.tls.is_none();
+            is_open && peers.values().chain([listen]).all(|address| is_loopback(&address[..]))
+        };
+        if tls.is_none() && !insecure_plaintext && !is_private() {
+            let why = "needs certificates for the servers (`jetwake certify` creates them; pass --ca, \
+                       --certificate and --key), or --insecure-plaintext";
+            return Err(ServeError::setting("cluster", why));
+        }
+        (node.listen, node.peers) = (Some(listen.clone()), peers.clone());
+        (node.tls, node.insecure_plaintext) = (tls.clone(), tls.is_none());
+        Ok(())
+    }
+
+    /// The address that a cluster announces for this server, which listens on `ip` and `port`.
+    pub(crate) fn advertised(&self, ip: IpAddr, port: u16) -> String {
+        if !self.is_clustered() || self.cluster.no_advertise {
+            return String::new();
+        }
+        let own = self.cluster.peers.get(&self.server_name).and_then(|own| own.rsplit_once(':'));
+        match (&self.client_advertise, own) {
+            (Some(address), _) if jetwake_net::client::has_port(address) => address.clone(),
+            (Some(host), _) => format!("{host}:{port}"),
+            (None, _) if !ip.is_unspecified() => std::net::SocketAddr::new(ip, port).to_string(),
+            (None, Some((host, _))) => format!("{host}:{port}"),
+            (None, None) => String::new(),
+        }
+    }
+}
+
+fn is_loopback(address: impl ToSocketAddrs) -> bool {
+    address.to_socket_addrs().is_ok_and(|mut all| all.all(|address| address.ip().is_loopback()))
+}

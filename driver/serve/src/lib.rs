@@ -1,0 +1,40 @@
+//! A NATS server with a durable JetStream. `jetwake serve` runs it, and so can your program or test:
+//!
+//! ```
+//! use jetwake_serve::{Config, Server};
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+//! let server = Server::start(Config::in_memory()).await?; // or Config::in_directory("data")
+//! let jetstream = async_nats::jetstream::new(async_nats::connect(server.url()).await?);
+//! jetstream.create_stream("ORDERS").await?;
+//! let ack = jetstream.publish("ORDERS", "first order".into()).await?.await?;
+//! assert_eq!(ack.sequence, 1);
+//! server.stop().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! The server has two threads of its own, one for the node and one for the sockets and TLS of
+//! clients. `docs/serve.md` is its manual.
+
+mod conf;
+mod config;
+mod error;
+mod link;
+mod login;
+mod monitoring;
+mod server;
+mod shared;
+mod socket;
+
+pub use config::{ClientTls, Cluster, Config, Credentials, Login};
+pub use error::ServeError;
+pub use jetwake_net::transport::tls::TlsFiles;
+pub use jetwake_router::{Limits, NATS_VERSION, Permissions, Role, Rules};
+pub use jetwake_tokio::disk::KeySources;
+pub use jetwake_tokio::settings::JetStream;
+pub use server::Server;
+
+/// The `tracing` target of this crate.
+const LOG: &str = "jetwake_driver::serve";

@@ -1,0 +1,404 @@
+//! Assembles a server: the router, a thread for the node, and a thread for the connections.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use data_encoding::BASE32_NOPAD;
+use jetwake_net::randomness;
+use jetwake_net::transport::Transport;
+use jetwake_net::transport::routes::Routes;
+use jetwake_router::{ConnectionId, Identity, Limits, Router};
+use jetwake_tokio::monitor::{Inspector, Monitor};
+use jetwake_tokio::server::{Extension, Reloader};
+use jetwake_tokio::settings::ServerConfig;
+use tokio::net::TcpListener;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::LOG;
+use crate::config::Config;
+use crate::error::ServeError;
+use crate::link::Link;
+use crate::login::Gate;
+use crate::monitoring::Monitoring;
+use crate::shared::Shared;
+use crate::socket::{serve_client, serve_route};
+
+/// Maximum time that a single server waits for its streams before it accepts clients.
+const READY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum time that a stopping server waits for its last output to reach the clients.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
+/// The file descriptors that are kept from clients, so that the disk always has some.
+const RESERVED_FILES: usize = 1024;
+/// The length of the queue of connections that wait to be accepted.
+const BACKLOG: i32 = 4096;
+
+/// A running server. Dropping it stops the server in the background.
+pub struct Server {
+    shared: Arc<Shared>,
+    address: SocketAddr,
+    started: Config,
+    node: Option<(Reloader, Inspector)>,
+    http: Option<SocketAddr>,
+    /// Dropping the sender stops the server.
+    accepts: watch::Sender<bool>,
+    /// Gets the node's failure, if any. It closes when both threads have finished their work.
+    ended: tokio::sync::mpsc::Receiver<ServeError>,
+}
+
+/// Runs a future on a new thread. The thread drops `guard` after everything that it has spawned.
+fn spawn<F: Future<Output = ()>>(
+    name: &str,
+    guard: impl Send + 'static,
+    future: impl FnOnce() -> F + Send + 'static,
+) -> Result<(), ServeError> {
+    // A busy publisher must not delay the readiness of other sockets for long.
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().event_interval(15).build();
+    let runtime = runtime.map_err(ServeError::io("start a runtime"))?;
+    let run = move || {
+        runtime.block_on(future());
+        runtime.shutdown_background();
+        drop(guard);
+    };
+    std::thread::Builder::new()
+        .name(name.into())
+        .spawn(run)
+        .map(drop)
+        .map_err(ServeError::io("start a thread"))
+}
+
+fn bind(config: &Config) -> std::io::Result<(std::net::TcpListener, SocketAddr)> {
+    let listener = std::net::TcpListener::bind((&*config.host, config.port))?;
+    rustix::net::listen(&listener, BACKLOG)?;
+    listener.set_nonblocking(true)?;
+    let address = listener.local_addr()?;
+    Ok((listener, address))
+}
+
+/// The router's view of a configuration.
+fn describe(config: &Config, gate: &Gate, mut identity: Identity) -> (Identity, Limits) {
+    identity.checks_logins = !config.logins.is_empty();
+    identity.auth_required = !gate.admits_anonymous();
+    identity.tls_required = config.tls.is_some();
+    identity.tls_verify = config.tls.as_ref().is_some_and(|tls| tls.verify);
+    let mut limits = config.limits.clone();
+    limits.auth_timeout += config.tls.as_ref().map_or(Duration::ZERO, |tls| tls.timeout);
+    limits.max_connections = limits.max_connections.min(most_sockets() / 8 * 7);
+    (identity, limits)
+}
+
+/// Maximum sockets of clients, including those that are being refused or closed.
+fn most_sockets() -> usize {
+    let allowed = jetwake_tokio::open_files::raise_limit();
+    allowed - RESERVED_FILES.min(allowed / 2)
+}
+
+impl Server {
+    /// Starts a server. A single server's JetStream is ready when this returns; a cluster's is once
+    /// a majority runs.
+    ///
+    /// # Errors
+    /// [`ServeError`] names the setting, file or address that prevents the start.
+    pub async fn start(config: Config) -> Result<Self, ServeError> {
+        config.check_clients()?;
+        let (gate, node) = (Gate::new(&config)?, config.node_config()?);
+        let listen = format!("listen on {}:{}", config.host, config.port);
+        let (listener, address) = bind(&config).map_err(ServeError::io(listen))?;
+        let mut identity = Identity::default();
+        let id = [(); 5].map(|()| randomness::draw().to_le_bytes()).concat();
+        identity.id = format!("N{}", &BASE32_NOPAD.encode(&id)[..55]);
+        (identity.name, identity.domain) = (config.server_name.clone(), config.domain.clone());
+        (identity.host, identity.port) = (config.host.clone(), address.port());
+        identity.cluster =
+            if config.is_clustered() { config.cluster_name().into() } else { String::new() };
+        identity.advertise = config.advertised(address.ip(), address.port());
+        identity.jetstream = node.is_some();
+        let (identity, limits) = describe(&config, &gate, identity);
+        let shared = Arc::new(Shared::new(Router::new(identity, limits, randomness::draw()), gate));
+
+        let (monitor, monitoring) = Monitoring::start(&shared, &config)?;
+        let (inspector, http) = (monitor.inspector(), monitor.address());
+        let ((accepts, phases), (failed, ended)) =
+            (watch::channel(true), tokio::sync::mpsc::channel(1));
+        let (node_runs, node_ended) = oneshot::channel::<()>();
+        let (mut routes, mut handles) = (None, None);
+        // Without a node, nothing else keeps the monitor's port open.
+        let mut idle_monitor = None;
+        if let Some(node) = node {
+            let link = Link::new(Arc::clone(&shared), config.cluster_name());
+            let (in_memory, (started, start)) = (config.store_dir.is_none(), oneshot::channel());
+            let (stop, failure) = (stopped(phases.clone()), failed.clone());
+            spawn("node", (failed.clone(), node_runs), move || async move {
+                let parts = NodeParts { config: node, link, monitor, in_memory };
+                if let Err(error) = parts.run(started, stop).await {
+                    let _ = failure.try_send(error);
+                }
+            })?;
+            let Ok((reloader, found)) = start.await else {
+                let mut ended = ended;
+                drop(failed);
+                return Err(ended
+                    .recv()
+                    .await
+                    .unwrap_or_else(|| ServeError::setting("node", "its thread ended")));
+            };
+            let limit = Instant::now() + READY_TIMEOUT;
+            while found.is_none() && !inspector.is_ready().await && Instant::now() < limit {
+                sleep(Duration::from_millis(1)).await;
+            }
+            (routes, handles) = (found, Some((reloader, inspector)));
+        } else {
+            idle_monitor = Some((monitor, node_runs));
+        }
+        let clients = Clients { shared: Arc::clone(&shared), phases, monitoring };
+        let has_node = handles.is_some();
+        spawn("clients", (failed, idle_monitor), move || {
+            clients.run(listener, routes, has_node.then_some(node_ended))
+        })?;
+        Ok(Self { shared, address, started: config, node: handles, http, accepts, ended })
+    }
+
+    /// The address that the server listens on for clients.
+    pub const fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// The address for monitoring over HTTP, if there is one.
+    pub const fn http_address(&self) -> Option<SocketAddr> {
+        self.http
+    }
+
+    /// The URL at which a client on this machine connects.
+    pub fn url(&self) -> String {
+        let mut address = self.address;
+        if address.ip().is_unspecified() {
+            address.set_ip(if address.is_ipv4() {
+                Ipv4Addr::LOCALHOST.into()
+            } else {
+                Ipv6Addr::LOCALHOST.into()
+            });
+        }
+        format!("{}://{address}", if self.shared.gate().tls.is_some() { "tls" } else { "nats" })
+    }
+
+    /// Applies new users, permissions, certificates, limits and peers. Clients that may no longer log
+    /// in are disconnected, and subscriptions that are no longer allowed end. Blocks while it reads
+    /// the certificates.
+    ///
+    /// Returns the names of the other settings that have changed, which need a restart.
+    ///
+    /// # Errors
+    /// [`ServeError`] names the setting or file. Nothing has changed.
+    pub fn reload(&self, config: &Config) -> Result<Vec<String>, ServeError> {
+        let old = &self.started;
+        // The check for an open server must see the address that is in use.
+        Config { host: old.host.clone(), ..config.clone() }.check_clients()?;
+        let gate = Gate::new(config)?;
+        let mut pending = match (&self.node, config.node_config()?) {
+            (Some((reloader, _)), Some(node)) if old.is_clustered() == config.is_clustered() => {
+                reloader.reload(&node)?
+            }
+            (None, None) => Vec::new(),
+            _ => vec!["jetstream or cluster".into()],
+        };
+        let differences = [
+            ("host", old.host != config.host),
+            ("port", old.port != config.port),
+            ("http", old.http != config.http),
+            ("domain", old.domain != config.domain),
+            ("client_advertise", old.client_advertise != config.client_advertise),
+            ("no_advertise", old.cluster.no_advertise != config.cluster.no_advertise),
+            ("lame_duck_duration", old.lame_duck_duration != config.lame_duck_duration),
+            ("lame_duck_grace_period", old.lame_duck_grace_period != config.lame_duck_grace_period),
+            ("log_file", old.log_file != config.log_file),
+            ("debug", old.debug != config.debug),
+        ];
+        pending.extend(
+            differences.iter().filter(|(_, differs)| *differs).map(|(name, _)| (*name).into()),
+        );
+        self.shared.with(|state| {
+            let (identity, limits) = describe(config, &gate, state.router.identity().clone());
+            self.shared.gate.send_replace(Arc::new(gate));
+            state.router.reconfigure(identity, limits);
+        });
+        Ok(pending)
+    }
+
+    /// Moves the clients to other servers: stops accepting, hands over the leadership of its groups,
+    /// and after the grace period disconnects the clients one by one. Returns when none is left.
+    pub async fn lame_duck(&self) {
+        self.accepts.send_replace(false);
+        if let Some((_, inspector)) = &self.node {
+            inspector.step_down().await;
+        }
+        self.shared.with(|state| state.router.enter_lame_duck());
+        let Config { lame_duck_grace_period: grace, lame_duck_duration: duration, .. } =
+            self.started;
+        let disconnect = async {
+            sleep(grace.min(duration)).await;
+            let clients = client_ids(&self.shared);
+            let pause = duration.saturating_sub(grace)
+                / u32::try_from(clients.len()).unwrap_or(u32::MAX).max(1);
+            let start = Instant::now();
+            for (id, turn) in clients.into_iter().zip(0..) {
+                tokio::time::sleep_until(start + pause.min(Duration::from_secs(1)) * turn).await;
+                close_client(&self.shared, id);
+            }
+        };
+        tokio::select! {
+            () = disconnect => {}
+            () = no_clients(&self.shared) => {}
+        }
+    }
+
+    /// Waits until the server fails, for example because its disk does. Cancel safe.
+    pub async fn failure(&mut self) -> ServeError {
+        let failure = self.ended.recv().await;
+        failure.unwrap_or_else(|| ServeError::setting("server", "its threads have ended"))
+    }
+
+    /// Stops the server, and waits until it has released its ports and its data directory.
+    ///
+    /// # Errors
+    /// The failure that had ended the server already, if [`failure`](Self::failure) has not
+    /// returned it.
+    pub async fn stop(self) -> Result<(), ServeError> {
+        let Self { accepts, mut ended, .. } = self;
+        drop(accepts);
+        let mut result = Ok(());
+        while let Some(failure) = ended.recv().await {
+            result = Err(failure);
+        }
+        result
+    }
+}
+
+/// Completes when the [`Server`] is stopped or dropped.
+async fn stopped(mut phases: watch::Receiver<bool>) {
+    while phases.changed().await.is_ok() {}
+}
+
+fn client_ids(shared: &Shared) -> Vec<ConnectionId> {
+    shared.with(|state| {
+        state
+            .router
+            .connections()
+            .filter(|(_, it)| it.client().is_some())
+            .map(|(id, _)| id)
+            .collect()
+    })
+}
+
+fn close_client(shared: &Shared, id: ConnectionId) {
+    shared.with(|state| {
+        // A route may have the ID by now.
+        if state.router.connection(id).is_some_and(|it| it.client().is_some()) {
+            state.router.close(id, "Server Shutdown");
+        }
+    });
+}
+
+async fn no_clients(shared: &Shared) {
+    loop {
+        let emptied = shared.emptied.notified();
+        if client_ids(shared).is_empty() {
+            return;
+        }
+        emptied.await;
+    }
+}
+
+struct NodeParts {
+    config: ServerConfig,
+    link: Link,
+    monitor: Monitor,
+    in_memory: bool,
+}
+
+impl NodeParts {
+    async fn run(
+        self,
+        started: oneshot::Sender<(Reloader, Option<Routes>)>,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), ServeError> {
+        let Self { config, link, monitor, in_memory } = self;
+        let (is_alone, mut routes) = (config.settings.peers.is_empty(), None);
+        let attach = Box::new(|transport: &mut Transport| {
+            transport.serve_local(Box::new(link));
+            // The port would let any local process past the NATS clients' login.
+            if is_alone { transport.close_port() } else { routes = Some(transport.routes()) }
+        });
+        let extension = Extension { attach: Some(attach), monitor: Some(monitor), in_memory };
+        let mut stop = std::pin::pin!(stop);
+        let server = tokio::select! {
+            server = jetwake_tokio::server::Server::start_extended(&config, extension) => server?,
+            () = &mut stop => return Ok(()),
+        };
+        let _ = started.send((server.reloader(), routes));
+        Ok(server.run(stop).await?)
+    }
+}
+
+/// The work of the thread for connections.
+struct Clients {
+    shared: Arc<Shared>,
+    phases: watch::Receiver<bool>,
+    monitoring: Monitoring,
+}
+
+impl Clients {
+    async fn run(
+        self,
+        listener: std::net::TcpListener,
+        routes: Option<Routes>,
+        node: Option<oneshot::Receiver<()>>,
+    ) {
+        let Self { shared, mut phases, monitoring } = self;
+        let (for_timers, for_routes) = (Arc::clone(&shared), Arc::clone(&shared));
+        tokio::spawn(async move { for_timers.keep_time().await });
+        tokio::spawn(monitoring.answer_requests());
+        if let Some(routes) = routes {
+            tokio::spawn(routes.run(move |route| serve_route(Arc::clone(&for_routes), route)));
+        }
+        let stop = stopped(phases.clone());
+        let accepting = Arc::clone(&shared);
+        tokio::spawn(async move {
+            tokio::select! {
+                () = accept(listener, accepting) => {}
+                _ = phases.wait_for(|accepts| !accepts) => {}
+            }
+        });
+        // A stopping node still has messages for its clients.
+        match node {
+            Some(ended) => drop(ended.await),
+            None => stop.await,
+        }
+        client_ids(&shared).into_iter().for_each(|id| close_client(&shared, id));
+        let _ = timeout(CLOSE_TIMEOUT, no_clients(&shared)).await;
+    }
+}
+
+async fn accept(listener: std::net::TcpListener, shared: Arc<Shared>) {
+    let listener = match TcpListener::from_std(listener) {
+        Ok(listener) => listener,
+        Err(error) => return tracing::error!(target: LOG, "cannot accept clients: {error}"),
+    };
+    let sockets = Arc::new(tokio::sync::Semaphore::new(most_sockets().min(1 << 24)));
+    while let Ok(socket) = Arc::clone(&sockets).acquire_owned().await {
+        match listener.accept().await {
+            Ok((stream, address)) => {
+                let shared = Arc::clone(&shared);
+                tokio::spawn(async move {
+                    serve_client(shared, stream, address).await;
+                    drop(socket);
+                });
+            }
+            Err(error) => {
+                tracing::warn!(target: LOG, "cannot accept a client: {error}");
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! The router, as the connections' tasks and the node's event loop share it.
+//!
+//! Every use goes through [`Shared::with`], which afterwards wakes whatever the router has work for.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::Waker;
+use std::time::Duration;
+
+use jetwake::Time;
+use jetwake_router::{ConnectionId, Router};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep_until};
+
+use crate::login::Gate;
+
+pub(crate) fn wall_clock() -> Time {
+    Time::ZERO + std::time::UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+pub(crate) struct State {
+    pub(crate) router: Router,
+    /// The task of each connection, by ID.
+    tasks: Vec<Option<Waker>>,
+    /// The node's event loop while it waits for events, and the congestion that it knows of.
+    pub(crate) node: Option<(Waker, bool)>,
+    /// The time for which the timer task is set.
+    armed: Option<Time>,
+}
+
+impl State {
+    pub(crate) fn register(&mut self, ConnectionId(id): ConnectionId, waker: &Waker) {
+        if self.tasks.len() <= id {
+            self.tasks.resize(id + 1, None);
+        }
+        self.tasks[id].get_or_insert_with(|| waker.clone()).clone_from(waker);
+    }
+
+    /// Frees a connection's ID, and its task's memory.
+    pub(crate) fn remove(&mut self, id: ConnectionId) -> Option<jetwake_router::Connection> {
+        self.tasks.get_mut(id.0).map(Option::take);
+        self.router.remove(id)
+    }
+}
+
+pub(crate) struct Shared {
+    state: Mutex<State>,
+    /// The settings that a reload replaces.
+    pub(crate) gate: watch::Sender<Arc<Gate>>,
+    /// Signals that the router has monitoring requests.
+    pub(crate) requested: Notify,
+    /// Signals that the last client has left.
+    pub(crate) emptied: Notify,
+    rearm: Notify,
+    pub(crate) started: Time,
+    origin: Instant,
+}
+
+impl std::fmt::Debug for Shared {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Shared").finish_non_exhaustive()
+    }
+}
+
+impl Shared {
+    pub(crate) fn new(router: Router, gate: Gate) -> Self {
+        Self {
+            state: Mutex::new(State { router, tasks: Vec::new(), node: None, armed: None }),
+            gate: watch::Sender::new(Arc::new(gate)),
+            requested: Notify::new(),
+            emptied: Notify::new(),
+            rearm: Notify::new(),
+            started: wall_clock(),
+            origin: Instant::now(),
+        }
+    }
+
+    /// The wall time at the start, plus the monotonic time since.
+    pub(crate) fn now(&self) -> Time {
+        self.started + self.origin.elapsed()
+    }
+
+    pub(crate) fn gate(&self) -> Arc<Gate> {
+        Arc::clone(&self.gate.borrow())
+    }
+
+    pub(crate) fn with<T>(&self, act: impl FnOnce(&mut State) -> T) -> T {
+        let mut guard = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = act(&mut guard);
+        let State { router, tasks, node, armed } = &mut *guard;
+        let mut woken = Vec::new();
+        while let Some(ConnectionId(id)) = router.poll() {
+            woken.extend(tasks.get(id).cloned().flatten());
+        }
+        let node =
+            node.take_if(|(_, was)| router.has_node_events() || router.is_congested() != *was);
+        if let Some(due) = router.deadline().filter(|due| armed.is_none_or(|armed| *due < armed)) {
+            *armed = Some(due);
+            self.rearm.notify_one();
+        }
+        if router.has_requests() {
+            self.requested.notify_one();
+        }
+        // A task on another thread would otherwise wake only to wait for the lock.
+        drop(guard);
+        node.map(|(waker, _)| waker).into_iter().chain(woken).for_each(Waker::wake);
+        result
+    }
+
+    /// Runs the router's timers.
+    pub(crate) async fn keep_time(&self) {
+        loop {
+            let due = self.with(|state| {
+                state.router.expire(self.now());
+                state.armed = state.router.deadline();
+                state.armed
+            });
+            let wait = due.map_or(Duration::MAX, |due| due.since(self.now()));
+            tokio::select! {
+                () = sleep_until(Instant::now() + wait.min(Duration::from_hours(1))) => {}
+                () = self.rearm.notified() => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Logins, TLS and reloads.
+
+use async_nats::ConnectOptions;
+use rustix::process::Signal;
+
+use crate::support::{certify, utf8};
+use crate::{Raw, Servers};
+
+const REFUSED: &str = "-ERR 'Authorization Violation'";
+
+#[tokio::test]
+async fn logins_are_checked_at_the_connect_and_again_after_a_reload() {
+    let mut servers = Servers::new();
+    let [key, other_key] = [(); 2].map(|()| nkeys::KeyPair::new_user());
+    // The bcrypt hash of "U*U", from OpenBSD's test vectors.
+    let hashed =
+        "{ user: b, password: $2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW }";
+    let users = format!("{{ user: a, password: p }}, {hashed}, {{ nkey: {} }}", key.public_key());
+    servers.start(0, &format!("authorization {{ token: t, users: [{users}] }}"), &[]).await;
+    let (address, mut admitted) = (servers.address(0), Vec::new());
+    let unsigned = format!(r#""nkey":"{}","sig":"","#, key.public_key());
+    for (fields, expected) in [
+        (r#""user":"a","pass":"p","#, "PONG"),
+        (r#""user":"b","pass":"U*U","#, "PONG"),
+        (r#""auth_token":"t","#, "PONG"),
+        (r#""user":"a","pass":"U*U","#, REFUSED),
+        (r#""user":"b","pass":"p","#, REFUSED),
+        (r#""user":"a","#, REFUSED),
+        (r#""auth_token":"p","#, REFUSED),
+        (&unsigned, REFUSED),
+        ("", REFUSED),
+    ] {
+        let mut client = Raw::connect(&address, fields, "PING|").await;
+        assert_eq!(client.line().await, expected, "{fields}");
+        admitted.push(client);
+    }
+    for (key, is_known) in [(key, true), (other_key, false)] {
+        assert_eq!(
+            ConnectOptions::with_nkey(key.seed().unwrap()).connect(&address).await.is_ok(),
+            is_known
+        );
+    }
+
+    servers.configure(0, "authorization { users: [");
+    servers.process(0).signal(Signal::HUP);
+    servers.logs(0, "nothing changed").await;
+    servers.configure(
+        0,
+        &format!("authorization {{ permissions {{ publish: x }}, users: [{hashed}] }}"),
+    );
+    servers.process(0).signal(Signal::HUP);
+    assert_eq!([admitted[0].line().await, admitted[2].line().await], [REFUSED; 2]);
+    admitted[1].send("PUB y 0||").await;
+    assert_eq!(admitted[1].line().await, "-ERR 'Permissions Violation for Publish to \"y\"'");
+}
+
+#[tokio::test]
+async fn tls_admits_only_clients_with_a_certificate() {
+    let mut servers = Servers::new();
+    certify(&servers.path("certs"), "localhost --client me").succeeds();
+    let [ca, certificate, key, own, own_key] =
+        ["ca.pem", "localhost.pem", "localhost.key", "me.pem", "me.key"]
+            .map(|it| servers.path("certs").join(it));
+    let files = format!(
+        "ca_file: '{}', cert_file: '{}', key_file: '{}'",
+        utf8(&ca),
+        utf8(&certificate),
+        utf8(&key)
+    );
+    for is_first in [false, true] {
+        servers
+            .start(0, &format!("tls {{ {files}, verify: true, handshake_first: {is_first} }}"), &[])
+            .await;
+        let url = servers.address(0).replace("127.0.0.1", "localhost");
+        let options = || {
+            let options = ConnectOptions::new().add_root_certificates(ca.clone());
+            if is_first { options.tls_first() } else { options }
+        };
+        assert!(options().connect(&url).await.is_err());
+        let client = options()
+            .add_client_certificate(own.clone(), own_key.clone())
+            .connect(&url)
+            .await
+            .unwrap();
+        crate::create_orders(&client, 1).await;
+        servers.stop(0);
+    }
+}

@@ -1,0 +1,94 @@
+//! One server: durability, flags, slow clients and monitoring.
+
+use async_nats::jetstream::{self, consumer::pull, kv};
+use futures_util::StreamExt;
+
+use crate::support::{PROGRAM, Run, assert_contains, eventually, jetwake, utf8};
+use crate::{Raw, Servers, create_orders};
+
+#[tokio::test]
+async fn acknowledged_messages_and_acks_survive_a_kill() {
+    let mut servers = Servers::new();
+    for round in 1..=2 {
+        servers.start(0, "jetstream { domain: edge }", &[]).await;
+        let client = servers.client(0).await;
+        // No retries: a single server's JetStream works as soon as it accepts clients.
+        let context = jetstream::with_domain(client.clone(), "edge");
+        let bucket = if round == 1 {
+            create_orders(&client, 1).await;
+            context
+                .create_key_value(kv::Config { bucket: "B".into(), ..Default::default() })
+                .await
+                .unwrap()
+        } else {
+            context.get_key_value("B").await.unwrap()
+        };
+        assert_eq!(
+            context.publish("orders.new", "x".into()).await.unwrap().await.unwrap().sequence,
+            round
+        );
+        let large = vec![7; 1 << 20];
+        assert_eq!(bucket.put("key", large.clone().into()).await.unwrap(), round);
+        assert!(bucket.get("key").await.unwrap().unwrap() == large);
+        let config = pull::Config { durable_name: Some("C".into()), ..Default::default() };
+        let consumer = context.create_consumer_on_stream(config, "ORDERS").await.unwrap();
+        let message = consumer.messages().await.unwrap().next().await.unwrap().unwrap();
+        assert_eq!(
+            (message.subject.as_str(), message.info().unwrap().stream_sequence),
+            ("orders.new", round)
+        );
+        message.double_ack().await.unwrap();
+
+        let (_, jsz) = servers.get(0, "/jsz?consumers=true&config=true&raft=true").await;
+        let streams = jsz["account_details"][0]["stream_detail"].as_array().unwrap();
+        let orders = streams.iter().find(|stream| stream["name"] == "ORDERS").unwrap();
+        assert_eq!(orders["consumer_detail"][0]["ack_floor"]["stream_seq"], round, "{jsz}");
+        assert_eq!((&jsz["streams"], &jsz["messages"]), (&2.into(), &(round + 1).into()));
+        assert_eq!(servers.get(0, "/varz").await.1["server_id"], *client.server_info().server_id);
+        assert_eq!(servers.get(0, "/connz").await.1["connections"][0]["lang"], "rust");
+        servers.kill(0);
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_does_not_read_is_closed_and_harms_no_other() {
+    let mut servers = Servers::new();
+    servers.start(0, "max_pending: 2MB", &[]).await;
+    let mut stuck = Raw::connect(&servers.address(0), "", "SUB a 1|PING|").await;
+    assert_eq!(stuck.line().await, "PONG");
+    let client = servers.client(0).await;
+    let mut messages = client.subscribe("a").await.unwrap();
+    for _ in 0..300 {
+        client.publish("a", vec![0; 100_000].into()).await.unwrap();
+        assert_eq!(messages.next().await.unwrap().payload.len(), 100_000);
+    }
+    servers.logs(0, "Slow Consumer").await;
+    assert_eq!(servers.get(0, "/varz").await.1["connections"], 1);
+}
+
+#[tokio::test]
+async fn under_the_name_nats_server_it_takes_that_programs_flags() {
+    let mut servers = Servers::new();
+    let (program, pid, root) = (servers.path("nats-server"), servers.path("pid"), servers.path(""));
+    std::os::unix::fs::symlink(PROGRAM, &program).unwrap();
+    let command = || std::process::Command::new(&program);
+    for (flag, has_jetstream) in [("-DV", false), ("-js=true", true)] {
+        let flags =
+            ["-p", "-1", "-a", "127.0.0.1", "-user", "a", "--pass", "-js", "-P", utf8(&pid), flag];
+        let mut server = command();
+        server.args(flags).args(["--ports_file_dir", utf8(&root)]).env("XDG_DATA_HOME", &root);
+        let file =
+            root.join(format!("nats-server_{}.ports", servers.launch(0, &mut server).child.id()));
+        let read =
+            async || serde_json::from_slice::<serde_json::Value>(&std::fs::read(&file).ok()?).ok();
+        let ports = eventually("the ports file", read).await;
+        let options = async_nats::ConnectOptions::with_user_and_password("a".into(), "-js".into());
+        let client = options.connect(ports["nats"][0].as_str().unwrap()).await.unwrap();
+        assert_eq!(jetstream::new(client).query_account().await.is_ok(), has_jetstream);
+        assert_eq!(root.join("jetwake/jetwake").is_dir(), has_jetstream);
+        command().arg(format!("-sl=term={}", utf8(&pid))).run().succeeds();
+        assert_eq!((servers.process_mut(0).exit_code(), pid.exists()), (Some(0), false));
+    }
+    assert_contains(command().arg("-v").run().succeeds(), "nats-server: v2.");
+    jetwake(&["serve", "-t", "--in-memory", "-a", "0.0.0.0"]).run().fails(1, "--insecure-no-auth");
+}

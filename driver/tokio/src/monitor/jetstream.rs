@@ -1,0 +1,168 @@
+//! nats-server's `/jsz`, and the `jetstream` part of its `/varz`. Upstream: `Jsz` in `monitor.go`.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use jetwake::wire::{API_LEVEL, GoTime};
+use serde_json::{Value, json};
+
+use super::{About, Kind};
+
+/// The name of the only account.
+const ACCOUNT: &str = "$G";
+
+/// The state of a node's JetStream.
+#[derive(Debug, Default)]
+pub(crate) struct JetStreamSample {
+    pub(crate) replicas: Vec<Replica>,
+    pub(crate) domain: String,
+    pub(crate) max_memory: u64,
+    pub(crate) max_storage: u64,
+    pub(crate) api_requests: u64,
+    pub(crate) api_errors: u64,
+}
+
+/// The node's replica of a stream, a consumer or the meta group.
+#[derive(Debug)]
+pub(crate) struct Replica {
+    pub(crate) kind: Kind,
+    /// `STREAM` or `STREAM.CONSUMER`.
+    pub(crate) name: String,
+    pub(crate) leads: bool,
+    /// The time at which a client created the stream or consumer.
+    pub(crate) created: Option<GoTime>,
+    pub(crate) members: usize,
+    /// The answer to `Request::Info`, or empty if it was not asked for.
+    pub(crate) info: Bytes,
+}
+
+impl Replica {
+    fn info(&self) -> Value {
+        let info = serde_json::from_slice(&self.info).ok().filter(Value::is_object);
+        let mut info = info.unwrap_or_else(|| json!({}));
+        if let Some(created) = self.created {
+            info["created"] = json!(created);
+        }
+        if let Some((stream, _)) = self.name.split_once('.').filter(|_| self.kind == Kind::Consumer)
+        {
+            info["stream_name"] = stream.into();
+        }
+        info
+    }
+}
+
+/// Whether one of these options is on. Over HTTP, the values are text.
+pub(super) fn is_set(options: &Value, names: &[&str]) -> bool {
+    names.iter().map(|name| &options[name]).any(|it| *it == true || *it == "true" || *it == "1")
+}
+
+fn sum<'a>(streams: impl IntoIterator<Item = &'a Value>, pointer: &str) -> u64 {
+    streams.into_iter().filter_map(|info| info.pointer(pointer)?.as_u64()).sum()
+}
+
+impl JetStreamSample {
+    fn of(&self, kind: Kind) -> impl Iterator<Item = &Replica> {
+        self.replicas.iter().filter(move |replica| replica.kind == kind)
+    }
+
+    fn stats(&self, streams: &[Value]) -> Value {
+        let (memory, files): (Vec<_>, Vec<_>) =
+            streams.iter().partition(|info| info["config"]["storage"] == "memory");
+        json!({
+            "memory": sum(memory.clone(), "/state/bytes"),
+            "storage": sum(files.clone(), "/state/bytes"),
+            "reserved_memory": sum(memory, "/config/max_bytes"),
+            "reserved_storage": sum(files, "/config/max_bytes"),
+            "accounts": 1,
+            "ha_assets": self.replicas.iter().filter(|replica| replica.members > 1).count(),
+            "api": { "level": API_LEVEL, "total": self.api_requests, "errors": self.api_errors },
+        })
+    }
+
+    fn config(&self, about: &About) -> Value {
+        json!({
+            "max_memory": self.max_memory, "max_storage": self.max_storage, "domain": self.domain,
+            "store_dir": about.store_dir, "sync_always": true,
+        })
+    }
+
+    /// The meta group, unless it has only one member.
+    fn meta(&self, about: &About) -> Value {
+        let Some(meta) = self.of(Kind::Meta).find(|meta| meta.members > 1) else {
+            return Value::Null;
+        };
+        let cluster = &meta.info()["cluster"];
+        let peer = cluster["leader"]
+            .as_str()
+            .map(|name| jetwake::ids::PeerId::from_name(name).to_string());
+        json!({
+            "name": about.cluster, "leader": cluster["leader"], "peer": peer,
+            "replicas": if meta.leads { &cluster["replicas"] } else { &Value::Null },
+            "cluster_size": meta.members, "quorum_needed": meta.members / 2 + 1, "pending": 0,
+        })
+    }
+
+    pub(super) fn varz(&self, about: &About) -> Value {
+        let streams: Vec<_> = self.of(Kind::Stream).map(Replica::info).collect();
+        json!({ "config": self.config(about), "stats": self.stats(&streams), "meta": self.meta(about) })
+    }
+
+    pub(super) fn jsz(&self, about: &About, options: &Value) -> Value {
+        let streams: Vec<_> = self.of(Kind::Stream).map(Replica::info).collect();
+        let led = |kind| self.of(kind).filter(|replica| replica.leads).count();
+        let now = UNIX_EPOCH + UNIX_EPOCH.elapsed().unwrap_or(Duration::ZERO);
+        let mut page = json!({
+            "server_id": about.id, "now": humantime::format_rfc3339_nanos(now).to_string(),
+            "config": self.config(about), "limits": {}, "total": 1, "meta_cluster": self.meta(about),
+            "streams": streams.len(), "streams_leader": led(Kind::Stream),
+            "consumers": self.of(Kind::Consumer).count(), "consumers_leader": led(Kind::Consumer),
+            "messages": sum(&streams, "/state/messages"), "bytes": sum(&streams, "/state/bytes"),
+        });
+        let mut account = self.stats(&streams);
+        for (key, value) in account.as_object().into_iter().flatten() {
+            page[key] = value.clone();
+        }
+        let with_streams = is_set(options, &["streams", "consumers", "consumer"]);
+        let named = ["account", "acc"]
+            .iter()
+            .find_map(|key| options[key].as_str().filter(|it| !it.is_empty()));
+        if named.map_or(with_streams || is_set(options, &["accounts"]), |name| name == ACCOUNT) {
+            (account["name"], account["id"]) = (ACCOUNT.into(), ACCOUNT.into());
+            if with_streams {
+                account["stream_detail"] = self.details(streams, options);
+            }
+            page["account_details"] = json!([account]);
+        }
+        page
+    }
+
+    fn details(&self, streams: Vec<Value>, options: &Value) -> Value {
+        let mut consumers = BTreeMap::<&str, Vec<&Replica>>::new();
+        for consumer in self.of(Kind::Consumer) {
+            let stream = consumer.name.split('.').next().unwrap_or_default();
+            consumers.entry(stream).or_default().push(consumer);
+        }
+        let only_led = is_set(options, &["stream-leader-only", "stream_leader_only"]);
+        let shown =
+            self.of(Kind::Stream).zip(streams).filter(|(stream, _)| stream.leads || !only_led);
+        let describe = |(stream, mut info): (&Replica, Value)| {
+            let own = consumers.remove(&*stream.name).unwrap_or_default();
+            info["name"] = stream.name.as_str().into();
+            info["state"]["consumer_count"] = own.len().into();
+            let mut own: Vec<_> =
+                own.iter().filter(|it| !it.info.is_empty()).map(|it| it.info()).collect();
+            if !is_set(options, &["config"]) {
+                own.iter_mut().chain([&mut info]).for_each(|info| info["config"] = Value::Null);
+            }
+            if is_set(options, &["raft"]) {
+                let group = |it: &Value| json!({ "name": it["name"], "raft_group": it["cluster"]["raft_group"] });
+                info["stream_raft_group"] = info["cluster"]["raft_group"].clone();
+                info["consumer_raft_groups"] = own.iter().map(group).collect();
+            }
+            info["consumer_detail"] = own.into();
+            info
+        };
+        shown.map(describe).collect()
+    }
+}

@@ -1,0 +1,4 @@
+//! The fuzz target `router_route`.
+#![no_main]
+
+jetwake_fuzz::target!(router::route);

@@ -1,0 +1,249 @@
+//! The router of `jetwake serve` on each machine, in place of a NATS server.
+//!
+//! Clients speak the NATS protocol to one router, and move to another when its process ends. A route
+//! keeps the order of its bytes, splits them at random, and loses those in flight when it breaks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use jetwake::command::ClientCommand;
+use jetwake::event::{ClientEvent, ClientMessage};
+use jetwake::subject::matches;
+use jetwake::time::{Duration, Time};
+use jetwake_router::{ConnectionId, Identity, Limits, Router};
+
+use super::server::Subscription;
+use crate::dice::Dice;
+use crate::network::Machine;
+
+/// Bytes in flight on a route.
+#[derive(Debug)]
+pub(crate) struct Segment {
+    from: Machine,
+    to: Machine,
+    generation: u64,
+    /// `None` if the sender has closed the route.
+    bytes: Option<Vec<u8>>,
+}
+
+/// One machine's end of a route.
+#[derive(Debug)]
+struct End {
+    id: ConnectionId,
+    generation: u64,
+    /// The arrival of the last segment from this end.
+    arrival: Time,
+}
+
+#[derive(Debug, Default)]
+struct Client {
+    connection: Option<(Machine, ConnectionId)>,
+    subscriptions: BTreeSet<Subscription>,
+}
+
+/// The routers, their routes and their clients.
+#[derive(Debug)]
+pub(crate) struct Routers {
+    dice: Dice,
+    routers: BTreeMap<Machine, Router>,
+    ends: BTreeMap<(Machine, Machine), End>,
+    generations: u64,
+    /// The time until which each machine cannot establish routes.
+    cut_until: BTreeMap<Machine, Time>,
+    clients: BTreeMap<usize, Client>,
+    /// The segments that were sent, each with its arrival. The cluster schedules them.
+    pub(crate) sent: Vec<(Time, Segment)>,
+    /// The messages that clients have received.
+    pub(crate) received: Vec<(usize, ClientMessage)>,
+    /// The errors that clients have received, and other output that they cannot read.
+    pub(crate) errors: Vec<String>,
+}
+
+fn operation((subject, queue): &Subscription, present: bool) -> Vec<u8> {
+    let sid = [subject, &b"/"[..], queue].concat();
+    let parts: &[&[u8]] = if present { &[b"SUB", subject, queue, &sid] } else { &[b"UNSUB", &sid] };
+    [&parts.join(&b' ')[..], b"\r\n"].concat()
+}
+
+/// Takes one `MSG` or `HMSG` from the start of a client's input.
+fn read_message(input: &mut Bytes) -> Option<ClientMessage> {
+    let line = input.slice(..input.windows(2).position(|pair| pair == b"\r\n")?);
+    let mut fields: Vec<_> =
+        line.split(|byte| *byte == b' ').map(|it| line.slice_ref(it)).collect();
+    let has_header = fields[0] == "HMSG";
+    let mut number = || std::str::from_utf8(&fields.pop()?).ok()?.parse::<usize>().ok();
+    let (size, header) = (number()?, if has_header { number()? } else { 0 });
+    input.get(line.len() + 2 + size..)?.strip_prefix(b"\r\n")?;
+    let mut payload =
+        input.split_to(line.len() + size + 4).slice(line.len() + 2..line.len() + 2 + size);
+    let (subject, reply) = (fields.get(1)?.clone(), fields.get(3).cloned().unwrap_or_default());
+    Some(ClientMessage { subject, reply, header: payload.split_to(header), payload })
+}
+
+impl Routers {
+    pub(crate) fn new(dice: Dice) -> Self {
+        let (routers, ends, cut_until, clients, sent, received, errors) = Default::default();
+        Self { dice, routers, ends, generations: 0, cut_until, clients, sent, received, errors }
+    }
+
+    pub(crate) fn start(&mut self, machine: Machine) {
+        self.routers
+            .insert(machine, Router::new(Identity::default(), Limits::default(), self.dice.bits()));
+    }
+
+    /// Ends a machine's router, with its routes and its clients' connections.
+    pub(crate) fn stop(&mut self, now: Time, machine: Machine) {
+        self.cut(now, machine, now);
+        self.routers.remove(&machine);
+        for client in self.clients.values_mut() {
+            client.connection.take_if(|(at, _)| *at == machine);
+        }
+    }
+
+    /// Breaks a machine's routes until a time. The other ends notice that later.
+    pub(crate) fn cut(&mut self, now: Time, machine: Machine, until: Time) {
+        self.cut_until.insert(machine, until);
+        for ((from, to), end) in self.ends.extract_if(.., |(from, _), _| *from == machine) {
+            self.routers.get_mut(&from).and_then(|router| router.remove(end.id));
+            let noticed = end.arrival.max(now)
+                + self.dice.duration(&(Duration::ZERO..Duration::from_millis(200)));
+            self.sent
+                .push((noticed, Segment { from, to, generation: end.generation, bytes: None }));
+        }
+    }
+
+    /// Holds back the bytes on a machine's routes in both directions.
+    pub(crate) fn clog(&mut self, machine: Machine, until: Time) {
+        let ends =
+            self.ends.iter_mut().filter(|((from, to), _)| *from == machine || *to == machine);
+        ends.for_each(|(_, end)| end.arrival = end.arrival.max(until));
+    }
+
+    /// Establishes the missing routes, and connects the clients that have no connection.
+    pub(crate) fn reconnect(&mut self, now: Time) {
+        let running: Vec<Machine> = self.routers.keys().copied().collect();
+        let is_reachable =
+            |machine: &Machine| self.cut_until.get(machine).is_none_or(|until| *until <= now);
+        let reachable: Vec<Machine> = running.iter().copied().filter(is_reachable).collect();
+        for (&one, &other) in
+            reachable.iter().flat_map(|one| reachable.iter().map(move |other| (one, other)))
+        {
+            if one != other && !self.ends.contains_key(&(one, other)) {
+                self.generations += 1;
+                for (from, to) in [(one, other), (other, one)] {
+                    let Some(router) = self.routers.get_mut(&from) else { continue };
+                    let end = End {
+                        id: router.add_route(now, &to.to_string()),
+                        generation: self.generations,
+                        arrival: now,
+                    };
+                    self.ends
+                        .insert((from, to), end)
+                        .and_then(|replaced| router.remove(replaced.id));
+                }
+            }
+        }
+        for client in
+            self.clients.values_mut().filter(|it| it.connection.is_none() && !running.is_empty())
+        {
+            let machine = running[self.dice.place(running.len())];
+            let Some(router) = self.routers.get_mut(&machine) else { continue };
+            let id = router.accept(now, None, String::new());
+            let info = router.take_output(id);
+            router.written(id, info.len());
+            router.receive(
+                now,
+                id,
+                b"CONNECT {\"verbose\":false,\"pedantic\":false,\"headers\":true}\r\n",
+            );
+            client
+                .subscriptions
+                .iter()
+                .for_each(|it| _ = router.receive(now, id, &operation(it, true)));
+            client.connection = Some((machine, id));
+        }
+    }
+
+    fn write(&mut self, now: Time, client: usize, bytes: &[u8]) {
+        if let Some((machine, id)) = self.clients.get(&client).and_then(|client| client.connection)
+            && let Some(router) = self.routers.get_mut(&machine)
+        {
+            let (first, rest) = bytes.split_at(self.dice.place(bytes.len()));
+            router.receive(now, id, first);
+            router.receive(now, id, rest);
+        }
+    }
+
+    pub(crate) fn subscribe(&mut self, now: Time, client: usize, to: Subscription, present: bool) {
+        self.write(now, client, &operation(&to, present));
+        let subscriptions = &mut self.clients.entry(client).or_default().subscriptions;
+        let _ = if present { subscriptions.insert(to) } else { subscriptions.remove(&to) };
+    }
+
+    /// Publishes on the connection that subscribes to the reply subject, or else on the first.
+    pub(crate) fn publish(&mut self, now: Time, message: &ClientMessage) {
+        let ClientMessage { subject, reply, header, payload } = message;
+        let hears =
+            |client: &Client| client.subscriptions.iter().any(|(filter, _)| matches(filter, reply));
+        let client = self.clients.iter().find(|(_, client)| hears(client)).map_or(0, |(at, _)| *at);
+        let sizes = format!(" {} {}\r\n", header.len(), message.size());
+        let parts: [&[u8]; 8] =
+            [b"HPUB ", subject, b" ", reply, sizes.as_bytes(), header, payload, b"\r\n"];
+        self.write(now, client, &parts.concat());
+    }
+
+    pub(crate) fn perform(&mut self, now: Time, machine: Machine, command: &ClientCommand) {
+        self.routers.get_mut(&machine).into_iter().for_each(|router| router.perform(now, command));
+    }
+
+    pub(crate) fn arrive(&mut self, now: Time, Segment { from, to, generation, bytes }: Segment) {
+        let end = self.ends.get(&(to, from)).filter(|end| end.generation == generation);
+        let (Some(end), Some(router)) = (end, self.routers.get_mut(&to)) else { return };
+        if let Some(bytes) = bytes {
+            router.receive(now, end.id, &bytes);
+            self.errors
+                .extend(router.connection(end.id).and_then(|it| it.closed()).map(String::from));
+        } else {
+            router.remove(end.id);
+            self.ends.remove(&(to, from));
+        }
+    }
+
+    /// Moves the routers' output to `sent` and `received`, and returns their events for the nodes.
+    pub(crate) fn flush(&mut self, now: Time) -> Vec<(Machine, ClientEvent)> {
+        let mut events = Vec::new();
+        for (&machine, router) in &mut self.routers {
+            events.extend(std::iter::from_fn(|| router.node_event()).map(|event| (machine, event)));
+            while let Some(id) = router.poll() {
+                let mut output = router.take_output(id);
+                router.written(id, output.len());
+                let route =
+                    self.ends.iter_mut().find(|((from, _), end)| *from == machine && end.id == id);
+                if let Some((&(from, to), end)) = route {
+                    let rest =
+                        output.split_off(self.dice.place(2 * output.len() + 1).min(output.len()));
+                    for bytes in [output, rest].into_iter().filter(|bytes| !bytes.is_empty()) {
+                        let delay = self
+                            .dice
+                            .duration(&(Duration::from_micros(50)..Duration::from_millis(2)));
+                        end.arrival = end.arrival.max(now + delay);
+                        self.sent.push((
+                            end.arrival,
+                            Segment { from, to, generation: end.generation, bytes: Some(bytes) },
+                        ));
+                    }
+                } else if let Some((&client, _)) =
+                    self.clients.iter().find(|(_, it)| it.connection == Some((machine, id)))
+                {
+                    let mut input = Bytes::from(output);
+                    self.received.extend(
+                        std::iter::from_fn(|| read_message(&mut input)).map(|it| (client, it)),
+                    );
+                    self.errors
+                        .extend((!input.is_empty()).then(|| input.escape_ascii().to_string()));
+                }
+            }
+        }
+        events
+    }
+}

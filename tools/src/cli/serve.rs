@@ -1,0 +1,447 @@
+//! `jetwake serve`: a NATS server with a durable JetStream. It also takes nats-server's flags, so
+//! that the program can run under that name.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use clap::Args;
+use jetwake_serve::{ClientTls, Config, Credentials, NATS_VERSION, ServeError, Server};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::access::TlsArguments;
+use super::keys::KeyArguments;
+use super::node::{flag_path, limit, stop_signal, timer};
+use super::{Failure, block_on};
+use crate::settings::Span;
+
+/// nats-server's flags of several letters. Go programs take them with one dash too.
+const GO_FLAGS: &str = "js jetstream sd store_dir port addr net name server_name config http_port \
+    user pass auth tls tlscert tlskey tlsverify tlscacert cluster cluster_listen cluster_name routes \
+    no_advertise client_advertise pid ports_file_dir debug trace DV VV DVV logtime sl signal version help";
+
+/// Run a NATS server with a durable JetStream.
+///
+/// Without arguments it listens on 127.0.0.1:4222, and NATS clients and the `nats` tool work at
+/// once. A flag overrides the configuration file. It stops on SIGINT and SIGTERM, reloads users,
+/// limits and certificates on SIGHUP, and enters lame duck mode on SIGUSR2.
+#[derive(Args)]
+#[command(after_help = EXAMPLE)]
+pub(super) struct ServeArguments {
+    /// A configuration file in nats-server's format; docs/serve.md lists the keys.
+    #[arg(short, long, value_name = "FILE")]
+    config: Option<PathBuf>,
+
+    /// Check the configuration and exit.
+    #[arg(short, long)]
+    test: bool,
+
+    /// The name of this server [default: jetwake]
+    #[arg(short, long, alias = "server_name")]
+    name: Option<String>,
+
+    /// The host to listen on for clients [default: 127.0.0.1]
+    #[arg(short, long, alias = "net", value_name = "HOST")]
+    addr: Option<String>,
+
+    /// The port for clients; -1 selects a free one [default: 4222]
+    #[arg(short, long, allow_negative_numbers = true, value_parser = port)]
+    port: Option<u16>,
+
+    /// The port for monitoring over HTTP, on the same host.
+    #[arg(short = 'm', long, alias = "http_port", value_name = "PORT", allow_negative_numbers = true, value_parser = port)]
+    http_port: Option<u16>,
+
+    /// The data directory [default: ~/.local/share/jetwake/NAME]
+    #[arg(long, aliases = ["sd", "store_dir"], value_name = "DIR")]
+    dir: Option<PathBuf>,
+
+    /// Keep all streams in memory, and lose them at the stop.
+    #[arg(long, conflicts_with = "dir")]
+    in_memory: bool,
+
+    /// All servers of the cluster, with the addresses at which they reach each other; separate them
+    /// with commas. In nats://HOST:PORT, the first label of the host is the server's name.
+    #[arg(long, alias = "peer", value_name = "NAME=HOST:PORT", help_heading = "Cluster")]
+    routes: Vec<String>,
+
+    /// The address to listen on for the other servers [default: this server's entry in --routes]
+    #[arg(long, alias = "cluster_listen", value_name = "HOST:PORT", help_heading = "Cluster")]
+    cluster: Option<String>,
+
+    /// The cluster's name [default: jetwake]
+    #[arg(long, alias = "cluster_name", value_name = "NAME", help_heading = "Cluster")]
+    cluster_name: Option<String>,
+
+    /// The address at which clients of the other servers can reach this one.
+    #[arg(long, alias = "client_advertise", value_name = "HOST:PORT", help_heading = "Cluster")]
+    client_advertise: Option<String>,
+
+    /// Do not give clients the addresses of the servers.
+    #[arg(long, alias = "no_advertise", help_heading = "Cluster")]
+    no_advertise: bool,
+
+    /// Wait to be added to the running cluster, by `jetwake peer add --meta`.
+    #[arg(long, help_heading = "Cluster")]
+    joins: bool,
+
+    /// The user that clients must log in as.
+    #[arg(long, requires = "pass", conflicts_with = "auth", help_heading = "Clients")]
+    user: Option<String>,
+
+    /// That user's password, or its bcrypt hash.
+    #[arg(long, requires = "user", allow_hyphen_values = true, help_heading = "Clients")]
+    pass: Option<String>,
+
+    /// The token that clients must log in with, or its bcrypt hash.
+    #[arg(long, value_name = "TOKEN", allow_hyphen_values = true, help_heading = "Clients")]
+    auth: Option<String>,
+
+    /// Listen beyond loopback although clients need no credentials.
+    #[arg(long, env = "JETWAKE_INSECURE_NO_AUTH", help_heading = "Clients")]
+    insecure_no_auth: bool,
+
+    /// Require TLS from clients, with this certificate in PEM.
+    #[arg(long, value_name = "FILE", requires = "tlskey", help_heading = "Clients")]
+    tlscert: Option<PathBuf>,
+
+    /// The private key of that certificate.
+    #[arg(long, value_name = "FILE", requires = "tlscert", help_heading = "Clients")]
+    tlskey: Option<PathBuf>,
+
+    /// Require a certificate from clients.
+    #[arg(long, help_heading = "Clients")]
+    tlsverify: bool,
+
+    /// The certificate authorities of those certificates.
+    #[arg(long, value_name = "FILE", help_heading = "Clients")]
+    tlscacert: Option<PathBuf>,
+
+    #[command(flatten)]
+    peers_tls: TlsArguments,
+
+    #[command(flatten)]
+    keys: KeyArguments,
+
+    /// A timer of the node, as for `jetwake node` (may be repeated).
+    #[arg(long = "timer", value_name = "NAME=DURATION", value_parser = timer)]
+    timers: Vec<(String, Span)>,
+
+    /// A limit of the node, as for `jetwake node` (may be repeated).
+    #[arg(long = "limit", value_name = "NAME=VALUE", value_parser = limit)]
+    limits: Vec<(String, toml::Value)>,
+
+    /// Append the log to a file instead of stderr.
+    #[arg(short, long, value_name = "FILE")]
+    log_file: Option<PathBuf>,
+
+    /// Write the process ID to a file.
+    #[arg(short = 'P', long, value_name = "FILE")]
+    pid: Option<PathBuf>,
+
+    /// Signal a running server and exit: quit, term, stop, reload or ldm, and its PID or PID file.
+    #[arg(long, alias = "sl", value_name = "SIGNAL=PID")]
+    signal: Option<String>,
+
+    /// Also stop when stdin closes, so that the server does not outlive its parent process.
+    #[arg(long)]
+    until_stdin_closes: bool,
+
+    // The remaining flags exist only for scripts that were written for nats-server.
+    #[arg(long, alias = "js", hide = true)]
+    jetstream: bool,
+    #[arg(long, hide = true)]
+    tls: bool,
+    #[arg(short = 'D', long, short_alias = 'V', aliases = ["trace", "DV", "VV", "DVV"], hide = true, action = clap::ArgAction::Count)]
+    debug: u8,
+    #[arg(short = 'T', long, hide = true)]
+    logtime: bool,
+    #[arg(long = "ports_file_dir", hide = true)]
+    ports_file_dir: Option<PathBuf>,
+    #[arg(short, long, hide = true)]
+    version: bool,
+    /// Set if the program's name is nats-server. JetStream is then off unless it is asked for.
+    #[arg(long, hide = true)]
+    as_nats_server: bool,
+}
+
+const EXAMPLE: &str = "\
+Three servers on one machine:
+  ROUTES=n1=127.0.0.1:6221,n2=127.0.0.1:6222,n3=127.0.0.1:6223
+  jetwake serve --name n1 --port 4222 --routes $ROUTES
+  jetwake serve --name n2 --port 4223 --routes $ROUTES
+  jetwake serve --name n3 --port 4224 --routes $ROUTES
+  nats stream add ORDERS --subjects 'orders.>' --replicas 3 --defaults
+
+The flags under \"Security\" are for the connections between the servers.";
+
+fn port(text: &str) -> Result<u16, String> {
+    if text == "-1" { Ok(0) } else { text.parse().map_err(|_| "expected a port, or -1".into()) }
+}
+
+/// Rewrites a command line in nats-server's style for the parser. Others stay as they are.
+pub(super) fn normalize(mut arguments: Vec<OsString>) -> Vec<OsString> {
+    let program = arguments.first().map(Path::new).and_then(Path::file_name);
+    let is_renamed = program.is_some_and(|name| name == "nats-server");
+    if is_renamed {
+        arguments.splice(1..1, ["serve".into(), "--as-nats-server".into()]);
+    }
+    if arguments.get(1).is_none_or(|command| command != "serve") {
+        return arguments;
+    }
+    let mut is_secret = false;
+    for argument in &mut arguments {
+        let flag = argument.to_str().and_then(|text| text.strip_prefix('-'));
+        let Some(flag) = flag.filter(|_| !is_secret) else {
+            is_secret = false;
+            continue;
+        };
+        let flag = flag.strip_prefix('-').unwrap_or(flag);
+        let (name, value) = flag.split_at(flag.find('=').unwrap_or(flag.len()));
+        is_secret = ["pass", "auth"].contains(&flag);
+        if is_renamed && name == "log" {
+            *argument = format!("--log-file{value}").into();
+        } else if GO_FLAGS.split(' ').any(|known| known == name) {
+            let is_switch = ["js", "jetstream", "tls", "tlsverify", "no_advertise"].contains(&name);
+            *argument =
+                format!("--{name}{}", if is_switch && value == "=true" { "" } else { value })
+                    .into();
+        }
+    }
+    arguments
+}
+
+impl ServeArguments {
+    /// Combines the configuration file with the flags.
+    pub(super) fn load(&self) -> Result<Config, Failure> {
+        let mut config = Config::in_memory();
+        config.port = 4222;
+        if self.as_nats_server {
+            config.jetstream = None;
+        }
+        config.host = self.addr.clone().unwrap_or(config.host);
+        if let Some(file) = &self.config {
+            config.read(&flag_path("config", file)?)?;
+        }
+        config.host = self.addr.clone().unwrap_or(config.host);
+        config.port = self.port.unwrap_or(config.port);
+        config.server_name = self.name.clone().unwrap_or(config.server_name);
+        if let Some(port) = self.http_port {
+            config.set_http_port(port);
+        }
+        self.add_cluster(&mut config)?;
+        self.add_security(&mut config)?;
+        if self.jetstream || config.is_clustered() {
+            config.jetstream.get_or_insert_default().joins |= self.joins;
+        }
+        config.store_dir = match (&self.dir, config.store_dir.take()) {
+            _ if self.in_memory || config.jetstream.is_none() => None,
+            (Some(dir), _) => Some(flag_path("dir", dir)?),
+            (None, Some(dir)) => Some(dir),
+            (None, None) => Some(default_dir(&config.server_name)?),
+        };
+        config.encryption = self.keys.sources();
+        config.node.timers = self.timers.iter().cloned().collect();
+        config.node.limits = self.limits.iter().cloned().collect();
+        config.pid_file = self.pid.clone().or(config.pid_file);
+        config.log_file = self.log_file.clone().or(config.log_file);
+        config.ports_file_dir = self.ports_file_dir.clone().or(config.ports_file_dir);
+        config.debug |= self.debug > 0;
+        Ok(config)
+    }
+
+    fn add_cluster(&self, config: &mut Config) -> Result<(), Failure> {
+        let usage = |flag: &'static str| move |why| Failure::Usage(format!("--{flag}: {why}"));
+        let cluster = &mut config.cluster;
+        if !self.routes.is_empty() {
+            cluster.peers.clear();
+        }
+        for route in
+            self.routes.iter().flat_map(|list| list.split(',')).filter(|it| !it.trim().is_empty())
+        {
+            cluster.add_route(route).map_err(usage("routes"))?;
+        }
+        if let Some(listen) = &self.cluster {
+            cluster.set_listen(listen).map_err(usage("cluster"))?;
+        }
+        cluster.name = self.cluster_name.clone().or(cluster.name.take());
+        cluster.no_advertise |= self.no_advertise;
+        cluster.insecure_plaintext |= self.peers_tls.insecure_plaintext;
+        cluster.tls = self.peers_tls.clone().files()?.or(cluster.tls.take());
+        config.client_advertise = self.client_advertise.clone().or(config.client_advertise.take());
+        Ok(())
+    }
+
+    fn add_security(&self, config: &mut Config) -> Result<(), Failure> {
+        let user = self.user.clone().zip(self.pass.clone());
+        let user = user.map(|(user, password)| Credentials::Password { user, password });
+        if let Some(credentials) = user.or_else(|| self.auth.clone().map(Credentials::Token)) {
+            (config.logins, config.no_auth_user) = (vec![credentials.into()], None);
+        }
+        config.insecure_no_auth |= self.insecure_no_auth;
+        if let Some((certificate, key)) = self.tlscert.clone().zip(self.tlskey.clone()) {
+            let tls = config.tls.get_or_insert_with(|| ClientTls::new("", ""));
+            (tls.cert_file, tls.key_file) = (certificate, key);
+        }
+        if let Some(tls) = &mut config.tls {
+            tls.verify |= self.tlsverify;
+            tls.ca_file = self.tlscacert.clone().or(tls.ca_file.take());
+        } else if self.tls || self.tlsverify || self.tlscacert.is_some() {
+            return Err(Failure::Usage("TLS needs --tlscert and --tlskey".into()));
+        }
+        Ok(())
+    }
+
+    /// Performs what the flags ask for instead of running a server. Returns whether they do.
+    pub(super) fn run_instead(&self) -> Result<bool, Failure> {
+        if self.version {
+            println!("nats-server: v{NATS_VERSION}");
+        } else if let Some(signal) = &self.signal {
+            send_signal(signal)?;
+        } else if self.test {
+            self.load()?.check()?;
+            println!("the configuration is valid");
+        }
+        Ok(self.version || self.signal.is_some() || self.test)
+    }
+}
+
+fn default_dir(name: &str) -> Result<PathBuf, Failure> {
+    if name.contains('/') || name.starts_with('.') {
+        return Err(Failure::Usage(format!(
+            "the name {name:?} cannot name a directory: pass --dir"
+        )));
+    }
+    let data = std::env::var_os("XDG_DATA_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute());
+    let data = data.or_else(|| Some(std::env::home_dir()?.join(".local/share")));
+    let data =
+        data.ok_or_else(|| Failure::Usage("there is no home directory: pass --dir".into()))?;
+    Ok(data.join("jetwake").join(name))
+}
+
+fn send_signal(text: &str) -> Result<(), Failure> {
+    let (name, target) = text.split_once('=').unwrap_or((text, ""));
+    let signal = match name {
+        _ if target.is_empty() => None,
+        "quit" => Some(Signal::INT),
+        "term" => Some(Signal::TERM),
+        "stop" => Some(Signal::KILL),
+        "reload" => Some(Signal::HUP),
+        "ldm" => Some(Signal::USR2),
+        _ => None,
+    };
+    let expected =
+        "--signal: expected quit, term, stop, reload or ldm, then = and a PID or a PID file";
+    let signal = signal.ok_or_else(|| Failure::Usage(expected.into()))?;
+    let pid = match target.parse::<u32>() {
+        Ok(pid) => Some(pid),
+        Err(_) => {
+            std::fs::read_to_string(target).with_context(|| target.to_owned())?.trim().parse().ok()
+        }
+    };
+    let pid = pid.and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
+    let pid = pid.with_context(|| format!("{target}: expected a process ID"))?;
+    Ok(kill_process(pid, signal).with_context(|| format!("cannot signal process {target}"))?)
+}
+
+/// A file that exists while the server runs.
+struct RunFile(PathBuf);
+
+impl RunFile {
+    fn write(path: PathBuf, contents: &str) -> anyhow::Result<Self> {
+        std::fs::write(&path, contents).with_context(|| path.display().to_string())?;
+        Ok(Self(path))
+    }
+}
+
+impl Drop for RunFile {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+/// Writes the files and log lines that scripts wait for.
+fn announce(
+    server: &Server,
+    config: &Config,
+    program: &str,
+) -> anyhow::Result<[Option<RunFile>; 2]> {
+    let pid = std::process::id();
+    let monitoring =
+        Vec::from_iter(server.http_address().map(|address| format!("http://{address}")));
+    let ports = serde_json::json!({ "nats": [server.url()], "monitoring": monitoring }).to_string();
+    let ports_file =
+        config.ports_file_dir.as_ref().map(|dir| dir.join(format!("{program}_{pid}.ports")));
+    let files = [
+        config.pid_file.clone().map(|path| RunFile::write(path, &pid.to_string())).transpose()?,
+        ports_file.map(|path| RunFile::write(path, &ports)).transpose()?,
+    ];
+    match &config.store_dir {
+        Some(dir) => tracing::info!("JetStream stores its data in {}", dir.display()),
+        None if config.jetstream.is_some() => {
+            tracing::warn!("JetStream is in memory: nothing survives a stop")
+        }
+        None => {}
+    }
+    tracing::info!("Listening for client connections on {}", server.address());
+    tracing::info!("Server is ready");
+    Ok(files)
+}
+
+fn reload(server: &Server, arguments: &ServeArguments) {
+    match arguments.load().and_then(|config| Ok(server.reload(&config)?)) {
+        Ok(pending) => {
+            if !pending.is_empty() {
+                tracing::warn!(
+                    "SIGHUP: these changed settings need a restart: {}",
+                    pending.join(", ")
+                );
+            }
+            tracing::info!("Reloaded server configuration");
+        }
+        Err(Failure::Usage(why)) => {
+            tracing::error!("SIGHUP: reload failed, nothing changed: {why}")
+        }
+        Err(Failure::Other(why)) => {
+            tracing::error!("SIGHUP: reload failed, nothing changed: {why:#}")
+        }
+    }
+}
+
+pub(super) fn run(arguments: &ServeArguments, config: &Config) -> Result<(), Failure> {
+    block_on(async {
+        let mut stop = std::pin::pin!(stop_signal(arguments.until_stdin_closes)?);
+        let (mut hangup, mut lame_duck) =
+            (signal(SignalKind::hangup())?, signal(SignalKind::user_defined2())?);
+        // nats-server reopens its log on this signal, which would otherwise end the process.
+        let _reopen = signal(SignalKind::user_defined1())?;
+        let mut server = tokio::select! {
+            server = Server::start(config.clone()) => server?,
+            () = &mut stop => return Ok(()),
+        };
+        let _files = announce(
+            &server,
+            config,
+            if arguments.as_nats_server { "nats-server" } else { "jetwake" },
+        )?;
+        let failure: Option<ServeError> = loop {
+            tokio::select! {
+                () = &mut stop => break None,
+                failure = server.failure() => break Some(failure),
+                _ = hangup.recv() => reload(&server, arguments),
+                _ = lame_duck.recv() => {
+                    tracing::info!("Entering lame duck mode, stop accepting new clients");
+                    // Kubernetes sends SIGTERM right after the hook that began the lame duck.
+                    let mut interrupt = signal(SignalKind::interrupt())?;
+                    tokio::select! {
+                        () = server.lame_duck() => break None,
+                        _ = interrupt.recv() => break None,
+                    }
+                }
+            }
+        };
+        server.stop().await?;
+        failure.map_or(Ok(()), |failure| Err(failure.into()))
+    })
+}
