@@ -172,7 +172,7 @@ impl Clients {
             return Duration::from_millis(20);
         }
         self.write();
-        self.get();
+        self.get(self.numbered as usize % KEYS);
         self.dice.duration(&(Duration::ZERO..self.interval * 2))
     }
 
@@ -264,11 +264,11 @@ impl Clients {
         }
     }
 
-    fn get(&mut self) {
+    fn get(&mut self, key: usize) {
         if !self.plan.gets.0 {
             return;
         }
-        let key = format!("$KV.B.{}", self.dice.place(KEYS));
+        let key = format!("$KV.B.{key}");
         let is_direct = self.plan.gets.1 && self.dice.chance(700_000);
         let verb = if is_direct { "DIRECT.GET" } else { "STREAM.MSG.GET" };
         let (body, key) = (json!({ "last_by_subj": key }).to_string(), Bytes::from(key));
@@ -366,6 +366,8 @@ impl Clients {
                 };
                 self.revisions[key] = self.revisions[key].max(revision);
                 self.keys.end(number, response);
+                // A replica that lags is most likely to miss the write now.
+                self.get(key);
                 let accepted = error.is_null();
                 self.reached.push(if accepted {
                     "key writes accepted"
