@@ -27,7 +27,7 @@ use crate::groups::Groups;
 use crate::groups::control::NO_GROUP;
 use crate::groups::machines::is_of_machine;
 use crate::ids::PeerId;
-use crate::jetstream::JetStream;
+use crate::jetstream::Accounts;
 use crate::subject::Subject;
 use crate::time::Time;
 use crate::wire::control::Channel;
@@ -43,7 +43,7 @@ pub use queries::InvariantViolation;
 #[derive(Debug)]
 pub struct Node {
     groups: Groups,
-    jetstream: JetStream,
+    jetstream: Accounts,
 }
 
 impl Node {
@@ -53,7 +53,7 @@ impl Node {
     /// [`ConfigError`] names the first invalid field.
     pub fn new(config: Config) -> Result<Self, ConfigError> {
         validate_config::check(&config)?;
-        Ok(Self { groups: Groups::new(config), jetstream: JetStream::new() })
+        Ok(Self { groups: Groups::new(config), jetstream: Accounts::new() })
     }
 
     /// Handles one event that happened at `now`.

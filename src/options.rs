@@ -9,7 +9,7 @@ use crate::time::Duration;
 mod clients;
 mod server;
 
-pub use clients::{ClientOptions, ConfiguredStream};
+pub use clients::{AccountOptions, ClientOptions, ConfiguredStream};
 pub use server::ServerOptions;
 
 /// Settings that a driver passes with [`Event::Options`](crate::event::Event::Options). Start from

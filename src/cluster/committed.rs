@@ -6,13 +6,14 @@ use alloc::vec::Vec;
 use super::assignments::StreamKey;
 use super::meta::Meta;
 use crate::ids::PeerId;
-use crate::options::ConfiguredStream;
+use crate::options::{AccountOptions, ConfiguredStream};
 use crate::subject::collide;
-use crate::wire::{ApiError, MetaOp, RaftGroup, StreamConfig};
+use crate::wire::{ApiError, ClientInfo, MetaOp, RaftGroup, StorageType, StreamConfig};
 
 /// A change to a stream or consumer of which this server is a member.
 #[derive(Debug)]
 pub(crate) struct Committed {
+    pub(crate) account: String,
     pub(crate) stream: String,
     pub(crate) consumer: Option<String>,
     /// The name of its Raft group.
@@ -38,6 +39,8 @@ pub(super) struct ForClients {
     /// The streams whose names and subjects are taken, although they have no assignment.
     configured: Vec<ConfiguredStream>,
     committed: Vec<Committed>,
+    /// The further accounts that this server serves.
+    accounts: Vec<AccountOptions>,
     /// The servers that NATS clients cannot reach.
     pub(super) disconnected: Vec<PeerId>,
 }
@@ -45,8 +48,12 @@ pub(super) struct ForClients {
 impl Meta {
     /// Starts to collect [`Committed`] changes, and reserves the names and subjects of streams.
     pub(crate) fn serve_clients(&mut self, configured: Vec<ConfiguredStream>) {
-        self.clients =
-            Some(ForClients { configured, committed: Vec::new(), disconnected: Vec::new() });
+        self.clients = Some(ForClients {
+            configured,
+            committed: Vec::new(),
+            accounts: Vec::new(),
+            disconnected: Vec::new(),
+        });
     }
 
     /// The streams that have no assignment.
@@ -61,12 +68,30 @@ impl Meta {
         }
     }
 
-    pub(crate) fn has_committed(&self) -> bool {
-        self.clients.as_ref().is_some_and(|clients| !clients.committed.is_empty())
+    /// Whether there is a change in this account, or in one without a connection.
+    pub(crate) fn has_committed(&self, account: &str) -> bool {
+        let is_served =
+            |name: &str| name == ClientInfo::GLOBAL_ACCOUNT || self.account(name).is_some();
+        let mut all = self.clients.iter().flat_map(|clients| &clients.committed);
+        all.any(|one| one.account == account || !is_served(&one.account))
     }
 
-    pub(crate) fn take_committed(&mut self) -> Vec<Committed> {
-        self.clients.as_mut().map(|all| core::mem::take(&mut all.committed)).unwrap_or_default()
+    /// Takes the changes in the accounts that `select` chooses.
+    pub(crate) fn take_committed(&mut self, select: impl Fn(&str) -> bool) -> Vec<Committed> {
+        let all = self.clients.iter_mut().map(|all| &mut all.committed);
+        all.flat_map(|all| all.extract_if(.., |one| select(&one.account))).collect()
+    }
+
+    /// Sets the further accounts, whose limits apply while this server leads.
+    pub(crate) fn serve_accounts(&mut self, accounts: Vec<AccountOptions>) {
+        if let Some(clients) = &mut self.clients {
+            clients.accounts = accounts;
+        }
+    }
+
+    /// The options of a further account.
+    pub(crate) fn account(&self, name: &str) -> Option<&AccountOptions> {
+        self.clients.as_ref()?.accounts.iter().find(|account| account.name == name)
     }
 
     /// The configured stream that has the name or a subject of another stream.
@@ -81,8 +106,32 @@ impl Meta {
         })
     }
 
-    /// Checks that a stream takes neither the name nor a subject of a configured stream.
-    pub(super) fn check_configured(&self, config: &StreamConfig) -> Result<(), ApiError> {
+    /// Checks that a stream stays within the limits of a further account, or else that it takes
+    /// neither the name nor a subject of a configured stream.
+    pub(super) fn check_in_account(
+        &self,
+        name: &str,
+        config: &StreamConfig,
+    ) -> Result<(), ApiError> {
+        if let Some(AccountOptions { name, max_streams, max_bytes, .. }) = self.account(name) {
+            let all = || self.foresight().streams(name).map(|stream| &stream.config);
+            let before = all().find(|other| other.name == config.name);
+            if before.is_none() && (1..=all().count() as u64).contains(max_streams) {
+                return Err(ApiError::MAXIMUM_STREAMS_LIMIT);
+            }
+            let bytes = |config: &StreamConfig| config.max_bytes.max(0).unsigned_abs();
+            let others = all().filter(|other| other.name != config.name);
+            let reserved = others.map(bytes).fold(bytes(config), u64::saturating_add);
+            return match (1..reserved).contains(max_bytes)
+                && bytes(config) > before.map_or(0, bytes)
+            {
+                true if config.storage == StorageType::Memory => {
+                    Err(ApiError::MEMORY_RESOURCES_EXCEEDED)
+                }
+                true => Err(ApiError::STORAGE_RESOURCES_EXCEEDED),
+                false => Ok(()),
+            };
+        }
         match self.configured_like(config) {
             Some(other) if other.name == config.name => Err(ApiError::STREAM_NAME_EXIST),
             Some(_) => Err(ApiError::STREAM_SUBJECT_OVERLAP),
@@ -130,7 +179,15 @@ impl Meta {
             if group.peers.contains(&self.me) {
                 let (stream, consumer, group) =
                     (key.name.clone(), consumer.cloned(), group.name.clone());
-                clients.committed.push(Committed { stream, consumer, group, operation, reply });
+                let account = key.account.clone();
+                clients.committed.push(Committed {
+                    account,
+                    stream,
+                    consumer,
+                    group,
+                    operation,
+                    reply,
+                });
             }
         };
         if removes && consumer.is_none() {

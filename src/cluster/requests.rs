@@ -175,7 +175,7 @@ impl Meta {
                 let request = to_request(config, pedantic);
                 let waits = waiting(request.key.clone(), None);
                 let stream = stream_request::create(request, grounds, random)?;
-                self.check_configured(&stream.config)?;
+                self.check_in_account(account, &stream.config)?;
                 Ok((Decided::Stream(StreamChange::Assign, Box::new(stream)), waits))
             }
             ApiRequest::UpdateStream { config, pedantic } => {
@@ -187,7 +187,7 @@ impl Meta {
                     return Err(ApiError::STREAM_NOT_FOUND);
                 }
                 let stream = stream_request::update(request, grounds, random)?;
-                self.check_configured(&stream.config)?;
+                self.check_in_account(account, &stream.config)?;
                 Ok((Decided::Stream(StreamChange::Update, Box::new(stream)), waits))
             }
             ApiRequest::DeleteStream(name) => {
@@ -227,7 +227,10 @@ impl Meta {
                     subject,
                     reply: String::new(),
                 };
-                let grounds = self.grounds_for_consumers(foresight, context, bound);
+                let mut grounds = self.grounds_for_consumers(foresight, context, bound);
+                if let Some(max @ 1..) = self.account(account).map(|it| it.max_consumers) {
+                    grounds.bounds.max_consumers = i64::try_from(max).unwrap_or(i64::MAX);
+                }
                 let consumer =
                     consumer_request::decide_within(request, grounds, max_pending, random)?;
                 let waits = waiting(stream, Some(consumer.name.clone()));

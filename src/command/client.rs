@@ -1,5 +1,7 @@
 //! Commands for the NATS connection on which a node serves clients.
 
+use alloc::boxed::Box;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -40,4 +42,7 @@ pub enum ClientCommand {
         /// The message, with the subject that it was stored under.
         message: ClientMessage,
     },
+    /// A command for the connection of the account with this number. See
+    /// [`ServeAccounts`](crate::event::ClientEvent::ServeAccounts).
+    ForAccount(u32, Box<ClientCommand>),
 }

@@ -1,9 +1,13 @@
 //! Events from the NATS connection on which a node serves clients.
 
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::ClientMessage;
+use crate::options::AccountOptions;
 
 /// An event from the connection to the NATS server that JetStream clients use. A node ignores these
 /// events unless [`Options::clients`](crate::options::Options::clients) is set.
@@ -48,4 +52,11 @@ pub enum ClientEvent {
     /// All ack and flow control subjects are to name the domain and the account, as with
     /// nats-server's feature flag `js_ack_fc_v2`. Send it after the options, before any group opens.
     UseLongAckSubjects,
+    /// The node is to serve these accounts too, which are numbered from 1. Send it once, after the
+    /// options and before any group opens. It needs a meta group and a leaf connection, and is
+    /// otherwise ignored with a report, as it is if a name is invalid or repeated.
+    ServeAccounts(Vec<AccountOptions>),
+    /// An event of the connection of the account with this number. All other events are of the
+    /// global account's connection.
+    OfAccount(u32, Box<ClientEvent>),
 }

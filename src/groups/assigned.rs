@@ -193,6 +193,7 @@ impl Groups {
     /// Describes the conflict between an assigned stream and this server's settings, if any.
     fn settings_conflict(&self, key: &StreamKey) -> Option<String> {
         let meta = self.group_at(self.meta?)?.meta()?;
+        let meta = Some(meta).filter(|_| self.out.account_number(&key.account) == 0)?;
         let configured =
             meta.configured_like(&meta.assignments().stream(key)?.assignment.config)?;
         let what = if configured.name == key.name { "the name" } else { "a subject" };

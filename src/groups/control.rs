@@ -23,10 +23,12 @@ impl Groups {
         }
     }
 
-    /// Starts to receive a channel's messages.
+    /// Starts to receive a channel's messages, unless another account has done so.
     pub(crate) fn listen(&mut self, channel: Channel) {
-        if let Some(owner) = self.owner(channel) {
-            self.out.subscribe(owner, channel.subject(self.me));
+        let subject = channel.subject(self.me);
+        if let Some(owner) = self.owner(channel).filter(|_| self.out.subscriber(&subject).is_none())
+        {
+            self.out.subscribe(owner, subject);
         }
     }
 

@@ -6,6 +6,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use crate::ids::{GroupId, Sequence};
+use crate::internal::usage::AccountNumber;
 
 /// A change to one group.
 #[derive(Debug)]
@@ -30,14 +31,25 @@ pub(crate) struct Bookmark(u64);
 /// The changes that some reader may not have seen yet.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
-    entries: Vec<Entry>,
+    /// Each entry, with the number of the only account that it concerns.
+    entries: Vec<(Entry, Option<usize>)>,
+    /// The further accounts that the node serves, from number 1 on.
+    pub(crate) accounts: Vec<AccountNumber>,
+    /// The number of the account whose entries [`read`](Self::read) returns.
+    pub(crate) selected: usize,
     /// The number of entries that were cleared.
     cleared: u64,
 }
 
 impl Journal {
     pub(super) fn push(&mut self, entry: Entry) {
-        self.entries.push(entry);
+        self.entries.push((entry, None));
+    }
+
+    /// Adds an entry that only the readers of one account see.
+    pub(super) fn push_for(&mut self, account: AccountNumber, entry: Entry) {
+        let position = self.accounts.iter().position(|other| *other == account);
+        self.entries.push((entry, Some(position.map_or(0, |position| position + 1))));
     }
 
     pub(crate) const fn is_empty(&self) -> bool {
@@ -45,9 +57,12 @@ impl Journal {
     }
 
     /// The entries after a bookmark, which moves to the end.
-    pub(crate) fn read(&self, bookmark: &mut Bookmark) -> &[Entry] {
+    pub(crate) fn read(&self, bookmark: &mut Bookmark) -> impl Iterator<Item = &Entry> + use<'_> {
         let seen = core::mem::replace(&mut bookmark.0, self.cleared + self.entries.len() as u64);
-        self.entries.get(seen.saturating_sub(self.cleared) as usize..).unwrap_or_default()
+        let unseen = self.entries.get(seen.saturating_sub(self.cleared) as usize..);
+        unseen.into_iter().flatten().filter_map(|(entry, account)| {
+            account.is_none_or(|account| account == self.selected).then_some(entry)
+        })
     }
 
     /// Drops all entries, once every reader has seen them.

@@ -191,6 +191,9 @@ impl Groups {
         if group.raft.has_to_flush(&self.config.limits) {
             self.flushes.insert(id);
         }
-        self.journal.push(Entry::Stepped(id));
+        match Some(id) == self.meta {
+            true => self.journal.push(Entry::Stepped(id)),
+            false => self.journal.push_for(group.account, Entry::Stepped(id)),
+        }
     }
 }

@@ -7,6 +7,7 @@ mod recent;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -16,12 +17,16 @@ use super::filter_tree::FilterTree;
 use crate::command::Answer;
 use crate::event::ClientMessage;
 use crate::ids::{GroupId, RequestId};
+use crate::wire::ClientInfo;
 
 /// The prefix of API subjects.
 pub(crate) const API: &str = "$JS.API.";
 
 /// The first id of the requests that the node makes for NATS clients.
 pub(crate) const FIRST_CLIENT_REQUEST: u64 = 1 << 63;
+
+/// The bits of such an id below the account's number.
+pub(crate) const REQUEST_BITS: u32 = 40;
 
 /// The receiver of the messages of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,6 +91,10 @@ pub struct ClientCounters {
 /// The state of the connection.
 #[derive(Debug, Default)]
 pub(crate) struct ClientLink {
+    /// The account's number; zero for the global account.
+    pub(crate) number: usize,
+    /// The name of any other account.
+    pub(super) name: String,
     /// Whether the node serves clients.
     pub(crate) enabled: bool,
     /// Whether the connection is a leaf connection, which can deliver to consumers.
@@ -117,6 +126,17 @@ impl ClientLink {
         if !domain.is_empty() {
             self.domain_api = format!("$JS.{domain}.API.").into();
         }
+    }
+
+    /// The account's name.
+    pub(crate) fn account(&self) -> &str {
+        if self.number == 0 { ClientInfo::GLOBAL_ACCOUNT } else { &self.name }
+    }
+
+    /// The client that the account's requests and assignments name.
+    pub(crate) fn client(&self) -> Option<ClientInfo> {
+        (self.number > 0)
+            .then(|| ClientInfo { account: self.name.clone(), ..ClientInfo::default() })
     }
 
     /// Whether a route has a subscription.

@@ -6,6 +6,7 @@
 mod clients;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 
@@ -37,8 +38,10 @@ pub struct Outbox {
     storing: VecDeque<(StoreId, GroupId)>,
     /// The requests that get a typed outcome.
     pub(crate) submitted: Submitted,
-    /// The NATS connection for clients.
+    /// The NATS connection of the selected account's clients.
     pub(crate) clients: ClientLink,
+    /// Those of all accounts by their numbers, if there are several. The selected one's is a blank.
+    parked: Vec<ClientLink>,
     /// The injected bug, for code that has no access to `Limits`.
     #[cfg(feature = "canaries")]
     pub(crate) canary: Option<crate::canary::Canary>,
@@ -131,12 +134,16 @@ impl Outbox {
 
     /// The groups that have subscribed to peers' messages, or subscribe to those of clients.
     pub(crate) fn subscribers(&self) -> impl Iterator<Item = GroupId> {
-        let routes = self.clients.subscriptions.keys().filter_map(|route| match *route {
-            Route::Publish(id) | Route::DirectGet(id) | Route::Consumer(id) | Route::Source(id) => {
-                Some(id)
-            }
-            Route::Api | Route::Transfer => None,
-        });
+        let routes =
+            self.links().flat_map(|link| link.subscriptions.keys()).filter_map(
+                |route| match *route {
+                    Route::Publish(id)
+                    | Route::DirectGet(id)
+                    | Route::Consumer(id)
+                    | Route::Source(id) => Some(id),
+                    Route::Api | Route::Transfer => None,
+                },
+            );
         self.listening.keys().copied().chain(routes)
     }
 
@@ -221,7 +228,7 @@ impl Outbox {
     /// Responds to a client.
     pub fn answer(&mut self, id: RequestId, answer: Answer) {
         if self.clients.owns(id) {
-            return self.clients.answers.push_back((id, answer));
+            return self.answer_client(id, answer);
         }
         let command = self.submitted.complete(id, answer);
         self.push(command);

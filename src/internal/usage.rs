@@ -1,5 +1,6 @@
 //! Storage accounting: the message bytes on a node, in total and per account.
 
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -21,6 +22,8 @@ pub struct AccountNumber(usize);
 pub struct Usage {
     node: u64,
     accounts: Vec<(String, u64)>,
+    /// By account, the part of `Limits::account_bytes` that it may not use.
+    withheld: BTreeMap<usize, u64>,
 }
 
 impl Usage {
@@ -33,10 +36,16 @@ impl Usage {
         }))
     }
 
+    /// Lowers an account's limit by counting so many bytes as used.
+    pub(crate) fn withhold(&mut self, account: AccountNumber, bytes: u64) {
+        self.withheld.insert(account.0, bytes);
+    }
+
     /// The bytes stored on the node and by one account.
     pub fn stored(&self, account: AccountNumber) -> Stored {
+        let withheld = self.withheld.get(&account.0).copied().unwrap_or(0);
         let account = self.accounts.get(account.0).map_or(0, |(_, bytes)| *bytes);
-        Stored { node: self.node, account }
+        Stored { node: self.node, account: account.saturating_add(withheld) }
     }
 
     /// Records that one of the account's streams changed in size from `before` to `now` bytes.

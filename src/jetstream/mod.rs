@@ -3,11 +3,12 @@
 //!
 //! Invariant: each part owns its state and calls only lower parts. From the lowest, these are
 //! `link`, `get`, `backup`, `delivery`, `sourcing`, `retention` and `api`. A part returns work for a
-//! higher one as a value, which this module passes on.
+//! higher one as a value, which this module passes on. `accounts` has all parts once for each account.
 //!
-//! An event only marks work as due. The parts [run](JetStream::run) when the driver polls, before the
+//! An event only marks work as due. The parts [run](Accounts::run) when the driver polls, before the
 //! groups flush their proposals, so a batch of events shares log records.
 
+mod accounts;
 mod api;
 mod backup;
 mod delivery;
@@ -20,24 +21,24 @@ mod sourcing;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+pub(crate) use self::accounts::Accounts;
 use self::api::{Api, subscribe_to_api};
 use self::link::{Hop, Link, refuse_discarded, send_notice};
 use self::parts::Parts;
 use self::retention::Retention;
 use crate::cluster::assignments::Change;
-use crate::event::{ClientEvent, ClientMessage, Request};
+use crate::event::{ClientEvent, ClientMessage};
 use crate::groups::Groups;
-use crate::ids::{GroupId, PeerId, RequestId};
+use crate::ids::{GroupId, PeerId};
 use crate::internal::client_link::Route;
 use crate::stream::Trace;
 use crate::time::Time;
 use crate::wake::Wake;
-use crate::wire::ClientInfo;
 use crate::wire::control::{Channel, Control, Notice};
 
-/// The state of JetStream on one node.
+/// The state of one account's JetStream on one node.
 #[derive(Debug)]
-pub(crate) struct JetStream {
+struct JetStream {
     api: Api,
     retention: Retention,
     parts: Parts,
@@ -46,18 +47,17 @@ pub(crate) struct JetStream {
 }
 
 impl JetStream {
-    /// Creates the JetStream of the global account, to which all NATS clients belong.
-    pub(crate) fn new() -> Self {
-        let parts = Parts::new(Link::new(ClientInfo::GLOBAL_ACCOUNT));
+    fn new(account: &str, number: usize) -> Self {
+        let parts = Parts::new(Link::new(account, number));
         Self { api: Api::default(), retention: Retention::default(), parts, routes: Vec::new() }
     }
 
-    pub(crate) const fn link(&self) -> &Link {
+    const fn link(&self) -> &Link {
         &self.parts.link
     }
 
     /// Starts to serve NATS clients if the options ask for it, unless it has started already.
-    pub(crate) fn start(&mut self, groups: &mut Groups) {
+    fn start(&mut self, groups: &mut Groups) {
         if self.parts.link.start(groups) {
             subscribe_to_api(groups, &self.parts.link);
             groups.listen(Channel::Service);
@@ -68,27 +68,13 @@ impl JetStream {
         }
     }
 
-    /// Passes a request of the driver to a group.
-    pub(crate) fn request(
-        &mut self,
-        groups: &mut Groups,
-        id: RequestId,
-        group: GroupId,
-        request: Request,
-    ) {
-        if matches!(request, Request::Info) {
-            self.parts.delivery.refresh_consumer(groups, &mut self.parts.link, group);
-        }
-        self.parts.link.request(groups, id, group, request);
-    }
-
     /// Brings a consumer's live info up to date, if this node delivers its messages.
-    pub(crate) fn refresh_consumer(&mut self, groups: &mut Groups, id: GroupId) {
+    fn refresh_consumer(&mut self, groups: &mut Groups, id: GroupId) {
         self.parts.delivery.refresh_consumer(groups, &mut self.parts.link, id);
     }
 
     /// Handles an event of the connection for clients.
-    pub(crate) fn handle(&mut self, groups: &mut Groups, event: ClientEvent) {
+    fn handle(&mut self, groups: &mut Groups, event: ClientEvent) {
         if !groups.out.clients.enabled {
             return;
         }
@@ -108,6 +94,7 @@ impl JetStream {
             }
             ClientEvent::Discarded { subject, reply } => refuse_discarded(groups, &subject, &reply),
             ClientEvent::UseLongAckSubjects => self.parts.link.long_ack_subjects = true,
+            ClientEvent::ServeAccounts(_) | ClientEvent::OfAccount(..) => {}
             ClientEvent::Stopping => self.parts.delivery.stop(groups, &mut self.parts.link),
             ClientEvent::Congested(congested) => {
                 self.parts.link.congested = congested;
@@ -171,7 +158,7 @@ impl JetStream {
     }
 
     /// Passes a control message from this cluster to the part that it concerns.
-    pub(crate) fn receive(&mut self, groups: &mut Groups, control: Control) {
+    fn receive(&mut self, groups: &mut Groups, control: Control) {
         let Parts { link, transfers, sourcing, .. } = &mut self.parts;
         let sender = control.sender();
         match control {
@@ -202,7 +189,7 @@ impl JetStream {
                 }
             }
             Notice::Connected if !connected => self.api.hand_over(groups, sender),
-            Notice::Connected => {}
+            Notice::Connected | Notice::InAccount(..) => {}
             Notice::Publish(message) => {
                 link.store_locally(groups, &message.subject, &message);
             }
@@ -232,13 +219,12 @@ impl JetStream {
     }
 
     /// Lets every part note the changes to groups, and those that lower parts have made.
-    pub(crate) fn follow(&mut self, groups: &mut Groups) {
+    fn follow(&mut self, groups: &mut Groups) {
         if !groups.journal.is_empty() {
             self.api.follow(groups);
             self.parts.delivery.follow(groups);
             self.retention.follow(groups);
             self.parts.sourcing.follow(groups);
-            groups.journal.clear();
         }
         while let Some(origin) = self.parts.sourcing.released.pop() {
             self.retention.note(groups, origin);
@@ -249,7 +235,7 @@ impl JetStream {
     }
 
     /// Follows a change of assignments, for which the local groups were just opened and closed.
-    pub(crate) fn follow_change(&mut self, groups: &mut Groups, change: &Change) {
+    fn follow_change(&mut self, groups: &mut Groups, change: &Change) {
         self.follow(groups);
         self.retention.follow_change(groups, change);
         self.parts.sourcing.follow_change(groups, change);
@@ -258,16 +244,16 @@ impl JetStream {
     }
 
     /// Whether [`run`](Self::run) has work.
-    pub(crate) fn is_due(&self, groups: &Groups) -> bool {
+    fn is_due(&self, groups: &Groups) -> bool {
         self.api.is_due(groups, &self.parts)
             || self.parts.delivery.is_due()
-            || !groups.out.clients.looped.is_empty()
+            || !groups.out.link(self.parts.link.number).looped.is_empty()
             || self.retention.is_due()
             || self.parts.sourcing.is_due()
     }
 
     /// Runs the first part that is due. Returns whether there was one.
-    pub(crate) fn run(&mut self, groups: &mut Groups) -> bool {
+    fn run(&mut self, groups: &mut Groups) -> bool {
         if !groups.out.clients.looped.is_empty() {
             for message in core::mem::take(&mut groups.out.clients.looped) {
                 send_notice(groups, Notice::Loop(message.clone()));
@@ -302,7 +288,7 @@ impl JetStream {
     }
 
     /// The earliest timer of any part.
-    pub(crate) fn deadline(&self) -> Option<(Time, Wake)> {
+    fn deadline(&self) -> Option<(Time, Wake)> {
         let deadlines = [
             self.api.deadline(&self.parts),
             self.parts.delivery.deadline(),
@@ -313,7 +299,7 @@ impl JetStream {
     }
 
     /// Handles the expired timers of all parts.
-    pub(crate) fn deadline_reached(&mut self, groups: &mut Groups) {
+    fn deadline_reached(&mut self, groups: &mut Groups) {
         self.api.deadline_reached(groups, &mut self.parts);
         self.parts.delivery.deadline_reached(groups.now);
         self.retention.deadline_reached(groups);
@@ -321,7 +307,7 @@ impl JetStream {
     }
 
     /// Checks the counters and indexes of the parts.
-    pub(crate) fn check_invariants(&self, groups: &Groups) -> Result<(), String> {
+    fn check_invariants(&self, groups: &Groups) -> Result<(), String> {
         self.parts.link.check_invariants()?;
         self.parts.gets.check_invariants(&self.parts.link)?;
         self.parts.delivery.check_invariants()?;

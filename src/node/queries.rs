@@ -132,7 +132,13 @@ impl Node {
     /// a fixed overhead for each. A driver should stop reading from the NATS server well before
     /// this reaches [`ClientOptions::backlog`](crate::options::ClientOptions::backlog).
     pub fn client_backlog(&self) -> u64 {
-        self.jetstream.link().backlog()
+        self.account_backlog(0)
+    }
+
+    /// Like [`client_backlog`](Self::client_backlog), for the account with this number. See
+    /// [`ServeAccounts`](crate::event::ClientEvent::ServeAccounts).
+    pub fn account_backlog(&self, number: u32) -> u64 {
+        self.jetstream.link(number as usize).map_or(0, |link| link.backlog())
     }
 
     /// The totals of the service to NATS clients.
@@ -164,7 +170,8 @@ impl Node {
     pub fn delivers(&self, consumer: GroupId) -> bool {
         let connected = self.groups.out.clients.leaf && self.groups.out.clients.is_connected();
         let group = self.consumer(consumer).and(self.groups.group_at(consumer));
-        connected && group.is_some_and(|group| self.jetstream.link().is_serving(group))
+        connected
+            && group.zip(self.jetstream.link(0)).is_some_and(|(group, link)| link.is_serving(group))
     }
 
     /// Checks the node's internal invariants. Simulations, fuzz targets and tests may call it

@@ -64,3 +64,35 @@ impl ConfiguredStream {
         Self { name, subjects, created: None }
     }
 }
+
+/// A further account whose NATS clients a node serves, on a leaf connection of its own. Every node of
+/// the cluster needs the same accounts. A limit of zero means unlimited.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AccountOptions {
+    /// The name under which the account's streams are assigned and stored.
+    pub name: String,
+    /// Maximum streams.
+    pub max_streams: u64,
+    /// Maximum consumers of each stream.
+    pub max_consumers: u64,
+    /// Maximum bytes of the account's messages on each node, and maximum sum of its streams'
+    /// `max_bytes`.
+    pub max_bytes: u64,
+}
+
+impl AccountOptions {
+    /// The most accounts that a node serves besides the global one.
+    pub const MAX_COUNT: usize = 256;
+
+    /// Describes an account without limits.
+    pub const fn new(name: String) -> Self {
+        Self { name, max_streams: 0, max_consumers: 0, max_bytes: 0 }
+    }
+
+    /// Whether a name has 1 to 64 ASCII letters, digits, `-` and `_`.
+    pub fn is_valid_name(name: &str) -> bool {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        (1..=64).contains(&name.len()) && name.bytes().all(is_allowed)
+    }
+}

@@ -45,7 +45,8 @@ impl StoreQueue {
         mark: StoreMark,
         bytes: u64,
     ) {
-        let is_read = self.is_read || out.clients.serves(Route::DirectGet(self.group));
+        let is_read =
+            self.is_read || out.links().any(|link| link.serves(Route::DirectGet(self.group)));
         out.clients.recent.follow(self.group, &change, is_read);
         self.last = out.store(self.group, change, mark);
         self.waiting.push_back((self.last, bytes));

@@ -1,5 +1,6 @@
 //! The meta group: what it assigns, what a restart makes of its log, and what stays offline.
 
+mod accounts;
 mod administration;
 mod alternates;
 mod api;

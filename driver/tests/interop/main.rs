@@ -22,6 +22,7 @@ macro_rules! with_both_releases {
 }
 
 mod access;
+mod accounts;
 mod adopted;
 mod backup;
 mod bed;

@@ -248,6 +248,7 @@ impl<S: Storage> Runtime<S> {
         let mut stop = pin!(stop);
         let mut batches = Vec::with_capacity(MAX_BATCHES_PER_TURN);
         let mut events = Vec::with_capacity(MAX_DISK_EVENTS_PER_TURN);
+        let mut backlogs = Vec::new();
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         loop {
             if self.storage.has_ended() {
@@ -262,6 +263,10 @@ impl<S: Storage> Runtime<S> {
             if timer.is_elapsed() || wake < timer.deadline() {
                 timer.as_mut().reset(wake);
             }
+            backlogs.clear();
+            backlogs.extend(
+                (0..self.transport.account_count()).map(|it| self.node.account_backlog(it)),
+            );
             let mut probe = None;
             tokio::select! {
                 biased;
@@ -276,7 +281,7 @@ impl<S: Storage> Runtime<S> {
                         return Err(RuntimeError::Transport);
                     }
                 }
-                () = self.transport.clients_ready(self.node.client_backlog()) => {}
+                () = self.transport.accounts_ready(&backlogs) => {}
                 () = self.hub.called() => {}
                 next = Monitoring::probed(&mut self.monitoring) => probe = Some(next),
                 () = &mut timer => {}
@@ -329,6 +334,9 @@ impl<S: Storage> Runtime<S> {
         }
         while let Some(events) = self.transport.client_events(self.node.client_backlog()) {
             self.note_client_events(now, &events);
+            events.into_iter().for_each(|event| self.handle(now, Event::Client(event)));
+        }
+        while let Some(events) = self.transport.account_events(|it| self.node.account_backlog(it)) {
             events.into_iter().for_each(|event| self.handle(now, Event::Client(event)));
         }
         let stream = |name: &str| self.names.group(name.as_bytes());

@@ -247,6 +247,11 @@ impl Server {
             transport.serve_nats(service, server.nats_leaf.is_some()).await?;
         }
         attach.into_iter().for_each(|attach| attach(&mut transport));
+        for (name, access) in server.account_connections() {
+            let connected = transport.serve_nats_account(name, access).await;
+            connected
+                .inspect_err(|_| tracing::error!(target: LOG, "account {name} cannot connect"))?;
+        }
         let address = transport.address();
         let reloader =
             Reloader { started: Arc::new(server.clone()), transport: transport.reloader() };

@@ -8,6 +8,7 @@
 //! Every error names the file or flag, the field, the value found and the value expected.
 //! `docs/configuration.md` lists all keys.
 
+mod accounts;
 mod capacity;
 mod compat;
 mod draft;
@@ -43,6 +44,7 @@ use crate::transport::nats::Service;
 use crate::transport::tls::{Security, TlsFiles, can_be_certified};
 use crate::transport::{Bounds, PeerTransport, TransportSettings};
 
+pub use accounts::Account;
 #[doc(hidden)]
 pub use compat::{Given, GivenStream, GivenTransport};
 use draft::Draft;

@@ -1,14 +1,67 @@
 //! The commands for the NATS connection for clients.
 
 use alloc::vec::Vec;
+use core::mem::swap;
 
 use super::Outbox;
-use crate::command::{ClientCommand, Command};
+use crate::command::{Answer, ClientCommand, Command};
 use crate::event::ClientMessage;
-use crate::ids::GroupId;
-use crate::internal::client_link::{NotSent, Route, Subscription};
+use crate::ids::{GroupId, RequestId};
+use crate::internal::client_link::{
+    ClientLink, FIRST_CLIENT_REQUEST, NotSent, REQUEST_BITS, Route, Subscription,
+};
 
 impl Outbox {
+    /// Adds the connection of a further account, which is like that of the global one.
+    pub(crate) fn add_account(&mut self, name: &str, domain: &str) {
+        self.parked.resize_with(self.parked.len().max(1), ClientLink::default);
+        let mut link = ClientLink::default();
+        (link.number, link.name) = (self.parked.len(), name.into());
+        link.enable(true, domain);
+        self.parked.push(link);
+    }
+
+    /// Makes [`clients`](Self::clients) the connection of an account. The counters and the cache
+    /// belong to the node, and stay.
+    pub(crate) fn select_account(&mut self, number: usize) {
+        let current = self.clients.number;
+        if let Ok([old, new]) = self.parked.get_disjoint_mut([current, number]) {
+            swap(&mut self.clients.counters, &mut new.counters);
+            swap(&mut self.clients.recent, &mut new.recent);
+            swap(&mut self.clients, old);
+            swap(&mut self.clients, new);
+        }
+    }
+
+    /// The connection of an account, whether or not it is selected.
+    pub(crate) fn link(&self, number: usize) -> &ClientLink {
+        self.parked.get(number).filter(|_| number != self.clients.number).unwrap_or(&self.clients)
+    }
+
+    /// The connections of all accounts.
+    pub(crate) fn links(&self) -> impl Iterator<Item = &ClientLink> {
+        (0..self.parked.len().max(1)).map(|number| self.link(number))
+    }
+
+    /// The number of an account; zero also for one without a connection.
+    pub(crate) fn account_number(&self, name: &str) -> usize {
+        self.links().position(|link| link.name == name).unwrap_or(0)
+    }
+
+    /// Queues the response to a request that the node made for a NATS client.
+    pub(super) fn answer_client(&mut self, id: RequestId, answer: Answer) {
+        let number = ((id.get() - FIRST_CLIENT_REQUEST) >> REQUEST_BITS) as usize;
+        let parked = self.parked.get_mut(number).filter(|_| number != self.clients.number);
+        parked.unwrap_or(&mut self.clients).answers.push_back((id, answer));
+    }
+
+    fn push_for_clients(&mut self, command: ClientCommand) {
+        self.push(Command::Client(match self.clients.number {
+            0 => command,
+            number => ClientCommand::ForAccount(number as u32, command.into()),
+        }));
+    }
+
     /// Replaces the subscriptions of a route. They outlast a lost connection, and end when the
     /// route's group is closed.
     pub(crate) fn set_client_subscriptions(&mut self, route: Route, wanted: Vec<Subscription>) {
@@ -47,18 +100,22 @@ impl Outbox {
             self.clients.routes.insert(&subject, routes);
         }
         if !shared && self.clients.max_payload.is_some() {
-            self.push(Command::Client(match add {
+            self.push_for_clients(match add {
                 true => ClientCommand::Subscribe { subject, queue },
                 false => ClientCommand::Unsubscribe { subject, queue },
-            }));
+            });
         }
     }
 
     /// Ends the subscriptions of a closed group.
     pub(super) fn forget_client_subscriptions(&mut self, group: GroupId) {
+        let selected = self.clients.number;
         for route in [Route::Publish, Route::DirectGet, Route::Consumer, Route::Source] {
+            let number = self.links().position(|link| link.serves(route(group)));
+            self.select_account(number.unwrap_or(selected));
             self.set_client_subscriptions(route(group), Vec::new());
         }
+        self.select_account(selected);
     }
 
     /// Records the state of the connection, and issues all subscriptions on a new one.
@@ -69,7 +126,7 @@ impl Outbox {
             all.sort_unstable();
             all.dedup();
             for (subject, queue) in all {
-                self.push(Command::Client(ClientCommand::Subscribe { subject, queue }));
+                self.push_for_clients(ClientCommand::Subscribe { subject, queue });
             }
         }
     }
@@ -81,7 +138,7 @@ impl Outbox {
             return Ok(());
         }
         self.admit_to_clients(&message)?;
-        self.push(Command::Client(ClientCommand::Publish(message)));
+        self.push_for_clients(ClientCommand::Publish(message));
         Ok(())
     }
 
@@ -102,7 +159,7 @@ impl Outbox {
         let admitted = self.admit_to_clients(&message);
         self.clients.counters.undeliverable += u64::from(admitted == Err(NotSent::TooLarge));
         admitted?;
-        self.push(Command::Client(ClientCommand::Deliver { to, queue, message }));
+        self.push_for_clients(ClientCommand::Deliver { to, queue, message });
         Ok(())
     }
 

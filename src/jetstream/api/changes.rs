@@ -126,8 +126,16 @@ impl Api {
     /// Takes the meta group's newly applied changes to the groups of this server.
     pub(super) fn collect_changes(&mut self, groups: &mut Groups) {
         let mut all = Vec::new();
-        if groups.meta_group().and_then(Group::meta).is_some_and(|meta| meta.has_committed()) {
-            groups.with_meta(|meta| all = meta.take_committed());
+        if groups
+            .meta_group()
+            .and_then(Group::meta)
+            .is_some_and(|meta| meta.has_committed(groups.out.clients.account()))
+        {
+            let own = String::from(groups.out.clients.account());
+            let served: Vec<String> = groups.out.links().map(|it| it.account().into()).collect();
+            let is_other = |account: &str| account != own && served.iter().any(|it| it == account);
+            groups.with_meta(|meta| all = meta.take_committed(|account| !is_other(account)));
+            all.retain(|change| change.account == own);
         }
         for committed in all {
             let name = GroupName::new(committed.group.as_str()).ok();

@@ -60,6 +60,9 @@ impl Api {
     /// Records that a peer is without a connection, so that placement can avoid it. Such a peer
     /// repeats its announcement, and the record expires when it stops.
     pub(crate) fn note_disconnected(&mut self, groups: &mut Groups, peer: PeerId) {
+        if groups.out.clients.number > 0 {
+            return;
+        }
         self.disconnected.insert(peer, groups.now + HAND_OVER_INTERVAL * 3);
         self.update_disconnected(groups);
     }
@@ -74,7 +77,9 @@ impl Api {
     fn groups_for_clients(&self, groups: &Groups) -> impl Iterator<Item = GroupId> {
         self.led_groups().filter(|id| {
             groups.group_at(*id).is_some_and(|group| {
-                let used = group.info.subject.is_some() || group.meta().is_some();
+                // Accounts that reach different nodes would pass the meta group back and forth.
+                let used = group.info.subject.is_some()
+                    || group.meta().is_some() && groups.out.clients.number == 0;
                 used && !group.raft.others().is_empty()
             })
         })
@@ -167,7 +172,7 @@ pub(super) fn serve_server_removal(
     Ok(())
 }
 
-/// Moves every replica of the account's streams off a server, which stays a member.
+/// Moves every replica off a server, which stays a member.
 pub(super) fn serve_server_evacuation(
     groups: &mut Groups,
     link: &mut Link,
@@ -175,10 +180,12 @@ pub(super) fn serve_server_evacuation(
     message: &ClientMessage,
 ) -> Result<(), ApiError> {
     let peer = named_server(groups, message)?;
-    let all = groups.assignments().into_iter().flat_map(|all| all.of_account(&link.account));
+    let all = groups.assignments().into_iter().flat_map(|all| all.streams());
     let hosted =
         all.filter(|(_, it)| it.offline().is_none() && it.assignment.group.peers.contains(&peer));
-    let subjects = hosted.map(|(key, _)| format!("{API}STREAM.PEER.REMOVE.{}", key.name)).collect();
+    let subjects = hosted
+        .map(|(key, _)| (key.account.clone(), format!("{API}STREAM.PEER.REMOVE.{}", key.name)))
+        .collect();
     let client = (meta, ResponseType::MetaServerEvacuate, message.reply.clone());
     link.start_bulk(groups, client, subjects, format!(r#"{{"peer":"{peer}"}}"#).into())
 }

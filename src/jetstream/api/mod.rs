@@ -23,6 +23,7 @@ use self::changes::Unreported;
 use self::responder::Standby;
 use self::review::Reviewed;
 pub(super) use self::route::subscribe_to_api;
+use super::link::is_foreign;
 use super::parts::Parts;
 use crate::groups::Groups;
 use crate::groups::journal::Bookmark;
@@ -57,7 +58,7 @@ impl Api {
 
     /// Has a group reviewed in the next run.
     pub(super) fn note(&mut self, groups: &Groups, group: GroupId) {
-        if groups.out.clients.enabled {
+        if groups.out.clients.enabled && !is_foreign(groups, group) {
             self.changed.insert(group);
         }
     }
@@ -65,7 +66,7 @@ impl Api {
     /// Whether [`run`](Self::run) has work.
     pub(super) fn is_due(&self, groups: &Groups, parts: &Parts) -> bool {
         !self.changed.is_empty()
-            || !groups.out.clients.answers.is_empty()
+            || !groups.out.link(parts.link.number).answers.is_empty()
             || parts.transfers.is_due()
     }
 
@@ -77,7 +78,9 @@ impl Api {
                 self.await_group_response(groups, deferred);
             }
         }
-        self.servers.review_disk(groups, &mut parts.link);
+        if parts.link.number == 0 {
+            self.servers.review_disk(groups, &mut parts.link);
+        }
         self.collect_changes(groups);
         self.follow(groups);
         let mut leaders_changed = false;

@@ -113,7 +113,7 @@ impl Api {
         if elected && !groups.out.clients.leaf && groups.consumer(id).is_some() {
             self.consumer_serving(groups, parts, id);
         }
-        if is_meta {
+        if is_meta && parts.link.number == 0 {
             self.servers.review_meta(groups, &mut parts.link, id, elected);
         }
         if is_meta && changed {

@@ -20,7 +20,7 @@ use crate::groups::Groups;
 use crate::ids::GroupId;
 use crate::internal::client_link::{API, Route};
 use crate::jetstream::link::{
-    Link, NEEDS_LEAF, STREAM_IDENTITY, bad_request, check_api_level, identity,
+    Link, NEEDS_LEAF, STREAM_IDENTITY, bad_request, check_api_level, client_json, identity,
 };
 use crate::jetstream::parts::Parts;
 use crate::stream::header_field;
@@ -184,10 +184,15 @@ fn refusal_here(groups: &Groups, parts: &Parts, call: Call<'_>) -> Option<ApiErr
             | T::MetaServerEvacuate
             | T::AccountPurge
     );
+    let of_servers =
+        matches!(kind, T::MetaLeaderStepDown | T::MetaServerRemove | T::MetaServerEvacuate);
     let lists = matches!(kind, T::ConsumerNames | T::ConsumerList);
     Some(match groups.meta {
         _ if kind == T::System && !call.of_consumers => ApiError::BAD_REQUEST,
         _ if !call.account.is_empty() && call.account != parts.link.account => ApiError::NO_ACCOUNT,
+        _ if of_servers && parts.link.number > 0 => {
+            bad_request("only the clients of the global account may administer the servers")
+        }
         _ if kind == T::MetaRescue => {
             let why = "a smaller quorum could lose committed changes";
             ApiError::CLUSTER_RESCUE.with(&[("err", &why)])
@@ -272,7 +277,9 @@ fn serve(
         T::MetaServerEvacuate => serve_server_evacuation(groups, &mut parts.link, group, message),
         T::AccountPurge => {
             let all = groups.assignments().into_iter().flat_map(|all| all.of_account(call.account));
-            let subjects = all.map(|(key, _)| format!("{API}STREAM.DELETE.{}", key.name)).collect();
+            let subjects = all
+                .map(|(key, _)| (key.account.clone(), format!("{API}STREAM.DELETE.{}", key.name)))
+                .collect();
             let client = (group, call.kind, message.reply.clone());
             parts.link.start_bulk(groups, client, subjects, Bytes::new())
         }
@@ -283,7 +290,7 @@ fn serve(
                 _ => message.subject.clone(),
             };
             let payload = message.payload.clone();
-            let request = Request::Api { client: Bytes::new(), subject, payload };
+            let request = Request::Api { client: client_json(groups), subject, payload };
             parts.link.forward_to_group(groups, group, (message, kind), request);
             Ok(())
         }

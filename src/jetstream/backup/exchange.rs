@@ -52,6 +52,10 @@ impl Transfers {
 }
 
 pub(super) fn send_for_transfer(groups: &mut Groups, (id, stream): Topic<'_>, exchange: Transfer) {
-    let payload = Control::Backup(groups.me, id.into(), stream.into(), exchange).to_bytes();
+    let stream = match groups.out.clients.number {
+        0 => stream.into(),
+        _ => alloc::format!("{}.{stream}", groups.out.clients.account()),
+    };
+    let payload = Control::Backup(groups.me, id.into(), stream, exchange).to_bytes();
     groups.out.publish(Channel::Backup.subject(groups.me), None, payload);
 }

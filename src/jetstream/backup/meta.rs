@@ -211,11 +211,12 @@ fn propose_for_restore(
     let leads = |id: &GroupId| groups.group_at(*id).is_some_and(|group| group.leading.is_some());
     let id = groups.meta.filter(leads).ok_or(ApiError::CLUSTER_NOT_AVAIL)?;
     let mut result = Err(ApiError::CLUSTER_NOT_AVAIL);
+    let client = groups.out.clients.client();
     groups.with(id, |group, context| {
         let members: Vec<_> = group.raft.members().iter().collect();
         let asked = Asked {
             request: RequestId::ZERO,
-            client: &None,
+            client: &client,
             subject: "",
             members: &members,
             servers: &group.servers(context.now, context.timers),

@@ -42,7 +42,7 @@ use self::tasks::assignment_of;
 use self::turn::{Shared, Source, Task, Turn};
 use self::watch::Watch;
 use super::backup::Transfers;
-use super::link::Link;
+use super::link::{Link, is_foreign};
 use crate::cluster::assignments::Assignments;
 use crate::cluster::consumer_check::filters;
 use crate::event::ClientMessage;
@@ -132,7 +132,7 @@ impl Delivery {
     /// Notes the groups that had an event, or were closed.
     pub(super) fn follow(&mut self, groups: &Groups) {
         for entry in groups.journal.read(&mut self.bookmark) {
-            if groups.out.clients.leaf {
+            if groups.out.clients.leaf && !is_foreign(groups, entry.group()) {
                 self.changed.insert(entry.group());
             }
         }

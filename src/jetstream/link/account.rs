@@ -24,6 +24,9 @@ const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(250);
 pub(super) struct Accounting {
     /// This node's bytes of messages in memory and on disk.
     bytes: [u64; 2],
+    /// The API requests that this node answered, and those with an error among them.
+    requests: u64,
+    errors: u64,
     others: BTreeMap<PeerId, Usage>,
     announce_at: Option<Time>,
 }
@@ -44,8 +47,11 @@ impl Link {
         }
     }
 
-    pub(super) fn count_api_request(&mut self, groups: &mut Groups) {
+    pub(super) fn count_api_request(&mut self, groups: &mut Groups, failed: bool) {
         groups.out.clients.counters.api_requests += 1;
+        groups.out.clients.counters.api_errors += u64::from(failed);
+        self.accounting.requests += 1;
+        self.accounting.errors += u64::from(failed);
         self.schedule_usage_announcement(groups);
     }
 
@@ -57,14 +63,13 @@ impl Link {
 
     pub(crate) fn announce_usage_if_due(&mut self, groups: &mut Groups) {
         if self.accounting.announce_at.take_if(|due| *due <= groups.now).is_some() {
-            send_notice(groups, Notice::Usage(self.own_usage(groups)));
+            send_notice(groups, Notice::Usage(self.own_usage()));
         }
     }
 
-    fn own_usage(&self, groups: &Groups) -> Usage {
-        let counters = &groups.out.clients.counters;
-        let (requests, errors) = (counters.api_requests, counters.api_errors);
-        Usage { bytes: self.accounting.bytes, requests, errors }
+    const fn own_usage(&self) -> Usage {
+        let Accounting { bytes, requests, errors, .. } = self.accounting;
+        Usage { bytes, requests, errors }
     }
 
     pub(crate) fn record_usage(&mut self, groups: &Groups, peer: PeerId, usage: Usage) {
@@ -81,7 +86,7 @@ impl Link {
         let meta = groups.meta_group();
         let others = self.accounting.others.iter();
         let others = others.filter(|(peer, _)| meta.is_none_or(|meta| meta.has(**peer)));
-        let all = others.map(|(_, usage)| *usage).chain([self.own_usage(groups)]);
+        let all = others.map(|(_, usage)| *usage).chain([self.own_usage()]);
         let sum = |part: fn(Usage) -> u64| all.clone().map(part).fold(0, u64::saturating_add);
         let (mut streams, mut consumers) = (self.configured_streams().len(), 0);
         let mut reserved = [0_i64; 2];
@@ -122,6 +127,17 @@ impl Link {
                 "errors": sum(|usage| usage.errors),
             },
         });
+        if let Some(own) = meta.and_then(|meta| meta.meta()?.account(&self.account)) {
+            let limits = [
+                ("max_memory", own.max_bytes),
+                ("max_storage", own.max_bytes),
+                ("max_streams", own.max_streams),
+                ("max_consumers", own.max_consumers),
+            ];
+            for (name, limit) in limits.into_iter().filter(|(_, limit)| *limit > 0) {
+                info["limits"][name] = json!(limit);
+            }
+        }
         if !groups.config.domain.is_empty() {
             info["domain"] = json!(groups.config.domain);
         }

@@ -11,7 +11,7 @@ use super::Link;
 use crate::event::Request;
 use crate::groups::Groups;
 use crate::ids::GroupId;
-use crate::wire::{ApiError, ApiResponse, ResponseType};
+use crate::wire::{ApiError, ApiResponse, ClientInfo, ResponseType, go_json};
 
 /// Maximum requests in flight, which leaves the meta group room for those of other clients.
 const WINDOW: usize = 32;
@@ -22,8 +22,8 @@ pub(super) struct Bulk {
     meta: GroupId,
     reply: Bytes,
     kind: ResponseType,
-    /// The subjects of the requests that are not made yet, and the payload of each.
-    subjects: Vec<String>,
+    /// The account and subject of each request that is not made yet, and the payload of all.
+    subjects: Vec<(String, String)>,
     payload: Bytes,
     in_flight: usize,
     error: Option<ApiError>,
@@ -35,7 +35,7 @@ impl Link {
         &mut self,
         groups: &mut Groups,
         (meta, kind, reply): (GroupId, ResponseType, Bytes),
-        subjects: Vec<String>,
+        subjects: Vec<(String, String)>,
         payload: Bytes,
     ) -> Result<(), ApiError> {
         if self.bulk.is_some() {
@@ -59,11 +59,13 @@ impl Link {
 
     fn advance_bulk(&mut self, groups: &mut Groups) {
         while let Some(bulk) = self.bulk.as_mut().filter(|bulk| bulk.in_flight < WINDOW)
-            && let Some(subject) = bulk.subjects.pop()
+            && let Some((account, subject)) = bulk.subjects.pop()
         {
             bulk.in_flight += 1;
             let (meta, payload) = (bulk.meta, bulk.payload.clone());
-            let request = Request::Api { client: Bytes::new(), subject: subject.into(), payload };
+            let client =
+                go_json::to_string(&ClientInfo { account, ..ClientInfo::default() }).into();
+            let request = Request::Api { client, subject: subject.into(), payload };
             self.request_in_bulk(groups, meta, request);
         }
         let Some(Bulk { reply, kind, error, .. }) = self.bulk.take_if(|it| it.in_flight == 0)

@@ -41,7 +41,7 @@ use crate::options::{ClientOptions, ConfiguredStream};
 use crate::stream::header_field;
 use crate::time::Time;
 use crate::wire::control::{Control, Notice};
-use crate::wire::{API_LEVEL, AckPolicy, ApiError, GoTime, StreamInfo};
+use crate::wire::{API_LEVEL, AckPolicy, ApiError, GoTime, StreamInfo, go_json};
 
 /// The error description for a consumer request on a plain client connection.
 pub(super) const NEEDS_LEAF: &str =
@@ -82,10 +82,30 @@ pub(super) fn identity_header(groups: &Groups, consumer: GroupId) -> Bytes {
     })
 }
 
+/// The account of an assigned stream's or consumer's group.
+pub(super) fn account_of(groups: &Groups, id: GroupId) -> Option<&str> {
+    let key = groups.assigned.stream_of(id).or_else(|| Some(groups.assigned.consumer_of(id)?.0));
+    key.map(|key| key.account.as_str())
+}
+
+/// Whether a group belongs to another account than the selected one, whose clients must not reach it.
+/// The global account's parts also run the groups of accounts without a connection.
+pub(super) fn is_foreign(groups: &Groups, id: GroupId) -> bool {
+    account_of(groups, id).is_some_and(|account| account != groups.out.clients.account())
+}
+
+/// The `client` of the selected account's requests to the meta group.
+pub(super) fn client_json(groups: &Groups) -> Bytes {
+    let client = groups.out.clients.client();
+    client.map_or_else(Bytes::new, |client| go_json::to_string(&client).into())
+}
+
 /// The state of the service to one account's clients.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(super) account: String,
+    /// The account's number; zero for the global one.
+    pub(super) number: usize,
     pub(super) options: ClientOptions,
     /// The local replicas of configured streams, by stream name.
     pub(super) configured: BTreeMap<String, GroupId>,
@@ -106,9 +126,10 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(account: &str) -> Self {
+    pub(super) fn new(account: &str, number: usize) -> Self {
         Self {
             account: account.into(),
+            number,
             options: ClientOptions::default(),
             configured: BTreeMap::new(),
             interest: Interest::default(),
@@ -116,7 +137,7 @@ impl Link {
             long_ack_subjects: false,
             serving: BTreeMap::new(),
             get_bytes: 0,
-            pending: PendingRequests::default(),
+            pending: PendingRequests::new(number),
             batches: FastBatches::default(),
             bulk: None,
             audit: Audit::default(),
@@ -216,7 +237,11 @@ impl Link {
 }
 
 /// Sends a notice to the links of all other nodes.
-pub(super) fn send_notice(groups: &mut Groups, notice: Notice) {
+pub(super) fn send_notice(groups: &mut Groups, mut notice: Notice) {
+    if groups.out.clients.number > 0 {
+        let inner = postcard::to_allocvec(&notice).unwrap_or_default();
+        notice = Notice::InAccount(groups.out.clients.account().into(), inner.into());
+    }
     if groups.peers.keys().any(|peer| *peer != groups.me) {
         groups.broadcast_control(Destination::Subscribers, &Control::Service(groups.me, notice));
     }

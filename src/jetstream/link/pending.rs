@@ -16,7 +16,7 @@ use crate::event::{ClientMessage, Request};
 use crate::groups::Groups;
 use crate::groups::invariants::check_sum;
 use crate::ids::{GroupId, RequestId};
-use crate::internal::client_link::{FIRST_CLIENT_REQUEST, NotSent, Route};
+use crate::internal::client_link::{FIRST_CLIENT_REQUEST, NotSent, REQUEST_BITS, Route};
 use crate::wire::{ApiError, ApiResponse, PublishAckResponse, ResponseType};
 
 /// Bytes that a pending request costs in addition to its message.
@@ -25,9 +25,11 @@ const OVERHEAD: u64 = 512;
 /// The header of the response to a publish that exceeds the backlog. Upstream: `queueInbound`.
 const TOO_MANY_REQUESTS: &[u8] = b"NATS/1.0 429 Too Many Requests\r\n\r\n";
 
-/// The requests that wait for a group's response. A request's id is the number of its slot.
-#[derive(Debug, Default)]
+/// The requests that wait for a group's response. A request's id follows from its slot.
+#[derive(Debug)]
 pub(super) struct PendingRequests {
+    /// The id of the request in the first slot.
+    first: u64,
     slots: Vec<Option<Pending>>,
     free: Vec<usize>,
     bytes: u64,
@@ -60,6 +62,12 @@ pub(crate) struct Deferred {
 }
 
 impl PendingRequests {
+    /// For the account with this number.
+    pub(super) const fn new(account: usize) -> Self {
+        let first = FIRST_CLIENT_REQUEST + ((account as u64) << REQUEST_BITS);
+        Self { first, slots: Vec::new(), free: Vec::new(), bytes: 0 }
+    }
+
     pub(super) const fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -71,15 +79,15 @@ impl PendingRequests {
             Some(free) => *free = Some(pending),
             None => self.slots.push(Some(pending)),
         }
-        RequestId::new(FIRST_CLIENT_REQUEST + slot as u64)
+        RequestId::new(self.first + slot as u64)
     }
 
-    fn slot(id: RequestId) -> Option<usize> {
-        usize::try_from(id.get().checked_sub(FIRST_CLIENT_REQUEST)?).ok()
+    fn slot(&self, id: RequestId) -> Option<usize> {
+        usize::try_from(id.get().checked_sub(self.first)?).ok()
     }
 
     fn remove(&mut self, id: RequestId) -> Option<Pending> {
-        let slot = Self::slot(id)?;
+        let slot = self.slot(id)?;
         let pending = self.slots.get_mut(slot)?.take()?;
         self.free.push(slot);
         self.bytes -= pending.weight;
@@ -147,7 +155,7 @@ impl Link {
     /// The reply subject to put into the assignment that a request proposes. It is empty unless a
     /// NATS client waits for the response of the assigned group.
     fn reply_in_assignment(&self, id: RequestId) -> String {
-        let slot = PendingRequests::slot(id).and_then(|slot| self.pending.slots.get(slot));
+        let slot = self.pending.slot(id).and_then(|slot| self.pending.slots.get(slot));
         let pending = slot.and_then(Option::as_ref).filter(|one| one.kind.is_some_and(is_change));
         pending.and_then(|one| core::str::from_utf8(&one.reply).ok()).unwrap_or_default().into()
     }
@@ -313,7 +321,7 @@ impl Link {
                 ApiError::STREAM_GENERAL.with(&[("err", &why)]),
             );
         }
-        self.count_api_request(groups);
+        self.count_api_request(groups, false);
         self.audit_response(groups, reply, &json);
     }
 
@@ -325,8 +333,7 @@ impl Link {
         kind: ResponseType,
         error: ApiError,
     ) {
-        self.count_api_request(groups);
-        groups.out.clients.counters.api_errors += 1;
+        self.count_api_request(groups, true);
         count_refusal(groups, &error);
         let json = refusal(kind, error.clone());
         if send_reply(groups, reply, Bytes::new(), json.clone()) == Err(NotSent::TooLarge) {
@@ -339,7 +346,7 @@ impl Link {
     }
 
     pub(crate) fn check_invariants(&self) -> Result<(), String> {
-        let PendingRequests { slots, free, bytes } = &self.pending;
+        let PendingRequests { slots, free, bytes, .. } = &self.pending;
         check_sum(
             "free request ids",
             free.len() as u64,

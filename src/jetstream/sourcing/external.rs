@@ -147,6 +147,11 @@ impl External {
         }
     }
 
+    /// Puts off the next request.
+    pub(super) fn postpone(&mut self, now: Time) {
+        self.next_request = now + SILENCE;
+    }
+
     /// Handles an expired deadline. Returns the request to publish, after subscribing to the inbox.
     pub(super) fn step(
         &mut self,

@@ -38,7 +38,7 @@ use crate::groups::journal::{Bookmark, Entry};
 use crate::groups::timers::Timers;
 use crate::ids::{GroupId, PeerId, Term};
 use crate::internal::client_link::Route;
-use crate::jetstream::link::Link as AccountLink;
+use crate::jetstream::link::{Link as AccountLink, is_foreign};
 use crate::stream::{Stream, source_key};
 use crate::time::Time;
 use crate::wake::Wake;
@@ -162,7 +162,7 @@ fn is_local(source: &StreamSource, domain: &str) -> bool {
 impl Sourcing {
     /// Notes the groups that had an event, or were closed.
     pub(super) fn follow(&mut self, groups: &Groups) {
-        for id in groups.journal.read(&mut self.bookmark).iter().map(Entry::group) {
+        for id in groups.journal.read(&mut self.bookmark).map(Entry::group) {
             if self.copiers.contains_key(&id)
                 || self.sessions.contains_key(&id)
                 || groups.meta.is_some() && groups.stream(id).is_some_and(Stream::copies)
@@ -193,7 +193,9 @@ impl Sourcing {
     }
 
     fn reassign_looped(&mut self, groups: &mut Groups, key: &StreamKey) {
-        let config = groups.assignment(key).map(|assigned| &assigned.assignment.config);
+        let assigned =
+            groups.assignment(key).filter(|_| key.account == groups.out.clients.account());
+        let config = assigned.map(|assigned| &assigned.assignment.config);
         let origins = config.into_iter().flat_map(|config| config.origins_with_consumers());
         let local = origins.filter(|(source, _)| is_local(source, &groups.config.domain));
         let subjects: Vec<_> =
@@ -279,7 +281,9 @@ impl Sourcing {
             let deadline = copier.into_iter().chain(sessions).min();
             self.timers.set(id, deadline.map(|time| (time, Wake::Sourcing)));
             for message in groups.stream_mut(id).map(Stream::take_republished).unwrap_or_default() {
-                clients.publish_everywhere(groups, message);
+                if !is_foreign(groups, id) {
+                    clients.publish_everywhere(groups, message);
+                }
             }
             self.follow(groups);
         }
@@ -344,6 +348,10 @@ impl Sourcing {
             match transport {
                 Transport::Pull(pull) => {
                     self.step_pull(groups, clients, (id, key, count), link, pull)
+                }
+                Transport::External(external) if is_foreign(groups, id) => {
+                    external.postpone(groups.now);
+                    link.fail("this node has no connection for the stream's account");
                 }
                 Transport::External(external) => {
                     let last = groups.stream(id).map(|stream| stream.index().last());

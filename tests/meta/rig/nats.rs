@@ -4,7 +4,7 @@ use bytes::Bytes;
 use jetwake::command::ClientCommand;
 use jetwake::config::{Config, GroupKind, MetaConfig};
 use jetwake::event::{ClientEvent, ClientMessage, Event};
-use jetwake::options::{ClientOptions, Options};
+use jetwake::options::{AccountOptions, ClientOptions, Options};
 use jetwake::subject::matches;
 use jetwake::time::{Duration, Time};
 use jetwake_sim::Machine;
@@ -19,6 +19,30 @@ pub(super) struct Nats {
     max_payload: u64,
     /// The messages that clients have received, each with the subject that it was sent to.
     received: Vec<(Bytes, ClientMessage)>,
+    /// The number of the account that `server` and `received` belong to.
+    account: usize,
+    /// Those two fields of every account, if there are several. The selected one's are unused.
+    parked: Vec<(Server, Vec<(Bytes, ClientMessage)>)>,
+    further: Vec<AccountOptions>,
+}
+
+impl Nats {
+    /// Selects an account, and returns the previous one.
+    fn select(&mut self, account: usize) -> usize {
+        let previous = std::mem::replace(&mut self.account, account);
+        for slot in [previous, account].into_iter().filter(|_| previous != account) {
+            std::mem::swap(&mut self.server, &mut self.parked[slot].0);
+            std::mem::swap(&mut self.received, &mut self.parked[slot].1);
+        }
+        previous
+    }
+
+    fn event(&self, event: ClientEvent) -> Event {
+        Event::Client(match self.account {
+            0 => event,
+            number => ClientEvent::OfAccount(number as u32, event.into()),
+        })
+    }
 }
 
 /// The JSON body of a message.
@@ -42,13 +66,39 @@ impl Servers {
             change(&mut server.config, options);
         }
         let server = Server::new(count, Dice::new(1));
-        servers.nats = Some(Nats { server, max_payload: 1 << 20, received: Vec::new() });
+        let (received, parked, further) = Default::default();
+        servers.nats =
+            Some(Nats { server, max_payload: 1 << 20, received, account: 0, parked, further });
         servers.listen("_REQUEST.*", "");
         servers.start_each(0..count);
         if servers.has_meta_group(0) {
             servers.await_leader();
         }
         servers
+    }
+
+    /// Restarts the servers with further accounts, each with a NATS server of its own.
+    pub(crate) fn serve_accounts(&mut self, accounts: Vec<AccountOptions>) {
+        let count = self.count();
+        let blank = |_| (Server::new(count, Dice::new(1)), Vec::new());
+        self.nats().parked = (0..=accounts.len()).map(blank).collect();
+        self.nats().further = accounts;
+        for account in 1..self.nats().parked.len() {
+            self.account(account).listen("_REQUEST.*", "");
+        }
+        self.account(0).restart_as_they_are();
+    }
+
+    /// Makes all clients from now on those of the account with this number.
+    pub(crate) fn account(&mut self, number: usize) -> &mut Self {
+        self.nats().select(number);
+        self
+    }
+
+    fn in_each_account(&mut self, mut act: impl FnMut(&mut Self)) {
+        let selected = self.nats().account;
+        (0..=self.nats().further.len()).for_each(|number| act(self.account(number)));
+        self.account(selected);
     }
 
     fn has_meta_group(&self, at: usize) -> bool {
@@ -66,7 +116,11 @@ impl Servers {
             if self.has_meta_group(at) {
                 self.queue(at, Event::SelfManaged { group: META });
             }
-            self.connect(at);
+            let further = self.nats().further.clone();
+            if !further.is_empty() {
+                self.queue(at, Event::Client(ClientEvent::ServeAccounts(further)));
+            }
+            self.in_each_account(|servers| servers.connect(at));
         }
     }
 
@@ -82,7 +136,9 @@ impl Servers {
 
     /// Closes a node's connection on the server's side, and returns whether it was open.
     pub(super) fn close_connection(&mut self, at: usize) -> bool {
-        self.nats.as_mut().is_some_and(|nats| nats.server.close(Machine(at)))
+        let Some(nats) = &mut self.nats else { return false };
+        nats.parked.iter_mut().for_each(|(server, _)| _ = server.close(Machine(at)));
+        nats.server.close(Machine(at))
     }
 
     /// Ends a node's connection, and returns whether it had one.
@@ -106,7 +162,8 @@ impl Servers {
 
     /// Passes an event of its NATS connection to a node.
     pub(crate) fn client_event(&mut self, at: usize, event: ClientEvent) {
-        self.handle(at, Event::Client(event));
+        let event = self.nats().event(event);
+        self.handle(at, event);
     }
 
     /// Queues what the server has sent on open connections, and returns the number of frames.
@@ -117,7 +174,8 @@ impl Servers {
         let count = frames.len();
         for (_, connection, frame) in frames {
             let Frame::ToNode(event) = frame else { panic!("the server sent {frame:?}") };
-            self.queue(connection.machine.0, Event::Client(event));
+            let event = self.nats().event(event);
+            self.queue(connection.machine.0, event);
         }
         count
     }
@@ -205,7 +263,17 @@ impl Servers {
     }
 
     pub(super) fn perform_client_command(&mut self, at: usize, command: ClientCommand) {
-        let Nats { server, max_payload, received } = self.nats();
+        let (account, command) = match command {
+            ClientCommand::ForAccount(number, command) => (number as usize, *command),
+            command => (0, command),
+        };
+        let selected = self.nats().select(account);
+        self.perform_in_account(at, command);
+        self.nats().select(selected);
+    }
+
+    fn perform_in_account(&mut self, at: usize, command: ClientCommand) {
+        let Nats { server, max_payload, received, .. } = self.nats();
         // The connection may have ended since the node issued the command.
         if !server.is_open(server.connection(Machine(at))) {
             return;

@@ -6,6 +6,7 @@
 //! loop iteration share a frame. The connection for NATS clients has its own queues; see
 //! [`Transport::client_events`].
 
+mod accounts;
 mod backpressure;
 pub mod body;
 pub mod certificates;
@@ -244,6 +245,8 @@ pub struct Transport {
     nats: Option<Arc<nats::PeersLink>>,
     clients: Option<nats::ClientsLink>,
     local: Option<Box<dyn LocalClients>>,
+    /// The connections of further accounts, with their names.
+    accounts: Vec<(String, nats::ClientsLink)>,
     #[cfg(feature = "nats")]
     forwarding: Option<nats::compat::ForwardingLink>,
     address: SocketAddr,
@@ -302,6 +305,7 @@ impl Transport {
             nats,
             clients: None,
             local: None,
+            accounts: Vec::new(),
             #[cfg(feature = "nats")]
             forwarding: None,
             address,
@@ -383,7 +387,7 @@ impl Transport {
 
     /// Waits until everything that was sent to peers and NATS clients has been written.
     pub async fn flushed(&self) {
-        if let Some(clients) = &self.clients {
+        for clients in self.clients.iter().chain(self.accounts.iter().map(|(_, link)| link)) {
             clients.flushed().await;
         }
         if let Some(nats) = &self.nats {

@@ -105,7 +105,14 @@ impl Transport {
 
     /// Queues a command for the NATS connection. A message that cannot be sent is counted.
     pub fn perform_for_clients(&mut self, command: ClientCommand) {
-        if let Some(clients) = &mut self.clients {
+        let (clients, command) = match command {
+            ClientCommand::ForAccount(number, command) => {
+                let account = self.accounts.get_mut((number as usize).wrapping_sub(1));
+                (account.map(|(_, link)| link), *command)
+            }
+            command => (self.clients.as_mut(), command),
+        };
+        if let Some(clients) = clients {
             clients.perform(command);
         } else if let Some(local) = &mut self.local {
             local.perform(command);
@@ -114,22 +121,30 @@ impl Transport {
 
     /// Ends a turn of the event loop, and writes its commands to the NATS connection together.
     pub fn flush_clients(&mut self) {
-        if let Some(clients) = &mut self.clients {
+        for clients in self.clients.iter_mut().chain(self.accounts.iter_mut().map(|(_, link)| link))
+        {
             clients.flush();
-        } else if let Some(local) = &mut self.local {
+        }
+        if let Some(local) = &mut self.local {
             local.flush();
         }
     }
 
     /// The reason why the connection for NATS clients is down, if it is. It names no credentials.
     pub fn nats_problem(&self) -> Option<String> {
-        self.clients.as_ref()?.problem()
+        let of_account = |(name, link): &(String, nats::ClientsLink)| {
+            Some(format!("account {name}: {}", link.problem()?))
+        };
+        self.clients.as_ref()?.problem().or_else(|| self.accounts.iter().find_map(of_account))
     }
 
     /// The ways in which the NATS server's setup keeps the node from serving clients correctly
     /// although it is connected, each with its remedy. They have been logged.
     pub fn nats_warnings(&self) -> Vec<String> {
-        self.clients.as_ref().map(nats::ClientsLink::warnings).unwrap_or_default()
+        let of_accounts = self.accounts.iter().flat_map(|(name, link)| {
+            link.warnings().into_iter().map(move |text| format!("account {name}: {text}"))
+        });
+        self.clients.iter().flat_map(nats::ClientsLink::warnings).chain(of_accounts).collect()
     }
 
     /// Takes the core's `Node::client_counters` at the end of a turn. If a message has exceeded

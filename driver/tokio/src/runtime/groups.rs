@@ -12,6 +12,7 @@ use jetwake::machine::ACCOUNT;
 use jetwake::wire::{ApiError, ClientInfo};
 use serde_json::{Value, json};
 
+use super::names::stream_name;
 use super::{Runtime, Storage};
 use crate::LOG;
 use crate::client::{META_GROUP, PEERS};
@@ -67,15 +68,15 @@ impl<S: Storage> Runtime<S> {
     /// The configured streams of this node, and the created streams and consumers of the cluster.
     fn list(&self) -> Value {
         let local = self.names.groups().filter(|(_, named)| named.kind == Kind::Stream);
-        let mut streams: BTreeSet<&str> = local.map(|(_, named)| &*named.name).collect();
+        let mut streams: BTreeSet<String> = local.map(|(_, named)| named.name.clone()).collect();
         let Some(assignments) = self.node.assignments() else {
             return json!({ "streams": streams });
         };
         let mut consumers = Vec::new();
         for (key, stream) in assignments.streams().filter(|(key, _)| key.account != ACCOUNT) {
-            streams.insert(&key.name);
+            streams.insert(stream_name(key));
             let names = stream.consumers().map(|consumer| &consumer.assignment.name);
-            consumers.extend(names.map(|name| format!("{}.{name}", key.name)));
+            consumers.extend(names.map(|name| format!("{}.{name}", stream_name(key))));
         }
         json!({ "streams": streams, "consumers": consumers, "meta": true })
     }
@@ -84,7 +85,9 @@ impl<S: Storage> Runtime<S> {
     /// the answer also names its servers.
     fn not_found(&self, name: &str) -> String {
         let (stream, consumer) = name.split_once('.').map_or((name, None), |(a, b)| (a, Some(b)));
-        let key = StreamKey { account: ClientInfo::GLOBAL_ACCOUNT.into(), name: stream.into() };
+        let (account, stream) =
+            stream.split_once('/').unwrap_or((ClientInfo::GLOBAL_ACCOUNT, stream));
+        let key = StreamKey { account: account.into(), name: stream.into() };
         let assigned = || {
             let stream = self.node.assignments()?.stream(&key)?;
             let group = match consumer {

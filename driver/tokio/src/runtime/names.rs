@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+use jetwake::cluster::assignments::StreamKey;
 use jetwake::command::{Report, Role};
 use jetwake::config::GroupKind;
 use jetwake::event::Request;
 use jetwake::ids::{GroupId, GroupName, PeerId, Sequence, Term};
 use jetwake::machine::ACCOUNT;
 use jetwake::node::Node;
+use jetwake::wire::ClientInfo;
 
 use crate::LOG;
 use crate::client::META_GROUP;
@@ -34,6 +36,11 @@ pub(super) struct Named {
     /// Whether an empty disk is expected although the group has data: this server is not an initial
     /// member, or the meta group may have assigned it later.
     joins: bool,
+}
+
+/// A stream's name in requests, logs and metrics: `ACCOUNT/STREAM` outside the global account.
+pub(super) fn stream_name(StreamKey { account, name }: &StreamKey) -> String {
+    if account == ClientInfo::GLOBAL_ACCOUNT { name.clone() } else { format!("{account}/{name}") }
 }
 
 impl Names {
@@ -66,9 +73,9 @@ impl Names {
     pub(super) fn opened(&mut self, node: &Node, id: GroupId, group: &GroupName) {
         let (name, kind) = match node.assigned_to(id) {
             Some((key, None)) if key.account == ACCOUNT => (key.name.clone(), Kind::Other),
-            Some((stream, None)) => (stream.name.clone(), Kind::Stream),
+            Some((stream, None)) => (stream_name(stream), Kind::Stream),
             Some((stream, Some(consumer))) => {
-                (format!("{}.{consumer}", stream.name), Kind::Consumer)
+                (format!("{}.{consumer}", stream_name(stream)), Kind::Consumer)
             }
             None => (group.as_str().into(), Kind::Other),
         };

@@ -1,5 +1,7 @@
 //! The `jetstream` key: this server's membership in the meta group, and its rules for placement.
 
+use std::collections::BTreeMap;
+
 use jetwake::config::{ConfigError, ConsumerBounds, GroupConfig, GroupKind, MetaConfig};
 use jetwake::ids::GroupName;
 use serde::de::Error;
@@ -7,7 +9,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use super::groups::split_list;
-use super::{Settings, check_text, units};
+use super::{Account, Settings, check_text, units};
 use crate::transport::PeerTransport;
 
 /// The name of the meta group, as in nats-server.
@@ -48,9 +50,11 @@ pub struct JetStream {
     pub max_request_batch: u32,
     /// Whether all ack and flow control subjects name the domain and the account.
     pub js_ack_fc_v2: bool,
+    /// The NATS accounts that the cluster serves besides the global one, by name.
+    pub accounts: BTreeMap<String, Account>,
 }
 
-fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+pub(super) fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
     let bytes = units::size(&Value::deserialize(deserializer)?).map_err(D::Error::custom)?;
     let negative = |_| D::Error::custom(format!("found {bytes}, expected 0 or more"));
     u64::try_from(bytes).map(Some).map_err(negative)

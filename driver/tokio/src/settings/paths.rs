@@ -43,6 +43,10 @@ impl Draft {
         for (field, path) in paths {
             *path = resolve_path(field, base, path)?;
         }
+        let accounts = self.jetstream.iter_mut().flat_map(|it| it.accounts.values_mut());
+        for path in accounts.flat_map(|account| account.leaf.paths()) {
+            *path = resolve_path("jetstream.accounts", base, path)?;
+        }
         for (field, access) in self.connections() {
             for path in access.into_iter().flat_map(|access| access.paths()) {
                 *path = resolve_path(field, base, path)?;

@@ -78,6 +78,7 @@ impl ServerConfig {
 
     /// Builds the core's configuration. The meta group follows the groups of the streams.
     pub(crate) fn core(&self, seed: u64) -> Result<Config, ConfigError> {
+        self.check_accounts()?;
         let mut config = self.settings.config(seed);
         if let Some(jetstream) = &self.jetstream {
             config.groups.push(jetstream.group(&self.settings)?);
@@ -96,6 +97,7 @@ impl ServerConfig {
     /// `clients` are the options of the transport's connection for NATS clients.
     pub(crate) fn initial_events(&self, clients: Option<ClientOptions>) -> Vec<Event> {
         let mut events = vec![Event::Options(Box::new(self.options(clients)))];
+        events.extend(self.accounts_event());
         events.extend(self.settings.assigned());
         if let Some(jetstream) = &self.jetstream {
             events.extend(

@@ -27,7 +27,7 @@ enum Kind {
 }
 
 /// Every field of [`StreamConfig`].
-const OPTIONS: [(&str, Kind); 37] = [
+const OPTIONS: [(&str, Kind); 38] = [
     ("name", Kind::Plain),
     ("subjects", Kind::Plain),
     ("description", Kind::Plain),
@@ -52,6 +52,7 @@ const OPTIONS: [(&str, Kind); 37] = [
     ("allow_msg_counter", Kind::Plain),
     ("allow_msg_schedules", Kind::Plain),
     ("allow_atomic", Kind::Plain),
+    ("allow_batched", Kind::Plain),
     ("num_replicas", Kind::Plain),
     ("allow_direct", Kind::Plain),
     ("retention", Kind::Unsupported("\"limits\"")),

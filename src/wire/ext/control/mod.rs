@@ -104,7 +104,8 @@ pub enum MetaRead {
 pub enum Control {
     /// The sender and its notice.
     Service(PeerId, Notice),
-    /// The sender, the transfer's id, the stream's name, and the request or response.
+    /// The sender, the transfer's id, the stream's name, and the request or response. Outside the
+    /// global account, the account's name and a dot precede the stream's.
     Backup(PeerId, String, String, Transfer),
     /// The sender and the exchange. A batch's messages follow without a count.
     Source(PeerId, Exchange, Vec<Message>),

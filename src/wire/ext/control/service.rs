@@ -32,6 +32,8 @@ pub enum Notice {
     Letters(String, Vec<(u64, ClientMessage)>),
     /// The reply to that: the sender's stream has committed the letters up to this number.
     LettersStored(String, u64),
+    /// The name of an account other than the global one, and its notice in postcard.
+    InAccount(String, Bytes),
 }
 
 /// One node's share of the account's usage.

@@ -1,0 +1,97 @@
+//! The `jetstream.accounts` key: further NATS accounts, each with a leaf connection and limits.
+
+use jetwake::config::ConfigError;
+use jetwake::event::{ClientEvent, Event};
+use jetwake::options::AccountOptions;
+use serde::Deserialize;
+
+use super::ServerConfig;
+use crate::transport::nats::NatsAccess;
+
+/// The settings of an account. A limit of zero means unlimited.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Account {
+    /// The login of its leaf connection. `servers` and `ca` default to those of `nats_leaf`.
+    pub leaf: NatsAccess,
+    /// Maximum streams.
+    pub max_streams: u64,
+    /// Maximum consumers of each stream.
+    pub max_consumers: u64,
+    /// Maximum bytes of its messages on each server, and maximum sum of its streams' `max_bytes`.
+    #[serde(deserialize_with = "super::jetstream::size")]
+    pub max_bytes: Option<u64>,
+}
+
+impl ServerConfig {
+    fn accounts(&self) -> impl Iterator<Item = (&String, &Account)> {
+        self.jetstream.iter().flat_map(|jetstream| &jetstream.accounts)
+    }
+
+    /// The name and the connection of each account, in the order of their numbers.
+    pub(crate) fn account_connections(&self) -> Vec<(&str, NatsAccess)> {
+        let Some(global) = &self.nats_leaf else { return Vec::new() };
+        let complete = |mut access: NatsAccess| {
+            if access.servers.is_empty() {
+                access.servers = global
+                    .servers
+                    .iter()
+                    .flat_map(|list| list.split(','))
+                    .map(without_login)
+                    .collect();
+            }
+            access.ca = access.ca.or_else(|| global.ca.clone());
+            NatsAccess { domain: global.domain.clone(), ..access }
+        };
+        self.accounts()
+            .map(|(name, account)| (name.as_str(), complete(account.leaf.clone())))
+            .collect()
+    }
+
+    pub(super) fn check_accounts(&self) -> Result<(), ConfigError> {
+        for (position, (name, Account { leaf, .. })) in self.accounts().enumerate() {
+            let files = [&leaf.credentials, &leaf.nkey, &leaf.certificate];
+            let has_login = leaf.user.is_some()
+                || files.iter().any(|file| file.is_some())
+                || !leaf.servers.is_empty() && leaf.servers.iter().all(|url| url.contains('@'));
+            let why = if !AccountOptions::is_valid_name(name) {
+                "expected a name of at most 64 letters, digits, '-' and '_'".into()
+            } else if position >= AccountOptions::MAX_COUNT {
+                format!("expected at most {} accounts", AccountOptions::MAX_COUNT)
+            } else if self.nats_leaf.is_none() {
+                "needs nats_leaf, the connection of the global account".into()
+            } else if leaf.domain.is_some() || leaf.prefix.is_some() {
+                "leaf cannot have a domain or a prefix: all accounts use those of nats_leaf".into()
+            } else if !has_login {
+                "leaf needs a user, credentials, an nkey or a certificate of that account".into()
+            } else {
+                continue;
+            };
+            return Err(ConfigError {
+                field: format!("jetstream.accounts.{}", name.escape_debug()),
+                why,
+            });
+        }
+        Ok(())
+    }
+
+    /// The event that makes the node serve the accounts, if there are any.
+    pub(super) fn accounts_event(&self) -> Option<Event> {
+        let all = self.accounts().map(|(name, account)| {
+            let mut options = AccountOptions::new(name.clone());
+            (options.max_streams, options.max_consumers) =
+                (account.max_streams, account.max_consumers);
+            options.max_bytes = account.max_bytes.unwrap_or(0);
+            options
+        });
+        let all: Vec<_> = all.collect();
+        (!all.is_empty()).then_some(Event::Client(ClientEvent::ServeAccounts(all)))
+    }
+}
+
+/// Removes the credentials from a URL.
+fn without_login(url: &str) -> String {
+    let Some((login, host)) = url.rsplit_once('@') else { return url.into() };
+    login.split_once("://").map_or_else(|| host.into(), |(scheme, _)| format!("{scheme}://{host}"))
+}

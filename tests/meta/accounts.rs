@@ -1,0 +1,110 @@
+//! Several accounts in one cluster, each with a connection of its own.
+
+use jetwake::options::AccountOptions;
+use jetwake::time::Duration;
+use serde_json::{Value, json};
+
+use crate::rig::nats::json;
+use crate::rig::{Servers, code, ok, server_name};
+
+const SETTLE: Duration = Duration::from_secs(20);
+const NAMES: [&str; 3] = ["$G", "A", "B"];
+
+/// Three servers with the accounts `A`, which has limits, and `B`.
+fn servers() -> Servers {
+    let [mut limited, unlimited] = ["A", "B"].map(|name| AccountOptions::new(name.into()));
+    (limited.max_streams, limited.max_consumers, limited.max_bytes) = (3, 1, 1000);
+    let mut servers = Servers::serving(3);
+    servers.serve_accounts(vec![limited, unlimited]);
+    servers.wait(SETTLE);
+    servers
+}
+
+fn messages(servers: &mut Servers, stream: &str) -> Value {
+    servers.js(&format!("STREAM.INFO.{stream}"), "")["state"]["messages"].take()
+}
+
+#[test]
+fn accounts_use_the_same_names_and_see_only_their_own_messages() {
+    let mut servers = servers();
+    for (number, name) in NAMES.into_iter().enumerate() {
+        servers.account(number).listen("$JS.EVENT.ADVISORY.STREAM.CREATED.*", "");
+        let republish = json!({ "src": "s", "dest": "copy" });
+        servers.js_create(json!({ "name": "S", "subjects": ["s"], "num_replicas": 3, "retention": "workqueue", "republish": republish }));
+        servers.js_create(json!({ "name": "COPY", "subjects": ["copy"] }));
+        servers.js_create(json!({ "name": "M", "mirror": { "name": "COPY" }, "num_replicas": 3 }));
+        servers.js_consumer("S", "C", json!({}));
+        for sequence in 1..=number + 1 {
+            assert_eq!(servers.js_publish("s", name)["seq"], sequence);
+        }
+    }
+    servers.wait(SETTLE);
+    servers.restart_as_they_are();
+    servers.wait(SETTLE);
+    for (number, name) in NAMES.into_iter().enumerate() {
+        assert_eq!(servers.account(number).received("$JS.EVENT.>").len(), 3, "{name}");
+        let delivery = servers.request("$JS.API.CONSUMER.MSG.NEXT.S.C", "", "").expect("a leader");
+        assert_eq!(delivery.payload, name);
+        servers.request(std::str::from_utf8(&delivery.reply).expect("text"), "", "");
+        servers.wait(SETTLE);
+        assert_eq!(
+            [messages(&mut servers, "S"), messages(&mut servers, "M")],
+            [number, number + 1]
+        );
+        assert_eq!(servers.js("STREAM.LIST", "")["total"], 3);
+        let info = servers.js("INFO", "");
+        assert_eq!([&info["streams"], &info["consumers"]], [3, 1]);
+    }
+    assert_eq!(code(&servers.account(1).js("ACCOUNT.PURGE.B", "")), Some(10035));
+    ok(servers.js("ACCOUNT.PURGE.A", ""));
+    assert_eq!(servers.request("s", "", ""), None);
+    assert_eq!([0, 1, 2].map(|it| servers.account(it).js("INFO", "")["streams"].take()), [3, 0, 3]);
+    assert_eq!(servers.complaints, [""; 0]);
+}
+
+#[test]
+fn an_account_exhausts_only_its_own_limits_and_cannot_administer_servers() {
+    let mut servers = servers();
+    for (number, is_limited) in [(1, true), (2, false), (0, false)] {
+        let refused = |response: Value, expected| {
+            assert_eq!(code(&response), is_limited.then_some(expected), "account {number}");
+        };
+        servers.account(number).js_create(json!({ "name": "S", "num_replicas": 3 }));
+        servers.js_create(json!({ "name": "T", "max_bytes": 600 }));
+        refused(servers.js("STREAM.CREATE.U", r#"{"name":"U","max_bytes":600}"#), 10047);
+        servers.js_create(json!({ "name": "V" }));
+        refused(servers.js("STREAM.CREATE.W", r#"{"name":"W"}"#), 10027);
+        servers.js_consumer("S", "C", json!({}));
+        refused(servers.js("CONSUMER.CREATE.S.D", r#"{"stream_name":"S","config":{}}"#), 10026);
+        ok(servers.js_publish("S", &"x".repeat(600)));
+        refused(servers.js_publish("S", &"x".repeat(600)), 10002);
+        let limits = servers.js("INFO", "")["limits"].take();
+        let expected = if is_limited { [3, 1, 1000] } else { [-1; 3] };
+        assert_eq!(
+            ["max_streams", "max_consumers", "max_storage"].map(|it| &limits[it]),
+            expected.map(Value::from).each_ref()
+        );
+    }
+    let request = json!({ "peer": server_name(0) }).to_string();
+    for subject in ["SERVER.REMOVE", "SERVER.EVACUATE", "META.LEADER.STEPDOWN"] {
+        assert_eq!(code(&servers.account(2).js(subject, &request)), Some(10003), "{subject}");
+    }
+}
+
+#[test]
+fn the_streams_of_an_account_that_is_no_longer_served_stay_hidden_and_intact() {
+    let mut servers = servers();
+    servers.account(2).js_create(json!({ "name": "S", "num_replicas": 3, "allow_direct": true }));
+    servers.js_consumer("S", "C", json!({}));
+    ok(servers.js_publish("S", "secret"));
+    servers.account(0).serve_accounts(Vec::new());
+    servers.wait(SETTLE);
+    for subject in ["S", "$JS.API.DIRECT.GET.S", "$JS.API.CONSUMER.MSG.NEXT.S.C"] {
+        assert_eq!(servers.request(subject, "", r#"{"seq":1}"#), None, "{subject}");
+    }
+    assert_eq!(code(&servers.js("STREAM.INFO.S", "")), Some(10059));
+    servers.serve_accounts(vec![AccountOptions::new("B".into())]);
+    servers.wait(SETTLE);
+    let acknowledgement = servers.account(1).request("S", "", "").expect("a leader");
+    assert_eq!(json(&acknowledgement)["seq"], 2);
+}
