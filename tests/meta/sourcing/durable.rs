@@ -146,3 +146,53 @@ fn ack_and_flow_control_subjects_can_name_the_account() {
     servers.client_send(flow, "", "NATS/1.0\r\nNats-Last-Stream: 1\r\n\r\n", "");
     assert_eq!(servers.js("CONSUMER.INFO.O.C", "")["num_ack_pending"], 0);
 }
+
+/// Each batch has a subject of its own, and each message its number as a subject token.
+#[test]
+fn fast_batches_reach_a_durable_source_once_and_in_order_whatever_crashes() {
+    for seed in 0..6 {
+        let mut random = jetwake::random::Random::new(seed);
+        let mut servers = with_work_queue("");
+        let mut config = info(&mut servers, "O")["config"].take();
+        config["allow_batched"] = json!(true);
+        ok(servers.js("STREAM.UPDATE.O", &config.to_string()));
+        let consumer = json!({ "ack_policy": "flow_control", "deliver_subject": "to.copy", "max_ack_pending": 5 });
+        servers.js_consumer("O", "C", consumer);
+        add_copy(&mut servers, "sources");
+        servers.listen("in.>", "");
+        for batch in 0..8 {
+            let (victim, fault_at) = (random.below(3), 1 + random.below(12));
+            for number in 1..=12 {
+                let reply = format!("in.{batch}.2.fail.{number}.{}.$FI", u8::from(number > 1));
+                servers.client_queue(&format!("o.{batch}.{number}"), &reply, "", "");
+                servers.wait(Duration::from_micros([0, 300, 400_000][random.below(3)]));
+                if number == fault_at && batch % 2 == 0 {
+                    servers.stop(victim);
+                } else if number == fault_at {
+                    servers.cut_off(victim, true);
+                }
+            }
+            servers.wait(Duration::from_secs(random.below(12) as u64));
+            servers.cut_off(victim, false);
+            servers.start_each((batch % 2 == 0).then_some(victim));
+            servers.await_stream_leader("O");
+        }
+        servers.wait(Duration::from_secs(40));
+        let copies = messages(&mut servers, "S");
+        assert_eq!(info(&mut servers, "O")["state"]["last_seq"], copies.len(), "seed {seed}");
+        assert_eq!(listing(&mut servers, "O"), "", "seed {seed}");
+        assert!(copies.len() > 24, "seed {seed}: {} copies", copies.len());
+        for batch in 0..8 {
+            let prefix = format!("o.{batch}.");
+            let numbers =
+                copies.iter().filter_map(|it| it["subject"].as_str()?.strip_prefix(&prefix));
+            let numbers: Vec<u64> =
+                numbers.map(|number| number.parse().expect("a number")).collect();
+            let responses = servers.received(&format!("in.{batch}.>"));
+            let acks = responses.iter().map(json).filter(|response| response["type"] == "ack");
+            let acknowledged = acks.filter_map(|ack| ack["seq"].as_u64()).max().unwrap_or(0);
+            let expected = Vec::from_iter(1..=acknowledged.max(numbers.len() as u64));
+            assert_eq!(numbers, expected, "seed {seed}, batch {batch}");
+        }
+    }
+}
