@@ -70,7 +70,7 @@ fn the_ledger_creates_shards_and_replaces_a_killed_server() {
     assert!(code <= 60, "{code} lines");
 }
 
-/// `JETWAKE_ARCHIVE_MIB` sets the size of the state.
+/// `JETWAKE_ARCHIVE_MIB` sets the size of the state. 640 is ten times a process's memory limit.
 #[test]
 fn the_archive_sends_a_state_in_parts_and_continues_after_a_kill() {
     /// Bytes that each process may allocate.
