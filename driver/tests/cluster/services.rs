@@ -352,6 +352,35 @@ async fn a_blocked_state_machine_delays_no_commit_and_no_other_group() {
 }
 
 #[tokio::test]
+async fn a_replica_opens_only_after_its_predecessor_has_closed() {
+    let (mut servers, steps) = (Servers::new(1), Arc::new(Mutex::new(Vec::new())));
+    let (opens, reads) = (Arc::clone(&steps), Arc::clone(&steps));
+    let open = move |replica: &Replica| {
+        opens.lock().unwrap().push(replica.name.clone());
+        Ok(Tape::default())
+    };
+    let kind = servers.start(0, |builder| builder.kind_on_threads("tape", open).unwrap()).await;
+    let create = async |name| {
+        eventually("a group", async || kind.create(name, GroupPlacement::replicas(1)).await).await;
+        kind.get(name).await.unwrap()
+    };
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let (old, (entered, blocked)) = (create("a").await, oneshot::channel());
+    let read = move |_: &Tape| {
+        let _ = (entered.send(()), released.recv());
+        reads.lock().unwrap().push("the read ends".into());
+    };
+    tokio::spawn(async move { old.read_local(read).await });
+    blocked.await.unwrap();
+    kind.delete("a").await.unwrap();
+    let new = create("a").await;
+    assert_eq!(create("b").await.propose("x").await, Ok(1));
+    drop(release);
+    assert_eq!(new.propose("x").await, Ok(1));
+    assert_eq!(*steps.lock().unwrap(), ["a", "b", "the read ends", "a"]);
+}
+
+#[tokio::test]
 async fn a_session_applies_each_entry_once_on_any_replica() {
     let mut servers = Servers::new(3);
     let add = |_, it: &mut Builder| it.machine("tape", Sessions::new(Tape::default(), 2)).unwrap();

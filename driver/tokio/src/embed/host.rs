@@ -7,7 +7,7 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
-use std::sync::{Arc, Weak, mpsc as sync_mpsc};
+use std::sync::{Arc, Mutex, Weak, mpsc as sync_mpsc};
 
 use jetwake::Limits;
 use jetwake::command::{Command, RequestError};
@@ -92,10 +92,12 @@ pub(super) enum Host {
 
 impl Host {
     /// Opens a state machine. A thread sends its notes to `notes`; on the loop they come from `poll`.
+    /// A thread holds `exclusive` for as long as its state machine is open.
     pub(super) fn start(
         Opener { open, own_thread }: Opener,
         (group, replica, limits): (GroupId, Replica, Limits),
         notes: &mpsc::UnboundedSender<(GroupId, Note)>,
+        exclusive: Arc<Mutex<()>>,
     ) -> Self {
         let name = replica.name.clone();
         let open = move || Running::new(group, guard(|| open(group, &replica, &limits)).flatten());
@@ -105,6 +107,10 @@ impl Host {
         let ((jobs, queue), alive, notes) = (sync_mpsc::channel(), Arc::new(()), notes.clone());
         let host = Arc::downgrade(&alive);
         let spawned = std::thread::Builder::new().name(name).spawn(move || {
+            let _held = exclusive.lock();
+            if host.strong_count() == 0 {
+                return;
+            }
             let mut running = open();
             loop {
                 while let Some(note) = running.poll() {

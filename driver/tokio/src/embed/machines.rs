@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use jetwake::command::Command;
@@ -29,6 +29,8 @@ pub(super) type Kind = Box<dyn Fn() -> Opener + Send>;
 struct Hosted {
     name: Arc<str>,
     host: Host,
+    /// The lock that its thread holds.
+    exclusive: Weak<Mutex<()>>,
     /// Whether the node has the state machine's first event, which must precede `Opened`.
     started: bool,
     opened: Option<Event>,
@@ -44,6 +46,8 @@ pub(crate) struct Machines {
     /// The groups by their configured name, or by `KIND/NAME`.
     groups: BTreeMap<Arc<str>, GroupId>,
     hosted: BTreeMap<GroupId, Hosted>,
+    /// The locks of closed state machines whose threads may still use their databases.
+    closing: BTreeMap<Arc<str>, Weak<Mutex<()>>>,
     /// The state machines on the loop that may have events.
     ready: BTreeSet<GroupId>,
     sender: mpsc::UnboundedSender<(GroupId, Note)>,
@@ -55,8 +59,9 @@ pub(crate) struct Machines {
 impl Default for Machines {
     fn default() -> Self {
         let (sender, notes) = mpsc::unbounded_channel();
-        let (directory, configured, kinds, groups, hosted, ready, events) = Default::default();
-        Self { directory, configured, kinds, groups, hosted, ready, sender, notes, events }
+        let (directory, configured, kinds, groups, hosted, closing, ready, events) =
+            Default::default();
+        Self { directory, configured, kinds, groups, hosted, closing, ready, sender, notes, events }
     }
 }
 
@@ -85,13 +90,14 @@ impl Machines {
     ) {
         let directory = self.directory_of(id).unwrap_or_default();
         let replica = Replica { name: name.into(), id: id.clone(), directory };
-        let host =
-            Host::start(opener, (group, replica, node.config().limits.clone()), &self.sender);
         let name: Arc<str> =
             if kind.is_empty() { name.into() } else { format!("{kind}/{name}").into() };
+        let lock = self.closing.remove(&name).and_then(|lock| lock.upgrade()).unwrap_or_default();
+        let (exclusive, limits) = (Arc::downgrade(&lock), node.config().limits.clone());
+        let host = Host::start(opener, (group, replica, limits), &self.sender, lock);
         self.groups.insert(Arc::clone(&name), group);
-        self.hosted
-            .insert(group, Hosted { name, host, started: false, opened: None, failure: None });
+        let hosted = Hosted { name, host, exclusive, started: false, opened: None, failure: None };
+        self.hosted.insert(group, hosted);
         self.ready.insert(group);
     }
 
@@ -107,8 +113,15 @@ impl Machines {
                 self.open(node, (*group, id), (kind, name), opener);
             }
             Command::CloseGroup(group) => {
-                let Some(Hosted { name, .. }) = self.hosted.remove(group) else { return };
-                self.groups.remove(&name);
+                let Some(Hosted { name, exclusive, .. }) = self.hosted.remove(group) else {
+                    return;
+                };
+                // A new group of the same name may be open already.
+                if self.group(&name) == Some(*group) {
+                    self.groups.remove(&name);
+                }
+                self.closing.retain(|_, lock| lock.strong_count() > 0);
+                self.closing.insert(name, exclusive);
             }
             Command::EraseGroup(id) => {
                 let Some(directory) = self.directory_of(id).filter(|it| it.exists()) else {
