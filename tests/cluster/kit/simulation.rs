@@ -32,6 +32,7 @@ fn a_correct_state_machine_passes_under_all_faults() {
         "proposals on followers",
         "reads on followers",
         "requests that learners completed",
+        "state machines that fail",
         "crashes",
         "snapshots installed",
         "snapshots written in parts",

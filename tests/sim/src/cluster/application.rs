@@ -8,7 +8,7 @@ use jetwake::ids::{GroupId, RequestId};
 use jetwake::time::{Duration, Time};
 
 use super::{Cluster, Due};
-use crate::dice::Dice;
+use crate::dice::{Dice, PerMillion};
 use crate::network::Machine;
 use crate::record::Kind;
 use crate::story::Detail;
@@ -18,6 +18,10 @@ pub(crate) const GROUP: GroupId = GroupId(0);
 
 /// The request that makes a machine a learner. It is completed at once.
 const LEARN: RequestId = RequestId::new(1 << 60);
+
+/// The chances, at each request, that a state machine fails, and that a failed one's node restarts.
+const FAILURES: PerMillion = 2_000;
+const RESTARTS: PerMillion = 200_000;
 
 /// A broken rule, with a description.
 pub(crate) type Broken = (&'static str, String);
@@ -35,6 +39,11 @@ pub(crate) trait Replicas {
         command: Command,
         story: Option<&mut Vec<Kind>>,
     ) -> Result<Option<Command>, Broken>;
+
+    /// Makes a state machine fail, unless the run has no crashes. Returns whether it did.
+    fn fail(&mut self, machine: Machine) -> bool;
+
+    fn has_failed(&self, machine: Machine) -> bool;
 
     /// Starts a snapshot.
     fn take_snapshot(&mut self, machine: Machine);
@@ -156,8 +165,26 @@ impl Cluster {
         self.with_application(machine, |replicas, _| replicas.take_snapshot(machine)).is_some()
     }
 
+    /// Lets a state machine fail now and then, and restarts its node a few requests later.
+    fn disturb_application(&mut self, machine: Machine) {
+        let healed = self.healed;
+        let step = |replicas: &mut dyn Replicas, dice: &mut Dice| {
+            let restarts = replicas.has_failed(machine) && (healed || dice.chance(RESTARTS));
+            (restarts, !healed && !restarts && dice.chance(FAILURES) && replicas.fail(machine))
+        };
+        match self.is_up(machine).then(|| self.with_application(machine, step)).flatten() {
+            Some((true, _)) => {
+                self.crash(machine);
+                self.restart(machine);
+            }
+            Some((_, true)) => self.note(Some(machine), "state machines that fail"),
+            _ => {}
+        }
+    }
+
     /// Sends a request, often to the leader, until the faults are over.
     pub(super) fn application_acts(&mut self) {
+        self.machines().into_iter().for_each(|machine| self.disturb_application(machine));
         let leader = self.leader(GROUP);
         let Some(Application { dice, interval, has_learners, .. }) =
             self.application.as_deref_mut()

@@ -16,6 +16,7 @@ use super::diff::diff;
 use super::{DETERMINISTIC, Invariant, REOPENS, REPLIES, RESTORES, Reopen, Simulation, Workload};
 use crate::cluster::application::{Broken, GROUP, Replicas};
 use crate::dice::{Dice, PerMillion};
+use crate::faults::Fault;
 use crate::network::Machine;
 use crate::record::Kind;
 use crate::wording;
@@ -33,6 +34,7 @@ pub(super) struct Checked<M: DurableMachine> {
     workload: Workload<M>,
     invariants: Vec<Invariant<M>>,
     limits: Limits,
+    may_fail: bool,
     adapters: BTreeMap<Machine, Adapter<M>>,
     reference: M,
     /// The committed entries by record and position, with the reference's outputs.
@@ -62,6 +64,7 @@ where
             workload: simulation.workload.clone(),
             invariants: simulation.invariants.clone(),
             limits: limits.clone(),
+            may_fail: simulation.options.faults.contains(&Fault::Crash),
             adapters: BTreeMap::new(),
             reference: (simulation.new_machine)(),
             log: BTreeMap::new(),
@@ -227,9 +230,13 @@ where
             }
             _ => {}
         }
+        let had_failed = self.has_failed(machine);
         let adapter = self.adapter(machine);
         if let Some(other) = adapter.perform(command) {
             return Ok(Some(other));
+        }
+        if had_failed {
+            return self.check_replies(machine, story).map(|()| None);
         }
         if let Some(error) = adapter.failure() {
             return Err(if applies {
@@ -242,6 +249,17 @@ where
             self.check_state(machine, if restores { RESTORES } else { DETERMINISTIC })?;
         }
         self.check_replies(machine, story).map(|()| None)
+    }
+
+    fn fail(&mut self, machine: Machine) -> bool {
+        if self.may_fail {
+            self.adapter(machine).fail("an injected error".into());
+        }
+        self.may_fail
+    }
+
+    fn has_failed(&self, machine: Machine) -> bool {
+        self.adapters.get(&machine).is_some_and(|adapter| adapter.failure().is_some())
     }
 
     fn take_snapshot(&mut self, machine: Machine) {
