@@ -115,6 +115,9 @@ fn responses_batches_and_servers_have_advisories() {
         assert_eq!(audit["response"].as_str().map(|it| it.parse().ok()), Some(Some(response)));
     }
 
+    ok(servers.js("STREAM.MSG.GET.S", r#"{"seq":1}"#));
+    assert_eq!(events(&mut servers, "API"), [Value::Null; 0], "no advisory repeats a message");
+
     let header = "NATS/1.0\r\nNats-Batch-Id: b\r\nNats-Batch-Sequence: 1\r\n\r\n";
     servers.client_send("S", "", header, "");
     servers.wait(SETTLE);

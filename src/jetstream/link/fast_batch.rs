@@ -373,7 +373,13 @@ impl Link {
                 return self.end_fast_batch(groups, key);
             }
             let next = batch.undecided.is_none().then(|| batch.queue.pop_front());
-            let Some(Arrival { position, mut message, hop }) = next.flatten() else { return };
+            let Some(Arrival { position, mut message, hop }) = next.flatten() else {
+                if batch.unanswered == 0 {
+                    // A slice would keep the connection's read buffer while the batch is idle.
+                    batch.reply = Bytes::copy_from_slice(&batch.reply);
+                }
+                return;
+            };
             self.batches.bytes -= weight(&message);
             let (group, number) = (batch.group, position.number);
             batch.reply = core::mem::take(&mut message.reply);

@@ -49,7 +49,8 @@ pub(super) struct External {
     pub(super) is_looped: bool,
     /// The name in requests for a consumer, which is the same for every leader.
     name: String,
-    /// Whether the next request leaves out `sourcing`, because the origin has refused that field.
+    /// Whether the next request leaves out `sourcing`, because the origin has refused or ignored
+    /// that field. Such an origin also needs a new name each time.
     is_legacy: bool,
     /// Whether responses to flow control requests acknowledge the consumer's messages.
     acknowledges: bool,
@@ -91,6 +92,7 @@ struct Created {
 #[serde(default)]
 struct Policy {
     ack_policy: AckPolicy,
+    sourcing: bool,
 }
 
 /// Splits the reply subject of a delivery over a leaf connection into the ack subject and the stored
@@ -277,6 +279,7 @@ impl External {
             Ok(Created { error: Some(error), .. }) => self.refused(link, now, error),
             Ok(Created { delivered: Some(delivered), num_pending, config, .. }) => {
                 self.acknowledges = config.ack_policy == AckPolicy::FlowControl;
+                self.is_legacy |= !config.sourcing && !self.acknowledges;
                 if link.consumer.is_some() && !self.acknowledges {
                     link.fail_with(match link.is_mirror {
                         true => ApiError::MIRROR_CONSUMER_REQUIRES_ACK_FC,

@@ -113,12 +113,21 @@ fn a_link_acknowledges_only_what_its_stream_has_committed_and_deletes_its_consum
 }
 
 #[test]
-fn a_link_leaves_out_sourcing_for_an_origin_that_refuses_it() {
-    let mut origin = Origin::new("mirror");
-    origin.respond("A", r#"{"error":{"code":400,"err_code":10025,"description":"invalid JSON"}}"#);
-    let requests = origin.servers.received("$JS.hub.API.CONSUMER.CREATE.O");
-    let fields: Vec<_> = requests.iter().map(|it| json(it)["config"]["sourcing"].take()).collect();
-    assert_eq!(fields, [Value::Null]);
+fn a_link_leaves_out_sourcing_for_an_origin_that_refuses_or_ignores_it() {
+    for (response, next) in [
+        (r#"{"error":{"code":400,"err_code":10025,"description":"invalid JSON"}}"#, Value::Null),
+        (r#"{"delivered":{"consumer_seq":0,"stream_seq":0},"config":{}}"#, Value::Null),
+        (
+            r#"{"delivered":{"consumer_seq":0,"stream_seq":0},"config":{"sourcing":true}}"#,
+            json!(true),
+        ),
+    ] {
+        let mut origin = Origin::new("mirror");
+        origin.respond("A", response);
+        origin.servers.wait(Duration::from_secs(6));
+        let requests = origin.servers.received("$JS.hub.API.CONSUMER.CREATE.O");
+        assert_eq!(json(&requests[0])["config"]["sourcing"], next, "{response}");
+    }
 }
 
 #[test]
