@@ -26,6 +26,7 @@ const SYSTEM_QUEUE: &[u8] = b"_sys_";
 const RESERVED_REPLIES: [&[u8]; 5] = [b"$JS.", b"$SYS.REQ.", b"_R_.", b"_GR_.", SYSTEM_REPLY];
 /// The JetStream requests that change the cluster, and need a privileged role.
 const OPERATOR_API: [&[u8]; 3] = [b"$JS.API.SERVER.", b"$JS.API.META.", b"$JS.API.ACCOUNT."];
+const TOO_MANY_CLIENTS: Violation = "maximum connections exceeded";
 const MONITORING: &[u8] = b"$SYS.REQ.SERVER.";
 /// Maximum reply subjects that a client with `allow_responses` may have open. The oldest expires.
 const MAX_RESPONSES: usize = 4096;
@@ -145,7 +146,7 @@ impl Router {
         self.set_timer(id, Some(now + wait));
         self.write_info(id);
         if self.counters.clients > self.limits.max_connections {
-            self.fail(id, "maximum connections exceeded");
+            self.fail(id, TOO_MANY_CLIENTS);
         }
         self.sweep();
         id
@@ -196,17 +197,22 @@ impl Router {
     /// Applies new settings, and has the credentials of every client checked again.
     pub fn reconfigure(&mut self, identity: Identity, limits: Limits) {
         (self.identity, self.limits) = (identity, limits);
-        for id in self.client_ids() {
+        for (position, id) in self.client_ids().into_iter().enumerate() {
             let client = self.client_mut(id);
             if client.login != Login::Expected || client.user.is_some() {
                 client.login = Login::Due;
                 self.wake(id);
             }
+            if position >= self.limits.max_connections {
+                self.fail(id, TOO_MANY_CLIENTS);
+            }
         }
+        self.sweep();
     }
 
     fn client_ids(&self) -> Vec<ConnectionId> {
-        self.connections().filter(|(_, it)| it.client().is_some()).map(|(id, _)| id).collect()
+        let open = self.connections().filter(|(_, it)| it.closed().is_none());
+        open.filter(|(_, it)| it.client().is_some()).map(|(id, _)| id).collect()
     }
 
     fn client_mut(&mut self, id: ConnectionId) -> &mut Client {
@@ -396,7 +402,7 @@ impl Router {
     }
 
     /// Removes this server's JetStream domain from a subject.
-    fn without_domain(&self, subject: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn without_domain(&self, subject: &[u8]) -> Option<Vec<u8>> {
         let domain = Some(self.identity.domain.as_bytes()).filter(|domain| !domain.is_empty())?;
         let rest = subject.strip_prefix(b"$JS.")?.strip_prefix(domain)?.strip_prefix(b".API.")?;
         let is_bucket = rest.starts_with(b"$KV.") || rest.starts_with(b"$OBJ.");

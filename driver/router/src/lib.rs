@@ -56,7 +56,7 @@ pub struct Identity {
     pub name: String,
     /// The cluster's name; empty for a single server.
     pub cluster: String,
-    /// The JetStream domain, or empty.
+    /// The JetStream domain of the node, or empty. Clients reach the API with or without it.
     pub domain: String,
     /// The host that the server listens on.
     pub host: String,

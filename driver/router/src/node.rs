@@ -57,7 +57,15 @@ impl Router {
     /// Takes the next event for the node, which has had `ClientEvent::Connected` from the driver.
     /// While the node takes none, the connections that send to it stall.
     pub fn node_event(&mut self) -> Option<ClientEvent> {
-        let (event, bytes) = self.node.events.pop_front()?;
+        let (mut event, bytes) = self.node.events.pop_front()?;
+        // The router's subjects have no domain, but a node in a domain expects it in API requests.
+        if let ClientEvent::Message(ClientMessage { subject, .. }) = &mut event
+            && !self.identity.domain.is_empty()
+            && let Some(rest) = subject.strip_prefix(b"$JS.API.")
+        {
+            *subject =
+                [&b"$JS."[..], self.identity.domain.as_bytes(), b".API.", rest].concat().into();
+        }
         let was_full = self.node.is_full();
         self.node.bytes -= bytes;
         if was_full && !self.node.is_full() {
@@ -78,6 +86,8 @@ impl Router {
         match command {
             ClientCommand::Subscribe { subject, queue }
             | ClientCommand::Unsubscribe { subject, queue } => {
+                let mapped = self.without_domain(subject);
+                let subject = mapped.as_deref().unwrap_or(subject);
                 let entry = self.table.entry(Key::new(Space::Application, subject, queue));
                 let subscribes = matches!(command, ClientCommand::Subscribe { .. });
                 self.change_entry(entry, |entry| entry.node = subscribes);

@@ -111,8 +111,11 @@ impl Server {
         identity.id = format!("N{}", &BASE32_NOPAD.encode(&id)[..55]);
         (identity.name, identity.domain) = (config.server_name.clone(), config.domain.clone());
         (identity.host, identity.port) = (config.host.clone(), address.port());
-        identity.cluster =
-            if config.is_clustered() { config.cluster_name().into() } else { String::new() };
+        identity.cluster = if config.is_clustered() || config.cluster.name.is_some() {
+            config.cluster_name().into()
+        } else {
+            String::new()
+        };
         identity.advertise = config.advertised(address.ip(), address.port());
         identity.jetstream = node.is_some();
         let (identity, limits) = describe(&config, &gate, identity);
@@ -127,11 +130,12 @@ impl Server {
         // Without a node, nothing else keeps the monitor's port open.
         let mut idle_monitor = None;
         if let Some(node) = node {
+            let domain = config.domain.clone();
             let link = Link::new(Arc::clone(&shared), config.cluster_name());
             let (in_memory, (started, start)) = (config.store_dir.is_none(), oneshot::channel());
             let (stop, failure) = (stopped(phases.clone()), failed.clone());
             spawn("node", (failed.clone(), node_runs), move || async move {
-                let parts = NodeParts { config: node, link, monitor, in_memory };
+                let parts = NodeParts { config: node, link, monitor, in_memory, domain };
                 if let Err(error) = parts.run(started, stop).await {
                     let _ = failure.try_send(error);
                 }
@@ -315,6 +319,7 @@ struct NodeParts {
     link: Link,
     monitor: Monitor,
     in_memory: bool,
+    domain: String,
 }
 
 impl NodeParts {
@@ -323,14 +328,19 @@ impl NodeParts {
         started: oneshot::Sender<(Reloader, Option<Routes>)>,
         stop: impl Future<Output = ()>,
     ) -> Result<(), ServeError> {
-        let Self { config, link, monitor, in_memory } = self;
+        let Self { config, link, monitor, in_memory, domain } = self;
         let (is_alone, mut routes) = (config.settings.peers.is_empty(), None);
         let attach = Box::new(|transport: &mut Transport| {
             transport.serve_local(Box::new(link));
             // The port would let any local process past the NATS clients' login.
             if is_alone { transport.close_port() } else { routes = Some(transport.routes()) }
         });
-        let extension = Extension { attach: Some(attach), monitor: Some(monitor), in_memory };
+        let extension = Extension {
+            attach: Some(attach),
+            monitor: Some(monitor),
+            in_memory,
+            domain: Some(domain),
+        };
         let mut stop = std::pin::pin!(stop);
         let server = tokio::select! {
             server = jetwake_tokio::server::Server::start_extended(&config, extension) => server?,

@@ -55,6 +55,22 @@ async fn logins_are_checked_at_the_connect_and_again_after_a_reload() {
 }
 
 #[tokio::test]
+async fn a_reload_that_lowers_max_connections_closes_the_excess() {
+    let mut servers = Servers::new();
+    servers.start(0, "", &[]).await;
+    let mut clients = Vec::new();
+    for _ in 0..2 {
+        clients.push(Raw::connect(&servers.address(0), "", "").await);
+    }
+    // nats-server accepts this last brace too.
+    servers.configure(0, "max_connections: 1\n}");
+    servers.process(0).signal(Signal::HUP);
+    assert_eq!(clients[1].line().await, "-ERR 'maximum connections exceeded'");
+    clients[0].send("PING|").await;
+    assert_eq!(clients[0].line().await, "PONG");
+}
+
+#[tokio::test]
 async fn tls_admits_only_clients_with_a_certificate() {
     let mut servers = Servers::new();
     certify(&servers.path("certs"), "localhost --client me").succeeds();

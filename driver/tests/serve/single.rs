@@ -27,6 +27,7 @@ async fn acknowledged_messages_and_acks_survive_a_kill() {
             context.publish("orders.new", "x".into()).await.unwrap().await.unwrap().sequence,
             round
         );
+        assert_eq!(context.query_account().await.unwrap().domain.as_deref(), Some("edge"));
         let large = vec![7; 1 << 20];
         assert_eq!(bucket.put("key", large.clone().into()).await.unwrap(), round);
         assert!(bucket.get("key").await.unwrap().unwrap() == large);

@@ -96,6 +96,8 @@ pub struct Extension<'a> {
     pub monitor: Option<Monitor>,
     /// Whether to leave the data directory alone, and store everything in memory.
     pub in_memory: bool,
+    /// Replaces the JetStream domain.
+    pub domain: Option<String>,
 }
 
 type Attach<'a> = Box<dyn FnOnce(&mut Transport) + Send + 'a>;
@@ -185,7 +187,7 @@ impl Server {
         server: &ServerConfig,
         trace: Option<&Path>,
         hub: Hub,
-        Extension { attach, monitor, in_memory }: Extension<'_>,
+        Extension { attach, monitor, in_memory, domain }: Extension<'_>,
     ) -> Result<Self, StartError> {
         let settings = &server.settings;
         let seed = settings.seed.unwrap_or_else(randomness::draw);
@@ -197,6 +199,7 @@ impl Server {
             tracing::error!(target: LOG, "the peers will refuse this node: {error}");
         }
         let mut config = server.core(seed)?;
+        config.domain = domain.unwrap_or(config.domain);
         if let PeerTransport::Nats(access) = &settings.way {
             let limits = access.bound(&settings.name, config.limits).await;
             config.limits = limits.map_err(TransportError::from)?;

@@ -119,7 +119,9 @@ impl<'a> Parser<'a> {
         let opened = self.line;
         loop {
             self.skip(",;");
-            if has_brace && self.eat(&['}']) || !has_brace && self.rest.is_empty() {
+            // nats-server also accepts a brace at the end of a file that did not begin with one.
+            let ends_file = matches!(self.rest.trim_end(), "" | "}");
+            if has_brace && self.eat(&['}']) || !has_brace && ends_file {
                 return Ok(());
             }
             if self.rest.is_empty() {

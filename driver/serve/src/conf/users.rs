@@ -45,7 +45,7 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
             ));
         }
         let mut block = setting.block()?;
-        let has_jetstream = block.get("jetstream", Setting::boolean)?.unwrap_or(false);
+        let has_jetstream = block.get("jetstream", account_jetstream)?.unwrap_or(false);
         let permissions = block.get(DEFAULT_PERMISSIONS, permissions)?.unwrap_or_default();
         for mut login in users(&mut block, role, &permissions)? {
             if role == Role::Application && !has_jetstream {
@@ -60,6 +60,13 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
     }
     config.open_application_account = applications == 0 && authorization.is_none();
     top.set("no_auth_user", &mut config.no_auth_user, Setting::text)
+}
+
+fn account_jetstream(setting: &Setting<'_>) -> Result<bool> {
+    if setting.is_block() {
+        return Err(setting.error("accounts have no limits of their own: write `enabled`, and limit the server's jetstream"));
+    }
+    setting.boolean()
 }
 
 /// A user with a password, if the block has one.

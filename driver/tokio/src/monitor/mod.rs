@@ -1,8 +1,8 @@
 //! Health checks and Prometheus metrics over HTTP.
 //!
 //! The server has its own thread, so it still answers while the event loop is stalled or the node
-//! is reading its disk. For each HTTP request it sends the loop a [`Probe`], and the loop replies
-//! with a [`Sample`] between two iterations. Encoding and the directory walk happen outside the
+//! is reading its disk. For each HTTP request it sends the loop a `Probe`, and the loop replies
+//! with a `Sample` between two iterations. Encoding and the directory walk happen outside the
 //! loop.
 
 mod http;
