@@ -390,7 +390,10 @@ pub(crate) async fn run(process: Option<Process>, clients: usize) -> f64 {
     let members: BTreeMap<u64, _> = (0..).zip(addresses.iter().map(BasicNode::new)).collect();
     leader.initialize(members).await.unwrap();
     leader.wait(None).state(ServerState::Leader, "the first node leads").await.unwrap();
-    leader.write_blank().await.unwrap();
+    // A new leader refuses writes until a quorum has responded to it.
+    while leader.write_blank().await.is_err() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
     crate::load(
         clients,
         move |entry| async move { _ = leader.client_write(Data(entry)).await.unwrap() },
