@@ -190,13 +190,13 @@ fn conversations_match_nats_servers_however_the_input_is_split() {
 fn a_subscription_gets_one_copy_and_a_queue_group_one_in_the_cluster() {
     let mut mesh = Mesh::open(3);
     let plain = [0, 1, 2].map(|at| mesh.client(at, "SUB a.* 1|"));
-    let members = [(0, "a.b"), (1, "a.*"), (1, "a.b"), (1, ">"), (2, "a.b")];
+    let members = [(0, "a.b"), (1, "a.b"), (1, "a.b"), (1, ">"), (2, "a.*")];
     let members = members.map(|(at, subject)| mesh.client(at, &format!("SUB {subject} q 1|")));
     let publisher = mesh.client(0, &"PUB a.b 0||".repeat(1000));
     assert_eq!(plain.map(|it| mesh.read(it).matches("MSG").count()), [1000; 3]);
     let shares = members.map(|it| mesh.read(it).matches("MSG").count());
     assert!(
-        shares.iter().sum::<usize>() == 1000 && shares.iter().all(|it| (150..250).contains(it)),
+        shares.iter().sum::<usize>() == 1000 && shares.iter().all(|it| (170..230).contains(it)),
         "{shares:?}"
     );
 
