@@ -3,6 +3,7 @@
 //! The configuration structs are exhaustive, so they hold these fields under reserved keys of their
 //! `metadata`. Invariant: JSON has the fields and never the keys.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -100,7 +101,10 @@ impl StreamConfig {
         let (mut mirror, mut sources) = (None, Vec::new());
         if self.origins_with_consumers().any(|(_, consumer)| consumer.is_some()) {
             let all = self.origins_with_consumers();
-            let mut all = all.map(|(source, consumer)| Source { older: source.clone(), consumer });
+            let mut all = all.map(|(source, consumer)| Source {
+                older: source.clone(),
+                consumer: consumer.map(Box::new),
+            });
             mirror = older.mirror.take().and_then(|_| all.next());
             (sources, older.sources) = (all.collect(), Vec::new());
         }
@@ -149,7 +153,7 @@ struct Source {
     #[serde(flatten)]
     older: StreamSource,
     #[serde(skip_serializing_if = "Option::is_none")]
-    consumer: Option<SourceConsumer>,
+    consumer: Option<Box<SourceConsumer>>,
 }
 
 impl<'de> Deserialize<'de> for Source {
@@ -160,7 +164,7 @@ impl<'de> Deserialize<'de> for Source {
     }
 }
 
-impl ExtraFields for Option<SourceConsumer> {
+impl ExtraFields for Option<Box<SourceConsumer>> {
     fn read<'de, A: MapAccess<'de>>(&mut self, name: &str, map: &mut A) -> Result<bool, A::Error> {
         if name == "consumer" {
             *self = map.next_value()?;
