@@ -24,7 +24,7 @@ fn bad_arguments_are_named_with_what_was_expected() {
         (&["--minutes=-1"], "found \"-1\", expected minutes, such as 10 or 0.5"),
         (&["--nodes", "0"], "0 is not in 1..=9"),
         (&["--seeds", "0"], "number would be zero for non-zero type"),
-        (&["--groups", "many"], "[possible values: plain, stream, mixed, meta, jetstream]"),
+        (&["--groups", "many"], "[possible values: plain, stream, mixed, meta, jetstream, serve]"),
     ];
     for (arguments, expected) in cases {
         let output = sim(arguments);
@@ -63,9 +63,9 @@ fn nodes_on_the_storage_engine_recover_from_damaged_files() {
     assert!(!logged.contains("simulated/"), "the engine logs its faults: {logged}");
 }
 
-/// In this run a leader's store fails while a linearizable read waits for it.
+/// In this run a node loses power after its writes of repaired messages have failed.
 #[test]
-fn a_read_after_a_failed_store_change_misses_no_message() {
+fn a_failed_repair_leaves_the_store_as_it_was() {
     sim(&["--seed", "1025", "--minutes", "1"]).succeeds();
 }
 

@@ -54,6 +54,11 @@ impl Store {
         !lost && !self.missing
     }
 
+    /// Whether a message is in an unreadable range.
+    pub(crate) fn is_lost(&self, sequence: Sequence) -> bool {
+        self.lost_around(sequence).is_some()
+    }
+
     /// The damage that a starting process finds.
     pub fn damage(&self) -> Option<Damage> {
         self.missing.then(|| damage("the database was moved aside".into()))

@@ -113,8 +113,12 @@ impl Recovered {
     }
 
     fn has_store(&self, store: &Store) -> bool {
+        let (own, other) = (self.store.messages(), store.messages());
+        // The bytes of an unreadable message are the model's newest, which a repair may have changed.
+        let is_equal = |(at, record)| self.store.is_lost(at) || other.get(&at) == Some(record);
         self.store.mark() == store.mark()
-            && self.store.messages() == store.messages()
+            && own.keys().eq(other.keys())
+            && own.iter().map(|(at, record)| (*at, record)).all(is_equal)
             && (self.store.is_sound() || !store.is_sound())
     }
 }
