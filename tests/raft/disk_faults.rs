@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use jetwake::command::{Answer, CheckpointUpdate, Role};
-use jetwake::event::{Damage, Damaged, Event, RecoveryStatus, Request};
-use jetwake::ids::{GroupId, Index, PeerId, Term};
+use jetwake::event::{Damage, Damaged, Event, Failure, RecoveryStatus, Request};
+use jetwake::ids::{ByteCount, GroupId, Index, PeerId, Sequence, Term};
 use jetwake::subject::Subject;
 use jetwake::wire::{EntryKind, StreamMessageView, VoteRequest};
 use jetwake_sim::lone::{Append, Lone};
 use jetwake_sim::setup::stream;
 
-use crate::common::{MEMBERS, member, member_of, member_without_cache, set_options};
+use crate::common::{MEMBERS, member, member_of, member_without_cache, release_loads, set_options};
 use crate::damage::record_of_term_4;
 
 const TEXTS: [&str; 3] = ["one", "two", "three"];
@@ -185,4 +185,26 @@ fn a_leader_greets_a_member_that_connects_or_announces_itself() {
     let subject = jetwake::subject::vote(&node.config().groups[0].name);
     node.receive(Some(n3), subject, None, request.to_bytes());
     assert_eq!(node.appends().len(), 1);
+}
+
+/// The store may be missing committed messages, which the reader would take for deleted.
+#[test]
+fn a_read_that_completes_after_a_failed_store_change_returns_no_messages() {
+    for fails in [false, true] {
+        let mut node = member_of(&["n1"], stream("S"));
+        node.elect(&[]);
+        let [subject, header, payload] = ["s.a", "", "x"].map(Bytes::from);
+        node.request(Request::Publish { subject, header, payload });
+        node.disk.hold_loads = true;
+        let (first, bytes) = (Sequence::new(1), ByteCount::new(99));
+        let read = node.request(Request::Read { first, most: 1, bytes });
+        assert_eq!(node.answer_to(read), None);
+        if fails {
+            let damage = Damage { file: "1.seg".into(), offset: None, what: "I/O error".into() };
+            node.handle(Event::StoreFailed { group: GroupId(0), failure: Failure::Io(damage) });
+        }
+        release_loads(&mut node);
+        let answer = node.answer_to(read).expect("the read ends");
+        assert_eq!(matches!(answer, Answer::Messages { .. }), !fails, "{answer:?}");
+    }
 }

@@ -469,23 +469,15 @@ impl Cluster {
         config: &ConsumerConfig,
     ) -> Result<(), (&'static str, String)> {
         self.stop_workers();
-        let mut replicas = Vec::new();
-        // An idle leader still removes the inboxes of expired pulls from its log. If it does so
-        // between two snapshots, their indexes differ, and all are taken again.
-        for _ in 0..CONSUMER_ROUNDS {
+        let replicas = at_one_index(|| {
             self.wait_for("the replicas of a consumer agree", self.patience(), |cluster| {
                 cluster.agrees(group)
                     && cluster.all_is_committed(group)
                     && cluster.replicas_agree(group)
             });
             let members = self.members_of(group).into_iter();
-            let snapshots = members.map(|machine| self.snapshot_consumer(machine, group, config));
-            replicas = snapshots.collect::<Result<_, _>>()?;
-            if replicas.windows(2).all(|pair| pair[0].index == pair[1].index) {
-                break;
-            }
-            self.coverage.count("consumer snapshots repeated");
-        }
+            members.map(|machine| self.snapshot_consumer(machine, group, config)).collect()
+        })?;
         let differ = |pair: &&[ConsumerReplica]| {
             (pair[0].index, &pair[0].state) != (pair[1].index, &pair[1].state)
         };
@@ -645,6 +637,20 @@ impl Cluster {
     }
 }
 
+/// Takes the snapshots of a consumer's replicas until they have one index. An idle leader still
+/// removes the inboxes of expired pulls from its log, and may do so between two snapshots.
+fn at_one_index<E>(
+    mut take: impl FnMut() -> Result<Vec<ConsumerReplica>, E>,
+) -> Result<Vec<ConsumerReplica>, E> {
+    for _ in 1..CONSUMER_ROUNDS {
+        let replicas = take()?;
+        if replicas.windows(2).all(|pair| pair[0].index == pair[1].index) {
+            return Ok(replicas);
+        }
+    }
+    take()
+}
+
 fn read_consumer(
     file: &Bytes,
     name: &GroupName,
@@ -669,12 +675,20 @@ fn check_batches(replica: &Replica, history: &History) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::{Options, run};
 
     #[test]
     fn consumers_are_compared_at_one_index_although_the_leader_removes_inboxes() {
-        let outcome = run(103_888, &Options { time: Duration::from_secs(6), ..Options::default() });
-        assert!(outcome.violations.is_empty(), "{}", outcome.story);
-        assert_eq!(outcome.coverage.get("consumer snapshots repeated"), 1);
+        let replica = |index| ConsumerReplica {
+            machine: Machine(0),
+            index: Some(Index::new(index)),
+            state: ConsumerState::default(),
+        };
+        // Replicas that differ in every round are returned as they are, for the caller to report.
+        for (rounds, compared) in [([[4, 5], [5, 5], [6, 7]], [5, 5]), ([[1, 2]; 3], [1, 2])] {
+            let mut rounds = rounds.into_iter();
+            let taken = at_one_index(|| rounds.next().map(|it| it.map(replica).into()).ok_or(()));
+            let indexes: Vec<_> = taken.unwrap().iter().map(|replica| replica.index).collect();
+            assert_eq!(indexes, compared.map(|index| Some(Index::new(index))));
+        }
     }
 }

@@ -97,7 +97,11 @@ impl LoneDisk {
             }
             Command::Read { id, first, last, messages, bytes, .. } => {
                 let (messages, next) = self.store.read(first, last, messages, bytes);
-                self.events.push_back(Event::Read { load: id, messages, next });
+                let read = Event::Read { load: id, messages, next };
+                match self.hold_loads {
+                    true => self.loads.push_back(Load::Records(Box::new(read))),
+                    false => self.events.push_back(read),
+                }
                 Ok(())
             }
             other => {
