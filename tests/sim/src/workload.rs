@@ -34,7 +34,7 @@ const META: u64 = 0x6d_65_74_61;
 /// The share of the mixed runs that have a meta group.
 const WITH_META: PerMillion = 50_000;
 /// Separates the choice of runs whose meta group places a plain group, and their share.
-const PLACED: u64 = 0x70_6c_61_63_65_64;
+const PLACED: u64 = u64::from_be_bytes(*b"\0\0placed");
 const WITH_PLACED: PerMillion = 400_000;
 
 /// Separates the choice of JetStream runs from all other random numbers of a seed.

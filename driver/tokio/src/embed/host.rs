@@ -79,11 +79,13 @@ pub(super) enum Job {
 }
 
 /// A state machine's message to the event loop.
+#[expect(clippy::large_enum_variant, reason = "nearly every note is an event")]
 pub(super) enum Note {
     Event(Event),
     Failed(String),
 }
 
+#[expect(clippy::large_enum_variant, reason = "a group has one, which does not move")]
 pub(super) enum Host {
     OnLoop(Running),
     /// The thread ends once the `Arc` is dropped. Each queued call holds a weak reference to it.
