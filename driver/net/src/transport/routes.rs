@@ -1,6 +1,6 @@
 //! Connections between the NATS routers of the nodes. They share the peers' port and certificates.
 //!
-//! A route begins with [`MAGIC`] in plain text, so that the listener can pass the socket to the
+//! A route begins with a fixed prefix in plain text, so that the listener can pass the socket to the
 //! routers' thread before the TLS handshake. Of two nodes, the one with the lower name dials.
 
 use std::collections::BTreeSet;
