@@ -318,6 +318,11 @@ impl Inboxes {
         self.names.get(name.as_str().as_bytes()).copied()
     }
 
+    /// The group whose append entries have this subject.
+    fn of_append_subject(&self, subject: &Subject) -> Option<GroupId> {
+        self.names.get(subject.as_bytes().strip_prefix(b"$NRG.AE.")?).copied()
+    }
+
     /// The group whose append responses go to this inbox.
     pub fn of_entries(&self, subject: &Subject) -> Option<GroupId> {
         self.entries.get(subject).copied()

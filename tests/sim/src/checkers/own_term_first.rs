@@ -25,8 +25,12 @@ impl Rule for OwnTermFirst {
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String> {
         self.roles.learn(machine, seen, scene);
-        if let Seen::Commanded(Command::Send { reply: Some(reply), payload, .. }) = seen
-            && let Some(group) = scene.inboxes.of_entries(reply)
+        // A heartbeat that only announces a commit may have no reply subject.
+        if let Seen::Commanded(Command::Send { subject, reply, payload, .. }) = seen
+            && let Some(group) = match reply {
+                Some(reply) => scene.inboxes.of_entries(reply),
+                None => scene.inboxes.of_append_subject(subject),
+            }
         {
             self.note_commit(group, payload);
         }
@@ -120,6 +124,10 @@ mod tests {
 
     #[test]
     fn a_record_that_an_earlier_leader_committed_may_be_applied() {
+        [true, false].into_iter().for_each(applies_after_an_announcement);
+    }
+
+    fn applies_after_an_announcement(has_reply: bool) {
         let mut stage = Stage::new();
         let mut checker = OwnTermFirst::default();
         let (old, inbox) = (record(1, 0, 0, b"old"), "$NRG.R.leader");
@@ -128,7 +136,10 @@ mod tests {
         assert!(stage.commanded(&mut checker, 0, &store_mark(1)).is_err());
         let mut beat = record(1, 1, 1, b"next").to_vec();
         beat[16] = 1;
-        let beat = send_record(&beat.into(), inbox);
+        let mut beat = send_record(&beat.into(), inbox);
+        if let Command::Send { reply, .. } = &mut beat {
+            reply.take_if(|_| !has_reply);
+        }
         stage.send(1, &beat);
         stage.commanded(&mut checker, 1, &beat).unwrap();
         assert_eq!(stage.commanded(&mut checker, 0, &store_mark(1)), Ok(()));
