@@ -374,7 +374,9 @@ impl Cluster {
     /// records or messages, and a third must have an intact copy of every record: a quorum that has
     /// lost votes or the end of its log elects no leader, by design.
     fn survives(&self, machine: Machine, group: GroupId, log: &Log) -> bool {
-        if !self.corruptible_groups().contains(&group) {
+        // Only a running node shows the members, which may be too few.
+        let is_running = self.machines().into_iter().any(|it| self.status(it, group).is_some());
+        if !is_running || !self.corruptible_groups().contains(&group) {
             return false;
         }
         let members = self.members_of(group);
