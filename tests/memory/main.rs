@@ -7,6 +7,7 @@ mod cluster;
 mod formats;
 #[path = "../golden/mod.rs"]
 mod golden;
+mod index;
 mod large_state;
 mod wire;
 mod wire_json;

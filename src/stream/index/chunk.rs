@@ -99,6 +99,13 @@ impl Chunk {
         self.rows.shrink();
     }
 
+    /// Packs a sealed chunk, unless it is sparse: that has few rows, and removes them one by one.
+    pub(super) fn pack(&mut self) {
+        if matches!(self.layout, Layout::Dense { .. }) {
+            self.rows.pack();
+        }
+    }
+
     /// Removes a message, if it exists.
     pub(super) fn remove(&mut self, offset: usize) {
         let Some(number) = self.row_number(offset) else { return };

@@ -1,11 +1,15 @@
 //! The in-memory index of a stream's messages: sequences, timestamps, sizes, subjects and deletes.
 //!
-//! It takes about 5 to 15 bytes per message, and one entry per subject. Messages are only appended, but may be
-//! removed anywhere. Runs of deleted sequences cost nothing, whatever their length. All counts are
+//! A recent message takes 5 to 15 bytes, and an older one only the bits in which it differs from its
+//! neighbours. Messages are only appended, but may be removed anywhere.
+//! Runs of deleted sequences cost nothing, whatever their length. All counts are
 //! maintained incrementally.
 
 mod chunk;
+mod columns;
 mod cursor;
+mod keys;
+mod numbers;
 mod query;
 mod removals;
 mod rows;
@@ -25,6 +29,10 @@ use self::rows::{Column, Row};
 use self::subjects::Subjects;
 use crate::ids::Sequence;
 use crate::wire::StorageType;
+
+/// The number of sealed chunks that are not packed, because links to new messages still change
+/// them. The unit tests have short streams.
+const RECENT_CHUNKS: usize = if cfg!(test) { 0 } else { 16 };
 
 /// The index of one stream.
 #[derive(Debug)]
@@ -316,7 +324,7 @@ impl StreamIndex {
     }
 
     /// Appends a message. Skipped sequences count as deleted. Returns false if `sequence` is not
-    /// after the last, or if `size` is zero.
+    /// after the last, if `size` is zero, or if the subject has over 65,535 bytes.
     #[must_use]
     pub fn append(&mut self, sequence: Sequence, subject: &[u8], size: u32, time: i64) -> bool {
         self.append_with(sequence, (subject, &mut None), size, time)
@@ -333,7 +341,7 @@ impl StreamIndex {
         time: i64,
     ) -> bool {
         let sequence = sequence.get();
-        if sequence <= self.last || size == 0 {
+        if sequence <= self.last || size == 0 || subject.len() > subjects::MAX_LENGTH {
             return false;
         }
         self.skip_to(Sequence::new(sequence - 1));
@@ -602,6 +610,9 @@ impl StreamIndex {
         if tail.live() > 0 {
             tail.seal();
             self.sealed.insert(self.tail_number, tail);
+            if let Some(chunk) = self.sealed.values_mut().nth_back(RECENT_CHUNKS) {
+                chunk.pack();
+            }
         }
         self.tail_number = number;
     }
@@ -614,14 +625,8 @@ impl StreamIndex {
 
     /// Links a message after its subject's newest, and returns the distance to that one.
     fn link_after(&mut self, number: u32, sequence: u64) -> u64 {
-        let Some(subject) = self.subjects.get_mut(number) else { return 0 };
-        let newest = Sequence::new(sequence);
-        subject.messages += 1;
-        if subject.messages == 1 {
-            (subject.first, subject.last) = (newest, newest);
-            return 0;
-        }
-        let before = core::mem::replace(&mut subject.last, newest).get();
+        let before = self.subjects.add_message(number, Sequence::new(sequence));
+        let Some(before) = before.map(Sequence::get) else { return 0 };
         self.link(before, Column::After, Some(sequence));
         sequence - before
     }
@@ -666,19 +671,9 @@ impl StreamIndex {
         if let Some(after) = after {
             self.link(after, Column::Before, before);
         }
-        let Some(subject) = self.subjects.get_mut(number) else { return };
-        subject.messages -= 1;
-        if before.is_none() {
-            subject.first = Sequence::new(after.unwrap_or(0));
-        }
-        if after.is_none() {
-            subject.last = Sequence::new(before.unwrap_or(0));
-        }
-        let emptied = subject.messages == 0;
-        if emptied {
-            self.subjects.forget(number);
-        }
+        let emptied = before.is_none() && after.is_none();
         let (before, after) = (before.unwrap_or(0), after.unwrap_or(0));
+        self.subjects.remove_message(number, Sequence::new(before), Sequence::new(after));
         self.record(Removal { sequence, before, after, subject: number, emptied });
     }
 

@@ -196,7 +196,7 @@ impl StreamIndex {
         Some(found.into_iter().collect())
     }
 
-    pub(super) fn subjects_matching(&self, filter: &[u8]) -> impl Iterator<Item = &Subject> {
+    pub(super) fn subjects_matching(&self, filter: &[u8]) -> impl Iterator<Item = Subject<'_>> {
         self.subjects.matching(filter).filter_map(|number| self.subjects.get(number?))
     }
 
@@ -235,7 +235,7 @@ impl StreamIndex {
         if subjects.len() == self.subjects.len() && of.newest_through < from.max(1) {
             return Some(self.count(Sequence::new(from), self.last()));
         }
-        subjects.iter().map(|subject| Some(self.start_of(subject, of, from, budget)?.1)).sum()
+        subjects.iter().map(|subject| Some(self.start_of(*subject, of, from, budget)?.1)).sum()
     }
 
     /// Appends the next `wanted` selected messages at or after `from` to `found`, or all if there
@@ -289,7 +289,7 @@ impl StreamIndex {
     /// The first of a subject's selected messages at or after `from`, and their number.
     fn start_of(
         &self,
-        subject: &Subject,
+        subject: Subject<'_>,
         selection: Selection<'_>,
         from: u64,
         budget: &mut Budget,
@@ -301,7 +301,7 @@ impl StreamIndex {
     }
 
     /// Walks a subject's messages from both ends until one side passes `at`.
-    fn split(&self, subject: &Subject, at: u64, budget: &mut Budget) -> Option<Split> {
+    fn split(&self, subject: Subject<'_>, at: u64, budget: &mut Budget) -> Option<Split> {
         let (mut front, mut back) = (subject.first.get(), subject.last.get());
         let (mut below, mut above) = (None, None);
         for passed in 0..subject.messages {
@@ -319,7 +319,7 @@ impl StreamIndex {
     }
 
     /// The matching subjects, each once, or `None` if the budget does not suffice.
-    fn find_subjects(&self, filters: &Filters, budget: &mut Budget) -> Option<Vec<&Subject>> {
+    fn find_subjects(&self, filters: &Filters, budget: &mut Budget) -> Option<Vec<Subject<'_>>> {
         let mut numbers = Vec::new();
         for filter in filters.iter() {
             budget.spend()?;

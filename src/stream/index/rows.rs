@@ -1,9 +1,13 @@
 //! A table of message metadata in which each column takes only the bytes that its values need.
 //!
 //! A value is stored as its difference from the first row. Neighbouring messages have similar
-//! timestamps, sizes and subjects, so most columns take zero to four bytes.
+//! timestamps, sizes and subjects, so most columns take zero to four bytes. A table that no longer
+//! gains or loses rows can be [packed](super::columns) further.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
+
+use super::columns::Packed;
 
 /// A column of the table.
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +38,8 @@ pub(super) struct Rows {
     offsets: [u8; COLUMNS + 1],
     len: usize,
     bytes: Vec<u8>,
+    /// Replaces `bytes` once the table is packed.
+    packed: Option<Box<[Packed; COLUMNS]>>,
 }
 
 /// A reference to one row.
@@ -57,11 +63,18 @@ impl Row<'_> {
     }
 
     fn value(self, column: usize) -> u64 {
-        let (at, mask) = self.rows.locate(self.number, column);
-        let word = self.rows.bytes.get(at..).and_then(<[u8]>::first_chunk);
-        let zigzag = word.map_or(0, |word| u64::from_le_bytes(*word)) & mask;
-        self.rows.base[column].wrapping_add(zigzag >> 1 ^ (zigzag & 1).wrapping_neg())
+        if let Some(packed) = &self.rows.packed {
+            return packed[column].get(self.number);
+        }
+        decode(&self.rows.bytes, self.rows.locate(self.number, column), self.rows.base[column])
     }
+}
+
+/// Reads the value that [`Rows::locate`] has found.
+fn decode(bytes: &[u8], (at, mask): (usize, u64), base: u64) -> u64 {
+    let word = bytes.get(at..).and_then(<[u8]>::first_chunk);
+    let zigzag = word.map_or(0, |word| u64::from_le_bytes(*word)) & mask;
+    base.wrapping_add(zigzag >> 1 ^ (zigzag & 1).wrapping_neg())
 }
 
 impl Rows {
@@ -96,7 +109,27 @@ impl Rows {
     }
 
     pub(super) fn set(&mut self, number: usize, column: Column, value: u64) {
-        self.write(number, column as usize, value);
+        match &mut self.packed {
+            Some(packed) => packed[column as usize].set(number, self.len, value),
+            None => self.write(number, column as usize, value),
+        }
+    }
+
+    /// Packs the table. No row may be added or removed afterwards.
+    pub(super) fn pack(&mut self) {
+        if self.packed.is_some() {
+            return;
+        }
+        let mut values = Vec::with_capacity(self.len);
+        let packed = core::array::from_fn(|column| {
+            let ((at, mask), base) = (self.locate(0, column), self.base[column]);
+            let places =
+                (0..if mask == 0 { 1 } else { self.len }).map(|row| at + row * self.stride());
+            values.clear();
+            values.extend(places.map(|at| decode(&self.bytes, (at, mask), base)));
+            Packed::new(&values)
+        });
+        (self.packed, self.bytes) = (Some(Box::new(packed)), Vec::new());
     }
 
     pub(super) fn remove(&mut self, number: usize) {

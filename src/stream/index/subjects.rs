@@ -1,35 +1,119 @@
 //! The subjects of a stream's messages, each with a number, a count and its first and last message.
 
-use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use hashbrown::HashTable;
 use siphasher::sip::SipHasher13;
 
+use super::numbers::Numbers;
 use super::tokens::Tokens;
 use crate::ids::Sequence;
 
-/// Every subject that has a message.
-///
-/// The hash is keyed, so publishers cannot force collisions. The table is only looked up, never
-/// iterated, which keeps the core deterministic.
+/// The number of subjects in a page.
+const PAGE: usize = 256;
+/// The maximum length of a subject in bytes, as in a stream's log.
+pub(super) const MAX_LENGTH: usize = u16::MAX as usize;
+
+/// Every subject that has a message. The hash is keyed, so publishers cannot force collisions.
 #[derive(Debug)]
 pub(super) struct Subjects {
     hasher: SipHasher13,
-    numbers: HashTable<u32>,
-    subjects: Vec<Subject>,
+    numbers: Numbers,
+    pages: Vec<Page>,
     free: Vec<u32>,
+    /// The oldest message and the number of messages of the subjects that have several.
+    histories: Vec<(Sequence, u64)>,
+    free_histories: Vec<u32>,
     tokens: Tokens,
     /// The number of subjects and messages that were looked at.
     #[cfg(test)]
     pub(super) steps: core::cell::Cell<u64>,
 }
 
-/// One subject.
+/// Subjects with consecutive numbers, which share two allocations.
 #[derive(Debug, Default)]
-pub(super) struct Subject {
-    text: Box<[u8]>,
-    /// The number of messages, or zero if this entry is free.
+struct Page {
+    entries: Vec<Entry>,
+    /// Each subject's length (2 bytes) and text.
+    texts: Vec<u8>,
+    /// The bytes of `texts` that belong to no entry.
+    unused: usize,
+}
+
+/// The stored form of a subject.
+#[derive(Clone, Copy, Debug)]
+struct Entry {
+    /// Its newest message, or zero.
+    last: Sequence,
+    /// The offset of its text.
+    text: u32,
+    /// Its place among the histories.
+    history: u32,
+}
+
+/// In place of an entry's text or history, if it has none.
+const NONE: u32 = u32::MAX;
+const FREE: Entry = Entry { last: Sequence::ZERO, text: NONE, history: NONE };
+
+fn text_at(texts: &[u8], offset: u32) -> Option<&[u8]> {
+    let (length, rest) = texts.get(offset as usize..)?.split_first_chunk()?;
+    rest.get(..u16::from_le_bytes(*length).into())
+}
+
+fn push_text(texts: &mut Vec<u8>, text: &[u8]) -> u32 {
+    let offset = texts.len() as u32;
+    texts.extend((text.len() as u16).to_le_bytes());
+    texts.extend_from_slice(text);
+    offset
+}
+
+impl Page {
+    /// Fills a free entry, or the one after the last.
+    fn put(&mut self, at: usize, text: &[u8]) {
+        let (was_full, needed) = (self.entries.len() == PAGE, 2 + text.len());
+        if was_full && self.texts.capacity() - self.texts.len() < needed {
+            self.texts.reserve_exact(needed + self.texts.len() / 8);
+        }
+        let entry = Entry { text: push_text(&mut self.texts, text), ..FREE };
+        match self.entries.get_mut(at) {
+            Some(place) => *place = entry,
+            None => self.entries.push(entry),
+        }
+        if !was_full && self.entries.len() == PAGE {
+            self.texts.shrink_to_fit();
+        }
+    }
+
+    /// Frees an entry, and the unused text once that is a quarter of all.
+    fn free(&mut self, at: usize) {
+        let Some(entry) = self.entries.get_mut(at) else { return };
+        let old = core::mem::replace(entry, FREE);
+        self.unused += text_at(&self.texts, old.text).map_or(0, |text| 2 + text.len());
+        if self.unused * 4 > self.texts.len() {
+            let mut kept = Vec::with_capacity(self.texts.len() - self.unused);
+            for entry in &mut self.entries {
+                if let Some(text) = text_at(&self.texts, entry.text) {
+                    entry.text = push_text(&mut kept, text);
+                }
+            }
+            (self.texts, self.unused) = (kept, 0);
+        }
+    }
+}
+
+fn text_of(pages: &[Page], number: u32) -> Option<&[u8]> {
+    let page = pages.get(number as usize / PAGE)?;
+    text_at(&page.texts, page.entries.get(number as usize % PAGE)?.text)
+}
+
+fn entry_of(pages: &mut [Page], number: u32) -> Option<&mut Entry> {
+    pages.get_mut(number as usize / PAGE)?.entries.get_mut(number as usize % PAGE)
+}
+
+/// One subject.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Subject<'a> {
+    text: &'a [u8],
+    /// The number of messages, or zero if it has none left.
     pub(super) messages: u64,
     /// Its oldest message.
     pub(super) first: Sequence,
@@ -37,9 +121,9 @@ pub(super) struct Subject {
     pub(super) last: Sequence,
 }
 
-impl Subject {
-    pub(super) fn text(&self) -> &[u8] {
-        &self.text
+impl<'a> Subject<'a> {
+    pub(super) const fn text(self) -> &'a [u8] {
+        self.text
     }
 }
 
@@ -56,8 +140,10 @@ impl Subjects {
         let hasher = SipHasher13::new_with_keys(key, 0);
         Self {
             hasher,
-            numbers: HashTable::new(),
-            subjects: Vec::new(),
+            numbers: Numbers::default(),
+            pages: Vec::new(),
+            histories: Vec::new(),
+            free_histories: Vec::new(),
             free: Vec::new(),
             tokens: Tokens::new(hasher),
             #[cfg(test)]
@@ -72,46 +158,91 @@ impl Subjects {
 
     /// The number of a subject that has a message.
     pub(super) fn find(&self, text: &[u8]) -> Option<u32> {
-        let hash = self.hasher.hash(text);
-        self.numbers.find(hash, |number| self.is(*number, text)).copied()
+        self.find_hashed(self.hasher.hash(text), text)
     }
 
-    /// The number of a subject, assigning one if it is new.
+    fn find_hashed(&self, hash: u64, text: &[u8]) -> Option<u32> {
+        self.numbers.find(hash, |number| text_of(&self.pages, number) == Some(text))
+    }
+
+    /// The number of a subject of at most [`MAX_LENGTH`] bytes, assigning one if it is new.
     pub(super) fn intern(&mut self, text: &[u8]) -> u32 {
         let hash = self.hasher.hash(text);
-        if let Some(number) = self.numbers.find(hash, |number| self.is(*number, text)) {
-            return *number;
+        if let Some(number) = self.find_hashed(hash, text) {
+            return number;
         }
-        let subject = Subject { text: text.into(), ..Subject::default() };
-        let number = match self.free.pop() {
-            Some(number) => {
-                if let Some(place) = self.subjects.get_mut(number as usize) {
-                    *place = subject;
-                }
-                number
-            }
-            None => {
-                let number =
-                    u32::try_from(self.subjects.len()).expect("2^32 subjects do not fit in memory");
-                self.subjects.push(subject);
-                number
-            }
-        };
+        let number = self.free.pop().unwrap_or_else(|| self.next_number());
+        self.pages[number as usize / PAGE].put(number as usize % PAGE, text);
         self.tokens.insert(text, number);
-        let (hasher, subjects) = (self.hasher, &self.subjects);
-        self.numbers.insert_unique(hash, number, |number| {
-            subjects.get(*number as usize).map_or(0, |subject| hasher.hash(&subject.text))
-        });
+        let hash_of = |number| self.hasher.hash(text_of(&self.pages, number).unwrap_or_default());
+        self.numbers.insert(hash, number, hash_of);
         number
     }
 
-    pub(super) fn get(&self, number: u32) -> Option<&Subject> {
-        self.step();
-        self.subjects.get(number as usize)
+    /// The lowest number that was never assigned. Adds its page if necessary.
+    fn next_number(&mut self) -> u32 {
+        match self.pages.last() {
+            None => self.pages = alloc::vec![Page::default()],
+            Some(last) if last.entries.len() == PAGE => {
+                // Growing from nothing would leave small gaps between the full pages.
+                let (entries, texts) =
+                    (Vec::with_capacity(PAGE), Vec::with_capacity(last.texts.len()));
+                self.pages.push(Page { entries, texts, unused: 0 });
+            }
+            Some(_) => {}
+        }
+        let last = self.pages.len() - 1;
+        u32::try_from(last * PAGE + self.pages[last].entries.len())
+            .expect("2^32 subjects do not fit in memory")
     }
 
-    pub(super) fn get_mut(&mut self, number: u32) -> Option<&mut Subject> {
-        self.subjects.get_mut(number as usize)
+    #[inline]
+    pub(super) fn get(&self, number: u32) -> Option<Subject<'_>> {
+        self.step();
+        let page = self.pages.get(number as usize / PAGE)?;
+        Some(self.view(page, *page.entries.get(number as usize % PAGE)?))
+    }
+
+    #[inline]
+    fn view<'a>(&self, page: &'a Page, Entry { last, text, history }: Entry) -> Subject<'a> {
+        let only = (last, u64::from(last > Sequence::ZERO));
+        let (first, messages) = self.histories.get(history as usize).copied().unwrap_or(only);
+        Subject { text: text_at(&page.texts, text).unwrap_or_default(), messages, first, last }
+    }
+
+    /// Counts a subject's new message, and returns the one before it.
+    pub(super) fn add_message(&mut self, number: u32, sequence: Sequence) -> Option<Sequence> {
+        let entry = entry_of(&mut self.pages, number)?;
+        let before = Some(core::mem::replace(&mut entry.last, sequence));
+        let before = before.filter(|before| *before > Sequence::ZERO)?;
+        if let Some((_, messages)) = self.histories.get_mut(entry.history as usize) {
+            *messages += 1;
+        } else if let Some(free) = self.free_histories.pop() {
+            (entry.history, self.histories[free as usize]) = (free, (before, 2));
+        } else {
+            entry.history = self.histories.len() as u32;
+            self.histories.push((before, 2));
+        }
+        Some(before)
+    }
+
+    /// Counts the removal of the message between two others of its subject, each zero if there is
+    /// none. Without both, the subject is [forgotten](Self::forget).
+    pub(super) fn remove_message(&mut self, number: u32, before: Sequence, after: Sequence) {
+        let Some(entry) = entry_of(&mut self.pages, number) else { return };
+        if after == Sequence::ZERO {
+            entry.last = before;
+        }
+        let Some((first, messages)) = self.histories.get_mut(entry.history as usize) else {
+            return self.forget(number);
+        };
+        if before == Sequence::ZERO {
+            *first = after;
+        }
+        *messages -= 1;
+        if *messages == 1 {
+            self.free_histories.push(core::mem::replace(&mut entry.history, NONE));
+        }
     }
 
     /// Counts one step of a query, for the tests of its cost.
@@ -122,54 +253,59 @@ impl Subjects {
 
     /// Hides a subject without messages from lookups. Its number and text stay valid until
     /// [`release`](Self::release).
-    pub(super) fn forget(&mut self, number: u32) {
-        let Some(Subject { text, .. }) = self.subjects.get(number as usize) else { return };
-        if let Ok(entry) = self.numbers.find_entry(self.hasher.hash(text), |found| *found == number)
-        {
-            entry.remove();
+    fn forget(&mut self, number: u32) {
+        let Some(text) = text_of(&self.pages, number) else { return };
+        if self.numbers.remove(self.hasher.hash(text), number) {
             self.tokens.remove(text, number);
         }
     }
 
     /// Frees the number of a forgotten subject.
     pub(super) fn release(&mut self, number: u32) {
-        if let Some(subject) = self.subjects.get_mut(number as usize) {
-            *subject = Subject::default();
+        if let Some(page) = self.pages.get_mut(number as usize / PAGE) {
+            page.free(number as usize % PAGE);
             self.free.push(number);
         }
     }
 
     /// Forgets every subject.
     pub(super) fn clear(&mut self) {
-        self.numbers = HashTable::new();
-        self.subjects = Vec::new();
-        self.free = Vec::new();
+        (self.numbers, self.pages, self.free, self.histories, self.free_histories) =
+            Default::default();
         self.tokens = Tokens::new(self.hasher);
     }
 
     /// Every subject that has a message, in order of their numbers.
-    pub(super) fn all(&self) -> impl Iterator<Item = &Subject> {
-        self.subjects.iter().filter(|subject| subject.messages > 0)
+    pub(super) fn all(&self) -> impl Iterator<Item = Subject<'_>> {
+        let pages = self.pages.iter();
+        let all = pages.flat_map(|page| page.entries.iter().map(|entry| self.view(page, *entry)));
+        all.filter(|subject| subject.messages > 0)
     }
 
     /// The numbers of the subjects that match a filter, in no particular order. Each item is one
     /// step of the search, and `None` is a step that found nothing.
     pub(super) fn matching(&self, filter: &[u8]) -> impl Iterator<Item = Option<u32>> {
-        let mut candidates = is_wild(filter).then(|| self.tokens.candidates(filter));
-        let literal = candidates.is_none().then(|| self.find(filter));
+        self.matching_from(filter, 0).map(|(_, number)| number)
+    }
+
+    /// Like [`matching`](Self::matching), from a position on. The first is zero, and each step has
+    /// the position after it. A search that resumes finds each subject that existed throughout once.
+    pub(super) fn matching_from(
+        &self,
+        filter: &[u8],
+        from: u64,
+    ) -> impl Iterator<Item = (u64, Option<u32>)> {
+        let mut candidates = is_wild(filter).then(|| self.tokens.candidates(filter, from));
+        let literal = (candidates.is_none() && from == 0).then(|| (1, self.find(filter)));
         literal.into_iter().chain(core::iter::from_fn(move || {
             let candidates = candidates.as_mut()?;
-            let number = candidates.next()?;
-            let found = crate::subject::matches(filter, &self.get(number)?.text);
+            let (position, number) = candidates.next()?;
+            let found = crate::subject::matches(filter, self.get(number)?.text);
             if !found {
                 candidates.rejected(number);
             }
-            Some(found.then_some(number))
+            Some((position, found.then_some(number)))
         }))
-    }
-
-    fn is(&self, number: u32, text: &[u8]) -> bool {
-        self.subjects.get(number as usize).is_some_and(|subject| *subject.text == *text)
     }
 }
 
@@ -190,5 +326,30 @@ mod tests {
         subjects.release(0);
         assert_eq!(subjects.intern(b"d"), 0);
         assert_eq!(subjects.find(b"b"), Some(1));
+    }
+
+    #[test]
+    fn many_subjects_are_found_after_others_were_replaced_and_a_search_resumes_anywhere() {
+        let text = |at: u32| {
+            alloc::format!("k.{}.{at}{}", at % 3, ["", ".x"][at as usize % 2]).into_bytes()
+        };
+        let mut subjects = Subjects::new(7);
+        (0..3000).for_each(|at| assert_eq!(subjects.intern(&text(at)), at));
+        for at in (0..3000).filter(|at| at % 5 > 0) {
+            subjects.forget(at);
+            subjects.release(at);
+            assert_eq!(subjects.intern(&text(at + 3000)), at);
+        }
+        for at in 0..6000 {
+            let exists = (at < 3000) == (at % 5 == 0);
+            assert_eq!(subjects.find(&text(at)), exists.then_some(at % 3000));
+        }
+        for (filter, count) in [("k.1.>", 1000), ("*.*.>", 3000), ("k.0.*.x", 500), ("k.0.0", 1)] {
+            let step = |from| subjects.matching_from(filter.as_bytes(), from).next();
+            let resumed = core::iter::successors(step(0), |(from, _)| step(*from));
+            let found: Vec<_> = resumed.filter_map(|(_, number)| number).collect();
+            assert_eq!(found.len(), count, "{filter}");
+            assert!(subjects.matching(filter.as_bytes()).flatten().eq(found));
+        }
     }
 }

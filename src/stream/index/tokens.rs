@@ -4,10 +4,11 @@
 //! token there. A filter's matches are in the intersection of the lists of its literal tokens, so a
 //! search visits no more subjects than the shortest of these lists has, wherever the wildcards are.
 
-use alloc::collections::{BTreeSet, btree_set};
 use alloc::vec::Vec;
 
 use siphasher::sip::SipHasher13;
+
+use super::keys::{Iter, Keys};
 
 /// The number of leading tokens that are indexed. Longer subjects count as having this length.
 const INDEXED: usize = 15;
@@ -18,7 +19,7 @@ const INDEXED: usize = 15;
 #[derive(Debug)]
 pub(super) struct Tokens {
     hasher: SipHasher13,
-    keys: BTreeSet<u64>,
+    keys: Keys,
 }
 
 fn split(subject: &[u8]) -> impl Iterator<Item = &[u8]> {
@@ -35,22 +36,22 @@ fn keys(hasher: SipHasher13, subject: &[u8], number: u32) -> impl Iterator<Item 
 }
 
 impl Tokens {
-    pub(super) const fn new(hasher: SipHasher13) -> Self {
-        Self { hasher, keys: BTreeSet::new() }
+    pub(super) fn new(hasher: SipHasher13) -> Self {
+        Self { hasher, keys: Keys::default() }
     }
 
     pub(super) fn insert(&mut self, subject: &[u8], number: u32) {
-        self.keys.extend(keys(self.hasher, subject, number));
+        keys(self.hasher, subject, number).for_each(|key| self.keys.insert(key));
     }
 
     pub(super) fn remove(&mut self, subject: &[u8], number: u32) {
         for key in keys(self.hasher, subject, number) {
-            self.keys.remove(&key);
+            self.keys.remove(key);
         }
     }
 
-    /// The subjects that may match a filter.
-    pub(super) fn candidates(&self, filter: &[u8]) -> Candidates<'_> {
+    /// The subjects that may match a filter, from the key `from` on.
+    pub(super) fn candidates(&self, filter: &[u8], from: u64) -> Candidates<'_> {
         let literals =
             split(filter).enumerate().filter(|(_, token)| !matches!(*token, b"*" | b">"));
         let length = split(filter).count() as u64;
@@ -58,11 +59,12 @@ impl Tokens {
         let mut candidates = Candidates {
             keys: &self.keys,
             literals: literals.map(|(at, token)| token_bits(self.hasher, at, token)).collect(),
-            length,
+            length: length.max(from >> 60),
             longest: if open { INDEXED as u64 } else { length },
-            list: btree_set::Range::default(),
+            list: None,
+            end: 0,
         };
-        candidates.seek(0);
+        candidates.seek(from);
         candidates
     }
 }
@@ -70,56 +72,57 @@ impl Tokens {
 /// A search that walks the list of a filter's last literal token, for one length after the other.
 #[derive(Debug)]
 pub(super) struct Candidates<'a> {
-    keys: &'a BTreeSet<u64>,
+    keys: &'a Keys,
     /// The position and hash of each literal token, placed as in a key.
     literals: Vec<u64>,
     length: u64,
     longest: u64,
-    list: btree_set::Range<'a, u64>,
+    /// The rest of the current list, which ends before the key `end`.
+    list: Option<Iter<'a>>,
+    end: u64,
 }
 
-impl<'a> Candidates<'a> {
-    /// One token's list for the current length, from a subject number on.
-    fn list_of(&self, literal: u64, from: u32) -> btree_set::Range<'a, u64> {
-        let list = self.length << 60 | literal;
-        self.keys.range(list | u64::from(from)..=list | u64::from(u32::MAX))
+impl Candidates<'_> {
+    /// The lowest key of a token's list for the current length.
+    const fn start_of(&self, literal: u64) -> u64 {
+        self.length << 60 | literal
     }
 
-    fn seek(&mut self, from: u32) {
-        self.list = match self.literals.last() {
-            Some(literal) => self.list_of(*literal, from),
-            // Every subject of this length is in one of the lists of position zero.
-            None => self.keys.range(self.length << 60..self.length << 60 | 1 << 56),
-        };
+    /// Continues the current length's list at the key `from`, or at its start if that is later.
+    fn seek(&mut self, from: u64) {
+        // Without a literal, every subject of this length is in one of the lists of position zero.
+        let (literal, keys) = self.literals.last().map_or((0, 1 << 56), |last| (*last, 1 << 32));
+        let start = self.start_of(literal);
+        (self.list, self.end) = (Some(self.keys.starting_at(start.max(from))), start + keys);
     }
 
     /// Skips the subjects after a rejected candidate that another literal token rules out.
     pub(super) fn rejected(&mut self, number: u32) {
+        let Some((last, others)) = self.literals.split_last() else { return };
         let mut furthest = number;
-        for literal in self.literals.iter().rev().skip(1) {
-            let Some(key) = self.list_of(*literal, furthest).next() else {
-                self.list = btree_set::Range::default();
+        for start in others.iter().rev().map(|literal| self.start_of(*literal)) {
+            let key = self.keys.starting_at(start | u64::from(furthest)).next();
+            let Some(key) = key.filter(|key| key >> 32 == start >> 32) else {
+                self.list = None;
                 return;
             };
-            furthest = subject_number(*key);
+            furthest = key as u32;
         }
         if furthest > number {
-            self.seek(furthest);
+            self.seek(self.start_of(*last) | u64::from(furthest));
         }
     }
 }
 
-const fn subject_number(key: u64) -> u32 {
-    key as u32
-}
-
 impl Iterator for Candidates<'_> {
-    type Item = u32;
+    /// The key at which a later search continues, and a subject's number.
+    type Item = (u64, u32);
 
-    fn next(&mut self) -> Option<u32> {
+    fn next(&mut self) -> Option<(u64, u32)> {
         loop {
-            if let Some(key) = self.list.next() {
-                return Some(subject_number(*key));
+            if let Some(key) = self.list.as_mut().and_then(Iter::next).filter(|key| *key < self.end)
+            {
+                return Some((key + 1, key as u32));
             }
             if self.length >= self.longest {
                 return None;
