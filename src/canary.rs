@@ -127,4 +127,6 @@ canaries! {
     KeysForgotten = 80, "A consumer's new leader forgets which keys have unacknowledged messages";
     LetterReleasedEarly = 81, "A message is acknowledged before its dead letter is committed";
     GetWithoutReadIndex = 82, "A replica answers a linearizable get without waiting for a read index";
+    SleepOutlivesPairing = 90, "A group sleeps on after a member's node has restarted or fallen silent";
+    PartnerSleepsOn = 91, "A member sleeps on after its leader or follower has woken";
 }

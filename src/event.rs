@@ -288,6 +288,15 @@ pub enum Event {
     /// or no longer has (`false`). Meanwhile this node's followers leave new messages to the other
     /// members of their streams.
     DiskExhausted(bool),
+    /// Makes the node exchange heartbeats with each peer, which stand for all groups that they share.
+    /// Followers then replace a leader that hangs without waiting for the election timeout, and idle
+    /// groups sleep: they send nothing and run no timer. A group with a member that did not get this
+    /// event stays awake. Send it before the first [`Event::Opened`].
+    WatchPeers {
+        /// The time without a message after which a peer is suspected; at most `election_max` and
+        /// `lost_quorum`. See [`Timers::peer_silence`](crate::limits::Timers::peer_silence).
+        silence: Duration,
+    },
 }
 
 /// An event from the state machine of a plain group. Send these in the order in which they

@@ -266,6 +266,13 @@ pub struct Timers {
 const MAX_STALL_DOUBLINGS: u32 = 4;
 
 impl Timers {
+    /// The silence that the `jetwake` program passes with
+    /// [`Event::WatchPeers`](crate::event::Event::WatchPeers): three eighths of `election_min`, and at
+    /// least 1.5 s, so that a busy machine's scheduling delays cause no election.
+    pub fn peer_silence(&self) -> Duration {
+        (self.election_min / 8 * 3).max(Duration::from_millis(1500))
+    }
+
     /// The time that a follower waits for a catchup response after this many consecutive stalls. It
     /// backs off because a large response may still be in transit when the follower abandons its
     /// inbox.

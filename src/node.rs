@@ -130,6 +130,9 @@ impl Node {
         payload: &Bytes,
     ) {
         let Self { groups, jetstream } = self;
+        if let Some(from) = from {
+            groups.pace.pairs.note_message(from);
+        }
         let Some(id) = groups.out.subscriber(subject) else { return };
         let (found, limit) = (payload.len() as u64, groups.config.limits.peer_message.get());
         if found > limit {

@@ -8,7 +8,8 @@ pub enum Wake {
     Commands,
     /// A follower's election timeout expires.
     Election,
-    /// A leader must send a heartbeat and check that it still has a quorum.
+    /// A leader must send a heartbeat and check that it still has a quorum, or the node owes its
+    /// peers a heartbeat.
     Heartbeat,
     /// A catchup must make progress.
     Catchup,

@@ -4,12 +4,12 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use jetwake::ids::{ByteCount, Index, PeerId, Sequence, Term};
+use jetwake::ids::{ByteCount, GroupName, Index, PeerId, Sequence, Term};
 use jetwake::time::Time;
 use jetwake::wire::RecordRequest;
 use jetwake::wire::control::{
-    Batch, Channel, ClientMessage, Control, Exchange, Message, MetaRead, Notice, Request,
-    Resources, Server, Ticket, Transfer, Usage,
+    Batch, Channel, ClientMessage, Control, Exchange, Message, MetaRead, Notice, Pulse, Request,
+    Resources, Server, SleepChange, Ticket, Transfer, Usage,
 };
 
 fn corpus(name: &str) -> Bytes {
@@ -29,7 +29,8 @@ fn assert_pinned(name: &str, control: Control) {
 
 #[test]
 fn each_channel_keeps_its_subject() {
-    let subjects = ["SERVICE", "BACKUP", "SOURCE.AAAAAAAA", "META.READ", "SERVER"];
+    let subjects =
+        ["SERVICE", "BACKUP", "SOURCE.AAAAAAAA", "META.READ", "SERVER", "PULSE.AAAAAAAA"];
     for (channel, end) in Channel::ALL.into_iter().zip(subjects) {
         let subject = format!("$JSC.{end}");
         assert_eq!(channel.subject(peer(b'A')).as_bytes(), subject.as_bytes());
@@ -116,6 +117,14 @@ fn reads_and_reports_for_the_meta_group_keep_their_bytes() {
         "server",
         Control::Server(Server { name, cluster, offline: false, tags, resources }),
     );
+}
+
+#[test]
+fn a_pulse_keeps_its_bytes() {
+    let change = |asleep_at| SleepChange { group: GroupName::new("g").expect("valid"), asleep_at };
+    let changes = vec![change(Some((Term::new(5), Index::new(6)))), change(None)];
+    let pulse = Pulse { session: 1, echo: 2, received: 3, first: 4, changes };
+    assert_pinned("pulse", Control::Pulse(peer(b'A'), pulse));
 }
 
 #[test]

@@ -31,6 +31,7 @@ const LAYERS: &[&str] = &[
     "filter_tree",
     "client_link",
     "outbox",
+    "pairs",
     "pace",
     "usage",
     "context",

@@ -18,7 +18,7 @@ impl Groups {
     /// The owner of a channel's subscription; `None` if the channel needs a missing meta group.
     const fn owner(&self, channel: Channel) -> Option<GroupId> {
         match channel {
-            Channel::Service | Channel::Backup => Some(NO_GROUP),
+            Channel::Service | Channel::Backup | Channel::Pulse => Some(NO_GROUP),
             Channel::Source | Channel::MetaRead | Channel::Server => self.meta,
         }
     }
@@ -73,6 +73,8 @@ impl Groups {
         let is_member = || self.meta_group().is_some_and(|meta| meta.has(sender));
         let admitted = match control {
             Control::Service(..) => sender != self.me && is_known(),
+            // Only the pulse of a watched peer has an effect.
+            Control::Pulse(..) => true,
             Control::Backup(..) => is_known(),
             Control::Source(..) | Control::Server(_) => sender != self.me && is_member(),
             Control::MetaRead(_, to, _) => to == self.me && is_member(),

@@ -21,28 +21,20 @@ use crate::wire::ApiError;
 /// The number of consecutive times that a handled deadline may recur before it counts as a bug.
 const MAX_DEADLINE_REPEATS: u32 = 8;
 
-/// The interval between the campaigns of the groups whose leader has disconnected.
-const CAMPAIGN_SPACING: Duration = Duration::from_micros(200);
-
 impl Groups {
     /// Handles an event that concerns only groups.
     pub(crate) fn handle(&mut self, event: Event) {
         match event {
             Event::Opened { group, disk } => self.opened(group, disk),
             Event::Connected(peer) if self.pace.options.quick_rejoin => {
-                for group in self.ids().collect::<Vec<_>>() {
+                for group in
+                    self.select(|it| it.raft.leader().is_some_and(|of| of == peer || of == self.me))
+                {
                     self.with(group, |group, cx| group.raft.peer_connected(cx, peer));
                 }
             }
             Event::Disconnected(peer) if self.pace.options.quick_rejoin => {
-                let mut later = Duration::ZERO;
-                for group in self.ids().collect::<Vec<_>>() {
-                    self.with(group, |group, cx| {
-                        if group.raft.peer_disconnected(cx, peer, later) {
-                            later += CAMPAIGN_SPACING;
-                        }
-                    });
-                }
+                self.suspect(peer, Duration::ZERO);
             }
             Event::Connected(_) | Event::Disconnected(_) => {}
             Event::Announced { peer, binary_snapshots } => {
@@ -103,7 +95,13 @@ impl Groups {
             Event::SnapshotLoaded { load, part } => {
                 self.with_load(load, |group, cx| group.raft.handle_snapshot_loaded(cx, load, part));
             }
-            Event::DiskFull(full) => self.pace.disk_full = full,
+            Event::DiskFull(full) => {
+                self.pace.disk_full = full;
+                if full {
+                    self.wake_followers();
+                }
+            }
+            Event::WatchPeers { silence } => self.watch_peers(silence),
             Event::DiskExhausted(exhausted) => self.pace.disk_exhausted = exhausted,
             Event::Corrupt { group, damaged } => {
                 self.with(group, |group, cx| group.handle_corruption(cx, damaged));
@@ -236,11 +234,15 @@ impl Groups {
 
     /// Handles the expired deadlines of all groups.
     pub(crate) fn deadline_reached(&mut self) {
+        self.tick_pairs();
         let mut repeats = 0;
         while let Some((time, group, wake)) = self.timers.first()
             && time <= self.now
         {
             self.with_names(group, |group, cx, names| {
+                if group.may_sleep() {
+                    group.raft.sleep_if_idle(cx);
+                }
                 group.handle_deadline(cx);
                 group.answer_due(cx, names);
                 group.retry_fanouts(cx);

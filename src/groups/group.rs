@@ -185,6 +185,7 @@ impl Group {
         }
     }
 
+    /// The Raft status. Between steps, it omits the contact that a sleeping group has through pulses.
     pub(crate) fn status(&self) -> Status {
         self.raft.status()
     }
@@ -617,6 +618,7 @@ impl Group {
     /// Closes the group. Pending requests fail with an unknown outcome, and the group issues no
     /// more writes.
     pub(super) fn close(&mut self, context: &mut Context<'_>) {
+        self.raft.wake(context);
         let not_available = || error_answer(ApiError::CLUSTER_NOT_AVAIL);
         match &mut self.machine {
             StateMachine::Plain(plain) => plain.leadership_lost(context.out),

@@ -17,6 +17,7 @@ use crate::consumer::Consumer;
 use crate::context::Context;
 use crate::event::RecoveryStatus;
 use crate::ids::{LogSize, PeerId};
+use crate::internal::pairs::Pairs;
 use crate::limits::Timers;
 use crate::raft::{Health, Lacking, Raft, Status};
 use crate::stream::Stream;
@@ -86,8 +87,9 @@ impl Group {
     }
 
     /// The health that operators see. Replicas that differ need their attention, but go on serving.
-    pub(super) fn reported_health(&self, now: Time, timers: &Timers) -> Health {
-        match (&self.machine, self.health(now, timers)) {
+    pub(super) fn reported_health(&self, now: Time, timers: &Timers, pairs: &Pairs) -> Health {
+        let late = self.raft.late_partners(pairs, now, timers.heartbeat * 2);
+        match (&self.machine, late.unwrap_or_else(|| self.health(now, timers))) {
             (StateMachine::Stream(stream), Health::Healthy) => stream
                 .unresolved_difference()
                 .map_or(Health::Healthy, |(first, last)| Health::Differs { first, last }),
@@ -99,6 +101,9 @@ impl Group {
     /// and adds the field `jetwake`.
     pub(super) fn describe(&self, context: &Context<'_>, names: Names<'_>) -> Bytes {
         let mut own = self.group_info(context, names, &self.raft.status());
+        if self.raft.is_asleep() {
+            own["asleep"] = json!(true);
+        }
         let json = match &self.machine {
             StateMachine::Stream(stream) => {
                 add_stream_info(&mut own, stream, context.now, names);
@@ -189,7 +194,7 @@ impl Group {
 
     /// The fields of `jetwake` that every group has.
     fn group_info(&self, context: &Context<'_>, names: Names<'_>, status: &Status) -> Value {
-        let health = self.reported_health(context.now, context.timers);
+        let health = self.reported_health(context.now, context.timers, &context.pace.pairs);
         let ago = |time| milliseconds(context.now.since(time));
         let name = |peer| names.name(peer);
         json!({

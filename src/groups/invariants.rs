@@ -54,6 +54,11 @@ impl Groups {
                 self.slots.iter().map(|group| group.charged[at]),
             )?;
         }
+        for group in self.slots.iter() {
+            if let Some(peer) = group.raft.unpaired_partner(&self.pace.pairs) {
+                return Err(format!("group {} sleeps without pulses from {peer}", group.id));
+            }
+        }
         self.check_open("a name", self.names.values().copied())?;
         self.check_open("a subscription", self.out.subscribers().filter(|id| *id != NO_GROUP))
     }

@@ -195,7 +195,11 @@ impl Groups {
     /// there is no such group. A `now` before the last event counts as that event's time.
     pub(crate) fn health(&self, group: GroupId, now: Time) -> Option<Health> {
         let (group, now) = (self.group_at(group)?, now.max(self.now));
-        Some(self.unless_overdue(group, now, group.reported_health(now, &self.config.timers)))
+        Some(self.unless_overdue(
+            group,
+            now,
+            group.reported_health(now, &self.config.timers, &self.pace.pairs),
+        ))
     }
 
     /// Replaces `health` if a command is overdue, which is then the cause of any other fault.

@@ -8,7 +8,7 @@
 // them. `assigned` opens and closes the groups that the meta group assigns here, and `replica_gc`
 // erases removed replicas. `resizing`, `scale_up` and `membership` change members. `api` responds
 // to clients and `info_requests` to other servers. `routing` passes requests to leaders, and
-// `machines` has the plain groups that are created at run time.
+// `machines` has the plain groups that are created at run time. `liveness` follows the peers.
 pub(crate) mod api;
 mod assigned;
 pub(crate) mod consumer;
@@ -24,6 +24,7 @@ pub(crate) mod invariants;
 pub(crate) mod journal;
 mod ledger;
 mod linearizable;
+mod liveness;
 pub(crate) mod machines;
 mod member_settings;
 pub(crate) mod membership;
@@ -238,10 +239,11 @@ impl Groups {
         self.budget.total()
     }
 
-    /// The earliest deadline of a group, or the time at which the next one may flush.
+    /// The earliest deadline of a group or a pulse, or the time at which the next group may flush.
     pub(crate) fn deadline(&self) -> Option<(Time, Wake)> {
         let flush = self.next_flush().map(|time| (time, Wake::Commands));
-        flush.into_iter().chain(self.timers.deadline()).min()
+        let tick = self.pace.pairs.deadline().map(|time| (time, Wake::Heartbeat));
+        flush.into_iter().chain(tick).chain(self.timers.deadline()).min()
     }
 
     /// When the next group may flush, unless a write completes earlier; `None` if none waits.

@@ -16,7 +16,7 @@ use crate::time::{Duration, Time};
 use crate::wire::StorageType;
 use crate::wire::control::{Channel, Control};
 
-/// A report takes time for each open group, so changes are reported at most this often per group.
+/// A report takes time for each open group, so the free capacity is counted at most this often per group.
 const PAUSE_PER_GROUP: Duration = Duration::from_micros(100);
 
 /// The time of this server's last report, and the last meta record that it reflects.
@@ -24,6 +24,8 @@ const PAUSE_PER_GROUP: Duration = Duration::from_micros(100);
 pub(super) struct Reported {
     at: Time,
     applied: Index,
+    /// The reported capacity, and the time at which it was counted.
+    free: (Resources, Time),
 }
 
 impl Groups {
@@ -34,23 +36,27 @@ impl Groups {
             return;
         };
         let (applied, others) = (group.applied(), group.raft.others());
+        let mut recent = None;
         if let Some(last) = self.reported {
             let groups = u32::try_from(self.slots.len()).unwrap_or(u32::MAX);
-            let elapsed = self.now.since(last.at);
-            let changed = applied != last.applied && elapsed >= PAUSE_PER_GROUP * (groups - 1);
-            if !changed && elapsed < self.config.timers.heartbeat * 2 {
+            let may_count = self.now.since(last.free.1) >= PAUSE_PER_GROUP * (groups - 1);
+            let changed = applied != last.applied && may_count;
+            if !changed && self.now.since(last.at) < self.config.timers.heartbeat * 2 {
                 return;
             }
+            recent = (!may_count).then_some((last.free, last.applied));
         }
+        let (free, applied) =
+            recent.unwrap_or_else(|| ((self.free_resources(own), self.now), applied));
         let server = Server {
             name: self.config.name.clone(),
             cluster: self.cluster.clone(),
             offline: false,
             tags: own.tags.clone(),
-            resources: Some(self.free_resources(own)),
+            resources: Some(free.0),
         };
         let others = others.clone();
-        if self.reported.replace(Reported { at: self.now, applied }).is_none() {
+        if self.reported.replace(Reported { at: self.now, applied, free }).is_none() {
             self.listen(Channel::Server);
         }
         if !others.is_empty() {

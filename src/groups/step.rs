@@ -148,6 +148,7 @@ impl Groups {
         let Some(group) = self.slots.get_mut(id) else { return };
         let mut context = borrow_context!(self, group.account);
         let names = Names { of_peers: &self.peers, cluster: &self.cluster };
+        group.raft.count_pulses(&context.pace.pairs);
         let effect = step(group, &mut context, names);
         self.steps = self.steps.max(Steps::Small);
         match effect {
@@ -179,6 +180,11 @@ impl Groups {
         if group.resize(&mut context) {
             self.resized.push(id);
         }
+        if group.raft.is_asleep() {
+            let is_idle = group.may_sleep();
+            group.raft.wake_unless_idle(&mut context, is_idle);
+        }
+        self.pace.pairs.watch(group.raft.others());
         match &group.machine {
             StateMachine::Stream(stream) if stream.is_uncounted() => self.pace.uncounted.insert(id),
             _ => self.pace.uncounted.remove(&id),

@@ -9,6 +9,7 @@ pub(crate) mod hashed;
 pub(crate) mod open_batches;
 pub mod outbox;
 pub mod pace;
+pub(crate) mod pairs;
 pub mod random;
 pub(crate) mod submitted;
 pub mod usage;

@@ -5,6 +5,7 @@ use alloc::collections::BTreeSet;
 use core::time::Duration;
 
 use crate::ids::GroupId;
+use crate::internal::pairs::Pairs;
 use crate::options::Options;
 use crate::time::{Time, WallClock};
 
@@ -15,6 +16,7 @@ pub struct Pace {
     next: Time,
     pub(crate) wall: WallClock,
     pub(crate) options: Options,
+    pub(crate) pairs: Pairs,
     /// See [`Event::DiskFull`](crate::event::Event::DiskFull).
     pub(crate) disk_full: bool,
     /// See [`Event::DiskExhausted`](crate::event::Event::DiskExhausted).

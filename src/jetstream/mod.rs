@@ -173,6 +173,7 @@ impl JetStream {
                 self.retention.handle_exchange(groups, sender, exchange)
             }
             Control::Server(server) => groups.handle_server_report(sender, server),
+            Control::Pulse(_, pulse) => groups.receive_pulse(sender, pulse),
         }
     }
 

@@ -50,7 +50,7 @@ impl Node {
 
     /// Returns a group's Raft state; `None` if there is no such group.
     pub fn status(&self, group: GroupId) -> Option<raft::Status> {
-        self.groups.group_at(group).map(Group::status)
+        self.groups.group_at(group).map(|group| group.raft.status_with(&self.groups.pace.pairs))
     }
 
     /// Returns the `applied` index of a group's [`status`](Self::status), cheaply enough to call

@@ -1,6 +1,6 @@
-//! Starts an election early when the connection to the leader closes.
+//! Starts an election early when the connection to the leader closes, or its node falls silent.
 //!
-//! A closed connection is only a hint, and safety does not depend on it. It shortens this member's
+//! Either is only a hint, and safety does not depend on it. It shortens this member's
 //! election timeout and ends the leader's lease here. The members that still reach the leader ignore
 //! the campaign, and the candidate follows again at the leader's next heartbeat.
 
@@ -15,7 +15,7 @@ pub(super) fn short_timeout(context: &Context<'_>) -> Duration {
 }
 
 impl Follower {
-    /// Returns to a full election timeout, if a closed connection has shortened it.
+    /// Returns to a full election timeout, if a suspicion has shortened it.
     pub(super) fn end_suspicion(&mut self, context: &mut Context<'_>) {
         if self.suspected_since.take().is_some() {
             let timers = context.timers;
@@ -26,17 +26,18 @@ impl Follower {
 }
 
 impl Raft {
-    /// Suspects the leader if it is `peer`, and returns whether it is. The campaign starts `later`
-    /// than it could, so that the elections of many groups do not delay each other's votes.
-    pub(crate) fn peer_disconnected(
+    /// Suspects a leader without contact for `silence`, and returns whether it did. The campaign starts
+    /// `later` than it could, so that the elections of many groups do not delay each other's votes.
+    pub(crate) fn suspect_leader(
         &mut self,
         context: &mut Context<'_>,
-        peer: PeerId,
+        silence: Duration,
         later: Duration,
     ) -> bool {
+        self.wake(context);
         let intact = self.is_intact();
         let State::Follower(follower) = &mut self.state else { return false };
-        if follower.leader != Some(peer) {
+        if context.now.since(follower.last_contact) < silence {
             return false;
         }
         follower.suspected_since = Some(context.now);

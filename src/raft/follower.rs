@@ -38,7 +38,7 @@ pub(super) struct Follower {
     pub(super) timeout: Duration,
     /// Whether the leader has announced a leadership transfer.
     pub(super) transfer: bool,
-    /// When the connection to the leader closed, until the leader or a successor shows that it runs.
+    /// When the leader disconnected or fell silent, until it or a successor shows that it runs.
     pub(super) suspected_since: Option<Time>,
     /// The last record that a live append entry of this term showed to match the leader's log.
     matched: Index,

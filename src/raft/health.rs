@@ -203,7 +203,7 @@ impl Raft {
             State::Leader(leader) => {
                 let last_contact = leader.quorum_heard(self.members(), self.me).unwrap_or(now);
                 let silent = now.since(last_contact);
-                if silent > too_long {
+                if silent > too_long && !self.is_asleep() {
                     return Health::NoQuorum { silent };
                 }
                 // Once a leader has applied its inherited records, a lagging state machine blocks
@@ -230,7 +230,7 @@ impl Raft {
                 let (done, of) = (gap.have.since(gap.from), gap.want.since(gap.from));
                 Health::CatchingUp { what: Lacking::Records, done, of }
             }
-            None if silent > too_long => Health::LeaderSilent { silent },
+            None if silent > too_long && !self.is_asleep() => Health::LeaderSilent { silent },
             None => self.applying(),
         }
     }

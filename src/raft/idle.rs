@@ -25,6 +25,7 @@ impl Raft {
     ) -> Option<Idle> {
         let last = self.log.last().index;
         let (contact, expected) = match &self.state {
+            _ if self.is_asleep() => return None,
             State::Leader(leader) if leader.joining.is_none() && leader.leaving.is_none() => {
                 (leader.peers.get(&from?)?.idle_since(last)?, &self.subjects.append_replies)
             }

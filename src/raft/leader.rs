@@ -47,11 +47,13 @@ pub(super) struct Leader {
     last_bytes: u64,
     heartbeat_at: Time,
     /// The last log index at the last heartbeat, and at the one before.
-    beats: [Index; 2],
+    pub(super) beats: [Index; 2],
     /// While the leader's disk lags the commit index: its durable index, and the time since which
     /// that has not advanced.
     stuck: Option<(Index, Time)>,
-    last_sent: Time,
+    pub(super) last_sent: Time,
+    /// The heartbeat intervals that have ended since the last record or sleep.
+    pub(super) idle_beats: u8,
     /// The commit index last sent to the followers.
     announced: Index,
     /// The peer that is being added.
@@ -186,6 +188,11 @@ impl Leader {
         (!self.recipients.is_empty()).then_some((self.heartbeat_at, Wake::Heartbeat))
     }
 
+    /// Restarts the heartbeats after a sleep.
+    pub(super) fn resume_heartbeats(&mut self, context: &Context<'_>) {
+        (self.heartbeat_at, self.idle_beats) = (next_beat(context), 0);
+    }
+
     /// Returns a description of the first violated invariant, if any.
     pub(super) fn check_invariants(
         &self,
@@ -248,6 +255,7 @@ impl Raft {
             beats: [first_index; 2],
             stuck: None,
             last_sent: context.now,
+            idle_beats: 0,
             announced: self.commit,
             joining: None,
             join_blocked: false,
@@ -437,6 +445,7 @@ impl Raft {
 
     /// Sends an append entry to which the followers respond.
     pub(super) fn broadcast(&mut self, context: &mut Context<'_>, payload: Bytes) {
+        self.wake(context);
         let State::Leader(leader) = &mut self.state else { return };
         leader.last_sent = context.now;
         let reply = self.rounds.reply_subject(&self.subjects.append_replies);
@@ -483,6 +492,8 @@ impl Raft {
         self.expire_learners(context);
         let last = self.log.last().index;
         let State::Leader(leader) = &mut self.state else { return };
+        let is_idle = leader.beats[0] == last;
+        leader.idle_beats = if is_idle { leader.idle_beats.saturating_add(1) } else { 0 };
         leader.beats = [last, leader.beats[0]];
         for progress in leader.peers.values_mut() {
             progress.session.take_if(|session| session.is_expired(context.now));

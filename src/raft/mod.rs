@@ -8,6 +8,7 @@
 //! NRG append entry.
 //!
 //! * Roles: `election`, `first_election`, `term`, `leader`, `follower`, `forward`, `learners`.
+//! * Liveness: `failover`, `sleep`.
 //! * Reads: `read_index`, `replica_reads`.
 //! * Replication: `log`, `catchup`, `snapshot`, `apply_progress`, `deferred_sends`.
 //! * Members: `membership`, `quorum`, `removed_replicas`.
@@ -43,6 +44,7 @@ mod recovery;
 mod removed_replicas;
 mod replica_reads;
 mod room;
+mod sleep;
 mod snapshot;
 mod sole_recovery;
 mod startup;
@@ -184,6 +186,7 @@ pub struct Raft {
     /// The record that a snapshot must cover to replace corrupt data.
     corrupt_through: Option<Index>,
     room: room::Room,
+    sleep: Option<sleep::Sleep>,
     state: State,
     /// A copy of `Limits::canary`, for methods that take no limits.
     #[cfg(feature = "canaries")]
@@ -289,6 +292,7 @@ impl Raft {
             found: Vec::new(),
             corrupt_through: None,
             room: room::Room::default(),
+            sleep: None,
             state: State::Startup(Startup::default()),
             #[cfg(feature = "canaries")]
             canary: context.limits.canary,
@@ -309,6 +313,7 @@ impl Raft {
         if matches!(self.state, State::Startup(_) | State::Halted(_)) {
             return;
         }
+        self.wake(context);
         let handled = if *subject == self.subjects.append_entries {
             self.handle_append_entry(context, from, reply, payload)
         } else if *subject == self.subjects.append_replies {
@@ -357,6 +362,7 @@ impl Raft {
     /// Handles the expiry of [`deadline`](Self::deadline).
     pub fn handle_deadline(&mut self, context: &mut Context<'_>) {
         match &self.state {
+            _ if self.is_asleep() => {}
             State::Follower(_) => self.follower_deadline(context),
             State::Candidate(_) => self.candidate_deadline(context),
             State::Leader(_) => self.leader_deadline(context),
@@ -367,6 +373,7 @@ impl Raft {
     /// The group's next deadline and its reason.
     pub fn deadline(&self) -> Option<(Time, Wake)> {
         match &self.state {
+            _ if self.is_asleep() => None,
             State::Startup(_) | State::Halted(_) => None,
             State::Follower(follower) => {
                 let request = self.tail.as_ref().and_then(UnreadTail::deadline);

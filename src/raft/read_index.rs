@@ -41,6 +41,11 @@ impl Rounds {
         self.wanted
     }
 
+    /// Whether no read waits for a round.
+    pub(super) const fn is_idle(&self) -> bool {
+        !self.wanted && self.reply.is_none()
+    }
+
     /// Forgets the reads of an earlier leadership.
     pub(super) fn reset(&mut self) {
         (self.wanted, self.reply) = (false, None);

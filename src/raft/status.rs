@@ -85,6 +85,8 @@ pub struct Status {
     pub observer: bool,
     /// The learners that a leader sends to. Empty on other members.
     pub learners: Vec<PeerId>,
+    /// Whether the member sleeps: see [`Event::WatchPeers`](crate::event::Event::WatchPeers).
+    pub asleep: bool,
 }
 
 /// Another member, as a leader sees it.
@@ -155,6 +157,7 @@ impl Raft {
             joining: self.joining(),
             observer: self.observer,
             learners: self.learners(),
+            asleep: self.is_asleep(),
         }
     }
 }

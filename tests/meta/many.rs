@@ -7,14 +7,15 @@ use jetwake::cluster::meta::Meta;
 use jetwake::config::{GroupKind, MetaConfig};
 use jetwake::event::ClientEvent;
 use jetwake::ids::{Index, PeerId};
-use jetwake::limits::Limits;
+use jetwake::limits::{Limits, Timers};
 use jetwake::random::Random;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{ConsumerAssignment, ConsumerChange, RaftGroup, StorageType, StreamAssignment};
 use jetwake::{Event, Request};
+use serde_json::json;
 
 use crate::cluster::Cluster;
-use crate::rig::{META, Servers, api};
+use crate::rig::{META, Servers, api, ok};
 
 /// Fails if each consumer that comes or goes lets all others of its stream be looked at.
 #[test]
@@ -186,4 +187,25 @@ fn deleted_streams_and_consumers_leave_no_memory_behind() {
     let kept = measure(|| churn(1150..1300)).bytes_current;
     assert!(kept < 1000, "300 groups left {kept} bytes");
     assert_eq!(cluster.node(0).groups().collect::<Vec<_>>(), [META]);
+}
+
+/// Three servers whose streams sleep. Each stream has a message, and this many consumers.
+fn asleep(streams: usize, consumers: usize) -> Servers {
+    let mut servers = Servers::serving_with(3, |config, _| config.timers = Timers::default());
+    for stream in (0..streams).map(|number| format!("S{number}")) {
+        servers.js_create(json!({"name": stream, "num_replicas": 3}));
+        servers.wait(Duration::from_millis(1));
+        ok(servers.publish(&stream, &stream, "x"));
+        (0..consumers).for_each(|n| _ = servers.js_consumer(&stream, &format!("c{n}"), json!({})));
+    }
+    servers.wait(Duration::from_secs(10));
+    servers
+}
+
+/// Fails if a part of the node does periodic work for each idle stream or consumer.
+#[test]
+fn idle_streams_and_consumers_cost_no_work() {
+    let [few, many] = [asleep(1, 1), asleep(10, 3)]
+        .map(|mut servers| measure(|| servers.wait(Duration::from_secs(60))).count_total);
+    assert!(many < few + 40, "{many} allocations with 40 groups, and {few} with 2");
 }

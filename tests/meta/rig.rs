@@ -195,6 +195,8 @@ impl Servers {
     pub(crate) fn start(&mut self, at: usize) {
         self.servers[at].config.seed += 100;
         self.create_node(at);
+        let silence = self.servers[at].config.timers.peer_silence();
+        self.queue(at, Event::WatchPeers { silence });
         self.start_serving(at);
         self.open_disk(at);
         self.run();

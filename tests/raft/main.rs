@@ -18,5 +18,6 @@ mod model;
 mod nrg;
 mod outcomes;
 mod rules;
+mod sleep;
 mod terms;
 mod trace;

@@ -1,7 +1,9 @@
 //! A leader is killed in the middle of publishing, and another is asked to stop.
 
+use rustix::process::Signal;
+
 use crate::rig::{Cluster, assert_acknowledged};
-use crate::support::{Process, tree, wait_for};
+use crate::support::{Process, json_lines, tree, wait_for};
 
 #[test]
 fn nothing_is_lost_or_doubled_when_the_leader_is_killed() {
@@ -33,6 +35,38 @@ fn nothing_is_lost_or_doubled_when_the_leader_is_killed() {
     let leader = cluster.leader();
     cluster.stop(leader);
     assert_eq!(cluster.payloads(cluster.leader_after(Some(leader))).len(), 6000);
+}
+
+/// With the default timers. A sleeping follower has no timer, so only the missing pulses can wake it.
+#[test]
+fn a_flood_causes_no_election_and_a_leader_that_hangs_in_its_sleep_is_replaced() {
+    let mut cluster = Cluster::stopped();
+    for node in 0..3 {
+        let settings = std::fs::read_to_string(cluster.file(node, "toml")).unwrap();
+        std::fs::write(cluster.file(node, "toml"), settings.split("[timers]").next().unwrap())
+            .unwrap();
+        cluster.run(node);
+    }
+    let own = |node, field: &str| {
+        let info = cluster.insist(&["info", "ORDERS", "--json"], Some(node));
+        json_lines(&info)[0]["jetwake"][field].clone()
+    };
+    cluster.insist(&["pub", "ORDERS", "orders.new", "first"], None);
+    let leader = cluster.leader();
+    let term = own(leader, "term");
+    let mut flood = Process::spawn(&mut cluster.client(&["pub", "ORDERS", "orders.new"], None));
+    (0..30_000).for_each(|n| flood.send(format!("{n:1000}")));
+    assert_acknowledged(&flood.finish(), 30_000);
+    wait_for("the idle group sleeps", || (0..3).all(|node| own(node, "asleep") == true));
+    assert_eq!(own(leader, "term"), term);
+
+    cluster.process(leader).signal(Signal::STOP);
+    let others = [(leader + 1) % 3, (leader + 2) % 3];
+    let new =
+        wait_for("a successor", || others.into_iter().find(|it| own(*it, "role") == "leader"));
+    cluster.insist(&["pub", "ORDERS", "orders.new", "last"], Some(new));
+    cluster.process(leader).signal(Signal::CONT);
+    wait_for("the former leader follows", || own(leader, "commit") == own(new, "commit"));
 }
 
 /// Fails if each node applies the limit in its own settings.

@@ -10,8 +10,8 @@ use crate::workload::{Groups, Options, attempt};
 
 /// The first canary that affects only streams.
 const OF_STREAMS: u8 = 35;
-/// The first canary that only JetStream clients can trigger.
-const OF_JETSTREAM: u8 = 57;
+/// The canaries that only JetStream clients can trigger.
+const OF_JETSTREAM: std::ops::Range<u8> = 57..90;
 
 /// The result of the search for one canary.
 #[derive(Clone, Debug)]
@@ -33,7 +33,8 @@ pub fn hunt(canary: Canary, first: u64, seeds: u64, options: &Options) -> Hunt {
         let moves = canary == Canary::GoneBeforeCaughtUp;
         options.groups = if moves { Groups::Meta } else { Groups::Stream };
     }
-    let attempt = if canary.number() >= OF_JETSTREAM { jetstream::attempt } else { attempt };
+    let attempt =
+        if OF_JETSTREAM.contains(&canary.number()) { jetstream::attempt } else { attempt };
     let mut hunt = Hunt { canary, seeds: 0, simulated: Duration::ZERO, found: None };
     for seed in (first..).take(usize::try_from(seeds).unwrap_or(usize::MAX)) {
         let outcome = attempt(seed, &options, Detail::None);

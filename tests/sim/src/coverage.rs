@@ -29,6 +29,7 @@ pub const STATES: &[&str] = &[
     "disks reported as exhausted",
     "disks reported as nearly full",
     "elections won",
+    "faults in sleeping groups",
     "groups on the machines that were wanted",
     "leaders asked to leave",
     "leaders that hand over well",

@@ -326,6 +326,7 @@ fn play(cluster: &mut Cluster, plan: &mut FaultPlan, options: &Options, strikes:
     if cluster.advance(Time::ZERO + options.time) {
         cluster.settle();
         cluster.settle_application();
+        cluster.disturb_sleeping_groups();
     }
 }
 

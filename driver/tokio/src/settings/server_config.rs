@@ -97,6 +97,7 @@ impl ServerConfig {
     /// `clients` are the options of the transport's connection for NATS clients.
     pub(crate) fn initial_events(&self, clients: Option<ClientOptions>) -> Vec<Event> {
         let mut events = vec![Event::Options(Box::new(self.options(clients)))];
+        events.push(Event::WatchPeers { silence: self.settings.timers.peer_silence() });
         events.extend(self.accounts_event());
         events.extend(self.settings.assigned());
         if let Some(jetstream) = &self.jetstream {

@@ -5,6 +5,7 @@
 //! fields and variants are never reordered, and an incompatible format needs a new subject.
 
 mod backup;
+mod pulse;
 mod server;
 mod service;
 mod source;
@@ -17,6 +18,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::backup::Transfer;
+pub use self::pulse::{Pulse, SleepChange};
 pub use self::server::{Resources, Server};
 pub use self::service::{ClientMessage, Notice, Usage};
 pub use self::source::{Batch, Exchange, Holder, Message, Request, Ticket};
@@ -41,12 +43,14 @@ pub enum Channel {
     MetaRead,
     /// `$JSC.SERVER`.
     Server,
+    /// `$JSC.PULSE.<recipient>`.
+    Pulse,
 }
 
 impl Channel {
     /// All channels.
-    pub const ALL: [Self; 5] =
-        [Self::Service, Self::Backup, Self::Source, Self::MetaRead, Self::Server];
+    pub const ALL: [Self; 6] =
+        [Self::Service, Self::Backup, Self::Source, Self::MetaRead, Self::Server, Self::Pulse];
 
     /// The subject, and the name of the format. The recipient's id follows a final dot.
     const fn names(self) -> (&'static str, &'static str) {
@@ -56,6 +60,7 @@ impl Channel {
             Self::Source => ("$JSC.SOURCE.", "source_exchange"),
             Self::MetaRead => ("$JSC.META.READ", "meta_read"),
             Self::Server => ("$JSC.SERVER", "server_report"),
+            Self::Pulse => ("$JSC.PULSE.", "pulse"),
         }
     }
 
@@ -63,14 +68,16 @@ impl Channel {
     pub fn of(subject: &[u8]) -> Option<Self> {
         Self::ALL.into_iter().find(|channel| {
             let rest = subject.strip_prefix(channel.names().0.as_bytes());
-            rest.is_some_and(|rest| rest.is_empty() != (*channel == Self::Source))
+            rest.is_some_and(|rest| {
+                rest.is_empty() != matches!(channel, Self::Source | Self::Pulse)
+            })
         })
     }
 
     /// The subject on which a node receives this channel's messages.
     pub fn subject(self, recipient: PeerId) -> Subject {
         match self {
-            Self::Source => format!("{}{recipient}", self.names().0).into(),
+            Self::Source | Self::Pulse => format!("{}{recipient}", self.names().0).into(),
             _ => Subject::from_static(self.names().0),
         }
     }
@@ -113,6 +120,8 @@ pub enum Control {
     MetaRead(PeerId, PeerId, MetaRead),
     /// The sender's report about itself, in JSON.
     Server(Server),
+    /// The sender and its heartbeat.
+    Pulse(PeerId, Pulse),
 }
 
 impl Control {
@@ -124,6 +133,7 @@ impl Control {
             Self::Source(..) => Channel::Source,
             Self::MetaRead(..) => Channel::MetaRead,
             Self::Server(_) => Channel::Server,
+            Self::Pulse(..) => Channel::Pulse,
         }
     }
 
@@ -133,6 +143,7 @@ impl Control {
             Self::Service(sender, _)
             | Self::Backup(sender, ..)
             | Self::Source(sender, ..)
+            | Self::Pulse(sender, _)
             | Self::MetaRead(sender, ..) => *sender,
             Self::Server(server) => PeerId::from_name(&server.name),
         }
@@ -150,6 +161,7 @@ impl Control {
             }
             Self::MetaRead(sender, to, read) => postcard::to_allocvec(&(sender, to, read)).ok(),
             Self::Server(server) => serde_json::to_vec(server).ok(),
+            Self::Pulse(sender, pulse) => postcard::to_allocvec(&(sender, pulse)).ok(),
         };
         // This cannot fail: the vector grows as needed, and these types always serialize.
         encoded.unwrap_or_default().into()
@@ -171,6 +183,9 @@ impl Control {
                 .map(|(sender, exchange, messages)| Self::Source(sender, exchange, messages)),
             Channel::MetaRead => postcard::from_bytes(payload)
                 .map(|(sender, to, read)| Self::MetaRead(sender, to, read)),
+            Channel::Pulse => {
+                postcard::from_bytes(payload).map(|(sender, pulse)| Self::Pulse(sender, pulse))
+            }
             Channel::Server if payload.len() > MAX_REPORT_BYTES => {
                 let (limit, found) = (MAX_REPORT_BYTES as u64, payload.len() as u64);
                 return Err(error(Fault::TooLarge { limit, found }));

@@ -32,6 +32,8 @@ const SURVEY: Duration = Duration::from_millis(500);
 pub(crate) struct Driver {
     options: Options,
     self_managed: bool,
+    /// The number of machines, from the first on, that watch their peers, and the silence they allow.
+    watching: (usize, Duration),
     hosts: Vec<Host>,
     /// The logs whose compaction a disk is about to request.
     surveyed: BTreeSet<(Machine, GroupId)>,
@@ -73,7 +75,10 @@ impl Driver {
     /// Draws the options of a run, and adjusts its limits.
     pub(crate) fn draw(setup: &mut Setup, engine: Option<StartEngine>, mut dice: Dice) -> Self {
         let (mut options, mut self_managed) = (Options::recommended(), true);
+        // The program's share of the default timeout: a simulated process has no scheduling delays.
+        let mut watching = (setup.machines, setup.timers.election_min / 8 * 3);
         if !dice.chance(RECOMMENDED) {
+            watching.0 = dice.place(setup.machines + 1);
             let Options { erase_messages, read_summaries, repair_logs, .. } = &mut options;
             for on in [erase_messages, read_summaries, repair_logs, &mut self_managed] {
                 *on = dice.chance(500_000);
@@ -90,7 +95,7 @@ impl Driver {
         }
         let engines = engine.map(|start| Engines::new(start, setup, dice.fork()));
         let hosts = vec![Host::default(); setup.machines];
-        Self { options, self_managed, hosts, surveyed: BTreeSet::new(), dice, engines }
+        Self { options, self_managed, watching, hosts, surveyed: BTreeSet::new(), dice, engines }
     }
 
     /// Makes the nodes offer to run plain groups of this kind.
@@ -151,16 +156,26 @@ impl Cluster {
         self.driver.as_ref().is_some_and(|driver| driver.options.repair_logs)
     }
 
+    /// The silence after which the nodes suspect a peer, if all of them watch their peers.
+    pub(super) fn common_silence(&self) -> Option<Duration> {
+        let (watching, silence) = self.driver.as_ref()?.watching;
+        (watching == self.setup.machines).then_some(silence)
+    }
+
     /// Gives a new process the events that precede [`Event::Opened`].
     pub(super) fn start_driver(&mut self, machine: Machine) {
         let Some(driver) = &mut self.driver else { return };
         let (options, host) = (driver.options.clone(), &mut driver.hosts[machine.0]);
+        let (watching, silence) = driver.watching;
         // A new process takes its time from the wall clock.
         let behind = std::mem::take(&mut host.behind);
         host.set_back += behind;
         self.processes[machine.0].clock.set_back(self.now, behind);
         let names = self.machines().iter().map(Machine::to_string).collect();
         self.deliver(machine, Event::Options(Box::new(options)));
+        if machine.0 < watching {
+            self.deliver(machine, Event::WatchPeers { silence });
+        }
         self.deliver(machine, Event::ServersNamed(names));
     }
 

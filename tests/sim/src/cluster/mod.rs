@@ -22,6 +22,7 @@ mod promises;
 mod reader;
 mod scale;
 mod settle;
+mod sleep;
 mod steer;
 
 use std::collections::BTreeMap;
