@@ -25,7 +25,7 @@ fn check(input: &[u8], is_client: bool) {
         }
         assert_eq!(router.connection(witness).and_then(|it| it.closed()), None);
         let outputs = [client, witness, route].map(|id| router.take_output(id));
-        let events: Vec<_> = std::iter::from_fn(|| router.node_event()).collect();
+        let events: Vec<_> = std::iter::from_fn(|| router.node_event(0)).collect();
         for id in [client, witness, route] {
             router.remove(id);
         }

@@ -4,42 +4,33 @@ use std::time::Duration;
 
 use jetwake::subject::{is_subset, matches};
 
-use crate::table::Space;
-
 /// The identity and rights of a client that has logged in.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct User {
     /// The user's name or public nkey; empty for a token or without authentication.
     pub name: String,
-    /// The user's account and privileges.
+    /// The user's account, or empty for the global one. [`Role::System`] overrides it.
+    pub account: String,
+    /// The user's privileges.
     pub role: Role,
     /// The subjects that the user may use.
     pub permissions: Permissions,
 }
 
-/// The account of a user, and whether it may operate the cluster.
+/// Whether a user may operate the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Role {
-    /// A user of the application's account, which has the streams.
+    /// A user of an application's account.
     #[default]
     Application,
     /// A user of the system account, whose subjects are separate. It may monitor servers, remove
     /// them, and make the meta leader step down.
     System,
-    /// A user of the application's account with the privileges of the system account. Every client
+    /// A user of an application's account with the privileges of the system account. Every client
     /// has this role if the server requires no login.
     Unrestricted,
-}
-
-impl Role {
-    pub(crate) const fn space(self) -> Space {
-        match self {
-            Self::System => Space::System,
-            Self::Application | Self::Unrestricted => Space::Application,
-        }
-    }
 }
 
 /// The subjects that a user may publish and subscribe to. The default allows all.

@@ -12,8 +12,9 @@ use serde_json::json;
 
 use crate::access::{Role, User};
 use crate::connection::{ConnectionId, Peer};
-use crate::forward::{Origin, SYSTEM_REPLY};
-use crate::frame::{Frame, Routed};
+use crate::forward::Origin;
+use crate::frame::{Audience, Frame, Routed};
+use crate::operator::{TICKET, needs_operator};
 use crate::protocol::{
     AUTHORIZATION, Connect, MALFORMED, Message, Operation, Parsed, Violation, parse,
 };
@@ -23,9 +24,9 @@ use crate::{Identity, Limits, NATS_VERSION, Router};
 /// The queue group of JetStream's own subscriptions, which clients may not join.
 const SYSTEM_QUEUE: &[u8] = b"_sys_";
 /// A reply subject with one of these prefixes could make a responder send a privileged request.
-const RESERVED_REPLIES: [&[u8]; 5] = [b"$JS.", b"$SYS.REQ.", b"_R_.", b"_GR_.", SYSTEM_REPLY];
-/// The JetStream requests that change the cluster, and need a privileged role.
-const OPERATOR_API: [&[u8]; 3] = [b"$JS.API.SERVER.", b"$JS.API.META.", b"$JS.API.ACCOUNT."];
+const RESERVED_REPLIES: [&[u8]; 5] = [b"$JS.", b"$SYS.REQ.", b"_R_.", b"_GR_.", TICKET];
+/// The response to an API request in an account without JetStream.
+const NO_JETSTREAM: &[u8] = br#"{"type":"io.nats.jetstream.api.v1.account_info_response","error":{"code":503,"err_code":10039,"description":"JetStream not enabled for account"}}"#;
 const TOO_MANY_CLIENTS: Violation = "maximum connections exceeded";
 const MONITORING: &[u8] = b"$SYS.REQ.SERVER.";
 /// Maximum reply subjects that a client with `allow_responses` may have open. The oldest expires.
@@ -43,6 +44,7 @@ pub struct Client {
     /// The client's options and credentials.
     pub connect: Connect,
     user: Option<Arc<User>>,
+    space: Space,
     login: Login,
     /// Whether the client has had its first `PONG`, and may get further `INFO`s.
     is_established: bool,
@@ -131,6 +133,7 @@ impl Router {
             nonce,
             connect: Connect::default(),
             user: (!self.identity.checks_logins).then(anyone),
+            space: Space::GLOBAL,
             login: Login::Expected,
             is_established: false,
             unanswered_pings: 0,
@@ -162,7 +165,8 @@ impl Router {
         })
     }
 
-    /// Ends the check of a client's credentials. Without a user, the connection is closed.
+    /// Ends the check of a client's credentials. Without a user, or if the router does not have
+    /// the user's account, the connection is closed.
     pub fn admit(&mut self, now: Time, id: ConnectionId, user: Option<Arc<User>>) {
         let connection = self.connections.get_mut(id.0).filter(|it| it.closed.is_none());
         let Some(client) = connection.and_then(|it| it.client_mut()) else { return };
@@ -170,12 +174,17 @@ impl Router {
         if client.login != Login::Checking {
             return;
         }
-        let old = client.user().map(|user| user.role.space());
-        let Some(user) = user.filter(|user| old.is_none_or(|old| old == user.role.space())) else {
+        let old = client.user().map(|_| client.space);
+        let space = user.as_ref().and_then(|user| match user.role {
+            Role::System => Some(Space::System),
+            _ if user.account.is_empty() => Some(Space::GLOBAL),
+            _ => Space::named(&self.accounts, user.account.as_bytes()),
+        });
+        let Some((user, space)) = user.zip(space).filter(|_| old.is_none() || old == space) else {
             self.fail(id, AUTHORIZATION);
             return self.sweep();
         };
-        (client.login, client.user) = (Login::Done, Some(Arc::clone(&user)));
+        (client.login, client.user, client.space) = (Login::Done, Some(Arc::clone(&user)), space);
         for (sid, subscription) in client.subscriptions.clone() {
             let entry = self.table.subscriptions[subscription].entry;
             let Key { subject, queue, .. } = &self.table.entries[entry].key;
@@ -363,7 +372,7 @@ impl Router {
         if client.subscriptions.len() >= most {
             return self.write_error(id, "maximum subscriptions exceeded");
         }
-        let key = Key::new(user.role.space(), subject, queue);
+        let key = Key::new(client.space, subject, queue);
         client.held += memory(&key, sid);
         let (entry, sid) = (self.table.entry(key), Bytes::copy_from_slice(sid));
         let subscription = self.table.subscriptions.insert(Subscription {
@@ -416,7 +425,8 @@ impl Router {
         self.count_received(id, message.size());
         let client = self.client_mut(id);
         let Connect { pedantic, echo, headers, no_responders, .. } = client.connect;
-        let role = client.user().map_or(Role::Application, |user| user.role);
+        let (space, role) =
+            (client.space, client.user().map_or(Role::Application, |user| user.role));
         if !message.header.is_empty() && !headers {
             return Err("message headers not supported");
         }
@@ -434,16 +444,33 @@ impl Router {
             self.write_error(id, "Invalid Publish Subject");
         }
         self.write_ok(id);
-        let is_received = self.publish(Origin::Client((!echo).then_some(id)), role, message);
-        if !is_received && no_responders && !reply.is_empty() {
-            self.report_no_responders(id, role.space(), &message);
+        let origin = Origin::Client((!echo).then_some(id));
+        if self.publish(origin, space, role, message) || reply.is_empty() {
+            return Ok(());
+        }
+        let is_disabled = self.identity.jetstream && self.node_queue(space).is_none();
+        if is_disabled && subject.starts_with(b"$JS.API.") {
+            self.answer(
+                id,
+                space,
+                Message { subject: reply, payload: NO_JETSTREAM, ..Message::default() },
+            );
+        } else if no_responders {
+            let header = &[b"NATS/1.0 503\r\nNats-Subject: ", subject, b"\r\n\r\n"].concat();
+            self.answer(id, space, Message { subject: reply, header, ..Message::default() });
         }
         Ok(())
     }
 
     /// Forwards a client's message as far as its role allows. Returns whether it has a receiver.
-    fn publish(&mut self, origin: Origin<'_>, role: Role, message: Message<'_>) -> bool {
-        let (to, space) = (message.subject, role.space());
+    fn publish(
+        &mut self,
+        origin: Origin<'_>,
+        space: Space,
+        role: Role,
+        message: Message<'_>,
+    ) -> bool {
+        let to = message.subject;
         if to.split(|byte| *byte == b'.').any(<[u8]>::is_empty) {
             return false;
         }
@@ -452,26 +479,26 @@ impl Router {
             self.broadcast(&Frame::Request(space, message));
             return true;
         }
-        let needs_operator = OPERATOR_API.iter().any(|prefix| to.starts_with(prefix));
-        if needs_operator && role == Role::System && !message.reply.is_empty() {
-            let reply = &[SYSTEM_REPLY, message.reply].concat();
-            let (space, message) = (Space::Application, Message { reply, ..message });
-            return self.forward(origin, &Routed { space, to, for_nodes: true, message });
-        }
-        let for_nodes = !needs_operator || role == Role::Unrestricted;
-        self.forward(origin, &Routed { space, to, for_nodes, message })
+        let audience = match role {
+            _ if !needs_operator(to) => Audience::All,
+            Role::System if !message.reply.is_empty() => {
+                return self.send_operator_request(origin, message);
+            }
+            Role::Unrestricted => Audience::All,
+            _ => Audience::Clients,
+        };
+        self.forward(origin, &Routed { space, to, audience, message })
     }
 
-    fn report_no_responders(&mut self, id: ConnectionId, space: Space, request: &Message<'_>) {
+    /// Delivers the router's own response to the client that has sent the request.
+    fn answer(&mut self, id: ConnectionId, space: Space, response: Message<'_>) {
         let mut matched = Vec::new();
-        self.table.matching(space, request.reply, &mut matched);
+        self.table.matching(space, response.subject, &mut matched);
         let mut subscriptions =
             matched.iter().flat_map(|entry| &self.table.entries[*entry].clients);
         if let Some(&own) = subscriptions.find(|it| self.table.subscriptions[**it].connection == id)
         {
-            let header =
-                &[b"NATS/1.0 503\r\nNats-Subject: ", request.subject, b"\r\n\r\n"].concat();
-            self.deliver(own, Message { subject: request.reply, header, ..Message::default() });
+            self.deliver(own, response);
         }
     }
 }

@@ -7,12 +7,10 @@ use jetwake::Time;
 
 use crate::Router;
 use crate::connection::ConnectionId;
-use crate::frame::{Frame, Routed};
+use crate::frame::{Audience, Frame, Routed};
 use crate::protocol::{Message, write_message};
 use crate::table::Space;
 
-/// The prefix that the reply subject of a system user's request has while JetStream handles it.
-pub(crate) const SYSTEM_REPLY: &[u8] = b"_SYS_.";
 /// Maximum monitoring requests that wait for the driver. Further ones get no response.
 const MAX_REQUESTS: usize = 64;
 /// Maximum bytes of a monitoring request's payload.
@@ -75,8 +73,11 @@ impl Router {
             }
         }
         self.matched = matched;
-        if shared.node {
-            self.node.push_message(&routed.message);
+        if shared.node
+            && let Some(queue) = self.node_queue(routed.space)
+        {
+            queue.push_message(&routed.message);
+            self.pressure.full_node |= queue.is_full();
         }
         // JetStream can respond on a node that the request did not come to, and so before that node
         // has learned of the inbox.
@@ -85,7 +86,7 @@ impl Router {
         }
         for (id, queues) in shared.routes {
             self.count_sent(id, routed.message.size());
-            self.write(id, |out| Frame::Message(*routed, &queues).write(out));
+            self.write_frame(id, &Frame::Message(*routed, &queues));
         }
         is_received
     }
@@ -118,11 +119,14 @@ impl Router {
         routed: &Routed<'_>,
     ) -> Option<(Receiver, u64)> {
         let entry = &self.table.entries[entry];
+        let (for_nodes, for_clients) =
+            (routed.audience != Audience::Clients, routed.audience != Audience::Nodes);
         let Some(position) = position.checked_sub(1) else {
-            return Some((Receiver::Node, (entry.node && routed.for_nodes).into()));
+            return Some((Receiver::Node, (entry.node && for_nodes).into()));
         };
         if let Some(&(id, members)) = entry.routes.get(position) {
-            let weight = u64::from(members.clients) + u64::from(members.node && routed.for_nodes);
+            let clients = if for_clients { members.clients } else { 0 };
+            let weight = u64::from(clients) + u64::from(members.node && for_nodes);
             let is_open = self.connections[id.0].closed.is_none();
             let may_cross = is_open && !matches!(origin, Origin::Route(_));
             return Some((Receiver::Route(id), if may_cross { weight } else { 0 }));
@@ -131,7 +135,8 @@ impl Router {
         let id = self.table.subscriptions[subscription].connection;
         let connection = &self.connections[id.0];
         let rules = &connection.client()?.user()?.permissions.subscribe;
-        let is_excluded = connection.closed.is_some()
+        let is_excluded = !for_clients
+            || connection.closed.is_some()
             || matches!(origin, Origin::Client(Some(own)) if own == id)
             || rules.denies(routed.to, &entry.key.queue);
         Some((Receiver::Subscription(subscription), (!is_excluded).into()))
@@ -152,7 +157,7 @@ impl Router {
         {
             return None;
         }
-        if routed.for_nodes && entries().any(|entry| entry.node) {
+        if routed.audience != Audience::Clients && entries().any(|entry| entry.node) {
             return Some(Receiver::Node);
         }
         let bits = self.random.bits();
@@ -239,7 +244,10 @@ impl Router {
     pub fn respond(&mut self, now: Time, Request { space, reply, .. }: &Request, payload: &[u8]) {
         self.now = now;
         let message = Message { subject: reply, payload, ..Message::default() };
-        self.forward(Origin::Node, &Routed { space: *space, to: reply, for_nodes: false, message });
+        self.forward(
+            Origin::Node,
+            &Routed { space: *space, to: reply, audience: Audience::Clients, message },
+        );
         self.sweep();
     }
 }

@@ -2,13 +2,16 @@
 //!
 //! A frame is its length in four bytes, a kind, a byte of flags, and fields that each begin with
 //! their length in four bytes. Numbers are little-endian. A receiver skips unknown kinds and further
-//! fields, so that a later version can add both.
+//! fields, so that a later version can add both. The frames of a named account have kinds of their
+//! own and begin with the name, so that a receiver without that account skips them.
 
 use crate::protocol::{Message, Parsed, Violation};
 use crate::table::{Members, Space};
 
 /// Maximum size of a frame: a message of the highest `max_payload`, with its subjects and groups.
 const MAX_FRAME: usize = 80 << 20;
+/// The bit of a kind that marks the frame of a named account.
+const NAMED: u8 = 0x80;
 const MALFORMED: Violation = "malformed frame";
 
 /// A message on its way to subscribers.
@@ -17,9 +20,17 @@ pub(crate) struct Routed<'a> {
     pub(crate) space: Space,
     /// The subject that selects the subscribers. They see the message's own.
     pub(crate) to: &'a [u8],
-    /// Whether the JetStream of a node may receive the message.
-    pub(crate) for_nodes: bool,
+    pub(crate) audience: Audience,
     pub(crate) message: Message<'a>,
+}
+
+/// The subscribers that may receive a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Audience {
+    All,
+    Clients,
+    /// Only the JetStream of each node.
+    Nodes,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -38,72 +49,104 @@ pub(crate) enum Frame<'a> {
     Message(Routed<'a>, &'a [u8]),
     /// A monitoring request.
     Request(Space, Message<'a>),
+    /// JetStream's response to an operator's request.
+    Response(Message<'a>),
 }
 
 impl<'a> Frame<'a> {
-    pub(crate) fn write(&self, out: &mut Vec<u8>) {
-        let mut write = |kind: u8, space: Space, flag: bool, fields: &[&[u8]]| {
-            let length = 2 + fields.iter().map(|field| 4 + field.len()).sum::<usize>();
+    /// Encodes the frame. `accounts` has the names from number 1 on.
+    pub(crate) fn write(&self, accounts: &[String], out: &mut Vec<u8>) {
+        let mut write = |kind: u8, space: Space, flags: u8, fields: &[&[u8]]| {
+            let name = space.name(accounts).map(str::as_bytes);
+            let fields = || name.iter().chain(fields);
+            let length = 2 + fields().map(|field| 4 + field.len()).sum::<usize>();
             out.reserve(4 + length);
             out.extend((length as u32).to_le_bytes());
-            out.extend([kind, space as u8 | u8::from(flag) << 1]);
-            for field in fields {
+            out.extend([
+                kind | name.map_or(0, |_| NAMED),
+                u8::from(space == Space::System) | flags << 1,
+            ]);
+            for field in fields() {
                 out.extend((field.len() as u32).to_le_bytes());
                 out.extend_from_slice(field);
             }
         };
         match *self {
-            Self::Ping => write(0, Space::Application, false, &[]),
-            Self::Address(address) => write(1, Space::Application, false, &[address]),
+            Self::Ping => write(0, Space::GLOBAL, 0, &[]),
+            Self::Address(address) => write(1, Space::GLOBAL, 0, &[address]),
             Self::Interest { space, subject, queue, members } => {
-                write(2, space, members.node, &[subject, queue, &members.clients.to_le_bytes()]);
+                write(
+                    2,
+                    space,
+                    members.node.into(),
+                    &[subject, queue, &members.clients.to_le_bytes()],
+                );
             }
-            Self::Message(Routed { space, to, for_nodes, message }, queues) => {
+            Self::Message(Routed { space, to, audience, message }, queues) => {
                 let Message { subject, reply, header, payload } = message;
                 let to = if to == subject { &[] } else { to };
-                write(3, space, for_nodes, &[subject, reply, header, payload, to, queues]);
+                let flags = match audience {
+                    Audience::Clients => 0,
+                    Audience::All => 1,
+                    Audience::Nodes => 3,
+                };
+                write(3, space, flags, &[subject, reply, header, payload, to, queues]);
             }
             Self::Request(space, Message { subject, reply, header, payload }) => {
-                write(4, space, false, &[subject, reply, header, payload]);
+                write(4, space, 0, &[subject, reply, header, payload]);
+            }
+            Self::Response(Message { subject, reply, header, payload }) => {
+                write(5, Space::System, 0, &[subject, reply, header, payload]);
             }
         }
     }
 
-    pub(crate) fn parse(input: &'a [u8]) -> Result<Parsed<Self>, Violation> {
+    pub(crate) fn parse(accounts: &[String], input: &'a [u8]) -> Result<Parsed<Self>, Violation> {
         let Some((length, rest)) = input.split_first_chunk() else { return Ok(Parsed::Needs(4)) };
         let length = u32::from_le_bytes(*length) as usize;
         if length > MAX_FRAME {
             return Err(MALFORMED);
         }
         let Some(body) = rest.get(..length) else { return Ok(Parsed::Needs(4 + length)) };
-        Ok(Parsed::Complete(Self::from_body(body).ok_or(MALFORMED)?, 4 + length))
+        Ok(Parsed::Complete(Self::from_body(accounts, body).ok_or(MALFORMED)?, 4 + length))
     }
 
-    fn from_body(body: &'a [u8]) -> Option<Self> {
+    fn from_body(accounts: &[String], body: &'a [u8]) -> Option<Self> {
         let (&[kind, flags], mut rest) = body.split_first_chunk()?;
-        let space = if flags & 1 == 0 { Space::Application } else { Space::System };
-        let flag = flags & 2 != 0;
         let mut next = || {
             let (length, after) = rest.split_first_chunk()?;
             let (field, after) = after.split_at_checked(u32::from_le_bytes(*length) as usize)?;
             rest = after;
             Some(field)
         };
+        let space = if kind & NAMED != 0 {
+            let Some(space) = Space::named(accounts, next()?) else { return Some(Self::Ping) };
+            space
+        } else if flags & 1 == 0 {
+            Space::GLOBAL
+        } else {
+            Space::System
+        };
+        let (kind, node) = (kind & !NAMED, flags & 2 != 0);
         Some(match kind {
             1 => Self::Address(next()?),
             2 => {
                 let (subject, queue) = (next()?, next()?);
                 let clients = u32::from_le_bytes(next()?.try_into().ok()?);
-                Self::Interest { space, subject, queue, members: Members { clients, node: flag } }
+                Self::Interest { space, subject, queue, members: Members { clients, node } }
             }
-            3 | 4 => {
+            3..=5 => {
                 let message =
                     Message { subject: next()?, reply: next()?, header: next()?, payload: next()? };
-                if kind == 4 {
-                    return Some(Self::Request(space, message));
-                }
+                let audience = match kind {
+                    4 => return Some(Self::Request(space, message)),
+                    5 => return Some(Self::Response(message)),
+                    _ if !node => Audience::Clients,
+                    _ if flags & 4 == 0 => Audience::All,
+                    _ => Audience::Nodes,
+                };
                 let to = Some(next()?).filter(|to| !to.is_empty()).unwrap_or(message.subject);
-                Self::Message(Routed { space, to, for_nodes: flag, message }, next()?)
+                Self::Message(Routed { space, to, audience, message }, next()?)
             }
             _ => Self::Ping,
         })

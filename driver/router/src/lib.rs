@@ -8,6 +8,7 @@
 //! * A message crosses at most one route, and the messages of one publisher stay in order.
 //! * Each subscription gets one copy, and each queue group one in the whole cluster.
 //! * A message from a node's JetStream reaches only clients.
+//! * A message stays in its account, except for an operator's request and the response to it.
 //! * All connections together hold a limited amount of memory; see [`Limits`].
 //!
 //! ```
@@ -27,6 +28,7 @@ mod connection;
 mod forward;
 mod frame;
 mod node;
+mod operator;
 mod protocol;
 mod route;
 mod router;
@@ -67,6 +69,11 @@ pub struct Identity {
     pub advertise: String,
     /// Whether the server has a JetStream.
     pub jetstream: bool,
+    /// The accounts that the node serves beside the global one, in the order of their numbers, which
+    /// start at 1. They cannot change while the router runs.
+    pub accounts: Vec<String>,
+    /// The accounts that have only core NATS. They cannot change either.
+    pub accounts_without_jetstream: Vec<String>,
     /// Whether clients must wait for [`Router::admit`].
     pub checks_logins: bool,
     /// Whether clients must send credentials.

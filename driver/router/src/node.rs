@@ -8,8 +8,9 @@ use jetwake::command::ClientCommand;
 use jetwake::event::{ClientEvent, ClientMessage};
 
 use crate::Router;
-use crate::forward::{Origin, SYSTEM_REPLY};
-use crate::frame::Routed;
+use crate::forward::Origin;
+use crate::frame::{Audience, Frame, Routed};
+use crate::operator::is_ticket;
 use crate::protocol::{Message, is_one_argument};
 use crate::route::ROUTE_HIGH_MARK;
 use crate::table::{Entry, Key, Members, Space};
@@ -19,11 +20,11 @@ const HIGH_MARK: usize = 8 << 20;
 /// The bytes that an event counts beyond its contents.
 const EVENT_OVERHEAD: usize = 160;
 
-/// The events that the node has not taken yet.
+/// The events of one account that the node has not taken yet.
 #[derive(Debug, Default)]
 pub(crate) struct NodeQueue {
     events: VecDeque<(ClientEvent, usize)>,
-    pub(crate) bytes: usize,
+    bytes: usize,
 }
 
 impl NodeQueue {
@@ -50,14 +51,22 @@ impl NodeQueue {
 
 impl Router {
     /// Whether [`node_event`](Self::node_event) has an event.
-    pub fn has_node_events(&self) -> bool {
-        !self.node.events.is_empty()
+    pub fn has_node_events(&self, account: u32) -> bool {
+        self.node.get(account as usize).is_some_and(|queue| !queue.events.is_empty())
     }
 
-    /// Takes the next event for the node, which has had `ClientEvent::Connected` from the driver.
-    /// While the node takes none, the connections that send to it stall.
-    pub fn node_event(&mut self) -> Option<ClientEvent> {
-        let (mut event, bytes) = self.node.events.pop_front()?;
+    /// The queue of an account, if it has JetStream.
+    pub(crate) fn node_queue(&mut self, space: Space) -> Option<&mut NodeQueue> {
+        let Space::Account(number) = space else { return None };
+        self.node.get_mut(number as usize)
+    }
+
+    /// Takes the next event of the account with this number, which is 0 for the global one. The node
+    /// has had `ClientEvent::Connected` for it from the driver. While the node takes none, the
+    /// connections that send to that account's JetStream stall.
+    pub fn node_event(&mut self, account: u32) -> Option<ClientEvent> {
+        let queue = self.node.get_mut(account as usize)?;
+        let (mut event, bytes) = queue.events.pop_front()?;
         // The router's subjects have no domain, but a node in a domain expects it in API requests.
         if let ClientEvent::Message(ClientMessage { subject, .. }) = &mut event
             && !self.identity.domain.is_empty()
@@ -66,9 +75,9 @@ impl Router {
             *subject =
                 [&b"$JS."[..], self.identity.domain.as_bytes(), b".API.", rest].concat().into();
         }
-        let was_full = self.node.is_full();
-        self.node.bytes -= bytes;
-        if was_full && !self.node.is_full() {
+        let was_full = queue.is_full();
+        queue.bytes -= bytes;
+        if was_full && !queue.is_full() {
             self.resume();
         }
         Some(event)
@@ -83,34 +92,45 @@ impl Router {
     /// Performs a command of the node.
     pub fn perform(&mut self, now: Time, command: &ClientCommand) {
         self.now = now;
+        let (space, command) = match command {
+            ClientCommand::ForAccount(number, command) => (Space::Account(*number), &**command),
+            command => (Space::GLOBAL, command),
+        };
+        if self.node_queue(space).is_none() {
+            return;
+        }
         match command {
             ClientCommand::Subscribe { subject, queue }
             | ClientCommand::Unsubscribe { subject, queue } => {
                 let mapped = self.without_domain(subject);
                 let subject = mapped.as_deref().unwrap_or(subject);
-                let entry = self.table.entry(Key::new(Space::Application, subject, queue));
+                let entry = self.table.entry(Key::new(space, subject, queue));
                 let subscribes = matches!(command, ClientCommand::Subscribe { .. });
                 self.change_entry(entry, |entry| entry.node = subscribes);
             }
-            ClientCommand::Publish(message) => self.send_for_node(&message.subject, message),
+            ClientCommand::Publish(ClientMessage { subject, header, payload, .. })
+                if is_ticket(subject) =>
+            {
+                let response = Message { subject, reply: b"", header, payload };
+                if !self.redeem_ticket(response) {
+                    self.broadcast(&Frame::Response(response));
+                }
+            }
+            ClientCommand::Publish(message) => self.send_for_node(space, &message.subject, message),
             // Every queue group that matches gets a copy, so the named one needs no special case.
-            ClientCommand::Deliver { to, message, .. } => self.send_for_node(to, message),
+            ClientCommand::Deliver { to, message, .. } => self.send_for_node(space, to, message),
             _ => {}
         }
         self.sweep();
     }
 
-    fn send_for_node(&mut self, to: &[u8], message: &ClientMessage) {
+    fn send_for_node(&mut self, space: Space, to: &[u8], message: &ClientMessage) {
         let ClientMessage { subject, reply, header, payload } = message;
-        let (space, to, subject) = match to.strip_prefix(SYSTEM_REPLY) {
-            Some(inbox) => (Space::System, inbox, inbox),
-            // A stored subject can hold any bytes. A consumer must still get past its message.
-            None if subject.is_empty() || !is_one_argument(subject) => (Space::Application, to, to),
-            None => (Space::Application, to, &subject[..]),
-        };
+        // A stored subject can hold any bytes. A consumer must still get past its message.
+        let subject = if subject.is_empty() || !is_one_argument(subject) { to } else { subject };
         if is_one_argument(to) && is_one_argument(reply) {
             let message = Message { subject, reply, header, payload };
-            self.forward(Origin::Node, &Routed { space, to, for_nodes: false, message });
+            self.forward(Origin::Node, &Routed { space, to, audience: Audience::Clients, message });
         }
     }
 
@@ -124,10 +144,12 @@ impl Router {
         if members != before.0 {
             self.announce(&key, members);
         }
-        if present != before.1 && key.space == Space::Application {
+        if present != before.1
+            && let Some(node) = self.node_queue(key.space)
+        {
             let bytes = key.subject.len() + key.queue.len();
             let Key { subject, queue, .. } = key;
-            self.node.push(ClientEvent::Interest { subject, queue, present }, bytes);
+            node.push(ClientEvent::Interest { subject, queue, present }, bytes);
         }
     }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::mem::take;
+use std::sync::Arc;
 use std::time::Duration;
 
 use jetwake::Time;
@@ -49,9 +50,9 @@ impl Router {
         {
             let Key { space, subject, queue } = &entry.key;
             Frame::Interest { space: *space, subject, queue, members: entry.local() }
-                .write(&mut frames);
+                .write(&self.accounts, &mut frames);
         }
-        Frame::Address(self.own_address().as_bytes()).write(&mut frames);
+        Frame::Address(self.own_address().as_bytes()).write(&self.accounts, &mut frames);
         self.write(id, |out| *out = frames);
         self.set_timer(id, Some(now + PING_INTERVAL));
         self.sweep();
@@ -82,8 +83,13 @@ impl Router {
 
     pub(crate) fn broadcast(&mut self, frame: &Frame<'_>) {
         for id in self.routes.values().copied().collect::<Vec<_>>() {
-            self.write(id, |out| frame.write(out));
+            self.write_frame(id, frame);
         }
+    }
+
+    pub(crate) fn write_frame(&mut self, id: ConnectionId, frame: &Frame<'_>) {
+        let accounts = Arc::clone(&self.accounts);
+        self.write(id, |out| frame.write(&accounts, out));
     }
 
     pub(crate) fn announce(&mut self, Key { space, subject, queue }: &Key, members: Members) {
@@ -102,7 +108,7 @@ impl Router {
         id: ConnectionId,
         input: &[u8],
     ) -> Result<Parsed<()>, Violation> {
-        let (frame, length) = match Frame::parse(input)? {
+        let (frame, length) = match Frame::parse(&self.accounts, input)? {
             Parsed::Complete(frame, length) => (frame, length),
             Parsed::Needs(length) => return Ok(Parsed::Needs(length)),
         };
@@ -122,6 +128,7 @@ impl Router {
                 self.forward(Origin::Route(queues), &routed);
             }
             Frame::Request(space, message) => self.queue_request(space, &message),
+            Frame::Response(message) => _ = self.redeem_ticket(message),
         }
         Ok(Parsed::Complete((), length))
     }
@@ -141,7 +148,7 @@ impl Router {
         if !connection.is_stalled && self.now.since(connection.last_input) >= SILENCE {
             return self.doom(id, "Stale Connection");
         }
-        self.write(id, |out| Frame::Ping.write(out));
+        self.write_frame(id, &Frame::Ping);
         self.set_timer(id, Some(self.now + PING_INTERVAL));
     }
 

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
+use std::sync::Arc;
 
 use jetwake::Time;
 use jetwake::random::Random;
@@ -13,6 +14,7 @@ use slab::Slab;
 use crate::connection::{Connection, ConnectionId, Peer, Traffic};
 use crate::forward::Request;
 use crate::node::NodeQueue;
+use crate::operator::Tickets;
 use crate::protocol::Parsed;
 use crate::route::{MAX_ROUTE_PENDING, ROUTE_HIGH_MARK};
 use crate::table::Table;
@@ -45,6 +47,7 @@ pub(crate) struct Pressure {
     /// A client has more than three quarters of `max_pending` unwritten.
     pub(crate) slow_client: bool,
     pub(crate) full_route: bool,
+    pub(crate) full_node: bool,
 }
 
 /// The NATS server of one node. See the [crate's documentation](crate).
@@ -59,7 +62,11 @@ pub struct Router {
     pub(crate) connections: Slab<Connection>,
     /// The open route to each other node.
     pub(crate) routes: BTreeMap<String, ConnectionId>,
-    pub(crate) node: NodeQueue,
+    /// The names of the accounts from number 1 on. Those with JetStream come first.
+    pub(crate) accounts: Arc<[String]>,
+    /// The queue of each account that has JetStream, by its number.
+    pub(crate) node: Vec<NodeQueue>,
+    pub(crate) tickets: Tickets,
     pub(crate) requests: VecDeque<Request>,
     pub(crate) is_lame_duck: bool,
     pub(crate) pressure: Pressure,
@@ -76,9 +83,15 @@ pub struct Router {
 }
 
 impl Router {
-    /// Creates a router without connections. The seed drives the choice of queue group members.
+    /// Creates a router without connections. The seed drives the choice of queue group members, and
+    /// must be secret if the system account has users.
     pub fn new(identity: Identity, limits: Limits, seed: u64) -> Self {
         Self {
+            accounts: [&identity.accounts[..], &identity.accounts_without_jetstream]
+                .concat()
+                .into(),
+            node: (0..=identity.accounts.len()).map(|_| NodeQueue::default()).collect(),
+            tickets: Tickets::new(seed),
             identity,
             limits,
             counters: Counters::default(),
@@ -87,7 +100,6 @@ impl Router {
             table: Table::default(),
             connections: Slab::new(),
             routes: BTreeMap::new(),
-            node: NodeQueue::default(),
             requests: VecDeque::new(),
             is_lame_duck: false,
             pressure: Pressure::default(),
@@ -145,7 +157,6 @@ impl Router {
             return false;
         };
         (self.now, self.pressure, connection.last_input) = (now, Pressure::default(), now);
-        let queued = self.node.bytes;
         let mut input = take(&mut connection.input);
         if input.is_empty() {
             let used = self.handle_input(id, bytes);
@@ -162,9 +173,7 @@ impl Router {
             connection.input = input;
             let is_client = connection.client().is_some();
             // A route that waited for another route could deadlock.
-            if self.node.bytes > queued && self.node.is_full()
-                || is_client && self.pressure.full_route
-            {
+            if self.pressure.full_node || is_client && self.pressure.full_route {
                 connection.is_stalled = true;
                 self.stalled.insert(id);
             }

@@ -11,8 +11,25 @@ use crate::ConnectionId;
 /// The subjects of one account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Space {
-    Application = 0,
-    System = 1,
+    /// An application's account. Its number means nothing on another node.
+    Account(u32),
+    System,
+}
+
+impl Space {
+    pub(crate) const GLOBAL: Self = Self::Account(0);
+
+    /// Finds an account among the names of those from number 1 on.
+    pub(crate) fn named(accounts: &[String], name: &[u8]) -> Option<Self> {
+        let mut numbered = (1..).zip(accounts);
+        numbered.find(|(_, it)| it.as_bytes() == name).map(|(number, _)| Self::Account(number))
+    }
+
+    /// The name, unless this is the global or the system account.
+    pub(crate) fn name(self, accounts: &[String]) -> Option<&str> {
+        let Self::Account(number) = self else { return None };
+        Some(accounts.get(number.checked_sub(1)? as usize)?)
+    }
 }
 
 /// The subscribers that one node has for a subject and queue group.
@@ -78,7 +95,7 @@ pub(crate) struct Table {
     pub(crate) entries: Slab<Entry>,
     pub(crate) subscriptions: Slab<Subscription>,
     /// The filters of each space. The value of a filter indexes `queues`.
-    filters: [FilterTree<usize>; 2],
+    filters: BTreeMap<Space, FilterTree<usize>>,
     /// The entries of one filter, by queue group.
     queues: Slab<BTreeMap<Bytes, usize>>,
 }
@@ -86,7 +103,7 @@ pub(crate) struct Table {
 impl Table {
     /// Finds or adds the entry of a key.
     pub(crate) fn entry(&mut self, key: Key) -> usize {
-        let filters = &mut self.filters[key.space as usize];
+        let filters = self.filters.entry(key.space).or_default();
         let queues = filters.get(&key.subject).copied().unwrap_or_else(|| {
             let queues = self.queues.insert(BTreeMap::new());
             filters.insert(&key.subject, queues);
@@ -104,7 +121,7 @@ impl Table {
             return;
         }
         let Key { space, subject, queue } = self.entries.remove(id).key;
-        let filters = &mut self.filters[space as usize];
+        let filters = self.filters.entry(space).or_default();
         let Some(&queues) = filters.get(&subject) else { return };
         self.queues[queues].remove(&queue);
         if self.queues[queues].is_empty() {
@@ -117,7 +134,9 @@ impl Table {
     pub(crate) fn matching(&self, space: Space, subject: &[u8], found: &mut Vec<usize>) {
         found.clear();
         let visit = &mut |queues: &usize| found.extend(self.queues[*queues].values());
-        self.filters[space as usize].matching(subject, visit);
+        if let Some(filters) = self.filters.get(&space) {
+            filters.matching(subject, visit);
+        }
         found.sort_by_key(|id| &self.entries[*id].key.queue);
     }
 }

@@ -23,9 +23,17 @@ struct Mesh {
 
 impl Mesh {
     fn new(count: usize, limits: &Limits, checks_logins: bool) -> Self {
-        let router = |at| {
-            let identity =
-                Identity { advertise: format!("n{at}:1"), checks_logins, ..Identity::default() };
+        let router = |at: usize| {
+            // The accounts have other numbers on each router, and the third lacks one.
+            let accounts = ["A B", "B A", "B"][at].split(' ').map(String::from).collect();
+            let identity = Identity {
+                advertise: format!("n{at}:1"),
+                checks_logins,
+                jetstream: true,
+                accounts,
+                accounts_without_jetstream: vec!["CORE".into()],
+                ..Identity::default()
+            };
             Router::new(identity, limits.clone(), at as u64)
         };
         let mut mesh = Self { routers: (0..count).map(router).collect(), routes: Vec::new() };
@@ -110,7 +118,7 @@ impl Mesh {
     }
 
     fn node_messages(&mut self, at: usize) -> Vec<ClientMessage> {
-        let events = std::iter::from_fn(|| self.routers[at].node_event());
+        let events = std::iter::from_fn(|| self.routers[at].node_event(0));
         events
             .filter_map(
                 |it| if let ClientEvent::Message(message) = it { Some(message) } else { None },
@@ -214,9 +222,9 @@ fn a_new_route_restores_interest_and_addresses() {
     assert_eq!(mesh.say(publisher, "PING|"), "PONG|");
     let interest =
         |present| Some(ClientEvent::Interest { subject: "a".into(), queue: "".into(), present });
-    assert_eq!(mesh.routers[0].node_event(), interest(true));
+    assert_eq!(mesh.routers[0].node_event(0), interest(true));
     mesh.routers[0].expire(NOW + Duration::from_secs(8));
-    assert_eq!(mesh.routers[0].node_event(), interest(false));
+    assert_eq!(mesh.routers[0].node_event(0), interest(false));
     assert!(mesh.read(publisher).contains(r#""connect_urls":["n0:1"]"#));
     mesh.link(1, 0);
     assert!(mesh.say(publisher, "PUB a 0||").contains(r#""connect_urls":["n0:1","n1:1"]"#));
@@ -370,4 +378,73 @@ fn only_the_system_account_operates_and_it_sees_no_application_messages() {
     }
     assert_eq!(mesh.say(application, "PUB r 1|x|"), "MSG r 1 1|x|");
     assert_eq!(mesh.read(system), "MSG r 1 0||".repeat(3));
+}
+
+fn user_of(account: &str) -> User {
+    User { account: account.into(), ..User::default() }
+}
+
+#[test]
+fn only_the_response_to_an_operators_request_enters_the_system_account() {
+    let mut mesh = Mesh::new(2, &Limits::default(), true);
+    mesh.node_subscribes(1, "$JS.API.>", "");
+    let application = mesh.login(1, &User::default());
+    let system = mesh.login(0, &User { role: Role::System, ..User::default() });
+    assert_eq!(mesh.say(application, "SUB > 1|"), "");
+    assert_eq!(mesh.say(system, "SUB > 1|PUB $JS.API.SERVER.REMOVE r 0||"), "");
+    assert_eq!(mesh.read(application), "");
+    let ticket = mesh.node_messages(1).remove(0).reply;
+    let forged = format!("_SYS_.{}", "0".repeat(32));
+    for to in ["_SYS_.r", &forged] {
+        mesh.perform(1, &ClientCommand::Publish(message(to.as_bytes())));
+        let (to, queue) = (to.to_owned().into(), "".into());
+        mesh.perform(1, &ClientCommand::Deliver { to, queue, message: message(b"a") });
+    }
+    assert_eq!(mesh.read(system), "");
+    assert_eq!(mesh.read(application), "MSG _SYS_.r 1 0||MSG a 1 0||MSG a 1 0||");
+    for _ in 0..2 {
+        mesh.perform(1, &ClientCommand::Publish(message(&ticket)));
+    }
+    assert_eq!([mesh.read(system), mesh.read(application)], ["MSG r 1 0||", ""]);
+}
+
+#[test]
+fn accounts_share_no_subject_whatever_their_numbers_on_other_nodes() {
+    let mut mesh = Mesh::new(3, &Limits::default(), true);
+    let users = [(0, "A"), (1, "A"), (1, "B"), (2, "B"), (2, ""), (2, "CORE")];
+    let clients = users.map(|(at, account)| mesh.login(at, &user_of(account)));
+    for client in clients {
+        assert_eq!(mesh.say(client, "SUB x 1|"), "");
+    }
+    let got = |mesh: &mut Mesh| clients.map(|client| mesh.read(client).len() / "MSG x 1 0||".len());
+    let of_second = |command| ClientCommand::ForAccount(2, Box::new(command));
+    mesh.perform(0, &of_second(ClientCommand::Publish(message(b"x"))));
+    assert_eq!(got(&mut mesh), [0, 0, 1, 1, 0, 0]);
+    mesh.perform(1, &of_second(ClientCommand::Subscribe { subject: "x".into(), queue: "".into() }));
+    assert_eq!(mesh.say(clients[0], "PUB x 0||"), "MSG x 1 0||");
+    assert_eq!(got(&mut mesh), [0, 1, 0, 0, 0, 0]);
+    let stored = [0, 1, 2].map(|account| {
+        let events = std::iter::from_fn(|| mesh.routers[1].node_event(account));
+        events.filter(|event| matches!(event, ClientEvent::Message(_))).count()
+    });
+    assert_eq!(stored, [0, 0, 1]);
+    assert!(mesh.say(clients[5], "PUB $JS.API.INFO x 0||").contains("10039"));
+    let unknown = mesh.login(2, &user_of("A"));
+    assert_eq!(mesh.closed(unknown), Some("Authorization Violation"));
+}
+
+#[test]
+fn a_flood_stalls_only_its_own_account() {
+    let mut mesh = Mesh::new(1, &Limits::default(), true);
+    let clients = [(1, "A"), (2, "B")].map(|(number, account)| {
+        let subscribe = ClientCommand::Subscribe { subject: "x".into(), queue: "".into() };
+        mesh.perform(0, &ClientCommand::ForAccount(number, subscribe.into()));
+        mesh.login(0, &user_of(account))
+    });
+    mesh.say(clients[0], &format!("PUB x 1000000|{}|", "x".repeat(1_000_000)).repeat(9));
+    mesh.say(clients[1], "PUB x 0||");
+    assert_eq!(
+        clients.map(|(_, id)| mesh.routers[0].connection(id).unwrap().wants_input()),
+        [false, true]
+    );
 }

@@ -1,14 +1,17 @@
 //! The configuration of a server, and the checks that keep an open server from being exposed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use jetwake::options::AccountOptions;
 use jetwake_net::transport::tls::TlsFiles;
 use jetwake_router::{Limits, Permissions, Role};
 use jetwake_tokio::disk::KeySources;
-use jetwake_tokio::settings::{DEFAULT_CLUSTER, JetStream, RawSettings, ServerConfig, Sources};
+use jetwake_tokio::settings::{
+    Account, DEFAULT_CLUSTER, JetStream, RawSettings, ServerConfig, Sources,
+};
 
 use crate::error::ServeError;
 use crate::login::public_key;
@@ -17,6 +20,10 @@ use crate::login::public_key;
 const MAX_PAYLOAD: usize = 64 << 20;
 /// The highest `max_control_line`.
 const MAX_CONTROL_LINE: usize = 1 << 20;
+/// The name of the global account.
+pub(crate) const GLOBAL: &str = "$G";
+/// The rule for the name of an account with JetStream.
+pub(crate) const ACCOUNT_NAME: &str = "expected a name of at most 64 letters, digits, '-' and '_'";
 
 /// The configuration of a [`Server`](crate::Server). Where nats-server has a setting, the field has
 /// its name and default.
@@ -45,9 +52,12 @@ pub struct Config {
     pub cluster: Cluster,
     /// The users. Without any, every client is admitted with all rights.
     pub logins: Vec<Login>,
+    /// The accounts that have JetStream beside the global one, with their limits. `leaf` is not used.
+    /// Any other account that a login names has only core NATS.
+    pub accounts: BTreeMap<String, Account>,
     /// The user that a client without credentials becomes.
     pub no_auth_user: Option<String>,
-    /// Whether clients without credentials may use the application's account while only the system
+    /// Whether clients without credentials may use the global account while only the system
     /// account has users.
     pub open_application_account: bool,
     /// Whether the server may listen beyond loopback although clients need no credentials.
@@ -154,7 +164,9 @@ pub(crate) fn host_and_port(host: &str, port: u16) -> String {
 pub struct Login {
     /// The proof that a client must give.
     pub credentials: Credentials,
-    /// The user's account.
+    /// The user's account, or empty for the global one. [`Role::System`] overrides it.
+    pub account: String,
+    /// The user's privileges.
     pub role: Role,
     /// The subjects that the user may use.
     pub permissions: Permissions,
@@ -162,7 +174,12 @@ pub struct Login {
 
 impl From<Credentials> for Login {
     fn from(credentials: Credentials) -> Self {
-        Self { credentials, role: Role::Application, permissions: Permissions::default() }
+        Self {
+            credentials,
+            account: String::new(),
+            role: Role::Application,
+            permissions: Permissions::default(),
+        }
     }
 }
 
@@ -241,6 +258,7 @@ impl Config {
             domain: String::new(),
             cluster: Cluster::default(),
             logins: Vec::new(),
+            accounts: BTreeMap::new(),
             no_auth_user: None,
             open_application_account: false,
             insecure_no_auth: false,
@@ -270,6 +288,16 @@ impl Config {
     /// Whether the server has peers.
     pub fn is_clustered(&self) -> bool {
         self.cluster.peers.keys().any(|name| *name != self.server_name)
+    }
+
+    /// The names of the accounts with JetStream, and of those without.
+    pub(crate) fn account_names(&self) -> (Vec<String>, Vec<String>) {
+        let with: Vec<_> =
+            self.jetstream.iter().flat_map(|_| self.accounts.keys()).cloned().collect();
+        let named = self.logins.iter().map(|login| &login.account);
+        let without: BTreeSet<_> =
+            named.filter(|it| !it.is_empty() && !with.contains(it)).cloned().collect();
+        (with, without.into_iter().collect())
     }
 
     pub(crate) fn cluster_name(&self) -> &str {
@@ -304,7 +332,15 @@ impl Config {
             let why = format!("found {:?}, expected one token of a subject", self.domain);
             return Err(ServeError::setting("domain", why));
         }
-        let mut names = std::collections::BTreeSet::new();
+        if let Some(name) = self.accounts.keys().find(|it| !AccountOptions::is_valid_name(it)) {
+            let why = format!("found {name:?}, {ACCOUNT_NAME}");
+            return Err(ServeError::setting("accounts", why));
+        }
+        if self.accounts.len() > AccountOptions::MAX_COUNT {
+            let why = format!("expected at most {} with JetStream", AccountOptions::MAX_COUNT);
+            return Err(ServeError::setting("accounts", why));
+        }
+        let mut names = BTreeSet::new();
         for Login { credentials, .. } in &self.logins {
             let why = match credentials {
                 Credentials::Token(token) if token.is_empty() => "found an empty token".into(),
@@ -361,7 +397,7 @@ impl Config {
         (sources.jetstream, sources.joins) = (true, jetstream.joins);
         sources.encryption.clone_from(&self.encryption);
         let mut config = sources.load()?;
-        config.jetstream = Some(jetstream.clone());
+        config.jetstream.insert(jetstream.clone()).accounts.clone_from(&self.accounts);
         if !self.node.limits.contains_key("message") {
             let limit = &mut config.settings.limits.message;
             *limit = (*limit).max(jetwake::ids::ByteCount::new(self.limits.max_payload as u64));

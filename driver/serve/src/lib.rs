@@ -33,7 +33,7 @@ pub use error::ServeError;
 pub use jetwake_net::transport::tls::TlsFiles;
 pub use jetwake_router::{Limits, NATS_VERSION, Permissions, Role, Rules};
 pub use jetwake_tokio::disk::KeySources;
-pub use jetwake_tokio::settings::JetStream;
+pub use jetwake_tokio::settings::{Account, JetStream};
 pub use server::Server;
 
 /// The `tracing` target of this crate.

@@ -50,7 +50,7 @@ impl Gate {
         let user = |login: &Login| {
             let mut user = User::default();
             (user.name, user.role) = (login.credentials.name().into(), login.role);
-            user.permissions = login.permissions.clone();
+            (user.account, user.permissions) = (login.account.clone(), login.permissions.clone());
             (login.credentials.clone(), Arc::new(user))
         };
         let logins: Vec<_> = config.logins.iter().map(user).collect();
@@ -60,7 +60,7 @@ impl Gate {
                 || ServeError::setting("no_auth_user", format!("there is no user {name:?}"));
             Some(Arc::clone(&named.ok_or_else(unknown)?.1))
         } else if logins.iter().all(|(_, user)| user.role == Role::System) {
-            // As in nats-server, a system account alone does not close the application's.
+            // As in nats-server, a system account alone does not close the global one.
             let mut user = User::default();
             user.role = if logins.is_empty() { Role::Unrestricted } else { Role::Application };
             Some(Arc::new(user)).filter(|_| logins.is_empty() || config.open_application_account)
@@ -80,6 +80,11 @@ impl Gate {
 
     pub(crate) const fn admits_anonymous(&self) -> bool {
         self.anonymous.is_some()
+    }
+
+    pub(crate) fn reaches_global_account(&self) -> bool {
+        let mut users = self.logins.iter().map(|(_, user)| user).chain(&self.anonymous);
+        users.any(|user| user.role != Role::System && user.account.is_empty())
     }
 
     /// A random text for a new connection if a user has an nkey, and otherwise an empty one.

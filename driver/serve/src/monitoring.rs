@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use jetwake::Time;
-use jetwake_router::{Connection, NATS_VERSION, Request, Role, Router, Traffic};
+use jetwake_router::{Connection, NATS_VERSION, Request, Role, Router, Traffic, User};
 use jetwake_tokio::monitor::{About, Inspector, Monitor};
 use jetwake_tokio::server::StartError;
 use serde_json::{Value, json};
 
-use crate::config::Config;
+use crate::LOG;
+use crate::config::{Config, GLOBAL};
 use crate::error::ServeError;
 use crate::shared::Shared;
 
@@ -45,6 +46,24 @@ impl Monitoring {
         let tags = config.jetstream.iter().flat_map(|it| it.tags.clone()).collect();
         let monitoring = Self { shared: Arc::clone(shared), inspector: monitor.inspector(), tags };
         Ok((monitor, monitoring))
+    }
+
+    /// Warns once the node is ready if the global account has streams here, but no user.
+    pub(crate) fn check_global_account(&self) -> impl Future<Output = ()> + use<> {
+        let (shared, inspector) = (Arc::clone(&self.shared), self.inspector.clone());
+        async move {
+            if shared.gate().reaches_global_account() {
+                return;
+            }
+            while !inspector.is_ready().await {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            let page = inspector.page("jsz", &json!({ "account": GLOBAL, "streams": true })).await;
+            let page = page.and_then(Result::ok).unwrap_or_default();
+            if let Some(name) = page["account_details"][0]["stream_detail"][0]["name"].as_str() {
+                tracing::warn!(target: LOG, "no user reaches the streams of the global account, such as {name:?}: name their account {GLOBAL}");
+            }
+        }
     }
 
     pub(crate) async fn answer_requests(self) {
@@ -199,7 +218,8 @@ fn statsz(router: &Router, started: Time) -> Value {
     };
     let (counters, routes) = (router.counters(), routes(router).map(route).collect::<Vec<_>>());
     json!({
-        "start": timestamp(started), "connections": counters.clients, "active_accounts": 1,
+        "start": timestamp(started), "connections": counters.clients,
+        "active_accounts": 1 + router.identity().accounts.len() + router.identity().accounts_without_jetstream.len(),
         "total_connections": counters.total_clients, "subscriptions": subscriptions(router),
         "sent": traffic(counters.sent), "received": traffic(counters.received),
         "slow_consumers": counters.slow_consumers, "active_servers": routes.len() + 1, "routes": routes,
@@ -241,6 +261,14 @@ fn connz(router: &Router, options: &Value, now: Time) -> Value {
     })
 }
 
+fn account_name(user: &User) -> &str {
+    match user.role {
+        Role::System => "$SYS",
+        _ if user.account.is_empty() => GLOBAL,
+        _ => &user.account,
+    }
+}
+
 fn describe(connection: &Connection, now: Time) -> Value {
     let Connection { number, started, last_input, received, sent, .. } = *connection;
     let mut entry = json!({
@@ -257,7 +285,7 @@ fn describe(connection: &Connection, now: Time) -> Value {
             "cid": number, "kind": "Client", "type": "nats", "pending_bytes": connection.pending(),
             "ip": client.address.map(|it| it.ip().to_string()), "port": client.address.map(|it| it.port()),
             "name": client.connect.name, "lang": client.connect.lang, "version": client.connect.version,
-            "account": client.user().map(|user| if user.role == Role::System { "$SYS" } else { "$G" }),
+            "account": client.user().map(account_name),
         }),
     };
     for (key, value) in more.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null())

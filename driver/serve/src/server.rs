@@ -118,6 +118,7 @@ impl Server {
         };
         identity.advertise = config.advertised(address.ip(), address.port());
         identity.jetstream = node.is_some();
+        (identity.accounts, identity.accounts_without_jetstream) = config.account_names();
         let (identity, limits) = describe(&config, &gate, identity);
         let shared = Arc::new(Shared::new(Router::new(identity, limits, randomness::draw()), gate));
 
@@ -208,6 +209,7 @@ impl Server {
             _ => vec!["jetstream or cluster".into()],
         };
         let differences = [
+            ("accounts", old.account_names() != config.account_names()),
             ("host", old.host != config.host),
             ("port", old.port != config.port),
             ("http", old.http != config.http),
@@ -368,6 +370,9 @@ impl Clients {
         let Self { shared, mut phases, monitoring } = self;
         let (for_timers, for_routes) = (Arc::clone(&shared), Arc::clone(&shared));
         tokio::spawn(async move { for_timers.keep_time().await });
+        if node.is_some() {
+            tokio::spawn(monitoring.check_global_account());
+        }
         tokio::spawn(monitoring.answer_requests());
         if let Some(routes) = routes {
             tokio::spawn(routes.run(move |route| serve_route(Arc::clone(&for_routes), route)));

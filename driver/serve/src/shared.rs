@@ -11,6 +11,7 @@ use jetwake_router::{ConnectionId, Router};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
+use crate::link::Waiting;
 use crate::login::Gate;
 
 pub(crate) fn wall_clock() -> Time {
@@ -21,8 +22,7 @@ pub(crate) struct State {
     pub(crate) router: Router,
     /// The task of each connection, by ID.
     tasks: Vec<Option<Waker>>,
-    /// The node's event loop while it waits for events, and the congestion that it knows of.
-    pub(crate) node: Option<(Waker, bool)>,
+    pub(crate) node: Option<Waiting>,
     /// The time for which the timer task is set.
     armed: Option<Time>,
 }
@@ -91,8 +91,7 @@ impl Shared {
         while let Some(ConnectionId(id)) = router.poll() {
             woken.extend(tasks.get(id).cloned().flatten());
         }
-        let node =
-            node.take_if(|(_, was)| router.has_node_events() || router.is_congested() != *was);
+        let node = node.take_if(|waiting| waiting.is_over(router));
         if let Some(due) = router.deadline().filter(|due| armed.is_none_or(|armed| *due < armed)) {
             *armed = Some(due);
             self.rearm.notify_one();
@@ -102,7 +101,7 @@ impl Shared {
         }
         // A task on another thread would otherwise wake only to wait for the lock.
         drop(guard);
-        node.map(|(waker, _)| waker).into_iter().chain(woken).for_each(Waker::wake);
+        node.map(|waiting| waiting.waker).into_iter().chain(woken).for_each(Waker::wake);
         result
     }
 

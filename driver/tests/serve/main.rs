@@ -1,6 +1,7 @@
 //! `jetwake serve` as NATS clients and operators use it, with real processes and sockets.
 
 mod access;
+mod accounts;
 mod cluster;
 mod single;
 #[path = "../support/mod.rs"]

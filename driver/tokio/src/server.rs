@@ -198,6 +198,7 @@ impl Server {
         if let Err(error) = check_certificate(settings, &security) {
             tracing::error!(target: LOG, "the peers will refuse this node: {error}");
         }
+        server.check_accounts(attach.is_some())?;
         let mut config = server.core(seed)?;
         config.domain = domain.unwrap_or(config.domain);
         if let PeerTransport::Nats(access) = &settings.way {

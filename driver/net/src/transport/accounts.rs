@@ -26,6 +26,9 @@ impl Transport {
     /// Like [`clients_ready`](Self::clients_ready), for the connections of all accounts. `backlogs` has
     /// the core's `Node::account_backlog` of each. Cancel safe.
     pub async fn accounts_ready(&mut self, backlogs: &[u64]) {
+        if let Some(local) = &mut self.local {
+            return poll_fn(|context| local.poll_ready(context, backlogs)).await;
+        }
         let backlog = |number| backlogs.get(number).copied().unwrap_or(0);
         if self.accounts.is_empty() {
             return self.clients_ready(backlog(0)).await;
@@ -42,12 +45,21 @@ impl Transport {
     }
 
     /// The number of accounts, including the global one.
-    pub const fn account_count(&self) -> u32 {
-        self.accounts.len() as u32 + 1
+    pub fn account_count(&self) -> u32 {
+        self.local.as_ref().map_or(self.accounts.len(), |local| local.accounts().len()) as u32 + 1
+    }
+
+    /// The names of the further accounts.
+    pub fn account_names(&self) -> Vec<String> {
+        let of_leaves = self.accounts.iter().map(|(name, _)| name);
+        of_leaves.chain(self.local.iter().flat_map(|local| local.accounts())).cloned().collect()
     }
 
     /// Like [`client_events`](Self::client_events), for the connections of the further accounts.
     pub fn account_events(&mut self, backlog: impl Fn(u32) -> u64) -> Option<Vec<ClientEvent>> {
+        if let Some(local) = &mut self.local {
+            return local.take_further(&backlog);
+        }
         (1..).zip(&mut self.accounts).find_map(|(number, (_, link))| {
             let events = link.take(backlog(number))?.into_iter();
             Some(events.map(|event| ClientEvent::OfAccount(number, event.into())).collect())

@@ -14,8 +14,12 @@ use super::{Transport, TransportError, nats};
 pub trait LocalClients: std::fmt::Debug + Send + Sync {
     /// See [`Transport::client_options`].
     fn options(&self) -> ClientOptions;
-    /// See [`Transport::clients_ready`].
-    fn poll_ready(&mut self, context: &mut Context<'_>, backlog: u64) -> Poll<()>;
+    /// See [`Transport::account_names`].
+    fn accounts(&self) -> &[String];
+    /// See [`Transport::accounts_ready`].
+    fn poll_ready(&mut self, context: &mut Context<'_>, backlogs: &[u64]) -> Poll<()>;
+    /// See [`Transport::account_events`].
+    fn take_further(&mut self, backlog: &dyn Fn(u32) -> u64) -> Option<Vec<ClientEvent>>;
     /// See [`Transport::client_events`].
     fn take(&mut self, backlog: u64) -> Option<Vec<ClientEvent>>;
     /// See [`Transport::perform_for_clients`].
@@ -84,7 +88,7 @@ impl Transport {
             return clients.ready(backlog).await;
         }
         if let Some(local) = &mut self.local {
-            return std::future::poll_fn(|context| local.poll_ready(context, backlog)).await;
+            return std::future::poll_fn(|context| local.poll_ready(context, &[backlog])).await;
         }
         std::future::pending().await
     }
@@ -105,6 +109,9 @@ impl Transport {
 
     /// Queues a command for the NATS connection. A message that cannot be sent is counted.
     pub fn perform_for_clients(&mut self, command: ClientCommand) {
+        if let Some(local) = &mut self.local {
+            return local.perform(command);
+        }
         let (clients, command) = match command {
             ClientCommand::ForAccount(number, command) => {
                 let account = self.accounts.get_mut((number as usize).wrapping_sub(1));
@@ -114,8 +121,6 @@ impl Transport {
         };
         if let Some(clients) = clients {
             clients.perform(command);
-        } else if let Some(local) = &mut self.local {
-            local.perform(command);
         }
     }
 

@@ -24,7 +24,11 @@ fn the_manuals_example_is_read() {
     assert_eq!(config.cluster.peers.keys().collect::<Vec<_>>(), ["n1", "n2", "n3"]);
     assert_eq!(config.jetstream.unwrap().max_file_store, Some(10 << 30));
     let roles: Vec<_> = config.logins.iter().map(|login| login.role).collect();
-    assert_eq!(roles, [Role::Application, Role::Application, Role::System]);
+    assert_eq!(roles, [Role::Application, Role::Application, Role::Application, Role::System]);
+    assert_eq!(
+        (&*config.logins[2].account, config.accounts["LAB"].max_bytes),
+        ("LAB", Some(1 << 30))
+    );
     assert_eq!(config.logins[1].permissions.subscribe.allow, Some(vec!["_INBOX.>".into()]));
 }
 
@@ -71,7 +75,15 @@ fn errors_name_the_line_and_the_key_but_no_secret() {
         ("authorization { token: \"secret }", "expected a closing \""),
         ("authorization { token:\n timeout: 2 }", ":1: expected a value after the key"),
         ("authorization { users: [{nkey: SUsecret}] }", "not a user's public key"),
-        ("accounts { A {}\nB {} }", ":2: accounts.B: `jetwake serve` has one account"),
+        ("accounts { A {}\nA {} }", ":2: accounts.A: found a second time"),
+        ("accounts { 'a.b' { jetstream: on } }", ":1: accounts.a.b: expected a name of"),
+        (
+            "accounts { A { jetstream { max_mem: -1\nmax_file: 1G } } }",
+            ":2: accounts.A.jetstream.max_file: an account has one limit",
+        ),
+        ("accounts { A { imports: [] } }", "accounts.A.imports: `jetwake serve` does not support"),
+        ("accounts { $SYS { jetstream: on } }", "the system account cannot have JetStream"),
+        ("accounts { $G { jetstream { max_streams: 1 } } }", "with the server's limits"),
         ("no_auth_user: a", "there is no user \"a\""),
         ("port: 70000", "port: expected a port"),
         ("max_payload: 1.5MB", "max_payload: expected a whole number"),

@@ -1,12 +1,15 @@
 //! The keys `authorization`, `accounts` and `system_account`. Upstream: `opts.go`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use jetwake::options::AccountOptions;
 use jetwake::subject::is_valid_filter;
 use jetwake_router::{Permissions, Role, Rules};
+use jetwake_tokio::settings::Account;
 
 use super::values::{Block, Setting};
-use crate::config::{Config, Credentials, Login};
+use crate::config::{ACCOUNT_NAME, Config, Credentials, GLOBAL, Login};
 use crate::error::ServeError;
 
 type Result<T> = std::result::Result<T, ServeError>;
@@ -32,41 +35,69 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
     }
     let system = top.take("system_account system")?;
     let system_name = system.as_ref().map_or(Ok("$SYS".into()), Setting::text)?;
-    let (mut has_system, mut applications) = (false, usize::from(!config.logins.is_empty()));
+    let (mut has_system, mut names) = (false, BTreeSet::new());
     let accounts = top.get("accounts", Setting::block)?;
     for (name, setting) in accounts.iter().flat_map(Block::rest) {
+        if !names.insert(name) {
+            return Err(setting.error("found a second time"));
+        }
+        has_system |= name == system_name;
         let role = if name == system_name { Role::System } else { Role::Application };
-        has_system |= role == Role::System;
-        applications += usize::from(role == Role::Application);
-        if applications > 1 {
-            return Err(setting.error(
-                "`jetwake serve` has one account beside the system account, and the users of \
-                 authorization count as one; for more, run nats-server and connect jetwake as its leaf",
-            ));
-        }
-        let mut block = setting.block()?;
-        let has_jetstream = block.get("jetstream", account_jetstream)?.unwrap_or(false);
-        let permissions = block.get(DEFAULT_PERMISSIONS, permissions)?.unwrap_or_default();
-        for mut login in users(&mut block, role, &permissions)? {
-            if role == Role::Application && !has_jetstream {
-                login.permissions.publish.deny.push("$JS.>".into());
-            }
-            config.logins.push(login);
-        }
-        block.finish()?;
+        account(name, role, &setting, config)?;
     }
     if let Some(system) = system.filter(|_| !has_system) {
         return Err(system.error("there is no such account"));
     }
-    config.open_application_account = applications == 0 && authorization.is_none();
+    config.open_application_account =
+        names.len() == usize::from(has_system) && authorization.is_none();
     top.set("no_auth_user", &mut config.no_auth_user, Setting::text)
 }
 
-fn account_jetstream(setting: &Setting<'_>) -> Result<bool> {
-    if setting.is_block() {
-        return Err(setting.error("accounts have no limits of their own: write `enabled`, and limit the server's jetstream"));
+fn account(name: &str, role: Role, setting: &Setting<'_>, config: &mut Config) -> Result<()> {
+    let mut block = setting.block()?;
+    let is_named = role == Role::Application && name != GLOBAL;
+    match block.get("jetstream", account_jetstream)? {
+        _ if name.is_empty() => return Err(setting.error(ACCOUNT_NAME)),
+        Some(Some(_)) if role == Role::System => {
+            return Err(setting.error("the system account cannot have JetStream"));
+        }
+        Some(limits) if name == GLOBAL && limits != Some(Account::default()) => {
+            return Err(setting.error("the global account has JetStream, with the server's limits"));
+        }
+        Some(Some(_)) if is_named && !AccountOptions::is_valid_name(name) => {
+            return Err(setting.error(ACCOUNT_NAME));
+        }
+        Some(Some(limits)) if is_named => _ = config.accounts.insert(name.into(), limits),
+        _ => {}
     }
-    setting.boolean()
+    let permissions = block.get(DEFAULT_PERMISSIONS, permissions)?.unwrap_or_default();
+    let account = if is_named { name } else { "" };
+    let logins = users(&mut block, role, &permissions)?.into_iter();
+    config.logins.extend(logins.map(|login| Login { account: account.into(), ..login }));
+    block.finish()
+}
+
+/// The limits of an account's JetStream, unless it is disabled.
+fn account_jetstream(setting: &Setting<'_>) -> Result<Option<Account>> {
+    let mut account = Account::default();
+    if !setting.is_block() {
+        return Ok(setting.boolean()?.then_some(account));
+    }
+    let mut block = setting.block()?;
+    let mut limit =
+        |names| block.get(names, Setting::limit).map(|it| it.flatten().map(|it| it as u64));
+    account.max_streams = limit("max_streams streams")?.unwrap_or(0);
+    account.max_consumers = limit("max_consumers consumers")?.unwrap_or(0);
+    account.max_bytes = limit("max_bytes")?;
+    for names in ["max_memory max_mem mem memory", "max_store max_file max_disk store disk"] {
+        if let Some(separate) = block.take(names)?
+            && separate.number::<u64>()?.is_some()
+        {
+            return Err(separate
+                .error("an account has one limit for memory and files together: write max_bytes"));
+        }
+    }
+    block.finish().map(|()| Some(account))
 }
 
 /// A user with a password, if the block has one.
@@ -89,7 +120,11 @@ fn users(block: &mut Block<'_>, role: Role, default: &Permissions) -> Result<Vec
         user.finish()?;
         let credentials =
             credentials.ok_or_else(|| setting.error("expected either a user or an nkey"))?;
-        Ok(Login { credentials, role, permissions: own.unwrap_or_else(|| default.clone()) })
+        Ok(Login {
+            role,
+            permissions: own.unwrap_or_else(|| default.clone()),
+            ..credentials.into()
+        })
     };
     block.take("users")?.iter().flat_map(Setting::items).map(|user| read(&user)).collect()
 }

@@ -48,6 +48,7 @@ impl Builder {
             return Err(ConfigError { field: field.into(), why }.into());
         }
         let seed = settings.seed.unwrap_or_else(crate::randomness::draw);
+        config.check_accounts(false)?;
         let node = Node::new(config.core(seed)?).map_err(|error| settings.name_field(error))?;
         let security = settings.tls.as_ref().map_or(Ok(Security::Plaintext), Security::load)?;
         let (transport, inbound) = Transport::start(settings.transport(security, seed)).await?;

@@ -9,13 +9,15 @@ use serde_json::{Value, json};
 
 use super::{About, Kind};
 
-/// The name of the only account.
-const ACCOUNT: &str = "$G";
+/// The name of the global account.
+const GLOBAL: &str = "$G";
 
 /// The state of a node's JetStream.
 #[derive(Debug, Default)]
 pub(crate) struct JetStreamSample {
     pub(crate) replicas: Vec<Replica>,
+    /// The names of the further accounts.
+    pub(crate) accounts: Vec<String>,
     pub(crate) domain: String,
     pub(crate) max_memory: u64,
     pub(crate) max_storage: u64,
@@ -27,7 +29,7 @@ pub(crate) struct JetStreamSample {
 #[derive(Debug)]
 pub(crate) struct Replica {
     pub(crate) kind: Kind,
-    /// `STREAM` or `STREAM.CONSUMER`.
+    /// `STREAM` or `STREAM.CONSUMER`, after `ACCOUNT/` outside the global account.
     pub(crate) name: String,
     pub(crate) leads: bool,
     /// The time at which a client created the stream or consumer.
@@ -38,13 +40,19 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
+    /// The account, and the name within it.
+    fn split_name(&self) -> (&str, &str) {
+        self.name.split_once('/').unwrap_or((GLOBAL, &self.name))
+    }
+
     fn info(&self) -> Value {
         let info = serde_json::from_slice(&self.info).ok().filter(Value::is_object);
         let mut info = info.unwrap_or_else(|| json!({}));
         if let Some(created) = self.created {
             info["created"] = json!(created);
         }
-        if let Some((stream, _)) = self.name.split_once('.').filter(|_| self.kind == Kind::Consumer)
+        if let Some((stream, _)) =
+            self.split_name().1.split_once('.').filter(|_| self.kind == Kind::Consumer)
         {
             info["stream_name"] = stream.into();
         }
@@ -66,15 +74,15 @@ impl JetStreamSample {
         self.replicas.iter().filter(move |replica| replica.kind == kind)
     }
 
-    fn stats(&self, streams: &[Value]) -> Value {
+    fn stats<'a>(&self, streams: impl IntoIterator<Item = &'a Value>) -> Value {
         let (memory, files): (Vec<_>, Vec<_>) =
-            streams.iter().partition(|info| info["config"]["storage"] == "memory");
+            streams.into_iter().partition(|info| info["config"]["storage"] == "memory");
         json!({
             "memory": sum(memory.clone(), "/state/bytes"),
             "storage": sum(files.clone(), "/state/bytes"),
             "reserved_memory": sum(memory, "/config/max_bytes"),
             "reserved_storage": sum(files, "/config/max_bytes"),
-            "accounts": 1,
+            "accounts": self.accounts.len() + 1,
             "ha_assets": self.replicas.iter().filter(|replica| replica.members > 1).count(),
             "api": { "level": API_LEVEL, "total": self.api_requests, "errors": self.api_errors },
         })
@@ -114,41 +122,52 @@ impl JetStreamSample {
         let now = UNIX_EPOCH + UNIX_EPOCH.elapsed().unwrap_or(Duration::ZERO);
         let mut page = json!({
             "server_id": about.id, "now": humantime::format_rfc3339_nanos(now).to_string(),
-            "config": self.config(about), "limits": {}, "total": 1, "meta_cluster": self.meta(about),
+            "config": self.config(about), "limits": {}, "total": self.accounts.len() + 1, "meta_cluster": self.meta(about),
             "streams": streams.len(), "streams_leader": led(Kind::Stream),
             "consumers": self.of(Kind::Consumer).count(), "consumers_leader": led(Kind::Consumer),
             "messages": sum(&streams, "/state/messages"), "bytes": sum(&streams, "/state/bytes"),
         });
-        let mut account = self.stats(&streams);
-        for (key, value) in account.as_object().into_iter().flatten() {
+        for (key, value) in self.stats(&streams).as_object().into_iter().flatten() {
             page[key] = value.clone();
         }
         let with_streams = is_set(options, &["streams", "consumers", "consumer"]);
         let named = ["account", "acc"]
             .iter()
             .find_map(|key| options[key].as_str().filter(|it| !it.is_empty()));
-        if named.map_or(with_streams || is_set(options, &["accounts"]), |name| name == ACCOUNT) {
-            (account["name"], account["id"]) = (ACCOUNT.into(), ACCOUNT.into());
+        if named.is_none() && !with_streams && !is_set(options, &["accounts"]) {
+            return page;
+        }
+        let known = self.accounts.iter().map(String::as_str).chain([GLOBAL]);
+        let mut accounts: BTreeMap<_, _> = known.map(|name| (name, Vec::new())).collect();
+        for (stream, info) in self.of(Kind::Stream).zip(streams) {
+            accounts.entry(stream.split_name().0).or_default().push((stream, info));
+        }
+        accounts.retain(|name, _| named.is_none_or(|named| named == *name));
+        let describe = |(name, streams): (&str, Vec<(&Replica, Value)>)| {
+            let mut account = self.stats(streams.iter().map(|(_, info)| info));
+            (account["name"], account["id"]) = (name.into(), name.into());
             if with_streams {
                 account["stream_detail"] = self.details(streams, options);
             }
-            page["account_details"] = json!([account]);
+            account
+        };
+        if !accounts.is_empty() {
+            page["account_details"] = accounts.into_iter().map(describe).collect();
         }
         page
     }
 
-    fn details(&self, streams: Vec<Value>, options: &Value) -> Value {
+    fn details(&self, streams: Vec<(&Replica, Value)>, options: &Value) -> Value {
         let mut consumers = BTreeMap::<&str, Vec<&Replica>>::new();
         for consumer in self.of(Kind::Consumer) {
             let stream = consumer.name.split('.').next().unwrap_or_default();
             consumers.entry(stream).or_default().push(consumer);
         }
         let only_led = is_set(options, &["stream-leader-only", "stream_leader_only"]);
-        let shown =
-            self.of(Kind::Stream).zip(streams).filter(|(stream, _)| stream.leads || !only_led);
+        let shown = streams.into_iter().filter(|(stream, _)| stream.leads || !only_led);
         let describe = |(stream, mut info): (&Replica, Value)| {
             let own = consumers.remove(&*stream.name).unwrap_or_default();
-            info["name"] = stream.name.as_str().into();
+            info["name"] = stream.split_name().1.into();
             info["state"]["consumer_count"] = own.len().into();
             let mut own: Vec<_> =
                 own.iter().filter(|it| !it.info.is_empty()).map(|it| it.info()).collect();

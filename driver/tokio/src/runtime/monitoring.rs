@@ -279,6 +279,7 @@ impl<S: Storage> Runtime<S> {
         let signed = |bytes: jetwake::ids::ByteCount| bytes.get().min(i64::MAX as u64);
         JetStreamSample {
             replicas: replicas.collect(),
+            accounts: self.transport.account_names(),
             domain: self.node.config().domain.clone(),
             max_memory: server.map_or(0, |server| signed(server.memory)),
             max_storage: server.map_or(0, |server| signed(server.disk)),

@@ -49,7 +49,8 @@ impl ServerConfig {
             .collect()
     }
 
-    pub(super) fn check_accounts(&self) -> Result<(), ConfigError> {
+    /// Checks the accounts' names and, unless a listener in this process serves them, their logins.
+    pub(crate) fn check_accounts(&self, has_listener: bool) -> Result<(), ConfigError> {
         for (position, (name, Account { leaf, .. })) in self.accounts().enumerate() {
             let files = [&leaf.credentials, &leaf.nkey, &leaf.certificate];
             let has_login = leaf.user.is_some()
@@ -59,6 +60,8 @@ impl ServerConfig {
                 "expected a name of at most 64 letters, digits, '-' and '_'".into()
             } else if position >= AccountOptions::MAX_COUNT {
                 format!("expected at most {} accounts", AccountOptions::MAX_COUNT)
+            } else if has_listener {
+                continue;
             } else if self.nats_leaf.is_none() {
                 "needs nats_leaf, the connection of the global account".into()
             } else if leaf.domain.is_some() || leaf.prefix.is_some() {

@@ -78,7 +78,6 @@ impl ServerConfig {
 
     /// Builds the core's configuration. The meta group follows the groups of the streams.
     pub(crate) fn core(&self, seed: u64) -> Result<Config, ConfigError> {
-        self.check_accounts()?;
         let mut config = self.settings.config(seed);
         if let Some(jetstream) = &self.jetstream {
             config.groups.push(jetstream.group(&self.settings)?);

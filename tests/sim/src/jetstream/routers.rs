@@ -213,7 +213,8 @@ impl Routers {
     pub(crate) fn flush(&mut self, now: Time) -> Vec<(Machine, ClientEvent)> {
         let mut events = Vec::new();
         for (&machine, router) in &mut self.routers {
-            events.extend(std::iter::from_fn(|| router.node_event()).map(|event| (machine, event)));
+            events
+                .extend(std::iter::from_fn(|| router.node_event(0)).map(|event| (machine, event)));
             while let Some(id) = router.poll() {
                 let mut output = router.take_output(id);
                 router.written(id, output.len());

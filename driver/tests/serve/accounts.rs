@@ -1,0 +1,115 @@
+//! Several accounts on one listener.
+
+use async_nats::jetstream::{self, consumer::pull, stream};
+use async_nats::{Client, ConnectOptions};
+use futures_util::StreamExt;
+use serde_json::{Value, json};
+
+use crate::support::eventually;
+use crate::{Raw, Servers, create_orders};
+
+const ACCOUNTS: &str = "accounts {
+    B { jetstream { max_streams: 1 }, users: [{ user: b, password: p }] }
+    A { jetstream: enabled, users: [{ user: a, password: p }] }
+    CORE { users: [{ user: core, password: p }] }
+    $SYS { users: [{ user: operator, password: p }] }
+}";
+
+async fn login(servers: &Servers, index: usize, user: &str) -> Client {
+    let options = ConnectOptions::with_user_and_password(user.into(), "p".into());
+    options.connect(servers.address(index)).await.unwrap()
+}
+
+async fn api(client: &Client, subject: &str, body: &str) -> Value {
+    let response = client.request(format!("$JS.API.{subject}"), body.to_owned().into()).await;
+    serde_json::from_slice(&response.unwrap().payload).unwrap()
+}
+
+#[tokio::test]
+async fn each_account_of_a_cluster_has_its_own_subjects_streams_and_limits() {
+    let mut servers = Servers::new();
+    let routes = [0, 1].map(|at| format!("n{at}={}", servers.ports.address(6 + at))).join(",");
+    for index in 0..2 {
+        servers.start(index, ACCOUNTS, &["--routes", &routes, "--insecure-plaintext"]).await;
+    }
+    for (user, count) in [("a", 2), ("b", 3)] {
+        let (reader, writer) = (login(&servers, 0, user).await, login(&servers, 1, user).await);
+        let orders = create_orders(&reader, 2).await;
+        let context = jetstream::new(writer);
+        for sequence in 1..=count {
+            let ack = eventually("an ack", async || {
+                context.publish("orders.new", user.into()).await?.await
+            })
+            .await;
+            assert_eq!(ack.sequence, sequence);
+        }
+        let consumer = orders.create_consumer(pull::Config::default()).await.unwrap();
+        let message = consumer.messages().await.unwrap().next().await.unwrap().unwrap();
+        assert_eq!(message.payload, user);
+        message.double_ack().await.unwrap();
+    }
+    let [a, b, core] = [
+        login(&servers, 0, "a").await,
+        login(&servers, 1, "b").await,
+        login(&servers, 0, "core").await,
+    ];
+    let second = r#"{"name":"SECOND"}"#;
+    assert_eq!(api(&a, "STREAM.CREATE.SECOND", second).await["error"], Value::Null);
+    assert_eq!(api(&b, "STREAM.CREATE.SECOND", second).await["error"]["err_code"], 10027);
+    let info = api(&b, "INFO", "").await;
+    assert_eq!([&info["streams"], &info["limits"]["max_streams"]], [1, 1]);
+    assert_eq!(api(&core, "INFO", "").await["error"]["err_code"], 10039);
+    let (_, page) = servers.get(0, "/jsz?streams=true&acc=B").await;
+    let details = &page["account_details"];
+    assert_eq!(
+        json!([details[0]["name"], details[0]["stream_detail"][0]["name"], details[1]]),
+        json!(["B", "ORDERS", null])
+    );
+
+    let operator = login(&servers, 1, "operator").await;
+    assert_eq!(api(&operator, "ACCOUNT.PURGE.B", "").await["initiated"], true);
+    eventually("the purge", async || api(&b, "STREAM.NAMES", "").await["total"] == 0).await;
+    assert_eq!(api(&a, "STREAM.NAMES", "").await["total"], 2);
+}
+
+#[tokio::test]
+async fn an_application_cannot_make_jetstream_send_to_the_system_account() {
+    let mut servers = Servers::new();
+    servers.start(0, ACCOUNTS, &[]).await;
+    let mut operator =
+        Raw::connect(&servers.address(0), r#""user":"operator","pass":"p","#, "SUB > 1|PING|")
+            .await;
+    assert_eq!(operator.line().await, "PONG");
+    let client = login(&servers, 0, "a").await;
+    let mut own = client.subscribe("_SYS_.inbox").await.unwrap();
+    let stream = json!({ "name": "S", "republish": { "src": "S", "dest": "_SYS_.inbox" } });
+    api(&client, "STREAM.CREATE.S", &stream.to_string()).await;
+    let config = json!({ "durable_name": "C", "deliver_subject": "_SYS_.inbox" });
+    api(
+        &client,
+        "CONSUMER.CREATE.S.C",
+        &json!({ "stream_name": "S", "config": config }).to_string(),
+    )
+    .await;
+    client.request("S", "".into()).await.unwrap();
+    for _ in 0..2 {
+        tokio::time::timeout(crate::PATIENCE, own.next()).await.unwrap().unwrap();
+    }
+    operator.send("PING|").await;
+    assert_eq!(operator.line().await, "PONG");
+}
+
+#[tokio::test]
+async fn streams_from_before_the_first_account_are_reported_and_reached_as_the_global_accounts() {
+    let mut servers = Servers::new();
+    servers.start(0, "", &[]).await;
+    create_orders(&servers.client(0).await, 1).await;
+    servers.stop(0);
+    servers.start(0, ACCOUNTS, &[]).await;
+    servers.logs(0, "no user reaches the streams of the global account").await;
+    servers.stop(0);
+    servers.start(0, &ACCOUNTS.replace(" A {", " $G {"), &[]).await;
+    let orders: stream::Stream =
+        jetstream::new(login(&servers, 0, "a").await).get_stream("ORDERS").await.unwrap();
+    assert_eq!(orders.cached_info().config.subjects, ["orders.>"]);
+}
