@@ -100,6 +100,10 @@ pub enum ApiRequest {
         stream: String,
         /// The server that gives up its replica; any if empty.
         server: String,
+        /// The cluster that the server must be in, or empty.
+        cluster: String,
+        /// The domain that the server must be in, or empty.
+        domain: String,
         /// Tags that the new server must have, beyond those of the stream's placement.
         tags: Vec<String>,
     },
@@ -417,14 +421,13 @@ fn stream_move(stream: &str, payload: &Bytes, limits: &Limits) -> Result<ApiRequ
     struct Move {
         server: Option<String>,
         tags: Option<Vec<String>>,
-        #[serde(rename = "cluster")]
-        _cluster: Option<String>,
-        #[serde(rename = "domain")]
-        _domain: Option<String>,
+        cluster: Option<String>,
+        domain: Option<String>,
     }
-    let Move { server, tags, .. } = read(payload, limits)?;
-    let (server, tags) = (server.unwrap_or_default(), tags.unwrap_or_default());
-    Ok(ApiRequest::MoveStream { stream: stream.into(), server, tags })
+    let Move { server, tags, cluster, domain } = read(payload, limits)?;
+    let [server, cluster, domain] = [server, cluster, domain].map(Option::unwrap_or_default);
+    let tags = tags.unwrap_or_default();
+    Ok(ApiRequest::MoveStream { stream: stream.into(), server, cluster, domain, tags })
 }
 
 /// The payload of a pause request.

@@ -199,9 +199,11 @@ impl Meta {
                 let peer = moves::peer_named(&peer, &existing.group);
                 stream_request::replace_peer(existing, peer, grounds, random)
             }),
-            ApiRequest::MoveStream { stream, server, tags } => update(&stream, &mut |existing| {
-                moves::move_stream(existing, (&server, tags.clone()), grounds, random)
-            }),
+            ApiRequest::MoveStream { stream, server, tags, .. } => {
+                update(&stream, &mut |existing| {
+                    moves::move_stream(existing, (&server, tags.clone()), grounds, random)
+                })
+            }
             ApiRequest::CancelMove(stream) => {
                 update(&stream, &mut |existing| moves::cancel_move(existing, context.servers))
             }

@@ -16,6 +16,7 @@ use crate::cluster::api::{self, ApiRequest, Part};
 use crate::cluster::assignments::{Assigned, AssignedConsumer, StreamKey};
 use crate::cluster::info::offline_cluster_info;
 use crate::cluster::info_fanout::{Gathering, Told};
+use crate::cluster::levels::needs_upgrade;
 use crate::cluster::meta::Meta;
 use crate::cluster::servers::Servers;
 use crate::command::{Answer, Report};
@@ -54,6 +55,21 @@ enum Outcome {
 }
 
 impl Groups {
+    /// Refuses a change that names a server elsewhere, or that a server's release cannot run.
+    pub(super) fn check_servers(
+        &self,
+        request: &ApiRequest,
+        client: Option<&ClientInfo>,
+    ) -> Result<(), ApiError> {
+        if let ApiRequest::MoveStream { cluster, domain, .. } = request {
+            let names_other = |named: &String, own: &String| !named.is_empty() && named != own;
+            if names_other(cluster, &self.cluster) || names_other(domain, &self.config.domain) {
+                return Err(ApiError::CLUSTER_SERVER_NOT_MEMBER);
+            }
+        }
+        self.pace.outdated.check(|| needs_upgrade(request, ClientInfo::account_of(client)))
+    }
+
     /// Responds to a read-only API request, or starts a fan-out for it.
     pub(super) fn handle_api_query(
         &mut self,

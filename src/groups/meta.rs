@@ -77,7 +77,9 @@ impl Groups {
     pub(crate) fn propose_change(&mut self, change: ApiChange) {
         let Some(meta) = self.meta else { return };
         let (id, kind) = (change.id, change.request.response_type());
-        if let Err(error) = self.check_apart_from_machines(&change.request, change.client.as_ref())
+        let checked = self.check_apart_from_machines(&change.request, change.client.as_ref());
+        if let Err(error) =
+            checked.and_then(|()| self.check_servers(&change.request, change.client.as_ref()))
         {
             return self.out.answer(id, Answer::Json(api::refusal(kind, error)));
         }

@@ -11,6 +11,7 @@ use super::group::StateMachine;
 use crate::command::Destination;
 use crate::event::{Resources, Server};
 use crate::ids::{ByteCount, Index, PeerId};
+use crate::internal::outdated::CURRENT;
 use crate::options::ServerOptions;
 use crate::time::{Duration, Time};
 use crate::wire::StorageType;
@@ -52,7 +53,7 @@ impl Groups {
             name: self.config.name.clone(),
             cluster: self.cluster.clone(),
             offline: false,
-            tags: own.tags.clone(),
+            tags: own.tags.iter().cloned().chain([CURRENT.into()]).collect(),
             resources: Some(free.0),
         };
         let others = others.clone();
@@ -66,8 +67,12 @@ impl Groups {
     }
 
     /// Passes a server's report to the meta group, if the server is a member of it.
-    pub(crate) fn handle_server_report(&mut self, peer: PeerId, server: Server) {
-        if self.meta_group().is_some_and(|meta| meta.has(peer)) {
+    pub(crate) fn handle_server_report(&mut self, peer: PeerId, mut server: Server) {
+        let is_member = |peer| self.meta_group().is_some_and(|meta| meta.has(peer));
+        let removed = self.pace.outdated.peers().find(|peer| !is_member(*peer));
+        if is_member(peer) {
+            removed.into_iter().for_each(|peer| self.pace.outdated.forget(peer));
+            self.pace.outdated.note(peer, &mut server);
             self.peers.insert(peer, server.name.clone());
             self.with_meta(|meta| meta.told(peer, server));
         }

@@ -8,6 +8,7 @@ pub(crate) mod filter_tree;
 pub(crate) mod hashed;
 pub(crate) mod open_batches;
 pub mod outbox;
+pub(crate) mod outdated;
 pub mod pace;
 pub(crate) mod pairs;
 pub mod random;

@@ -5,6 +5,7 @@ use alloc::collections::BTreeSet;
 use core::time::Duration;
 
 use crate::ids::GroupId;
+use crate::internal::outdated::Outdated;
 use crate::internal::pairs::Pairs;
 use crate::options::Options;
 use crate::time::{Time, WallClock};
@@ -25,6 +26,7 @@ pub struct Pace {
     pub(crate) stored: [u64; 2],
     /// Streams whose bytes are not fully counted yet, because they are still reading their stores.
     pub(crate) uncounted: BTreeSet<GroupId>,
+    pub(crate) outdated: Outdated,
 }
 
 impl Pace {

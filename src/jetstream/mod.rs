@@ -207,6 +207,9 @@ impl JetStream {
                 delivery.letters_stored(groups, link, &names, number)
             }
             Notice::Credit(subject) => delivery.grant_credit(groups, &subject),
+            Notice::FastBatch(stream, id, progress) => {
+                link.note_fast_batch(groups, &stream, &id, progress)
+            }
             Notice::Loop(message) => self.route_looped(groups, message),
         }
     }

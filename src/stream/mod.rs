@@ -90,7 +90,7 @@ pub(crate) use origins::{Progress, source_field, source_key};
 pub use publish::Proposal;
 pub(crate) use publish::copy::NotCopied;
 pub(crate) use publish::header::{Trace, field as header_field};
-pub(crate) use publish::without_api_level;
+pub(crate) use publish::{without_api_level, without_source};
 pub(crate) use reconfigure::check_described;
 pub use scrub::{Compared, Difference};
 pub use state::{Snapshot, decode_snapshot};

@@ -55,6 +55,11 @@ fn a_stream_moves_on_request_and_returns_if_that_is_cancelled() {
     assert_eq!(code(&servers.js("ACCOUNT.STREAM.MOVE.other.S", &request)), Some(10035));
     assert_eq!(code(&servers.js("ACCOUNT.STREAM.MOVE.$G.S", r#"{"tags":["none"]}"#)), Some(10075));
 
+    for field in ["cluster", "domain"] {
+        let request = json!({ "server": server_name(leaving), field: "other" }).to_string();
+        assert_eq!(code(&servers.js("ACCOUNT.STREAM.MOVE.$G.S", &request)), Some(10044), "{field}");
+    }
+
     servers.transfer_meta(leaving);
     servers.delay_meta(free);
     assert_eq!(servers.js("ACCOUNT.STREAM.MOVE.$G.S", &request)["config"]["name"], "S");

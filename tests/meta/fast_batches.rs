@@ -115,3 +115,20 @@ fn the_setting_survives_a_restart_and_can_be_turned_off() {
     let mirror = json!({"name": "M", "mirror": {"name": "S"}, "allow_batched": true});
     assert_eq!(code(&servers.js("STREAM.CREATE.M", &mirror.to_string())), Some(10209));
 }
+
+#[test]
+fn a_new_leader_continues_a_batch_unless_its_count_would_be_in_doubt() {
+    let mut servers = servers(json!({}));
+    let batches = ["a.9.fail", "b.9.fail", "c.9.ok", "d.9.fail"];
+    for batch in batches {
+        send(&mut servers, batch, "1.0 2.1");
+    }
+    assert_eq!(send(&mut servers, batches[3], "3.3"), "end 2 at 8");
+    ok(servers.js("STREAM.LEADER.STEPDOWN.S", ""));
+    servers.wait(Duration::from_secs(1));
+    assert_eq!(send(&mut servers, batches[0], "2.4 3.1 4.2"), "ack 2/9, end 4 at 10");
+    assert_eq!(send(&mut servers, batches[1], "4.1"), "10208");
+    assert_eq!(send(&mut servers, batches[2], "4.1 5.3"), "gap 3-4, ack 2/9, end 4 at 11");
+    assert_eq!(send(&mut servers, batches[3], "3.2"), "10208");
+    assert_eq!(stored(&mut servers), 11);
+}

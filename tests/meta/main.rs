@@ -32,6 +32,7 @@ mod sourcing;
 mod stream_configs;
 mod told;
 mod tracing;
+mod upgrades;
 mod upstream;
 
 use bytes::Bytes;

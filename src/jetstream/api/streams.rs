@@ -17,6 +17,7 @@ use crate::groups::group::Group;
 use crate::ids::{GroupId, Sequence};
 use crate::jetstream::link::{Link, bad_request, identity_header};
 use crate::jetstream::parts::Parts;
+use crate::stream::source_key;
 use crate::wire::{
     ApiError, ConsumerInfoResponse, Page, ResponseType, StreamInfoResponse, StreamList, Untold,
     go_json, null_as_default,
@@ -87,8 +88,8 @@ pub(super) fn serve_stream_info(
             page = Page { total: total as i64, offset, limit: MAX_SUBJECTS as i64 };
         }
         // A shorter page that fits lets the client read all subjects. The rest of the response
-        // adds less than 256 bytes to the info.
-        let mut bytes = info.encoded_len() + 256;
+        // adds less than 256 bytes to the info, and 32 for each source.
+        let mut bytes = info.encoded_len() + 256 + 32 * info.sources.len();
         for (subject, messages) in counts {
             let (subject, subjects) = (String::from_utf8_lossy(subject), &mut info.state.subjects);
             bytes += go_json::encoded_len(go_json::Framing::Bare, &(&subject, messages));
@@ -100,8 +101,26 @@ pub(super) fn serve_stream_info(
         }
     }
     let response = StreamInfoResponse { page: Some(page), ..StreamInfoResponse::info(kind, info) };
-    parts.link.respond(groups, &message.reply, kind, response.to_bytes());
+    let json = with_source_positions(groups, id, response.to_bytes());
+    parts.link.respond(groups, &message.reply, kind, json);
     Ok(())
+}
+
+/// Adds each source's `seq` to a stream's info, whose public type cannot get the field. The sources
+/// are the last objects that have `active`, and `seq` precedes that.
+fn with_source_positions(groups: &Groups, id: GroupId, json: Bytes) -> Bytes {
+    const NEXT: &[u8] = br#","active":"#;
+    let Some(stream) = groups.stream(id).filter(|it| !it.config().sources.is_empty()) else {
+        return json;
+    };
+    let mut extended = json.to_vec();
+    let places = json.windows(NEXT.len()).enumerate().rev().filter(|(_, it)| *it == NEXT);
+    for ((at, _), source) in places.zip(stream.config().sources.iter().rev()) {
+        if let sequence @ 1.. = stream.origins.position(&source_key(source)).0.get() {
+            extended.splice(at..at, alloc::format!(r#","seq":{sequence}"#).into_bytes());
+        }
+    }
+    extended.into()
 }
 
 pub(super) fn respond_with_consumer_info(

@@ -15,6 +15,7 @@ use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::ids::GroupId;
 use crate::internal::client_link::Route;
+use crate::stream::without_source;
 use crate::subject::matches;
 use crate::wire::GoTime;
 use crate::wire::control::Notice;
@@ -132,7 +133,11 @@ impl Link {
             self.handle_client_publish(
                 groups,
                 group,
-                ClientMessage { reply: Bytes::new(), ..message.clone() },
+                ClientMessage {
+                    reply: Bytes::new(),
+                    header: without_source(&message.header),
+                    ..message.clone()
+                },
             );
             stored = true;
         }

@@ -4,6 +4,9 @@
 //! Invariant: a message goes to the stream only once the one before it is proposed or answered. So
 //! in the gap mode `fail`, the stored messages are the first ones of the batch.
 //!
+//! The leader announces each batch's progress, so that its successor can continue the batch. An
+//! announcement may be stale, so in that mode the successor continues only with the very next number.
+//!
 //! Upstream: `processJetStreamFastBatchMsg` in `server/stream.go`, `fastBatch` in
 //! `server/jetstream_batching.go`, and ADR-50.
 
@@ -15,12 +18,13 @@ use alloc::string::String;
 use bytes::{Bytes, BytesMut};
 
 use super::pending::{count_refusal, refuse_publish, send_reply, weight};
-use super::{Hop, Link, check_api_level};
+use super::{Hop, Link, check_api_level, send_notice};
 use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::ids::{GroupId, Sequence};
 use crate::stream::{Trace, header_field, without_api_level};
 use crate::time::Time;
+use crate::wire::control::Notice;
 use crate::wire::{ApiError, PublishAck, PublishAckTemplate, go_json};
 
 const SUFFIX: &[u8] = b".$FI";
@@ -125,6 +129,8 @@ struct Batch {
     taken: u64,
     settled: u64,
     acknowledged: u64,
+    /// The value of `settled` that the other replicas know.
+    announced: u64,
     /// The messages that the stream has not answered.
     unanswered: u64,
     /// A message that the stream has neither proposed nor answered. `queue` waits for it.
@@ -134,6 +140,8 @@ struct Batch {
     queue: VecDeque<Arrival>,
     /// The stream's acknowledgement of the last stored message.
     last_stored: Bytes,
+    /// Whether this leader has yet to take a message, and to tell the publisher its window.
+    is_new: bool,
     /// Whether it takes no more messages.
     ending: bool,
     /// The reply subject of the last message.
@@ -215,6 +223,15 @@ impl Batch {
     }
 }
 
+/// The announced progress of a batch.
+#[derive(Debug)]
+struct Progress {
+    settled: u64,
+    last_stored: Bytes,
+    /// The time at which it is forgotten.
+    until: Time,
+}
+
 /// The open batches of the streams that this node leads.
 #[derive(Debug, Default)]
 pub(super) struct FastBatches {
@@ -222,8 +239,11 @@ pub(super) struct FastBatches {
     /// The key of each batch, by its stream and id.
     keys: BTreeMap<GroupId, BTreeMap<Bytes, u64>>,
     last_key: u64,
+    /// The batches of all streams that this node has a replica of, by stream and id.
+    announced: BTreeMap<(GroupId, Bytes), Progress>,
     /// The earliest time at which batches are checked for timeouts again.
     next_sweep: Time,
+    next_announced_sweep: Time,
     /// The bytes of queued messages.
     pub(super) bytes: u64,
 }
@@ -249,7 +269,29 @@ impl FastBatches {
         ended.collect::<alloc::vec::Vec<_>>().into_iter().for_each(|key| self.remove(key));
     }
 
-    /// Returns the key of a message's batch, which its first message opens.
+    /// Forgets the idle batches, unless that was done recently.
+    fn sweep(&mut self, groups: &Groups) {
+        let now = groups.now;
+        if now >= self.next_sweep {
+            self.next_sweep = now + groups.config.limits.batch_time / 10;
+            let is_idle = |batch: &Batch| batch.until <= now && batch.unanswered == 0;
+            for batch in self.batches.values().filter(|batch| is_idle(batch)) {
+                self.announced.remove(&(batch.group, batch.id.clone()));
+            }
+            self.remove_where(is_idle);
+        }
+        self.sweep_announced(groups);
+    }
+
+    fn sweep_announced(&mut self, groups: &Groups) {
+        if groups.now >= self.next_announced_sweep {
+            self.next_announced_sweep = groups.now + groups.config.limits.batch_time / 10;
+            self.announced.retain(|_, progress| progress.until > groups.now);
+        }
+    }
+
+    /// Returns the key of a message's batch, which its first message opens, or the first one that
+    /// a new leader receives.
     fn find_or_open(
         &mut self,
         groups: &Groups,
@@ -257,16 +299,21 @@ impl FastBatches {
         position: &Position,
     ) -> Result<u64, ApiError> {
         let (now, timeout) = (groups.now, groups.config.limits.batch_time);
-        if now >= self.next_sweep {
-            self.next_sweep = now + timeout / 10;
-            self.remove_where(|batch| batch.until <= now && batch.unanswered == 0);
-        }
+        self.sweep(groups);
         if let Some(key) = self.keys.get(&group).and_then(|ids| ids.get(&position.id)) {
             return Ok(*key);
         }
-        if position.number != 1 || position.operation == Operation::Ping {
-            return Err(ApiError::BATCH_PUBLISH_UNKNOWN_BATCH_ID);
-        }
+        // A ping repeats the number of the last message.
+        let sent_before = position.number - u64::from(position.operation != Operation::Ping);
+        let (settled, last_stored) = match self.announced.get(&(group, position.id.clone())) {
+            _ if sent_before == 0 => (0, Bytes::new()),
+            Some(Progress { settled, last_stored, .. })
+                if sent_before == *settled || position.allows_gaps && sent_before > *settled =>
+            {
+                (*settled, last_stored.clone())
+            }
+            _ => return Err(ApiError::BATCH_PUBLISH_UNKNOWN_BATCH_ID),
+        };
         let others = self.open_in(group);
         if others >= MAX_PER_STREAM || self.batches.len() >= MAX_PER_NODE {
             return Err(ApiError::BATCH_PUBLISH_TOO_MANY_INFLIGHT);
@@ -280,14 +327,16 @@ impl FastBatches {
             allows_gaps: position.allows_gaps,
             window: if others == 0 { max_window.min(SHARED_WINDOW) } else { 1 },
             max_window,
-            taken: 0,
-            settled: 0,
-            acknowledged: 0,
+            taken: settled,
+            settled,
+            acknowledged: settled,
+            announced: settled,
             unanswered: 0,
             undecided: None,
             repeats: false,
             queue: VecDeque::new(),
-            last_stored: Bytes::new(),
+            last_stored,
+            is_new: true,
             ending: false,
             reply: Bytes::new(),
             until: now + timeout,
@@ -321,6 +370,51 @@ impl Link {
         if self.batches.open_in(group) > 0 {
             self.batches.remove_where(|batch| batch.group == group);
         }
+    }
+
+    /// Records the progress or the end of a batch, if this node has a replica of its stream.
+    pub(crate) fn note_fast_batch(
+        &mut self,
+        groups: &Groups,
+        stream: &str,
+        id: &[u8],
+        progress: Option<(u64, Bytes)>,
+    ) {
+        let Some(group) = groups
+            .assigned_stream(&self.stream_key(stream))
+            .or_else(|| self.configured.get(stream).copied())
+        else {
+            return;
+        };
+        self.batches.sweep_announced(groups);
+        let (all, key) = (&mut self.batches.announced, (group, Bytes::copy_from_slice(id)));
+        all.remove(&key);
+        if let Some((settled, ack)) = progress.filter(|_| all.len() < MAX_PER_NODE) {
+            // The publisher may have to wait for an election.
+            let until =
+                groups.now + groups.config.limits.batch_time + groups.config.timers.election_max;
+            all.insert(key, Progress { settled, last_stored: Bytes::copy_from_slice(&ack), until });
+        }
+    }
+
+    /// Announces a batch's progress, or that an announced one has ended, to all replicas.
+    fn announce_fast_batch(&mut self, groups: &mut Groups, key: u64, has_ended: bool) {
+        let Some(batch) = self.batches.batches.get_mut(&key) else { return };
+        let is_news = if has_ended {
+            batch.announced > 0
+        } else {
+            batch.settled > batch.announced && !batch.ending
+        };
+        let is_replicated =
+            || groups.group_at(batch.group).is_some_and(|it| !it.raft.others().is_empty());
+        let Some(stream) = groups.stream(batch.group).filter(|_| is_news && is_replicated()) else {
+            return;
+        };
+        batch.announced = batch.settled;
+        let (name, id) = (stream.config().name.clone(), batch.id.clone());
+        let progress = (!has_ended).then(|| (batch.settled, batch.last_stored.clone()));
+        self.note_fast_batch(groups, &name, &id, progress.clone());
+        send_notice(groups, Notice::FastBatch(name, id, progress));
     }
 
     /// Handles a message for which [`batch_reply`] has returned `reply`.
@@ -388,10 +482,11 @@ impl Link {
                 return self.end_fast_batch(groups, key);
             }
             let open = self.batches.keys.get(&group).map_or(0, BTreeMap::len);
+            let is_first = core::mem::take(&mut batch.is_new);
             if !batch.take(groups, &position, open) {
                 continue;
             }
-            if number == 1 && !batch.ending {
+            if is_first && !batch.ending {
                 batch.send_flow(groups);
             }
             message.header = without_api_level(&message.header);
@@ -428,6 +523,7 @@ impl Link {
             let error = ApiError::BATCH_PUBLISH_UNKNOWN_BATCH_ID;
             refuse_publish(groups, batch.group, &message.reply, b"", error);
         }
+        self.announce_fast_batch(groups, key, true);
         self.batches.remove(key);
     }
 
@@ -481,8 +577,11 @@ impl Link {
         if batch.unanswered == 0 && !batch.repeats {
             batch.settled = batch.taken;
         }
-        if !batch.ending || batch.unanswered > 0 {
-            batch.acknowledge(groups, self.batches.keys.get(&batch.group).map_or(0, BTreeMap::len));
+        let open = self.batches.keys.get(&batch.group).map_or(0, BTreeMap::len);
+        let is_acknowledged =
+            (!batch.ending || batch.unanswered > 0) && batch.acknowledge(groups, open);
+        if is_acknowledged || batch.unanswered == 0 {
+            self.announce_fast_batch(groups, key, false);
         }
         self.advance_fast_batch(groups, key);
     }

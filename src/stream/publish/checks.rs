@@ -257,6 +257,10 @@ impl Stream {
             increment = self.check_increment(&fields, payload, sourced)?;
             self.check_plain(&fields, sourced)?;
             self.check_id(context, staged, &fields)?;
+            // The field moves the position of a source, or of a consumer's dead letters.
+            if *origin == Origin::Nats && fields.source.is_some() {
+                return Err(ApiError::MESSAGE_SOURCE_HEADER_NOT_ALLOWED.into());
+            }
         }
         match self.config.allow_msg_counter {
             true if increment.is_none() => Err(ApiError::MESSAGE_INCR_MISSING.into()),

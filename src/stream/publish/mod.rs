@@ -547,6 +547,14 @@ pub(crate) fn without_api_level(header: &Bytes) -> Bytes {
     }
 }
 
+/// The header of another stream's message as a capturing stream stores it.
+pub(crate) fn without_source(header: &Bytes) -> Bytes {
+    match header::field(header, header::SOURCE) {
+        Some(_) => header_edit::remove(header, header::SOURCE),
+        None => header.clone(),
+    }
+}
+
 /// The error response to a publish.
 pub(super) fn refusal(acks: &PublishAckTemplate, error: &ApiError) -> Answer {
     let mut json = BytesMut::new();

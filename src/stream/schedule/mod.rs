@@ -445,7 +445,8 @@ impl Stream {
         if !self.config.allow_msg_schedules {
             return Err(ApiError::MESSAGE_SCHEDULES_DISABLED);
         }
-        parse(fields, now, now)?;
+        let is_cron = matches!(parse(fields, now, now)?.repeat, Some(Repeat::Cron(_)));
+        context.pace.outdated.check(|| is_cron || fields.schedule_rollup.is_some())?;
         let ttl = fields.schedule_ttl.map(Ttl::parse).transpose();
         let ttl = ttl.map_err(|_| ApiError::MESSAGE_SCHEDULES_TTL_INVALID)?;
         if fields.schedule_rollup.is_some_and(|rollup| rollup != header::ROLLUP_SUBJECT) {

@@ -125,7 +125,13 @@ fn a_sourced_message_names_its_origin_and_drops_its_conditions() {
     let mut servers = with_origin(1, "");
     let sent =
         "NATS/1.0\r\nNats-Expected-Stream: O\r\nNats-Msg-Id: 7\r\nNats-Stream-Source: old\r\n\r\n";
-    servers.request("o.a", sent, "");
+    let refused = servers.request("o.a", sent, "").expect("a response");
+    assert_eq!(crate::rig::code(&crate::rig::nats::json(&refused)), Some(10227));
+    let (subject, sent) = ("o.a".into(), sent.into());
+    servers.ask_stream(
+        "O",
+        jetwake::event::Request::Publish { subject, header: sent, payload: "".into() },
+    );
     let sources = json!([{ "name": "O" }, { "name": "O", "filter_subject": "o.*" }]);
     let window = 60_000_000_000_u64;
     servers.js_create(json!({ "name": "S", "sources": sources, "allow_direct": true, "duplicate_window": window }));
@@ -137,6 +143,25 @@ fn a_sourced_message_names_its_origin_and_drops_its_conditions() {
     );
     assert!(header.contains(" > o.a "), "{header}");
     assert_eq!(info(&mut servers, "S")["config"]["subjects"], Value::Null);
+}
+
+#[test]
+fn each_source_reports_its_sequence_and_a_captured_copy_moves_none() {
+    let mut servers = with_origin(3, "a b a");
+    let sources = ["o.a", "o.b", "o.c"].map(|it| json!({ "name": "O", "filter_subject": it }));
+    servers.js_create(
+        json!({ "name": "S", "sources": sources, "subjects": ["s"], "num_replicas": 3 }),
+    );
+    servers
+        .js_create(json!({ "name": "T", "sources": [{ "name": "O", "filter_subject": "o.b" }] }));
+    servers.js_publish("o.b", "");
+    assert_eq!(listing(&mut servers, "S").split(' ').count(), 4);
+    servers.js_consumer("T", "C", json!({ "deliver_subject": "s", "ack_policy": "none" }));
+    servers.wait(Duration::from_secs(5));
+    let info = info(&mut servers, "S");
+    assert_eq!(info["state"]["messages"], 6);
+    assert_eq!(json!([0, 1, 2].map(|at| &info["sources"][at]["seq"])), json!([3, 4, null]));
+    assert!(servers.js("STREAM.MSG.GET.S", r#"{"seq":6}"#)["message"]["hdrs"].is_null());
 }
 
 #[test]

@@ -34,6 +34,9 @@ pub enum Notice {
     LettersStored(String, u64),
     /// The name of an account other than the global one, and its notice in postcard.
     InAccount(String, Bytes),
+    /// A fast batch in a stream that the sender leads: the stream's name, the batch's id, and unless
+    /// it has ended, the last settled number and the acknowledgement of the last stored message.
+    FastBatch(String, Bytes, Option<(u64, Bytes)>),
 }
 
 /// One node's share of the account's usage.
