@@ -83,7 +83,7 @@ pub struct ClientCounters {
     pub api_errors: u64,
     /// Error responses to publishes and API requests, by `err_code`.
     pub refusals: BTreeMap<u16, u64>,
-    /// Deliveries that were dropped, and publishes that were refused, because no consumer can
+    /// Deliveries that were dropped, and publishes and gets that were refused, because no client can
     /// receive a message that exceeds the server's `max_payload`.
     pub undeliverable: u64,
 }

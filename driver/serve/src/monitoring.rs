@@ -1,11 +1,11 @@
-//! nats-server's monitoring pages about connections, and the `$SYS` requests for all pages.
+//! nats-server's monitoring pages about connections, and the `$SYS` requests of its own clients.
 //! Upstream: `monitor.go` and `events.go`.
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use jetwake::Time;
-use jetwake_router::{Connection, NATS_VERSION, Request, Role, Router, Traffic, User};
+use jetwake_router::{Connection, NATS_VERSION, Role, Router, Traffic, User};
 use jetwake_tokio::monitor::{About, Inspector, Monitor};
 use jetwake_tokio::server::StartError;
 use serde_json::{Value, json};
@@ -17,14 +17,11 @@ use crate::shared::Shared;
 
 /// The default and the maximum number of connections on a page.
 const PAGE: usize = 1024;
-/// The capabilities in a response: JetStream, and binary stream snapshots.
-const FLAGS: u64 = 3;
 
 /// Answers the `$SYS` requests.
 pub(crate) struct Monitoring {
     shared: Arc<Shared>,
     inspector: Inspector,
-    tags: Vec<String>,
 }
 
 impl Monitoring {
@@ -37,14 +34,16 @@ impl Monitoring {
             id: shared.with(|state| state.router.identity().id.clone()),
             name: config.server_name.clone(),
             cluster: config.cluster_name().into(),
+            host: config.host.clone(),
+            domain: config.domain.clone(),
+            tags: config.jetstream.iter().flat_map(|it| it.tags.clone()).collect(),
             store_dir: dir.display().to_string(),
             disabled: config.jetstream.is_none(),
             pages: Some(Arc::new(move |name, options| page(&for_pages, name, options))),
         };
         let monitor =
             Monitor::start(config.http.as_deref(), &dir, about).map_err(StartError::from)?;
-        let tags = config.jetstream.iter().flat_map(|it| it.tags.clone()).collect();
-        let monitoring = Self { shared: Arc::clone(shared), inspector: monitor.inspector(), tags };
+        let monitoring = Self { shared: Arc::clone(shared), inspector: monitor.inspector() };
         Ok((monitor, monitoring))
     }
 
@@ -67,82 +66,19 @@ impl Monitoring {
     }
 
     pub(crate) async fn answer_requests(self) {
-        for sequence in 1_u64.. {
+        loop {
             let request = loop {
                 match self.shared.with(|state| state.router.request()) {
                     Some(request) => break request,
                     None => self.shared.requested.notified().await,
                 }
             };
-            if let Some(response) = self.answer(&request, sequence).await {
-                let payload = response.to_string();
+            if let Some(payload) = self.inspector.answer(&request.subject, &request.payload).await {
                 self.shared.with(|state| {
                     state.router.respond(self.shared.now(), &request, payload.as_bytes())
                 });
             }
         }
-    }
-
-    /// The response to `$SYS.REQ.SERVER.<PING or ID>[.<PAGE>]`, unless it is for other servers.
-    async fn answer(&self, request: &Request, sequence: u64) -> Option<Value> {
-        let identity = self.shared.with(|state| state.router.identity().clone());
-        let options: Value = serde_json::from_slice(&request.payload).unwrap_or_default();
-        let mut tokens = request.subject.splitn(5, '.').skip(3);
-        let (target, name) = (tokens.next()?, tokens.next().unwrap_or("STATSZ").to_lowercase());
-        let is_selected = |key: &str, own: &str| match options[key].as_str().unwrap_or_default() {
-            "" => true,
-            wanted if options["exact_match"] == true || key == "domain" => own == wanted,
-            wanted => own.contains(wanted),
-        };
-        let mut tags = options["tags"].as_array().into_iter().flatten();
-        if !["PING", &identity.id].contains(&target)
-            || !is_selected("server_name", &identity.name)
-            || !is_selected("cluster", &identity.cluster)
-            || !is_selected("host", &identity.host)
-            || !is_selected("domain", &identity.domain)
-            || !tags.all(|tag| self.tags.iter().any(|own| tag == own))
-        {
-            return None;
-        }
-        let server = json!({
-            "name": identity.name, "host": identity.host, "id": identity.id, "cluster": identity.cluster,
-            "domain": identity.domain, "ver": NATS_VERSION, "tags": self.tags, "seq": sequence,
-            "jetstream": identity.jetstream, "flags": if identity.jetstream { FLAGS } else { 0 },
-            "time": timestamp(self.shared.now()),
-        });
-        Some(match &*name {
-            "idz" => server,
-            "statsz" => {
-                let mut statsz =
-                    self.shared.with(|state| statsz(&state.router, self.shared.started));
-                statsz["jetstream"] =
-                    self.inspector.page("varz", &options).await?.ok()?["jetstream"].take();
-                add_process(&mut statsz, &self.shared);
-                json!({ "server": server, "statsz": statsz })
-            }
-            _ => match self.inspector.page(&name, &options).await {
-                Some(Err(failure)) if name != "healthz" => {
-                    json!({ "server": server, "error": { "code": 503, "description": failure["error"] } })
-                }
-                Some(Ok(mut data) | Err(mut data)) => {
-                    if data["status"] == "ok" {
-                        data["status_code"] = 200.into();
-                    }
-                    let meta = &data["meta_cluster"];
-                    if options["leader_only"] == true
-                        && !meta.is_null()
-                        && meta["leader"] != *identity.name
-                    {
-                        return None;
-                    }
-                    json!({ "server": server, "data": data })
-                }
-                None => {
-                    let description = format!("jetwake does not support {}", name.to_uppercase());
-                    json!({ "server": server, "error": { "code": 501, "description": description } })
-                }
-            },
-        })
     }
 }
 
@@ -152,6 +88,7 @@ fn page(shared: &Shared, name: &str, options: &Value) -> Option<Value> {
         let router = &state.router;
         let mut page = match name {
             "varz" => varz(router, write_deadline),
+            "statsz" => statsz(router, shared.started),
             "connz" => connz(router, options, now),
             "routez" => {
                 let routes: Vec<_> = routes(router).map(|route| describe(route, now)).collect();
@@ -172,7 +109,6 @@ fn page(shared: &Shared, name: &str, options: &Value) -> Option<Value> {
         (page["start"], page["config_load_time"]) =
             (timestamp(shared.started).into(), timestamp(shared.gate().loaded).into());
         page["uptime"] = span(now.since(shared.started)).into();
-        add_process(&mut page, shared);
     }
     Some(page)
 }
@@ -293,24 +229,6 @@ fn describe(connection: &Connection, now: Time) -> Value {
         entry[key] = value.clone();
     }
     entry
-}
-
-/// Adds the process's resident memory, and its mean use of a processor in percent. Both are zero
-/// on a system without `/proc`.
-fn add_process(page: &mut Value, shared: &Shared) {
-    let read =
-        |file: &str| std::fs::read_to_string(format!("/proc/self/{file}")).unwrap_or_default();
-    let (status, stat) = (read("status"), read("stat"));
-    let resident = status
-        .split_once("VmRSS:")
-        .and_then(|(_, rest)| rest.split_whitespace().next()?.parse::<u64>().ok());
-    // After the name: user and system time are the 12th and 13th fields, in hundredths of a second.
-    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-    let ticks: f64 = fields.skip(11).take(2).filter_map(|field| field.parse::<f64>().ok()).sum();
-    page["mem"] = (resident.unwrap_or(0) << 10).into();
-    page["cpu"] =
-        (ticks / shared.now().since(shared.started).as_secs_f64().max(1.0)).round().into();
-    page["cores"] = std::thread::available_parallelism().map_or(1, usize::from).into();
 }
 
 fn timestamp(time: Time) -> String {

@@ -142,6 +142,7 @@ fn jetstream_and_the_leaf_have_short_and_long_forms() {
         ("peers.n2 = 'a:1'\n[jetstream]\nservers = 'n2'", "jetstream.joins: expected true"),
         ("jetstream = true\ntransport = 'nats'\nnats.servers = 'a'", "nats.prefix: missing"),
         ("jetstream = true\nnats_leaf = []", "nats_leaf.servers: missing"),
+        ("jetstream = true\nnats_system = []", "nats_system.servers: missing"),
         ("nats_leaf = 'a'\nnats_clients.servers = 'b'", "nats_leaf: cannot be combined"),
         ("nats_leaf = 'a'\n[[stream]]\nname = 'A'\nsubjects = ['>']", "overlaps the reserved"),
     ] {
@@ -466,7 +467,8 @@ fn the_manual_has_every_key() {
         list.split(", ").map(|key| key.trim_matches('`').to_owned()).collect()
     };
     #[cfg(feature = "nats")]
-    let later_keys = ["encryption", "http", "jetstream", "nats_leaf"].map(str::to_owned);
+    let later_keys =
+        ["encryption", "http", "jetstream", "nats_leaf", "nats_system"].map(str::to_owned);
     let sections = [
         #[cfg(feature = "nats")]
         ("Server", listed("").into_iter().chain(later_keys).collect()),

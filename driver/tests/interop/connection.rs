@@ -376,6 +376,7 @@ async fn a_response_above_the_accounts_max_payload_does_not_cost_the_connection(
     store(&mut client, "S.a", &[b'x'; 5000]).await;
     let refused = client.ask(b"$JS.API.STREAM.MSG.GET.S", b"", br#"{"seq":1}"#);
     assert!(refused["error"].to_string().contains("max_payload of 5000"), "{refused}");
+    health_has(&rig, "max_payload of 5000 bytes, so clients cannot receive it").await;
     assert!(!rig.log(0).contains("disconnected from"));
 
     rig.servers.kill(0);
@@ -386,7 +387,7 @@ async fn a_response_above_the_accounts_max_payload_does_not_cost_the_connection(
     let mut client = rig.raw();
     client.request(b"$JS.API.CONSUMER.MSG.NEXT.S.D", b"", b"1");
     client.flush();
-    health_has(&rig, "max_payload of 4000 bytes, so consumers cannot receive it").await;
+    health_has(&rig, "max_payload of 4000 bytes, so clients cannot receive it").await;
 }
 
 #[tokio::test]

@@ -60,4 +60,5 @@ mod stalled_client;
 mod stand_in;
 #[path = "../support/mod.rs"]
 mod support;
+mod system_account;
 mod tap;

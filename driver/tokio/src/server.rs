@@ -221,10 +221,10 @@ impl Server {
         let (events, disk_events) = mpsc::unbounded_channel();
         let weak = events.downgrade();
         // Before the disk is opened, so that health checks get a 503 while the node reads it.
+        let is_monitored = server.http.is_some() || server.nats_system.is_some();
         let start_monitor =
-            |address| Monitor::start(Some(address), &settings.dir, About::node(settings));
-        let monitor =
-            monitor.map(Ok).or_else(|| server.http.as_deref().map(start_monitor)).transpose()?;
+            || Monitor::start(server.http.as_deref(), &settings.dir, About::node(server));
+        let monitor = monitor.map(Ok).or_else(|| is_monitored.then(start_monitor)).transpose()?;
         let (disk, opened) = if in_memory {
             let mut disk = Box::new(MemoryDisk::new());
             let opened =
@@ -255,6 +255,11 @@ impl Server {
             let connected = transport.serve_nats_account(name, access).await;
             connected
                 .inspect_err(|_| tracing::error!(target: LOG, "account {name} cannot connect"))?;
+        }
+        if let Some((access, monitor)) = server.nats_system.clone().zip(monitor.as_ref()) {
+            let connected = monitor.inspector().serve_system_account(&mut transport, access).await;
+            connected
+                .inspect_err(|_| tracing::error!(target: LOG, "nats_system cannot connect"))?;
         }
         let address = transport.address();
         let reloader =

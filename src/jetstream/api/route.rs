@@ -215,6 +215,9 @@ fn refusal_here(groups: &Groups, parts: &Parts, call: Call<'_>) -> Option<ApiErr
             "a stream from the servers' settings cannot have consumers: create the stream \
              through the API, on servers with --jetstream",
         ),
+        _ if configured && kind == T::StreamRestore => bad_request(
+            "the stream comes from the servers' settings: remove it there, and restore it then",
+        ),
         _ if configured && changes => {
             bad_request("the stream comes from the servers' settings: change it there")
         }

@@ -139,6 +139,7 @@ impl Get {
                 Ok(()) => None,
                 Err(NotSent::Disconnected) => Some(End::Done),
                 Err(NotSent::TooLarge) => {
+                    out.clients.counters.undeliverable += 1;
                     Some(End::Status(response::status("413 Message Exceeds Server max_payload")))
                 }
             }
@@ -388,7 +389,11 @@ fn end_get(groups: &mut Groups, link: &mut Link, reply: Bytes, end: End) {
         End::Status(header) => (header, Bytes::new()),
         // As in nats-server, a returned message does not count as an API request.
         End::Json(Ok(json)) if json.len() as u64 <= max => (Bytes::new(), json),
-        End::Json(Ok(json)) => return link.respond(groups, &reply, ResponseType::MessageGet, json),
+        End::Json(Ok(json)) => {
+            groups.out.clients.counters.undeliverable +=
+                u64::from(groups.out.clients.is_connected());
+            return link.respond(groups, &reply, ResponseType::MessageGet, json);
+        }
         End::Json(Err(error)) => {
             return link.refuse(groups, &reply, ResponseType::MessageGet, error);
         }

@@ -26,6 +26,7 @@ pub mod pem;
 mod redact;
 mod reload;
 mod requester;
+mod responder;
 mod rights;
 #[doc(hidden)]
 pub mod routes;

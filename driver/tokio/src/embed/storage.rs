@@ -41,6 +41,7 @@ impl Builder {
         let used = [
             ("http", config.http.is_some()),
             ("nats_leaf or nats_clients", config.service().is_some()),
+            ("nats_system", config.nats_system.is_some()),
             ("trace", trace.is_some()),
         ];
         if let Some((field, _)) = used.into_iter().find(|(_, used)| *used) {

@@ -2,7 +2,8 @@
 //! monitoring pages.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::AtomicU64;
+use std::time::{Duration, SystemTime};
 
 use jetwake::raft::Health;
 use serde_json::{Value, json};
@@ -10,8 +11,9 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::jetstream::is_set;
+use super::system::add_process;
 use super::{GroupSample, Probe, Purpose, Sample};
-use crate::settings::Settings;
+use crate::settings::ServerConfig;
 use crate::text::printable;
 
 /// Time for the event loop to answer a probe.
@@ -34,6 +36,12 @@ pub struct About {
     pub name: String,
     /// The cluster's name.
     pub cluster: String,
+    /// The host that the server listens on.
+    pub host: String,
+    /// The JetStream domain, or empty.
+    pub domain: String,
+    /// The server's tags.
+    pub tags: Vec<String>,
     /// The data directory.
     pub store_dir: String,
     /// Whether the server has no node, and so no JetStream.
@@ -43,10 +51,14 @@ pub struct About {
 }
 
 impl About {
-    pub(crate) fn node(settings: &Settings) -> Self {
+    pub(crate) fn node(server: &ServerConfig) -> Self {
+        let settings = &server.settings;
+        let host = settings.listen.rsplit_once(':').map_or("", |(host, _)| host).into();
+        let domain = server.service().and_then(|it| it.access.domain).unwrap_or_default();
+        let tags = server.jetstream.iter().flat_map(|it| it.tags.clone()).collect();
         let (name, cluster) = (settings.name.clone(), settings.cluster.clone());
         let store_dir = settings.dir.display().to_string();
-        Self { id: name.clone(), name, cluster, store_dir, ..Self::default() }
+        Self { id: name.clone(), name, cluster, host, domain, tags, store_dir, ..Self::default() }
     }
 }
 
@@ -57,11 +69,15 @@ pub struct Inspector {
     /// The earliest time of the next probe.
     pace: Arc<Mutex<Instant>>,
     pub(super) about: Arc<About>,
+    pub(super) started: SystemTime,
+    /// The number of responses to `$SYS` requests so far.
+    pub(super) responses: Arc<AtomicU64>,
 }
 
 impl Inspector {
     pub(super) fn new(probes: mpsc::Sender<Probe>, about: About) -> Self {
-        Self { probes, pace: Arc::new(Mutex::new(Instant::now())), about: Arc::new(about) }
+        let (pace, about) = (Arc::new(Mutex::new(Instant::now())), Arc::new(about));
+        Self { probes, pace, about, started: SystemTime::now(), responses: Arc::default() }
     }
 
     /// Whether every group has a leader and is current. Unlike the pages, this is not rate limited.
@@ -97,6 +113,7 @@ impl Inspector {
                 let mut varz =
                     own.unwrap_or_else(|| json!({ "server_id": id, "server_name": name }));
                 varz["jetstream"] = json!({});
+                add_process(&mut varz, self.started.elapsed().unwrap_or_default());
                 // The rest of the page matters most when the node is stalled.
                 if !self.about.disabled
                     && let Ok(sample) = self.probe(Purpose::JetStream { consumers: false }).await

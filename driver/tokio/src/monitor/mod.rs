@@ -10,6 +10,7 @@ mod inspector;
 mod jetstream;
 mod latency;
 mod metrics;
+mod system;
 
 use std::collections::BTreeMap;
 use std::io;

@@ -22,6 +22,7 @@ impl RawSettings {
             ("http", file.http.is_some()),
             ("jetstream", file.jetstream.is_some()),
             ("nats_leaf", file.nats_leaf.is_some()),
+            ("nats_system", file.nats_system.is_some()),
         ];
         if let Some((key, _)) = others.into_iter().find(|(_, is_set)| *is_set) {
             return invalid_field(key, NOT_IN_RAW_SETTINGS);

@@ -17,6 +17,7 @@ pub(super) struct Draft {
     pub(super) http: Option<String>,
     pub(super) jetstream: Option<JetStream>,
     pub(super) nats_leaf: Option<NatsAccess>,
+    pub(super) nats_system: Option<NatsAccess>,
     pub(super) encryption: Option<crate::disk::KeySources>,
     /// Whether the source is one stream in JSON, which other sources add to instead of replacing it.
     pub(super) is_json: bool,
@@ -40,6 +41,7 @@ impl Draft {
             http: self.http.or(other.http),
             jetstream: self.jetstream.or(other.jetstream),
             nats_leaf: self.nats_leaf.or(other.nats_leaf),
+            nats_system: self.nats_system.or(other.nats_system),
             encryption: self.encryption.or(other.encryption),
             ..self
         }
@@ -70,7 +72,7 @@ impl Draft {
             crate::disk::DiskError::Key { origin, why } => SettingsError::field(origin, why),
             other => SettingsError::field("encryption", other.to_string()),
         })?;
-        let Self { raw, streams, http, jetstream, nats_leaf, .. } = self;
+        let Self { raw, streams, http, jetstream, nats_leaf, nats_system, .. } = self;
         #[cfg(feature = "nats")]
         let clients = raw.nats_clients.clone();
         let mut settings = raw.without_streams()?;
@@ -88,10 +90,30 @@ impl Draft {
             let checked = jetstream.group(&settings);
             checked.map_err(|error| SettingsError::field(error.field, error.why))?;
         }
+        match &nats_system {
+            Some(access) if access.servers.is_empty() => {
+                return invalid_field(
+                    "nats_system.servers",
+                    "missing, expected the URL of a NATS server",
+                );
+            }
+            Some(access) if access.domain.is_some() || access.prefix.is_some() => {
+                return invalid_field("nats_system", "cannot have a domain or a prefix");
+            }
+            _ => {}
+        }
         http.iter().try_for_each(|address| check_address("http", address))?;
         let leaf = |access| nats_clients::service("nats_leaf", access, &streams, &settings);
         let leaf_streams = nats_leaf.clone().map(leaf).transpose()?.map(|leaf| leaf.streams);
         let leaf_streams = leaf_streams.unwrap_or_default();
-        Ok(ServerConfig { settings, http, jetstream, nats_leaf, encryption, leaf_streams })
+        Ok(ServerConfig {
+            settings,
+            http,
+            jetstream,
+            nats_leaf,
+            nats_system,
+            encryption,
+            leaf_streams,
+        })
     }
 }

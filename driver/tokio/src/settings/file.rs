@@ -50,8 +50,8 @@ impl Toml<'_> {
         let root = document.get_mut();
         let http = root.remove("http").map(|value| self.value(value)).transpose()?;
         let streams = root.remove("stream").map(|value| self.streams(value)).transpose()?;
-        let lists =
-            ["nats", "nats_clients", "nats_leaf", "jetstream"].map(|name| (name, "servers"));
+        let lists = ["nats", "nats_clients", "nats_leaf", "nats_system", "jetstream"]
+            .map(|name| (name, "servers"));
         for (section, key) in lists.into_iter().chain([("jetstream", "tags")]) {
             if let Some(DeValue::Table(table)) = root.get_mut(section).map(Spanned::get_mut)
                 && let Some(list) = table.get_mut(key)
@@ -61,6 +61,7 @@ impl Toml<'_> {
         }
         let jetstream = root.remove("jetstream").map(|value| self.jetstream(value)).transpose()?;
         let nats_leaf = root.remove("nats_leaf").map(|value| self.leaf(value)).transpose()?;
+        let nats_system = root.remove("nats_system").map(|value| self.leaf(value)).transpose()?;
         let encryption = root.remove("encryption").map(|value| self.value(value)).transpose()?;
         let raw = RawSettings::deserialize(Deserializer::from(document))
             .map_err(|error| self.invalid(error))?;
@@ -70,6 +71,7 @@ impl Toml<'_> {
             http,
             jetstream: jetstream.flatten(),
             nats_leaf,
+            nats_system,
             encryption,
             is_json: false,
         };

@@ -47,6 +47,9 @@ impl Draft {
         for path in accounts.flat_map(|account| account.leaf.paths()) {
             *path = resolve_path("jetstream.accounts", base, path)?;
         }
+        for path in self.nats_system.iter_mut().flat_map(|access| access.paths()) {
+            *path = resolve_path("nats_system", base, path)?;
+        }
         for (field, access) in self.connections() {
             for path in access.into_iter().flat_map(|access| access.paths()) {
                 *path = resolve_path(field, base, path)?;

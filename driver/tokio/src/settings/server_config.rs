@@ -28,6 +28,8 @@ pub struct ServerConfig {
     /// The NATS server whose clients the node serves over a leaf connection. It excludes
     /// `settings.nats_clients`.
     pub nats_leaf: Option<NatsAccess>,
+    /// A login in the system account of a NATS server, in which the node answers monitoring requests.
+    pub nats_system: Option<NatsAccess>,
     /// The keys of the data directory, if it is encrypted.
     pub encryption: Option<crate::disk::Encryption>,
     /// The streams of the settings file, including those that this node does not store. Empty
@@ -42,6 +44,7 @@ impl From<Settings> for ServerConfig {
             http: None,
             jetstream: None,
             nats_leaf: None,
+            nats_system: None,
             encryption: None,
             leaf_streams: Vec::new(),
         }
@@ -141,6 +144,7 @@ impl ServerConfig {
             ("http", old_server.http != new_server.http),
             ("jetstream", old_server.meta_options() != new_server.meta_options()),
             ("nats_leaf", old_server.nats_leaf != new_server.nats_leaf),
+            ("nats_system", old_server.nats_system != new_server.nats_system),
             ("encryption", old_server.encryption != new_server.encryption),
             ("dir", old.dir != new.dir),
             ("seed", old.seed != new.seed),

@@ -270,7 +270,7 @@ impl ClientsLink {
         if is_undeliverable {
             self.status.warnings.raise(Warning::Oversized, || {
                 format!(
-                    "a message exceeds the NATS server's max_payload of {} bytes, so consumers cannot receive it: raise max_payload for every server and for the account",
+                    "a message exceeds the NATS server's max_payload of {} bytes, so clients cannot receive it: raise max_payload for every server and for the account",
                     sender.max_payload
                 )
             });

@@ -17,7 +17,7 @@ pub(super) enum Warning {
     SecondJetStream,
     /// The server has refused a subscription because of its limit.
     SubscriptionLimit,
-    /// A publish or a delivery exceeded `max_payload`.
+    /// A publish, a delivery or a get exceeded `max_payload`.
     Oversized,
     /// The server has sent one message in place of two.
     MergedImports,
