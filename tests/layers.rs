@@ -25,6 +25,7 @@ const LAYERS: &[&str] = &[
     "machine",
     // State that the groups of a node share.
     "hashed",
+    "outdated",
     "budget",
     "open_batches",
     "submitted",
