@@ -28,17 +28,24 @@ func concurrentGets(c *cluster) []float64 {
 	c.awaitCurrent("KV_B")
 	rate(1000, 16, func(number int) { must(bucket.Put(c.ctx, fmt.Sprint("k", number), payload(number, 128))) })
 	c.awaitCurrent("KV_B")
+	return []float64{c.bucketRate(scaled(200_000), func(bucket jetstream.KeyValue, number int) {
+		must(bucket.Get(c.ctx, fmt.Sprint("k", number%1000)))
+	})}
+}
+
+// bucketRate is rate with 32 clients of the bucket B.
+func (c *cluster) bucketRate(count int, step func(jetstream.KeyValue, int)) float64 {
 	all, closeAll := c.connections(32)
 	defer closeAll()
 	idle := make(chan jetstream.KeyValue, len(all))
 	for _, nc := range all {
 		idle <- must(must(jetstream.New(nc)).KeyValue(c.ctx, "B"))
 	}
-	return []float64{rate(scaled(200_000), len(all), func(number int) {
+	return rate(count, len(all), func(number int) {
 		own := <-idle
 		defer func() { idle <- own }()
-		must(own.Get(c.ctx, fmt.Sprint("k", number%1000)))
-	})}
+		step(own, number)
+	})
 }
 
 // core measures messages without JetStream, between two nodes.

@@ -29,7 +29,7 @@ const (
 	natsDefault system = "default"
 )
 
-var systems = []system{jetwake, natsAlways, natsDefault}
+var systems = []system{jetwake, natsAlways, natsDefault, kafkaFlush, kafkaDefault}
 
 // A node is one process.
 type node struct {
@@ -63,6 +63,10 @@ func freeAddresses(count int) (addresses []string) {
 }
 
 func (c *cluster) start() {
+	if c.system.isKafka() {
+		c.startKafka()
+		return
+	}
 	free := freeAddresses(11)
 	clients, peers, monitors, hub, leaves := free[0:3], free[3:6], free[6:9], free[9], free[10]
 	server := func(name, config string) []string {
@@ -222,9 +226,34 @@ func (n *node) counter(file, name string) float64 {
 
 func (n *node) memoryMiB() float64 { return n.counter("status", "VmRSS") / 1024 }
 
-// cpuSeconds is the user and system time of the process, which Linux counts in hundredths.
 func (n *node) cpuSeconds() float64 {
-	text := string(must(os.ReadFile(fmt.Sprintf("/proc/%d/stat", n.process.Process.Pid))))
+	return cpuSeconds(fmt.Sprintf("/proc/%d/stat", n.process.Process.Pid))
+}
+
+// nodeThreadSeconds is the processor time of the thread that runs jetwake's core.
+func (n *node) nodeThreadSeconds() (seconds float64) {
+	for _, task := range must(filepath.Glob(fmt.Sprintf("/proc/%d/task/*", n.process.Process.Pid))) {
+		if name, _ := os.ReadFile(task + "/comm"); string(name) == "node\n" {
+			seconds += cpuSeconds(task + "/stat")
+		}
+	}
+	return seconds
+}
+
+// busiestThread returns the seconds of the busiest node thread, and its percentage of its process.
+func (c *cluster) busiestThread() []float64 {
+	figures := []float64{0, 0}
+	for _, n := range c.nodes {
+		if n.process != nil && n.nodeThreadSeconds() > figures[0] {
+			figures = []float64{n.nodeThreadSeconds(), 100 * n.nodeThreadSeconds() / n.cpuSeconds()}
+		}
+	}
+	return figures
+}
+
+// cpuSeconds reads the user and system time from a stat file, where Linux counts it in hundredths.
+func cpuSeconds(file string) float64 {
+	text := string(must(os.ReadFile(file)))
 	fields := strings.Fields(text[strings.LastIndex(text, ")")+1:])
 	return (must(strconv.ParseFloat(fields[11], 64)) + must(strconv.ParseFloat(fields[12], 64))) / 100
 }

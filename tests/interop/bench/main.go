@@ -21,7 +21,9 @@ var (
 	jetwakeProgram = flag.String("jetwake", "jetwake", "the jetwake program")
 	serverProgram  = flag.String("nats-server", "nats-server", "the nats-server program")
 	filter         = flag.String("run", "", "a regular expression that selects workloads by name")
-	systemFilter   = flag.String("systems", "", "a regular expression that selects among jetwake, always and default")
+	systemFilter   = flag.String("systems", "", "a regular expression that selects among jetwake, always, default, kafka-flush and kafka-default")
+	kafkaClasspath = flag.String("kafka", "", "a file with Kafka's class path, to include it in the workload batched")
+	threads        = flag.Bool("threads", false, "also print the processor time of jetwake's node thread")
 	runs           = flag.Int("runs", 3, "runs of each workload on each system")
 	scale          = flag.Float64("scale", 1, "a factor for the number of messages and streams")
 	parent         = flag.String("dir", os.TempDir(), "a directory on the disk to measure")
@@ -59,6 +61,7 @@ func main() {
 	}
 	table := "| work | jetwake | nats-server, `sync_interval: always` | ratio | nats-server, default | ratio | target |\n" +
 		"|---|---|---|---|---|---|---|\n"
+	var besideKafka, threadTable string
 	failed := false
 	for _, w := range chosen {
 		results := map[system][][]float64{}
@@ -66,30 +69,45 @@ func main() {
 			for turn := range systems {
 				// Each round starts with another system.
 				s := systems[(round+turn)%len(systems)]
-				if !matches(*systemFilter, string(s)) {
+				if !matches(*systemFilter, string(s)) || s.isKafka() && (*kafkaClasspath == "" || w.name != kafkaWorkload) {
 					continue
 				}
-				figures, err := measure(s, w.run)
+				figures, err := measure(s, func(c *cluster) []float64 {
+					if s.isKafka() {
+						return produce(c)
+					}
+					return append(w.run(c), c.busiestThread()...)
+				})
 				if err != nil {
 					log.Printf("%s on %s FAILED: %v", w.name, s, err)
 					failed = true
 					continue
 				}
-				log.Printf("%s on %s: %.2f", w.name, s, figures)
+				log.Printf("%s on %s: %.2f", w.name, s, figures[:len(w.rows)])
 				results[s] = append(results[s], figures)
 			}
 		}
 		for place, r := range w.rows {
 			ours, always, usual := median(results[jetwake], place), median(results[natsAlways], place), median(results[natsDefault], place)
 			cells := []string{r.what, format(ours), format(always), format(ours / always), format(usual), format(ours / usual), r.target}
-			table += "| " + strings.Join(cells, " | ") + " |\n"
+			table += tableRow(cells...)
 		}
+		if ours, flush, usual := median(results[jetwake], 0), median(results[kafkaFlush], 0), median(results[kafkaDefault], 0); flush > 0 || usual > 0 {
+			besideKafka = "\n| work | jetwake | Kafka, `flush.messages=1` | ratio | Kafka, default | ratio |\n|---|---|---|---|---|---|\n" +
+				tableRow(w.rows[0].what, format(ours), format(flush), format(ours/flush), format(usual), format(ours/usual))
+		}
+		threadTable += tableRow(w.name, format(median(results[jetwake], len(w.rows))), format(median(results[jetwake], len(w.rows)+1)))
 	}
-	fmt.Printf("Medians of %d runs at scale %v, with 3 replicas. A ratio is jetwake over nats-server.\n\n%s", *runs, *scale, table)
+	fmt.Printf("Medians of %d runs at scale %v, with 3 replicas. A ratio is jetwake over its peer.\n\n%s", *runs, *scale, table+besideKafka)
+	if *threads {
+		fmt.Print("\n| workload | busiest node thread, s | % of its process |\n|---|---|---|\n", threadTable)
+	}
 	if failed {
 		log.Fatal("some runs failed, and are not in the medians")
 	}
 }
+
+func tableRow(cells ...string) string { return "| " + strings.Join(cells, " | ") + " |\n" }
 
 func matches(pattern, name string) bool {
 	matched, err := regexp.MatchString(pattern, name)

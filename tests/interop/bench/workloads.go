@@ -20,7 +20,7 @@ var workloads = []workload{
 		{"streams created, one at a time, 1/s", "1x"},
 		{"streams created and published to, 16 at a time, 1/s", "1x"}}, create},
 	{"idle", []row{
-		{"10,000 idle streams, % of a core on the busiest node", "under 10"},
+		{"10,000 idle streams, % of a core on the busiest node", "under 0.5"},
 		{"10,000 idle streams, MiB on the largest node", "under 400"}}, idle},
 	{"publish-128", []row{{"pipelined publish, 128 B, messages/s", "2x and 1.2x"}},
 		func(c *cluster) []float64 { return publish(c, 1_000_000, 128)[:1] }},
@@ -32,8 +32,8 @@ var workloads = []workload{
 		{"pipelined publish, 16 KiB, messages/s", "1.7x"},
 		{"disk bytes per payload byte, 16 KiB", "at most 1.3"},
 		{"the three replicas' writes, % of the disk's rate of synced appends", "70"}}, publishLarge},
-	{"publish-many", []row{{"pipelined publish to 1,000 streams, 128 B, messages/s", "half of one stream"}}, publishMany},
-	{"latency", []row{{"one publish at a time, median µs", "0.75x"}}, latency},
+	{"publish-many", []row{{"pipelined publish to 1,000 streams, 128 B, messages/s", "0.6 of one stream"}}, publishMany},
+	{"latency", []row{{"one publish at a time, median µs", "0.6x"}}, latency},
 	{"catchup", []row{{"catchup of 2,000,000 x 256 B, MB/s", "3x the default"}}, catchup},
 	{"start", []row{
 		{"start with 10,000,000 messages after a kill, s", "0.5x the default"},
