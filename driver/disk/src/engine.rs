@@ -38,6 +38,8 @@ use crate::{LOG, Report, index};
 
 /// Staged bytes at which store changes are written, although no command waits for them.
 const FLUSH_BYTES: u64 = 1 << 20;
+/// Bytes below which writing costs less than waking a thread.
+pub(crate) const SMALL_BYTES: u64 = 16 << 10;
 /// The segments that a start may have to replay, unless the index is large.
 const SEGMENTS_PER_INDEX: u64 = 4;
 /// The minimum ratio of the bytes written to segments to those written to the index.
@@ -342,13 +344,15 @@ impl Engine {
     /// Makes the performed writes durable with one fsync, and reports them. If the disk has no room
     /// for them, they wait for a later commit.
     pub(crate) fn commit(&mut self) {
-        self.report_stored();
         let (logs, stores) = (!self.waiting.unsynced.is_empty(), !self.waiting.syncs.is_empty());
+        // The reports of a small commit leave together, so that they wake the node once.
+        if self.writer.staged() >= SMALL_BYTES {
+            self.report_stored();
+        }
         if logs || stores {
             if !self.flush() {
                 return;
             }
-            self.report_stored();
             let began = Instant::now();
             if !self.sync() {
                 return;
@@ -359,6 +363,7 @@ impl Engine {
                 }
             }
         }
+        self.report_stored();
         self.report_durable();
         if self.writer.staged() >= FLUSH_BYTES {
             self.flush();

@@ -49,16 +49,16 @@ mod state;
 mod unclaimed;
 mod volume;
 mod watermark;
+mod worker;
 mod writer;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::thread::JoinHandle;
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-use jetwake::command::Command;
+use jetwake::command::{Command, StoreChange};
 use jetwake::event::{Event, Failure, Opened};
 use jetwake::ids::{GroupId, GroupName};
 use tokio::time::Instant;
@@ -72,6 +72,7 @@ use self::keys::DataKey;
 pub use self::keys::{Encryption, KeySources};
 use self::reader::Job;
 use self::volume::{Directory, Volume};
+use self::worker::{Queue, Worker};
 
 /// The `tracing` target of this crate, under the name that log filters already use.
 const LOG: &str = "jetwake_driver::disk";
@@ -201,54 +202,15 @@ pub struct Disk {
     report: Report,
     log_fsyncs: FsyncHook,
     store_fsyncs: FsyncHook,
+    /// Whether the caller has called `end_turn`, and whether it has queued an urgent command since.
+    has_turns: bool,
+    is_urgent: bool,
     _dir: DataDir,
 }
 
 impl std::fmt::Debug for Disk {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Disk").field("folder", &self._dir.path()).finish_non_exhaustive()
-    }
-}
-
-/// A thread and its command queue.
-struct Worker<T> {
-    /// Unbounded, because the core limits the bytes in flight (`Limits::store_in_flight`,
-    /// `proposals_waiting`, `load`) and never repeats a command.
-    queue: Option<Sender<T>>,
-    thread: Option<JoinHandle<()>>,
-}
-
-impl<T: Send + 'static> Worker<T> {
-    fn start(
-        name: &str,
-        (queue, commands): (Sender<T>, Receiver<T>),
-        work: impl FnOnce(Receiver<T>) + Send + 'static,
-    ) -> Result<Self, DiskError> {
-        let thread = std::thread::Builder::new().name(name.into()).spawn(move || work(commands));
-        let thread = thread.map_err(|error| DiskError::io(Path::new(name), error))?;
-        Ok(Self { queue: Some(queue), thread: Some(thread) })
-    }
-
-    /// Queues a command, or returns it if the thread has exited.
-    fn submit(&self, command: T) -> Option<T> {
-        match &self.queue {
-            Some(queue) => queue.send(command).err().map(|refused| refused.0),
-            None => Some(command),
-        }
-    }
-
-    fn has_ended(&self) -> bool {
-        self.thread.as_ref().is_none_or(JoinHandle::is_finished)
-    }
-}
-
-impl<T> Drop for Worker<T> {
-    fn drop(&mut self) {
-        self.queue = None;
-        if let Some(thread) = self.thread.take() {
-            // The panic hook has already reported a panic of the thread.
-            let _ = thread.join();
-        }
     }
 }
 
@@ -350,9 +312,20 @@ impl Disk {
         let (mut reader, completed) = (engine.new_reader(), report.clone());
         let writer = Worker::start("disk-write", channel(), move |queue| run(engine, &queue))?;
         let reader = Worker::start("disk-read", jobs, move |jobs| {
-            jobs.iter().filter_map(|job| reader.perform(job)).for_each(&*completed);
+            jobs.commands.iter().filter_map(|job| reader.perform(job)).for_each(&*completed);
         })?;
-        Ok((Self { writer, reader, report, log_fsyncs, store_fsyncs, _dir: dir }, opened))
+        let (has_turns, is_urgent) = (false, false);
+        let disk = Self {
+            writer,
+            reader,
+            report,
+            log_fsyncs,
+            store_fsyncs,
+            has_turns,
+            is_urgent,
+            _dir: dir,
+        };
+        Ok((disk, opened))
     }
 
     /// Reports the latency of each fsync that a log or a store waits for, from now on.
@@ -371,6 +344,31 @@ impl Disk {
     /// Besides the log and store commands, these are `OpenGroup`, `CloseGroup` and `EraseGroup`.
     /// Returns the command if it is not a disk command.
     pub fn perform(&self, command: Command) -> Option<Command> {
+        let other = self.queue(command);
+        self.writer.wake();
+        other
+    }
+
+    /// Like [`perform`](Self::perform), but the commands of one turn share a wake-up of the thread.
+    #[doc(hidden)]
+    pub fn perform_in_turn(&mut self, command: Command) -> Option<Command> {
+        if !self.has_turns {
+            return self.perform(command);
+        }
+        self.is_urgent |= is_urgent(&command);
+        self.queue(command)
+    }
+
+    /// Wakes the thread if the node waits for a command of this turn.
+    #[doc(hidden)]
+    pub fn end_turn(&mut self) {
+        self.has_turns = true;
+        if std::mem::take(&mut self.is_urgent) {
+            self.writer.wake();
+        }
+    }
+
+    fn queue(&self, command: Command) -> Option<Command> {
         let refused = match &command {
             Command::Write { .. }
             | Command::Load { .. }
@@ -418,14 +416,27 @@ impl Disk {
     }
 }
 
+/// Whether the node may wait for a command. It does not for a few applied messages, which are
+/// durable in the log.
+fn is_urgent(command: &Command) -> bool {
+    let Command::Store { change, .. } = command else { return true };
+    match change {
+        StoreChange::Messages { block, .. } => block.len() as u64 >= engine::SMALL_BYTES,
+        StoreChange::Exchange(exchange) => exchange.block.len() as u64 >= engine::SMALL_BYTES,
+        StoreChange::Mark => false,
+        _ => true,
+    }
+}
+
 /// Performs the queued commands until the queue's sender is dropped.
-fn run(mut engine: Engine, queue: &Receiver<Command>) {
+fn run(mut engine: Engine, queue: &Queue<Command>) {
     let mut next_tick = Instant::now() + TICK;
     loop {
-        let idle = next_tick.saturating_duration_since(Instant::now());
-        match queue.recv_timeout(if engine.has_work() { Duration::ZERO } else { idle }) {
+        match queue.next(if engine.has_work() { Instant::now() } else { next_tick }) {
             Ok(first) => {
-                for command in [first].into_iter().chain(queue.try_iter()).take(COMMIT_COMMANDS) {
+                for command in
+                    [first].into_iter().chain(queue.commands.try_iter()).take(COMMIT_COMMANDS)
+                {
                     engine.execute(command);
                     if engine.staged() >= COMMIT_BYTES {
                         break;

@@ -111,9 +111,13 @@ pub trait Storage {
 
 impl Storage for Disk {
     fn perform(&mut self, command: Command) {
-        if let Some(other) = Self::perform(self, command) {
+        if let Some(other) = self.perform_in_turn(command) {
             tracing::error!(target: LOG, "the disk does not support this command: {other:?}");
         }
+    }
+
+    fn turn_ends(&mut self) {
+        self.end_turn();
     }
 
     fn has_ended(&self) -> bool {
@@ -340,7 +344,8 @@ impl<S: Storage> Runtime<S> {
             events.into_iter().for_each(|event| self.handle(now, Event::Client(event)));
         }
         let stream = |name: &str| self.names.group(name.as_bytes());
-        for event in self.hub.take_calls(&self.node, &stream, &|id| self.names.server(Some(id))) {
+        self.hub.take_calls(&self.node, &stream, &|id| self.names.server(Some(id)), events);
+        for event in events.drain(..) {
             self.handle(now, event);
         }
         if self.node.deadline().is_some_and(|(when, _)| when <= now) {

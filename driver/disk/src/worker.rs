@@ -1,0 +1,133 @@
+//! A thread with a queue of commands.
+//!
+//! Waking a thread costs more than most commands do. The sender therefore decides when to wake it.
+//! After its last command the thread checks the queue once more by itself, so a command that
+//! nobody waits for needs no wake-up under load.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering, fence};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError};
+use std::thread::{JoinHandle, park_timeout};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::DiskError;
+
+/// The longest time that a command waits in the queue without a wake-up.
+const LINGER: Duration = Duration::from_millis(5);
+
+pub(crate) struct Worker<T> {
+    /// Unbounded, because the core limits the bytes in flight (`Limits::store_in_flight`,
+    /// `proposals_waiting`, `load`) and never repeats a command.
+    queue: Option<Sender<T>>,
+    thread: Option<JoinHandle<()>>,
+    /// Whether the thread may sleep for longer than [`LINGER`].
+    is_idle: Arc<AtomicBool>,
+}
+
+/// The thread's end of the queue.
+pub(crate) struct Queue<T> {
+    pub(crate) commands: Receiver<T>,
+    is_idle: Arc<AtomicBool>,
+}
+
+impl<T> Queue<T> {
+    /// Waits for the next command.
+    pub(crate) fn next(&self, deadline: Instant) -> Result<T, RecvTimeoutError> {
+        let idle_from = Instant::now() + LINGER;
+        let result = loop {
+            let now = Instant::now();
+            self.is_idle.store(now >= idle_from, Ordering::Relaxed);
+            // Pairs with the fence in `submit`: one of the two threads sees the other's write.
+            fence(Ordering::SeqCst);
+            match self.commands.try_recv() {
+                Ok(command) => break Ok(command),
+                Err(TryRecvError::Disconnected) => break Err(RecvTimeoutError::Disconnected),
+                Err(TryRecvError::Empty) if now >= deadline => {
+                    break Err(RecvTimeoutError::Timeout);
+                }
+                Err(TryRecvError::Empty) if now >= idle_from => park_timeout(deadline - now),
+                Err(TryRecvError::Empty) => park_timeout(deadline.min(idle_from) - now),
+            }
+        };
+        self.is_idle.store(false, Ordering::Relaxed);
+        result
+    }
+}
+
+impl<T: Send + 'static> Worker<T> {
+    pub(crate) fn start(
+        name: &str,
+        (sender, commands): (Sender<T>, Receiver<T>),
+        work: impl FnOnce(Queue<T>) + Send + 'static,
+    ) -> Result<Self, DiskError> {
+        let is_idle = Arc::<AtomicBool>::default();
+        let queue = Queue { commands, is_idle: Arc::clone(&is_idle) };
+        let thread = std::thread::Builder::new().name(name.into()).spawn(move || work(queue));
+        let thread = thread.map_err(|error| DiskError::io(Path::new(name), error))?;
+        Ok(Self { queue: Some(sender), thread: Some(thread), is_idle })
+    }
+}
+
+impl<T> Worker<T> {
+    /// Queues a command, which the thread takes within [`LINGER`], or after [`wake`](Self::wake).
+    /// Returns the command if the thread has exited.
+    pub(crate) fn submit(&self, command: T) -> Option<T> {
+        let Some(queue) = &self.queue else { return Some(command) };
+        let refused = queue.send(command).err().map(|refused| refused.0);
+        fence(Ordering::SeqCst);
+        if self.is_idle.load(Ordering::Relaxed) {
+            self.wake();
+        }
+        refused
+    }
+
+    pub(crate) fn wake(&self) {
+        self.thread.iter().for_each(|thread| thread.thread().unpark());
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.thread.as_ref().is_none_or(JoinHandle::is_finished)
+    }
+}
+
+impl<T> Drop for Worker<T> {
+    /// Waits until the thread has finished the queued commands.
+    fn drop(&mut self) {
+        self.queue = None;
+        self.wake();
+        if let Some(thread) = self.thread.take() {
+            // The panic hook has already reported a panic of the thread.
+            let _ = thread.join();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+
+    use super::*;
+
+    #[test]
+    fn a_command_is_taken_without_a_wake_up_however_long_the_thread_was_idle() {
+        let (taken, results) = channel();
+        let worker = Worker::start("test", channel(), move |queue| {
+            loop {
+                match queue.next(Instant::now() + Duration::from_secs(60)) {
+                    Ok(number) => taken.send(number).unwrap(),
+                    Err(RecvTimeoutError::Timeout) => {}
+                    Err(RecvTimeoutError::Disconnected) => break,
+                }
+            }
+        })
+        .unwrap();
+        for pause in 0..24 {
+            std::thread::sleep(LINGER * pause / 8);
+            assert_eq!(worker.submit(pause), None);
+            assert_eq!(results.recv_timeout(Duration::from_secs(30)), Ok(pause));
+        }
+    }
+}
