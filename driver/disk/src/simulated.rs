@@ -3,7 +3,7 @@
 // The fuzz target needs only a part of this.
 #![cfg_attr(not(test), allow(dead_code))]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -222,9 +222,11 @@ impl Volume for Simulated {
     fn sync(&self) -> io::Result<()> {
         let files = &mut *self.files();
         files.operation()?;
-        files.durable_names = files.names.clone();
-        files.unsynced_links.clear();
-        files.inodes.retain(|inode, _| files.names.values().any(|named| named == inode));
+        files.unsynced_links.drain(..).for_each(|one| link(&mut files.durable_names, &one));
+        if files.inodes.len() > files.names.len() {
+            let named: BTreeSet<_> = files.names.values().collect();
+            files.inodes.retain(|inode, _| named.contains(inode));
+        }
         Ok(())
     }
 
