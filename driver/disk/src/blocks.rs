@@ -3,19 +3,68 @@
 //! A block's data is usually the log record that carried its messages. Its table, which locates
 //! and summarizes each message, stays on disk. Removing messages changes only this index.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
+use std::ops::Deref;
 
 use bytes::Bytes;
 use jetwake::command::Place;
 use jetwake::ids::Sequence;
 use jetwake::wire::summarize;
-use serde::{Deserialize, Serialize};
+use serde::de::{Error, SeqAccess, Visitor};
+use serde::ser::SerializeSeq;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::segment::Extent;
 use crate::state::encode;
 
 /// An inclusive range of sequences.
 pub(crate) type Run = (u64, u64);
+
+/// The maximum number of blocks in a leaf of [`Blocks`].
+const LEAF: usize = if cfg!(test) { 4 } else { 64 };
+
+/// A list of runs. Most blocks have one, which needs no allocation.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(from = "Vec<Run>")]
+pub(crate) enum Runs {
+    One(Run),
+    Other(Vec<Run>),
+}
+
+impl From<Vec<Run>> for Runs {
+    fn from(runs: Vec<Run>) -> Self {
+        if let [run] = runs[..] { Self::One(run) } else { Self::Other(runs) }
+    }
+}
+
+impl Deref for Runs {
+    type Target = [Run];
+
+    fn deref(&self) -> &[Run] {
+        match self {
+            Self::One(run) => std::slice::from_ref(run),
+            Self::Other(runs) => runs,
+        }
+    }
+}
+
+impl Serialize for Runs {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (**self).serialize(serializer)
+    }
+}
+
+impl Runs {
+    fn edit<T>(&mut self, edit: impl FnOnce(&mut Vec<Run>) -> T) -> T {
+        let mut runs = match self {
+            Self::One(run) => vec![*run],
+            Self::Other(runs) => std::mem::take(runs),
+        };
+        let result = edit(&mut runs);
+        *self = runs.into();
+        result
+    }
+}
 
 /// Messages that are stored together.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -27,7 +76,7 @@ pub(crate) struct Block {
     /// Their total length.
     pub(crate) bytes: u32,
     /// The messages that are not removed, in ascending order. Never empty.
-    pub(crate) live: Vec<Run>,
+    pub(crate) live: Runs,
 }
 
 impl Block {
@@ -41,7 +90,11 @@ impl Block {
             }
         }
         let bytes = places.iter().fold(0_u32, |bytes, place| bytes.saturating_add(place.length));
-        Self { data, table, count: places.len() as u32, bytes, live }
+        Self { data, table, count: places.len() as u32, bytes, live: live.into() }
+    }
+
+    pub(crate) const fn extents(&self) -> [Extent; 2] {
+        [self.data, self.table]
     }
 
     pub(crate) fn first(&self) -> u64 {
@@ -89,49 +142,64 @@ impl Block {
             let (first, last) = (self.live[low].0, self.live[high - 1].1);
             let left =
                 [(first < from).then(|| (first, from - 1)), (last > to).then(|| (to + 1, last))];
-            self.live.splice(low..high, left.into_iter().flatten());
+            self.live.edit(|live| drop(live.splice(low..high, left.into_iter().flatten())));
         }
     }
 }
 
-/// A stream's blocks, by their first live sequence. Their ranges do not overlap.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(transparent)]
-pub(crate) struct Blocks(BTreeMap<u64, Block>);
+/// A stream's blocks in order, in leaves that are not empty. Their ranges do not overlap.
+///
+/// Most blocks are appended, which leaves the leaves full, unlike the nodes of a B-tree.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Blocks(VecDeque<Vec<Block>>);
 
 impl Blocks {
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Block> {
-        self.0.values()
-    }
-
-    /// Whether the blocks are valid, have the right keys, and do not overlap.
-    pub(crate) fn is_valid(&self) -> bool {
-        self.0.iter().all(|(first, block)| block.is_valid() && block.first() == *first)
-            && self.iter().is_sorted_by(|before, after| before.last() < after.first())
+        self.0.iter().flatten()
     }
 
     /// The last live sequence, or zero.
     pub(crate) fn last(&self) -> u64 {
-        self.0.last_key_value().map_or(0, |(_, block)| block.last())
+        self.0.back().and_then(|leaf| leaf.last()).map_or(0, Block::last)
+    }
+
+    /// The leaf and the place in it of the first block that ends at or after a sequence.
+    fn find(&self, sequence: u64) -> Option<(usize, usize)> {
+        let is_before = |block: &Block| block.last() < sequence;
+        let leaf = self.0.partition_point(|leaf| leaf.last().is_some_and(is_before));
+        Some((leaf, self.0.get(leaf)?.partition_point(is_before)))
     }
 
     /// The blocks whose ranges overlap this one, in order.
     pub(crate) fn overlapping(&self, (from, to): Run) -> impl Iterator<Item = &Block> {
-        let around = self.0.range(..=from).next_back().filter(|(_, block)| block.last() >= from);
-        let start = around.map_or(from, |(first, _)| *first);
-        let blocks = self.0.range(start..).map(|(_, block)| block);
+        let (leaf, at) = self.find(from).unwrap_or((self.0.len(), 0));
+        let blocks = self.0.range(leaf..).flatten().skip(at);
         blocks.take_while(move |block| from <= to && block.first() <= to)
     }
 
     /// Removes a range of messages.
-    pub(crate) fn remove(&mut self, run: Run) {
-        let keys: Vec<u64> = self.overlapping(run).map(Block::first).collect();
-        for key in keys {
-            let Some(mut block) = self.0.remove(&key) else { continue };
-            block.remove(run);
-            if !block.live.is_empty() {
-                self.0.insert(block.first(), block);
+    pub(crate) fn remove(&mut self, run @ (from, to): Run) {
+        let Some((mut leaf, mut at)) = self.find(from).filter(|_| from <= to) else { return };
+        while let Some(blocks) = self.0.get_mut(leaf) {
+            let overlapping = blocks[at..].iter().take_while(|block| block.first() <= to).count();
+            let goes_on = at + overlapping == blocks.len();
+            let is_emptied = |block: &mut Block| {
+                block.remove(run);
+                block.live.is_empty()
+            };
+            blocks.extract_if(at..at + overlapping, is_emptied).for_each(drop);
+            if blocks.is_empty() {
+                self.0.remove(leaf);
+            } else {
+                if blocks.len() < blocks.capacity() / 2 {
+                    blocks.shrink_to_fit();
+                }
+                leaf += 1;
             }
+            if !goes_on {
+                return;
+            }
+            at = 0;
         }
     }
 
@@ -141,15 +209,65 @@ impl Blocks {
         let first = block.first();
         if first <= self.last() {
             self.remove((first, block.last()));
-            if let Some((_, before)) = self.0.range_mut(..first).next_back()
-                && before.last() > first
-            {
-                let live = before.live.split_off(before.live.partition_point(|run| run.0 < first));
-                let after = Block { live, ..*before };
-                self.0.insert(after.first(), after);
-            }
         }
-        self.0.insert(first, block);
+        let Some((leaf, at)) = self.find(first) else { return self.push(block) };
+        let blocks = &mut self.0[leaf];
+        let next = &mut blocks[at];
+        let before = (next.first() < first).then(|| {
+            let count = next.live.partition_point(|run| run.0 < first);
+            let live = next.live.edit(|live| live.drain(..count).collect::<Vec<_>>());
+            Block { live: live.into(), ..*next }
+        });
+        blocks.reserve_exact(1 + usize::from(before.is_some()));
+        blocks.splice(at..at, before.into_iter().chain([block]));
+        if blocks.len() > LEAF {
+            let upper = blocks.split_off(LEAF / 2);
+            blocks.shrink_to_fit();
+            self.0.insert(leaf + 1, upper);
+        }
+    }
+
+    /// Appends a block that follows all others.
+    fn push(&mut self, block: Block) {
+        match self.0.back_mut().filter(|leaf| leaf.len() < LEAF) {
+            Some(leaf) => leaf.push(block),
+            None => self.0.push_back(vec![block]),
+        }
+    }
+}
+
+/// The stored form is a map from each block's first live sequence to the block.
+impl Serialize for Blocks {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut pairs = serializer.serialize_seq(Some(self.0.iter().map(Vec::len).sum()))?;
+        self.iter().try_for_each(|block| pairs.serialize_element(&(block.first(), block)))?;
+        pairs.end()
+    }
+}
+
+/// Fails unless the blocks are valid, have the right keys, and do not overlap.
+impl<'de> Deserialize<'de> for Blocks {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_seq(Self::default())
+    }
+}
+
+impl<'de> Visitor<'de> for Blocks {
+    type Value = Self;
+
+    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("blocks in ascending order")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut pairs: A) -> Result<Self, A::Error> {
+        while let Some((first, block)) = pairs.next_element::<(u64, Block)>()? {
+            let follows = self.0.is_empty() || self.last() < first;
+            if !block.is_valid() || block.first() != first || !follows {
+                return Err(A::Error::custom("a block's sequences do not ascend"));
+            }
+            self.push(block);
+        }
+        Ok(self)
     }
 }
 
@@ -193,4 +311,45 @@ pub(crate) fn decode_table(table: &[u8], length: usize) -> Option<Vec<Place>> {
         (step > 0 && end as usize <= length).then_some(place)
     };
     entries.into_iter().map(place).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use jetwake::random::Random;
+
+    use super::*;
+
+    #[test]
+    fn blocks_match_a_map_of_their_messages_and_are_stored_as_a_map() {
+        let (mut blocks, mut model, mut random) =
+            (Blocks::default(), BTreeMap::new(), Random::new(1));
+        for count in 1..2000 {
+            let first = random.below(300) as u64;
+            let run = (first, first + random.below(if count % 50 == 0 { 150 } else { 8 }) as u64);
+            model.retain(|sequence, _| !(run.0..=run.1).contains(sequence));
+            if random.below(3) == 0 {
+                blocks.remove(run);
+            } else {
+                let (data, table) = (Extent::LOST, Extent::LOST);
+                blocks.insert(Block { data, table, count, bytes: 0, live: Runs::One(run) });
+                model.extend((run.0..=run.1).map(|sequence| (sequence, count)));
+            }
+            let messages = blocks.iter().flat_map(|block| {
+                block.live.iter().flat_map(|run| run.0..=run.1).map(|at| (at, block.count))
+            });
+            assert!(messages.eq(model.clone()), "step {count}");
+            let overlaps = |block: &&Block| block.last() >= first && block.first() <= first + 20;
+            let expected = blocks.iter().filter(overlaps).map(Block::first);
+            assert!(blocks.overlapping((first, first + 20)).map(Block::first).eq(expected));
+        }
+        let fields = |it: &Block| (it.data, it.table, it.count, it.bytes, it.live.to_vec());
+        let map: BTreeMap<_, _> =
+            blocks.iter().map(|block| (block.first(), fields(block))).collect();
+        let stored = encode(&map, Vec::new());
+        let decoded: Blocks = postcard::from_bytes(&stored).unwrap();
+        assert_eq!(encode(&decoded, Vec::new()), stored);
+        assert_eq!(size_of::<Block>(), 96);
+    }
 }

@@ -5,6 +5,7 @@
 mod conformance;
 mod damage;
 mod encoding;
+mod erasure;
 mod rig;
 
 use std::ops::RangeInclusive;
@@ -61,6 +62,16 @@ fn without(files: &Files, names: &[&str]) -> Files {
     let kept = files.contents().filter(|(name, _)| !names.contains(name));
     kept.for_each(|(name, bytes)| left.put(name, bytes.into()));
     left
+}
+
+/// The index as an earlier release wrote it, with these bytes after the state.
+fn earlier_index(files: &Files, end: &[u8]) -> Vec<u8> {
+    let length = files.contents().find(|file| file.0 == index::NAME).unwrap().1.len() as u64;
+    let found = index::read(&Simulated::new(files.clone()), index::NAME, length).unwrap().unwrap();
+    let mut copy = encode(&(found.position, &found.state), index::MAGIC.to_vec());
+    copy.extend(end);
+    copy.extend(segment::Seed(0).sum(&copy).to_le_bytes());
+    copy.repeat(2)
 }
 
 fn cut_power(rig: &Rig) -> Files {

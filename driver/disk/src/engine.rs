@@ -7,6 +7,7 @@
 
 mod changes;
 mod compression;
+mod erasure;
 mod reads;
 mod reclaim;
 mod space;
@@ -25,6 +26,8 @@ use jetwake::wire::StorageType;
 use tokio::time::Instant;
 
 use self::compression::Compression;
+pub(crate) use self::erasure::Overwrite;
+use self::erasure::Overwriting;
 use self::reclaim::Reclaim;
 use self::space::Room;
 use self::verify::Verifier;
@@ -140,6 +143,7 @@ pub(crate) struct Engine {
     indexed: Indexed,
     room: Room,
     reclaim: Reclaim,
+    overwriting: Overwriting,
     verifier: Verifier,
     compression: Compression,
     /// The encoding of the last change, kept for its allocation.
@@ -464,6 +468,7 @@ impl Engine {
             self.commit();
             self.check_room();
             self.preserve_corrupt();
+            self.finish_overwrites();
             self.look_for_garbage();
         }
     }

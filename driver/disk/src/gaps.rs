@@ -73,5 +73,5 @@ impl AfterGap {
 
 /// A block for a range in which messages were lost, and their sequences too.
 fn lost_block(run: Run) -> Block {
-    Block { data: Extent::LOST, table: Extent::LOST, count: 0, bytes: 0, live: vec![run] }
+    Block { data: Extent::LOST, table: Extent::LOST, count: 0, bytes: 0, live: vec![run].into() }
 }

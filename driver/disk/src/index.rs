@@ -6,6 +6,7 @@
 
 use std::io;
 
+use crate::blocks::Block;
 use crate::codec::{self, Cipher};
 use crate::failure::{WriteError, from_io};
 use crate::segment::{Position, Seed};
@@ -38,8 +39,9 @@ pub(crate) fn write(
     position: Position,
     state: &State,
 ) -> Result<u64, WriteError> {
-    // A reader that does not know the last field ignores it.
-    let body = encode(&(position, state, true), Vec::new());
+    // A reader that does not know the fields after the state ignores them.
+    let stale: Vec<_> = state.groups.values().map(|group| &group.stale).collect();
+    let body = encode(&(position, state, true, &state.in_place, stale), Vec::new());
     let mut copy = codec::seal_metadata(volume.cipher().as_ref(), body);
     copy.splice(..0, *MAGIC);
     copy.extend(Seed(0).sum(&copy).to_le_bytes());
@@ -74,10 +76,21 @@ pub(crate) fn read(volume: &dyn Volume, name: &str, length: u64) -> io::Result<O
 
 fn decode(cipher: Option<&Cipher>, stored: &[u8]) -> Option<Index> {
     let (body, encrypted) = (&codec::open_metadata(cipher, stored)?, codec::is_sealed(stored));
-    let ((position, state), rest) = postcard::take_from_bytes::<(Position, State)>(body).ok()?;
-    let is_valid = |group: &Group| {
-        group.blocks.is_valid() && group.before.checked_add(group.log.len() as u64).is_some()
-    };
+    let ((position, mut state), rest) =
+        postcard::take_from_bytes::<(Position, State)>(body).ok()?;
+    match rest.get(1..).and_then(|rest| postcard::from_bytes::<(_, Vec<_>)>(rest).ok()) {
+        Some((in_place, stale)) => {
+            state.in_place = in_place;
+            state.groups.values_mut().zip(stale).for_each(|(group, stale)| group.stale = stale);
+        }
+        // The release that wrote the index knew only the segments of the copies.
+        None => state.groups.values_mut().for_each(|group| {
+            let extents = group.blocks.iter().flat_map(Block::extents);
+            let stale = extents.filter(|extent| group.copies.contains(&extent.segment));
+            group.stale = stale.map(|extent| extent.position()).collect();
+        }),
+    }
+    let is_valid = |group: &Group| group.before.checked_add(group.log.len() as u64).is_some();
     let has_watermark = rest.first() == Some(&1);
     let valid = state.groups.values().all(is_valid);
     valid.then_some(Index { position, state, degraded: false, has_watermark, encrypted })

@@ -16,6 +16,7 @@ use jetwake::ids::{GroupId, LoadId, Sequence};
 
 use crate::blocks::{Block, Run, decode_summary, decode_table};
 use crate::codec::{self, Cipher};
+use crate::engine::Overwrite;
 use crate::failure::{damage, from_io, is_corrupt, is_out_of_descriptors};
 use crate::segment::{self, Extent, Seed};
 use crate::volume::{File, Volume, await_descriptor, write_zeros};
@@ -79,6 +80,8 @@ pub(crate) enum Job {
     Prefetch(Vec<Extent>),
     /// Report the first corrupt piece, if there is one.
     Verify(Verification),
+    /// Overwrite the unreferenced data of a segment.
+    Overwrite(Overwrite),
     /// Delete a segment, after overwriting `shred` bytes of it.
     Delete { segment: u32, shred: u64 },
 }
@@ -140,6 +143,10 @@ impl Reader {
                 for extent in extents {
                     self.file(extent.segment).ok()?.prefetch(extent.offset, extent.stored().into());
                 }
+                return None;
+            }
+            Job::Overwrite(job) => {
+                self.overwrite(job);
                 return None;
             }
             Job::Delete { segment, shred } => {
@@ -355,6 +362,17 @@ impl Reader {
     pub(crate) fn forget(&mut self, segment: u32) {
         self.files.remove(&segment);
         self.recent.retain(|contents| contents.extents[0].segment != segment);
+    }
+
+    fn overwrite(&mut self, mut job: Overwrite) {
+        self.forget(job.segment);
+        let file = self.volume.open(&segment::name(job.segment));
+        let result = file.and_then(|file| job.perform(&*file, self.seed));
+        if let Err(error) = &result {
+            let path = self.path(job.segment);
+            tracing::warn!(target: LOG, "{}: cannot overwrite erased messages, so the node moves the other data and deletes the file: {error}", path.display());
+        }
+        job.outcome.get_or_init(|| result.is_ok());
     }
 
     fn delete(&mut self, segment: u32, shred: u64) -> io::Result<()> {

@@ -12,7 +12,7 @@ use jetwake::event::{Damage, Damaged, RecoveryStatus, StoreMark, TermAndVote};
 use serde::{Deserialize, Serialize};
 
 use crate::blocks::{Block, Blocks, Run};
-use crate::segment::{Extent, Seed};
+use crate::segment::{Extent, Position, Seed};
 
 /// Appends a value's postcard encoding to `out`.
 pub(crate) fn encode<T: Serialize>(value: &T, out: Vec<u8>) -> Vec<u8> {
@@ -24,10 +24,15 @@ pub(crate) struct State {
     pub(crate) seed: Seed,
     /// The groups, by a number that is local to the directory.
     pub(crate) groups: BTreeMap<u64, Group>,
-    /// Segments with erased messages. They are emptied, overwritten and deleted.
+    /// Segments with erased messages. They are emptied, overwritten and deleted, unless they are
+    /// `in_place`.
     pub(crate) to_shred: BTreeSet<u32>,
     /// Segments with bytes that could not be read or replayed. Only an operator deletes them.
     pub(crate) preserved: BTreeSet<u32>,
+    /// The segments to shred in which only unreferenced data and [`Group::stale`] extents may hold
+    /// erased messages, each with a count of its erasures. The index has them after the state.
+    #[serde(skip)]
+    pub(crate) in_place: BTreeMap<u32, u64>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -55,6 +60,10 @@ pub(crate) struct Group {
     pub(crate) copies: BTreeSet<u32>,
     /// The last record that erased a message. `copies` are shredded once it has left the log.
     pub(crate) erased_at: Option<u64>,
+    /// The extents of blocks that may hold an erased message, or a copy of one that is stored
+    /// elsewhere too. The index has them after the state.
+    #[serde(skip)]
+    pub(crate) stale: BTreeSet<Position>,
     /// The log's last index when the group was opened.
     #[serde(skip)]
     pub(crate) opened_at: u64,
@@ -174,7 +183,7 @@ impl Change {
             | Self::MoveChunk { data, .. } => vec![*data],
             Self::Snapshot { chunks, .. } | Self::Part { chunks, .. } => chunks.clone(),
             Self::Store { added: blocks, .. } | Self::MoveMessages { blocks, .. } => {
-                blocks.iter().flat_map(|block| [block.data, block.table]).collect()
+                blocks.iter().flat_map(Block::extents).collect()
             }
             Self::Create { .. }
             | Self::Erase
@@ -191,6 +200,11 @@ impl Change {
 }
 
 impl State {
+    /// Whether all data must leave this segment before it is overwritten.
+    pub(crate) fn shreds_whole(&self, segment: u32) -> bool {
+        self.to_shred.contains(&segment) && !self.in_place.contains_key(&segment)
+    }
+
     /// Applies a change to the group with this number.
     ///
     /// # Errors
@@ -204,7 +218,12 @@ impl State {
         let erase = matches!(change, Change::Erase);
         group.apply(change)?;
         if group.erased_at.take_if(|index| erase || *index <= group.before).is_some() {
-            self.to_shred.append(&mut group.copies);
+            for segment in std::mem::take(&mut group.copies) {
+                if self.to_shred.insert(segment) {
+                    self.in_place.insert(segment, 0);
+                }
+                self.in_place.entry(segment).and_modify(|count| *count = count.wrapping_add(1));
+            }
         }
         if erase {
             self.groups.remove(&number);
@@ -220,6 +239,18 @@ impl Group {
         self.findings.retain(|found| matches!(found, Damaged::Store(_)));
         self.findings.push(Damaged::Vote(found.clone()));
         self.findings.extend(log_end.then(|| Damaged::Log(found.clone())));
+    }
+
+    /// Every extent that the group refers to.
+    pub(crate) fn extents(&self) -> impl Iterator<Item = Extent> {
+        let chunks = [false, true].into_iter().filter_map(|parts| self.chunks(parts));
+        let chunks = chunks.flat_map(|chunks| &chunks.0).map(|(_, chunk)| *chunk);
+        let records = self.log.iter().map(|record| record.data);
+        records.chain(chunks).chain(self.blocks.iter().flat_map(Block::extents))
+    }
+
+    pub(crate) fn is_stale(&self, extent: Extent) -> bool {
+        self.stale.contains(&extent.position())
     }
 
     /// The index of the last record.
@@ -361,8 +392,10 @@ impl Group {
         for run in removed {
             if cause != Cause::Deleted {
                 // A table holds subjects and header fields.
-                let segments = |block: &Block| [block.data.segment, block.table.segment];
-                self.copies.extend(self.blocks.overlapping(*run).flat_map(segments));
+                for extent in self.blocks.overlapping(*run).flat_map(Block::extents) {
+                    self.copies.insert(extent.segment);
+                    self.stale.insert(extent.position());
+                }
             }
             self.blocks.remove(*run);
         }

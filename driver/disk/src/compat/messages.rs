@@ -92,7 +92,7 @@ impl Conversion {
                         table: Extent::LOST,
                         count: 0,
                         bytes: 0,
-                        live,
+                        live: live.into(),
                     })
                 }
             };

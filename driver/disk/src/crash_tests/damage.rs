@@ -61,10 +61,7 @@ fn without_the_watermark_an_incomplete_batch_counts_as_a_loss() {
     assert!(Rig::start(files.clone()).contents().iter().all(|group| !group.faults.is_empty()));
 
     // A release without a watermark wrote this index, and the batch is a torn write as before.
-    let mut copy = file(&whole, index::BACKUP);
-    copy.truncate(copy.len() - 9);
-    copy.extend(segment::Seed(0).sum(&copy).to_le_bytes());
-    files = with(&without(&files, &[index::BACKUP]), index::NAME, copy.repeat(2));
+    files = with(&without(&files, &[index::BACKUP]), index::NAME, earlier_index(&whole, &[]));
     assert!(Rig::start(files).contents().iter().all(|group| group.faults.is_empty()));
 }
 

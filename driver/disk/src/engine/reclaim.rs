@@ -47,6 +47,8 @@ pub(super) struct Reclaim {
     sparse: BTreeMap<u32, u64>,
     /// The segments that are being emptied.
     emptying: BTreeSet<u32>,
+    /// The segments whose stale extents are being moved.
+    clearing: BTreeSet<u32>,
     /// The segments whose small blocks are being merged, or were.
     merged: BTreeSet<u32>,
     /// Segments with a bad sector. They stay until their data is removed or repaired.
@@ -78,6 +80,8 @@ struct Use {
     bytes: u64,
     /// The small blocks that follow another small block of their group.
     neighbours: u64,
+    /// The bytes of its [stale](Group::stale) extents, if it has any.
+    stale: Option<u64>,
 }
 
 /// Visits the extents of a group's log and snapshots.
@@ -176,6 +180,15 @@ impl Engine {
     /// Finds every segment that the state refers to.
     fn survey(&mut self) -> BTreeMap<u32, Use> {
         let (mut used, mut items) = (BTreeMap::<u32, Use>::new(), 0);
+        for group in self.state.groups.values_mut().filter(|group| !group.stale.is_empty()) {
+            let noted = std::mem::take(&mut group.stale);
+            for extent in group.blocks.iter().flat_map(Block::extents) {
+                if noted.contains(&extent.position()) && group.stale.insert(extent.position()) {
+                    *used.entry(extent.segment).or_default().stale.get_or_insert(0) +=
+                        u64::from(extent.stored());
+                }
+            }
+        }
         for group in self.state.groups.values() {
             visit_log(group, |_, extent| {
                 used.entry(extent.segment).or_default().bytes +=
@@ -232,6 +245,7 @@ impl Engine {
         }
         let exists = |segment: &u32| self.writer.segments.contains_key(segment);
         self.state.groups.values_mut().for_each(|group| group.copies.retain(exists));
+        self.state.in_place.retain(|segment, _| exists(segment));
         self.reclaim.merged.retain(exists);
     }
 
@@ -240,7 +254,7 @@ impl Engine {
         let (newest, sizes) = (self.writer.written().segment, self.sizes);
         let (mut sparse, mut merge, mut garbage, mut live) = (Vec::new(), BTreeSet::new(), 0, 0);
         for (&segment, &length) in self.writer.segments.range(..=newest) {
-            let Use { bytes, neighbours } = used.get(&segment).copied().unwrap_or_default();
+            let Use { bytes, neighbours, .. } = used.get(&segment).copied().unwrap_or_default();
             live += bytes.min(length);
             if self.reclaim.unreadable.contains(&segment)
                 || self.state.preserved.contains(&segment)
@@ -250,7 +264,7 @@ impl Engine {
             }
             let is_sparse =
                 bytes < length / 4 * 3 && (segment < newest || length > sizes.segment / 8);
-            if is_sparse || self.state.to_shred.contains(&segment) {
+            if is_sparse || self.state.shreds_whole(segment) {
                 sparse.push((bytes, segment, length));
                 garbage += length.saturating_sub(bytes);
             } else if segment < newest
@@ -273,7 +287,7 @@ impl Engine {
         for (bytes, segment, length) in sparse {
             let ready = urgent && bytes < length / 2
                 || before.get(&segment) == Some(&bytes)
-                || self.state.to_shred.contains(&segment);
+                || self.state.shreds_whole(segment);
             if ready && bytes <= room && self.reclaim.emptying.len() < MAX_SELECTED {
                 room -= bytes;
                 self.reclaim.emptying.insert(segment);
@@ -284,8 +298,44 @@ impl Engine {
         if self.reclaim.emptying.contains(&newest) {
             self.writer.end_segment();
         }
-        if !self.reclaim.emptying.is_empty() || !merge.is_empty() {
+        self.select_erased(used, room);
+        if [&self.reclaim.emptying, &self.reclaim.clearing, &merge].iter().any(|it| !it.is_empty())
+        {
             self.reclaim.queue = self.items_in(&merge);
+        }
+    }
+
+    /// Chooses the segments with erased messages whose stale extents to move, within `room` bytes,
+    /// and overwrites those whose stale extents are moved.
+    fn select_erased(&mut self, used: &BTreeMap<u32, Use>, mut room: u64) {
+        let (cleared, mut ready) = (std::mem::take(&mut self.reclaim.clearing), Vec::new());
+        for (&segment, &erasures) in &self.state.in_place {
+            if !self.writer.segments.contains_key(&segment)
+                || self.reclaim.emptying.contains(&segment)
+                || self.state.preserved.contains(&segment)
+                || self.is_overwriting(segment)
+            {
+                continue;
+            }
+            let stale = used.get(&segment).and_then(|used| used.stale);
+            // New erasures in a segment must not delay the earlier ones.
+            if stale.is_none() || cleared.contains(&segment) {
+                ready.push((segment, stale.is_none().then_some(erasures)));
+            }
+            match stale {
+                None => {}
+                Some(_) if self.reclaim.unreadable.contains(&segment) => {}
+                Some(bytes) if bytes <= room && self.reclaim.clearing.len() < MAX_SELECTED => {
+                    room -= bytes;
+                    self.reclaim.clearing.insert(segment);
+                }
+                Some(_) => self.reclaim.due = true,
+            }
+        }
+        // One index serves the segments that are ready now and those that will be after the moves.
+        if !ready.is_empty() && (self.reclaim.clearing.is_empty() || !cleared.is_empty()) {
+            ready.truncate(MAX_SELECTED);
+            self.overwrite(&ready);
         }
     }
 
@@ -298,8 +348,7 @@ impl Engine {
                 }
             });
             let selected = |block: &&Block| {
-                self.must_move(block.data)
-                    || self.must_move(block.table)
+                self.must_leave(group, block)
                     || merge.contains(&block.data.segment) && self.is_small(block)
             };
             let blocks = group.blocks.iter().filter(selected);
@@ -310,6 +359,16 @@ impl Engine {
 
     fn must_move(&self, extent: Extent) -> bool {
         self.reclaim.emptying.contains(&extent.segment)
+    }
+
+    /// Whether an extent of a block is in a segment that is being emptied, or must be overwritten.
+    fn is_in_the_way(&self, group: &Group, extent: Extent) -> bool {
+        self.must_move(extent)
+            || self.reclaim.clearing.contains(&extent.segment) && group.is_stale(extent)
+    }
+
+    fn must_leave(&self, group: &Group, block: &Block) -> bool {
+        block.extents().into_iter().any(|extent| self.is_in_the_way(group, extent))
     }
 
     /// Whether [`work`](Self::work) has something to do.
@@ -349,15 +408,16 @@ impl Engine {
             }
             Item::Block(run) => {
                 let block = group.blocks.overlapping(run).next()?.clone();
+                let moves = block.extents().map(|extent| self.is_in_the_way(group, extent));
                 self.repack(number, block.first()).or_else(|| {
                     // The block is corrupt, or only its table is in the way.
-                    if !self.must_move(block.data) && !self.must_move(block.table) {
+                    if moves == [false; 2] {
                         return None;
                     }
                     let (run, data, table) = (
                         (block.first(), block.last()),
-                        self.copy(number, block.data)?,
-                        self.copy(number, block.table)?,
+                        if moves[0] { self.copy(number, block.data)? } else { block.data },
+                        if moves[1] { self.copy(number, block.table)? } else { block.table },
                     );
                     Some(Change::MoveMessages { run, blocks: vec![Block { data, table, ..block }] })
                 })
@@ -365,12 +425,9 @@ impl Engine {
         }
     }
 
-    /// Stages a copy of an extent if its segment is being emptied. Corrupt bytes are copied as they
+    /// Stages a copy of an extent. Corrupt bytes are copied as they
     /// are, with the checksum that they should have.
     fn copy(&mut self, number: u64, extent: Extent) -> Option<Extent> {
-        if !self.must_move(extent) {
-            return Some(extent);
-        }
         let Ok(stored) = self.reader.stored(&self.writer.source(extent)) else {
             self.reclaim.unreadable.insert(extent.segment);
             return None;
@@ -393,9 +450,9 @@ impl Engine {
             let merges = self.reclaim.merged.contains(&block.data.segment) && self.is_small(block);
             let packed = u64::MAX - wanted.bytes;
             // A copy of the table would keep the subjects of erased messages.
-            let shreds =
-                self.must_move(block.table) && self.state.to_shred.contains(&block.table.segment);
-            if !self.must_move(block.data) && !merges && !shreds
+            let shreds = self.is_in_the_way(group, block.table)
+                && (group.is_stale(block.table) || self.state.shreds_whole(block.table.segment));
+            if !self.is_in_the_way(group, block.data) && !merges && !shreds
                 || last.is_some() && packed + block.live_bytes() > self.sizes.block
             {
                 break;

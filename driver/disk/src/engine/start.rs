@@ -10,7 +10,7 @@ use jetwake::memory::MemoryDisk;
 
 use super::compression::Compression;
 use super::space::{RESERVE, Room};
-use super::{Engine, Indexed, Outputs, Reclaim, Sizes, Verifier, Waiting};
+use super::{Engine, Indexed, Outputs, Overwriting, Reclaim, Sizes, Verifier, Waiting};
 use crate::failure::into_error;
 use crate::index;
 use crate::reader::Reader;
@@ -70,6 +70,7 @@ impl Engine {
                 if volume.cipher().is_some() && !index.encrypted {
                     tracing::info!(target: LOG, "{}: encrypting the existing data in the background", volume.path().display());
                     state.to_shred.extend(segments.keys());
+                    state.in_place.clear();
                     degraded = true;
                 }
                 (state, Some(end))
@@ -107,6 +108,7 @@ impl Engine {
         let segments: BTreeMap<u32, u64> =
             segments.into_iter().filter(|(segment, _)| *segment <= end.segment).collect();
         state.to_shred.retain(|segment| segments.contains_key(segment));
+        state.in_place.retain(|segment, _| state.to_shred.contains(segment));
         state.preserved.retain(|segment| segments.contains_key(segment));
         indexed.stale = end != indexed.position;
         let writer = Writer::new(
@@ -139,6 +141,7 @@ impl Engine {
             failed: None,
             indexed,
             room,
+            overwriting: Overwriting::default(),
             reclaim: Reclaim::default(),
             verifier: Verifier::default(),
             encoded: Vec::new(),
