@@ -69,6 +69,18 @@ fn a_flood_causes_no_election_and_a_leader_that_hangs_in_its_sleep_is_replaced()
     wait_for("the former leader follows", || own(leader, "commit") == own(new, "commit"));
 }
 
+#[test]
+#[cfg(target_os = "linux")]
+fn the_environment_decides_whether_connections_have_their_own_thread() {
+    let cluster = Cluster::start();
+    let has_thread = |node| {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", cluster.process(node).child.id()));
+        let name = |thread: std::fs::DirEntry| std::fs::read(thread.path().join("comm")).ok();
+        threads.unwrap().flatten().filter_map(name).any(|name| name == b"peers\n")
+    };
+    assert_eq!([0, 1].map(has_thread), [true, false]);
+}
+
 /// Fails if each node applies the limit in its own settings.
 #[test]
 fn a_limit_that_is_changed_node_by_node_leaves_the_same_messages_everywhere() {

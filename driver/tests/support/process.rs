@@ -148,6 +148,8 @@ impl Processes {
     /// Starts a process, and appends its error output to its log.
     pub(crate) fn launch(&mut self, index: usize, command: &mut Command) -> &mut Process {
         let log = File::options().create(true).append(true).open(self.file(index, "log"));
+        // Every cluster has nodes of both kinds, whatever the machine's cores.
+        command.env("JETWAKE_NETWORK_THREADS", ["on", "off"][index % 2]);
         let process = Process::spawn(command.stderr(log.expect("a log file")));
         self.slots.entry(index).or_default().insert(process)
     }

@@ -1,8 +1,8 @@
 //! The subjects that the node subscribes to.
 
-#![expect(clippy::disallowed_types, reason = "the set is never iterated")]
+#![expect(clippy::disallowed_types, reason = "the sets are never iterated")]
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 
 use jetwake::subject::Subject;
 
@@ -11,7 +11,7 @@ use jetwake::subject::Subject;
 pub struct Interest {
     literal: HashSet<Subject>,
     /// The prefixes of the wildcard subjects, including the last dot.
-    prefixes: BTreeSet<Vec<u8>>,
+    prefixes: HashSet<Vec<u8>>,
 }
 
 impl Interest {

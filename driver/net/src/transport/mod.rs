@@ -31,6 +31,7 @@ mod rights;
 #[doc(hidden)]
 pub mod routes;
 mod serving;
+mod thread;
 pub mod tls;
 mod trust;
 mod x509;
@@ -295,10 +296,28 @@ impl Transport {
                 Some(nats::PeersLink::start(access, &shared, &mut tasks).await?)
             }
         };
-        if let Some(listener) = listener {
-            tasks.spawn(listener::listen(listener, Arc::clone(&shared)));
+        let dial = reload::dial_peers(Arc::clone(&shared));
+        match listener {
+            Some(listener) if thread::is_wanted() => {
+                let (listener, shared) =
+                    (listener.into_std().map_err(failed)?, Arc::clone(&shared));
+                let work = async move {
+                    match tokio::net::TcpListener::from_std(listener) {
+                        Ok(listener) => _ = tokio::join!(listener::listen(listener, shared), dial),
+                        Err(why) => {
+                            tracing::error!(target: LOG, "cannot listen on {address}: {why}")
+                        }
+                    }
+                };
+                tasks.spawn(thread::spawn("peers", work).map_err(failed)?);
+            }
+            listener => {
+                if let Some(listener) = listener {
+                    tasks.spawn(listener::listen(listener, Arc::clone(&shared)));
+                }
+                tasks.spawn(dial);
+            }
         }
-        tasks.spawn(reload::dial_peers(Arc::clone(&shared)));
         tasks.spawn(reload::warn_of_expiry(Arc::clone(&shared)));
         let transport = Self {
             shared,

@@ -105,7 +105,7 @@ impl ClientsLink {
         status.set_problem(Some(format!("NATS server {}: connecting", access.shown_servers())));
         let (started, failures) = oneshot::channel();
         // A server buffers for a leaf without limit, but disconnects a client that falls behind.
-        let task = if leaf {
+        let task = if leaf && !crate::transport::thread::is_wanted() {
             tasks.spawn(connection.run(started))
         } else {
             tasks.spawn(connection.run_on_thread(started))

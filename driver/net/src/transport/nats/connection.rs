@@ -165,27 +165,14 @@ impl Connection {
     /// Like [`run`](Self::run), on a thread of its own, so that reading continues during a long
     /// turn of the event loop. The thread ends when the future is dropped.
     pub(super) async fn run_on_thread(self, started: oneshot::Sender<Vec<Failure>>) {
-        let (_running, dropped) = oneshot::channel::<()>();
-        let (status, (ended, end)) = (Arc::clone(&self.status), oneshot::channel());
-        let run = move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(async {
-                tokio::select! {
-                    () = self.run(started) => {}
-                    _ = dropped => {}
-                }
-            });
-            Ok::<(), std::io::Error>(())
-        };
-        let thread = std::thread::Builder::new().name("jetwake-nats".into());
-        let result = match thread.spawn(move || drop(ended.send(run()))) {
-            Ok(_) => end.await.unwrap_or(Ok(())),
-            Err(error) => Err(error),
-        };
-        if let Err(error) = result {
-            let problem = format!("cannot start the thread for NATS clients: {error}");
-            tracing::error!(target: LOG, "{problem}");
-            status.set_problem(Some(problem));
+        let status = Arc::clone(&self.status);
+        match crate::transport::thread::spawn("jetwake-nats", self.run(started)) {
+            Ok(running) => running.await,
+            Err(error) => {
+                let problem = format!("cannot start the thread for NATS clients: {error}");
+                tracing::error!(target: LOG, "{problem}");
+                status.set_problem(Some(problem));
+            }
         }
     }
 
