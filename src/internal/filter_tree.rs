@@ -13,11 +13,13 @@ const MAX_DEPTH: usize = 32;
 pub struct FilterTree<T> {
     value: Option<T>,
     children: BTreeMap<Box<[u8]>, Self>,
+    /// Whether a child is `*` or `>`.
+    has_wildcard: bool,
 }
 
 impl<T> Default for FilterTree<T> {
     fn default() -> Self {
-        Self { value: None, children: BTreeMap::new() }
+        Self { value: None, children: BTreeMap::new(), has_wildcard: false }
     }
 }
 
@@ -38,8 +40,10 @@ impl<T> FilterTree<T> {
 
     /// Sets the value of a filter, and returns the previous one.
     pub fn insert(&mut self, filter: &[u8], value: T) -> Option<T> {
-        let node =
-            tokens(filter).fold(self, |node, token| node.children.entry(token.into()).or_default());
+        let node = tokens(filter).fold(self, |node, token| {
+            node.has_wildcard |= matches!(token, b"*" | b">");
+            node.children.entry(token.into()).or_default()
+        });
         node.value.replace(value)
     }
 
@@ -54,6 +58,7 @@ impl<T> FilterTree<T> {
         let value = child.remove_path(rest);
         if child.is_empty() {
             self.children.remove(*token);
+            self.has_wildcard = [b"*", b">"].iter().any(|it| self.children.contains_key(&it[..]));
         }
         value
     }
@@ -97,10 +102,14 @@ impl<T> FilterTree<T> {
         }
         let mut parts = rest.splitn(2, |byte| *byte == b'.');
         let (token, rest) = (parts.next().unwrap_or_default(), parts.next());
-        if let Some(all) = self.children.get(&b">"[..]) {
+        if self.has_wildcard
+            && let Some(all) = self.children.get(&b">"[..])
+        {
             all.value.iter().for_each(&mut *visit);
         }
-        if let Some(any) = self.children.get(&b"*"[..]) {
+        if self.has_wildcard
+            && let Some(any) = self.children.get(&b"*"[..])
+        {
             any.descend(rest, depth + 1, visit);
         }
         if let Some(same) = self.children.get(token).filter(|_| !matches!(token, b"*" | b">")) {

@@ -58,7 +58,10 @@ impl Api {
 
     /// Has a group reviewed in the next run.
     pub(super) fn note(&mut self, groups: &Groups, group: GroupId) {
-        if groups.out.clients.enabled && !is_foreign(groups, group) {
+        if groups.out.clients.enabled
+            && !self.changed.contains(&group)
+            && !is_foreign(groups, group)
+        {
             self.changed.insert(group);
         }
     }

@@ -67,8 +67,9 @@ impl Api {
         id: GroupId,
     ) -> bool {
         parts.gets.advance(groups, &mut parts.link, id);
-        let mut last = self.reviewed.remove(&id).unwrap_or_default();
+        let mut last = core::mem::take(self.reviewed.entry(id).or_default());
         let Some(group) = groups.group_at(id) else {
+            self.reviewed.remove(&id);
             parts.link.serving.remove(&id);
             parts.link.end_fast_batches(id);
             parts.link.change_usage(groups, last.usage, [0; 2]);
