@@ -181,8 +181,9 @@ impl GroupHandle {
         &self,
         action: impl FnOnce(oneshot::Sender<Result<T, HandleError>>) -> Action,
     ) -> Result<T, HandleError> {
+        let room = self.calls.reserve().await.map_err(|_| HandleError::Stopped)?;
         let (done, result) = oneshot::channel();
-        self.send(action(done)).await?;
+        room.send(Call { target: self.target.clone(), action: action(done) });
         result.await.unwrap_or(Err(HandleError::Unknown))
     }
 

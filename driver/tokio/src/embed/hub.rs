@@ -105,13 +105,14 @@ impl Hub {
         }
     }
 
-    /// Takes the waiting calls, and returns their events. `stream` finds a stream's group.
+    /// Takes the waiting calls, and appends their events. `stream` finds a stream's group.
     pub(crate) fn take_calls(
         &mut self,
         node: &Node,
         stream: &dyn Fn(&str) -> Option<GroupId>,
         server: ServerName<'_>,
-    ) -> Vec<Event> {
+        events: &mut Vec<Event>,
+    ) {
         while self.taken.len() < MAX_CALLS
             && let Ok(call) = self.receiver.try_recv()
         {
@@ -119,8 +120,8 @@ impl Hub {
         }
         self.machines.take_notes();
         self.exchanges.review(node);
-        let calls = std::mem::take(&mut self.taken).into_iter();
-        let events = calls.filter_map(|Call { target, action }| {
+        let mut calls = std::mem::take(&mut self.taken);
+        for Call { target, action } in calls.drain(..) {
             let (name, group) = match &target {
                 Target::Stream(name) => (name, stream(name)),
                 Target::Machine(name) => (name, self.machines.group(name)),
@@ -128,16 +129,16 @@ impl Hub {
             // The node may have closed the group earlier in this turn.
             let Some(group) = group.filter(|group| node.applied(*group).is_some()) else {
                 action.refuse(not_found(&target));
-                return None;
+                continue;
             };
             self.requests += 1;
             let id = RequestId::new(FIRST_HANDLE_REQUEST + self.requests);
-            let request = self.begin(node, server, (id, name, group), action)?;
-            Some(Event::Submit { id, group, request })
-        });
-        let mut events: Vec<_> = events.collect();
+            if let Some(request) = self.begin(node, server, (id, name, group), action) {
+                events.push(Event::Submit { id, group, request });
+            }
+        }
+        self.taken = calls;
         events.append(&mut self.exchanges.events);
-        events
     }
 
     /// Answers a call, or returns the request that it waits for.

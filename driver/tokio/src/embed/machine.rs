@@ -89,27 +89,27 @@ impl<M: DurableMachine<Output: Send> + Send + 'static> MachineHandle<M> {
         Ok(result.await?.unwrap_or_else(|panic| resume_unwind(panic)))
     }
 
-    async fn submit<T: Send + 'static>(
+    // As `async fn`, this and the next would each keep a copy of the request in the caller's future.
+    fn submit<T: Send + 'static>(
         &self,
         request: Routed,
         take: impl FnOnce(Reply<'_, M>) -> Option<T> + Send + 'static,
-    ) -> Result<T, HandleError> {
+    ) -> impl Future<Output = Result<T, HandleError>> {
         self.with_machine(Some(Request::Routed(request)), |machine, id, done| {
             let complete = |reply: Result<Reply<'_, M>, _>| {
                 let _ = done.send(reply.and_then(|reply| take(reply).ok_or(HandleError::Unknown)));
             };
             machine.pending.insert(id, Box::new(complete));
         })
-        .await
     }
 
-    async fn with_machine<T: Send + 'static>(
+    fn with_machine<T: Send + 'static>(
         &self,
         request: Option<Request>,
         run: impl FnOnce(&mut Machine<M>, jetwake::RequestId, oneshot::Sender<Result<T, HandleError>>)
         + Send
         + 'static,
-    ) -> Result<T, HandleError> {
+    ) -> impl Future<Output = Result<T, HandleError>> {
         let action = |done: oneshot::Sender<_>| {
             let call: super::host::MachineCall = Box::new(|found| match found {
                 Ok((any, id)) => any.downcast_mut().map_or((), |machine| run(machine, id, done)),
@@ -117,7 +117,7 @@ impl<M: DurableMachine<Output: Send> + Send + 'static> MachineHandle<M> {
             });
             Action::Machine(call, request)
         };
-        self.group.call(action).await
+        self.group.call(action)
     }
 }
 

@@ -1,6 +1,7 @@
 //! An application's own transport between servers.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf, BufMut, Bytes};
 use jetwake::command::Destination;
@@ -35,7 +36,11 @@ pub trait Network: Send + 'static {
 
 /// Passes a [`Network`]'s input to its node.
 #[derive(Clone, Debug)]
-pub struct NetworkInput(mpsc::Sender<Inbound>);
+pub struct NetworkInput {
+    input: mpsc::Sender<Inbound>,
+    /// The first senders with their IDs, each of which costs a SHA-256.
+    known: Arc<[OnceLock<(String, PeerId)>; 8]>,
+}
 
 impl NetworkInput {
     /// Passes on a message from the named server, and waits while the node is busy.
@@ -45,7 +50,7 @@ impl NetworkInput {
     pub async fn receive(&self, from: &str, message: Bytes) -> Result<(), HandleError> {
         let malformed = || HandleError::bad_request(format!("malformed message from {from:?}"));
         let messages = vec![decode(message).ok_or_else(malformed)?];
-        self.pass(Inbound::Messages { from: Some(PeerId::from_name(from)), messages }).await
+        self.pass(Inbound::Messages { from: Some(self.id_of(from)), messages }).await
     }
 
     /// Reports that messages can now be sent to a server, so that the node updates it at once.
@@ -56,8 +61,14 @@ impl NetworkInput {
         self.pass(Inbound::Connected(PeerId::from_name(server))).await
     }
 
+    fn id_of(&self, server: &str) -> PeerId {
+        let new = || (server.into(), PeerId::from_name(server));
+        let found = self.known.iter().map(|it| it.get_or_init(new)).find(|it| it.0 == server);
+        found.map_or_else(|| PeerId::from_name(server), |(_, id)| *id)
+    }
+
     async fn pass(&self, input: Inbound) -> Result<(), HandleError> {
-        self.0.send(input).await.map_err(|_| HandleError::Stopped)
+        self.input.send(input).await.map_err(|_| HandleError::Stopped)
     }
 }
 
@@ -83,7 +94,10 @@ impl OwnNetwork {
     pub(super) fn new(network: impl Network) -> (Self, NetworkInput) {
         let (input, inbound) = mpsc::channel(MAX_QUEUED);
         let network = Box::new(network);
-        (Self { network, inbound: Some(inbound), peers: BTreeMap::new() }, NetworkInput(input))
+        (
+            Self { network, inbound: Some(inbound), peers: BTreeMap::new() },
+            NetworkInput { input, known: Arc::default() },
+        )
     }
 
     pub(crate) fn send(
@@ -93,8 +107,11 @@ impl OwnNetwork {
         reply: Option<&Subject>,
         payload: &Bytes,
     ) {
-        let mut message = vec![VERSION];
-        for subject in [&subject.as_bytes()[..], reply.map_or(&[], |reply| reply.as_bytes())] {
+        let subjects = [&subject.as_bytes()[..], reply.map_or(&[], |reply| reply.as_bytes())];
+        let mut message =
+            Vec::with_capacity(9 + subjects[0].len() + subjects[1].len() + payload.len());
+        message.push(VERSION);
+        for subject in subjects {
             message.put_u32_le(subject.len() as u32);
             message.put_slice(subject);
         }
