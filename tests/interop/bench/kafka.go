@@ -65,8 +65,9 @@ func (c *cluster) startKafka() {
 var steadyRate = regexp.MustCompile(`steady state records sent, ([0-9.]+) records/sec`)
 
 // produce runs Kafka's own performance client on one partition, and returns its best rate among
-// the batch sizes. Half as many messages again warm up the JVMs first, and are not counted.
+// the batch sizes. The JVMs first warm up on messages that are not counted.
 func produce(c *cluster) []float64 {
+	const warmUp = 3_000_000
 	broker, count := c.nodes[0].url, scaled(batchedMessages)
 	topic := []string{"--bootstrap-server", broker, "--create", "--topic", "S", "--partitions", "1",
 		"--replication-factor", "3", "--config", "min.insync.replicas=2"}
@@ -77,7 +78,7 @@ func produce(c *cluster) []float64 {
 	best := 0.0
 	for _, bytes := range []int{256 << 10, 1_000_000} {
 		output := c.tool("org.apache.kafka.tools.ProducerPerformance", "--bootstrap-server", broker, "--topic", "S",
-			"--num-records", fmt.Sprint(count+count/2), "--warmup-records", fmt.Sprint(count/2),
+			"--num-records", fmt.Sprint(warmUp+count), "--warmup-records", fmt.Sprint(warmUp),
 			"--record-size", "128", "--throughput", "-1",
 			"--command-property", "acks=all", "linger.ms=10", fmt.Sprint("batch.size=", bytes))
 		found := steadyRate.FindStringSubmatch(output)
