@@ -284,7 +284,9 @@ impl Stream {
             Phase::Restoring(restore) if restore.reads(load) => restore.mark.last,
             _ => return,
         };
-        if summaries.iter().try_for_each(|summary| self.index_summary(summary, last)).is_none() {
+        let indexed = summaries.iter().try_for_each(|summary| self.index_summary(summary, last));
+        self.contents.index.finish_bulk();
+        if indexed.is_none() {
             let after = self.contents.index.last();
             let why = format!("the store returned an invalid summary after message {after}");
             return self.stop(context, why);

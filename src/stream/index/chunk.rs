@@ -38,6 +38,11 @@ impl Chunk {
         Self { rows: Rows::default(), layout: Layout::Dense { start, holes: None, holes_set: 0 } }
     }
 
+    /// Creates a packed chunk with a message for each sequence.
+    pub(super) fn packed(messages: &[Values]) -> Self {
+        Self { rows: Rows::packed(messages), ..Self::new(0) }
+    }
+
     /// The number of messages.
     pub(super) fn live(&self) -> usize {
         match &self.layout {

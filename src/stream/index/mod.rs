@@ -5,6 +5,7 @@
 //! Runs of deleted sequences cost nothing, whatever their length. All counts are
 //! maintained incrementally.
 
+mod bulk;
 mod chunk;
 mod columns;
 mod cursor;
@@ -25,7 +26,7 @@ pub(crate) use self::cursor::Cursor;
 pub(crate) use self::query::Filters;
 pub(crate) use self::removals::Version;
 use self::removals::{Removal, Removals};
-use self::rows::{Column, Row};
+use self::rows::{Column, Row, Values};
 use self::subjects::Subjects;
 use crate::ids::Sequence;
 use crate::wire::StorageType;
@@ -42,6 +43,8 @@ pub struct StreamIndex {
     /// The chunk that grows, and its number.
     tail: Chunk,
     tail_number: u64,
+    /// The messages from the start of the empty tail on, during a [bulk] append.
+    staged: Vec<Values>,
     first: u64,
     last: u64,
     messages: u64,
@@ -166,6 +169,7 @@ impl StreamIndex {
             sealed: BTreeMap::new(),
             tail: Chunk::new(1),
             tail_number: 0,
+            staged: Vec::new(),
             first: 0,
             last: 0,
             messages: 0,
@@ -327,26 +331,17 @@ impl StreamIndex {
     /// after the last, if `size` is zero, or if the subject has over 65,535 bytes.
     #[must_use]
     pub fn append(&mut self, sequence: Sequence, subject: &[u8], size: u32, time: i64) -> bool {
-        self.append_with(sequence, (subject, &mut None), size, time)
-    }
-
-    /// Like [`append`](Self::append), with the subject's number from an earlier call, if nothing
-    /// was removed since. That saves the lookup.
-    #[must_use]
-    pub(super) fn append_with(
-        &mut self,
-        sequence: Sequence,
-        (subject, number): (&[u8], &mut Option<u32>),
-        size: u32,
-        time: i64,
-    ) -> bool {
-        let sequence = sequence.get();
-        if sequence <= self.last || size == 0 || subject.len() > subjects::MAX_LENGTH {
+        if sequence.get() <= self.last || size == 0 || subject.len() > subjects::MAX_LENGTH {
             return false;
         }
+        let number = self.subjects.intern(subject);
+        self.push(sequence.get(), number, size, time);
+        true
+    }
+
+    fn push(&mut self, sequence: u64, number: u32, size: u32, time: i64) {
         self.skip_to(Sequence::new(sequence - 1));
         self.grow_to(sequence);
-        let number = *number.get_or_insert_with(|| self.subjects.intern(subject));
         let before = self.link_after(number, sequence);
         self.tail.push([time.cast_unsigned(), number.into(), size.into(), before, 0]);
         if self.messages == 0 {
@@ -355,7 +350,6 @@ impl StreamIndex {
         self.last = sequence;
         self.messages += 1;
         self.bytes += u64::from(size);
-        true
     }
 
     /// Raises the last sequence without adding a message. Never lowers it.
@@ -609,12 +603,17 @@ impl StreamIndex {
         let mut tail = core::mem::replace(&mut self.tail, Chunk::new(offset));
         if tail.live() > 0 {
             tail.seal();
-            self.sealed.insert(self.tail_number, tail);
-            if let Some(chunk) = self.sealed.values_mut().nth_back(RECENT_CHUNKS) {
-                chunk.pack();
-            }
+            self.add_sealed(tail);
         }
         self.tail_number = number;
+    }
+
+    /// Adds a chunk with the tail's number.
+    fn add_sealed(&mut self, chunk: Chunk) {
+        self.sealed.insert(self.tail_number, chunk);
+        if let Some(chunk) = self.sealed.values_mut().nth_back(RECENT_CHUNKS) {
+            chunk.pack();
+        }
     }
 
     fn start_tail(&mut self, next: u64) {

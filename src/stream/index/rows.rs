@@ -78,6 +78,12 @@ fn decode(bytes: &[u8], (at, mask): (usize, u64), base: u64) -> u64 {
 }
 
 impl Rows {
+    pub(super) fn packed(rows: &[Values]) -> Self {
+        let column = |column| Packed::new(&rows.iter().map(|row| row[column]).collect::<Vec<_>>());
+        let packed = Some(Box::new(core::array::from_fn(column)));
+        Self { len: rows.len(), packed, ..Self::default() }
+    }
+
     pub(super) const fn len(&self) -> usize {
         self.len
     }

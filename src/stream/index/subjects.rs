@@ -211,6 +211,7 @@ impl Subjects {
     }
 
     /// Counts a subject's new message, and returns the one before it.
+    #[inline]
     pub(super) fn add_message(&mut self, number: u32, sequence: Sequence) -> Option<Sequence> {
         let entry = entry_of(&mut self.pages, number)?;
         let before = Some(core::mem::replace(&mut entry.last, sequence));
