@@ -28,7 +28,7 @@ const BATCH: usize = 50;
 /// How long a step of a shrinking candidate may take to come to rest.
 const SHRINKING_PATIENCE: Duration = Duration::from_secs(4);
 
-/// A standalone JetStream server, and a jetwake node behind a plain server.
+/// A standalone JetStream server, and jetwake nodes behind a plain server.
 struct Systems {
     real: Rig,
     ours: Rig,
@@ -36,18 +36,19 @@ struct Systems {
 
 impl Systems {
     /// Returns `None` if Go is missing.
-    fn start() -> Option<Self> {
+    fn start(nodes: usize) -> Option<Self> {
         let config = "jetstream { store_dir: STORE }".into();
         let real = Rig::spawn(Layout { config, ..Layout::of(0) })?;
-        Some(Self { real, ours: Rig::spawn(Layout::of(1))? })
+        Some(Self { real, ours: Rig::spawn(Layout::of(nodes))? })
     }
 
     /// Both stop gracefully, because a killed nats-server loses its consumers' latest state.
     fn restart(&mut self) {
         self.real.stop_server(0);
-        self.ours.stop(0);
+        let nodes = 0..self.ours.layout.nodes;
+        nodes.clone().for_each(|node| self.ours.stop(node));
         self.real.run_server(0);
-        self.ours.run(0);
+        nodes.for_each(|node| self.ours.run(node));
     }
 
     async fn clients(&self) -> [async_nats::Client; 2] {
@@ -64,7 +65,8 @@ impl Systems {
 async fn differences(scripts: &[Script], patience: Duration) -> Vec<Option<Difference>> {
     let mut found = Vec::new();
     for batch in scripts.chunks(BATCH) {
-        let mut systems = Systems::start().expect("Go was found before");
+        let moves = batch.iter().flat_map(|script| &script.0).any(|step| step.verb == "move");
+        let mut systems = Systems::start(1 + usize::from(moves)).expect("Go was found before");
         let runs = batch.iter().enumerate().map(|(id, script)| Run::new(id, script, patience));
         let mut runs: Vec<_> = runs.collect();
         loop {

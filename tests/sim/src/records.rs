@@ -119,6 +119,11 @@ pub fn rollup(header: &Bytes) -> Option<Bytes> {
     header_value(header, b"\r\nNats-Rollup:")
 }
 
+/// The `Nats-Schedule-Next` of a header block.
+pub(crate) fn schedule_next(header: &Bytes) -> Option<Bytes> {
+    header_value(header, b"\r\nNats-Schedule-Next:")
+}
+
 /// The `Nats-Stream-Source` of a header block.
 pub(crate) fn stream_source(header: &Bytes) -> Option<Bytes> {
     header_value(header, b"\r\nNats-Stream-Source:")

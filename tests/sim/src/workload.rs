@@ -41,6 +41,9 @@ const WITH_PLACED: PerMillion = 400_000;
 const JETSTREAM: u64 = 0x6a_65_74;
 /// The share of the mixed runs without a meta group of their own that serve JetStream clients.
 const WITH_JETSTREAM: PerMillion = 200_000;
+/// Separates the choice of those whose clients connect to the nodes' routers, and their share.
+const ROUTED: u64 = u64::from_be_bytes(*b"\0\0routed");
+const WITH_ROUTERS: PerMillion = 300_000;
 /// Separates the random numbers of the drivers from all others of a seed.
 const DRIVER: u64 = 0x64_72_69_76_65_72;
 
@@ -161,7 +164,8 @@ pub fn attempt_on(
     engine: Option<StartEngine>,
 ) -> Outcome {
     if options.groups.has_jetstream(seed) {
-        return attempt_jetstream_on(seed, options, detail, engine);
+        let is_routed = Dice::new(seed ^ ROUTED).chance(WITH_ROUTERS);
+        return attempt_with_clients(seed, options, detail, engine, is_routed);
     }
     attempt_with(seed, &options.for_engine(engine), detail, None, engine)
 }

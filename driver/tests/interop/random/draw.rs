@@ -50,6 +50,12 @@ pub(super) fn script(seed: u64) -> Script {
             draw.step();
         }
     }
+    if draw.one_in(3) {
+        draw.durable_sourcing();
+    }
+    if draw.one_in(3) {
+        draw.administration();
+    }
     draw.script
 }
 
@@ -128,6 +134,47 @@ impl Draw {
             config["retention"] = self.pick(&["interest", "workqueue"]).into();
         }
         self.create(name, config);
+    }
+
+    /// Moves the last step to a random place from `first` on, and returns the place after it.
+    fn scatter(&mut self, first: usize) -> usize {
+        let step = self.script.0.pop().expect("a step");
+        let at = first + self.random.below((self.script.0.len() + 1 - first).div_ceil(2));
+        self.script.0.insert(at, step);
+        at + 1
+    }
+
+    /// Adds `@P`, and a mirror or source `@Q` that reads it through a named consumer.
+    fn durable_sourcing(&mut self) {
+        let retention = self.pick(&["limits", "interest", "workqueue"]);
+        self.push("stream", "@P", json!({"subjects": ["@P.*"], "retention": retention}));
+        let mut next = self.scatter(0);
+        self.push("feed", "@P", json!({}));
+        next = self.scatter(next);
+        let link = json!({"name": "@P", "consumer": {"name": "feed", "deliver_subject": "to.@P"}});
+        let copy = self.pick(&[json!({"mirror": link}), json!({"sources": [link]})]);
+        let before = self.random.below(3);
+        for count in 0..6 {
+            let to = self.pick(&TOKENS);
+            if count == before {
+                self.push("stream", "@Q", copy.clone());
+            } else {
+                self.push("publish", "@P", json!({"to": to}));
+            }
+            next = self.scatter(next);
+        }
+    }
+
+    /// Adds requests that move streams between jetwake's nodes, and publishes that pose as copies.
+    fn administration(&mut self) {
+        for _ in 0..3 {
+            let at = self.random.below(self.streams.len());
+            let cancel = self.one_in(3);
+            self.push("move", self.streams[at].name, json!({"cancel": cancel}));
+            self.scatter(self.script.0.len() / 3);
+        }
+        self.push("publish", "@A", json!({"Nats-Stream-Source": "@B 99 > >"}));
+        self.scatter(1);
     }
 
     fn link(&mut self, origin: &str) -> Value {

@@ -90,6 +90,45 @@ async fn fast_batch(
     }
 }
 
+/// Moves a stream to jetwake's other node, or cancels that at once, and waits until the stream and
+/// its consumers each have one replica again.
+async fn move_stream(
+    client: &Client,
+    stream: &str,
+    view: &View,
+    cancel: bool,
+) -> Result<(), Value> {
+    const NOT_MOVING: u64 = 10129;
+    let nothing = &json!({});
+    let infos = view.consumers.keys().map(|name| format!("CONSUMER.INFO.{stream}.{name}"));
+    let infos: Vec<_> = infos.chain([format!("STREAM.INFO.{stream}")]).collect();
+    let before = api(client, &format!("STREAM.INFO.{stream}"), nothing).await?;
+    api(client, &format!("ACCOUNT.STREAM.MOVE.$G.{stream}"), nothing).await?;
+    if cancel {
+        let cancelled =
+            api(client, &format!("ACCOUNT.STREAM.CANCEL_MOVE.$G.{stream}"), nothing).await;
+        cancelled.err().filter(|error| error["err_code"] != NOT_MOVING).map_or(Ok(()), Err)?;
+    }
+    let start = Instant::now();
+    while start.elapsed() < PATIENCE {
+        sleep(Duration::from_millis(200)).await;
+        let mut hosts = BTreeSet::new();
+        for subject in &infos {
+            // A request that arrives while the leader changes may get no response.
+            let info = timeout(Duration::from_secs(2), api(client, subject, nothing)).await;
+            let info = info.ok().and_then(Result::ok).unwrap_or_default();
+            let is_alone = info["cluster"]["replicas"].as_array().is_none_or(Vec::is_empty);
+            hosts.insert(info["cluster"]["leader"].as_str().filter(|_| is_alone).map(String::from));
+        }
+        if let [Some(host)] = Vec::from_iter(&hosts)[..]
+            && (cancel || before["cluster"]["leader"] != **host)
+        {
+            return Ok(());
+        }
+    }
+    Err(json!({"err_code": "the move does not end"}))
+}
+
 /// One system, as the script's client knows it.
 #[derive(Default)]
 struct Side {
@@ -102,6 +141,8 @@ struct Side {
     unacked: BTreeMap<String, BTreeMap<u64, String>>,
     /// The messages that have had their last delivery without an ack, by the consumer's name.
     dead_letters: BTreeMap<String, BTreeSet<u64>>,
+    /// The streams that have a consumer for a mirror or source. Its deliveries are not compared.
+    fed: BTreeSet<String>,
     /// The last sequence of each stream when it was last at rest.
     rested: BTreeMap<String, u64>,
     /// The same of the origin, for each pair of a stream and an origin.
@@ -157,6 +198,21 @@ impl Side {
                 let subject = format!("{stream}.{}", options["to"].as_str().unwrap_or("x"));
                 let ack = request(client, subject, message).await;
                 ack.get("error").cloned().map_or(Ok(ack), Err)
+            }
+            "move" if self.is_real => Ok(true.into()),
+            "move" => {
+                move_stream(client, stream, &self.views[stream], options["cancel"] == true).await?;
+                self.views.entry(stream.into()).or_default().messages.clear();
+                Ok(true.into())
+            }
+            "feed" => {
+                let config = json!({"durable_name": "feed", "ack_policy": "flow_control", "deliver_subject": format!("to.{stream}")});
+                let body = json!({"stream_name": stream, "config": config});
+                let mut info =
+                    api(client, &format!("CONSUMER.CREATE.{stream}.feed"), &body).await?;
+                info["config"]["metadata"].take();
+                self.fed.insert(stream.into());
+                Ok(info["config"].take())
             }
             "batch" => fast_batch(client, stream, options, index).await,
             "delete" => api(client, &format!("STREAM.MSG.DELETE.{stream}"), options).await,
@@ -264,6 +320,9 @@ impl Side {
                 |link: &Value| link["name"].as_str().is_some_and(|it| seen.get(it).is_some());
             if changed.is_empty()
                 || name == changed
+                || self.fed.contains(&name)
+                    && view.state["messages"] != 0
+                    && view.config["retention"] != "limits"
                 || (consumer.is_none() && view.links().any(follows))
             {
                 seen[&name] = match view.refresh(client, &name, consumer).await {
@@ -321,12 +380,18 @@ impl Side {
             let stored = unacked.filter(|(sequence, _)| view.messages.contains_key(sequence));
             number(&info["num_ack_pending"]) > stored.count() as u64
         });
+        let is_read = self.views.values().flat_map(View::links).any(|link| link["name"] == name);
+        let is_fed = self.fed.contains(name);
+        let unacknowledged =
+            is_fed && is_read && view.config["retention"] != "limits" && !view.messages.is_empty();
         let unwanted = view.config["retention"] == "interest"
+            && !is_fed
             && view.messages.keys().any(|sequence| !self.is_needed(name, *sequence));
         let reasons = [
             (view.last() < last, "a message is not copied"),
             (view.is_expiring(), "a message has not expired"),
             (releasing, RELEASING),
+            (unacknowledged, "a copied message is not acknowledged"),
             (unwanted, "a message without interest is stored"),
         ];
         reasons.into_iter().find_map(|(holds, reason)| holds.then_some(reason))

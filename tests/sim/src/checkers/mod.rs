@@ -59,6 +59,7 @@ pub mod refused_for_cause;
 pub(crate) mod removals;
 pub mod replicas_identical;
 mod roles;
+pub(crate) mod schedules;
 mod vote_binds;
 
 /// A violation of a rule.

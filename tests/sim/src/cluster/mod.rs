@@ -510,7 +510,9 @@ impl Cluster {
             if let Some(status) = node.status(group) {
                 self.observe(machine, &Seen::Stands { group, status: &status });
             }
+            // A source resets the consumer that it reads.
             if let Some(consumer) = node.consumer(group)
+                && consumer.config().durable_name != crate::jetstream::plan::FEED
                 && let Err(what) = self.consumer_floors.see(machine, group, consumer)
             {
                 self.violate("floors of consumers never move back", what);

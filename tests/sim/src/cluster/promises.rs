@@ -18,10 +18,11 @@ use crate::checkers::acked_kept::Contents;
 use crate::checkers::copies::{MIRROR, Origin, SOURCE};
 use crate::checkers::delivery::{AT_LEAST_ONCE, Broken, Deliveries, Delivery, WORK_QUEUE};
 use crate::checkers::extensions::Streams;
-use crate::checkers::key_history;
 use crate::checkers::removals::{self, Account, Readers, Reason};
+use crate::checkers::{key_history, schedules};
 use crate::jetstream::clients::{CONFIRMATIONS, Clients, publish_number};
-use crate::jetstream::plan::{BUCKET, DEAD, ORDERS};
+use crate::jetstream::fast_batches;
+use crate::jetstream::plan::{BUCKET, DEAD, FED, FEED, ORDERS, TIMED};
 use crate::network::Machine;
 use crate::numbers::Member;
 use crate::records::StreamMessage;
@@ -66,7 +67,7 @@ impl Promises {
                 self.accounts.insert(group, Account::default());
                 self.stored.insert(group, Contents::new());
             }
-            GroupKind::Consumer(config) if !config.durable_name.is_empty() => {
+            GroupKind::Consumer(config) if !["", FEED].contains(&&*config.durable_name) => {
                 let consumer = (group, Index::ZERO, Deliveries::new(config.clone()));
                 self.consumers.insert(config.durable_name.clone(), consumer);
             }
@@ -339,6 +340,11 @@ impl Cluster {
             let left = orders.messages().len();
             return Err((PROGRESS, format!("{left} of {} messages do not expire", orders.last())));
         }
+        if promises.streams.contains_key(TIMED)
+            && self.model(promises.group(TIMED)).ends_before(i64::MAX)
+        {
+            return Err((PROGRESS, "a schedule does not expire".into()));
+        }
         // Nothing may change the streams after these checks.
         let idle = |group| self.agrees(group) && self.all_is_committed(group);
         if self.groups().all(idle) && !self.has_client_traffic() {
@@ -435,7 +441,22 @@ impl Cluster {
         if let Err(what) = clients.keys.check(&revisions.collect()) {
             return self.violate(key_history::RULE, what);
         }
+        let numbered = |(at, message): (&Sequence, &StreamMessage)| {
+            Some((at.get(), publish_number(&message.payload)?))
+        };
+        let orders: Vec<_> =
+            promises.stored[&promises.group(ORDERS)].iter().filter_map(numbered).collect();
+        if let Err(what) = clients.batches.check(&orders) {
+            return self.violate(fast_batches::RULE, what);
+        }
+        if promises.streams.contains_key(TIMED) {
+            match schedules::check(&promises.stored[&promises.group(TIMED)]) {
+                Ok(firings) => self.coverage.add("schedules fired", firings),
+                Err(what) => return self.violate(schedules::RULE, what),
+            }
+        }
         let copies = [
+            (FED, "messages sourced through a consumer"),
             ("MIRROR", "messages mirrored"),
             ("MERGED", "messages sourced"),
             (DEAD, "dead letters stored"),

@@ -10,7 +10,8 @@ use jetwake::event::ClientMessage;
 use jetwake::time::{Duration, Time};
 use serde_json::{Value, json};
 
-use super::plan::{BUCKET, BUFFER, ORDERS, Plan};
+use super::fast_batches::{self, FastBatches};
+use super::plan::{BUCKET, BUFFER, JOBS, ORDERS, Plan, TIMED, feed};
 use super::server::{Server, Subscription};
 use crate::checkers::key_history::{KeyHistory, Response};
 use crate::dice::Dice;
@@ -76,6 +77,7 @@ pub(crate) struct Clients {
     /// The created consumers, each with the number of the first publish after its creation.
     pub(crate) created: BTreeMap<String, u64>,
     pub(crate) keys: KeyHistory,
+    pub(crate) batches: FastBatches,
     /// The messages to publish, each after a delay. The cluster takes them.
     pub(crate) outbox: Vec<(Duration, ClientMessage)>,
     /// The states that were reached. The cluster takes them.
@@ -121,6 +123,7 @@ impl Clients {
             draining: false,
             created: BTreeMap::new(),
             keys: KeyHistory::default(),
+            batches: FastBatches::default(),
             outbox: Vec::new(),
             reached: Vec::new(),
             plan,
@@ -221,7 +224,8 @@ impl Clients {
 
     fn write(&mut self) {
         let race = self.dice.chance(200_000);
-        if self.plan.streams.iter().any(|it| it["name"] == BUFFER) && self.dice.chance(500_000) {
+        self.use_newer_features();
+        if self.plan.has(BUFFER) && self.dice.chance(500_000) {
             self.publish(BUFFER, "buffer".into(), "");
         }
         if self.dice.chance(400_000) {
@@ -260,6 +264,31 @@ impl Clients {
                     _ => "",
                 };
                 self.publish(ORDERS, subject, fields);
+            }
+        }
+    }
+
+    fn use_newer_features(&mut self) {
+        if self.plan.has(JOBS) && self.dice.chance(500_000) {
+            self.publish(JOBS, "jobs".into(), "");
+        }
+        if self.plan.has(TIMED) && self.dice.chance(40_000) {
+            // It replaces the previous schedule, and its TTL lets the run end.
+            let fields = "Nats-Schedule: * * * * * *\r\nNats-Schedule-Target: timed.fired\r\nNats-TTL: 3s\r\n";
+            self.publish(TIMED, "timed.schedule".into(), fields);
+        }
+        if self.plan.streams[0]["allow_batched"] == true {
+            for _ in 0..self.dice.below(4) {
+                let reply = self.batches.add(self.numbered, &mut self.dice).into();
+                let (subject, payload) = (
+                    format!("orders.{}", self.dice.below(3)).into(),
+                    format!("{} ", self.numbered).into(),
+                );
+                self.numbered += 1;
+                self.outbox.push((
+                    Duration::ZERO,
+                    ClientMessage { subject, reply, payload, header: Bytes::new() },
+                ));
             }
         }
     }
@@ -347,6 +376,9 @@ impl Clients {
 
     /// Like a real client, it takes only the first response to a request.
     fn read_response(&mut self, message: &ClientMessage) {
+        if let Some(subject) = message.subject.strip_prefix(fast_batches::INBOX.as_bytes()) {
+            return self.reached.extend(self.batches.receive(subject, &message.payload));
+        }
         let number = last_number(&String::from_utf8_lossy(&message.subject));
         let Some((number, request)) = number.and_then(|it| self.requests.remove_entry(&it)) else {
             return;
@@ -405,9 +437,15 @@ impl Clients {
         }
         let created = subject.starts_with("STREAM.CREATE.");
         self.reached.push(if created { "streams created" } else { "streams changed" });
-        for config in self.plan.consumers.iter().filter(|_| created && body["name"] == ORDERS) {
-            let subject = format!("CONSUMER.CREATE.{ORDERS}.{}", text(&config["durable_name"]));
-            let body = json!({ "stream_name": ORDERS, "config": config });
+        let stream = text(&body["name"]);
+        let consumers = match stream {
+            ORDERS if created => &self.plan.consumers[..],
+            JOBS if created => &[feed()],
+            _ => &[],
+        };
+        for config in consumers {
+            let subject = format!("CONSUMER.CREATE.{stream}.{}", text(&config["durable_name"]));
+            let body = json!({ "stream_name": stream, "config": config });
             self.changes.insert(subject, (body, Time::ZERO));
         }
     }

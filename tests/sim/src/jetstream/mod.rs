@@ -4,6 +4,7 @@
 //! uses them through the JetStream API. With [`attempt_routed_on`], `routers` takes the server's place.
 
 pub(crate) mod clients;
+pub(crate) mod fast_batches;
 pub(crate) mod plan;
 pub(crate) mod routers;
 pub mod server;
@@ -20,6 +21,8 @@ pub const STATES: &[&str] = &[
     "dead letters",
     "dead letters stored",
     "elections won",
+    "fast batches acknowledged",
+    "fast batches completed",
     "key gets answered",
     "key writes accepted",
     "key writes refused",
@@ -41,8 +44,10 @@ pub const STATES: &[&str] = &[
     "messages removed from work queues",
     "messages removed on request",
     "messages sourced",
+    "messages sourced through a consumer",
     "publishes acknowledged",
     "pulls ended by a leader change",
+    "schedules fired",
     "snapshots installed",
     "streams changed",
     "streams created",

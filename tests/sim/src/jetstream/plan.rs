@@ -14,6 +14,13 @@ pub(crate) const BUFFER: &str = "BUFFER";
 /// The stream of the dead letters.
 pub(crate) const DEAD: &str = "DEAD";
 
+/// A stream with schedules on `timed.schedule`, which publish to `timed.fired`.
+pub(crate) const TIMED: &str = "TIMED";
+/// A work queue with the subject `jobs`, and the stream that sources it through the consumer `FEED`.
+pub(crate) const JOBS: &str = "JOBS";
+pub(crate) const FED: &str = "FED";
+pub(crate) const FEED: &str = "feed";
+
 const MILLISECOND: u64 = 1_000_000;
 
 /// The configurations of a run.
@@ -98,7 +105,36 @@ impl Plan {
         let mut plan = Self { streams, consumers, message_ids, rejections, gets: (false, false) };
         // A generator of its own leaves the other runs as they would be without these features.
         plan.extend(machines, &mut Dice::new(!dice.clone().bits()));
+        plan.add_newer_features(machines, &mut Dice::new(dice.clone().bits().rotate_left(32)));
         plan
+    }
+
+    pub(crate) fn has(&self, stream: &str) -> bool {
+        self.streams.iter().any(|it| it["name"] == stream)
+    }
+
+    /// Adds fast batches, cron schedules and durable sourcing, each to a quarter of the runs.
+    fn add_newer_features(&mut self, machines: usize, dice: &mut Dice) {
+        let mut streams = Vec::new();
+        if dice.chance(250_000) {
+            self.streams[0]["allow_batched"] = true.into();
+        }
+        if dice.chance(250_000) {
+            streams.push(json!({
+                "name": TIMED, "subjects": ["timed.*"], "allow_msg_schedules": true,
+                "allow_rollup_hdrs": true, "allow_msg_ttl": true,
+            }));
+        }
+        if dice.chance(250_000) {
+            let source =
+                json!({ "name": JOBS, "consumer": { "name": FEED, "deliver_subject": "to.fed" } });
+            streams.push(json!({ "name": JOBS, "subjects": ["jobs"], "retention": "workqueue" }));
+            streams.push(json!({ "name": FED, "sources": [source] }));
+        }
+        for mut stream in streams {
+            stream["num_replicas"] = one_of(dice, [1, 3, 3, 3]).min(machines).into();
+            self.streams.insert(4, stream);
+        }
     }
 
     /// Adds order by key, dead letters and linearizable gets to half of the runs.
@@ -121,6 +157,11 @@ impl Plan {
             }
         }
     }
+}
+
+/// The consumer of [`JOBS`].
+pub(crate) fn feed() -> Value {
+    json!({ "durable_name": FEED, "ack_policy": "flow_control", "deliver_subject": "to.fed", "max_ack_pending": 8 })
 }
 
 fn draw_consumer(number: usize, filters: &[&str], retention: &str, dice: &mut Dice) -> Value {
