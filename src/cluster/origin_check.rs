@@ -10,7 +10,6 @@ use super::assignments::StreamKey;
 use super::consumer_check::is_reserved;
 use super::inflight::Foresight;
 use super::stream_check::{ensure, invalid, is_valid_name};
-use crate::stream::source_key;
 use crate::subject::{collide, is_subset, is_valid_publish};
 use crate::subject_transform::{Transform, TransformError};
 use crate::wire::{ApiError, SourceConsumer, StreamConfig, StreamSource};
@@ -56,9 +55,9 @@ pub(super) fn check_origins(config: &StreamConfig) -> Result<(), ApiError> {
         require(is_valid_name(&mirror.name), ApiError::MIRROR_INVALID_STREAM_NAME)?;
     }
     let mut keys = BTreeSet::new();
-    for source in &config.sources {
+    for (source, key) in config.sources.iter().zip(config.source_keys()) {
         require(is_valid_name(&source.name), ApiError::SOURCE_INVALID_STREAM_NAME)?;
-        require(keys.insert(source_key(source)), ApiError::SOURCE_DUPLICATE_DETECTED)?;
+        require(keys.insert(key), ApiError::SOURCE_DUPLICATE_DETECTED)?;
         check_filters(source, SOURCE, is_subset)?;
     }
     let externals = config.mirror.iter().chain(&config.sources).flat_map(|it| &it.external);

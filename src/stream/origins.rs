@@ -24,17 +24,17 @@ use crate::ids::{PeerId, Sequence};
 use crate::outbox::Outbox;
 use crate::time::Time;
 use crate::wire::{
-    ApiError, ConfigureStream, SourceState, SourceStates, StreamConfig, StreamInfo, StreamSource,
-    StreamSourceInfo, SubjectTransform,
+    ApiError, ConfigureStream, SourceConsumer, SourceState, SourceStates, StreamConfig, StreamInfo,
+    StreamSource, StreamSourceInfo, SubjectTransform,
 };
 
 /// Maximum positions that a stream keeps for sources that are not in its configuration. They let a
 /// source that is added again, or added to a former mirror, resume.
 const MAX_UNCONFIGURED: usize = 1024;
 
-/// The name that distinguishes a source from a stream's others: the origin, the filters and the
-/// destinations, separated by spaces.
-pub(crate) fn source_key(source: &StreamSource) -> String {
+/// The name that distinguishes a source from a stream's others: the origin with its named consumer,
+/// the filters and the destinations, separated by spaces. Upstream: `composeIName`.
+pub(crate) fn source_key(source: &StreamSource, consumer: Option<&SourceConsumer>) -> String {
     let clean = |text: &str| match text {
         "" => String::from(">"),
         _ => text.replace([' ', '\r', '\n'], ""),
@@ -46,7 +46,9 @@ pub(crate) fn source_key(source: &StreamSource) -> String {
     let external = source.external.as_ref().map(|it| format!(":{}", PeerId::from_name(&it.api)));
     let (filters, destinations) =
         (list(|it| &it.src, &source.filter_subject), list(|it| &it.dest, ""));
-    format!("{}{} {filters} {destinations}", source.name, external.unwrap_or_default())
+    let consumer = consumer.map(|it| format!(":C={}", PeerId::from_name(&it.name)));
+    let [external, consumer] = [external, consumer].map(Option::unwrap_or_default);
+    format!("{}{external}{consumer} {filters} {destinations}", source.name)
 }
 
 /// The value of `Nats-Stream-Source`: `<origin> <sequence> <filters> <destinations> <subject>
@@ -135,8 +137,7 @@ impl Origins {
         if first {
             self.positions.clear();
         } else if self.positions.len() > MAX_UNCONFIGURED {
-            let keys: BTreeSet<Vec<u8>> =
-                config.sources.iter().map(|it| source_key(it).into()).collect();
+            let keys: BTreeSet<Vec<u8>> = config.source_keys().map(String::into_bytes).collect();
             let letters = super::letters::ORIGIN.as_bytes();
             self.positions.retain(|key, _| keys.contains(key) || key.starts_with(letters));
         }
@@ -172,6 +173,12 @@ impl Origins {
 }
 
 impl StreamConfig {
+    /// The [`source_key`] of each source.
+    pub(crate) fn source_keys(&self) -> impl Iterator<Item = String> {
+        let sources = self.origins_with_consumers().skip(self.mirror.iter().len());
+        sources.map(|(source, consumer)| source_key(source, consumer.as_ref()))
+    }
+
     /// Whether the stream is a mirror or has sources.
     pub(crate) const fn has_origins(&self) -> bool {
         self.mirror.is_some() || !self.sources.is_empty()

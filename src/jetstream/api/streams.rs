@@ -17,7 +17,6 @@ use crate::groups::group::Group;
 use crate::ids::{GroupId, Sequence};
 use crate::jetstream::link::{Link, bad_request, identity_header};
 use crate::jetstream::parts::Parts;
-use crate::stream::source_key;
 use crate::wire::{
     ApiError, ConsumerInfoResponse, Page, ResponseType, StreamInfoResponse, StreamList, Untold,
     go_json, null_as_default,
@@ -115,8 +114,9 @@ fn with_source_positions(groups: &Groups, id: GroupId, json: Bytes) -> Bytes {
     };
     let mut extended = json.to_vec();
     let places = json.windows(NEXT.len()).enumerate().rev().filter(|(_, it)| *it == NEXT);
-    for ((at, _), source) in places.zip(stream.config().sources.iter().rev()) {
-        if let sequence @ 1.. = stream.origins.position(&source_key(source)).0.get() {
+    let keys: Vec<_> = stream.config().source_keys().collect();
+    for ((at, _), key) in places.zip(keys.iter().rev()) {
+        if let sequence @ 1.. = stream.origins.position(key).0.get() {
             extended.splice(at..at, alloc::format!(r#","seq":{sequence}"#).into_bytes());
         }
     }

@@ -71,7 +71,7 @@ impl Sourcing {
         let links =
             sources.filter(|source| is_local(source, &groups.config.domain)).map(|source| {
                 let origin = StreamKey { account: key.account.clone(), name: source.name.clone() };
-                (origin, (key.name.clone(), source_key(source)), Hold::new(source))
+                (origin, (key.name.clone(), source_key(source, None)), Hold::new(source))
             });
         let links: Vec<_> = links.collect();
         for (origin, holder) in self.holds.by_stream.remove(key).unwrap_or_default() {

@@ -118,7 +118,8 @@ impl Link {
         consumer: Option<SourceConsumer>,
         limits: &Limits,
     ) -> Self {
-        let (key, is_mirror) = (source_key(source), stream.config().mirror.is_some());
+        let (key, is_mirror) =
+            (source_key(source, consumer.as_ref()), stream.config().mirror.is_some());
         let (received, identity) = match is_mirror {
             true => (stream.copied_through(), String::new()),
             false => stream.origins.position(&key),

@@ -220,7 +220,7 @@ impl Sourcing {
             let is_used = config
                 .into_iter()
                 .flat_map(|it| it.origins_with_consumers())
-                .any(|(source, named)| named.is_none() && source_key(source) == link.key);
+                .any(|(source, named)| named.is_none() && source_key(source, None) == link.key);
             if !is_used && let Some(request) = external.deletion(link) {
                 // The outbox counts a failure, and the consumer then stays.
                 let _ = groups.out.publish_to_clients(request);

@@ -196,3 +196,19 @@ fn fast_batches_reach_a_durable_source_once_and_in_order_whatever_crashes() {
         }
     }
 }
+
+#[test]
+fn two_named_consumers_of_one_origin_are_two_sources() {
+    let mut servers = with_work_queue("a b a");
+    let sources = [("feed", "o.a"), ("other", "o.b")].map(|(name, filter)| {
+        let config = json!({ "ack_policy": "flow_control", "deliver_subject": name, "filter_subject": filter });
+        servers.js_consumer("O", name, config);
+        json!({ "name": "O", "consumer": { "name": name, "deliver_subject": name } })
+    });
+    servers.js_create(json!({ "name": "S", "sources": sources, "allow_direct": true }));
+    servers.wait(Duration::from_secs(10));
+    let headers = [1, 2, 3].map(|sequence| header(&mut servers, "S", sequence)).concat();
+    // As nats-server writes it for the consumer `feed`.
+    assert!(headers.contains("Nats-Stream-Source: O:C=E2bAJU0S 3 > > o.a"), "{headers}");
+    assert_eq!(listing(&mut servers, "O"), "");
+}

@@ -59,7 +59,7 @@ impl Origin<'_> {
         let copies = merged.values().filter_map(|message| {
             let field = records::stream_source(&message.header)?;
             let mut words = str::from_utf8(&field).ok()?.split(' ');
-            words.next().filter(|origin| *origin == self.name)?;
+            words.next().filter(|origin| origin.split(':').next() == Some(self.name))?;
             Some((Sequence::new(words.next()?.parse().ok()?), message))
         });
         self.check(copies, false)
