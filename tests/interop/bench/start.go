@@ -12,7 +12,7 @@ import (
 )
 
 func init() {
-	workloads = append(workloads, workload{"start", []row{
+	workloads = append(workloads, workload{"ready", []row{
 		{"single server, from its start to a JetStream response, empty directory, ms", "under 1x"},
 		{"single server, from its start to a stored message, after a restart, ms", "under 1x"}}, start})
 }
