@@ -8,6 +8,7 @@
 //! `processConsumerAssignment`, `processConsumerRemoval` and `applyMetaSnapshot` in
 //! `server/jetstream_cluster.go`.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
@@ -49,7 +50,7 @@ pub struct Assigned {
     /// The stream's configuration and group.
     pub assignment: StreamAssignment,
     /// Its consumers by name.
-    consumers: BTreeMap<String, AssignedConsumer>,
+    consumers: BTreeMap<String, Box<AssignedConsumer>>,
     offline: Option<String>,
     /// The stream's size in a snapshot, in bytes, excluding its consumers.
     pub(super) bytes: usize,
@@ -76,12 +77,12 @@ impl Assigned {
 
     /// Looks up a consumer by name.
     pub fn consumer(&self, name: &str) -> Option<&AssignedConsumer> {
-        self.consumers.get(name)
+        self.consumers.get(name).map(Box::as_ref)
     }
 
     /// The consumers in name order. Counting them is O(1).
     pub fn consumers(&self) -> impl ExactSizeIterator<Item = &AssignedConsumer> {
-        self.consumers.values()
+        self.consumers.values().map(Box::as_ref)
     }
 
     /// The first consumer name that is greater than or equal to `name`.
@@ -119,7 +120,7 @@ pub enum Change {
 /// Memory is proportional to the assignments; each change is O(log n) in their number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Assignments {
-    streams: BTreeMap<StreamKey, Assigned>,
+    streams: BTreeMap<StreamKey, Box<Assigned>>,
     /// The number of assignments that use each group name: one, unless a name was reused.
     groups: BTreeMap<String, usize>,
     /// The total size of the assignments in a snapshot, in bytes.
@@ -130,12 +131,12 @@ pub struct Assignments {
 impl Assignments {
     /// Looks up a stream by account and name.
     pub fn stream(&self, key: &StreamKey) -> Option<&Assigned> {
-        self.streams.get(key)
+        self.streams.get(key).map(Box::as_ref)
     }
 
     /// All streams, by account and name.
     pub fn streams(&self) -> impl Iterator<Item = (&StreamKey, &Assigned)> {
-        self.streams.iter()
+        self.streams.iter().map(|(key, stream)| (key, &**stream))
     }
 
     /// The streams of one account, by name.
@@ -144,7 +145,10 @@ impl Assignments {
         account: &'a str,
     ) -> impl Iterator<Item = (&'a StreamKey, &'a Assigned)> {
         let first = StreamKey { account: account.into(), name: String::new() };
-        self.streams.range(first..).take_while(move |(key, _)| key.account == account)
+        self.streams
+            .range(first..)
+            .map(|(key, stream)| (key, &**stream))
+            .take_while(move |(key, _)| key.account == account)
     }
 
     /// The number of a server's streams that are not offline, and of the replicated among them.
@@ -171,7 +175,7 @@ impl Assignments {
     #[doc(hidden)]
     pub fn assign_stream(&mut self, assignment: StreamAssignment) -> Change {
         let key = StreamKey::of_stream(&assignment);
-        let before = self.streams.remove(&key);
+        let before = self.streams.remove(&key).map(|before| *before);
         self.put_stream(key.clone(), assignment, before);
         Change::StreamAssigned(key)
     }
@@ -181,7 +185,7 @@ impl Assignments {
     pub fn update_stream(&mut self, assignment: StreamAssignment) -> Option<Change> {
         let key = StreamKey::of_stream(&assignment);
         let before = self.streams.remove(&key)?;
-        self.put_stream(key.clone(), assignment, Some(before));
+        self.put_stream(key.clone(), assignment, Some(*before));
         Some(Change::StreamUpdated(key))
     }
 
@@ -192,7 +196,7 @@ impl Assignments {
         let stream = replace_stream(stream, before);
         self.index.add(&key, &stream);
         self.bytes += stream.bytes;
-        self.streams.insert(key, stream);
+        self.streams.insert(key, Box::new(stream));
     }
 
     /// Marks a stream offline on this server. An earlier reason takes precedence.
@@ -241,7 +245,9 @@ impl Assignments {
         let assignment = ConsumerAssignment { state: None, ..assignment };
         let bytes = assignment.len_in_snapshot();
         self.bytes += bytes;
-        stream.consumers.insert(name.clone(), AssignedConsumer { assignment, offline, bytes });
+        stream
+            .consumers
+            .insert(name.clone(), Box::new(AssignedConsumer { assignment, offline, bytes }));
         self.replace_group(before.as_ref(), &group);
         Some(Change::ConsumerAssigned(key, name))
     }
@@ -327,7 +333,7 @@ impl Assignments {
             stream: assigned.assignment.clone(),
             consumers: assigned.consumers().map(|consumer| consumer.assignment.clone()).collect(),
         };
-        MetaSnapshot { streams: self.streams.values().map(stream).collect() }
+        MetaSnapshot { streams: self.streams.values().map(Box::as_ref).map(stream).collect() }
     }
 
     /// Installs a snapshot and returns the resulting changes: removed streams first, then each

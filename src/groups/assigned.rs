@@ -23,6 +23,7 @@ use crate::command::{Command, Report};
 use crate::config::GroupKind;
 use crate::event::Opened;
 use crate::ids::{GroupId, GroupName, PeerId};
+use crate::internal::hashed::HashMap;
 use crate::raft::Founding;
 use crate::subject::Subject;
 use crate::wire::{ConsumerAssignment, RaftGroup, StreamAssignment};
@@ -33,7 +34,7 @@ pub(crate) struct Assigned {
     streams: BTreeMap<StreamKey, Running>,
     consumers: BTreeMap<(StreamKey, String), Running>,
     /// The stream of each group, and the consumer name if it is a consumer's group.
-    owners: BTreeMap<GroupId, (StreamKey, Option<String>)>,
+    owners: HashMap<GroupId, (StreamKey, Option<String>)>,
     pub(super) removed: RemovedReplicas,
     /// Groups with an empty disk, held back until their assignment is confirmed. Otherwise a
     /// deleted group would be bootstrapped again.

@@ -60,7 +60,7 @@ pub(crate) struct Group {
     /// The membership that the meta group has assigned.
     pub(super) wanted: Option<ResizeTarget>,
     /// The members' settings, if this is a self-managed stream.
-    pub(super) settings: Option<MemberSettings>,
+    pub(super) settings: Option<Box<MemberSettings>>,
     /// In the meta group, the progress in moving replicas off former members.
     pub(super) evacuation: Evacuation,
     /// Pending linearizable reads.
@@ -211,7 +211,7 @@ impl Group {
         };
         let info = self.info.deadline().map(|time| (time, Wake::Info));
         let wanted = self.wanted.as_ref().and_then(ResizeTarget::deadline);
-        let settings = self.settings.as_ref().and_then(MemberSettings::deadline);
+        let settings = self.settings.as_deref().and_then(MemberSettings::deadline);
         let changes = self.changes.deadline().into_iter().chain(wanted).chain(settings).min();
         let changes = changes.map(|time| (time, Wake::Members));
         let routed = self.routing.deadline().map(|time| (time, Wake::Request));

@@ -181,7 +181,8 @@ impl Group {
 
     /// Adds the fields that only a self-managed stream has, where they apply.
     fn add_settings_info(&self, own: &mut Value, names: Names<'_>) {
-        let differences = self.settings.iter().flat_map(MemberSettings::differences);
+        let differences =
+            self.settings.as_deref().into_iter().flat_map(MemberSettings::differences);
         let differences: Vec<_> =
             differences.map(|difference| difference.describe(|peer| names.name(&peer))).collect();
         if !differences.is_empty() {

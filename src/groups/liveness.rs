@@ -76,8 +76,12 @@ impl Groups {
             self.send_control(to, &Control::Pulse(self.me, pulse));
         }
         for peer in outcome.changed {
-            for id in self.select(|group| group.raft.is_asleep() && group.has(peer)) {
-                self.with(id, |group, cx| group.raft.pairing_changed(cx));
+            for id in self.select(|Group { raft, .. }| {
+                raft.is_asleep()
+                    && (raft.leader() == Some(peer)
+                        || raft.leads() && raft.others().contains(&peer))
+            }) {
+                self.with(id, |group, cx| group.raft.pairing_changed(cx, peer));
             }
         }
         for peer in outcome.silent {

@@ -10,6 +10,7 @@
 //! knows a leader replies to a non-member with an empty payload, which is how a server that was
 //! down during its removal learns of it.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -139,7 +140,7 @@ impl Group {
         stream.take_first_sequence_from_log();
         let prefix = format!("$JSC.SETTINGS.{}.", PeerId::from_name(self.raft.name().as_str()));
         context.out.subscribe(self.id, format!("{prefix}*").into());
-        self.settings = Some(MemberSettings {
+        self.settings = Some(Box::new(MemberSettings {
             prefix,
             own: stream.config().clone(),
             announced: BTreeMap::new(),
@@ -148,7 +149,7 @@ impl Group {
             started: false,
             removed: false,
             differences: BTreeSet::new(),
-        });
+        }));
     }
 
     /// Whether this is a self-managed stream of which this server is known not to be a member.

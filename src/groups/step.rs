@@ -8,6 +8,8 @@ use crate::cluster::meta::Meta;
 use crate::context::Context;
 use crate::ids::{GroupId, LoadId, Sequence};
 use crate::stream::{Reader, Stream};
+use crate::time::Time;
+use crate::wake::Wake;
 
 /// The effect of a step on its group. Most steps under load and all steps at rest have a small one.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -149,6 +151,7 @@ impl Groups {
         let mut context = borrow_context!(self, group.account);
         let names = Names { of_peers: &self.peers, cluster: &self.cluster };
         group.raft.count_pulses(&context.pace.pairs);
+        let was_asleep = group.raft.is_asleep();
         let effect = step(group, &mut context, names);
         self.steps = self.steps.max(Steps::Small);
         match effect {
@@ -162,7 +165,7 @@ impl Groups {
             Effect::Contact if group.at_rest => {
                 group.raft.note_leader(self.now);
                 let deadline = group.raft.deadline().into_iter().chain(group.other_deadline);
-                return self.timers.set(id, deadline.min());
+                return self.set_timer(id, deadline.min());
             }
             effect => group.at_rest = effect == Effect::Contact && group.is_settled(),
         }
@@ -184,6 +187,12 @@ impl Groups {
             let is_idle = group.may_sleep();
             group.raft.wake_unless_idle(&mut context, is_idle);
         }
+        if group.raft.is_asleep() && !was_asleep {
+            group.raft.release_memory();
+            if let Some(stream) = group.stream_mut() {
+                stream.release_memory();
+            }
+        }
         self.pace.pairs.watch(group.raft.others());
         match &group.machine {
             StateMachine::Stream(stream) if stream.is_uncounted() => self.pace.uncounted.insert(id),
@@ -193,13 +202,23 @@ impl Groups {
             group.announce_leadership(&mut self.out);
         }
         group.other_deadline = group.deadline_besides_raft();
-        self.timers.set(id, group.raft.deadline().into_iter().chain(group.other_deadline).min());
+        let deadline = group.raft.deadline().into_iter().chain(group.other_deadline).min();
         if group.raft.has_to_flush(&self.config.limits) {
             self.flushes.insert(id);
         }
         match Some(id) == self.meta {
             true => self.journal.push(Entry::Stepped(id)),
             false => self.journal.push_for(group.account, Entry::Stepped(id)),
+        }
+        self.set_timer(id, deadline);
+    }
+
+    fn set_timer(&mut self, id: GroupId, deadline: Option<(Time, Wake)>) {
+        // Each message postpones a follower's election. A node that sends pulses wakes often anyway,
+        // so the earlier timer may stay, and find nothing due.
+        let is_postponed = |(set, _): (Time, Wake)| matches!(deadline, Some((new, Wake::Election)) if self.now < set && set <= new);
+        if self.pace.pairs.deadline().is_none() || !self.timers.get(id).is_some_and(is_postponed) {
+            self.timers.set(id, deadline);
         }
     }
 }

@@ -32,6 +32,10 @@ impl Timers {
         }
     }
 
+    pub(super) fn get(&self, group: GroupId) -> Option<(Time, Wake)> {
+        self.by_group.get(&group).copied()
+    }
+
     /// Removes the deadlines up to `now`, and returns their groups.
     pub(crate) fn expire(&mut self, now: Time) -> impl Iterator<Item = GroupId> {
         core::iter::from_fn(move || {

@@ -12,14 +12,78 @@ const MAX_DEPTH: usize = 32;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FilterTree<T> {
     value: Option<T>,
-    children: BTreeMap<Box<[u8]>, Self>,
+    children: Children<T>,
     /// Whether a child is `*` or `>`.
     has_wildcard: bool,
 }
 
+/// A tree's children by token. Most trees have at most one, for which a map would allocate room for
+/// eleven.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Children<T> {
+    One(Box<(Box<[u8]>, FilterTree<T>)>),
+    /// None, or at least two.
+    Map(BTreeMap<Box<[u8]>, FilterTree<T>>),
+}
+
+impl<T> Children<T> {
+    fn get(&self, token: &[u8]) -> Option<&FilterTree<T>> {
+        match self {
+            Self::One(one) => (*one.0 == *token).then_some(&one.1),
+            Self::Map(map) => map.get(token),
+        }
+    }
+
+    fn get_mut(&mut self, token: &[u8]) -> Option<&mut FilterTree<T>> {
+        match self {
+            Self::One(one) => (*one.0 == *token).then_some(&mut one.1),
+            Self::Map(map) => map.get_mut(token),
+        }
+    }
+
+    fn get_or_insert(&mut self, token: &[u8]) -> &mut FilterTree<T> {
+        *self = match core::mem::replace(self, Self::Map(BTreeMap::new())) {
+            Self::One(one) if *one.0 != *token => Self::Map(BTreeMap::from([*one])),
+            none if none.is_empty() => Self::One(Box::new((token.into(), FilterTree::default()))),
+            same => same,
+        };
+        match self {
+            Self::One(one) => &mut one.1,
+            Self::Map(map) => map.entry(token.into()).or_default(),
+        }
+    }
+
+    /// Removes a child that exists.
+    fn remove(&mut self, token: &[u8]) {
+        let Self::Map(map) = self else { return *self = Self::Map(BTreeMap::new()) };
+        map.remove(token);
+        if map.len() == 1
+            && let Some(last) = map.pop_first()
+        {
+            *self = Self::One(Box::new(last));
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        matches!(self, Self::Map(map) if map.is_empty())
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (&[u8], &FilterTree<T>)> {
+        let (one, map) = match self {
+            Self::One(one) => (Some((&one.0, &one.1)), None),
+            Self::Map(map) => (None, Some(map)),
+        };
+        one.into_iter().chain(map.into_iter().flatten()).map(|(token, child)| (&**token, child))
+    }
+
+    fn values(&self) -> impl Iterator<Item = &FilterTree<T>> {
+        self.iter().map(|(_, child)| child)
+    }
+}
+
 impl<T> Default for FilterTree<T> {
     fn default() -> Self {
-        Self { value: None, children: BTreeMap::new(), has_wildcard: false }
+        Self { value: None, children: Children::Map(BTreeMap::new()), has_wildcard: false }
     }
 }
 
@@ -42,7 +106,7 @@ impl<T> FilterTree<T> {
     pub fn insert(&mut self, filter: &[u8], value: T) -> Option<T> {
         let node = tokens(filter).fold(self, |node, token| {
             node.has_wildcard |= matches!(token, b"*" | b">");
-            node.children.entry(token.into()).or_default()
+            node.children.get_or_insert(token)
         });
         node.value.replace(value)
     }
@@ -54,11 +118,11 @@ impl<T> FilterTree<T> {
 
     fn remove_path(&mut self, path: &[&[u8]]) -> Option<T> {
         let Some((token, rest)) = path.split_first() else { return self.value.take() };
-        let child = self.children.get_mut(*token)?;
+        let child = self.children.get_mut(token)?;
         let value = child.remove_path(rest);
         if child.is_empty() {
-            self.children.remove(*token);
-            self.has_wildcard = [b"*", b">"].iter().any(|it| self.children.contains_key(&it[..]));
+            self.children.remove(token);
+            self.has_wildcard = [b"*", b">"].iter().any(|it| self.children.get(&it[..]).is_some());
         }
         value
     }

@@ -5,10 +5,10 @@
 
 mod clients;
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::client_link::{ClientLink, Route};
 use super::hashed::HashMap;
@@ -29,7 +29,7 @@ pub struct Outbox {
     last_load: LoadId,
     subscriptions: HashMap<Subject, GroupId>,
     /// The subscriptions by group, so that closing one group does not scan those of all others.
-    listening: BTreeMap<GroupId, BTreeSet<Subject>>,
+    listening: BTreeMap<GroupId, Vec<Subject>>,
     /// Messages published to subjects that this node itself subscribes to.
     loopback: VecDeque<(Subject, Option<Subject>, Bytes)>,
     loads: BTreeMap<LoadId, GroupId>,
@@ -38,6 +38,8 @@ pub struct Outbox {
     storing: VecDeque<(StoreId, GroupId)>,
     /// The requests that get a typed outcome.
     pub(crate) submitted: Submitted,
+    /// The buffer that the publish acks of all streams share.
+    pub(crate) publish_acks: BytesMut,
     /// The NATS connection of the selected account's clients.
     pub(crate) clients: ClientLink,
     /// Those of all accounts by their numbers, if there are several. The selected one's is a blank.
@@ -84,7 +86,7 @@ impl Outbox {
         if let Some(before) = self.subscriptions.insert(subject.clone(), group) {
             self.remove_listener(before, &subject);
         }
-        self.listening.entry(group).or_default().insert(subject.clone());
+        self.listening.entry(group).or_default().push(subject.clone());
         self.push(Command::Subscribe(subject));
     }
 
@@ -98,7 +100,7 @@ impl Outbox {
 
     fn remove_listener(&mut self, group: GroupId, subject: &Subject) {
         if let Some(subjects) = self.listening.get_mut(&group) {
-            subjects.remove(subject);
+            subjects.retain(|other| other != subject);
         }
     }
 
@@ -119,7 +121,9 @@ impl Outbox {
 
     /// Drops a closed group's subscriptions, and discards the results of its pending loads.
     pub fn forget(&mut self, group: GroupId) {
-        for subject in self.listening.remove(&group).unwrap_or_default() {
+        let mut subjects = self.listening.remove(&group).unwrap_or_default();
+        subjects.sort_unstable();
+        for subject in subjects {
             self.unsubscribe(&subject);
         }
         self.forget_client_subscriptions(group);

@@ -36,6 +36,10 @@ impl DeferredSends {
                 out.push(command);
             }
         }
+        if self.waiting.is_empty() {
+            // Only an election needs the queue.
+            self.waiting = VecDeque::new();
+        }
     }
 
     /// Returns a description of the first violated invariant, if any.

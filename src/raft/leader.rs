@@ -5,6 +5,7 @@
 //! sent when fewer than `Limits::append_entries_in_flight` are uncommitted, so batches grow under
 //! load. Only entries of the leader's own term count towards a commit (Raft paper, section 5.4.2).
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -99,7 +100,7 @@ pub(super) struct Progress {
     /// The last round of linearizable reads that the follower acknowledged in this leadership.
     pub(super) round: u64,
     pub(super) last_contact: Option<Time>,
-    pub(super) session: Option<CatchupSession>,
+    pub(super) session: Option<Box<CatchupSession>>,
     /// The last record sent in a catchup, and the size of the window in bytes at that time.
     pub(super) last_session: (Index, u64),
     /// Whether the follower's last ack said that its disk is nearly full.
@@ -186,6 +187,12 @@ impl Leader {
 
     pub(super) fn deadline(&self) -> Option<(Time, Wake)> {
         (!self.recipients.is_empty()).then_some((self.heartbeat_at, Wake::Heartbeat))
+    }
+
+    pub(super) fn release_memory(&mut self) {
+        self.waiting.shrink_to_fit();
+        // The first record after a sleep need not be as large as the last one before it.
+        self.last_bytes = 0;
     }
 
     /// Restarts the heartbeats after a sleep.

@@ -10,6 +10,7 @@
 //! a leader makes contact first, the member discards the unread records and recovers them from that
 //! leader (see `recovery`).
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
 use alloc::format;
@@ -105,7 +106,7 @@ impl Raft {
             step: Step::Loading,
             inbox,
         };
-        self.tail = Some(tail);
+        self.tail = Some(Box::new(tail));
         let load = context.out.load(self.group, last, last, context.limits.load);
         self.loads.insert(load, Load::TailEnd);
         self.read_tail(context);
@@ -260,7 +261,8 @@ impl Raft {
             self.check_sender(from, from)?;
         }
         let entry = AppendEntry::decode(record)?;
-        let Some(UnreadTail { anchor: Some(anchor), step: Step::Missing { .. }, .. }) = self.tail
+        let Some(&UnreadTail { anchor: Some(anchor), step: Step::Missing { .. }, .. }) =
+            self.tail.as_deref()
         else {
             return Ok(());
         };

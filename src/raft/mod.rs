@@ -51,6 +51,7 @@ mod startup;
 mod status;
 mod term;
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -171,7 +172,7 @@ pub struct Raft {
     /// Whether this member may vote and acknowledge.
     recovery: RecoveryState,
     /// The records from a corrupt one on, while they are being repaired.
-    tail: Option<UnreadTail>,
+    tail: Option<Box<UnreadTail>>,
     record_inboxes: RecordInboxes,
     /// Whether this is the only member that the group was opened with.
     configured_alone: bool,
@@ -376,7 +377,7 @@ impl Raft {
             _ if self.is_asleep() => None,
             State::Startup(_) | State::Halted(_) => None,
             State::Follower(follower) => {
-                let request = self.tail.as_ref().and_then(UnreadTail::deadline);
+                let request = self.tail.as_deref().and_then(UnreadTail::deadline);
                 let repair = self.recovery.deadline().into_iter().chain(request);
                 repair.map(|time| (time, Wake::Repair)).chain([follower.deadline()]).min()
             }

@@ -105,6 +105,14 @@ impl Raft {
         }
     }
 
+    /// Frees the memory that a member needs only while it is awake.
+    pub(crate) fn release_memory(&mut self) {
+        self.log.release_memory();
+        if let State::Leader(leader) = &mut self.state {
+            leader.release_memory();
+        }
+    }
+
     /// Wakes a member whose last step gave it something to do.
     pub(crate) fn wake_unless_idle(&mut self, context: &mut Context<'_>, is_idle: bool) {
         let has_changed = |sleep: &Sleep| self.resting_at() != Some(sleep.at);
@@ -134,10 +142,17 @@ impl Raft {
         }
     }
 
-    /// Wakes a member because its pairing with another has begun or ended.
-    pub(crate) fn pairing_changed(&mut self, context: &mut Context<'_>) {
+    /// Handles the beginning or end of the pairing with another member. A leader sleeps on if that
+    /// member is down and a quorum remains, so that a failure wakes only the groups that it affects.
+    pub(crate) fn pairing_changed(&mut self, context: &mut Context<'_>, peer: PeerId) {
         inject_bug!(context.limits, SleepOutlivesPairing, { return });
-        self.wake(context);
+        let (leads, quorum) = (self.leads(), self.members().quorum());
+        let Some(Sleep { partners, .. }) = &mut self.sleep else { return };
+        if leads && context.pace.pairs.is_down(peer) && partners.len() >= quorum {
+            *partners = partners.iter().copied().filter(|partner| *partner != peer).collect();
+        } else {
+            self.wake(context);
+        }
     }
 
     /// Counts the partners' pulses as contact. Call it before each step of a sleeping member.

@@ -441,21 +441,22 @@ impl Stream {
         (fields, payload): (&Fields<'_>, &[u8]),
     ) {
         // Many acks share one allocation.
-        if self.answers.capacity() - self.answers.len() < self.acks.success_len(sequence) {
-            self.answers = BytesMut::with_capacity(ANSWERS);
+        let answers = &mut context.out.publish_acks;
+        if answers.capacity() - answers.len() < self.acks.success_len(sequence) {
+            *answers = BytesMut::with_capacity(ANSWERS);
         }
         match fields.batch_id {
             None if self.config.allow_msg_counter => {
-                self.acks.counter(sequence, &value_of(payload), &mut self.answers);
+                self.acks.counter(sequence, &value_of(payload), answers);
             }
-            None => self.acks.success(sequence, &mut self.answers),
+            None => self.acks.success(sequence, answers),
             Some(id) => {
                 let size = fields.batch_sequence.map_or(0, header::number);
                 let id = String::from_utf8_lossy(id);
-                self.acks.batch(sequence, &id, size, &mut self.answers);
+                self.acks.batch(sequence, &id, size, answers);
             }
         }
-        let answer = Answer::Json(self.answers.split().freeze());
+        let answer = Answer::Json(answers.split().freeze());
         context.out.answer(request, answer.silent_if(self.config.no_ack));
     }
 

@@ -53,12 +53,13 @@ mod state;
 mod store;
 mod transform;
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::canary::inject_bug;
 use crate::config::ConfigError;
@@ -126,7 +127,7 @@ pub struct Stream {
     members: Arc<[PeerId]>,
     /// Servers that announced that they cannot read binary snapshots.
     legacy: BTreeSet<PeerId>,
-    leadership: Option<Leadership>,
+    leadership: Option<Box<Leadership>>,
     pub(crate) origins: origins::Origins,
     republisher: republish::Republisher,
     reads: Reads,
@@ -136,30 +137,27 @@ pub struct Stream {
     completeness: PeerCompleteness,
     snapshot: Option<PendingSnapshot>,
     /// A snapshot that arrived before the store was read.
-    snapshot_waiting: Option<(Applied, Snapshot)>,
+    snapshot_waiting: Option<Box<(Applied, Snapshot)>>,
     /// The result of the last catchup.
     last_catchup: Option<CatchupProgress>,
     /// Proposals that the stream itself originates.
     proposals: VecDeque<Proposal>,
     /// Refusals that hold only if a quorum confirms this leadership. The group takes them.
     pub(crate) unconfirmed: VecDeque<(crate::ids::RequestId, Bytes)>,
-    /// A shared buffer for publish acks.
-    answers: BytesMut,
     notices: VecDeque<Notice>,
 }
 
 /// A stream's lifecycle phase.
 #[derive(Debug)]
-#[allow(clippy::large_enum_variant, reason = "a stream has one")]
 enum Phase {
     /// Waiting for the store to be opened.
     Opening,
     /// Reading the store.
-    Restoring(Restore),
+    Restoring(Box<Restore>),
     /// Applying records.
     Current,
     /// Fetching the messages of a snapshot.
-    CatchingUp(Follower),
+    CatchingUp(Box<Follower>),
     /// Stopped after a fatal error.
     Stopped(Stopped),
 }
@@ -336,7 +334,6 @@ impl Stream {
             last_catchup: None,
             proposals: VecDeque::new(),
             unconfirmed: VecDeque::new(),
-            answers: BytesMut::new(),
             notices: VecDeque::new(),
         }
     }
@@ -477,7 +474,7 @@ impl Stream {
         let last = self.contents.index.last().plus(self.contents.failed).plus(staged);
         let id = self.contents.last_message_id.as_deref().map(Bytes::copy_from_slice);
         let after = self.contents.applied.index;
-        self.leadership = Some(Leadership::new(self.key, after, last, id));
+        self.leadership = Some(Box::new(Leadership::new(self.key, after, last, id)));
         self.begin_configured();
         self.begin_scrub(context);
     }
@@ -665,6 +662,15 @@ impl Stream {
     ) {
         self.server.handle_ack(context, token, bytes, payload);
         self.end_served(context);
+    }
+
+    /// Frees the queues that only a busy stream needs.
+    pub(crate) fn release_memory(&mut self) {
+        self.proposals.shrink_to_fit();
+        self.notices.shrink_to_fit();
+        if let Some(leadership) = &mut self.leadership {
+            leadership.pending.shrink_to_fit();
+        }
     }
 
     /// Resumes a catchup that was waiting for the node's budget.

@@ -118,7 +118,7 @@ impl Stream {
     /// Uses the configuration in the log or, as the leader, proposes `change`. A leader refuses
     /// messages while there is neither. Does nothing while a configuration is in flight.
     pub(crate) fn follow_log(&mut self, change: Option<&StreamConfig>) {
-        if self.leadership.as_ref().is_some_and(Leadership::is_configuring) {
+        if self.leadership.as_deref().is_some_and(Leadership::is_configuring) {
             return;
         }
         let logged = self.contents.configured.as_ref().map(|configured| &configured.config);

@@ -203,7 +203,8 @@ impl Stream {
             return self.ready(context);
         }
         self.contents.skip_to(mark.first.previous());
-        self.phase = Phase::Restoring(Restore::new(mark, until, SuspectRanges::default()));
+        self.phase =
+            Phase::Restoring(Box::new(Restore::new(mark, until, SuspectRanges::default())));
         self.restore_from(context, mark.first);
     }
 
@@ -392,7 +393,7 @@ impl Stream {
         self.phase = Phase::Current;
         self.contents.schedules.keep_time(self.contents.last_time);
         self.notices.push_back(Notice::Ready);
-        if let Some((position, snapshot)) = self.snapshot_waiting.take() {
+        if let Some((position, snapshot)) = self.snapshot_waiting.take().map(|waiting| *waiting) {
             self.process_snapshot(context, position, snapshot);
         }
         if self.is_current() {

@@ -209,3 +209,33 @@ fn idle_streams_and_consumers_cost_no_work() {
         .map(|mut servers| measure(|| servers.wait(Duration::from_secs(60))).count_total);
     assert!(many < few + 40, "{many} allocations with 40 groups, and {few} with 2");
 }
+
+/// The mean heap of the nodes, once they share no bytes with a disk.
+fn heap(mut servers: Servers) -> i64 {
+    let nodes: Vec<_> = servers.servers.iter_mut().map(|server| server.node.take()).collect();
+    drop(servers);
+    -measure(|| drop(nodes)).bytes_current / 3
+}
+
+/// Fails if a sleeping stream keeps the records or the queues of its last burst.
+#[test]
+fn a_stream_frees_its_buffers_when_it_falls_asleep() {
+    let [small, large] = [1, 10_000].map(|bytes| {
+        let mut servers = asleep(1, 0);
+        (0..20).for_each(|_| _ = ok(servers.publish("S0", "S0", &"x".repeat(bytes))));
+        servers.wait(Duration::from_secs(10));
+        heap(servers)
+    });
+    assert!(large < small + 20_000, "{large} bytes after large messages, and {small} after small");
+}
+
+/// The figures include the assignment in the meta group, and its record in that group's log.
+#[test]
+fn an_idle_stream_or_consumer_takes_little_memory() {
+    const COUNT: usize = 50;
+    let base = heap(asleep(1, 0));
+    let each = |servers| (heap(servers) - base) / COUNT as i64;
+    let (stream, consumer) = (each(asleep(1 + COUNT, 0)), each(asleep(1, COUNT)));
+    println!("{stream} bytes for a stream, and {consumer} for a consumer");
+    assert!(stream <= 16 * 1024 && consumer <= 12 * 1024);
+}

@@ -165,10 +165,14 @@ fn a_leader_that_hangs_is_replaced_in_about_two_seconds() {
             groups().for_each(|group| cluster.propose(group));
             cluster.wait(millis(10));
         }
-        cluster.kill(cluster.leader(FIRST).expect("a leader"));
+        let hung = cluster.leader(FIRST).expect("a leader");
+        let unaffected = groups().find(|group| cluster.leader(*group) != Some(hung));
+        cluster.kill(hung);
         cluster.wait(millis(1200));
         assert_eq!(cluster.leader(FIRST), None);
         cluster.wait(millis(1400));
+        let sleeps = |at| cluster.status(at, unaffected.expect("another leader")).asleep;
+        assert_eq!(cluster.running().all(sleeps), !busy, "a follower's failure wakes no group");
         assert!(groups().all(|group| cluster.leader(group).is_some()), "{anonymous}, {busy}");
         cluster.wait(seconds(6));
         assert!(cluster.sleeps(), "a member that is down keeps no group awake");

@@ -7,6 +7,7 @@
 //! a new catchup after the last record it received, so the window outlives its session. Every entry
 //! carries the leader's term, so that followers ignore a deposed leader's session.
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
 
@@ -158,7 +159,7 @@ impl Raft {
             progress.snapshot = next.previous();
         }
         let window = window_after(index, progress.last_session, context.limits);
-        progress.session = Some(CatchupSession {
+        progress.session = Some(Box::new(CatchupSession {
             inbox,
             next,
             end: self.log.last().index,
@@ -169,7 +170,7 @@ impl Raft {
             loading,
             end_sent: false,
             until: session_deadline(context),
-        });
+        }));
         self.send_catchup(context, peer);
     }
 
@@ -383,7 +384,7 @@ impl Raft {
     pub(in crate::raft) fn end_session_if_caught_up(&mut self, peer: PeerId, index: Index) {
         let State::Leader(leader) = &mut self.state else { return };
         if let Some(progress) = leader.peers.get_mut(&peer) {
-            let joined = |session: &mut CatchupSession| {
+            let joined = |session: &mut Box<CatchupSession>| {
                 session.loading.is_none() && session.end <= index && session.next <= index
             };
             progress.session.take_if(joined);
@@ -524,5 +525,5 @@ pub(in crate::raft) fn session_of(
     leader: &mut Leader,
     peer: PeerId,
 ) -> Option<&mut CatchupSession> {
-    leader.peers.get_mut(&peer).and_then(|progress| progress.session.as_mut())
+    leader.peers.get_mut(&peer).and_then(|progress| progress.session.as_deref_mut())
 }

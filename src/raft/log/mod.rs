@@ -265,6 +265,15 @@ impl Log {
             }
         }
     }
+
+    /// Frees the records in memory, all of which must be durable. They are loaded again on demand.
+    pub(crate) fn release_memory(&mut self) {
+        self.cache = Cache::new(self.cache.max_bytes);
+        self.loaded = Cache::new(u64::MAX);
+        self.writing.shrink_to_fit();
+        self.terms.shrink_to_fit();
+        self.sizes.shrink_to_fit();
+    }
 }
 
 /// A cache of the newest records, limited in bytes.

@@ -42,6 +42,10 @@ impl Sizes {
         Self { runs: VecDeque::new(), end: 0, base: 0 }
     }
 
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.runs.shrink_to_fit();
+    }
+
     /// Accounts for an appended record.
     pub(super) fn push(&mut self, index: Index, bytes: u64) {
         match self.runs.back_mut().filter(|run| run.bytes + bytes <= RUN) {

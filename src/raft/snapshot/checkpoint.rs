@@ -7,6 +7,7 @@
 //! Large data is never entirely in memory: it is written as it arrives (see `writer`) and then read
 //! back (see `verify`).
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -78,8 +79,13 @@ impl Raft {
             (self.snapshots.last_checkpoint, position.index, self.log.base().index);
         let peer_state = self.peer_state_of_snapshot(index).to_bytes();
         let writer = ChunkedWriter::new(&self.name, position, peer_state);
-        self.snapshots.task =
-            SnapshotTask::Checkpoint(Checkpoint { id, position, before, writer, reading: None });
+        self.snapshots.task = SnapshotTask::Checkpoint(Box::new(Checkpoint {
+            id,
+            position,
+            before,
+            writer,
+            reading: None,
+        }));
         context.out.report(self.group, Report::CheckpointBegun { index });
         let frees = self.log.size_through(index);
         self.send_checkpoint_update(
@@ -239,7 +245,7 @@ impl Raft {
             }
             WriteOutcome::OnDisk { position, peer_state, stored, last } => {
                 let readback = ReadbackCheck::new((position, peer_state), stored, origin, last);
-                self.snapshots.task = SnapshotTask::Verifying(readback);
+                self.snapshots.task = SnapshotTask::Verifying(Box::new(readback));
             }
         }
     }

@@ -122,9 +122,9 @@ pub(super) enum SnapshotTask {
     #[default]
     Idle,
     /// The state machine is building it.
-    Checkpoint(Checkpoint),
+    Checkpoint(Box<Checkpoint>),
     /// It was written in chunks and is being read back.
-    Verifying(ReadbackCheck),
+    Verifying(Box<ReadbackCheck>),
     /// It came from the leader, and the state machine must apply it before the log is replaced.
     Received(Received),
     /// It is being written to disk.

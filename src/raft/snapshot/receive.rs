@@ -306,7 +306,7 @@ impl Raft {
                 let stored = StoredFile { length: id.length, seal: id.seal };
                 let head = (position, peer_state);
                 let readback = ReadbackCheck::new(head, stored, Origin::Leader, WriteId::ZERO);
-                self.snapshots.task = SnapshotTask::Verifying(readback);
+                self.snapshots.task = SnapshotTask::Verifying(Box::new(readback));
                 self.begin_reading_back(context);
                 self.send_keepalive(context);
             }

@@ -4,6 +4,7 @@
 //! No vote or ack depends on it until then, so a snapshot that fails is discarded and the previous
 //! one is kept.
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 
@@ -90,11 +91,8 @@ impl Raft {
 
     fn read_back(&mut self, context: &mut Context<'_>) {
         let bytes = ByteCount::new(self.chunk_size(context.limits) as u64);
-        let SnapshotTask::Verifying(ReadbackCheck { reading: Some(reader), .. }) =
-            &self.snapshots.task
-        else {
-            return;
-        };
+        let SnapshotTask::Verifying(readback) = &self.snapshots.task else { return };
+        let Some(reader) = &readback.reading else { return };
         let (file, offset) = (SnapshotFile::Parts, reader.read());
         let load = context.out.load_snapshot(self.group, file, offset, bytes);
         self.loads.insert(load, Load::Readback);
@@ -102,11 +100,8 @@ impl Raft {
 
     /// Handles a chunk that was read back.
     pub(in crate::raft) fn readback_loaded(&mut self, context: &mut Context<'_>, part: &Bytes) {
-        let SnapshotTask::Verifying(ReadbackCheck { reading: Some(reader), .. }) =
-            &mut self.snapshots.task
-        else {
-            return;
-        };
+        let SnapshotTask::Verifying(readback) = &mut self.snapshots.task else { return };
+        let Some(reader) = &mut readback.reading else { return };
         match reader.push(part) {
             Err(error) => self.verification_failed(context, format!("{error}")),
             Ok(_) if !reader.is_whole() => self.read_back(context),
@@ -115,7 +110,7 @@ impl Raft {
                 else {
                     return;
                 };
-                self.finish_readback(context, readback);
+                self.finish_readback(context, *readback);
             }
         }
     }
@@ -123,7 +118,7 @@ impl Raft {
     fn finish_readback(&mut self, context: &mut Context<'_>, mut readback: ReadbackCheck) {
         let Some(reader) = readback.reading.take() else { return };
         if let Err(error) = readback.verify(reader) {
-            self.snapshots.task = SnapshotTask::Verifying(readback);
+            self.snapshots.task = SnapshotTask::Verifying(Box::new(readback));
             return self.verification_failed(context, error);
         }
         if readback.origin == Origin::Leader && !self.may_install(context, &readback) {

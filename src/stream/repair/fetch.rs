@@ -29,7 +29,6 @@ use crate::context::Context;
 use crate::event::{LostMessages, StoreMark, StoredMessage};
 use crate::ids::{Index, PeerId, Sequence};
 use crate::stream::index::message_size;
-use crate::stream::restore::Restore;
 use crate::stream::space::NoSpace;
 use crate::stream::{Notice, Phase, Stream};
 use crate::subject::{self, Subject};
@@ -280,6 +279,15 @@ impl Repair {
     }
 }
 
+impl Phase {
+    fn repair(&mut self) -> Option<&mut Repair> {
+        match self {
+            Self::Restoring(restore) => restore.repair.as_mut(),
+            _ => None,
+        }
+    }
+}
+
 impl Stream {
     /// Starts the repair of messages that a read of the restore found lost. Stops the stream if the
     /// report is inconsistent or there is no other member.
@@ -330,7 +338,7 @@ impl Stream {
         let Phase::Restoring(restore) = &mut self.phase else { return };
         let mut repair = Repair::new(lost, restore.first(), &restore.mark(), context.now);
         if let Some((position, _)) =
-            self.snapshot_waiting.as_ref().filter(|_| self.contents.snapshot_incomplete)
+            self.snapshot_waiting.as_deref().filter(|_| self.contents.snapshot_incomplete)
         {
             // Some of them came from a catchup, and are newer than this replica's applied index.
             repair.min_applied = repair.min_applied.max(position.index);
@@ -340,9 +348,7 @@ impl Stream {
     }
 
     fn request_lost(&mut self, context: &mut Context<'_>) {
-        let Phase::Restoring(Restore { repair: Some(repair), .. }) = &mut self.phase else {
-            return;
-        };
+        let Some(repair) = self.phase.repair() else { return };
         let Some(server) = repair.server(self.leader, &self.others) else {
             repair.step = Step::Backoff { until: context.now + context.timers.catchup_retry };
             return;
@@ -353,9 +359,7 @@ impl Stream {
 
     /// Requests the next piece from a member.
     fn request_piece(&mut self, context: &mut Context<'_>, server: PeerId) {
-        let Phase::Restoring(Restore { repair: Some(repair), .. }) = &mut self.phase else {
-            return;
-        };
+        let Some(repair) = self.phase.repair() else { return };
         repair.stop_listening(context);
         let (first, last) = repair.next_piece();
         let request = SyncRequest {
@@ -390,9 +394,7 @@ impl Stream {
         at: &Subject,
         payload: &Bytes,
     ) {
-        let Phase::Restoring(Restore { repair: Some(repair), .. }) = &mut self.phase else {
-            return;
-        };
+        let Some(repair) = self.phase.repair() else { return };
         let Step::Receiving { server, inbox, until } = &mut repair.step else { return };
         if inbox != at || from.is_some_and(|from| from != *server) {
             return;
@@ -421,9 +423,7 @@ impl Stream {
     }
 
     fn repair_failed(&mut self, context: &mut Context<'_>, error: &RepairError) {
-        let Phase::Restoring(Restore { repair: Some(repair), .. }) = &mut self.phase else {
-            return;
-        };
+        let Some(repair) = self.phase.repair() else { return };
         repair.stop_listening(context);
         repair.step = Step::Backoff { until: context.now + context.timers.catchup_retry };
         let what = format!("{}: {error}", repair.describe());
@@ -432,7 +432,7 @@ impl Stream {
 
     /// Handles the repair's deadline, if it has expired.
     pub(in crate::stream) fn repair_deadline(&mut self, context: &mut Context<'_>) {
-        let Phase::Restoring(Restore { repair: Some(repair), .. }) = &self.phase else { return };
+        let Some(repair) = self.phase.repair() else { return };
         match repair.step {
             Step::Receiving { server, until, .. } if context.now >= until => {
                 self.repair_timed_out(context, server);
@@ -446,9 +446,7 @@ impl Stream {
     /// amount becomes the piece size. The attempt fails if the server sent nothing, or everything
     /// but the end marker, which shows whether messages were deleted since.
     fn repair_timed_out(&mut self, context: &mut Context<'_>, server: PeerId) {
-        let Phase::Restoring(Restore { repair: Some(repair), .. }) = &mut self.phase else {
-            return;
-        };
+        let Some(repair) = self.phase.repair() else { return };
         let all = repair.next > repair.range.1;
         match repair.received() {
             received if received > 0 && !all => {

@@ -5,6 +5,7 @@
 //! lead. Each range is replaced atomically. After a crash the remaining ranges are unchanged, and
 //! the next scrub finds them again.
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
@@ -155,7 +156,7 @@ impl Stream {
         self.snapshot = None;
         self.report(context, why);
         self.notices.push_back(Notice::Renewing);
-        self.phase = Phase::Restoring(restore);
+        self.phase = Phase::Restoring(Box::new(restore));
         self.restore_from(context, first);
         true
     }

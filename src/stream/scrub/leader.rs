@@ -1,5 +1,6 @@
 //! The leader's side of a scrub: walks the stream and compares each range with the other members.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -191,13 +192,16 @@ impl Stream {
     pub(in crate::stream) fn begin_scrub(&mut self, context: &Context<'_>) {
         let pause = context.timers.comparison_rest;
         let jetwake_peers = self.scrub.jetwake_peers.clone();
-        self.scrub.leading = (!pause.is_zero())
-            .then(|| LeaderScrub { jetwake_peers, ..LeaderScrub::new(context.now + pause) });
+        self.scrub.leading = (!pause.is_zero()).then(|| {
+            Box::new(LeaderScrub { jetwake_peers, ..LeaderScrub::new(context.now + pause) })
+        });
     }
 
     /// Stops the scrub when the leadership ends.
     pub(in crate::stream) fn stop_scrub(&mut self, context: &mut Context<'_>) {
-        let Some(LeaderScrub { step, late, jetwake_peers, .. }) = self.scrub.leading.take() else {
+        let Some(LeaderScrub { step, late, jetwake_peers, .. }) =
+            self.scrub.leading.take().map(|it| *it)
+        else {
             return;
         };
         self.scrub.jetwake_peers = jetwake_peers;
@@ -216,7 +220,8 @@ impl Stream {
         let jetwake_peers = core::mem::take(&mut leading.jetwake_peers);
         self.stop_scrub(context);
         let until = context.now + context.timers.comparison_rest;
-        self.scrub.leading = Some(LeaderScrub { jetwake_peers, ..LeaderScrub::new(until) });
+        self.scrub.leading =
+            Some(Box::new(LeaderScrub { jetwake_peers, ..LeaderScrub::new(until) }));
     }
 
     /// A range in which this leader knows the replicas to differ, with no repair in sight.

@@ -1,5 +1,6 @@
 //! A member's side of a scrub: responds to the leader's queries, and repairs ranges found wrong.
 
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 
 use bytes::Bytes;
@@ -54,7 +55,7 @@ impl Stream {
                 // A new request replaces the previous one, which the leader has given up.
                 let (by, range) = (sender, (first, last));
                 let request = DigestRequest { by, inbox, range, min_applied, reading: None };
-                self.scrub.request = Some(request);
+                self.scrub.request = Some(Box::new(request));
                 self.serve_digest_request(context);
             }
             (ComparisonMessage::Differs { of, more }, _)
@@ -103,14 +104,15 @@ impl Stream {
     /// Handles a failed `load`, if it is a scrub's read.
     pub(in crate::stream) fn scrub_read_failed(&mut self, context: &Context<'_>, load: LoadId) {
         self.leader_scrub_read_failed(context, load);
-        let reads = |request: &mut DigestRequest| {
+        let reads = |request: &mut Box<DigestRequest>| {
             request.reading.as_ref().is_some_and(|reading| reading.reads(load))
         };
         self.scrub.request.take_if(reads);
     }
 
     fn send_digest(&mut self, context: &mut Context<'_>, digest: RangeDigest) {
-        let Some(DigestRequest { by, inbox, range, .. }) = self.scrub.request.take() else {
+        let Some(DigestRequest { by, inbox, range, .. }) = self.scrub.request.take().map(|it| *it)
+        else {
             return;
         };
         if !self.is_comparable() {

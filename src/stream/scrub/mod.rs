@@ -18,6 +18,7 @@ mod leader;
 mod member;
 mod reading;
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
@@ -34,9 +35,9 @@ const RUNS: usize = 1024;
 #[derive(Debug, Default)]
 pub(super) struct ScrubState {
     /// The scrub that this replica runs as the leader.
-    leading: Option<LeaderScrub>,
+    leading: Option<Box<LeaderScrub>>,
     /// The leader's pending request to this replica.
-    request: Option<DigestRequest>,
+    request: Option<Box<DigestRequest>>,
     /// Members known to be jetwake nodes, from their requests or responses since this process
     /// started.
     jetwake_peers: BTreeSet<PeerId>,

@@ -1,5 +1,6 @@
 //! The stream's control of a follower catchup: start, progress, retry and completion.
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 
@@ -45,9 +46,9 @@ impl Stream {
 
     /// Holds a snapshot until the store has been read. Only the newest is kept.
     pub(in crate::stream) fn await_store(&mut self, position: Applied, snapshot: Snapshot) {
-        let waiting = self.snapshot_waiting.as_ref().map(|(waiting, _)| waiting.index);
+        let waiting = self.snapshot_waiting.as_deref().map(|(waiting, _)| waiting.index);
         if waiting < Some(position.index) {
-            self.snapshot_waiting = Some((position, snapshot));
+            self.snapshot_waiting = Some(Box::new((position, snapshot)));
         }
     }
 
@@ -91,7 +92,7 @@ impl Stream {
         let mut follower = Follower::new(position, state, context.now);
         follower.send_request(context, &mut self.contents, self.me, self.leader);
         self.report(context, follower.describe(&self.contents));
-        self.phase = Phase::CatchingUp(follower);
+        self.phase = Phase::CatchingUp(Box::new(follower));
         if self.leadership.is_some() {
             self.leadership_lost(context);
             self.notices
