@@ -26,17 +26,11 @@ impl Groups {
     pub(crate) fn handle(&mut self, event: Event) {
         match event {
             Event::Opened { group, disk } => self.opened(group, disk),
-            Event::Connected(peer) if self.pace.options.quick_rejoin => {
-                for group in
-                    self.select(|it| it.raft.leader().is_some_and(|of| of == peer || of == self.me))
-                {
-                    self.with(group, |group, cx| group.raft.peer_connected(cx, peer));
-                }
-            }
+            Event::Connected(peer) => self.peer_connected(peer),
             Event::Disconnected(peer) if self.pace.options.quick_rejoin => {
                 self.suspect(peer, Duration::ZERO);
             }
-            Event::Connected(_) | Event::Disconnected(_) => {}
+            Event::Disconnected(_) => {}
             Event::Announced { peer, binary_snapshots } => {
                 for group in self.ids().collect::<Vec<_>>() {
                     self.with_stream(group, |stream, cx| {

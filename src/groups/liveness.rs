@@ -48,6 +48,18 @@ impl Groups {
         self.follow_pairs(outcome);
     }
 
+    pub(super) fn peer_connected(&mut self, peer: PeerId) {
+        if let Some(pulse) = self.pace.pairs.greeting(peer) {
+            self.send_control(peer, &Control::Pulse(self.me, pulse));
+        }
+        if self.pace.options.quick_rejoin {
+            let me = self.me;
+            for id in self.select(|it| it.raft.leader().is_some_and(|of| of == peer || of == me)) {
+                self.with(id, |group, cx| group.raft.peer_connected(cx, peer));
+            }
+        }
+    }
+
     pub(crate) fn receive_pulse(&mut self, from: PeerId, pulse: Pulse) {
         let mut outcome = self.pace.pairs.receive(self.now, from, pulse);
         let changes = core::mem::take(&mut outcome.received);
@@ -114,7 +126,7 @@ impl Groups {
         }
     }
 
-    pub(super) fn select(&self, wanted: impl Fn(&Group) -> bool) -> Vec<GroupId> {
+    fn select(&self, wanted: impl Fn(&Group) -> bool) -> Vec<GroupId> {
         self.slots.iter().filter(|group| wanted(group)).map(|group| group.id).collect()
     }
 }

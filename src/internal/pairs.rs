@@ -163,6 +163,11 @@ impl Pairs {
         }
     }
 
+    /// A pulse for a peer that has just connected, so that the pairing need not wait for a tick.
+    pub(crate) fn greeting(&mut self, to: PeerId) -> Option<Pulse> {
+        self.peers.get_mut(&to).filter(|pair| pair.session != 0).map(|pair| pair.pulse(0))
+    }
+
     /// Queues a change for the next tick. An unpaired peer needs none: its groups wake anyway.
     pub(crate) fn announce(&mut self, to: PeerId, change: SleepChange) {
         if let Some(pair) = self.peers.get_mut(&to).filter(|pair| pair.paired) {

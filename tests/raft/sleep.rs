@@ -200,6 +200,25 @@ fn a_member_that_returns_catches_up_with_a_sleeping_group() {
     assert_eq!(cluster.status(absent, FIRST).commit, cluster.status(leader, FIRST).commit);
 }
 
+/// Fails if a restarted member pairs only at the next pulse, and so keeps the lease of the leader.
+#[test]
+fn a_leader_that_hangs_just_after_a_member_has_restarted_is_replaced_as_quickly() {
+    let mut cluster = Cluster::idle(3, false);
+    let leader = cluster.leader(FIRST).expect("a leader");
+    let restarted = (leader + 1) % 3;
+    cluster.wait(millis(60));
+    cluster.kill(restarted);
+    cluster.create_node(restarted);
+    cluster.watch(restarted);
+    cluster.open_disk(restarted);
+    cluster.wait(millis(10));
+    cluster.handle(leader, Event::Connected(cluster.peer(restarted)));
+    cluster.wait(millis(10));
+    cluster.kill(leader);
+    cluster.wait(millis(2600));
+    assert!(cluster.leader(FIRST).is_some());
+}
+
 #[test]
 fn a_sleeping_leader_without_a_quorum_steps_down_and_confirms_no_read() {
     let mut cluster = Cluster::idle(3, false);
