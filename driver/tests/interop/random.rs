@@ -39,7 +39,17 @@ impl Systems {
     fn start(nodes: usize) -> Option<Self> {
         let config = "jetstream { store_dir: STORE }".into();
         let real = Rig::spawn(Layout { config, ..Layout::of(0) })?;
-        Some(Self { real, ours: Rig::spawn(Layout::of(nodes))? })
+        // An election during a step would refuse its request, and a busy machine can cause one.
+        let calm = [
+            "--timer",
+            "election_min=3s",
+            "--timer",
+            "election_max=5s",
+            "--timer",
+            "lost_quorum=20s",
+        ];
+        let layout = Layout::of(nodes).flags(if nodes > 1 { &calm } else { &[] });
+        Some(Self { real, ours: Rig::spawn(layout)? })
     }
 
     /// Both stop gracefully, because a killed nats-server loses its consumers' latest state.
