@@ -11,7 +11,7 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::jetstream::is_set;
-use super::system::add_process;
+use super::system::{add_process, now};
 use super::{GroupSample, Probe, Purpose, Sample};
 use crate::settings::ServerConfig;
 use crate::text::printable;
@@ -77,7 +77,7 @@ pub struct Inspector {
 impl Inspector {
     pub(super) fn new(probes: mpsc::Sender<Probe>, about: About) -> Self {
         let (pace, about) = (Arc::new(Mutex::new(Instant::now())), Arc::new(about));
-        Self { probes, pace, about, started: SystemTime::now(), responses: Arc::default() }
+        Self { probes, pace, about, started: now(), responses: Arc::default() }
     }
 
     /// Whether every group has a leader and is current. Unlike the pages, this is not rate limited.

@@ -1,7 +1,6 @@
 //! nats-server's `/jsz`, and the `jetstream` part of its `/varz`. Upstream: `Jsz` in `monitor.go`.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use jetwake::wire::{API_LEVEL, GoTime};
@@ -119,9 +118,8 @@ impl JetStreamSample {
     pub(super) fn jsz(&self, about: &About, options: &Value) -> Value {
         let streams: Vec<_> = self.of(Kind::Stream).map(Replica::info).collect();
         let led = |kind| self.of(kind).filter(|replica| replica.leads).count();
-        let now = UNIX_EPOCH + UNIX_EPOCH.elapsed().unwrap_or(Duration::ZERO);
         let mut page = json!({
-            "server_id": about.id, "now": humantime::format_rfc3339_nanos(now).to_string(),
+            "server_id": about.id, "now": humantime::format_rfc3339_nanos(super::system::now()).to_string(),
             "config": self.config(about), "limits": {}, "total": self.accounts.len() + 1, "meta_cluster": self.meta(about),
             "streams": streams.len(), "streams_leader": led(Kind::Stream),
             "consumers": self.of(Kind::Consumer).count(), "consumers_leader": led(Kind::Consumer),

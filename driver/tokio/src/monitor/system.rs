@@ -2,7 +2,7 @@
 //! Upstream: `events.go`.
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use humantime::format_rfc3339_nanos;
 use serde_json::{Value, json};
@@ -15,6 +15,10 @@ use crate::transport::{Transport, TransportError};
 const VERSION: &str = "2.15.3";
 /// The capabilities in a response: JetStream, and binary stream snapshots.
 const FLAGS: u64 = 3;
+
+pub(super) fn now() -> SystemTime {
+    UNIX_EPOCH + UNIX_EPOCH.elapsed().unwrap_or_default()
+}
 
 impl About {
     /// Whether the filters of a request select this server.
@@ -64,7 +68,7 @@ impl Inspector {
             "domain": about.domain, "ver": VERSION, "tags": about.tags,
             "seq": self.responses.fetch_add(1, Ordering::Relaxed) + 1,
             "jetstream": !about.disabled, "flags": if about.disabled { 0 } else { FLAGS },
-            "time": format_rfc3339_nanos(SystemTime::now()).to_string(),
+            "time": format_rfc3339_nanos(now()).to_string(),
         });
         let response = match &*name {
             "idz" => server,
