@@ -129,4 +129,5 @@ canaries! {
     GetWithoutReadIndex = 82, "A replica answers a linearizable get without waiting for a read index";
     SleepOutlivesPairing = 90, "A group sleeps on after a member's node has restarted or fallen silent";
     PartnerSleepsOn = 91, "A member sleeps on after its leader or follower has woken";
+    RemovesAtOnce = 95, "A stream removes any number of messages in one event";
 }

@@ -297,6 +297,10 @@ pub enum Event {
         /// `lost_quorum`. See [`Timers::peer_silence`](crate::limits::Timers::peer_silence).
         silence: Duration,
     },
+    /// Sets the size of one step of a long operation, in visits of a message or subject. The removal
+    /// of a message counts as four. Smaller steps delay other events less, and make the operation
+    /// take longer. The members of a group may use different sizes. Default: 4,096.
+    WorkPerStep(u32),
 }
 
 /// An event from the state machine of a plain group. Send these in the order in which they

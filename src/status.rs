@@ -7,6 +7,7 @@
 //!   [`Node::awaited`](crate::Node::awaited).
 //! * [`Assignments`] lists the streams and consumers that the meta group has assigned, from
 //!   [`Node::assignments`](crate::Node::assignments).
+//! * [`Work`] counts the work that grows with the data, from [`Node::work`](crate::Node::work).
 
 #[doc(inline)]
 pub use crate::cluster::assignments::{Assigned, AssignedConsumer, Assignments, StreamKey};
@@ -14,6 +15,8 @@ pub use crate::cluster::assignments::{Assigned, AssignedConsumer, Assignments, S
 pub use crate::command::Role;
 #[doc(no_inline)]
 pub use crate::event::{Damage, RecoveryStatus};
+#[doc(inline)]
+pub use crate::internal::work::Work;
 #[doc(inline)]
 pub use crate::raft::{
     Awaited, AwaitedCommand, Cancelled, Catchup, Gap, Health, Lacking, PeerStatus, Position, Status,

@@ -36,4 +36,6 @@ pub enum Wake {
     Sourcing,
     /// A routed request, a requested snapshot or a learner's announcement is due.
     Request,
+    /// The next step of a long operation, such as a large purge, is due.
+    Work,
 }

@@ -26,6 +26,7 @@ const LAYERS: &[&str] = &[
     // State that the groups of a node share.
     "hashed",
     "outdated",
+    "work",
     "budget",
     "open_batches",
     "submitted",

@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 use super::assignments::StreamKey;
 use super::meta::Meta;
 use crate::ids::PeerId;
+use crate::internal::filter_tree::any_collide;
 use crate::options::{AccountOptions, ConfiguredStream};
-use crate::subject::collide;
 use crate::wire::{ApiError, ClientInfo, MetaOp, RaftGroup, StorageType, StreamConfig};
 
 /// A change to a stream or consumer of which this server is a member.
@@ -99,10 +99,7 @@ impl Meta {
         // Only a plain group's name has a slash.
         let is_stream = !config.name.contains('/');
         self.configured_streams().iter().filter(|_| is_stream).find(|other| {
-            let taken = |one: &String| {
-                other.subjects.iter().any(|two| collide(one.as_bytes(), two.as_bytes()))
-            };
-            other.name == config.name || config.subjects.iter().any(taken)
+            other.name == config.name || any_collide(&config.subjects, &other.subjects)
         })
     }
 

@@ -8,7 +8,8 @@ use alloc::string::String;
 
 use super::stream_check::is_valid_name;
 pub use crate::config::ConsumerBounds;
-use crate::subject::{collide, is_subset, is_valid_filter, is_valid_publish};
+use crate::internal::filter_tree::{FilterTree, any_collide};
+use crate::subject::{is_subset, is_valid_filter, is_valid_publish};
 use crate::wire::{
     AckPolicy, ApiError, ConsumerConfig, DeliverPolicy, MAX_NAME_LEN, PriorityPolicy,
     RetentionPolicy, StreamConfig,
@@ -278,10 +279,13 @@ fn check_filters(config: &ConsumerConfig) -> Result<(), ApiError> {
     ensure(one.is_empty() || is_valid_filter(one.as_bytes()), &bad)?;
     let named = config.filter_subjects.iter().all(|filter| !filter.is_empty());
     ensure(named, &ApiError::CONSUMER_EMPTY_FILTER)?;
+    let all: FilterTree<_> = filters(config).enumerate().map(|it| (it.1, it)).collect();
     for (position, filter) in filters(config).enumerate() {
         ensure(is_valid_filter(filter.as_bytes()), &bad)?;
-        let mut others = filters(config).enumerate().filter(|(other, _)| *other != position);
-        let within = others.any(|(_, other)| is_subset(filter.as_bytes(), other.as_bytes()));
+        let mut within = false;
+        all.matching(filter.as_bytes(), &mut |(at, other)| {
+            within |= *at != position && is_subset(filter.as_bytes(), other.as_bytes());
+        });
         ensure(!within, &ApiError::CONSUMER_OVERLAPPING_SUBJECT_FILTERS)?;
     }
     Ok(())
@@ -289,8 +293,7 @@ fn check_filters(config: &ConsumerConfig) -> Result<(), ApiError> {
 
 /// Whether some subject matches a filter of both consumers.
 pub fn filters_collide(one: &ConsumerConfig, other: &ConsumerConfig) -> bool {
-    let collides = |a: &str| filters(other).any(|b| collide(a.as_bytes(), b.as_bytes()));
-    filters(one).any(collides)
+    any_collide(filters(one), filters(other))
 }
 
 /// Checks that the start options match the deliver policy.

@@ -10,7 +10,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::{String, ToString};
 
 use super::assignments::{Assignments, StreamKey};
-use crate::subject::collide;
+use crate::internal::filter_tree::any_collide;
 use crate::wire::{ConsumerAssignment, StreamAssignment};
 
 /// Proposals in flight.
@@ -171,10 +171,9 @@ impl<'a> Foresight<'a> {
         // A proposal replaces the stream's applied subjects.
         let counts =
             |name: &str| name != key.name && !proposed.clone().any(|(other, _)| other.name == name);
-        subjects.iter().map(String::as_bytes).any(|subject| {
-            taken.clone().any(|other| collide(other.as_bytes(), subject))
-                || self.assignments.any_overlapping(&key.account, subject, &counts)
-        })
+        let applied =
+            |it: &String| self.assignments.any_overlapping(&key.account, it.as_bytes(), &counts);
+        any_collide(subjects, taken) || subjects.iter().any(applied)
     }
 
     /// Looks up a consumer of a stream.

@@ -8,6 +8,7 @@ use alloc::format;
 use alloc::string::String;
 
 use super::origin_check::{check_origins, check_republish};
+use crate::internal::filter_tree::FilterTree;
 use crate::stream::check_assigned;
 use crate::subject::{collide, is_subset, is_valid_filter};
 use crate::subject_transform::{Transform, TransformError};
@@ -249,10 +250,12 @@ fn check_subjects(config: &mut StreamConfig) -> Result<(), ApiError> {
             check_namespaces(subject.as_bytes())?;
         }
     }
-    let mut others = config.subjects.iter();
-    while let Some(subject) = others.next() {
+    let positions: FilterTree<usize> = config.subjects.iter().zip(0..).collect();
+    for (position, subject) in config.subjects.iter().enumerate() {
         let overlaps = |other: &&String| collide(subject.as_bytes(), other.as_bytes());
-        if let Some(other) = others.clone().find(overlaps) {
+        if positions.any_overlapping(subject.as_bytes(), &|other| *other > position)
+            && let Some(other) = config.subjects.iter().skip(position + 1).find(overlaps)
+        {
             return Err(invalid(&format!("subject {subject:?} overlaps with {other:?}")));
         }
     }

@@ -35,7 +35,7 @@ impl Group {
             return false;
         }
         let entry = match &mut self.machine {
-            StateMachine::Stream(stream) if stream.is_current() => {
+            StateMachine::Stream(stream) if stream.is_current() && !stream.is_applying() => {
                 if raft.commit_alone(context, stream.begun()) {
                     return true;
                 }

@@ -97,6 +97,7 @@ impl Groups {
             }
             Event::WatchPeers { silence } => self.watch_peers(silence),
             Event::DiskExhausted(exhausted) => self.pace.disk_exhausted = exhausted,
+            Event::WorkPerStep(visits) => self.pace.work.set_step(visits),
             Event::Corrupt { group, damaged } => {
                 self.with(group, |group, cx| group.handle_corruption(cx, damaged));
             }
@@ -229,6 +230,7 @@ impl Groups {
     /// Handles the expired deadlines of all groups.
     pub(crate) fn deadline_reached(&mut self) {
         self.tick_pairs();
+        self.pace.work.free(self.now);
         let mut repeats = 0;
         while let Some((time, group, wake)) = self.timers.first()
             && time <= self.now

@@ -487,6 +487,9 @@ impl Group {
 
     fn install(&mut self, context: &mut Context<'_>) {
         self.replace_assignments(context);
+        if self.is_applying() {
+            return;
+        }
         let Some(installed) = self.raft.take_installed(context) else { return };
         match &mut self.machine {
             StateMachine::Plain(plain) => {
@@ -559,7 +562,9 @@ impl Group {
             stream.set_leader(context, self.raft.leader());
             stream.set_quorum_lacks_room(self.raft.quorum_lacks_room(context));
         }
-        let leading = self.raft.leadership();
+        // A leadership begins from the state after a whole record.
+        let may_lead = |term: &Term| self.leading == Some(*term) || !self.is_applying();
+        let leading = self.raft.leadership().filter(may_lead);
         if leading == self.leading {
             return;
         }

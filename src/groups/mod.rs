@@ -243,7 +243,8 @@ impl Groups {
     pub(crate) fn deadline(&self) -> Option<(Time, Wake)> {
         let flush = self.next_flush().map(|time| (time, Wake::Commands));
         let tick = self.pace.pairs.deadline().map(|time| (time, Wake::Heartbeat));
-        flush.into_iter().chain(tick).chain(self.timers.deadline()).min()
+        let free = self.pace.work.deadline().map(|time| (time, Wake::Work));
+        flush.into_iter().chain(tick).chain(free).chain(self.timers.deadline()).min()
     }
 
     /// When the next group may flush, unless a write completes earlier; `None` if none waits.

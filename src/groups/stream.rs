@@ -4,11 +4,11 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use super::group::{Group, StateMachine};
-use super::{error_answer, refusal};
+use super::{Groups, error_answer, refusal};
 use crate::command::Report;
 use crate::context::Context;
 use crate::event::{Damaged, Request};
-use crate::ids::RequestId;
+use crate::ids::{GroupId, RequestId};
 use crate::raft::Raft;
 use crate::stream::{Notice, Proposal, Stream};
 use crate::wire::{ApiError, EntryKind, StreamAssignment};
@@ -27,6 +27,11 @@ impl Group {
             StateMachine::Stream(stream) => Some(stream),
             _ => None,
         }
+    }
+
+    /// Whether this is a stream that is in the middle of a record.
+    pub(crate) fn is_applying(&self) -> bool {
+        self.stream().is_some_and(Stream::is_applying)
     }
 
     /// Handles the requests that only a stream supports.
@@ -164,6 +169,16 @@ impl Group {
             && self.raft.may_snapshot(true).is_ok()
         {
             self.snapshot_stale = !stream.snapshot(context);
+        }
+    }
+}
+
+impl Groups {
+    /// Has a stream's group take a step after a pause, in which its readers continue their searches.
+    pub(crate) fn step_stream_soon(&mut self, id: GroupId) {
+        let now = self.now;
+        if self.stream_mut(id).is_some_and(|stream| stream.continue_searches(now)) {
+            self.with(id, |_, _| {});
         }
     }
 }

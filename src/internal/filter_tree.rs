@@ -7,6 +7,8 @@ use alloc::vec::Vec;
 /// Tokens that get a level of their own. The rest of a longer filter is compared as a whole, which
 /// limits the depth of recursion.
 const MAX_DEPTH: usize = 32;
+/// Maximum filters for which comparing each with all others costs less than building a tree.
+const MAX_PAIRED: usize = 8;
 
 /// Values by subject filter. A lookup visits only the filters that share a prefix with the subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,6 +87,31 @@ impl<T> Default for FilterTree<T> {
     fn default() -> Self {
         Self { value: None, children: Children::Map(BTreeMap::new()), has_wildcard: false }
     }
+}
+
+/// Of equal filters, the last one's value stays.
+impl<F: AsRef<[u8]>, T> FromIterator<(F, T)> for FilterTree<T> {
+    fn from_iter<I: IntoIterator<Item = (F, T)>>(entries: I) -> Self {
+        let mut tree = Self::default();
+        entries.into_iter().for_each(|(filter, value)| _ = tree.insert(filter.as_ref(), value));
+        tree
+    }
+}
+
+/// Whether some subject matches a filter of both lists. It compares every pair only if one list is
+/// short.
+pub(crate) fn any_collide<F: AsRef<[u8]>>(
+    one: impl IntoIterator<Item = F>,
+    other: impl IntoIterator<Item = F>,
+) -> bool {
+    let (one, other): (Vec<_>, Vec<_>) = (one.into_iter().collect(), other.into_iter().collect());
+    if one.len().min(other.len()) <= MAX_PAIRED {
+        let collides =
+            |a: &F| other.iter().any(|b| crate::subject::collide(a.as_ref(), b.as_ref()));
+        return one.iter().any(collides);
+    }
+    let tree: FilterTree<()> = other.iter().map(|filter| (filter, ())).collect();
+    one.iter().any(|filter| tree.any_overlapping(filter.as_ref(), &|()| true))
 }
 
 fn tokens(subject: &[u8]) -> impl Iterator<Item = &[u8]> {

@@ -14,3 +14,4 @@ pub(crate) mod pairs;
 pub mod random;
 pub(crate) mod submitted;
 pub mod usage;
+pub(crate) mod work;

@@ -7,6 +7,7 @@ use core::time::Duration;
 use crate::ids::GroupId;
 use crate::internal::outdated::Outdated;
 use crate::internal::pairs::Pairs;
+use crate::internal::work::Scheduler;
 use crate::options::Options;
 use crate::time::{Time, WallClock};
 
@@ -27,6 +28,7 @@ pub struct Pace {
     /// Streams whose bytes are not fully counted yet, because they are still reading their stores.
     pub(crate) uncounted: BTreeSet<GroupId>,
     pub(crate) outdated: Outdated,
+    pub(crate) work: Scheduler,
 }
 
 impl Pace {

@@ -10,6 +10,7 @@ use crate::consumer::Consumer;
 use crate::groups::group::Group;
 use crate::ids::{GroupId, GroupName, Index};
 use crate::internal::client_link::ClientCounters;
+use crate::internal::work::Work;
 use crate::machine::{ACCOUNT, PlacedGroup};
 use crate::options::Options;
 use crate::raft;
@@ -172,6 +173,12 @@ impl Node {
         let group = self.consumer(consumer).and(self.groups.group_at(consumer));
         connected
             && group.zip(self.jetstream.link(0)).is_some_and(|(group, link)| link.is_serving(group))
+    }
+
+    /// Returns the work done so far that grows with the data. The difference across one event and
+    /// its commands measures how long that event delayed others, without a clock.
+    pub fn work(&self) -> Work {
+        self.groups.pace.work.meter.read()
     }
 
     /// Checks the node's internal invariants. Simulations, fuzz targets and tests may call it

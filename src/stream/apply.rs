@@ -14,6 +14,7 @@
 //! any of it is applied. A replica that continued would diverge from those that understand it.
 
 use alloc::boxed::Box;
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -23,11 +24,12 @@ use thiserror::Error;
 
 use super::catchup::cancel::Stopped;
 use super::contents::Applied;
-use super::index::Ranges;
+use super::index::{Ranges, Sweep};
 use super::publish::counter::value_of;
 use super::publish::header::{self, Fields};
 use super::publish::header_edit;
 use super::publish::{refusal, refused};
+use super::resume::Unfinished;
 use super::staging::StagedMessage;
 use super::{Notice, Phase, Stream, check_assigned};
 use crate::canary::inject_bug;
@@ -36,6 +38,7 @@ use crate::config::ConfigError;
 use crate::context::Context;
 use crate::event::{Damage, StoreMark};
 use crate::ids::{Index, RequestId, Sequence};
+use crate::internal::work::Exhausted;
 use crate::subject_transform::TooLong;
 use crate::wire::{
     ApiError, ApiResponse, AppendEntry, BatchMessage, ConfigureStream, DeleteRange, EntryKind,
@@ -62,24 +65,50 @@ enum ApplyError {
     Subject(#[from] TooLong),
     #[error(transparent)]
     Config(#[from] ConfigError),
+    #[error("the entry needs another step")]
+    Unfinished,
+}
+
+impl From<Exhausted> for ApplyError {
+    fn from(_: Exhausted) -> Self {
+        Self::Unfinished
+    }
+}
+
+/// The progress of the entry or message that is being applied.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Stage {
+    #[default]
+    Start,
+    /// It takes effect, and the removals that precede or complete that have begun.
+    Admitted,
+    /// The message is in the index, and the removals that it causes have begun.
+    Added,
+    /// The stream had this first sequence and this many messages before the purge. An unfiltered
+    /// purge ends before `cut`.
+    Purging { first: Sequence, held: u64, cut: Option<Sequence> },
 }
 
 /// A record's changes that have not been passed to the store yet.
 #[derive(Debug, Default)]
-struct Changes {
+pub(super) struct Changes {
     places: Vec<Place>,
     removed: Ranges,
     /// The block that `places` refers to, if that is not the record itself.
     copied: BytesMut,
     /// If they move a position in a source, the store's mark without them.
     before_sourced: Option<StoreMark>,
+    stage: Stage,
+    /// The rest of the committed batch that is being applied, and its block.
+    batch: Option<(VecDeque<StagedMessage>, Bytes)>,
 }
 
 impl Stream {
     /// Applies the next committed record. The entries of `entry` must be slices of `record`.
     ///
-    /// The call is ignored before [`Notice::Ready`], while [`paused`](Self::paused) for a catchup,
-    /// and for a record that is already applied.
+    /// The call is ignored before [`Notice::Ready`], while [`paused`](Self::paused) for a catchup
+    /// or an earlier record, and for a record that is already applied. A record that removes many
+    /// messages continues at the stream's [`deadline`](Self::deadline).
     pub fn apply(
         &mut self,
         context: &mut Context<'_>,
@@ -87,10 +116,42 @@ impl Stream {
         entry: &AppendEntry,
         record: &Bytes,
     ) {
-        if !matches!(self.phase, Phase::Current) || index <= self.contents.applied.index {
+        if !self.is_current() || self.is_applying() || index <= self.contents.applied.index {
             return;
         }
-        let mut changes = Changes::default();
+        self.contents.removal.begin_step(context);
+        inject_bug!(context.limits, RemovesAtOnce, {
+            self.contents.removal.allowance = crate::internal::work::Allowance::UNLIMITED;
+        });
+        self.apply_record(context, (index, entry, record), Changes::default());
+    }
+
+    /// Applies a record or the rest of one, as far as the allowance reaches.
+    pub(super) fn apply_record(
+        &mut self,
+        context: &mut Context<'_>,
+        (index, entry, record): (Index, &AppendEntry, &Bytes),
+        mut changes: Changes,
+    ) {
+        match self.apply_entries(context, &mut changes, (index, entry, record)) {
+            Ok(()) => self.serve_waiting(context),
+            Err(ApplyError::Unfinished) => {
+                let (entry, record) = (entry.clone(), record.clone());
+                self.suspend(context.now, Unfinished { index, entry, record, changes });
+            }
+            Err(error) => {
+                let number = self.contents.applied.entries;
+                self.stop(context, format!("log record {index}, entry {number}: {error}"));
+            }
+        }
+    }
+
+    fn apply_entries(
+        &mut self,
+        context: &mut Context<'_>,
+        changes: &mut Changes,
+        (index, entry, record): (Index, &AppendEntry, &Bytes),
+    ) -> Result<(), ApplyError> {
         let already = self.contents.applied.entries;
         let mut number = 0_u32;
         let mut handed_over = false;
@@ -116,10 +177,8 @@ impl Stream {
             if number <= already {
                 continue;
             }
-            if let Err(error) = self.apply_entry(context, &mut changes, record, data) {
-                let number = number - 1;
-                return self.stop(context, format!("log record {index}, entry {number}: {error}"));
-            }
+            self.apply_entry(context, changes, record, data)?;
+            changes.stage = Stage::Start;
             // This needs no write of its own: the next change's mark carries it.
             self.contents.applied.entries = number;
         }
@@ -129,32 +188,25 @@ impl Stream {
         inject_bug!(context.limits, LeftBatchGoesOn, ends_batch = false);
         if ends_batch {
             inject_bug!(context.limits, HalfBatchSurvives, {
-                if let Err(error) = self.apply_batch(context, &mut changes, record) {
-                    return self.stop(context, format!("log record {index}: {error}"));
-                }
+                self.apply_batch(context, changes, record)?
             });
             self.contents.abandon_batch();
         }
-        self.finish_record(
-            context,
-            changes,
-            record,
-            Applied { index, term: entry.term, entries: 0 },
-        );
-        self.serve_waiting(context);
+        let applied = Applied { index, term: entry.term, entries: 0 };
+        Ok(self.finish_record(context, changes, record, applied)?)
     }
 
     /// Passes a fully applied record's changes to the store.
     fn finish_record(
         &mut self,
         context: &mut Context<'_>,
-        mut changes: Changes,
+        changes: &mut Changes,
         record: &Bytes,
         applied: Applied,
-    ) {
+    ) -> Result<(), Exhausted> {
         let index = applied.index;
+        let exact = self.contents.leave_add_only_mode(context, index, &mut changes.removed)?;
         self.persist_positions(context.out, changes.before_sourced.take());
-        let exact = self.contents.leave_add_only_mode(index, &mut changes.removed);
         match changes.take(record) {
             None if exact => {
                 self.contents.applied = applied;
@@ -171,6 +223,7 @@ impl Stream {
         }
         self.contents.persist_schedules(context.out, context.now);
         self.contents.dedupe.expire(context.wall_time().as_timestamp());
+        Ok(())
     }
 
     fn apply_entry(
@@ -197,6 +250,8 @@ impl Stream {
             }
             Op::DeleteMessage => {
                 let delete = MessageDelete::decode(&record.slice_ref(data), context.limits)?;
+                self.contents.removal.begin_entry(context);
+                self.contents.removal.allowance.remove()?;
                 let erase = !delete.no_erase && context.pace.options.erase_messages;
                 if erase {
                     self.flush(context, changes, record);
@@ -206,9 +261,10 @@ impl Stream {
             }
             Op::Purge => {
                 let purge = StreamPurge::decode(&record.slice_ref(data), context.limits)?;
-                self.flush(context, changes, record);
-                self.apply_purge(context, &purge);
-                Ok(())
+                if changes.stage == Stage::Start {
+                    self.flush(context, changes, record);
+                }
+                Ok(self.apply_purge(context, changes, &purge)?)
             }
             Op::DeleteRange => {
                 let range = DeleteRange::decode(&record.slice_ref(data), context.limits)?;
@@ -218,8 +274,7 @@ impl Stream {
                 let entry = ConfigureStream::decode(&record.slice_ref(data), context.limits)?;
                 check_assigned(&entry.config)?;
                 self.flush(context, changes, record);
-                self.apply_configuration(context, entry);
-                Ok(())
+                Ok(self.apply_configuration(context, &mut changes.stage, entry)?)
             }
             op => Err(ApplyError::Op(op.as_u8())),
         }
@@ -232,6 +287,9 @@ impl Stream {
         record: &Bytes,
         data: &[u8],
     ) -> Result<(), ApplyError> {
+        if changes.batch.is_some() {
+            return self.apply_batch(context, changes, record);
+        }
         // Shares the record's bytes.
         let data = record.slice_ref(data);
         let part = BatchMessage::decode(&data, context.limits)?;
@@ -250,16 +308,23 @@ impl Stream {
         changes: &mut Changes,
         record: &Bytes,
     ) -> Result<(), ApplyError> {
-        let Some(staged) = self.contents.staged.take() else { return Ok(()) };
-        let (messages, block) = staged.into_block(record);
-        let own = block.as_ptr() != record.as_ptr();
-        if own {
-            self.flush(context, changes, record);
+        if let Some(staged) = self.contents.staged.take() {
+            let (messages, block) = staged.into_block(record);
+            if block.as_ptr() != record.as_ptr() {
+                self.flush(context, changes, record);
+            }
+            changes.batch = Some((messages.into(), block));
         }
-        for StagedMessage { data, message, .. } in messages {
-            self.apply_message(context, changes, &block, (&data, message.view()))?;
+        let Some((mut messages, block)) = changes.batch.take() else { return Ok(()) };
+        while let Some(StagedMessage { data, message, .. }) = messages.front() {
+            if let Err(error) = self.apply_message(context, changes, &block, (data, message.view()))
+            {
+                changes.batch = Some((messages, block));
+                return Err(error);
+            }
+            messages.pop_front();
         }
-        if own {
+        if block.as_ptr() != record.as_ptr() {
             // The mark of this change must count the current entry as applied.
             self.contents.applied.entries += 1;
             self.flush(context, changes, &block);
@@ -268,21 +333,23 @@ impl Stream {
         Ok(())
     }
 
-    fn apply_message(
+    /// Checks a message against the stream's state. Returns whether it is to be stored, and otherwise
+    /// completes it.
+    #[inline]
+    fn admit_message(
         &mut self,
         context: &mut Context<'_>,
         changes: &mut Changes,
         record: &Bytes,
-        (data, mut message): (&[u8], StreamMessageView<'_>),
-    ) -> Result<(), ApplyError> {
+        (message, fields): (&StreamMessageView<'_>, &Fields<'_>),
+    ) -> Result<bool, ApplyError> {
         let proposed = message.sequence;
-        let own = self.leadership.as_mut().and_then(|own| own.message_applied(proposed));
         let expected = self.contents.index.last().plus(self.contents.failed);
-        self.report_trace(context, &message, proposed == expected);
+        self.report_trace(context, message, proposed == expected);
         if proposed < expected {
             // It is already stored, or a purge moved past it.
-            self.reject_applied(context, own, &message, &ApiError::STREAM_SEQUENCE_NOT_MATCH);
-            return Ok(());
+            self.reject_applied(context, message, &ApiError::STREAM_SEQUENCE_NOT_MATCH);
+            return Ok(false);
         }
         if proposed > expected {
             if !(self.others.is_empty() && context.pace.options.repair_logs) {
@@ -301,54 +368,77 @@ impl Stream {
         if message.is_skip() && message.header.is_empty() && message.payload.is_empty() {
             // The last message id stays known, as in nats-server.
             self.contents.index.skip_to(sequence);
-            if let Some(request) = own {
+            if let Some(request) =
+                self.leadership.as_mut().and_then(|own| own.message_applied(proposed))
+            {
                 // The log does not have the id, so only this leader knows it.
                 if let Some(id) = self.deferred().and_then(|it| it.take_skipped(proposed)) {
                     self.contents.dedupe.store(&id, sequence, context.wall_time().as_timestamp());
                 }
                 self.acknowledge(context, request, sequence, (&Fields::default(), &[]));
             }
-            return Ok(());
+            return Ok(false);
         }
-        let fields = Fields::of(message.header);
         if message.sourced {
             self.apply_position(context, changes, record, fields.source);
-        } else if let Some(error) = self.contents.wrong_last_message_id(&fields) {
+        } else if let Some(error) = self.contents.wrong_last_message_id(fields) {
             self.contents.failed += 1;
-            self.reject_applied(context, own, &message, &error);
-            return Ok(());
+            self.reject_applied(context, message, &error);
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    fn apply_message(
+        &mut self,
+        context: &mut Context<'_>,
+        changes: &mut Changes,
+        record: &Bytes,
+        (data, mut message): (&[u8], StreamMessageView<'_>),
+    ) -> Result<(), ApplyError> {
+        let fields = Fields::of(message.header);
+        if changes.stage == Stage::Start {
+            if !self.admit_message(context, changes, record, (&message, &fields))? {
+                return Ok(());
+            }
+            self.contents.removal.begin_entry(context);
+            changes.stage = Stage::Admitted;
         }
         let (subject, header) = self.rewritten_parts(&message, &fields)?;
         let fields = header.as_deref().map_or(fields, Fields::of);
-        let (offset, length) = match (&subject, &header) {
-            (None, None) => changes.place(record, data)?,
-            _ => {
-                message.subject = subject.as_deref().unwrap_or(message.subject);
-                message.header = header.as_deref().unwrap_or(message.header);
-                changes.copy(record, &message)?
+        message.subject = subject.as_deref().unwrap_or(message.subject);
+        message.header = header.as_deref().unwrap_or(message.header);
+        if changes.stage == Stage::Admitted {
+            let now = message.timestamp;
+            inject_bug!(context.limits, EndsByOwnClock, now = context.wall_time().as_timestamp());
+            self.contents.expire(now, &mut changes.removed)?;
+            let (offset, length) = match (&subject, &header) {
+                (None, None) => changes.place(record, data)?,
+                _ => changes.copy(record, &message)?,
+            };
+            let sequence = self.contents.index.last().next();
+            if context.out.clients.enabled {
+                self.republish(sequence, &message);
             }
-        };
-        let now = message.timestamp;
-        inject_bug!(context.limits, EndsByOwnClock, now = context.wall_time().as_timestamp());
-        self.contents.expire(now, &mut changes.removed);
-        if context.out.clients.enabled {
-            self.republish(sequence, &message);
+            if !self.contents.add(sequence, &message, &fields) {
+                return Err(ApplyError::TooLarge);
+            }
+            changes.places.push(Place { sequence, offset, length });
+            changes.stage = Stage::Added;
         }
-        if !self.contents.add(sequence, &message, &fields) {
-            return Err(ApplyError::TooLarge);
-        }
-        changes.places.push(Place { sequence, offset, length });
+        let sequence = self.contents.index.last();
         let ignored = message.sourced && self.contents.retention.ignores_copied_rollups;
         inject_bug!(context.limits, CopiedRollupPurges, ignored = false);
         let rollup = (!ignored).then_some(&fields);
-        self.contents.enforce_retention(sequence, rollup, &mut changes.removed);
-        if let Some(leadership) = &mut self.leadership {
-            leadership.firings.applied(&fields);
-            if self.config.allow_msg_counter {
-                leadership.counters.applied(message.subject, sequence);
-            }
+        self.contents.enforce_retention(sequence, rollup, &mut changes.removed)?;
+        changes.stage = Stage::Start;
+        // The message stays in flight until here, so that the leader's checks never overlook it.
+        let Some(leadership) = &mut self.leadership else { return Ok(()) };
+        leadership.firings.applied(&fields);
+        if self.config.allow_msg_counter {
+            leadership.counters.applied(message.subject, sequence);
         }
-        if let Some(request) = own {
+        if let Some(request) = leadership.message_applied(message.sequence) {
             self.acknowledge(context, request, sequence, (&fields, message.payload));
         }
         Ok(())
@@ -411,11 +501,11 @@ impl Stream {
     fn reject_applied(
         &mut self,
         context: &mut Context<'_>,
-        own: Option<RequestId>,
         message: &StreamMessageView<'_>,
         error: &ApiError,
     ) {
         let Some(leadership) = &mut self.leadership else { return };
+        let own = leadership.message_applied(message.sequence);
         let fields = Fields::of(message.header);
         if let Some(id) = fields.message_id {
             self.contents.dedupe.withdraw(id);
@@ -513,37 +603,46 @@ impl Stream {
         }
     }
 
-    fn apply_purge(&mut self, context: &mut Context<'_>, purge: &StreamPurge) {
+    fn apply_purge(
+        &mut self,
+        context: &mut Context<'_>,
+        changes: &mut Changes,
+        purge: &StreamPurge,
+    ) -> Result<(), Exhausted> {
         let request = purge.request.clone().unwrap_or_default();
         // A purge without a limit ends at the last sequence that the proposing leader knew.
         let before = match (request.before, request.keep) {
             (Sequence::ZERO, 0) => purge.last.next(),
             (before, _) => before,
         };
-        let first = self.contents.index.first();
-        let held = self.contents.index.messages();
+        let before = Some(before).filter(|before| *before > Sequence::new(1));
         let all = matches!(request.filter.as_str(), "" | ">");
+        let index = &self.contents.index;
+        let (first, held, cut) = match changes.stage {
+            Stage::Purging { first, held, cut } => (first, held, cut),
+            _ => {
+                let cut = all.then(|| before.or_else(|| self.cut_to_keep(request.keep))).flatten();
+                (index.first(), index.messages(), cut)
+            }
+        };
+        changes.stage = Stage::Purging { first, held, cut };
         // A purge beyond the end moves the last sequence and leaves no messages, so it is safe in
         // add-only mode.
-        let beyond = all && before > self.contents.index.last().next();
+        let beyond = all && before > Some(index.last().next());
         let change = if self.contents.only_adds() && !beyond {
             None
-        } else if all && before > Sequence::new(1) {
+        } else if let Some(cut) = cut {
             // The last message id is kept, because nats-server still checks expected ids against
             // it.
-            self.contents.index.compact(before);
-            self.front_removed(first)
-        } else if let Some(cut) = self.cut_to_keep(request.keep).filter(|_| all) {
-            self.contents.index.compact(cut);
+            self.contents.remove_below(context, cut)?;
             self.front_removed(first)
         } else if all {
             None
         } else {
-            let filter = request.filter.as_bytes();
-            let before = Some(before).filter(|before| *before > Sequence::new(1));
             let before = before.unwrap_or(Sequence::ZERO);
-            let removed = self.contents.index.remove_matching(filter, before, request.keep);
-            Some(removed).filter(|removed| !removed.is_empty()).map(ranges)
+            let sweep = || Sweep::matching(request.filter.as_bytes(), before, request.keep);
+            self.contents.sweep(sweep, &mut changes.removed)?;
+            Some(core::mem::take(&mut changes.removed)).filter(|it| !it.is_empty()).map(ranges)
         };
         if let Some(change) = change {
             // The mark of this change must count the current entry as applied.
@@ -556,6 +655,7 @@ impl Stream {
         if let Some(request) = own {
             context.out.answer(request, Answer::Json(ApiResponse::purged(purged).to_bytes()));
         }
+        Ok(())
     }
 
     /// The new first sequence after an unfiltered purge that keeps the last `keep`, or `None` if it
@@ -572,7 +672,7 @@ impl Stream {
 
     /// The store change that removes everything from the old `first` sequence up to the current
     /// one.
-    pub(super) fn front_removed(&self, first: Sequence) -> Option<StoreChange> {
+    fn front_removed(&self, first: Sequence) -> Option<StoreChange> {
         let index = &self.contents.index;
         if index.messages() == 0 {
             return Some(StoreChange::Clear);
@@ -600,6 +700,11 @@ impl Stream {
 }
 
 impl Changes {
+    /// The first message that the store has not received.
+    pub(super) fn first_added(&self) -> Option<Sequence> {
+        self.places.first().map(|place| place.sequence)
+    }
+
     /// The offset and length of a message that is stored unchanged.
     fn place(&mut self, record: &[u8], data: &[u8]) -> Result<(u32, u32), ApplyError> {
         if self.copied.is_empty() {

@@ -6,8 +6,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::dedupe::Dedupe;
-use super::index::{Ranges, StreamIndex, message_size, stored_size};
-use super::publish::header::{self, Fields};
+use super::index::{StreamIndex, message_size, stored_size};
+use super::publish::header::Fields;
+use super::removal::Removal;
 use super::retention::limits::RetentionLimits;
 use super::retention::markers;
 use super::retention::ttl::Lifetimes;
@@ -19,7 +20,7 @@ use crate::command::StoreChange;
 use crate::event::StoreMark;
 use crate::ids::{GroupId, Index, Sequence, StoreId, Term};
 use crate::outbox::Outbox;
-use crate::subject::{Subject, is_valid_filter, is_valid_publish};
+use crate::subject::Subject;
 use crate::wire::{
     ApiError, CatchupState, ConfigureStream, StreamConfig, StreamMessageView, Summarized,
 };
@@ -72,6 +73,7 @@ pub(super) struct Contents {
     /// The store change that made the replica exact again, until it is synced. If a crash loses
     /// that change, the replica restarts in add-only mode.
     pub(super) settling: Option<StoreId>,
+    pub(super) removal: Removal,
     pub(super) store: StoreQueue,
     /// Whether the store has corrupt messages, and no rescan has begun for them.
     pub(super) rescan_requested: bool,
@@ -109,6 +111,7 @@ impl Contents {
             snapshot_incomplete: false,
             until: None,
             settling: None,
+            removal: Removal::default(),
             store: StoreQueue::new(group),
             rescan_requested: false,
             quorum_lacks_room: false,
@@ -120,7 +123,7 @@ impl Contents {
     pub(super) fn forget_messages(&mut self) {
         self.index.reset();
         self.dedupe.clear();
-        self.lifetimes.clear();
+        drop(self.lifetimes.clear());
         self.schedules.clear();
         (self.last_message_id, self.last_time) = (Some(Vec::new()), 0);
     }
@@ -214,66 +217,6 @@ impl Contents {
             self.index.skip_to(last);
             self.last_message_id = None;
         }
-    }
-
-    /// Removes the messages before `first`. If `first` is beyond the end, the last sequence moves
-    /// up as in [`skip_to`](Self::skip_to).
-    pub(super) fn compact(&mut self, first: Sequence) {
-        let last = self.index.last();
-        self.index.compact(first);
-        if self.index.last() > last {
-            self.last_message_id = None;
-        }
-    }
-
-    /// Removes the messages that have expired by `now`, the timestamp of the message being applied.
-    pub(super) fn expire(&mut self, now: i64, removed: &mut Ranges) {
-        // The next expiry must follow from the current messages alone, on every replica.
-        if self.only_adds() || !self.lifetimes.any_by(&self.index, now) {
-            return;
-        }
-        while let Some(sequence) = self.lifetimes.take_ended(&self.index, now) {
-            if self.index.remove(sequence) {
-                removed.push(sequence);
-            }
-        }
-    }
-
-    /// Removes the messages that exceed the stream's limits after one was added, and those that the
-    /// new message replaces. `fields` is its header, if that may replace any.
-    pub(super) fn enforce_retention(
-        &mut self,
-        added: Sequence,
-        fields: Option<&Fields<'_>>,
-        removed: &mut Ranges,
-    ) {
-        if self.only_adds() {
-            return;
-        }
-        self.retention.enforce(&mut self.index, added, removed);
-        let rollup = fields.and_then(|fields| fields.rollup);
-        let is = |kind: &[u8]| rollup.is_some_and(|rollup| rollup.eq_ignore_ascii_case(kind));
-        if is(header::ROLLUP_SUBJECT) {
-            // As in nats-server, a subject with wildcards is a filter.
-            let subject = self.index.subject_of(added).map(|(subject, _)| subject);
-            match subject.filter(|it| !is_valid_publish(it) && is_valid_filter(it)).map(Vec::from) {
-                Some(filter) => removed.append(self.index.remove_matching(&filter, added, 0)),
-                None => self.index.remove_older(added, removed),
-            }
-        } else if is(header::ROLLUP_ALL) {
-            while self.index.first() < added && self.index.messages() > 0 {
-                let first = self.index.first();
-                self.index.remove(first);
-                removed.push(first);
-            }
-        } else if let Some(Fields { schedule_next: Some(next), scheduler: Some(scheduler), .. }) =
-            fields
-            && *next == header::SCHEDULE_DONE.as_bytes()
-        {
-            removed.append(self.index.remove_matching(scheduler, Sequence::ZERO, 0));
-        }
-        self.schedules.prune(&self.index);
-        self.lifetimes.prune(&self.index);
     }
 
     /// The error for a message whose expected last message id does not match. A replica that never

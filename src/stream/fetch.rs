@@ -144,15 +144,19 @@ impl Stream {
         id
     }
 
-    /// Returns the oldest finished fetch whose reader satisfies `accepts`.
+    /// Returns the oldest finished fetch whose reader satisfies `accepts`. Results wait while
+    /// the stream [is applying](Self::is_applying) a record.
     pub(crate) fn take_fetched(&mut self, accepts: impl Fn(Reader) -> bool) -> Option<Fetched> {
+        if self.is_applying() {
+            return None;
+        }
         let done = &mut self.reads.fetches.done;
         done.remove(done.iter().position(|fetched| accepts(fetched.reader))?)
     }
 
     fn read_range(&mut self, context: &mut Context<'_>, id: LoadId, range: (Sequence, Sequence)) {
         let (messages, bytes) = (context.limits.read_messages, context.limits.load);
-        let load = context.out.read(self.group, range, messages, bytes);
+        let load = self.contents.store.read(context.out, range, messages, bytes);
         self.reads.fetches.loads.insert(load, (id, range.1));
     }
 

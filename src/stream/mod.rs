@@ -16,7 +16,8 @@
 //! # Modules
 //!
 //! * Replicated state: `apply` applies records to `contents`, which holds the `index`, the `dedupe`
-//!   window and the `store` queue. `staging` holds an atomic batch until it commits.
+//!   window and the `store` queue. `staging` holds an atomic batch until it commits. `removal`
+//!   removes many messages in steps, and `resume` continues the record that waits for them.
 //! * Stream features: `origins`, `reconfigure`, `republish`, `retention`, `schedule` and `transform`.
 //! * Leader only: `publish` validates and proposes messages, and `peer_completeness` tracks which
 //!   peers have every message.
@@ -41,9 +42,11 @@ mod peer_completeness;
 mod publish;
 mod read;
 mod reconfigure;
+mod removal;
 mod repair;
 mod republish;
 mod restore;
+mod resume;
 mod retention;
 mod schedule;
 mod scrub;
@@ -120,6 +123,7 @@ pub struct Stream {
     wall: WallClock,
     contents: Contents,
     phase: Phase,
+    suspension: resume::Suspension,
     leader: Option<PeerId>,
     /// The group's other members, including former members that the log still names.
     others: Arc<[PeerId]>,
@@ -304,13 +308,15 @@ impl Stream {
         let key = context.random.bits();
         let ids = context.limits.dedupe_ids;
         let sync = sync_subject(name);
+        let mut contents = Contents::new(group, sync.clone(), key, &config, ids);
+        contents.index.count_work(context.pace.work.meter.clone());
         Self {
             group,
             me,
-            sync: sync.clone(),
+            sync,
             domain: String::new(),
             acks: PublishAckTemplate::new(&config.name, None),
-            contents: Contents::new(group, sync, key, &config, ids),
+            contents,
             config,
             configured_by_log: false,
             first_sequence_from_log: false,
@@ -318,6 +324,7 @@ impl Stream {
             key,
             wall: context.pace.wall,
             phase: Phase::Opening,
+            suspension: resume::Suspension::default(),
             leader: None,
             others: Arc::from([]),
             members: Arc::from([]),
@@ -363,6 +370,7 @@ impl Stream {
             Phase::Stopped(stopped) => stopped.stop_listening(context),
             Phase::Opening | Phase::Restoring(_) | Phase::Current => {}
         }
+        self.contents.discard_messages(context);
     }
 
     /// Returns the next notice. Call it until it returns `None`.
@@ -380,11 +388,11 @@ impl Stream {
         &self.config
     }
 
-    /// Whether records must wait: the store is being read, a catchup is in progress, or too many
-    /// bytes are queued for the store.
+    /// Whether records must wait: the store is being read, a catchup is in progress, too many
+    /// bytes are queued for the store, or an earlier record takes several steps.
     pub fn paused(&self, context: &Context<'_>) -> bool {
         let full = self.contents.store.bytes() >= context.limits.store_in_flight.get();
-        full || !matches!(self.phase, Phase::Current)
+        full || !matches!(self.phase, Phase::Current) || self.suspension.until.is_some()
     }
 
     /// The index of the last applied record.
@@ -498,9 +506,9 @@ impl Stream {
     /// Returns false if another snapshot is pending, if the stream is not current or is in add-only
     /// mode, or in the middle of a record or batch.
     pub fn snapshot(&mut self, context: &mut Context<'_>) -> bool {
-        let Applied { index, term, entries } = self.contents.applied;
+        let Applied { index, term, .. } = self.contents.applied;
         let contents = &self.contents;
-        let exact = entries == 0 && contents.staged.is_none() && !contents.only_adds();
+        let exact = self.is_between_records() && contents.staged.is_none() && !contents.only_adds();
         if !self.is_current() || self.snapshot.is_some() || !exact || index == Index::ZERO {
             return false;
         }
@@ -697,11 +705,14 @@ impl Stream {
         let catchup = catchup.map(|time| (time, Wake::Catchup));
         let comparison = self.scrub_deadline().map(|time| (time, Wake::Comparison));
         let others = expiry.into_iter().chain(batch).chain(schedule).chain(comparison);
-        catchup.into_iter().chain(others).min()
+        let step = self.suspension.until.into_iter().chain(self.suspension.search);
+        let step = step.map(|time| (time, Wake::Work));
+        catchup.into_iter().chain(others).chain(step).min()
     }
 
     /// Handles an expired [`deadline`](Self::deadline).
     pub fn handle_deadline(&mut self, context: &mut Context<'_>) {
+        self.take_step(context);
         self.server.handle_deadline(context);
         self.catchup_deadline(context);
         self.repair_deadline(context);
@@ -723,7 +734,7 @@ impl Stream {
         let applied = self.contents.applied.index;
         let last = match &self.phase {
             Phase::Restoring(restore) => restore.mark().last,
-            _ => self.contents.index.last(),
+            _ => self.last_stored(),
         };
         Reach { log: applied, applied, last }
     }

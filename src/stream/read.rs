@@ -23,9 +23,17 @@ const MAX_PENDING_READS: usize = 1024;
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     requests: BTreeMap<LoadId, RequestId>,
+    postponed: Vec<(RequestId, Postponed)>,
     pub(super) fetches: Fetches,
     /// The failure since which the store may be missing changes.
     pub(super) store_failure: Option<String>,
+}
+
+/// A read that waits for the rest of a record.
+#[derive(Debug)]
+enum Postponed {
+    From(Sequence, (usize, ByteCount)),
+    Last(Vec<u8>),
 }
 
 impl Stream {
@@ -39,6 +47,9 @@ impl Stream {
         first: Sequence,
         (max, bytes): (usize, ByteCount),
     ) {
+        if self.is_applying() {
+            return self.postpone(context, request, Postponed::From(first, (max, bytes)));
+        }
         let Some(first) = self.contents.index.at_or_after(first) else {
             return self.answer_nothing(context, request);
         };
@@ -48,6 +59,9 @@ impl Stream {
 
     /// Reads the newest message that matches `filter`. An empty filter matches every subject.
     pub fn read_last(&mut self, context: &mut Context<'_>, request: RequestId, filter: &[u8]) {
+        if self.is_applying() {
+            return self.postpone(context, request, Postponed::Last(filter.into()));
+        }
         let index = &self.contents.index;
         let newest = match filter {
             b"" => index.last_of(b">"),
@@ -56,6 +70,25 @@ impl Stream {
         };
         let Some(newest) = newest else { return self.answer_nothing(context, request) };
         self.load_for(context, request, (newest, newest), (1, context.limits.load));
+    }
+
+    fn postpone(&mut self, context: &mut Context<'_>, request: RequestId, read: Postponed) {
+        if self.reads.postponed.len() >= MAX_PENDING_READS {
+            let answer = refusal(&self.acks, &ApiError::INSUFFICIENT_RESOURCES);
+            return context.out.answer(request, answer);
+        }
+        self.reads.postponed.push((request, read));
+    }
+
+    /// Starts the reads that waited for the rest of a record.
+    pub(super) fn resume_reads(&mut self, context: &mut Context<'_>) {
+        self.contents.store.release_reads(context.out);
+        for (request, read) in core::mem::take(&mut self.reads.postponed) {
+            match read {
+                Postponed::From(first, limits) => self.read(context, request, first, limits),
+                Postponed::Last(filter) => self.read_last(context, request, &filter),
+            }
+        }
     }
 
     fn load_for(
@@ -122,7 +155,8 @@ impl Stream {
     /// Fails all pending reads.
     pub(super) fn close_reads(&mut self, context: &mut Context<'_>) {
         self.reads.fetches.close();
-        for request in core::mem::take(&mut self.reads.requests).into_values() {
+        let postponed = self.reads.postponed.drain(..).map(|(request, _)| request);
+        for request in core::mem::take(&mut self.reads.requests).into_values().chain(postponed) {
             let answer = refusal(&self.acks, &ApiError::CLUSTER_NOT_AVAIL);
             context.out.answer(request, answer);
         }

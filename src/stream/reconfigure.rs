@@ -22,6 +22,7 @@ use alloc::string::String;
 
 use bytes::Bytes;
 
+use super::apply::Stage;
 use super::contents::Contents;
 use super::origins::Origins;
 use super::publish::Proposal;
@@ -31,6 +32,7 @@ use super::{Stream, complete};
 use crate::command::StoreChange;
 use crate::context::Context;
 use crate::ids::Sequence;
+use crate::internal::work::Exhausted;
 use crate::limits::Limits;
 use crate::outbox::Outbox;
 use crate::raft::APPEND_ENTRY_OVERHEAD;
@@ -191,20 +193,24 @@ impl Stream {
     pub(super) fn apply_configuration(
         &mut self,
         context: &mut Context<'_>,
+        stage: &mut Stage,
         configured: ConfigureStream,
-    ) {
+    ) -> Result<(), Exhausted> {
         let old = configured.updates < self.contents.updates();
-        if let Some(first) = self.first_sequence(&configured.config) {
-            self.contents.index.compact(first);
-        }
-        if !old {
-            // The mark is still before this entry, so it is applied again if a crash loses the
-            // removals.
-            self.origins.configured(&configured.config, self.contents.configured.is_none());
-            self.contents.persist_configuration(context.out, configured, &self.origins);
+        if *stage == Stage::Start {
+            if let Some(first) = self.first_sequence(&configured.config) {
+                self.contents.index.compact(first);
+            }
+            if !old {
+                // The mark is still before this entry, so it is applied again if a crash loses the
+                // removals.
+                self.origins.configured(&configured.config, self.contents.configured.is_none());
+                self.contents.persist_configuration(context.out, configured, &self.origins);
+            }
+            *stage = Stage::Admitted;
         }
         if !old && !self.contents.only_adds() {
-            let removed = self.contents.retention.enforce_all(&mut self.contents.index);
+            let removed = self.contents.enforce_new_limits()?;
             if !removed.is_empty() {
                 self.contents.applied.entries += 1;
                 self.contents.put(context.out, StoreChange::Remove(removed.into_vec()), 0);
@@ -214,6 +220,7 @@ impl Stream {
         if let Some(leadership) = &mut self.leadership {
             leadership.configuration_applied();
         }
+        Ok(())
     }
 }
 

@@ -196,9 +196,9 @@ impl Stream {
             None => None,
         };
         if mark.first > mark.last {
-            self.contents.skip_to(mark.last);
+            self.contents.skip_to(mark.first.previous());
             // Moves the first sequence past the last, even if there never was a message.
-            self.contents.compact(mark.first);
+            self.contents.index.compact(mark.first);
             self.contents.until = until;
             return self.ready(context);
         }

@@ -8,14 +8,14 @@ use highway::{HighwayHash, HighwayHasher, Key};
 
 use super::Stream;
 use super::contents::Contents;
-use super::index::{Deleted, Ranges, StreamIndex};
+use super::index::{Deleted, StreamIndex};
 use super::reconfigure::longest_json;
 use crate::context::Context;
 use crate::ids::{ByteCount, Sequence};
 use crate::limits::Limits;
 use crate::wire::{
-    ConfigureStream, DeleteBlock, DeleteBlocks, DeleteBlocksBuilder, Fault, GoTime,
-    LegacyStreamState, SequenceSet, StreamInfoState, StreamState, WireError,
+    ConfigureStream, DeleteBlocks, DeleteBlocksBuilder, Fault, GoTime, LegacyStreamState,
+    SequenceSet, StreamInfoState, StreamState, WireError,
 };
 
 /// The key of the state digest. Its value is arbitrary, but must be the same on every replica.
@@ -89,27 +89,6 @@ fn decode_legacy(data: &Bytes, limits: &Limits) -> Result<StreamState, WireError
         deleted: deleted.finish(),
         ..StreamState::default()
     })
-}
-
-/// Removes a snapshot's deleted sequences from an index, and returns the removed ranges.
-pub(super) fn remove_deleted(index: &mut StreamIndex, state: &StreamState) -> Ranges {
-    let mut removed = Ranges::default();
-    let run =
-        |(first, count): (Sequence, u64)| Deleted::Run(first, first.plus(count.saturating_sub(1)));
-    for block in &state.deleted {
-        match block {
-            DeleteBlock::Run { first, count } => {
-                index.remove_deleted([run((first, count))], &mut removed);
-            }
-            DeleteBlock::Set(set) => {
-                let bits = |(base, bits): (Sequence, &_)| Deleted::Bits { base, bits: *bits };
-                index.remove_deleted(set.bits().map(bits), &mut removed);
-            }
-        }
-    }
-    // A peer may list its blocks in any order.
-    removed.sort();
-    removed
 }
 
 impl Contents {

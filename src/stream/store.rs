@@ -1,10 +1,11 @@
 //! Tracks the changes sent to one stream's store: which are written, and which are synced.
 
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 
-use crate::command::StoreChange;
+use crate::command::{Command, StoreChange};
 use crate::event::StoreMark;
-use crate::ids::{GroupId, StoreId};
+use crate::ids::{ByteCount, GroupId, LoadId, Sequence, StoreId};
 use crate::internal::client_link::Route;
 use crate::outbox::Outbox;
 
@@ -22,6 +23,8 @@ pub(super) struct StoreQueue {
     syncing: Option<StoreId>,
     /// Whether a consumer or a get has read from the store.
     pub(super) is_read: bool,
+    /// The reads that wait for the rest of a record, while the index is ahead of the store.
+    held: Option<Vec<Command>>,
 }
 
 impl StoreQueue {
@@ -34,6 +37,7 @@ impl StoreQueue {
             synced: None,
             syncing: None,
             is_read: false,
+            held: None,
         }
     }
 
@@ -51,6 +55,32 @@ impl StoreQueue {
         self.last = out.store(self.group, change, mark);
         self.waiting.push_back((self.last, bytes));
         self.bytes += bytes;
+    }
+
+    /// Reads messages that were selected in the index, once the store has caught up with it.
+    pub(super) fn read(
+        &mut self,
+        out: &mut Outbox,
+        (first, last): (Sequence, Sequence),
+        messages: usize,
+        bytes: ByteCount,
+    ) -> LoadId {
+        let (id, group) = (out.next_load(self.group), self.group);
+        let read = Command::Read { id, group, first, last, messages, bytes };
+        match &mut self.held {
+            Some(held) => held.push(read),
+            None => out.push(read),
+        }
+        id
+    }
+
+    /// Holds further reads back. Each reader limits the number of its own.
+    pub(super) fn hold_reads(&mut self) {
+        self.held.get_or_insert_default();
+    }
+
+    pub(super) fn release_reads(&mut self, out: &mut Outbox) {
+        self.held.take().into_iter().flatten().for_each(|read| out.push(read));
     }
 
     /// Records that the store has written every change up to this one.
@@ -104,7 +134,6 @@ impl StoreQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::Command;
 
     #[test]
     fn what_an_earlier_run_left_is_synced_once() {

@@ -29,6 +29,7 @@ mod room;
 mod schedules;
 mod service;
 mod sourcing;
+mod stalls;
 mod stream_configs;
 mod told;
 mod tracing;

@@ -60,6 +60,8 @@ pub(crate) struct Cluster<H> {
     pub(crate) now: Time,
     pub(crate) servers: Vec<Server>,
     pub(crate) answers: BTreeMap<RequestId, Answer>,
+    /// The most visits, and the most removals, of one event and its commands.
+    pub(crate) most_work: (usize, usize),
     ready: VecDeque<(usize, Event)>,
     delayed: BTreeMap<Time, Vec<(usize, Event)>>,
     last_request: RequestId,
@@ -110,9 +112,9 @@ impl<H: Hooks + Default> Cluster<H> {
             }
         };
         let servers = (1..).zip(&members).map(server).collect();
-        let (answers, ready, delayed, hooks) = Default::default();
+        let (answers, most_work, ready, delayed, hooks) = Default::default();
         let (now, last_request) = (Time::ZERO, RequestId::ZERO);
-        Self { now, servers, answers, ready, delayed, last_request, hooks }
+        Self { now, servers, answers, most_work, ready, delayed, last_request, hooks }
     }
 }
 
@@ -214,6 +216,7 @@ impl<H: Hooks> Cluster<H> {
     pub(crate) fn run(&mut self) {
         while let Some((at, event)) = self.ready.pop_front() {
             let Some(node) = &mut self.servers[at].node else { continue };
+            let before = node.work();
             node.handle(self.now, event);
             if H::BATCHES {
                 let (batch, others) = self.ready.drain(..).partition(|(to, _)| *to == at);
@@ -222,6 +225,9 @@ impl<H: Hooks> Cluster<H> {
                 node.handle(self.now, Event::DeadlineReached);
             }
             self.poll(at);
+            let work = self.servers[at].node.as_ref().map_or(before, Node::work).since(before);
+            let (visited, removed) = self.most_work;
+            self.most_work = (visited.max(work.visited), removed.max(work.removed));
         }
     }
 

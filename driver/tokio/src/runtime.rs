@@ -261,7 +261,9 @@ impl<S: Storage> Runtime<S> {
             if let Some(why) = self.conflict.take() {
                 return Err(RuntimeError::SettingsConflict(why));
             }
-            let deadline = self.node.deadline().map(|(when, _)| self.clock.until(when));
+            let next = self.node.deadline();
+            let deadline = next.map(|(when, _)| self.clock.until(when));
+            let is_stepping = next.is_some_and(|(_, why)| why == jetwake::node::Wake::Work);
             let wake = Instant::now() + deadline.unwrap_or(MAX_IDLE_SLEEP).min(MAX_IDLE_SLEEP);
             // Setting a timer costs system calls, and one that fires early only costs an empty turn.
             if timer.is_elapsed() || wake < timer.deadline() {
@@ -289,6 +291,8 @@ impl<S: Storage> Runtime<S> {
                 () = self.hub.called() => {}
                 next = Monitoring::probed(&mut self.monitoring) => probe = Some(next),
                 () = &mut timer => {}
+                // The timer would round the pause between two steps up to a millisecond.
+                () = std::future::ready(()), if is_stepping => {}
             }
             while batches.len() < MAX_BATCHES_PER_TURN
                 && let Ok(batch) = inbound.try_recv()

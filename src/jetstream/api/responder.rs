@@ -213,7 +213,13 @@ fn select_responder(
     match group.filter(member) {
         Some(group) => {
             let informs = matches!(call.kind, ResponseType::StreamInfo);
-            member_responder(groups, link, group, arrived, informs)
+            match member_responder(groups, link, group, arrived, informs) {
+                // The state is complete only after the record.
+                Responder::This(_) if informs && group.is_applying() => {
+                    Responder::Unknown { due: groups.now + TURN }
+                }
+                responder => responder,
+            }
         }
         None => outside_responder(groups, link, scope, call, arrived),
     }

@@ -19,6 +19,7 @@ use crate::event::{ClientMessage, Request};
 use crate::groups::Groups;
 use crate::ids::GroupId;
 use crate::internal::client_link::{API, Route};
+use crate::internal::work::Scheduler;
 use crate::jetstream::link::{
     Link, NEEDS_LEAF, STREAM_IDENTITY, bad_request, check_api_level, client_json, identity,
 };
@@ -139,6 +140,13 @@ impl Api {
             }
             Responder::This(_) if arrived.is_some() && call.must_not_repeat() => {
                 Err(ApiError::CLUSTER_NOT_AVAIL)
+            }
+            Responder::This(Some(id))
+                if call.kind == ResponseType::ConsumerInfo
+                    && !parts.delivery.count_pending(groups, &mut parts.link, id) =>
+            {
+                let due = Scheduler::after_step(groups.now);
+                return self.stand_by(groups, &mut parts.link, message, arrived, due);
             }
             Responder::This(group) => Ok(group),
             Responder::Refusal(error) => Err(error),

@@ -6,6 +6,7 @@
 //!
 //! Upstream: `loopAndGatherMsgs`, `deliverMsg` and `deleteNotActive` in `server/consumer.go`.
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -30,8 +31,10 @@ use crate::cluster::assignments::StreamKey;
 use crate::consumer::LiveInfo;
 use crate::event::ClientMessage;
 use crate::ids::{GroupId, Index, Sequence, Term};
+use crate::internal::work::{Exhausted, Scheduler};
 use crate::stream::index::StreamIndex;
 use crate::time::{Duration, Time};
+use crate::wake::Wake;
 use crate::wire::{AckPolicy, AckSubject, ConsumerOp, ReplayPolicy, SequencePair};
 
 /// The `inactive_threshold` of an ephemeral consumer that has none.
@@ -62,6 +65,14 @@ enum Stop {
     Busy,
     /// The stream's replica is not current, or lacks a message to redeliver.
     Behind,
+    /// Counting or finding messages takes another step.
+    Searching,
+}
+
+impl From<Exhausted> for Stop {
+    fn from(_: Exhausted) -> Self {
+        Self::Searching
+    }
 }
 
 /// The state of delivery at a consumer's leader.
@@ -78,9 +89,11 @@ pub(super) struct Dispatcher {
     pub(super) revision: u64,
     pub(super) filters: Vec<Bytes>,
     pub(super) awaits: Await,
-    pub(super) deadline: Option<Time>,
+    pub(super) deadline: Option<(Time, Wake)>,
     /// `None` until the stream's replica is current.
     pub(super) reader: Option<Reader>,
+    /// A new consumer's reader, while it searches for its starting position.
+    pub(super) starting: Option<Box<Reader>>,
     pub(super) pulls: Pulls,
     pub(super) push: Option<Push>,
     pub(super) acks: Acks,
@@ -126,6 +139,7 @@ impl Dispatcher {
             awaits: Await::Nothing,
             deadline: None,
             reader: None,
+            starting: None,
             pulls: Pulls::default(),
             push: None,
             acks: Acks::default(),
@@ -156,19 +170,24 @@ impl Dispatcher {
     /// Does all that is due, and sets `awaits` and `deadline`.
     pub(super) fn run(&mut self, turn: &mut Turn<'_>) {
         let now = turn.context.now;
-        self.position(turn);
+        let positioned = self.position(turn).map_err(Stop::from);
         self.rewind_for_new_link(turn);
         if [self.held.until, self.acks.deadline()].into_iter().flatten().any(|time| time <= now) {
             self.apply_held(turn);
         }
         self.outgoing.release(turn);
-        let responded = self.respond(turn);
+        // A response includes the number of undelivered messages.
+        let counted = if self.responses.is_empty() { positioned } else { self.count(turn) };
+        let responded = counted.is_ok() && self.respond(turn);
         self.run_timers(turn);
         let next_letters = self.send_letters(turn);
         self.acks.follow_keys(turn);
-        let stop = match turn.source {
+        let stop = match (counted, turn.source) {
+            (Err(stop), _) => stop,
             _ if self.has_new_link || responded || !self.responses.is_empty() => Stop::Busy,
-            Some(source) if self.reader.is_some() => self.deliver(turn, source.index),
+            (_, Some(source)) if self.reader.is_some() && !source.is_applying => {
+                self.deliver(turn, source.index)
+            }
             _ => Stop::Behind,
         };
         let idle = matches!(stop, Stop::Drained | Stop::Ineligible | Stop::Paused(_));
@@ -187,6 +206,7 @@ impl Dispatcher {
         };
         let resume = match stop {
             Stop::Paused(time) | Stop::Paced(time) if !lagging => Some(time),
+            Stop::Searching => Some(Scheduler::after_step(now)),
             _ if lagging || stop == Stop::Behind => Some(now + REPLICA_WAIT),
             _ => None,
         };
@@ -205,17 +225,20 @@ impl Dispatcher {
         ];
         // A deadline that has passed belongs to work that must wait for something else.
         let later = |time: Time| if time > now { time } else { now + Duration::from_millis(10) };
-        self.deadline = deadlines.into_iter().flatten().min().map(later);
+        let why = if stop == Stop::Searching { Wake::Work } else { Wake::Delivery };
+        self.deadline = deadlines.into_iter().flatten().min().map(|time| (later(time), why));
     }
 
     /// Sets up the reader, and proposes the starting position of a new consumer.
-    fn position(&mut self, turn: &mut Turn<'_>) {
+    fn position(&mut self, turn: &mut Turn<'_>) -> Result<(), Exhausted> {
         let delivered = turn.consumer.projected().delivered;
         if self.reader.is_some() && self.delivered == delivered {
-            return;
+            return Ok(());
         }
         (self.reader, self.delivered, turn.drained) = (None, delivered, false);
-        let Some(Source { index, applied, required }) = turn.source else { return };
+        let Some(Source { index, applied, required, is_applying: false }) = turn.source else {
+            return Ok(());
+        };
         let now = turn.context.now;
         if self.serving || turn.consumer.is_started() {
             let next = delivered.stream.next();
@@ -225,15 +248,17 @@ impl Dispatcher {
             // The client that created the consumer expects it to know the messages published before.
             let (required, until) = *self.start_after.get_or_insert((required, now + REPLICA_WAIT));
             if applied < required && now < until || !turn.has_room() {
-                return;
+                return Ok(());
             }
-            let (reader, stream) = Reader::start(turn.consumer.config(), index, None);
+            let start = || Box::new(Reader::start(turn.consumer.config(), index, None));
+            let stream = self.starting.get_or_insert_with(start).first(turn, index)?;
             // In nats-server, only a single replica starts with an ack floor.
             turn.propose(&match turn.is_alone() {
                 true => ConsumerOp::ResetSequence { stream, reply: Bytes::new() },
                 false => ConsumerOp::Skip { stream },
             });
-            (self.reader, self.delivered) = (Some(reader), turn.consumer.projected().delivered);
+            self.reader = self.starting.take().map(|reader| *reader);
+            self.delivered = turn.consumer.projected().delivered;
         }
         (self.acks, self.held) = Default::default();
         self.acks.review(now);
@@ -244,6 +269,21 @@ impl Dispatcher {
             let step = if is_volatile(turn) { 0 } else { turn.consumer.steps_proposed() };
             self.responses.push_back((step, Task::Serving));
         }
+        Ok(())
+    }
+
+    /// Takes a step in counting the undelivered messages, after which a report needs no time.
+    fn count(&mut self, turn: &mut Turn<'_>) -> Result<(), Stop> {
+        match self.reader.as_mut().zip(turn.source) {
+            Some((_, source)) if source.is_applying => Err(Stop::Behind),
+            Some((reader, source)) => Ok(reader.undelivered(turn, source.index).map(drop)?),
+            None => Ok(()),
+        }
+    }
+
+    /// Takes a step in counting the undelivered messages, and returns whether they are counted.
+    pub(super) fn is_counted(&mut self, turn: &mut Turn<'_>) -> bool {
+        self.count(turn).is_ok()
     }
 
     /// Passes on the responses whose steps are committed. Returns whether there was one: the node
@@ -316,8 +356,10 @@ impl Dispatcher {
             self.skip_ahead(turn, index);
         } else if let Some(reader) = &mut self.reader
             && (stop == Stop::Reading || self.delivered != before)
+            && reader.read(turn, &self.acks.due, demand).is_err()
+            && stop == Stop::Reading
         {
-            reader.read(turn, &self.acks.due, demand);
+            return Stop::Searching;
         }
         stop
     }
@@ -326,7 +368,7 @@ impl Dispatcher {
     fn skip_ahead(&mut self, turn: &mut Turn<'_>, index: &StreamIndex) {
         if core::mem::take(&mut self.may_skip)
             && index.last() > self.delivered.stream
-            && self.reader.as_mut().is_some_and(|reader| reader.undelivered(index) == 0)
+            && self.reader.as_mut().is_some_and(|reader| reader.undelivered(turn, index) == Ok(0))
             && turn.has_room()
         {
             turn.propose(&ConsumerOp::Skip { stream: index.last().next() });
@@ -368,10 +410,13 @@ impl Dispatcher {
             None if unacknowledged >= turn.consumer.max_ack_pending(limits) => {
                 return Err(Stop::Unacknowledged);
             }
-            None if turn.drained || reader.undelivered(index) == 0 => return Err(Stop::Drained),
+            None if turn.drained => return Err(Stop::Drained),
             None => {}
         }
-        let undelivered = reader.undelivered(index);
+        let undelivered = reader.undelivered(turn, index)?;
+        if undelivered == 0 && first_due.is_none() {
+            return Err(Stop::Drained);
+        }
         let (message, again) = reader.peek(index, &self.acks.due).ok_or(Stop::Reading)?;
         let sequence = message.sequence;
         let deferred = again && turn.consumer.projected().is_deferred(sequence);
@@ -514,12 +559,14 @@ impl Dispatcher {
         if let Some(push) = &mut self.push {
             push.check_interest(turn);
         }
-        let reader = self.reader.as_mut().zip(turn.source);
+        let source = turn.source.filter(|source| !source.is_applying);
+        let reader = self.reader.as_mut().zip(source);
         let before = turn.consumer.live.take().unwrap_or_default();
         turn.consumer.live = Some(LiveInfo {
-            undelivered: reader
-                .map_or(before.undelivered, |(reader, source)| reader.undelivered(source.index)),
-            removed: turn.source.map_or(before.removed, |source| source.index.first().previous()),
+            undelivered: reader.map_or(before.undelivered, |(reader, source)| {
+                reader.undelivered_now(source.index)
+            }),
+            removed: source.map_or(before.removed, |source| source.index.first().previous()),
             waiting: self.pulls.len(),
             bound: self.push.as_ref().is_some_and(|push| push.bound),
             last_delivery: self.last_delivery,
@@ -530,7 +577,7 @@ impl Dispatcher {
 
     /// Restarts delivery at a sequence, as the proposed reset does.
     pub(super) fn restart(&mut self, turn: &mut Turn<'_>, index: &StreamIndex, from: Sequence) {
-        self.reader = Some(Reader::start(turn.consumer.config(), index, Some(from)).0);
+        self.reader = Some(Reader::start(turn.consumer.config(), index, Some(from)));
         (self.delivered, self.acks) = (turn.consumer.projected().delivered, Acks::default());
         (self.last_delivery, self.last_ack) = (None, None);
         self.push.iter_mut().for_each(Push::restart_flow);

@@ -123,7 +123,9 @@ impl Group {
         let StateMachine::Stream(stream) = &self.machine else { return None };
         // A follower learns of a commit after the publisher may have.
         let required = if self.leading.is_some() { self.applied() } else { self.raft.last_index() };
-        let source = Source { index: stream.index(), applied: self.applied(), required };
+        let is_applying = stream.is_applying();
+        let applied = if is_applying { stream.applied() } else { self.applied() };
+        let source = Source { index: stream.index(), applied, required, is_applying };
         (stream.is_current() && !self.is_outside()).then_some(source)
     }
 }
@@ -227,6 +229,19 @@ impl Delivery {
         }
     }
 
+    /// Takes a step in counting a consumer's undelivered messages. Returns whether its info needs
+    /// no further one.
+    pub(super) fn count_pending(
+        &mut self,
+        groups: &mut Groups,
+        link: &mut Link,
+        id: GroupId,
+    ) -> bool {
+        let mut counted = true;
+        self.dispatch(groups, link, id, &mut |it, turn| counted = it.is_counted(turn));
+        counted
+    }
+
     /// Takes the consumers that are due. For each, [`run`](Self::run) its dispatcher,
     /// [`perform`](Self::perform) the tasks, and [`schedule`](Self::schedule) it.
     pub(super) fn take_due(&mut self, groups: &mut Groups, link: &mut Link) -> BTreeSet<GroupId> {
@@ -271,7 +286,7 @@ impl Delivery {
     pub(super) fn schedule(&mut self, link: &Link, id: GroupId) {
         let Delivery { dispatchers, watches, timers, stalled, .. } = self;
         let Some(dispatcher) = dispatchers.get(&id) else { return };
-        timers.set(id, dispatcher.deadline.map(|time| (time, Wake::Delivery)));
+        timers.set(id, dispatcher.deadline);
         if let Some(watch) = dispatcher.stream.and_then(|stream| watches.get_mut(&stream)) {
             watch.set(id, dispatcher.awaits);
         }
@@ -333,6 +348,7 @@ impl Delivery {
         }
         if (stream, &filters) != (dispatcher.stream, &dispatcher.filters) {
             self.shared.buffered -= dispatcher.reader.take().map_or(0, |old| old.bytes());
+            dispatcher.starting = None;
         }
         if let Some(stream) = stream {
             self.watches.entry(stream).or_default().insert(id, filters.clone());

@@ -10,6 +10,7 @@ use super::turn::{Task, Turn};
 use crate::cluster::consumer_check::filters;
 use crate::command::Message;
 use crate::ids::{LoadId, Sequence};
+use crate::internal::work::Exhausted;
 use crate::stream::index::{Cursor, Filters, StreamIndex};
 use crate::time::{Duration, Time};
 use crate::wire::{ApiError, ConsumerConfig, DeliverPolicy, GoTime};
@@ -70,14 +71,13 @@ impl Reader {
     }
 
     /// Creates a reader that starts at `from` or, without one, where the deliver policy says.
-    /// Returns it with its starting position.
     pub(super) fn start(
         config: &ConsumerConfig,
         index: &StreamIndex,
         from: Option<Sequence>,
-    ) -> (Self, Sequence) {
+    ) -> Self {
         let filters = Filters::new(filters(config));
-        let mut first = from.unwrap_or_else(|| {
+        let first = from.unwrap_or_else(|| {
             let first = match config.deliver_policy {
                 DeliverPolicy::All | DeliverPolicy::LastPerSubject => Sequence::ZERO,
                 DeliverPolicy::Last => index.last_matching(&filters).unwrap_or_default(),
@@ -91,12 +91,22 @@ impl Reader {
         let mut cursor = Cursor::new(filters, first);
         if config.deliver_policy == DeliverPolicy::LastPerSubject {
             cursor = cursor.last_per_subject(index.last());
-            if let (None, Some(found)) = (from, cursor.peek(index, first, 1).first()) {
-                first = *found;
-                cursor.advance(index, first.previous());
-            }
         }
-        (Self::new(cursor), first)
+        Self::new(cursor)
+    }
+
+    /// The starting position of a new consumer's reader.
+    pub(super) fn first(
+        &mut self,
+        turn: &mut Turn<'_>,
+        index: &StreamIndex,
+    ) -> Result<Sequence, Exhausted> {
+        if turn.consumer.config().deliver_policy == DeliverPolicy::LastPerSubject
+            && let [found] = turn.search(|it| self.cursor.peek(index, (Sequence::ZERO, 1), it))?[..]
+        {
+            self.cursor.advance(index, found.previous());
+        }
+        Ok(self.cursor.position())
     }
 
     const fn new(cursor: Cursor) -> Self {
@@ -112,7 +122,16 @@ impl Reader {
     }
 
     /// The number of messages that have not been delivered yet.
-    pub(super) fn undelivered(&mut self, index: &StreamIndex) -> u64 {
+    pub(super) fn undelivered(
+        &mut self,
+        turn: &mut Turn<'_>,
+        index: &StreamIndex,
+    ) -> Result<u64, Exhausted> {
+        turn.search(|allowance| self.cursor.count(index, allowance))
+    }
+
+    /// Like [`undelivered`](Self::undelivered), however long it takes to count them.
+    pub(super) fn undelivered_now(&mut self, index: &StreamIndex) -> u64 {
         self.cursor.pending(index)
     }
 
@@ -164,10 +183,15 @@ impl Reader {
     }
 
     /// Starts a read if too few messages are buffered for a demand of this many.
-    pub(super) fn read(&mut self, turn: &mut Turn<'_>, due: &Redeliveries, demand: usize) {
-        let Some(index) = turn.source.map(|source| source.index) else { return };
+    pub(super) fn read(
+        &mut self,
+        turn: &mut Turn<'_>,
+        due: &Redeliveries,
+        demand: usize,
+    ) -> Result<(), Exhausted> {
+        let Some(index) = turn.source.map(|source| source.index) else { return Ok(()) };
         if self.reading.is_some() || self.retry_at.is_some() {
-            return;
+            return Ok(());
         }
         let count = demand.saturating_mul(2).clamp(MIN_READ, MAX_READ);
         let scarce = turn.shared.buffered > NODE_BYTES;
@@ -179,17 +203,20 @@ impl Reader {
             sequences.retain(|sequence| index.contains(*sequence));
             sequences.sort_unstable();
             sequences
-        } else if wants_more && !turn.drained && self.undelivered(index) > 0 {
+        } else if wants_more && !turn.drained && self.undelivered(turn, index)? > 0 {
             let from = self.ahead.back().map_or(Sequence::ZERO, |last| last.sequence.next());
-            self.cursor.peek(index, from, count)
+            turn.search(|allowance| self.cursor.peek(index, (from, count), allowance))?
         } else {
-            return;
+            return Ok(());
         };
-        let Some(first) = sequences.first().and_then(|first| index.get(*first)) else { return };
+        let Some(first) = sequences.first().and_then(|first| index.get(*first)) else {
+            return Ok(());
+        };
         let max = if scarce { SMALL_READ_BYTES } else { READ_BYTES };
         let bytes = (u64::from(first.size) * sequences.len() as u64).min(max);
         self.reading = Some(Reading { load: None, redeliveries, bytes });
         turn.shared.tasks.push(Task::Read(sequences, max));
+        Ok(())
     }
 
     /// Records the id of the read that [`read`](Self::read) asked for.

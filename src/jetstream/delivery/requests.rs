@@ -169,8 +169,10 @@ impl Dispatcher {
         self.acks.follow_keys(turn);
         if request.no_wait
             && let (Some(reader), Some(source)) = (&mut self.reader, turn.source)
+            && !source.is_applying
+            && let Ok(undelivered) = reader.undelivered(turn, source.index)
         {
-            let available = reader.undelivered(source.index) + self.acks.due.len() as u64;
+            let available = undelivered + self.acks.due.len() as u64;
             if available == 0 && request.expires == 0 && source.applied >= source.required {
                 return Err(NO_MESSAGES.into());
             }

@@ -9,6 +9,7 @@ use crate::consumer::Consumer;
 use crate::context::Context;
 use crate::event::ClientMessage;
 use crate::ids::{Index, Sequence};
+use crate::internal::work::Allowance;
 use crate::jetstream::link::Link;
 use crate::raft::Raft;
 use crate::stream::index::StreamIndex;
@@ -69,6 +70,8 @@ pub(super) struct Source<'a> {
     pub(super) applied: Index,
     /// The record that it must apply to have every message that a publisher may know to be stored.
     pub(super) required: Index,
+    /// Whether it is in the middle of a record, so that clients must not see its index.
+    pub(super) is_applying: bool,
 }
 
 /// One run of a dispatcher.
@@ -85,6 +88,11 @@ pub(super) struct Turn<'a> {
 }
 
 impl Turn<'_> {
+    /// Runs one step of a search in the stream.
+    pub(super) fn search<T>(&mut self, search: impl FnOnce(&mut Allowance) -> T) -> T {
+        self.context.pace.work.search(self.context.now, search)
+    }
+
     /// Whether a step can be proposed.
     pub(super) fn has_room(&self) -> bool {
         self.consumer.steps_in_flight() < self.context.limits.consumer_steps

@@ -11,6 +11,7 @@ use super::request::{GetRequest, first_at};
 use super::response::position;
 use crate::command::Message;
 use crate::ids::Sequence;
+use crate::internal::work::{Allowance, Exhausted};
 use crate::stream::index::{Cursor, Filters, StreamIndex};
 
 /// The default of `max_bytes`. Upstream: `MAX_PENDING_SIZE`.
@@ -43,11 +44,7 @@ impl Batch {
     pub(super) fn new(request: &GetRequest, index: &StreamIndex) -> Result<Self, &'static str> {
         let batch = u64::try_from(request.batch).unwrap_or(0);
         let (source, messages_left) = if request.multi_last.is_empty() {
-            let mut cursor =
-                Cursor::new(Filters::new([&request.next_by_subj]), request.start(index));
-            if batch > 0 && cursor.pending(index) == 0 {
-                return Err(NOT_FOUND);
-            }
+            let cursor = Cursor::new(Filters::new([&request.next_by_subj]), request.start(index));
             (Source::Range(cursor), batch)
         } else {
             (newest(request, index)?, if batch > 0 { batch } else { u64::MAX })
@@ -61,18 +58,31 @@ impl Batch {
         self.last > Sequence::ZERO
     }
 
+    /// Whether another read needs a new batch, because a message was removed before the first was sent.
+    pub(super) fn is_selected_again(&self) -> bool {
+        matches!(self.source, Source::Newest { .. }) && !self.has_begun()
+    }
+
     /// Whether the batch has reached one of its limits.
     pub(super) const fn is_full(&self) -> bool {
         self.messages_left == 0 || self.bytes_left <= 0
     }
 
     /// The next messages to read; none at the end of the batch.
-    pub(super) fn next(&mut self, index: &StreamIndex) -> Vec<Sequence> {
+    pub(super) fn next(
+        &mut self,
+        index: &StreamIndex,
+        allowance: &mut Allowance,
+    ) -> Result<Vec<Sequence>, Exhausted> {
         let max = if self.is_full() { 0 } else { self.messages_left.min(MAX_MESSAGES as u64) };
         match &mut self.source {
-            Source::Range(cursor) => cursor.peek(index, Sequence::ZERO, max as usize),
+            Source::Range(cursor) => {
+                // Each response includes this number.
+                cursor.count(index, allowance)?;
+                cursor.peek(index, (Sequence::ZERO, max as usize), allowance)
+            }
             Source::Newest { sequences, .. } => {
-                sequences.iter().copied().take(max as usize).collect()
+                Ok(sequences.iter().copied().take(max as usize).collect())
             }
         }
     }
@@ -98,6 +108,9 @@ impl Batch {
 
     /// The status that ends the batch.
     pub(super) fn end(&mut self, index: &StreamIndex) -> String {
+        if matches!(self.source, Source::Range(_)) && !self.has_begun() && self.messages_left > 0 {
+            return NOT_FOUND.into();
+        }
         let position = position(self.pending(index), self.last);
         match self.source {
             Source::Range(_) => format!("204 EOB{position}"),

@@ -30,6 +30,7 @@ use crate::groups::invariants::check_sum;
 use crate::ids::{GroupId, Index, LoadId, Sequence};
 use crate::internal::client_link::NotSent;
 use crate::internal::outbox::Outbox;
+use crate::internal::work::Allowance;
 use crate::raft::ReadIndex;
 use crate::stream::index::{Filters, StreamIndex};
 use crate::stream::{Fetched, Reader, Stream};
@@ -49,7 +50,7 @@ const BATCH_OVERHEAD: u64 = 8192;
 pub(super) struct Gets {
     /// Linearizable requests that wait for their read index, in the order in which it will come.
     unconfirmed: BTreeMap<GroupId, VecDeque<(ReadIndex, Get)>>,
-    /// Requests that wait until their follower has applied a record.
+    /// Requests that wait until their stream has applied a record, or for their search's next step.
     behind: BTreeMap<GroupId, VecDeque<(Index, Get)>>,
     /// Requests that wait for their turn to read.
     ready: VecDeque<Get>,
@@ -66,6 +67,8 @@ struct Get {
     /// Whether the response is the raw message, and not JSON.
     direct: bool,
     batch: Option<Box<Batch>>,
+    /// No message before this one matches `next_by_subj`.
+    searched: Sequence,
     weight: u64,
 }
 
@@ -88,12 +91,16 @@ impl Get {
         self.failure("503 Stream Replica Not Available", ApiError::CLUSTER_NOT_AVAIL)
     }
 
-    /// The messages to read next.
-    fn select(&mut self, index: &StreamIndex) -> Result<Vec<Sequence>, End> {
+    /// The messages to read next; none if the search for them takes another step.
+    fn select(
+        &mut self,
+        index: &StreamIndex,
+        allowance: &mut Allowance,
+    ) -> Result<Vec<Sequence>, End> {
         let request = &self.request;
         if request.last_by_subj.is_empty() && (request.batch != 0 || !request.multi_last.is_empty())
         {
-            let batch = match self.batch.take().filter(|batch| batch.has_begun()) {
+            let batch = match self.batch.take().filter(|batch| !batch.is_selected_again()) {
                 Some(batch) => batch,
                 None => match Batch::new(request, index) {
                     Ok(batch) => Box::new(batch),
@@ -101,7 +108,7 @@ impl Get {
                 },
             };
             let batch = self.batch.insert(batch);
-            let next = batch.next(index);
+            let Ok(next) = batch.next(index, allowance) else { return Ok(Vec::new()) };
             return match next.is_empty() {
                 true => Err(End::Status(response::status(&batch.end(index)))),
                 false => Ok(next),
@@ -112,7 +119,14 @@ impl Get {
         } else if request.next_by_subj.is_empty() {
             Some(request.start(index)).filter(|sequence| index.contains(*sequence))
         } else {
-            index.next_matching(&Filters::new([&request.next_by_subj]), request.start(index))
+            let mut from = self.searched.max(request.start(index));
+            let filters = Filters::new([&request.next_by_subj]);
+            let found = index.next_matching(&filters, (&mut from, 1), allowance).pop();
+            if found.is_none() && from <= index.last() {
+                self.searched = from;
+                return Ok(Vec::new());
+            }
+            found
         };
         let found = found.ok_or_else(|| self.failure(NOT_FOUND, ApiError::NO_MESSAGE_FOUND))?;
         Ok(alloc::vec![found])
@@ -239,7 +253,15 @@ impl Gets {
         let batched = request.batch != 0 || !request.multi_last.is_empty();
         let lists = if batched { BATCH_OVERHEAD + 32 * request.multi_last.len() as u64 } else { 0 };
         let (weight, reply) = (weight(&message) + lists, message.reply);
-        let get = Get { group: id, reply, request, direct, batch: None, weight };
+        let get = Get {
+            group: id,
+            reply,
+            request,
+            direct,
+            batch: None,
+            searched: Sequence::ZERO,
+            weight,
+        };
         if !admitted {
             let end = get.failure("429 Too Many Requests", ApiError::INSUFFICIENT_RESOURCES);
             return end_get(groups, link, get.reply, end);
@@ -301,7 +323,8 @@ impl Gets {
             return;
         }
         self.follow_reads(groups, link, id);
-        if let Some(mut behind) = self.behind.remove(&id) {
+        let is_applying = groups.group_at(id).is_some_and(Group::is_applying);
+        if !is_applying && let Some(mut behind) = self.behind.remove(&id) {
             // The log may have been truncated, or the leader lost.
             let waits = |group: &&Group| group.readable_after() > group.applied();
             let applied = groups.group_at(id).filter(waits).map_or(Index::MAX, Group::applied);
@@ -336,12 +359,17 @@ impl Gets {
             && self.reading_bytes < MAX_READING
             && let Some(mut get) = self.ready.pop_front()
         {
-            let group = groups.group_at(get.group).filter(|group| !group.is_outside());
+            let group = groups.slots.get(get.group).filter(|group| !group.is_outside());
+            if group.is_some_and(Group::is_applying) {
+                self.behind.entry(get.group).or_default().push_front((Index::ZERO, get));
+                continue;
+            }
             let selected = match group.map(|group| &group.machine) {
                 Some(StateMachine::Stream(stream)) if stream.is_current() => {
                     let index = stream.index();
                     let size = |at: &Sequence| index.get(*at).map_or(0, |it| u64::from(it.size));
-                    get.select(index).map(|sequences| {
+                    let selected = groups.pace.work.search(groups.now, |it| get.select(index, it));
+                    selected.map(|sequences| {
                         let first = sequences.first().map_or(0, size);
                         let bytes = sequences.iter().map(size).sum::<u64>().min(READ_BYTES);
                         (sequences, bytes.max(first) + READ_OVERHEAD)
@@ -350,6 +378,11 @@ impl Gets {
                 _ => Err(get.unavailable()),
             };
             let (sequences, bytes) = match selected {
+                Ok((sequences, _)) if sequences.is_empty() => {
+                    groups.step_stream_soon(get.group);
+                    self.behind.entry(get.group).or_default().push_front((Index::ZERO, get));
+                    continue;
+                }
                 Ok(selected) => selected,
                 Err(end) => {
                     finish(groups, link, get, end);

@@ -35,9 +35,11 @@ use crate::groups::group::StateMachine;
 use crate::groups::journal::{Bookmark, Entry};
 use crate::groups::slots::Slots;
 use crate::ids::{GroupId, Sequence, Term};
+use crate::internal::filter_tree::FilterTree;
+use crate::internal::work::Allowance;
 use crate::limits::Limits;
 use crate::stream::Stream;
-use crate::stream::index::{Cursor, Filters, StreamIndex};
+use crate::stream::index::{Filters, StreamIndex};
 use crate::time::{Duration, Time};
 use crate::wake::Wake;
 use crate::wire::RetentionPolicy;
@@ -73,6 +75,8 @@ struct Retained {
     is_work_queue: bool,
     /// The assigned consumers, by name.
     consumers: BTreeMap<String, Interest>,
+    /// Their names, by filter.
+    by_filter: FilterTree<BTreeSet<String>>,
     /// The local consumers that may have released messages.
     releasing: BTreeSet<GroupId>,
     /// In a work queue, the acknowledged messages of deleted consumers.
@@ -132,6 +136,8 @@ struct View<'a> {
     holds: &'a BTreeMap<Holder, Hold>,
     limits: &'a Limits,
     now: Time,
+    /// The visits of one search.
+    step: usize,
 }
 
 impl View<'_> {
@@ -163,7 +169,8 @@ impl View<'_> {
         held
     }
 
-    /// Appends the first matches in an inclusive range. Returns the last one if more may follow.
+    /// Appends the first matches in an inclusive range. Returns the last sequence that it has looked
+    /// at, if more may follow.
     fn take_matches(
         &self,
         filters: &Filters,
@@ -171,10 +178,10 @@ impl View<'_> {
         batch: &mut Vec<Sequence>,
     ) -> Option<Sequence> {
         let room = (last.since(first).saturating_add(1)).min(MAX_BATCH as u64) as usize;
-        let mut found = Cursor::new(filters.clone(), first).peek(self.index, first, room);
-        found.retain(|sequence| *sequence <= last);
-        batch.extend(&found);
-        found.last().copied().filter(|at| found.len() == room && *at < last)
+        let (mut next, mut allowance) = (first, Allowance::new(self.step));
+        let found = self.index.next_matching(filters, (&mut next, room), &mut allowance);
+        batch.extend(found.into_iter().filter(|sequence| *sequence <= last));
+        (next <= last.min(self.index.last())).then(|| next.previous())
     }
 }
 
@@ -208,6 +215,17 @@ impl Leading {
 }
 
 impl Retained {
+    /// Adds a consumer to [`by_filter`](Self::by_filter), or removes it.
+    fn index_filters(&mut self, name: &str, interest: &Interest, add: bool) {
+        for filter in interest.filters.iter() {
+            let mut names = self.by_filter.remove(filter).unwrap_or_default();
+            _ = if add { names.insert(name.into()) } else { names.remove(name) };
+            if !names.is_empty() {
+                self.by_filter.insert(filter, names);
+            }
+        }
+    }
+
     /// Keeps a follower's lists of acknowledged messages from growing.
     fn follow(&mut self, index: &StreamIndex, slots: &mut Slots) {
         self.leading = None;
@@ -375,14 +393,20 @@ impl Retained {
         };
         batch.retain(|&sequence| {
             let Some((subject, _)) = view.index.subject_of(sequence) else { return false };
-            let mut matching = self.consumers.values().filter(|it| it.filters.matches(subject));
+            let (mut matched, mut needed) = (false, false);
+            self.by_filter.matching(subject, &mut |names| {
+                matched = true;
+                needed = needed
+                    || !self.is_work_queue
+                        && names.iter().filter_map(|name| self.consumers.get(name)).any(|it| {
+                            it.replica.and_then(replica).is_none_or(|it| needs(it, sequence))
+                        });
+            });
             let unneeded = if self.is_work_queue {
                 inject_bug!(view.limits, QueueKeepsCopied, { return false });
-                matching.next().is_none()
-                    && view.holds.values().any(|hold| hold.has_copied(view.index, sequence))
+                !matched && view.holds.values().any(|hold| hold.has_copied(view.index, sequence))
             } else {
-                matching
-                    .all(|it| it.replica.and_then(replica).is_some_and(|it| !needs(it, sequence)))
+                !needed
             };
             unneeded && !view.is_held(sequence)
         });
@@ -470,7 +494,7 @@ impl Retention {
             return;
         }
         let retained = self.streams.entry(id).or_default();
-        let replaced = match only {
+        let replaced: BTreeMap<_, _> = match only {
             Some(name) => retained.consumers.remove_entry(name).into_iter().collect(),
             None => core::mem::take(&mut retained.consumers),
         };
@@ -480,6 +504,8 @@ impl Retention {
             own.sweep_again |= narrowed;
         }
         retained.is_work_queue = policy == RetentionPolicy::WorkQueue;
+        replaced.iter().for_each(|(name, old)| retained.index_filters(name, old, false));
+        changed.iter().for_each(|(name, new)| retained.index_filters(name, new, true));
         retained.consumers.extend(changed);
         self.due.insert(id);
     }
@@ -529,9 +555,15 @@ impl Retention {
         groups.slots.with_consumers(id, |group, consumers| {
             let StateMachine::Stream(stream) = &mut group.machine else { return };
             let (index, holds) = (stream.index(), sourcing.holds_on(key));
-            let view = View { index, holds, limits: &groups.config.limits, now };
+            let view = View {
+                index,
+                holds,
+                limits: &groups.config.limits,
+                now,
+                step: groups.pace.work.step(),
+            };
             match group.leading {
-                _ if !stream.is_current() => {}
+                _ if !stream.is_current() || stream.is_applying() => {}
                 Some(term) => next = retained.lead((term, stream), view, consumers, barriers),
                 None => retained.follow(index, consumers),
             }

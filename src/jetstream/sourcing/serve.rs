@@ -11,7 +11,9 @@ use crate::canary::inject_bug;
 use crate::cluster::assignments::StreamKey;
 use crate::command::Message;
 use crate::groups::Groups;
+use crate::groups::group::Group;
 use crate::ids::{GroupId, GroupName, LoadId, PeerId, Sequence};
+use crate::internal::work::Scheduler;
 use crate::jetstream::link::identity;
 use crate::raft::Health;
 use crate::stream::index::{Cursor, Filters, StreamIndex};
@@ -151,6 +153,14 @@ impl Sourcing {
         fetched: &mut Vec<Fetched>,
     ) -> bool {
         let (now, ticket, limits) = (groups.now, session.request.ticket, &groups.config.limits);
+        let stream = groups.slots.get(id).and_then(Group::stream);
+        let found = stream.filter(|_| matches!(session.state, State::Waiting(_))).map(|stream| {
+            let (index, cursor) = (stream.index(), &mut session.cursor);
+            groups.pace.work.search(now, |allowance| {
+                cursor.count(index, allowance)?;
+                cursor.peek(index, (Sequence::ZERO, limits.read_messages.max(1)), allowance)
+            })
+        });
         let served = match servable(groups, id, peer, &session.request) {
             Some(index) => objection(groups, id, &session.request).map_or(Ok(index), Err),
             None => Err(Exchange::Unavailable(ticket, None)),
@@ -171,7 +181,11 @@ impl Sourcing {
             }
             (State::Waiting(until), Ok(index)) => {
                 let from = session.cursor.position();
-                let wanted = session.cursor.peek(index, from, limits.read_messages.max(1));
+                let Ok(wanted) = found.unwrap_or(Ok(Vec::new())) else {
+                    session.state = State::Waiting(until.max(Scheduler::after_step(now)));
+                    groups.step_stream_soon(id);
+                    return true;
+                };
                 if !wanted.is_empty() {
                     // A batch for another node is about as large as an append entry.
                     let remote = limits.append_entry_bytes.get().min(limits.peer_message.get() / 2);

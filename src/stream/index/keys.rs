@@ -3,6 +3,8 @@
 use alloc::collections::{BTreeMap, btree_map};
 use alloc::vec::Vec;
 
+use crate::internal::work::Garbage;
+
 /// The maximum number of words in a leaf.
 const LEAF: usize = 128;
 /// The maximum number of words by which a leaf grows.
@@ -33,6 +35,10 @@ const fn place(key: u64) -> (u64, u32) {
 pub(super) struct Keys(BTreeMap<u64, Vec<Word>>);
 
 impl Keys {
+    pub(super) fn into_garbage(self) -> impl Garbage {
+        self.0.into_values().map(drop)
+    }
+
     pub(super) fn insert(&mut self, key: u64) {
         let (start, bits) = place(key);
         let word = Word { high: (start >> 32) as u32, low: start as u32, bits };

@@ -15,6 +15,7 @@ mod query;
 mod removals;
 mod rows;
 mod subjects;
+mod sweep;
 mod tokens;
 
 use alloc::collections::BTreeMap;
@@ -28,7 +29,9 @@ pub(crate) use self::removals::Version;
 use self::removals::{Removal, Removals};
 use self::rows::{Column, Row, Values};
 use self::subjects::Subjects;
+pub(super) use self::sweep::Sweep;
 use crate::ids::Sequence;
+use crate::internal::work::{Garbage, Meter};
 use crate::wire::StorageType;
 
 /// The number of sealed chunks that are not packed, because links to new messages still change
@@ -107,7 +110,8 @@ impl Ranges {
 
     /// Sorts ranges that were added out of order. They must be disjoint.
     pub fn sort(&mut self) {
-        self.0.sort_unstable();
+        // This sort merges long ascending runs in linear time.
+        self.0.sort();
     }
 
     /// Splits off the sequences from `first` on. The ranges must be sorted.
@@ -412,13 +416,25 @@ impl StreamIndex {
 
     /// Removes every message.
     pub fn clear(&mut self) {
-        self.sealed.clear();
-        self.subjects.clear();
+        let visits = self.drain().count();
+        self.subjects.meter.visit(visits);
+    }
+
+    /// Counts this index's work in a node's meter.
+    pub(super) fn count_work(&mut self, meter: Meter) {
+        self.subjects.meter = meter;
+    }
+
+    /// Removes every message in constant time, and returns their memory.
+    pub(super) fn drain(&mut self) -> impl Garbage + use<> {
+        let chunks = core::mem::take(&mut self.sealed).into_values().map(drop);
+        let garbage = chunks.chain(self.subjects.clear());
         self.removals.lose_track();
         self.messages = 0;
         self.bytes = 0;
         self.first = self.last.saturating_add(1);
         self.start_tail(self.first);
+        garbage
     }
 
     /// The first sequence that leaves exactly `keep` messages, or `None` if there are no more than
@@ -442,99 +458,6 @@ impl StreamIndex {
             later -= live;
         }
         None
-    }
-
-    /// Removes the older messages of this message's subject.
-    pub fn remove_older(&mut self, sequence: Sequence, removed: &mut Ranges) {
-        while let Some(before) = self.before(sequence.get()) {
-            self.take(before);
-            removed.push(Sequence::new(before));
-        }
-        self.move_first();
-    }
-
-    /// Removes the messages that match `filter` and are below `before` (unless that is zero),
-    /// except the newest `keep` of them. The cost grows with the number of matches.
-    pub fn remove_matching(&mut self, filter: &[u8], before: Sequence, keep: u64) -> Ranges {
-        let mut sequences = Vec::new();
-        for subject in self.subjects_matching(filter) {
-            let mut next = Some(subject.first.get());
-            while let Some(sequence) = next {
-                if before > Sequence::ZERO && sequence >= before.get() {
-                    break;
-                }
-                sequences.push(sequence);
-                next = self.after(sequence);
-            }
-        }
-        sequences.sort_unstable();
-        let keep = usize::try_from(keep).unwrap_or(usize::MAX);
-        sequences.truncate(sequences.len().saturating_sub(keep));
-        self.remove_all(&sequences)
-    }
-
-    /// Removes the oldest messages of each subject that has more than `max`. The cost grows with
-    /// the number of subjects and removed messages.
-    pub fn remove_beyond(&mut self, max: u64) -> Ranges {
-        let mut sequences = Vec::new();
-        for subject in self.subjects.all() {
-            let mut next = Some(subject.first.get());
-            for _ in max..subject.messages {
-                let Some(sequence) = next else { break };
-                sequences.push(sequence);
-                next = self.after(sequence);
-            }
-        }
-        sequences.sort_unstable();
-        self.remove_all(&sequences)
-    }
-
-    /// Removes messages, given in ascending order.
-    fn remove_all(&mut self, sequences: &[u64]) -> Ranges {
-        let mut removed = Ranges::default();
-        for sequence in sequences {
-            self.take(*sequence);
-            removed.push(Sequence::new(*sequence));
-        }
-        self.move_first();
-        removed
-    }
-
-    /// Removes the messages that another replica has deleted, and adds them to `removed`. The cost
-    /// depends on the existing chunks, not on the number of deleted sequences.
-    pub fn remove_deleted(
-        &mut self,
-        deleted: impl IntoIterator<Item = Deleted>,
-        removed: &mut Ranges,
-    ) {
-        let mut take = |index: &mut Self, sequence: u64| {
-            if index.take(sequence) {
-                removed.push(Sequence::new(sequence));
-            }
-        };
-        for part in deleted {
-            match part {
-                Deleted::Run(first, last) => {
-                    let mut next = first;
-                    while let Some(found) = self.at_or_after(next).filter(|found| *found <= last) {
-                        take(self, found.get());
-                        next = found.next();
-                    }
-                }
-                Deleted::Bits { base, bits } => {
-                    let Some(chunk) = self.chunk(place(base.get()).0) else { continue };
-                    for (number, (wanted, there)) in bits.iter().zip(chunk.bits()).enumerate() {
-                        let mut both = wanted & there;
-                        while both != 0 {
-                            let bit = number as u64 * 64 + u64::from(both.trailing_zeros());
-                            take(self, base.get() + bit);
-                            both &= both - 1;
-                        }
-                    }
-                }
-            }
-        }
-        self.move_first();
     }
 
     /// The deleted sequences between the first and the last, in ascending order. The result depends
@@ -644,6 +567,7 @@ impl StreamIndex {
     fn take(&mut self, sequence: u64) -> bool {
         let Some(row) = self.slot(sequence) else { return false };
         let [_, subject, size, before, after] = row.values();
+        self.subjects.meter.remove();
         let before = (before > 0).then(|| sequence - before);
         self.unlink(sequence, subject as u32, before, (after > 0).then(|| sequence + after));
         let (number, offset) = place(sequence);

@@ -7,6 +7,8 @@ use alloc::vec::Vec;
 
 use hashbrown::HashTable;
 
+use crate::internal::work::Garbage;
+
 /// The number of shards of a large table, a power of two.
 const SHARDS: usize = 256;
 /// The number of entries at which the only shard is divided.
@@ -20,6 +22,10 @@ pub(super) struct Numbers {
 }
 
 impl Numbers {
+    pub(super) fn into_garbage(self) -> impl Garbage {
+        self.shards.into_iter().map(drop)
+    }
+
     pub(super) const fn len(&self) -> usize {
         self.len
     }

@@ -3,15 +3,19 @@
 //! A filtered query has two plans: test the messages in sequence order, which is quick if many
 //! match, or find the matching subjects and follow their links, which is quick if few do. It
 //! alternates between them with a growing budget, so it costs a small multiple of the cheaper one.
+//! A query whose allowance ends first keeps the progress of the first plan.
 
 use alloc::boxed::Box;
 use alloc::collections::{BinaryHeap, VecDeque};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use super::subjects::{Subject, is_wild};
 use super::{Deleted, StreamIndex};
 use crate::ids::Sequence;
+use crate::internal::filter_tree::FilterTree;
+use crate::internal::work::{Allowance, Exhausted};
 use crate::subject;
 
 /// The steps that each plan gets in the first round.
@@ -19,12 +23,17 @@ const FIRST_BUDGET: usize = 16;
 /// Maximum matches that a search returns beyond those requested, to repay an expensive start.
 const MAX_EXTRA: usize = 32_768;
 
+/// Maximum wildcard filters that are tested one by one.
+const MAX_LISTED: usize = 8;
+
 /// A set of subject filters, which may overlap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Filters {
     /// Sorted.
     literal: Vec<Box<[u8]>>,
     wild: Vec<Box<[u8]>>,
+    /// The wildcard filters again, if there are many.
+    tree: Option<Arc<FilterTree<()>>>,
 }
 
 impl Filters {
@@ -39,6 +48,9 @@ impl Filters {
             }
         }
         set.literal.sort_unstable();
+        if set.wild.len() > MAX_LISTED {
+            set.tree = Some(Arc::new(set.wild.iter().map(|filter| (filter, ())).collect()));
+        }
         set
     }
 
@@ -49,10 +61,19 @@ impl Filters {
     pub(crate) fn matches(&self, subject: &[u8]) -> bool {
         self.matches_all()
             || self.literal.binary_search_by(|filter| (**filter).cmp(subject)).is_ok()
-            || self.wild.iter().any(|filter| subject::matches(filter, subject))
+            || self.matches_wildcard(subject)
     }
 
-    fn iter(&self) -> impl Iterator<Item = &[u8]> {
+    fn matches_wildcard(&self, subject: &[u8]) -> bool {
+        let Some(tree) = &self.tree else {
+            return self.wild.iter().any(|filter| subject::matches(filter, subject));
+        };
+        let mut found = false;
+        tree.matching(subject, &mut |()| found = true);
+        found
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> {
         let all = self.matches_all().then_some(&b">"[..]);
         self.literal.iter().chain(&self.wild).map(|filter| &**filter).chain(all)
     }
@@ -74,6 +95,19 @@ impl Budget {
         self.0 = self.0.checked_sub(1)?;
         Some(())
     }
+}
+
+/// Tries a plan with a budget of `steps`, if the allowance has that many.
+fn attempt<T>(
+    allowance: &mut Allowance,
+    steps: usize,
+    plan: impl FnOnce(&mut Budget) -> Option<T>,
+) -> Option<T> {
+    allowance.spend(steps).ok()?;
+    let mut budget = Budget(steps);
+    let result = plan(&mut budget);
+    allowance.add(budget.0, usize::MAX);
+    result
 }
 
 /// The budgets of successive rounds.
@@ -117,11 +151,18 @@ impl StreamIndex {
         None
     }
 
-    /// The first message at or after `from` that matches.
-    pub(crate) fn next_matching(&self, filters: &Filters, from: Sequence) -> Option<Sequence> {
-        let mut found = VecDeque::new();
-        self.search(Selection { filters, newest_through: 0 }, from.get(), 1, &mut found);
-        found.pop_front().map(Sequence::new)
+    /// Up to `max` messages at or after `from` that match. Moves `from` past those and the others
+    /// that it has ruled out, which is past the last message unless `max` or the allowance is reached.
+    pub(crate) fn next_matching(
+        &self,
+        filters: &Filters,
+        (from, max): (&mut Sequence, usize),
+        allowance: &mut Allowance,
+    ) -> Vec<Sequence> {
+        let (mut found, selection) = (VecDeque::new(), Selection { filters, newest_through: 0 });
+        let searched = self.search(selection, (from.get(), max), allowance, &mut found);
+        *from = Sequence::new(found.get(max).copied().unwrap_or(searched));
+        found.into_iter().take(max).map(Sequence::new).collect()
     }
 
     /// The first message whose timestamp is at least `nanos`, or the next sequence if there is
@@ -212,22 +253,35 @@ impl StreamIndex {
         !replaced && self.subject_matches(filters, subject)
     }
 
-    /// The number of selected messages at or after `from`.
-    pub(super) fn count_selected(&self, selection: Selection<'_>, from: u64) -> u64 {
-        if selection.filters.matches_all() && selection.newest_through < from.max(1) {
-            return self.count(Sequence::new(from), self.last());
-        }
-        let (mut messages, mut count) = (self.oldest_first(from), 0);
-        for steps in rounds() {
-            for _ in 0..steps {
-                let Some(message) = messages.next() else { return count };
-                count += u64::from(self.selects(selection, message));
+    /// Adds the selected messages at or after `from` to `count`, and moves `from` past those that it
+    /// has counted.
+    pub(super) fn count_selected(
+        &self,
+        selection: Selection<'_>,
+        (from, count): (&mut u64, &mut u64),
+        allowance: &mut Allowance,
+    ) -> Result<(), Exhausted> {
+        let mut rest = 0;
+        if selection.filters.matches_all() && selection.newest_through < (*from).max(1) {
+            rest = self.count(Sequence::new(*from), self.last());
+        } else {
+            let mut messages = self.oldest_first(*from);
+            'rounds: for steps in rounds() {
+                for _ in 0..steps {
+                    let Some(message) = messages.next() else { break 'rounds };
+                    allowance.visit()?;
+                    *count += u64::from(self.selects(selection, message));
+                    *from = message.0.saturating_add(1);
+                }
+                let plan = |budget: &mut _| self.count_by_subject(selection, *from, budget);
+                if let Some(counted) = attempt(allowance, steps, plan) {
+                    rest = counted;
+                    break;
+                }
             }
-            if let Some(count) = self.count_by_subject(selection, from, &mut Budget(steps)) {
-                return count;
-            }
         }
-        count
+        (*from, *count) = ((*from).max(self.last.saturating_add(1)), *count + rest);
+        Ok(())
     }
 
     fn count_by_subject(&self, of: Selection<'_>, from: u64, budget: &mut Budget) -> Option<u64> {
@@ -239,12 +293,13 @@ impl StreamIndex {
     }
 
     /// Appends the next `wanted` selected messages at or after `from` to `found`, or all if there
-    /// are fewer, and possibly more. Returns the sequence at which the next search continues.
+    /// are fewer, and possibly more. Stops early once the messages that it passes over have used up
+    /// the allowance. Returns the sequence at which the next search continues.
     pub(super) fn search(
         &self,
         selection: Selection<'_>,
-        mut from: u64,
-        wanted: usize,
+        (mut from, wanted): (u64, usize),
+        allowance: &mut Allowance,
         found: &mut VecDeque<u64>,
     ) -> u64 {
         let end = from.max(self.last.saturating_add(1));
@@ -256,10 +311,15 @@ impl StreamIndex {
                     return from;
                 }
                 let Some(message) = messages.next() else { return end };
+                if self.selects(selection, message) {
+                    found.push_back(message.0);
+                } else if allowance.visit().is_err() {
+                    return from;
+                }
                 from = message.0.saturating_add(1);
-                found.extend(self.selects(selection, message).then_some(message.0));
             }
-            let Some(mut heads) = self.heads(selection, from, &mut Budget(steps)) else { continue };
+            let plan = |budget: &mut _| self.heads(selection, from, budget);
+            let Some(mut heads) = attempt(allowance, steps, plan) else { continue };
             while let Some(Reverse(sequence)) = heads.pop() {
                 if found.len() >= enough.saturating_add(steps.min(MAX_EXTRA)) {
                     return sequence;

@@ -7,8 +7,9 @@ use alloc::vec::Vec;
 use proptest::prelude::*;
 
 use super::*;
+use crate::internal::work::Allowance;
 
-const FILTERS: [&[&str]; 9] = [
+const FILTERS: [&[&str]; 10] = [
     &[],
     &["a.1.x"],
     &["a.>"],
@@ -17,6 +18,7 @@ const FILTERS: [&[&str]; 9] = [
     &["b.*.y", "b.3.>", "a.0"],
     &["*.*.>"],
     &["none.*"],
+    &["*.0", "*.1.x", "a.2.>", "b.2.*", "*.3.y", "d.*", "e.*", "f.*", "g.>", "b.1"],
     &["c.1.1.1.1.1.1.1.1.1.1.1.1.1.1.*.x"],
 ];
 
@@ -47,11 +49,33 @@ fn scan(index: &StreamIndex, filters: &[&str], from: Sequence, through: Sequence
     found
 }
 
+/// The next matches of a cursor, without a limit on the search.
+fn peek(cursor: &mut Cursor, index: &StreamIndex, from: Sequence, max: usize) -> Vec<Sequence> {
+    cursor.peek(index, (from, max), &mut Allowance::new(usize::MAX)).expect("enough visits")
+}
+
+/// The first match at or after `from`, found in steps of this many visits.
+fn next(
+    index: &StreamIndex,
+    filters: &Filters,
+    mut from: Sequence,
+    step: usize,
+) -> Option<Sequence> {
+    loop {
+        let found = index.next_matching(filters, (&mut from, 1), &mut Allowance::new(step)).pop();
+        if found.is_some() || from > index.last() {
+            return found;
+        }
+    }
+}
+
 fn check_queries(index: &StreamIndex, texts: &[&str], from: Sequence) {
     let (filters, zero) = (Filters::new(texts), Sequence::ZERO);
     let (all, later) = (scan(index, texts, zero, zero), scan(index, texts, from, zero));
     assert_eq!(index.last_matching(&filters), all.last().copied());
-    assert_eq!(index.next_matching(&filters, from), later.first().copied());
+    for step in [1, 40, usize::MAX] {
+        assert_eq!(next(index, &filters, from, step), later.first().copied());
+    }
     assert_eq!(Cursor::new(filters.clone(), from).pending(index), later.len() as u64);
     let mut newest = scan(index, texts, zero, from);
     newest.retain(|sequence| *sequence <= from);
@@ -73,7 +97,7 @@ fn check_queries(index: &StreamIndex, texts: &[&str], from: Sequence) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig::with_cases(192))]
 
     #[test]
     fn queries_and_cursors_agree_with_a_scan(
@@ -95,13 +119,26 @@ proptest! {
                 23 => drop(index.remove_matching(subject(small).as_bytes(), Sequence::ZERO, 1)),
                 24 if small < 40 => index.reset(),
                 24 => cursor.advance(&index, some),
+                28..34 => {
+                    // Steps that stop anywhere, with changes to the index before the next.
+                    let wanted = scan(&index, filters, cursor.position(), through);
+                    cursor.forget_grace(&index);
+                    let mut allowance = Allowance::new(usize::from(small % 48));
+                    if kind % 2 == 0 {
+                        let count = cursor.count(&index, &mut allowance);
+                        assert!(count.is_err() || count == Ok(wanted.len() as u64));
+                    } else if let Ok(found) = cursor.peek(&index, (Sequence::ZERO, 3), &mut allowance) {
+                        assert!(wanted.starts_with(&found) && found.is_empty() == wanted.is_empty());
+                        found.into_iter().for_each(|sequence| cursor.advance(&index, sequence));
+                    }
+                }
                 25..28 => check_queries(&index, filters, some),
                 _ => {
                     let wanted = scan(&index, filters, cursor.position(), through);
                     assert_eq!(cursor.pending(&index), wanted.len() as u64);
                     let later = wanted.iter().copied().filter(|at| *at >= some).take(7);
-                    assert_eq!(cursor.peek(&index, some, 7), later.collect::<Vec<_>>());
-                    let next = cursor.peek(&index, Sequence::ZERO, usize::from(small % 4));
+                    assert_eq!(peek(&mut cursor, &index, some, 7), later.collect::<Vec<_>>());
+                    let next = peek(&mut cursor, &index, Sequence::ZERO, usize::from(small % 4));
                     assert_eq!(next, wanted[..wanted.len().min(usize::from(small % 4))]);
                     next.into_iter().for_each(|sequence| cursor.advance(&index, sequence));
                 }
@@ -131,17 +168,21 @@ fn wildcard_queries_on_a_million_subjects_cost_as_much_as_their_matches() {
             _ => append(&mut index, &format!("k.{number}")),
         }
     }
-    let steps = |index: &StreamIndex| index.subjects.steps.take();
+    let seen = core::cell::Cell::new(0);
+    let steps = |index: &StreamIndex| {
+        let visited = index.subjects.meter.read().visited;
+        visited - seen.replace(visited)
+    };
     for (filter, matches) in
         [("k.*.rare", 10), ("*.*.*", 10), ("k.*.>", 10), ("*.5", 2), ("other.>", 1), ("x.*", 0)]
     {
         let (filters, zero) = (Filters::new([filter]), Sequence::ZERO);
         let mut cursor = Cursor::new(filters.clone(), zero);
         steps(&index);
-        let found = cursor.peek(&index, zero, 100);
+        let found = peek(&mut cursor, &index, zero, 100);
         assert_eq!((found.len(), cursor.pending(&index)), (matches, matches as u64), "{filter}");
         assert_eq!(index.last_of(filter.as_bytes()), found.last().copied());
-        assert_eq!(index.next_matching(&filters, zero), found.first().copied());
+        assert_eq!(next(&index, &filters, zero, 100), found.first().copied());
         assert_eq!(index.subject_counts(filter.as_bytes(), 0, 100).0, matches);
         assert_eq!(index.last_per_subject(&filters, index.last(), 100), Some(found));
         let spent = steps(&index);

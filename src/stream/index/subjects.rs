@@ -7,6 +7,7 @@ use siphasher::sip::SipHasher13;
 use super::numbers::Numbers;
 use super::tokens::Tokens;
 use crate::ids::Sequence;
+use crate::internal::work::{Garbage, Meter};
 
 /// The number of subjects in a page.
 const PAGE: usize = 256;
@@ -24,9 +25,7 @@ pub(super) struct Subjects {
     histories: Vec<(Sequence, u64)>,
     free_histories: Vec<u32>,
     tokens: Tokens,
-    /// The number of subjects and messages that were looked at.
-    #[cfg(test)]
-    pub(super) steps: core::cell::Cell<u64>,
+    pub(super) meter: Meter,
 }
 
 /// Subjects with consecutive numbers, which share two allocations.
@@ -137,7 +136,10 @@ pub(super) fn is_wild(filter: &[u8]) -> bool {
 impl Subjects {
     /// Creates an empty set that hashes with this key.
     pub(super) fn new(key: u64) -> Self {
-        let hasher = SipHasher13::new_with_keys(key, 0);
+        Self::with_hasher(SipHasher13::new_with_keys(key, 0), Meter::default())
+    }
+
+    fn with_hasher(hasher: SipHasher13, meter: Meter) -> Self {
         Self {
             hasher,
             numbers: Numbers::default(),
@@ -146,8 +148,7 @@ impl Subjects {
             free_histories: Vec::new(),
             free: Vec::new(),
             tokens: Tokens::new(hasher),
-            #[cfg(test)]
-            steps: core::cell::Cell::default(),
+            meter,
         }
     }
 
@@ -246,10 +247,9 @@ impl Subjects {
         }
     }
 
-    /// Counts one step of a query, for the tests of its cost.
+    /// Counts one step of a query.
     pub(super) fn step(&self) {
-        #[cfg(test)]
-        self.steps.update(|steps| steps + 1);
+        self.meter.visit(1);
     }
 
     /// Hides a subject without messages from lookups. Its number and text stay valid until
@@ -269,18 +269,11 @@ impl Subjects {
         }
     }
 
-    /// Forgets every subject.
-    pub(super) fn clear(&mut self) {
-        (self.numbers, self.pages, self.free, self.histories, self.free_histories) =
-            Default::default();
-        self.tokens = Tokens::new(self.hasher);
-    }
-
-    /// Every subject that has a message, in order of their numbers.
-    pub(super) fn all(&self) -> impl Iterator<Item = Subject<'_>> {
-        let pages = self.pages.iter();
-        let all = pages.flat_map(|page| page.entries.iter().map(|entry| self.view(page, *entry)));
-        all.filter(|subject| subject.messages > 0)
+    /// Forgets every subject, and returns their memory.
+    pub(super) fn clear(&mut self) -> impl Garbage + use<> {
+        let empty = Self::with_hasher(self.hasher, self.meter.clone());
+        let Self { numbers, pages, tokens, .. } = core::mem::replace(self, empty);
+        pages.into_iter().map(drop).chain(numbers.into_garbage()).chain(tokens.into_garbage())
     }
 
     /// The numbers of the subjects that match a filter, in no particular order. Each item is one

@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use siphasher::sip::SipHasher13;
 
 use super::keys::{Iter, Keys};
+use crate::internal::work::Garbage;
 
 /// The number of leading tokens that are indexed. Longer subjects count as having this length.
 const INDEXED: usize = 15;
@@ -36,6 +37,10 @@ fn keys(hasher: SipHasher13, subject: &[u8], number: u32) -> impl Iterator<Item 
 }
 
 impl Tokens {
+    pub(super) fn into_garbage(self) -> impl Garbage {
+        self.keys.into_garbage()
+    }
+
     pub(super) fn new(hasher: SipHasher13) -> Self {
         Self { hasher, keys: Keys::default() }
     }

@@ -25,6 +25,7 @@ use crate::event::StoredMessage;
 use crate::ids::{LoadId, RequestId, Sequence};
 use crate::stream::Stream;
 use crate::stream::index::StreamIndex;
+use crate::stream::store::StoreQueue;
 use crate::stream::transform::SubjectTransform;
 use crate::wire::{ApiError, StreamMessageView, go_json};
 
@@ -267,7 +268,7 @@ impl Counters {
     fn fetch(
         &mut self,
         context: &mut Context<'_>,
-        group: crate::ids::GroupId,
+        store: &mut StoreQueue,
         (index, transform): (&StreamIndex, Option<&SubjectTransform>),
         waiting: &Waiting,
     ) -> bool {
@@ -279,7 +280,7 @@ impl Counters {
             missing = true;
             let Some(last) = index.last_of(&subject) else { continue };
             if self.read.get(&subject).is_none_or(|(at, _)| *at != last) {
-                let load = context.out.read(group, (last, last), 1, context.limits.load);
+                let load = store.read(context.out, (last, last), 1, context.limits.load);
                 // Copied, as a slice would keep the whole request in memory.
                 let subject = Bytes::copy_from_slice(&subject);
                 self.read.insert(subject.clone(), (last, None));
@@ -311,7 +312,7 @@ impl Stream {
             return None;
         }
         let place = (&self.contents.index, leadership.transform.as_ref());
-        let missing = counters.fetch(context, self.group, place, &waiting);
+        let missing = counters.fetch(context, &mut self.contents.store, place, &waiting);
         if !missing && counters.waiting.is_empty() {
             return Some(waiting);
         }
@@ -325,7 +326,7 @@ impl Stream {
         let Some(leadership) = &mut self.leadership else { return true };
         let place = (&self.contents.index, leadership.transform.as_ref());
         let waiting = Waiting::Message(RequestId::new(0), message.clone());
-        leadership.counters.fetch(context, self.group, place, &waiting)
+        leadership.counters.fetch(context, &mut self.contents.store, place, &waiting)
     }
 
     /// Takes the first waiting publish, if its sums are known.
@@ -334,7 +335,7 @@ impl Stream {
         let counters = &mut leadership.counters;
         let first = counters.waiting.pop_front()?;
         let place = (&self.contents.index, leadership.transform.as_ref());
-        if counters.fetch(context, self.group, place, &first) {
+        if counters.fetch(context, &mut self.contents.store, place, &first) {
             counters.waiting.push_front(first);
             return None;
         }

@@ -33,11 +33,13 @@ use crate::command::StoreChange;
 use crate::context::Context;
 use crate::event::StoreMark;
 use crate::ids::{Index, Sequence, Term};
+use crate::internal::work::Exhausted;
 use crate::limits::Limits;
 use crate::outbox::Outbox;
 use crate::stream::contents::{Applied, Contents};
 use crate::stream::index::{Bits, Ranges, StreamIndex};
-use crate::stream::state::{Snapshot, remove_deleted};
+use crate::stream::removal::Deletions;
+use crate::stream::state::Snapshot;
 use crate::stream::{Phase, Stream};
 use crate::time::Time;
 use crate::wire::{CatchupState, ConfigureStream, DeleteBlock, StreamState};
@@ -109,18 +111,19 @@ impl Contents {
     /// the awaited one. Returns whether it did.
     pub(in crate::stream) fn leave_add_only_mode(
         &mut self,
+        context: &mut Context<'_>,
         index: Index,
         removed: &mut Ranges,
-    ) -> bool {
-        let reached = self.until.take_if(|until| until.applied <= index);
-        let Some(CatchupState { state, .. }) = reached else { return false };
-        let first = self.index.first();
-        if state.first > first {
-            self.compact(state.first);
-            removed.push_range(first, state.first.previous());
+    ) -> Result<bool, Exhausted> {
+        let Some(until) = self.until.as_ref().filter(|until| until.applied <= index) else {
+            return Ok(false);
+        };
+        if self.removal.deletions.is_empty() {
+            self.removal.deletions.push_back(Deletions::of(&until.state));
         }
-        removed.append(remove_deleted(&mut self.index, &state));
-        true
+        self.remove_deletions(context, removed)?;
+        self.until = None;
+        Ok(true)
     }
 
     /// Persists a snapshot whose messages are about to be fetched. It replaces the persisted final
@@ -269,7 +272,7 @@ impl Stream {
             let state = match (served, &self.contents.until) {
                 (None, _) => None,
                 (Some(served), Some(until)) => Some(CatchupState { served, ..until.clone() }),
-                (Some(_), None) if self.contents.applied.entries > 0 => return,
+                (Some(_), None) if !self.is_between_records() => return,
                 (Some(served), None) => {
                     let (applied, state) = (self.contents.applied.index, self.contents.state());
                     Some(CatchupState { applied, served, state })

@@ -123,7 +123,7 @@ impl Stream {
     }
 
     fn may_rescan(&self) -> bool {
-        let at_boundary = self.contents.staged.is_none() && self.contents.applied.entries == 0;
+        let at_boundary = self.contents.staged.is_none() && self.is_between_records();
         // During a restore or catchup the index is incomplete, so the mark would omit messages.
         // Only current members count, since former ones may never return.
         self.is_current() && at_boundary && !self.members.is_empty()
@@ -145,6 +145,7 @@ impl Stream {
         let mut restore = Restore::new(mark, contents.until.take(), suspect);
         restore.held = Some(contents.index.bytes());
         restore.state = Some(contents.state());
+        contents.discard_messages(context);
         contents.forget_messages();
         contents.skip_to(first.previous());
         if self.leadership.is_some() {

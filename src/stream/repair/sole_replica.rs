@@ -35,6 +35,7 @@ impl Stream {
         if !sole || !context.pace.options.repair_logs {
             return false;
         }
+        self.finish_applying(context);
         let LostMessages { first, last, .. } = *lost;
         if let Phase::Restoring(restore) = &mut self.phase {
             restore.passed_over = true;

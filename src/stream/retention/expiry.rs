@@ -26,7 +26,8 @@ impl Stream {
 
     /// The time of the leader's next expiry step. `None` while earlier removals are still pending.
     pub(in crate::stream) fn expiry_deadline(&self) -> Option<Time> {
-        let idle = |own: &&Leadership| own.expiring == 0 && own.ended.is_empty();
+        let idle =
+            |own: &&Leadership| own.expiring == 0 && own.ended.is_empty() && !self.is_applying();
         let leadership = self.leadership.as_deref().filter(idle)?;
         let next = self.wall.reaches(self.contents.lifetimes.next()?);
         Some(next.max(leadership.expire_after))

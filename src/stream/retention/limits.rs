@@ -4,8 +4,7 @@
 //! `server/filestore.go`. Evictions follow from the messages alone, so they are the same on every
 //! replica.
 
-use crate::ids::Sequence;
-use crate::stream::index::{Ranges, StreamIndex};
+use crate::stream::index::StreamIndex;
 use crate::wire::{DiscardPolicy, StorageType, StreamConfig};
 
 /// The limits of one stream. `None` means unlimited.
@@ -50,61 +49,11 @@ impl RetentionLimits {
         index.oldest_size_at(subject, self.per_subject?).map(u64::from)
     }
 
-    /// Removes the messages that exceed the limits after the message `added` was appended.
-    pub(in crate::stream) fn enforce(
-        &self,
-        index: &mut StreamIndex,
-        added: Sequence,
-        removed: &mut Ranges,
-    ) {
-        if let Some(max) = self.per_subject {
-            while let Some(oldest) = index.oldest_beyond(added, max) {
-                if !take(index, oldest, removed) {
-                    break;
-                }
-            }
-        }
-        self.enforce_totals(index, removed);
+    /// Whether the stream must evict its first message. With `DiscardPolicy::New`, the leader has
+    /// already rejected the excess.
+    pub(in crate::stream) fn is_exceeded(&self, index: &StreamIndex) -> bool {
+        self.discard == DiscardPolicy::Old
+            && (self.messages.is_some_and(|max| index.messages() > max)
+                || self.bytes.is_some_and(|max| index.bytes() > max))
     }
-
-    /// Removes the messages that exceed the limits after these have changed. The cost is linear in
-    /// the number of subjects and removed messages.
-    ///
-    /// nats-server does the same, unless there was no per-subject limit before. Then it waits for
-    /// each subject's next message.
-    pub(in crate::stream) fn enforce_all(&self, index: &mut StreamIndex) -> Ranges {
-        let mut removed = Ranges::default();
-        self.enforce_totals(index, &mut removed);
-        if let Some(max) = self.per_subject {
-            removed.append(index.remove_beyond(max));
-        }
-        removed.sort();
-        removed
-    }
-
-    fn enforce_totals(&self, index: &mut StreamIndex, removed: &mut Ranges) {
-        // With `DiscardPolicy::New`, the leader has already rejected the excess.
-        if self.discard != DiscardPolicy::Old {
-            return;
-        }
-        let full = |index: &StreamIndex| {
-            self.messages.is_some_and(|max| index.messages() > max)
-                || self.bytes.is_some_and(|max| index.bytes() > max)
-        };
-        while index.messages() > 0 && full(index) {
-            let first = index.first();
-            if !take(index, first, removed) {
-                break;
-            }
-        }
-    }
-}
-
-/// Removes one message, and returns whether it existed.
-fn take(index: &mut StreamIndex, sequence: Sequence, removed: &mut Ranges) -> bool {
-    let there = index.remove(sequence);
-    if there {
-        removed.push(sequence);
-    }
-    there
 }

@@ -12,7 +12,9 @@ impl Stream {
         let idle = self.leadership.as_ref().is_some_and(|leadership| {
             leadership.expiring == 0 && leadership.unconfigured.is_none()
         });
-        idle && self.proposals.is_empty() && self.expiry_deadline().is_none_or(|at| at > now)
+        idle && !self.is_applying()
+            && self.proposals.is_empty()
+            && self.expiry_deadline().is_none_or(|at| at > now)
     }
 
     /// Proposes to remove these messages, given in ascending order. One purge covers those at the

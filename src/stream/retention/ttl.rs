@@ -9,9 +9,12 @@
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use core::mem::take;
+use core::ops::Bound;
 
 use super::markers::Markers;
 use crate::ids::Sequence;
+use crate::internal::work::Garbage;
 use crate::stream::duration;
 use crate::stream::index::StreamIndex;
 use crate::stream::publish::header;
@@ -20,6 +23,7 @@ use crate::wire::StreamConfig;
 const SECOND: i64 = 1_000_000_000;
 /// Entries of deleted messages are never pruned below this many entries.
 const PRUNE_THRESHOLD: usize = 1024;
+const PRUNED_PER_MESSAGE: usize = 8;
 
 /// A per-message time to live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +73,8 @@ pub(in crate::stream) struct Lifetimes {
     cursor: Sequence,
     /// No message expires before this time.
     next: i64,
+    /// The entries of `ends`, `forever` and `marking` at which pruning continues.
+    pruned: ((i64, Sequence), [Sequence; 2]),
 }
 
 impl Lifetimes {
@@ -84,6 +90,7 @@ impl Lifetimes {
             markers: Markers::default(),
             cursor: Sequence::ZERO,
             next: i64::MAX,
+            pruned: ((i64::MIN, Sequence::ZERO), [Sequence::ZERO; 2]),
         }
     }
 
@@ -93,12 +100,11 @@ impl Lifetimes {
         Self { markers, ..Self::new(config.max_age, config.allow_msg_ttl) }
     }
 
-    /// Forgets all messages.
-    pub(in crate::stream) fn clear(&mut self) {
-        self.ends.clear();
-        self.forever.clear();
-        self.marking.clear();
+    /// Forgets all messages, and returns the memory of their entries.
+    pub(in crate::stream) fn clear(&mut self) -> impl Garbage + use<> {
         (self.cursor, self.next) = (Sequence::ZERO, i64::MAX);
+        let sequences = take(&mut self.forever).into_iter().chain(take(&mut self.marking));
+        take(&mut self.ends).into_iter().map(drop).chain(sequences.map(drop))
     }
 
     /// Applies a new configuration, also to existing messages.
@@ -161,19 +167,19 @@ impl Lifetimes {
         self.marking.contains(&sequence)
     }
 
-    /// Takes the next expired message, which may already be deleted. Call it until it returns
-    /// `None`.
-    pub(in crate::stream) fn take_ended(
+    /// Takes the next message whose TTL has ended. It may already be deleted.
+    pub(in crate::stream) fn take_ended(&mut self, now: i64) -> Option<Sequence> {
+        self.first_end().filter(|(end, _)| *end <= now)?;
+        self.ends.pop_first().map(|(_, sequence)| sequence)
+    }
+
+    /// The first message that has expired by `max_age`. Remove it and call again, until there is
+    /// none.
+    pub(in crate::stream) fn first_aged(
         &mut self,
         index: &StreamIndex,
         now: i64,
     ) -> Option<Sequence> {
-        if let Some((end, sequence)) = self.first_end()
-            && end <= now
-        {
-            self.ends.pop_first();
-            return Some(sequence);
-        }
         let aged = self.oldest_aging(index).filter(|(end, _)| *end <= now);
         if aged.is_none() {
             self.look_ahead(index);
@@ -185,7 +191,10 @@ impl Lifetimes {
     /// TTL.
     pub(in crate::stream) fn ended(&mut self, index: &StreamIndex, now: i64, max: usize) -> Ended {
         // Otherwise every later step would scan the entries that earlier steps removed.
-        while self.ends.first().is_some_and(|(_, sequence)| !index.contains(*sequence)) {
+        for _ in 0..max.saturating_mul(16) {
+            if self.ends.first().is_none_or(|(_, sequence)| index.contains(*sequence)) {
+                break;
+            }
             self.ends.pop_first();
         }
         let mut ended = Ended::default();
@@ -215,6 +224,7 @@ impl Lifetimes {
             }
         }
         let due = self.ends.range(..=(now, Sequence::MAX)).take_while(|_| self.allow_ttl);
+        let due = due.take(max.saturating_mul(16));
         let due = due.map(|(_, sequence)| *sequence);
         let below = ended.below.unwrap_or(Sequence::ZERO);
         let due = due.filter(|sequence| *sequence >= below && index.contains(*sequence));
@@ -256,21 +266,33 @@ impl Lifetimes {
         self.next = aged.into_iter().chain(by_ttl).min().unwrap_or(i64::MAX);
     }
 
-    fn forget_gone(&mut self, index: &StreamIndex) {
-        self.ends.retain(|(_, sequence)| index.contains(*sequence));
-        for few in [&mut self.forever, &mut self.marking] {
-            few.retain(|sequence| index.contains(*sequence));
-        }
-    }
-
-    /// Prunes the entries of deleted messages once there are over twice as many entries as
-    /// messages.
+    /// Prunes a few entries of deleted messages while there are over twice as many entries as
+    /// messages. Call it for each added message.
     pub(in crate::stream) fn prune(&mut self, index: &StreamIndex) {
         // A marker also has a TTL entry, and must not count twice.
         let entries = (self.ends.len() + self.forever.len()).max(self.marking.len());
         if entries > PRUNE_THRESHOLD && entries as u64 / 2 > index.messages() {
-            self.forget_gone(index);
+            let (end, [forever, marking]) = &mut self.pruned;
+            prune_some(&mut self.ends, end, |(_, sequence)| index.contains(sequence));
+            prune_some(&mut self.forever, forever, |sequence| index.contains(sequence));
+            prune_some(&mut self.marking, marking, |sequence| index.contains(sequence));
         }
+    }
+}
+
+/// Checks a few entries from `next` on, and drops those that `keep` rejects. Starts over at the end.
+pub(in crate::stream) fn prune_some<T: Copy + Ord>(
+    entries: &mut BTreeSet<T>,
+    next: &mut T,
+    keep: impl Fn(T) -> bool,
+) {
+    for _ in 0..PRUNED_PER_MESSAGE {
+        let later = entries.range((Bound::Excluded(*next), Bound::Unbounded)).next();
+        let Some(&entry) = later.or(entries.first()) else { return };
+        if !keep(entry) {
+            entries.remove(&entry);
+        }
+        *next = entry;
     }
 }
 
@@ -336,7 +358,7 @@ mod tests {
         let single = [2].map(Sequence::new).to_vec();
         assert_eq!(lifetimes.ended(&index, 125, 10), Ended { below: None, single });
         let mut taken = Vec::new();
-        while let Some(sequence) = lifetimes.take_ended(&index, 125) {
+        while let Some(sequence) = lifetimes.first_aged(&index, 125) {
             index.remove(sequence);
             taken.push(sequence.get());
         }
@@ -354,7 +376,7 @@ mod tests {
         assert_eq!(lifetimes.next(), Some(130));
         index.remove(Sequence::new(1));
         assert!(lifetimes.any_by(&index, 115));
-        assert_eq!(lifetimes.take_ended(&index, 115), Some(Sequence::new(2)));
+        assert_eq!(lifetimes.first_aged(&index, 115), Some(Sequence::new(2)));
     }
 
     #[test]

@@ -353,7 +353,7 @@ impl Stream {
             }
             firings.busy.insert(subject.clone());
             let range = (schedule.sequence, schedule.sequence);
-            let load = context.out.read(self.group, range, 1, context.limits.load);
+            let load = contents.store.read(context.out, range, 1, context.limits.load);
             firings.reads.insert(load, Firing { subject, schedule, found: None });
         }
     }
@@ -389,7 +389,7 @@ impl Stream {
         // While its source subject has no message, a schedule sends its own.
         let source = found.source.as_ref().filter(|_| !is_source);
         if let Some(last) = source.and_then(|source| self.contents.index.last_of(source)) {
-            let load = context.out.read(self.group, (last, last), 1, context.limits.load);
+            let load = self.contents.store.read(context.out, (last, last), 1, context.limits.load);
             firings.reads.insert(load, Firing { subject, schedule, found: Some(found) });
             return;
         }

@@ -285,7 +285,7 @@ impl Stream {
         }
         let (first, index) = (leading.next, &self.contents.index);
         let last = index.reach(first, leading.max, context.limits.load.get());
-        let reading = Reading::new(context, &self.contents, (first, last.min(leading.through)));
+        let reading = Reading::new(context, &mut self.contents, (first, last.min(leading.through)));
         leading.step = Step::Reading(reading);
     }
 
@@ -305,7 +305,7 @@ impl Stream {
         let bytes: usize = messages.iter().map(|message| message.record.len()).sum();
         let min_cost = context.limits.comparison.get() / MIN_COST_DIVISOR;
         leading.left = leading.left.saturating_sub((bytes as u64).max(min_cost).max(1));
-        match reading.take(context, &self.contents, messages, next) {
+        match reading.take(context, &mut self.contents, messages, next) {
             Read::Part => {}
             Read::Moved => {
                 let range = (reading.first, reading.last);

@@ -73,13 +73,13 @@ impl Stream {
         let Some(request) = &mut self.scrub.request else { return };
         if request.reading.is_none() && exact && request.min_applied <= self.contents.applied.index
         {
-            request.reading = Some(Reading::new(context, &self.contents, request.range));
+            request.reading = Some(Reading::new(context, &mut self.contents, request.range));
         }
     }
 
     /// Whether this replica's messages are exactly those that its applied log implies.
     pub(super) const fn is_comparable(&self) -> bool {
-        self.is_current() && self.contents.is_settled() && self.contents.applied.entries == 0
+        self.is_current() && self.contents.is_settled() && self.is_between_records()
     }
 
     /// Continues the scrub on either side, if `load` is its read.
@@ -93,7 +93,7 @@ impl Stream {
         self.leader_scrub_read(context, load, messages, next);
         let request = self.scrub.request.as_mut().and_then(|request| request.reading.as_mut());
         let Some(reading) = request.filter(|reading| reading.reads(load)) else { return };
-        match reading.take(context, &self.contents, messages, next) {
+        match reading.take(context, &mut self.contents, messages, next) {
             Read::Part => {}
             // Messages were removed since the request. The leader will see the same removal.
             Read::Moved => self.send_digest(context, RangeDigest::default()),

@@ -32,7 +32,7 @@ pub(super) enum Read {
 impl Reading {
     pub(super) fn new(
         context: &mut Context<'_>,
-        contents: &Contents,
+        contents: &mut Contents,
         (first, last): (Sequence, Sequence),
     ) -> Self {
         let load = load(context, contents, (first, last));
@@ -50,7 +50,7 @@ impl Reading {
     pub(super) fn take(
         &mut self,
         context: &mut Context<'_>,
-        contents: &Contents,
+        contents: &mut Contents,
         messages: &[StoredMessage],
         next: Option<Sequence>,
     ) -> Read {
@@ -74,7 +74,7 @@ impl Reading {
     }
 }
 
-fn load(context: &mut Context<'_>, contents: &Contents, range: (Sequence, Sequence)) -> LoadId {
+fn load(context: &mut Context<'_>, contents: &mut Contents, range: (Sequence, Sequence)) -> LoadId {
     let limits = context.limits;
-    context.out.read(contents.group, range, limits.read_messages, limits.load)
+    contents.store.read(context.out, range, limits.read_messages, limits.load)
 }

@@ -127,6 +127,10 @@ impl Member {
         Some(command)
     }
 
+    pub fn work(&self) -> jetwake::status::Work {
+        self.node.work()
+    }
+
     pub fn deadline(&self) -> Option<(Time, Wake)> {
         self.node.deadline()
     }

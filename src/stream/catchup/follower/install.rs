@@ -33,6 +33,7 @@ impl Stream {
         data: &Bytes,
     ) -> Result<(), WireError> {
         let snapshot = decode_snapshot(data, context.limits)?;
+        self.finish_applying(context);
         let position = Applied { index, term, entries: 0 };
         match &self.phase {
             Phase::Stopped(_) => {}
@@ -88,7 +89,7 @@ impl Stream {
             self.contents.persist_configuration(context.out, *configured, &self.origins);
         }
         let state = snapshot.state;
-        self.move_first_up(context, state.first);
+        self.contents.removal.deletions.clear();
         let mut follower = Follower::new(position, state, context.now);
         follower.send_request(context, &mut self.contents, self.me, self.leader);
         self.report(context, follower.describe(&self.contents));
@@ -97,17 +98,6 @@ impl Stream {
             self.leadership_lost(context);
             self.notices
                 .push_back(Notice::StepDown("the stream must catch up to a snapshot".into()));
-        }
-    }
-
-    /// Moves the first sequence up to where the snapshot begins.
-    fn move_first_up(&mut self, context: &mut Context<'_>, to: Sequence) {
-        let first = self.contents.index.first();
-        if to > first {
-            self.contents.compact(to);
-            if let Some(change) = self.front_removed(first) {
-                self.contents.put(context.out, change, 0);
-            }
         }
     }
 
@@ -258,6 +248,15 @@ impl Stream {
                 follower.send_request(context, &mut self.contents, self.me, other.or(self.leader));
                 let what = follower.describe(&self.contents);
                 self.report(context, what);
+            }
+            Step::Removing { until, server } if context.now >= until => {
+                match context.pace.work.admit(context.now) {
+                    Ok(()) => {
+                        let server = self.leader.or(server);
+                        follower.send_request(context, &mut self.contents, self.me, server);
+                    }
+                    Err(until) => follower.step = Step::Removing { until, server },
+                }
             }
             Step::AwaitingLeader { until } if context.now >= until => {
                 let server = self.leader.or_else(|| follower.next_in_turn(&self.others, None));

@@ -30,12 +30,13 @@ use crate::canary::inject_bug;
 use crate::command::{Command, Destination, Place, StoreChange};
 use crate::context::Context;
 use crate::ids::{Index, PeerId, Sequence, StoreId};
+use crate::internal::work::{Allowance, Scheduler};
 use crate::stream::contents::{Applied, Contents};
 use crate::stream::index::message_size;
 use crate::stream::publish::header::Fields;
+use crate::stream::removal::Deletions;
 use crate::stream::repair::incomplete::missing_ranges;
 use crate::stream::space::NoSpace;
-use crate::stream::state::remove_deleted;
 use crate::subject::{self, Subject};
 use crate::time::{Duration, Time};
 use crate::wire::{
@@ -109,6 +110,8 @@ enum Step {
     AwaitingLeader { until: Time },
     /// Receiving the response to a request.
     Receiving { server: PeerId, inbox: Subject, wanted: Wanted, requested_at: Time, until: Time },
+    /// Removing deleted messages in steps, before a request to `server`.
+    Removing { until: Time, server: Option<PeerId> },
     /// Waiting before a retry.
     Backoff { until: Time },
     /// Everything has arrived, and the final sync is in progress.
@@ -225,6 +228,7 @@ impl Follower {
         let step = match self.step {
             Step::Receiving { until, .. }
             | Step::Backoff { until }
+            | Step::Removing { until, .. }
             | Step::AwaitingLeader { until } => Some(until),
             Step::Finishing { .. } => None,
         };
@@ -242,6 +246,7 @@ impl Follower {
             return why.to_string();
         }
         match &self.step {
+            Step::Removing { .. } => "removing deleted messages".to_string(),
             Step::AwaitingLeader { .. } => "waiting for a leader".to_string(),
             Step::Receiving { server, .. } => {
                 format!("requesting from {server}, attempt {}", self.tries)
@@ -297,13 +302,13 @@ impl Follower {
 
     /// Removes the snapshot's deleted sequences, both from existing messages and from those sent by
     /// a server that has extra ones. Only then does an equal message count imply equal messages.
-    /// Upstream: `processSnapshotDeletes`.
-    fn remove_deleted(&mut self, context: &mut Context<'_>, contents: &mut Contents) {
+    /// Returns whether it has finished. Upstream: `processSnapshotDeletes`.
+    fn remove_deleted(&mut self, context: &mut Context<'_>, contents: &mut Contents) -> bool {
         self.received.flush(context, contents);
-        let removed = remove_deleted(&mut contents.index, &self.state);
-        if !removed.is_empty() {
-            contents.put(context.out, StoreChange::Remove(removed.into_vec()), 0);
+        if !matches!(self.step, Step::Removing { .. }) {
+            contents.removal.deletions.push_back(Deletions::of(&self.state));
         }
+        contents.store_deletions(context)
     }
 
     /// Requests the missing messages from `server`. If none are missing, starts the final sync.
@@ -314,7 +319,10 @@ impl Follower {
         me: PeerId,
         server: Option<PeerId>,
     ) {
-        self.remove_deleted(context, contents);
+        if !self.remove_deleted(context, contents) {
+            self.step = Step::Removing { until: Scheduler::after_step(context.now), server };
+            return;
+        }
         let Some((request, wanted)) = self.request(contents, me) else {
             return self.finish(context, contents, None);
         };
@@ -365,7 +373,11 @@ impl Follower {
         let ends = CatchupNote::is_done(payload) || CatchupState::is_one(payload);
         inject_bug!(context.limits, ServesBehindApplies, ends = false);
         if ends {
+            // Only messages that the server should not have sent are left to remove.
+            contents.removal.begin_step(context);
+            let left = core::mem::replace(&mut contents.removal.allowance, Allowance::UNLIMITED);
             self.remove_deleted(context, contents);
+            contents.removal.allowance = left;
         }
         if CatchupNote::is_done(payload) {
             return self.end(context, contents, None);

@@ -14,14 +14,14 @@ use alloc::string::ToString;
 use bytes::Bytes;
 
 use super::{CatchupError, Follower, Step};
-use crate::command::{Report, StoreChange};
+use crate::command::Report;
 use crate::context::Context;
 use crate::ids::PeerId;
+use crate::internal::work::Scheduler;
 use crate::stream::contents::Contents;
-use crate::stream::index::Ranges;
+use crate::stream::removal::Deletions;
 use crate::stream::space::NoSpace;
-use crate::stream::state::remove_deleted;
-use crate::wire::{CatchupNote, CatchupState, StreamState};
+use crate::wire::{CatchupNote, CatchupState};
 
 impl Follower {
     /// Stops the transfer and probes at once. The new request also ends the transfer on a server
@@ -51,7 +51,17 @@ impl Follower {
         let freed = if CatchupState::is_one(payload) {
             let state = CatchupState::decode(payload, context.limits)?.state;
             self.received.flush(context, contents);
-            remove_gone(context, contents, &state)
+            let before = contents.index.messages();
+            let gone = Deletions::of(&state).within(contents.index.last());
+            contents.removal.deletions.push_back(gone);
+            if !contents.store_deletions(context) {
+                self.stop_listening(context);
+                contents.removal.deletions.push_back(Deletions::of(&self.state));
+                let until = Scheduler::after_step(context.now);
+                (self.step, self.tries) = (Step::Removing { until, server: None }, 0);
+                return Ok(());
+            }
+            contents.index.messages() < before
         } else if CatchupNote::is_done(payload) {
             false
         } else {
@@ -73,23 +83,4 @@ impl Follower {
         (self.step, self.tries) = (Step::Backoff { until: context.now + delay }, 0);
         Ok(())
     }
-}
-
-/// Removes the messages that `state` no longer has, without moving the last sequence. Returns
-/// whether there were any.
-fn remove_gone(context: &mut Context<'_>, contents: &mut Contents, state: &StreamState) -> bool {
-    let index = &mut contents.index;
-    let (first, keep) = (index.first(), state.first.min(index.last().next()));
-    let mut removed = Ranges::default();
-    if index.messages() > 0 && keep > first {
-        index.compact(keep);
-        removed.push_range(first, keep.previous());
-    }
-    removed.append(remove_deleted(index, state));
-    removed.sort();
-    let any = !removed.is_empty();
-    if any {
-        contents.put(context.out, StoreChange::Remove(removed.into_vec()), 0);
-    }
-    any
 }

@@ -8,6 +8,7 @@ use jetwake::config::GroupKind;
 use jetwake::event::Event;
 use jetwake::ids::{ByteCount, GroupId};
 use jetwake::options::{ClientOptions, Options, ServerOptions};
+use jetwake::status::Work;
 use jetwake::time::Duration;
 
 use super::engine::Engines;
@@ -22,6 +23,12 @@ use crate::setup::Setup;
 const RECOMMENDED: PerMillion = 750_000;
 /// The share of runs with small values of the limits that only refuse or delay work.
 const SMALL_LIMITS: PerMillion = 250_000;
+/// The share of runs in which removing a few messages takes several steps.
+const SMALL_STEPS: PerMillion = 330_000;
+/// The visits of a node's default step.
+const DEFAULT_STEP: u32 = 4096;
+/// The most messages, subjects and filters that one event may visit.
+const MAX_VISITS: usize = 100_000;
 /// The interval at which a disk reports corrupt data, until it is repaired.
 const VERIFY: Duration = Duration::from_millis(500);
 /// The longest time until a disk asks to compact a log that holds an erased message.
@@ -34,6 +41,8 @@ pub(crate) struct Driver {
     self_managed: bool,
     /// The number of machines, from the first on, that watch their peers, and the silence they allow.
     watching: (usize, Duration),
+    /// The visits of the first machine's steps, if they are small. The others take larger ones.
+    small_step: Option<u32>,
     hosts: Vec<Host>,
     /// The logs whose compaction a disk is about to request.
     surveyed: BTreeSet<(Machine, GroupId)>,
@@ -95,7 +104,18 @@ impl Driver {
         }
         let engines = engine.map(|start| Engines::new(start, setup, dice.fork()));
         let hosts = vec![Host::default(); setup.machines];
-        Self { options, self_managed, watching, hosts, surveyed: BTreeSet::new(), dice, engines }
+        let mut own = dice.clone().fork();
+        let small_step = own.chance(SMALL_STEPS).then(|| 8 << own.below(4));
+        Self {
+            options,
+            self_managed,
+            watching,
+            small_step,
+            hosts,
+            surveyed: BTreeSet::new(),
+            dice,
+            engines,
+        }
     }
 
     /// Makes the nodes offer to run plain groups of this kind.
@@ -177,6 +197,25 @@ impl Cluster {
             self.deliver(machine, Event::WatchPeers { silence });
         }
         self.deliver(machine, Event::ServersNamed(names));
+        if let Some(step) = self.small_step(machine) {
+            self.deliver(machine, Event::WorkPerStep(step));
+        }
+    }
+
+    fn small_step(&self, machine: Machine) -> Option<u32> {
+        Some(self.driver.as_ref()?.small_step? * (1 + machine.0 as u32 % 3))
+    }
+
+    /// Checks the work of one event and its commands. Each stream may take one step. With steps of
+    /// the default size, it may also remove a few messages for each that it applies.
+    pub(super) fn check_work(&mut self, machine: Machine, work: Work) {
+        let step = self.small_step(machine).unwrap_or(DEFAULT_STEP * 8) as usize;
+        let Work { visited, removed, .. } = work;
+        if visited > MAX_VISITS || removed > self.groups.len() * step / 4 {
+            let what =
+                format!("{machine}: one event visited {visited} and removed {removed} messages");
+            self.violate("the work of an event is bounded", what);
+        }
     }
 
     /// Gives a new process the reports of its disk that follow [`Event::Opened`].

@@ -478,10 +478,15 @@ impl Cluster {
         self.log_event(machine, &event);
         self.cover_event(&event);
         let before = self.progress(&node);
+        // A sole replica drops all messages of a corrupt block at once.
+        let work = (!matches!(event, Event::MessagesLost { .. })).then(|| node.work());
         node.handle(shown, event);
         self.log_commits(machine, &node, &before);
         self.follow_assigned(machine, &node);
         let lives = self.drain(machine, &mut node);
+        if let Some(before) = work {
+            self.check_work(machine, node.work().since(before));
+        }
         self.follow_bounded(machine, &node);
         self.follow_promises(machine, &node);
         self.log_ended_catchups(machine, &node, &before);
