@@ -112,6 +112,12 @@ impl Block {
             && self.live.is_sorted_by(|before, after| before.1 < after.0)
     }
 
+    /// Whether the data is longer than a log record with only the table's messages: a head of 42
+    /// bytes, 5 for each entry, and a term of up to 10.
+    pub(crate) fn may_hold_other_messages(&self) -> bool {
+        u64::from(self.data.length) > u64::from(self.bytes) + 5 * u64::from(self.count) + 52
+    }
+
     /// The number of live messages from `first` on.
     pub(crate) fn live_from(&self, first: u64) -> u64 {
         let runs = self.live.iter().filter(|run| run.1 >= first);

@@ -87,6 +87,8 @@ fn decode(cipher: Option<&Cipher>, stored: &[u8]) -> Option<Index> {
         None => state.groups.values_mut().for_each(|group| {
             let extents = group.blocks.iter().flat_map(Block::extents);
             let stale = extents.filter(|extent| group.copies.contains(&extent.segment));
+            let mixed = group.blocks.iter().filter(|block| block.may_hold_other_messages());
+            let stale = stale.chain(mixed.map(|block| block.data));
             group.stale = stale.map(|extent| extent.position()).collect();
         }),
     }

@@ -60,7 +60,7 @@ pub(crate) struct Group {
     pub(crate) copies: BTreeSet<u32>,
     /// The last record that erased a message. `copies` are shredded once it has left the log.
     pub(crate) erased_at: Option<u64>,
-    /// The extents of blocks that may hold an erased message, or a copy of one that is stored
+    /// The extents of blocks and records that may hold an erased message, or a copy of one that is stored
     /// elsewhere too. The index has them after the state.
     #[serde(skip)]
     pub(crate) stale: BTreeSet<Position>,
@@ -329,8 +329,9 @@ impl Group {
             }
             Change::DropParts => self.parts = None,
             Change::Store { removed, cause, added, value, mark } => {
-                for block in &added {
-                    self.note_shared(block.data, mark.applied.get());
+                let shared = |block: &&Block| self.note_shared(block.data, mark.applied.get());
+                if added.iter().filter(shared).count() < added.len() {
+                    self.note_copied(mark.applied.get());
                 }
                 self.replace(&removed, cause, added)?;
                 if cause == Cause::Erased {
@@ -351,6 +352,9 @@ impl Group {
                 let record = self.record_mut(index).ok_or("the record to move does not exist")?;
                 let old = std::mem::replace(record, Record { data, shared: false });
                 self.copies.insert(old.data.segment);
+                if self.is_stale(old.data) {
+                    self.stale.insert(data.position());
+                }
             }
             Change::MoveChunk { parts, at, data } => {
                 let chunks = match parts {
@@ -376,12 +380,25 @@ impl Group {
         }
     }
 
-    /// Notes whether a block's data is the record that is applied, or the next one.
-    fn note_shared(&mut self, data: Extent, applied: u64) {
+    /// Notes and returns whether a block's data is the record that is applied, or the next one.
+    fn note_shared(&mut self, data: Extent, applied: u64) -> bool {
+        let mut shared = false;
         for index in [applied, applied.saturating_add(1)] {
-            if let Some(record) = self.record_mut(index) {
-                record.shared |= record.data == data;
+            if let Some(record) = self.record_mut(index).filter(|record| record.data == data) {
+                (record.shared, shared) = (true, true);
             }
+        }
+        shared
+    }
+
+    /// Notes that messages were copied out of the records since the mark, as those of a batch that
+    /// spans records are. Other messages may keep such a record in use as their block.
+    fn note_copied(&mut self, applied: u64) {
+        let marked = self.mark.map_or(0, |mark| mark.applied.get()).min(applied);
+        let place = |index: u64| (index.clamp(self.before, self.last()) - self.before) as usize;
+        for record in self.log.range(place(marked)..place(applied.saturating_add(1))) {
+            self.copies.insert(record.data.segment);
+            self.stale.insert(record.data.position());
         }
     }
 

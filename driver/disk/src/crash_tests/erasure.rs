@@ -1,9 +1,9 @@
 //! The cost of erasing a message, and its safety.
 
 use bytes::Bytes;
-use jetwake::command::{Place, StoreChange};
+use jetwake::command::{Command, Place, StoreChange};
 use jetwake::event::StoreMark;
-use jetwake::ids::Sequence;
+use jetwake::ids::{Index, Sequence};
 use jetwake::random::Random;
 use rustix::io::Errno;
 
@@ -18,6 +18,18 @@ const SIZES: Sizes = Sizes { segment: 64 << 10, block: 4 << 10, ..TINY };
 
 fn start(files: Files) -> Rig {
     Rig::on(&Simulated::new(files), SIZES).unwrap()
+}
+
+/// Stops and starts the engine, and opens the groups.
+fn restart(rig: Rig, after_earlier_release: bool) -> Rig {
+    rig.engine.close().unwrap();
+    let mut files = rig.volume.files().clone();
+    if after_earlier_release {
+        files.put(index::NAME, earlier_index(&files, &[1]));
+    }
+    let mut rig = start(files);
+    run(&mut rig, &Workload::new(1), 0);
+    rig
 }
 
 fn holds(files: &Files, secret: &[u8]) -> bool {
@@ -55,14 +67,12 @@ fn erase(workload: &mut Workload, sequence: u64) -> (Rig, Bytes) {
 
 #[test]
 fn erasing_one_message_among_twenty_segments_writes_less_than_one() {
-    for restart in [false, true] {
+    for restarts in [false, true] {
         let mut workload = stream(200);
         let (mut rig, secret) = erase(&mut workload, 350);
         assert!(rig.volume.files().used() > 20 * SIZES.segment);
-        if restart {
-            let volume = rig.volume.clone();
-            rig.engine.close().unwrap();
-            rig = start(volume.files().clone());
+        if restarts {
+            rig = restart(rig, false);
             rig.volume.files().written = 0;
         }
         rig.settle();
@@ -119,15 +129,8 @@ fn a_record_that_another_block_shares_is_overwritten_whichever_release_wrote_the
         workload.change(0, StoreChange::Erase(Sequence::new(1)));
         let mut rig = start(Files::default());
         run(&mut rig, &workload, 0);
-        let volume = rig.volume.clone();
-        rig.engine.close().unwrap();
-        if earlier_release {
-            let earlier = earlier_index(&volume.files(), &[1]);
-            volume.files().put(index::NAME, earlier);
-        }
-        let (mut rig, before) = (start(volume.files().clone()), workload.steps.len());
+        let (mut rig, before) = (restart(rig, earlier_release), workload.steps.len());
         workload.compact(0);
-        run(&mut rig, &Workload::new(1), 0);
         run(&mut rig, &workload, before);
         rig.settle();
         assert!(!holds(&cut_power(&rig), &[7; 100]));
@@ -152,4 +155,37 @@ fn further_erasures_in_its_segment_do_not_delay_that_of_a_message() {
     let last = workload.states[workload.steps.len() - 9][0].messages[&Sequence::new(16)].clone();
     rig.settle();
     assert!(!holds(&cut_power(&rig), &last));
+}
+
+/// The first record holds a message and the start of a batch. The node stores the batch as a copy.
+#[test]
+fn the_record_in_which_a_batch_started_is_overwritten_too() {
+    for earlier_release in [false, true] {
+        let mut workload = Workload::new(1);
+        let (single, secret) = ([4; 100], [[4; 10], [7; 10]].concat().repeat(5));
+        let records = [[&single[..], &secret].concat(), vec![4; 50]].map(Bytes::from);
+        let blocks = [records[0].clone(), [&secret[..], &records[1]].concat().into()];
+        for (at, (record, block)) in (1..).zip(records.into_iter().zip(blocks)) {
+            workload.append(0, record);
+            let sequence = Sequence::new(at);
+            let places = vec![Place { sequence, offset: 0, length: 100 }];
+            let mark = StoreMark { last: sequence, ..StoreMark::default() };
+            workload.change_to(0, StoreChange::Messages { block, places }, mark);
+            // The mark stays before the record until the batch is complete.
+            if let Some(Step::Command(Command::Store { mark, .. })) = workload.steps.last_mut() {
+                (mark.applied, mark.entries) = (Index::new(2 * at - 2), u32::from(at == 1));
+            }
+        }
+        (0..12).for_each(|_| workload.publish(0, (4, 2000), true, Vec::new()));
+        let mut rig = start(Files::default());
+        run(&mut rig, &workload, 0);
+        rig.settle();
+        let (mut rig, before) = (restart(rig, earlier_release), workload.steps.len());
+        workload.change(0, StoreChange::Erase(Sequence::new(2)));
+        workload.compact(0);
+        run(&mut rig, &workload, before);
+        rig.settle();
+        assert!(!holds(&cut_power(&rig), &secret));
+        assert!(rig.contents() == workload.result());
+    }
 }

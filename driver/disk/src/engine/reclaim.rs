@@ -188,6 +188,8 @@ impl Engine {
                         u64::from(extent.stored());
                 }
             }
+            let records = group.log.iter().map(|record| record.data.position());
+            group.stale.extend(records.filter(|position| noted.contains(position)));
         }
         for group in self.state.groups.values() {
             visit_log(group, |_, extent| {
