@@ -62,12 +62,15 @@ impl Groups {
                 self.with_load(load, |group, cx| group.handle_loaded(cx, load, &records));
             }
             Event::Read { load, messages, next } => {
+                let load = self.out.original_load(load);
                 self.with_read(load, |stream, cx| stream.handle_read(cx, load, &messages, next));
             }
             Event::LoadFailed { load, failure } => {
+                let load = self.out.original_load(load);
                 self.with_load(load, |group, cx| group.handle_load_failed(cx, load, &failure));
             }
             Event::MessagesLost { load, lost } => {
+                let load = self.out.original_load(load);
                 self.with_read(load, |stream, cx| stream.handle_messages_lost(cx, load, lost));
             }
             Event::Applied { group, through } => {

@@ -33,6 +33,8 @@ pub struct Outbox {
     /// Messages published to subjects that this node itself subscribes to.
     loopback: VecDeque<(Subject, Option<Subject>, Bytes)>,
     loads: BTreeMap<LoadId, GroupId>,
+    /// For each read that was held back: the id that the driver knows, and the one that its reader does.
+    renumbered: BTreeMap<LoadId, LoadId>,
     /// Writes whose completion has not been reported yet, with their groups.
     writing: VecDeque<(WriteId, GroupId)>,
     storing: VecDeque<(StoreId, GroupId)>,
@@ -227,6 +229,20 @@ impl Outbox {
         let id = self.next_load(group);
         self.push(Command::Read { id, group, first, last, messages, bytes });
         id
+    }
+
+    /// Queues a read that was held back. It gets a new id, because the ids of commands increase.
+    pub(crate) fn push_held(&mut self, mut read: Command) {
+        if let Command::Read { id, .. } = &mut read {
+            let original = core::mem::replace(id, self.unused_load());
+            self.renumbered.insert(*id, original);
+        }
+        self.push(read);
+    }
+
+    /// Converts the id of a completed read to the one that its reader knows.
+    pub(crate) fn original_load(&mut self, id: LoadId) -> LoadId {
+        self.renumbered.remove(&id).unwrap_or(id)
     }
 
     /// Responds to a client.

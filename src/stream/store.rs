@@ -80,7 +80,7 @@ impl StoreQueue {
     }
 
     pub(super) fn release_reads(&mut self, out: &mut Outbox) {
-        self.held.take().into_iter().flatten().for_each(|read| out.push(read));
+        self.held.take().into_iter().flatten().for_each(|read| out.push_held(read));
     }
 
     /// Records that the store has written every change up to this one.
@@ -161,6 +161,19 @@ mod tests {
                 .count()
         };
         assert_eq!([syncs(), syncs()], [1, 1]);
+    }
+
+    #[test]
+    fn a_held_read_leaves_with_a_higher_id_than_those_that_overtook_it() {
+        let (mut out, mut queue) = (Outbox::new(), StoreQueue::new(GroupId(0)));
+        let (range, bytes) = ((Sequence::new(1), Sequence::new(2)), ByteCount::new(9));
+        queue.hold_reads();
+        let held = queue.read(&mut out, range, 1, bytes);
+        let other = out.read(GroupId(1), range, 1, bytes);
+        queue.release_reads(&mut out);
+        let (_, Some(Command::Read { id, .. })) = (out.pop(), out.pop()) else { panic!("no read") };
+        assert!(id > other);
+        assert_eq!([id, other].map(|id| out.original_load(id)), [held, other]);
     }
 
     #[test]
