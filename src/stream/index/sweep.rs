@@ -172,7 +172,21 @@ impl StreamIndex {
         removed
     }
 
-    /// Like [`remove_parts`](Self::remove_parts), in one step.
+    /// Removes the oldest messages of each subject that has more than `max`, in one step.
+    pub fn remove_beyond(&mut self, max: u64) -> Ranges {
+        let (mut removed, mut allowance) = (Ranges::default(), Allowance::UNLIMITED);
+        _ = Sweep::beyond(max).advance(self, &mut allowance, &mut removed);
+        removed
+    }
+
+    /// Removes the older messages of this message's subject, in one step.
+    pub fn remove_older(&mut self, sequence: Sequence, removed: &mut Ranges) {
+        while let Some(before) = self.before(sequence.get()) {
+            self.remove_into(Sequence::new(before), removed);
+        }
+    }
+
+    /// Removes the messages that another replica has deleted, in one step.
     pub fn remove_deleted(
         &mut self,
         deleted: impl IntoIterator<Item = Deleted>,
