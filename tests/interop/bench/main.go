@@ -88,13 +88,13 @@ func main() {
 			}
 		}
 		for place, r := range w.rows {
-			ours, always, usual := median(results[jetwake], place), median(results[natsAlways], place), median(results[natsDefault], place)
-			cells := []string{r.what, format(ours), format(always), format(ours / always), format(usual), format(ours / usual), r.target}
+			own, always, usual := median(results[jetwake], place), median(results[natsAlways], place), median(results[natsDefault], place)
+			cells := []string{r.what, format(own), format(always), format(own / always), format(usual), format(own / usual), r.target}
 			table += tableRow(cells...)
 		}
-		if ours, flush, usual := median(results[jetwake], 0), median(results[kafkaFlush], 0), median(results[kafkaDefault], 0); flush > 0 || usual > 0 {
+		if own, flush, usual := median(results[jetwake], 0), median(results[kafkaFlush], 0), median(results[kafkaDefault], 0); flush > 0 || usual > 0 {
 			besideKafka = "\n| work | jetwake | Kafka, `flush.messages=1` | ratio | Kafka, default | ratio |\n|---|---|---|---|---|---|\n" +
-				tableRow(w.rows[0].what, format(ours), format(flush), format(ours/flush), format(usual), format(ours/usual))
+				tableRow(w.rows[0].what, format(own), format(flush), format(own/flush), format(usual), format(own/usual))
 		}
 		threadTable += tableRow(w.name, format(median(results[jetwake], len(w.rows))), format(median(results[jetwake], len(w.rows)+1)))
 	}
