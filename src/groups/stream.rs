@@ -4,6 +4,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use super::group::{Group, StateMachine};
+use super::step::Effect;
 use super::{Groups, error_answer, refusal};
 use crate::command::Report;
 use crate::context::Context;
@@ -50,6 +51,11 @@ impl Group {
         let StateMachine::Stream(stream) = &mut self.machine else { return };
         match request {
             Request::Publish { subject, header, payload } => {
+                if header.is_empty()
+                    && stream.propose_plain(context, &mut self.raft, id, (&subject, &payload))
+                {
+                    return;
+                }
                 let proposal = stream.publish(context, id, (subject, header, payload));
                 propose(stream, &mut self.raft, context, proposal);
             }
@@ -174,6 +180,26 @@ impl Group {
 }
 
 impl Groups {
+    /// Calls [`Stream::propose_plain`] for a message of a fast batch, if the stream's last proposal
+    /// is that of the request `after`. Returns whether the message was proposed.
+    pub(crate) fn propose_next_in_batch(
+        &mut self,
+        id: GroupId,
+        (after, request): (RequestId, RequestId),
+        message: (&[u8], &[u8]),
+    ) -> bool {
+        let mut is_proposed = false;
+        self.run_step(id, &mut |group, context, _| {
+            if let StateMachine::Stream(stream) = &mut group.machine {
+                is_proposed = stream.config().allow_batched()
+                    && stream.has_proposed(after)
+                    && stream.propose_plain(context, &mut group.raft, request, message);
+            }
+            Effect::Queued
+        });
+        is_proposed
+    }
+
     /// Has a stream's group take a step after a pause, in which its readers continue their searches.
     pub(crate) fn step_stream_soon(&mut self, id: GroupId) {
         let now = self.now;

@@ -194,12 +194,15 @@ impl ClientLink {
     }
 
     /// Removes the domain from a subject. Upstream: `generateJSMappingTable`.
-    pub(crate) fn without_domain(&self, subject: Bytes) -> Bytes {
+    pub(crate) fn remove_domain(&self, subject: &mut Bytes) {
         let prefix = &self.domain_api[..];
-        match subject.strip_prefix(prefix).filter(|_| !prefix.is_empty()) {
-            None => subject,
-            Some(rest) if is_bucket(rest) => subject.slice(prefix.len()..),
-            Some(rest) => [API.as_bytes(), rest].concat().into(),
+        if !prefix.is_empty()
+            && let Some(rest) = subject.strip_prefix(prefix)
+        {
+            *subject = match is_bucket(rest) {
+                true => subject.slice(prefix.len()..),
+                false => [API.as_bytes(), rest].concat().into(),
+            };
         }
     }
 

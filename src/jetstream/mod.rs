@@ -122,7 +122,12 @@ impl JetStream {
     fn route_client_message(&mut self, groups: &mut Groups, mut message: ClientMessage) {
         groups.out.clients.routes(&message.subject, &mut self.routes);
         groups.out.clients.counters.unrouted += u64::from(self.routes.is_empty());
-        message.subject = groups.out.clients.without_domain(message.subject);
+        groups.out.clients.remove_domain(&mut message.subject);
+        if let [Route::Publish(group)] = self.routes[..]
+            && self.parts.link.extend_fast_batch(groups, group, &mut message)
+        {
+            return self.routes.clear();
+        }
         if !message.header.is_empty() {
             let is_publish = |route: &Route| matches!(route, Route::Publish(_));
             if !self.routes.iter().any(is_publish) {
@@ -215,11 +220,11 @@ impl JetStream {
     }
 
     /// Routes a message between a link and its consumer in this cluster. No stream captures it.
-    fn route_looped(&mut self, groups: &mut Groups, message: ClientMessage) {
+    fn route_looped(&mut self, groups: &mut Groups, mut message: ClientMessage) {
         groups.out.clients.routes(&message.subject, &mut self.routes);
         self.routes.retain(|route| !matches!(route, Route::Publish(_)));
-        let subject = groups.out.clients.without_domain(message.subject);
-        self.pass_to_routes(groups, ClientMessage { subject, ..message });
+        groups.out.clients.remove_domain(&mut message.subject);
+        self.pass_to_routes(groups, message);
     }
 
     /// Lets every part note the changes to groups, and those that lower parts have made.

@@ -375,7 +375,7 @@ impl Stream {
                 if let Some(id) = self.deferred().and_then(|it| it.take_skipped(proposed)) {
                     self.contents.dedupe.store(&id, sequence, context.wall_time().as_timestamp());
                 }
-                self.acknowledge(context, request, sequence, (&Fields::default(), &[]));
+                self.acknowledge(context, request, sequence, (Fields::NONE, &[]));
             }
             return Ok(false);
         }
@@ -396,16 +396,25 @@ impl Stream {
         record: &Bytes,
         (data, mut message): (&[u8], StreamMessageView<'_>),
     ) -> Result<(), ApplyError> {
-        let fields = Fields::of(message.header);
+        // The fields are large, so a message without a header shares a constant.
+        let (published, rewritten);
+        let mut fields = Fields::NONE;
+        if !message.header.is_empty() {
+            published = Fields::of(message.header);
+            fields = &published;
+        }
         if changes.stage == Stage::Start {
-            if !self.admit_message(context, changes, record, (&message, &fields))? {
+            if !self.admit_message(context, changes, record, (&message, fields))? {
                 return Ok(());
             }
             self.contents.removal.begin_entry(context);
             changes.stage = Stage::Admitted;
         }
-        let (subject, header) = self.rewritten_parts(&message, &fields)?;
-        let fields = header.as_deref().map_or(fields, Fields::of);
+        let (subject, header) = self.rewritten_parts(&message, fields)?;
+        if let Some(header) = &header {
+            rewritten = Fields::of(header);
+            fields = &rewritten;
+        }
         message.subject = subject.as_deref().unwrap_or(message.subject);
         message.header = header.as_deref().unwrap_or(message.header);
         if changes.stage == Stage::Admitted {
@@ -420,7 +429,7 @@ impl Stream {
             if context.out.clients.enabled {
                 self.republish(sequence, &message);
             }
-            if !self.contents.add(sequence, &message, &fields) {
+            if !self.contents.add(sequence, &message, fields) {
                 return Err(ApplyError::TooLarge);
             }
             changes.places.push(Place { sequence, offset, length });
@@ -429,17 +438,17 @@ impl Stream {
         let sequence = self.contents.index.last();
         let ignored = message.sourced && self.contents.retention.ignores_copied_rollups;
         inject_bug!(context.limits, CopiedRollupPurges, ignored = false);
-        let rollup = (!ignored).then_some(&fields);
+        let rollup = (!ignored).then_some(fields);
         self.contents.enforce_retention(sequence, rollup, &mut changes.removed)?;
         changes.stage = Stage::Start;
         // The message stays in flight until here, so that the leader's checks never overlook it.
         let Some(leadership) = &mut self.leadership else { return Ok(()) };
-        leadership.firings.applied(&fields);
+        leadership.firings.applied(fields);
         if self.config.allow_msg_counter {
             leadership.counters.applied(message.subject, sequence);
         }
         if let Some(request) = leadership.message_applied(message.sequence) {
-            self.acknowledge(context, request, sequence, (&fields, message.payload));
+            self.acknowledge(context, request, sequence, (fields, message.payload));
         }
         Ok(())
     }

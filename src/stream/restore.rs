@@ -300,7 +300,7 @@ impl Stream {
     /// out of order, or comes after `last`.
     fn index_summary(&mut self, stored: &StoredSummary, last: Sequence) -> Option<()> {
         let (mut reader, mut subjects) = (SummaryReader::new(&stored.summary), Vec::new());
-        let (mut live, no_fields) = (&stored.live[..], Fields::default());
+        let mut live = &stored.live[..];
         while !reader.is_done() {
             let message = reader.read()?;
             while live.first().is_some_and(|(_, end)| *end < message.sequence) {
@@ -315,7 +315,7 @@ impl Stream {
             let subject = subjects.get_mut(message.subject_number)?;
             let added = message.sequence <= last
                 && match message.header {
-                    None => self.contents.add_summarized(&message, &no_fields, subject),
+                    None => self.contents.add_summarized(&message, Fields::NONE, subject),
                     Some(header) => {
                         self.contents.add_summarized(&message, &Fields::of(header), subject)
                     }

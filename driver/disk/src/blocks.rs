@@ -141,15 +141,28 @@ impl Block {
         scaled.checked_div(self.data.length.into()).unwrap_or_else(|| self.live_bytes())
     }
 
-    fn remove(&mut self, (from, to): Run) {
-        let low = self.live.partition_point(|run| run.1 < from);
-        let high = self.live.partition_point(|run| run.0 <= to);
-        if low < high {
-            let (first, last) = (self.live[low].0, self.live[high - 1].1);
-            let left =
-                [(first < from).then(|| (first, from - 1)), (last > to).then(|| (to + 1, last))];
-            self.live.edit(|live| drop(live.splice(low..high, left.into_iter().flatten())));
+    /// Removes ranges that ascend, in one pass over the runs that they touch.
+    fn remove(&mut self, mut removed: &[Run]) {
+        let (Some((from, _)), Some((_, to))) = (removed.first(), removed.last()) else { return };
+        let low = self.live.partition_point(|run| run.1 < *from);
+        let high = self.live.partition_point(|run| run.0 <= *to);
+        if low >= high {
+            return;
         }
+        let mut left = Vec::new();
+        for &(first, last) in &self.live[low..high] {
+            let mut next = Some(first);
+            while let Some(first) = next {
+                let Some(&(from, to)) = removed.first().filter(|run| run.0 <= last) else {
+                    left.push((first, last));
+                    break;
+                };
+                left.extend((first < from).then(|| (first, from - 1)));
+                next = (to < last).then(|| first.max(to + 1));
+                removed = &removed[usize::from(to <= last)..];
+            }
+        }
+        self.live.edit(|live| drop(live.splice(low..high, left)));
     }
 }
 
@@ -190,7 +203,7 @@ impl Blocks {
             let overlapping = blocks[at..].iter().take_while(|block| block.first() <= to).count();
             let goes_on = at + overlapping == blocks.len();
             let is_emptied = |block: &mut Block| {
-                block.remove(run);
+                block.remove(&[run]);
                 block.live.is_empty()
             };
             blocks.extract_if(at..at + overlapping, is_emptied).for_each(drop);
@@ -206,6 +219,27 @@ impl Blocks {
                 return;
             }
             at = 0;
+        }
+    }
+
+    /// Removes ranges of messages. Many that ascend within one block cost one pass over it.
+    pub(crate) fn remove_all(&mut self, mut runs: &[Run]) {
+        while let [first, rest @ ..] = runs {
+            runs = rest;
+            let Some((leaf, at)) = self.find(first.0).filter(|_| !rest.is_empty()) else {
+                self.remove(*first);
+                continue;
+            };
+            // These leave the block's last message, so the block stays.
+            let (block, mut end) = (&mut self.0[leaf][at], first.1);
+            let last = block.last();
+            let is_inside = |run: &&Run| {
+                std::mem::replace(&mut end, run.1) < run.0 && run.0 <= run.1 && run.1 < last
+            };
+            let inside;
+            (inside, runs) = rest.split_at(rest.iter().take_while(is_inside).count());
+            block.remove(inside);
+            self.remove(*first);
         }
     }
 
@@ -336,7 +370,13 @@ mod tests {
             let run = (first, first + random.below(if count % 50 == 0 { 150 } else { 8 }) as u64);
             model.retain(|sequence, _| !(run.0..=run.1).contains(sequence));
             if random.below(3) == 0 {
-                blocks.remove(run);
+                let mut runs = vec![run];
+                for _ in 0..random.below(4) {
+                    let first = (runs[runs.len() - 1].1 + random.below(5) as u64).saturating_sub(1);
+                    runs.push((first, first + random.below(2) as u64));
+                }
+                model.retain(|at, _| runs.iter().all(|run| !(run.0..=run.1).contains(at)));
+                blocks.remove_all(&runs);
             } else {
                 let (data, table) = (Extent::LOST, Extent::LOST);
                 blocks.insert(Block { data, table, count, bytes: 0, live: Runs::One(run) });

@@ -406,16 +406,14 @@ impl Group {
         if !added.iter().all(Block::is_valid) {
             return Err("a block's sequences do not ascend".into());
         }
-        for run in removed {
-            if cause != Cause::Deleted {
-                // A table holds subjects and header fields.
-                for extent in self.blocks.overlapping(*run).flat_map(Block::extents) {
-                    self.copies.insert(extent.segment);
-                    self.stale.insert(extent.position());
-                }
+        for run in removed.iter().filter(|_| cause != Cause::Deleted) {
+            // A table holds subjects and header fields.
+            for extent in self.blocks.overlapping(*run).flat_map(Block::extents) {
+                self.copies.insert(extent.segment);
+                self.stale.insert(extent.position());
             }
-            self.blocks.remove(*run);
         }
+        self.blocks.remove_all(removed);
         for block in added {
             self.blocks.insert(block);
         }

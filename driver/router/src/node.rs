@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use jetwake::Time;
 use jetwake::command::ClientCommand;
 use jetwake::event::{ClientEvent, ClientMessage};
@@ -19,12 +19,16 @@ use crate::table::{Entry, Key, Members, Space};
 const HIGH_MARK: usize = 8 << 20;
 /// The bytes that an event counts beyond its contents.
 const EVENT_OVERHEAD: usize = 160;
+/// The size of a buffer that small messages share.
+const SHARED_BYTES: usize = 32 << 10;
 
 /// The events of one account that the node has not taken yet.
 #[derive(Debug, Default)]
 pub(crate) struct NodeQueue {
     events: VecDeque<(ClientEvent, usize)>,
     bytes: usize,
+    /// The unused rest of the last shared buffer.
+    shared: BytesMut,
 }
 
 impl NodeQueue {
@@ -39,8 +43,18 @@ impl NodeQueue {
 
     pub(crate) fn push_message(&mut self, message: &Message<'_>) {
         let Message { subject, reply, header, payload } = *message;
-        let mut all = Bytes::from([subject, reply, header, payload].concat());
-        let bytes = all.len();
+        let parts = [subject, reply, header, payload];
+        let bytes = parts.iter().map(|part| part.len()).sum();
+        // An API request may wait for long, and would keep the whole buffer meanwhile.
+        let mut all = if bytes > SHARED_BYTES / 16 || subject.starts_with(b"$JS.") {
+            Bytes::from(parts.concat())
+        } else {
+            if self.shared.capacity() < bytes {
+                self.shared = BytesMut::with_capacity(SHARED_BYTES);
+            }
+            parts.into_iter().for_each(|part| self.shared.extend_from_slice(part));
+            self.shared.split().freeze()
+        };
         let [subject, reply, header] = [subject, reply, header].map(|it| all.split_to(it.len()));
         self.push(
             ClientEvent::Message(ClientMessage { subject, reply, header, payload: all }),

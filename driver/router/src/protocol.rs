@@ -151,9 +151,13 @@ const fn is_space(byte: u8) -> bool {
 /// Splits a line into at most four arguments, and counts them.
 fn arguments(line: &[u8]) -> Result<([&[u8]; 4], usize), Violation> {
     let (mut found, mut count) = ([&b""[..]; 4], 0);
-    for argument in line.split(|byte| is_space(*byte)).filter(|it| !it.is_empty()) {
-        *found.get_mut(count).ok_or(MALFORMED)? = argument;
-        count += 1;
+    let mut start = 0;
+    for end in memchr::memchr3_iter(b' ', b'\t', b'\r', line).chain([line.len()]) {
+        if start < end {
+            *found.get_mut(count).ok_or(MALFORMED)? = &line[start..end];
+            count += 1;
+        }
+        start = end + 1;
     }
     Ok((found, count))
 }

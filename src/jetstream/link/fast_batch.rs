@@ -10,6 +10,8 @@
 //! Upstream: `processJetStreamFastBatchMsg` in `server/stream.go`, `fastBatch` in
 //! `server/jetstream_batching.go`, and ADR-50.
 
+mod run;
+
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -17,6 +19,7 @@ use alloc::string::String;
 
 use bytes::{Bytes, BytesMut};
 
+use self::run::Run;
 use super::pending::{count_refusal, refuse_publish, send_reply, weight};
 use super::{Hop, Link, check_api_level, send_notice};
 use crate::event::ClientMessage;
@@ -56,12 +59,17 @@ struct Position {
     operation: Operation,
 }
 
+/// Parses a decimal number.
+fn digits(token: &[u8]) -> Option<u64> {
+    token.first()?;
+    token.iter().try_fold(0_u64, |sum, digit| {
+        let digit = digit.checked_sub(b'0').filter(|digit| *digit < 10)?;
+        sum.checked_mul(10)?.checked_add(digit.into())
+    })
+}
+
 impl Position {
     fn parse(reply: &Bytes) -> Option<Self> {
-        let digits = |token: &[u8]| {
-            let token = Some(token).filter(|token| token.iter().all(u8::is_ascii_digit))?;
-            core::str::from_utf8(token).ok()?.parse::<u64>().ok()
-        };
         let mut tokens = reply.strip_suffix(SUFFIX)?.rsplitn(6, |byte| *byte == b'.');
         let (operation, number) = (digits(tokens.next()?)?, digits(tokens.next()?)?);
         let operation = match (operation, number) {
@@ -239,6 +247,8 @@ pub(super) struct FastBatches {
     /// The key of each batch, by its stream and id.
     keys: BTreeMap<GroupId, BTreeMap<Bytes, u64>>,
     last_key: u64,
+    /// The request that the last proposed message of any batch belongs to, until it is answered.
+    run: Option<Run>,
     /// The batches of all streams that this node has a replica of, by stream and id.
     announced: BTreeMap<(GroupId, Bytes), Progress>,
     /// The earliest time at which batches are checked for timeouts again.
@@ -509,10 +519,10 @@ impl Link {
             if message.header.is_empty() { ClientMessage::default() } else { message.clone() };
         let group = batch.group;
         let request = self.publish(groups, group, message, hop, Some(member));
-        if !groups.stream(group).is_some_and(|stream| stream.has_proposed(request))
-            && let Some(batch) = self.batches.batches.get_mut(&member.batch)
-        {
-            batch.undecided = Some((member, kept));
+        let Some(batch) = self.batches.batches.get_mut(&member.batch) else { return };
+        match groups.stream(group).is_some_and(|stream| stream.has_proposed(request)) {
+            true => self.batches.run = Run::after(member, request, &batch.reply),
+            false => batch.undecided = Some((member, kept)),
         }
     }
 
@@ -534,6 +544,7 @@ impl Link {
         member: Member,
         (json, error): (Bytes, Option<ApiError>),
     ) {
+        self.batches.run.take_if(|run| run.last == member);
         let Member { batch: key, number, commits } = member;
         let Some(batch) = self.batches.batches.get_mut(&key) else { return };
         batch.unanswered -= 1;

@@ -82,6 +82,32 @@ impl PendingRequests {
         RequestId::new(self.first + slot as u64)
     }
 
+    /// The id that the next request gets.
+    pub(super) fn next_id(&self) -> RequestId {
+        RequestId::new(self.first + self.free.last().copied().unwrap_or(self.slots.len()) as u64)
+    }
+
+    /// Lets a request, which may be the [next](Self::next_id), stand for one more message of a fast
+    /// batch. Its response is then that to this message.
+    pub(super) fn extend(&mut self, id: RequestId, member: Member, weight: u64) {
+        let part_of = Some(Series::FastBatch(member));
+        match self.slot(id).and_then(|slot| self.slots.get_mut(slot)?.as_mut()) {
+            Some(pending) => {
+                (pending.weight, pending.part_of) = (pending.weight + weight, part_of);
+                self.bytes += weight;
+            }
+            None => {
+                self.insert(Pending {
+                    reply: Bytes::new(),
+                    kind: None,
+                    weight,
+                    hop: None,
+                    part_of,
+                });
+            }
+        }
+    }
+
     fn slot(&self, id: RequestId) -> Option<usize> {
         usize::try_from(id.get().checked_sub(self.first)?).ok()
     }

@@ -25,6 +25,8 @@ pub(super) struct Subjects {
     histories: Vec<(Sequence, u64)>,
     free_histories: Vec<u32>,
     tokens: Tokens,
+    /// The result of the last [`intern`](Self::intern), which the next one often repeats.
+    interned: u32,
     pub(super) meter: Meter,
 }
 
@@ -148,6 +150,7 @@ impl Subjects {
             free_histories: Vec::new(),
             free: Vec::new(),
             tokens: Tokens::new(hasher),
+            interned: NONE,
             meter,
         }
     }
@@ -167,7 +170,15 @@ impl Subjects {
     }
 
     /// The number of a subject of at most [`MAX_LENGTH`] bytes, assigning one if it is new.
+    #[inline]
     pub(super) fn intern(&mut self, text: &[u8]) -> u32 {
+        if text_of(&self.pages, self.interned) != Some(text) {
+            self.interned = self.find_or_add(text);
+        }
+        self.interned
+    }
+
+    fn find_or_add(&mut self, text: &[u8]) -> u32 {
         let hash = self.hasher.hash(text);
         if let Some(number) = self.find_hashed(hash, text) {
             return number;
@@ -255,6 +266,7 @@ impl Subjects {
     /// Hides a subject without messages from lookups. Its number and text stay valid until
     /// [`release`](Self::release).
     fn forget(&mut self, number: u32) {
+        self.interned = NONE;
         let Some(text) = text_of(&self.pages, number) else { return };
         if self.numbers.remove(self.hasher.hash(text), number) {
             self.tokens.remove(text, number);

@@ -43,6 +43,11 @@ pub(in crate::stream) enum Origin {
 }
 
 impl Origin {
+    /// The publisher that has made a request.
+    pub(super) const fn of(context: &Context<'_>, request: RequestId) -> Self {
+        if context.out.clients.owns(request) { Self::Nats } else { Self::Client }
+    }
+
     /// Whether the message comes from a publisher.
     pub(in crate::stream) const fn is_client(self) -> bool {
         matches!(self, Self::Client | Self::Nats)

@@ -58,8 +58,7 @@ impl From<ApiError> for Refusal {
     }
 }
 
-/// The combined effect of a batch's messages that were checked so far. For a single message it is
-/// empty and does not allocate.
+/// The combined effect of a batch's messages that were checked so far.
 #[derive(Debug, Default)]
 pub(in crate::stream) struct Staged {
     /// The number of messages.
@@ -75,6 +74,16 @@ pub(in crate::stream) struct Staged {
 }
 
 impl Staged {
+    /// What precedes a single message.
+    pub(in crate::stream) const NONE: &Self = &Self {
+        messages: 0,
+        bytes: 0,
+        ids: BTreeSet::new(),
+        subjects: BTreeMap::new(),
+        expected: BTreeMap::new(),
+        sums: BTreeMap::new(),
+    };
+
     /// Adds a checked message, for the checks of those that follow it.
     pub(in crate::stream) fn add(&mut self, checked: &Checked) {
         self.messages += 1;
@@ -119,19 +128,30 @@ impl Stream {
         message: &Published,
     ) -> Result<(), ApiError> {
         let Published { subject, header, payload, origin } = message;
-        self.check_subject(subject, *origin)?;
+        self.check_publish(context, (subject, *origin), header.len() as u64 + payload.len() as u64)
+    }
+
+    /// Like [`check_message`](Self::check_message), from the length of the header and the payload.
+    #[inline]
+    pub(super) fn check_publish(
+        &self,
+        context: &Context<'_>,
+        (subject, origin): (&[u8], Origin),
+        length: u64,
+    ) -> Result<(), ApiError> {
+        self.check_subject(subject, origin)?;
         match self.check_leading(context) {
             _ if self.leadership.is_some() && self.config.sealed => {
                 return Err(ApiError::STREAM_SEALED);
             }
             result => result?,
         }
-        let length = header.len() as u64 + payload.len() as u64;
         self.check_space(context, length)?;
         self.check_size(context, length)
     }
 
     /// Checks that the node and the account have room for a message.
+    #[inline]
     pub(super) fn check_space(&self, context: &Context<'_>, length: u64) -> Result<(), ApiError> {
         let in_flight = self.leadership.as_ref().map_or(0, |leadership| leadership.bytes());
         let disk_full = self.contents.quorum_lacks_room
@@ -147,6 +167,7 @@ impl Stream {
         Ok(())
     }
 
+    #[inline]
     pub(in crate::stream) fn check_size(
         &self,
         context: &Context<'_>,
@@ -160,6 +181,7 @@ impl Stream {
         }
     }
 
+    #[inline]
     pub(in crate::stream) fn check_leading(&self, context: &Context<'_>) -> Result<(), ApiError> {
         let Some(leadership) = &self.leadership else { return Err(ApiError::CLUSTER_NOT_LEADER) };
         if leadership.unconfigured.is_some() {
@@ -172,6 +194,7 @@ impl Stream {
         Ok(())
     }
 
+    #[inline]
     fn check_subject(&self, subject: &[u8], origin: Origin) -> Result<(), ApiError> {
         // nats-server routes and stores subjects with wildcard tokens and control characters.
         let valid = origin == Origin::Nats || subject::is_valid_publish(subject);
@@ -393,6 +416,7 @@ impl Stream {
 
     /// Checks that a stream that discards new messages has capacity, counting everything in flight.
     /// Returns the message's in-flight accounting.
+    #[inline]
     pub(super) fn check_capacity(
         &self,
         staged: &Staged,

@@ -163,9 +163,9 @@ impl Stream {
         }
         if self.config.discard == DiscardPolicy::New {
             self.check_leading(context).map_err(|_| NotCopied::Busy)?;
-            let stored = self.stored_subject(&Staged::default(), subject)?;
+            let stored = self.stored_subject(Staged::NONE, subject)?;
             let rollup = header::field(header, header::ROLLUP).is_some();
-            self.check_capacity(&Staged::default(), (&stored, header, payload), None, rollup)?;
+            self.check_capacity(Staged::NONE, (&stored, header, payload), None, rollup)?;
         }
         self.copy(context, raft, message)
     }
@@ -194,9 +194,9 @@ impl Stream {
         // A dead letter is stored even without interest, because its consumer waits for that.
         let is_letter = source.starts_with(crate::stream::letters::ORIGIN.as_bytes());
         let skips = !is_letter && self.skips_copy(&message, sequence, barrier)?;
-        let checked = self.check_header(context, &Staged::default(), &message);
+        let checked = self.check_header(context, Staged::NONE, &message);
         if self.config.allow_msg_counter {
-            let stored = self.stored_subject(&Staged::default(), &message.subject)?;
+            let stored = self.stored_subject(Staged::NONE, &message.subject)?;
             self.forget_sums(&[stored]);
         }
         let proposal = match checked {

@@ -73,6 +73,11 @@ impl Deferred {
         self.queue.into_iter().map(|(_, waiting)| waiting)
     }
 
+    /// Whether a publish may have to wait.
+    pub(super) const fn is_enabled(&self) -> bool {
+        self.enabled
+    }
+
     fn wants(&self, subject: &[u8]) -> bool {
         self.interest.iter().any(|filters| filters.matches(subject))
     }
@@ -267,7 +272,7 @@ impl Stream {
         let (deferred, limits) = (&leadership.deferred, RetentionLimits::of(&self.config));
         let (mut bytes, mut unwanted, mut replaces_all) = (0, None, false);
         for (at, Published { subject, header, payload, .. }) in (0..).zip(messages) {
-            let subject = self.stored_subject(&Staged::default(), subject).ok()?;
+            let subject = self.stored_subject(Staged::NONE, subject).ok()?;
             bytes += u64::from(message_size(limits.storage, &subject, header, payload)?);
             unwanted = if deferred.wants(&subject) { unwanted } else { Some(at) };
             // A rollup of the whole stream takes effect even if no consumer matches it.

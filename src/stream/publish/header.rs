@@ -58,6 +58,9 @@ macro_rules! fields {
         }
 
         impl<'a> Fields<'a> {
+            /// The fields of a message without a header.
+            pub(in crate::stream) const NONE: &'static Fields<'static> = &Fields { $($name: None,)* };
+
             fn set(&mut self, key: &[u8], value: &'a [u8]) {
                 $(
                     if key == $key.as_bytes() {

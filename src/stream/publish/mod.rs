@@ -12,6 +12,7 @@ mod deferred;
 pub(super) mod header;
 pub(super) mod header_edit;
 pub(super) mod inflight;
+mod plain;
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -154,8 +155,7 @@ impl Stream {
         // A trace-only message never joins a batch, although nats-server would store it there.
         let in_batch =
             header::field(&header, header::BATCH_ID).is_some() && Trace::of(&header) != Trace::Only;
-        let origin = if context.out.clients.owns(request) { Origin::Nats } else { Origin::Client };
-        let message = Published { subject, header, payload, origin };
+        let message = Published { subject, header, payload, origin: Origin::of(context, request) };
         self.catch_up_with_purges();
         if in_batch {
             return self.publish_in_batch(context, request, message);
@@ -191,7 +191,7 @@ impl Stream {
         // A message that would be rejected anyway does not wait for its sum.
         let waits = self.config.allow_msg_counter
             && self.check_message(context, &message).is_ok()
-            && self.check_fields(context, &Staged::default(), &message).is_ok();
+            && self.check_fields(context, Staged::NONE, &message).is_ok();
         let mut waiting = Waiting::Message(request, message);
         if waits {
             waiting = self.await_sums(context, waiting)?;
@@ -292,7 +292,7 @@ impl Stream {
         message: Published,
     ) -> Result<Proposal, Refusal> {
         self.check_message(context, &message)?;
-        let checked = self.check_header(context, &Staged::default(), &message)?;
+        let checked = self.check_header(context, Staged::NONE, &message)?;
         Ok(prepare(context, request, message, checked)?)
     }
 

@@ -104,7 +104,7 @@ impl Stream {
 
     /// Whether the subject transform would leave a marker's subject unchanged.
     fn takes(&self, subject: &Bytes) -> bool {
-        let stored = self.stored_subject(&Staged::default(), subject);
+        let stored = self.stored_subject(Staged::NONE, subject);
         stored.is_ok_and(|stored| stored == *subject)
     }
 

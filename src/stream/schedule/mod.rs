@@ -460,7 +460,7 @@ impl Stream {
             subject::is_valid_publish(target) && *target != subject
         });
         let target = target.ok_or(ApiError::MESSAGE_SCHEDULES_TARGET_INVALID)?;
-        if self.stored_subject(&Staged::default(), &Bytes::copy_from_slice(target))? == subject {
+        if self.stored_subject(Staged::NONE, &Bytes::copy_from_slice(target))? == subject {
             // Purging the finished schedule would also remove the message that it produced.
             return Err(ApiError::MESSAGE_SCHEDULES_TARGET_INVALID);
         }

@@ -165,10 +165,17 @@ impl Engine {
     pub(super) fn count_removal(&mut self, id: GroupId, ranges: &[(Sequence, Sequence)]) {
         let Some(open) = self.open.get_mut(&id) else { return };
         let Some(group) = self.state.groups.get(&open.number) else { return };
-        for (first, last) in ranges.iter().map(|(first, last)| (first.get(), last.get())) {
+        let mut ranges = ranges.iter().map(|(first, last)| (first.get(), last.get())).peekable();
+        while let Some((first, last)) = ranges.next() {
             for block in group.blocks.overlapping((first, last)) {
-                let span = last.min(block.last()).saturating_sub(first.max(block.first()));
-                open.removed = open.removed.saturating_add(block.bytes_of(span.saturating_add(1)));
+                let own = block.first()..=block.last();
+                let span = last.min(*own.end()).saturating_sub(first.max(*own.start()));
+                let inside = |(first, last): &Run| own.contains(first) && own.contains(last);
+                let further = std::iter::from_fn(|| ranges.next_if(inside));
+                let spans = further.map(|(first, last)| last.saturating_sub(first)).chain([span]);
+                let messages =
+                    spans.fold(0, |sum: u64, it| sum.saturating_add(it).saturating_add(1));
+                open.removed = open.removed.saturating_add(block.bytes_of(messages));
             }
         }
     }
