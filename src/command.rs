@@ -267,6 +267,39 @@ pub enum Command {
         /// Stop after this many bytes, but return at least one summary or message.
         bytes: ByteCount,
     },
+    /// Keep or return a page of a stream's index. Perform these commands in order. Only after
+    /// [`Event::PageIndexes`](crate::event::Event::PageIndexes).
+    Page {
+        /// The group.
+        group: GroupId,
+        /// The operation.
+        operation: PageOperation,
+    },
+}
+
+/// An operation on the pages of a stream's index. Pages need no fsync: a node builds them again at
+/// each start.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum PageOperation {
+    /// Keep a page. No event completes this, so a driver whose disk is full keeps the page in memory.
+    Write {
+        /// The page's number in its group.
+        number: u64,
+        /// The page.
+        page: Bytes,
+    },
+    /// Return a page, and discard it. Complete it with
+    /// [`Event::PageRead`](crate::event::Event::PageRead), or with
+    /// [`Event::LoadFailed`](crate::event::Event::LoadFailed), which halts the member.
+    Read {
+        /// The id to pass back with the result.
+        id: LoadId,
+        /// The page's number in its group.
+        number: u64,
+    },
+    /// Discard all pages of the group.
+    Forget,
 }
 
 /// A snapshot file of a group.

@@ -301,6 +301,19 @@ pub enum Event {
     /// of a message counts as four. Smaller steps delay other events less, and make the operation
     /// take longer. The members of a group may use different sizes. Default: 4,096.
     WorkPerStep(u32),
+    /// Lets the streams in files pass the index of their old messages to the driver, with
+    /// [`Command::Page`](crate::command::Command::Page). The members of a group may differ in this.
+    PageIndexes {
+        /// The number of messages whose index each stream keeps in memory.
+        resident: u64,
+    },
+    /// Completes [`PageOperation::Read`](crate::command::PageOperation::Read).
+    PageRead {
+        /// The id of the read.
+        load: LoadId,
+        /// The bytes that were written.
+        page: Bytes,
+    },
 }
 
 /// An event from the state machine of a plain group. Send these in the order in which they

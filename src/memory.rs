@@ -35,7 +35,9 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::command::{Command, LogChange, StoreChange};
+use bytes::Bytes;
+
+use crate::command::{Command, LogChange, PageOperation, StoreChange};
 use crate::config::Config;
 use crate::event::{Damage, Event, Failure, Opened, RecoveryStatus, SnapshotFound, StoreMark};
 use crate::ids::{GroupId, GroupName, LoadId, StoreId, WriteId};
@@ -60,6 +62,7 @@ pub struct MemoryDisk {
     /// The last log write that is not reported yet.
     unreported: Option<WriteId>,
     events: VecDeque<Event>,
+    pages: BTreeMap<(GroupId, u64), Bytes>,
 }
 
 #[derive(Clone, Debug)]
@@ -151,6 +154,7 @@ impl MemoryDisk {
                     Ok(Event::Read { load: id, messages, next })
                 })
             }
+            Command::Page { group, operation } => self.page(group, operation)?,
             Command::OpenGroup { group, name, .. } => {
                 Event::Opened { group, disk: self.open(group, &name) }
             }
@@ -206,6 +210,7 @@ impl MemoryDisk {
         self.open.clear();
         self.unsynced.clear();
         self.events.clear();
+        self.pages.clear();
         self.unreported = None;
     }
 
@@ -227,6 +232,22 @@ impl MemoryDisk {
     /// A group's store, including its unsynced writes.
     pub fn store(&self, name: &GroupName) -> Option<&Store> {
         self.groups.get(name).map(|data| data.store.current())
+    }
+
+    fn page(&mut self, group: GroupId, operation: PageOperation) -> Option<Event> {
+        match operation {
+            PageOperation::Write { number, page } => drop(self.pages.insert((group, number), page)),
+            PageOperation::Forget => self.pages.retain(|(other, _), _| *other != group),
+            PageOperation::Read { id: load, number } => {
+                return Some(match self.pages.remove(&(group, number)) {
+                    Some(page) => Event::PageRead { load, page },
+                    None => {
+                        Event::LoadFailed { load, failure: failure(format!("no page {number}")) }
+                    }
+                });
+            }
+        }
+        None
     }
 
     fn data(&mut self, group: GroupId) -> Result<&mut GroupData, String> {

@@ -97,7 +97,7 @@ impl Node {
                 self.settle();
             } else if self.groups.flush_next() {
                 self.jetstream.follow(&mut self.groups);
-            } else {
+            } else if !self.groups.read_pages() {
                 return None;
             }
         }
@@ -114,6 +114,7 @@ impl Node {
         let Self { groups, jetstream } = self;
         if !groups.out.is_empty()
             || jetstream.is_due(groups)
+            || groups.pace.work.meter.has_fault()
             || groups.next_flush() == Some(groups.now)
         {
             return Some((groups.now, Wake::Commands));

@@ -101,6 +101,10 @@ impl Groups {
             Event::WatchPeers { silence } => self.watch_peers(silence),
             Event::DiskExhausted(exhausted) => self.pace.disk_exhausted = exhausted,
             Event::WorkPerStep(visits) => self.pace.work.set_step(visits),
+            Event::PageIndexes { resident } => self.pace.resident_messages = Some(resident),
+            Event::PageRead { load, page } => {
+                self.with_read(load, |stream, cx| stream.handle_page(cx, load, Ok(&page)));
+            }
             Event::Corrupt { group, damaged } => {
                 self.with(group, |group, cx| group.handle_corruption(cx, damaged));
             }

@@ -4,7 +4,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 
 use super::Groups;
 use super::group::Group;
-use crate::command::Command;
+use crate::command::{Command, PageOperation};
 use crate::event::{Event, StateMachineEvent};
 use crate::ids::{GroupId, Index, LoadId, StoreId, WriteId};
 use crate::raft::{Awaited, AwaitedCommand, Health};
@@ -69,7 +69,9 @@ impl Ledger {
             Command::Load { id, group, .. } => {
                 self.loads.insert(id, awaited(group, AwaitedCommand::Load(id)));
             }
-            Command::Read { id, group, .. } | Command::ReadSummaries { id, group, .. } => {
+            Command::Read { id, group, .. }
+            | Command::ReadSummaries { id, group, .. }
+            | Command::Page { group, operation: PageOperation::Read { id, .. } } => {
                 self.loads.insert(id, awaited(group, AwaitedCommand::Read(id)));
             }
             Command::LoadSnapshot { id, group, .. } => {
@@ -127,6 +129,7 @@ impl Ledger {
             Event::Loaded { load, .. }
             | Event::Read { load, .. }
             | Event::Summaries { load, .. }
+            | Event::PageRead { load, .. }
             | Event::MessagesLost { load, .. }
             | Event::SnapshotLoaded { load, .. }
             | Event::LoadFailed { load, .. } => drop(self.loads.remove(&load)),

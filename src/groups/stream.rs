@@ -10,8 +10,10 @@ use crate::command::Report;
 use crate::context::Context;
 use crate::event::{Damaged, Request};
 use crate::ids::{GroupId, RequestId};
+use crate::internal::work::Scheduler;
 use crate::raft::Raft;
 use crate::stream::{Notice, Proposal, Stream};
+use crate::time::Time;
 use crate::wire::{ApiError, EntryKind, StreamAssignment};
 
 impl Group {
@@ -136,6 +138,7 @@ impl Group {
         while let Some(proposal) = stream.next_proposal(context) {
             propose(stream, &mut self.raft, context, Some(proposal));
         }
+        stream.exchange_pages(context);
         let mut any = false;
         while let Some(notice) = stream.poll() {
             any = true;
@@ -198,6 +201,26 @@ impl Groups {
             Effect::Queued
         });
         is_proposed
+    }
+
+    /// Issues the reads of the pages that readers have found missing. Returns whether one has.
+    pub(crate) fn read_pages(&mut self) -> bool {
+        let Self { pace, slots, out, .. } = self;
+        let has_fault = pace.work.meter.has_fault();
+        if has_fault {
+            pace.work.meter.clear_fault();
+            pace.paging.retain(|id| {
+                slots.get_mut(*id).and_then(Group::stream_mut).is_some_and(|it| it.read_pages(out))
+            });
+        }
+        has_fault
+    }
+
+    /// The time of the next step of a search in any stream.
+    pub(crate) fn resume_at(&self) -> Time {
+        let streams = self.pace.paging.iter().filter_map(|id| self.stream(*id));
+        streams
+            .fold(Scheduler::after_step(self.now), |at, it| at.max(it.index().resume_at(self.now)))
     }
 
     /// Has a stream's group take a step after a pause, in which its readers continue their searches.

@@ -29,6 +29,10 @@ pub struct Pace {
     pub(crate) uncounted: BTreeSet<GroupId>,
     pub(crate) outdated: Outdated,
     pub(crate) work: Scheduler,
+    /// See [`Event::PageIndexes`](crate::event::Event::PageIndexes).
+    pub(crate) resident_messages: Option<u64>,
+    /// The streams whose index may have pages.
+    pub(crate) paging: BTreeSet<GroupId>,
 }
 
 impl Pace {

@@ -45,10 +45,10 @@ impl Work {
     }
 }
 
-/// One node's counters of [`Work`]. Clones share them. Only one thread counts, and they are atomic
+/// One node's counters of [`Work`], and of its indexes' needs for pages. Clones share them. Only one thread counts, and they are atomic
 /// so that a node stays `Sync`.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Meter(Arc<[AtomicUsize; 2]>);
+pub(crate) struct Meter(Arc<[AtomicUsize; 3]>);
 
 fn add(counter: &AtomicUsize, count: usize) {
     counter.store(counter.load(Ordering::Relaxed).wrapping_add(count), Ordering::Relaxed);
@@ -63,13 +63,27 @@ impl Meter {
         add(&self.0[1], 1);
     }
 
+    /// Notes that an index needs a page.
+    pub(crate) fn note_fault(&self) {
+        self.0[2].store(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_fault(&self) -> bool {
+        self.0[2].load(Ordering::Relaxed) > 0
+    }
+
+    pub(crate) fn clear_fault(&self) {
+        self.0[2].store(0, Ordering::Relaxed);
+    }
+
     pub(crate) fn read(&self) -> Work {
-        let [visited, removed] = self.0.each_ref().map(|it| it.load(Ordering::Relaxed));
+        let [visited, removed, _] = self.0.each_ref().map(|it| it.load(Ordering::Relaxed));
         Work { visited, removed }
     }
 }
 
-/// A step's allowance is used up. The operation continues when it is called again.
+/// A step's allowance is used up, or the index must read a page. The operation continues when it is
+/// called again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Exhausted;
 

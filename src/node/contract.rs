@@ -55,6 +55,7 @@ impl Node {
             }
             Event::Read { load, .. }
             | Event::Summaries { load, .. }
+            | Event::PageRead { load, .. }
             | Event::MessagesLost { load, .. } => self.check_load(load, Some(Read(load))),
             Event::SnapshotLoaded { load, .. } => self.check_load(load, Some(LoadSnapshot(load))),
             Event::LoadFailed { load, .. } => self.check_load(load, None),

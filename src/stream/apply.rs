@@ -23,7 +23,7 @@ use bytes::{Bytes, BytesMut};
 use thiserror::Error;
 
 use super::catchup::cancel::Stopped;
-use super::contents::Applied;
+use super::contents::{Applied, Contents};
 use super::index::{Ranges, Sweep};
 use super::publish::counter::value_of;
 use super::publish::header::{self, Fields};
@@ -251,7 +251,8 @@ impl Stream {
             Op::DeleteMessage => {
                 let delete = MessageDelete::decode(&record.slice_ref(data), context.limits)?;
                 self.contents.removal.begin_entry(context);
-                self.contents.removal.allowance.remove()?;
+                let Contents { index, removal, .. } = &mut self.contents;
+                index.admit_removal(delete.sequence, &mut removal.allowance)?;
                 let erase = !delete.no_erase && context.pace.options.erase_messages;
                 if erase {
                     self.flush(context, changes, record);

@@ -72,7 +72,7 @@ fn gap(index: &StreamIndex, mut after: Sequence, before: Sequence) -> Option<u64
     while after.next() < before
         && let Some(found) = index.at_or_after(after.next()).filter(|found| *found < before)
     {
-        bytes += u64::from(index.get(found)?.size);
+        bytes += u64::from(index.max_size_of(found)?);
         if bytes > MAX_GAP_BYTES {
             return None;
         }
@@ -102,12 +102,16 @@ impl Stream {
         let (mut wanted, mut ranges) = (Vec::new(), Vec::<(Sequence, Sequence)>::new());
         let (mut left, mut through) = (max_bytes.min(limits.load.get()), Sequence::ZERO);
         for &sequence in sequences.iter().take(limits.read_messages.max(1)) {
-            if let Some(message) = index.get(sequence) {
+            if let Some(size) = index.max_size_of(sequence) {
                 let skipped = ranges.last().and_then(|(_, last)| gap(index, *last, sequence));
-                let bytes = u64::from(message.size) + skipped.unwrap_or(0);
+                let bytes = u64::from(size) + skipped.unwrap_or(0);
                 let full = bytes > left || skipped.is_none() && ranges.len() == MAX_RANGES;
                 match ranges.last_mut() {
-                    Some(_) if full => break,
+                    Some(_) if full => {
+                        // With the exact sizes, the next fetch may take more.
+                        _ = index.require(sequence);
+                        break;
+                    }
                     Some((_, last)) if skipped.is_some() => *last = sequence,
                     _ => ranges.push((sequence, sequence)),
                 }

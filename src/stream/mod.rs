@@ -38,6 +38,7 @@ mod from_backup;
 mod invariants;
 mod letters;
 mod origins;
+mod pages;
 mod peer_completeness;
 mod publish;
 mod read;
@@ -371,6 +372,7 @@ impl Stream {
             Phase::Opening | Phase::Restoring(_) | Phase::Current => {}
         }
         self.contents.discard_messages(context);
+        self.exchange_pages(context);
     }
 
     /// Returns the next notice. Call it until it returns `None`.
@@ -609,6 +611,7 @@ impl Stream {
         if matches!(&self.phase, Phase::Restoring(restore) if restore.reads(load)) {
             return self.stop(context, format!("the store cannot be read: {why}"));
         }
+        self.handle_page(context, load, Err(why));
         self.server.handle_read_failed(context, load, why);
         self.counter_read_failed(load);
         self.schedule_read_failed(context, load);
@@ -706,7 +709,7 @@ impl Stream {
         let comparison = self.scrub_deadline().map(|time| (time, Wake::Comparison));
         let others = expiry.into_iter().chain(batch).chain(schedule).chain(comparison);
         let step = self.suspension.until.into_iter().chain(self.suspension.search);
-        let step = step.map(|time| (time, Wake::Work));
+        let step = step.chain(self.contents.index.paging_deadline()).map(|time| (time, Wake::Work));
         catchup.into_iter().chain(others).chain(step).min()
     }
 

@@ -131,13 +131,13 @@ impl Contents {
             allowance.visit()?;
         }
         while let Some(&Reverse(sequence)) = ended.peek() {
-            allowance.remove()?;
+            self.index.admit_removal(sequence, allowance)?;
             ended.pop();
             self.index.remove_into(sequence, removed);
         }
         ended.shrink_to(64);
         while let Some(sequence) = self.lifetimes.first_aged(&self.index, now) {
-            allowance.remove()?;
+            self.index.admit_removal(sequence, allowance)?;
             self.index.remove_into(sequence, removed);
         }
         Ok(())
@@ -156,6 +156,7 @@ impl Contents {
         }
         let (index, limits) = (&mut self.index, &self.retention);
         let allowance = &mut self.removal.allowance;
+        index.require(added)?;
         if let Some(max) = limits.per_subject {
             index.trim_subject((added, max), allowance, removed)?;
         }

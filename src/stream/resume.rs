@@ -56,14 +56,21 @@ impl Stream {
 
     pub(super) fn suspend(&mut self, now: Time, unfinished: Unfinished) {
         self.suspension.unfinished = Some(Box::new(unfinished));
-        self.suspension.until = Some(Scheduler::after_step(now));
+        self.suspension.until = Some(self.contents.index.resume_at(now));
         self.contents.store.hold_reads();
+    }
+
+    /// Ends the wait for a page.
+    pub(super) fn hasten_step(&mut self, now: Time) {
+        if let Some(until) = &mut self.suspension.until {
+            *until = Scheduler::after_step(now).min(*until);
+        }
     }
 
     /// Sets a deadline at which readers continue their searches. Returns whether there was none.
     pub(crate) fn continue_searches(&mut self, now: Time) -> bool {
         let is_new = self.suspension.search.is_none();
-        self.suspension.search.get_or_insert(Scheduler::after_step(now));
+        self.suspension.search.get_or_insert(self.contents.index.resume_at(now));
         is_new
     }
 
@@ -84,7 +91,7 @@ impl Stream {
         self.continue_record(context);
     }
 
-    /// Applies the rest of the unfinished record at once, before something else changes the index.
+    /// Applies the rest of the unfinished record at once, unless it needs a page.
     pub(super) fn finish_applying(&mut self, context: &mut Context<'_>) {
         if self.is_applying() {
             self.contents.removal.allowance = Allowance::UNLIMITED;

@@ -211,7 +211,7 @@ impl Stream {
             messages: index.messages(),
             bytes: index.bytes(),
             first_seq: index.first().get(),
-            first_ts: time(index.get(index.first()).map_or(0, |first| first.timestamp)),
+            first_ts: time(index.times_of(index.first()).map_or(0, |(time, _)| time)),
             last_seq: index.last().get(),
             last_ts: time(self.contents.last_time),
             num_subjects: index.subjects() as i64,

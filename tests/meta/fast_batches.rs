@@ -44,6 +44,20 @@ fn a_batch_reports_its_flow_gaps_errors_and_end() {
     let mut servers = servers(json!({}));
     for (batch, messages, responses, count) in [
         ("b.2.fail", "1.0 2.1 3.1 4.1 5.2", "ack 0/2, ack 2/2, ack 4/2, end 5 at 5", 5),
+        // Messages in between share requests, which end at a window, a header and a gap.
+        (
+            "b.3.fail",
+            "1.0 2.1 3.1 4.1 5.1 6.1 7.1 8.1/Msg-Id:x 9.1 10.1 11.2",
+            "ack 0/3, ack 3/3, ack 6/3, ack 9/3, end 11 at 11",
+            11,
+        ),
+        ("b.9.fail", "1.0 2.1 3.1 4.1 6.1 5.1", "ack 0/9, gap 5-6, end 4 at 4", 4),
+        (
+            "b.9.ok",
+            "1.0 2.1 3.1 5.1 6.1 7.1/TTL:1 8.1 9.3",
+            "ack 0/9, gap 4-5, err 7 10166, end 8 at 6",
+            6,
+        ),
         ("b.0.fail", "1.0 2.1 3.3", "ack 0/10, end 2 at 2", 2),
         ("b.9.fail", "1.2", "end 1 at 1", 1),
         ("b.9.fail", "1.0 3.1 4.2", "ack 0/9, gap 2-3, end 1 at 1", 1),

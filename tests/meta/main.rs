@@ -18,6 +18,7 @@ mod many;
 mod moving;
 mod moving_meanwhile;
 mod offline;
+mod paging;
 mod placement;
 mod recovery;
 mod refusals;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use jetwake::cluster::servers::{Resources, Server};
-use jetwake::command::{Answer, Command, Report, Role};
+use jetwake::command::{Answer, Command, PageOperation, Report, Role};
 use jetwake::config::{GroupKind, MetaConfig};
 use jetwake::event::{ConsumerAction, Damage, Event, Failure, Request};
 use jetwake::ids::{ByteCount, GroupId, GroupName, RequestId};
@@ -48,6 +48,11 @@ pub(crate) struct Rig {
     pub(crate) complaints: Vec<String>,
     /// The number of snapshots of the meta group that were refused.
     pub(crate) refused_snapshots: usize,
+    /// The messages whose index a stream keeps in memory, from a server's next start on.
+    pub(crate) resident: Option<u64>,
+    /// The number of pages that were read, and whether the next one is corrupt.
+    pub(crate) pages_read: usize,
+    pub(crate) corrupts_page: bool,
     /// A server whose messages of the meta group are delayed, and those messages.
     late: Option<(usize, VecDeque<Event>)>,
     /// A server whose log writes do not complete yet, and their completions.
@@ -88,6 +93,13 @@ impl Hooks for Rig {
                 let damage = Damage { file: "log".into(), offset: None, what: "no answer".into() };
                 servers.queue(at, Event::LoadFailed { load: *id, failure: Failure::Io(damage) });
                 return None;
+            }
+            Command::Page { operation: PageOperation::Read { id, .. }, .. } => {
+                servers.pages_read += 1;
+                if std::mem::take(&mut servers.corrupts_page) {
+                    servers.queue(at, Event::PageRead { load: *id, page: vec![0; 100].into() });
+                    return None;
+                }
             }
             Command::OpenGroup { group, name, .. } => {
                 servers.groups[at].open.insert(*group, name.clone());
@@ -197,6 +209,9 @@ impl Servers {
         self.create_node(at);
         let silence = self.servers[at].config.timers.peer_silence();
         self.queue(at, Event::WatchPeers { silence });
+        if let Some(resident) = self.resident {
+            self.queue(at, Event::PageIndexes { resident });
+        }
         self.start_serving(at);
         self.open_disk(at);
         self.run();

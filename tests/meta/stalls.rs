@@ -13,7 +13,7 @@ const MAX_VISITS: usize = 25_000;
 /// One step removes 1,024 messages.
 const MAX_REMOVALS: usize = 1_100;
 
-fn config(replicas: usize, more: &Value) -> String {
+pub(crate) fn config(replicas: usize, more: &Value) -> String {
     let mut config = json!({
         "name": "K", "subjects": ["K.>"], "num_replicas": replicas, "allow_direct": true,
         "allow_rollup_hdrs": true, "allow_msg_ttl": true, "allow_atomic": true,
@@ -29,7 +29,7 @@ fn key(number: u64) -> String {
 }
 
 /// Stores messages in large records.
-fn fill(servers: &mut Servers, count: u64, header: &str, subject: fn(u64) -> String) {
+pub(crate) fn fill(servers: &mut Servers, count: u64, header: &str, subject: fn(u64) -> String) {
     let (at, group) = servers.await_stream_leader("K");
     for number in 1..=count {
         let (id, now) = (servers.next_request(), servers.now);
@@ -53,7 +53,7 @@ fn filled(replicas: usize, more: &Value, count: u64, subject: fn(u64) -> String)
     servers
 }
 
-fn purge(servers: &mut Servers, request: &str) {
+pub(crate) fn purge(servers: &mut Servers, request: &str) {
     ok(servers.js("STREAM.PURGE.K", request));
 }
 
@@ -61,7 +61,7 @@ fn update(servers: &mut Servers, more: &Value) {
     ok(servers.js("STREAM.UPDATE.K", &config(1, more)));
 }
 
-fn publish(servers: &mut Servers, subject: &str, header: &str) {
+pub(crate) fn publish(servers: &mut Servers, subject: &str, header: &str) {
     let header = format!("NATS/1.0\r\n{header}\r\n\r\n");
     servers.request(subject, &header, "x").expect("a stream");
 }
@@ -140,7 +140,7 @@ fn every_removal_takes_bounded_steps() {
 }
 
 /// Creates a consumer, and returns its number of undelivered messages.
-fn consume(servers: &mut Servers, name: &str, mut config: Value) -> Value {
+pub(crate) fn consume(servers: &mut Servers, name: &str, mut config: Value) -> Value {
     config["durable_name"] = name.into();
     let request = json!({"stream_name": "K", "config": config}).to_string();
     ok(servers.js(&format!("CONSUMER.CREATE.K.{name}"), &request))["num_pending"].take()

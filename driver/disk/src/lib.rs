@@ -36,6 +36,7 @@ pub mod fuzzing;
 mod gaps;
 mod index;
 mod keys;
+mod pages;
 mod reader;
 mod replay;
 mod restore;
@@ -341,7 +342,7 @@ impl Disk {
 
     /// Queues a disk command without blocking. Its result arrives through `report`.
     ///
-    /// Besides the log and store commands, these are `OpenGroup`, `CloseGroup` and `EraseGroup`.
+    /// Besides the log and store commands, these are `OpenGroup`, `CloseGroup`, `EraseGroup` and `Page`.
     /// Returns the command if it is not a disk command.
     pub fn perform(&self, command: Command) -> Option<Command> {
         let other = self.queue(command);
@@ -369,6 +370,11 @@ impl Disk {
     }
 
     fn queue(&self, command: Command) -> Option<Command> {
+        if let Command::Page { group, operation } = command {
+            // `has_ended` reports a thread that has panicked.
+            self.reader.submit(Job::Page(group, operation));
+            return None;
+        }
         let refused = match &command {
             Command::Write { .. }
             | Command::Load { .. }
@@ -419,7 +425,9 @@ impl Disk {
 /// Whether the node may wait for a command. It does not for a few applied messages, which are
 /// durable in the log.
 fn is_urgent(command: &Command) -> bool {
-    let Command::Store { change, .. } = command else { return true };
+    let Command::Store { change, .. } = command else {
+        return !matches!(command, Command::Page { .. });
+    };
     match change {
         StoreChange::Messages { block, .. } => block.len() as u64 >= engine::SMALL_BYTES,
         StoreChange::Exchange(exchange) => exchange.block.len() as u64 >= engine::SMALL_BYTES,

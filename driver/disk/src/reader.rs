@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
 use bytes::Bytes;
-use jetwake::command::Place;
+use jetwake::command::{PageOperation, Place};
 use jetwake::event::{Damage, Damaged, Event, Failure, LostMessages, StoredMessage, StoredSummary};
 use jetwake::ids::{GroupId, LoadId, Sequence};
 
@@ -18,6 +18,7 @@ use crate::blocks::{Block, Run, decode_summary, decode_table};
 use crate::codec::{self, Cipher};
 use crate::engine::Overwrite;
 use crate::failure::{damage, from_io, is_corrupt, is_out_of_descriptors};
+use crate::pages::Pages;
 use crate::segment::{self, Extent, Seed};
 use crate::volume::{File, Volume, await_descriptor, write_zeros};
 use crate::{LOG, MAX_OPEN_TABLES};
@@ -84,6 +85,8 @@ pub(crate) enum Job {
     Overwrite(Overwrite),
     /// Delete a segment, after overwriting `shred` bytes of it.
     Delete { segment: u32, shred: u64 },
+    /// Keep or return a page of an index. The engine has no part in this.
+    Page(GroupId, PageOperation),
 }
 
 /// A verified block.
@@ -100,6 +103,7 @@ pub(crate) struct Reader {
     files: BTreeMap<u32, Box<dyn File>>,
     /// The most recently read blocks, newest first.
     recent: VecDeque<Contents>,
+    pages: Pages,
     /// Receives the segment of each piece of corrupt data.
     pub(crate) corrupt: Option<Sender<u32>>,
 }
@@ -107,7 +111,15 @@ pub(crate) struct Reader {
 impl Reader {
     pub(crate) fn new(volume: Arc<dyn Volume>, seed: Seed) -> Self {
         let (cipher, files, recent) = (volume.cipher(), BTreeMap::new(), VecDeque::new());
-        Self { volume, cipher, seed, files, recent, corrupt: None }
+        Self {
+            pages: Pages::new(volume.clone()),
+            volume,
+            cipher,
+            seed,
+            files,
+            recent,
+            corrupt: None,
+        }
     }
 
     /// Performs a job, and returns the event that completes it.
@@ -145,6 +157,7 @@ impl Reader {
                 }
                 return None;
             }
+            Job::Page(group, operation) => return self.pages.perform(group, operation),
             Job::Overwrite(job) => {
                 self.overwrite(job);
                 return None;

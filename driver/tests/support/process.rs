@@ -150,6 +150,7 @@ impl Processes {
         let log = File::options().create(true).append(true).open(self.file(index, "log"));
         // Every cluster has nodes of both kinds, whatever the machine's cores.
         command.env("JETWAKE_NETWORK_THREADS", ["on", "off"][index % 2]);
+        command.env("JETWAKE_RESIDENT_MESSAGES", ["2000000", "10", "3000"][index % 3]);
         let process = Process::spawn(command.stderr(log.expect("a log file")));
         self.slots.entry(index).or_default().insert(process)
     }

@@ -51,6 +51,8 @@ const MAX_DISK_EVENTS_PER_TURN: usize = 1024;
 /// the node does not retain.
 const COPIED: std::ops::RangeInclusive<usize> = 64..=64 * 1024;
 
+/// Maximum pause between two steps of a long operation that the loop does not sleep for.
+const MAX_STEP_PAUSE: Duration = Duration::from_micros(200);
 /// Maximum time that an idle loop sleeps. A change of the wall clock can make a deadline due.
 const MAX_IDLE_SLEEP: Duration = Duration::from_mins(1);
 /// Maximum time that a stopping node waits for its last messages to be sent.
@@ -95,7 +97,8 @@ const fn role_in(report: &Report) -> Option<(Role, bool)> {
 /// Results are sent as events on the `disk` channel of [`Runtime::run`].
 pub trait Storage {
     /// Starts a `Write`, `Load`, `LoadSnapshot`, `Store`, `SyncStore` or `Read` command. If the node
-    /// has a meta group, also `OpenGroup`, `CloseGroup` and `EraseGroup`. Must not block.
+    /// has a meta group, also `OpenGroup`, `CloseGroup` and `EraseGroup`, and after
+    /// [`Event::PageIndexes`] also `Page`. Must not block.
     fn perform(&mut self, command: Command);
 
     /// Called after the last command of each turn. An implementation that batches commands can
@@ -263,7 +266,8 @@ impl<S: Storage> Runtime<S> {
             }
             let next = self.node.deadline();
             let deadline = next.map(|(when, _)| self.clock.until(when));
-            let is_stepping = next.is_some_and(|(_, why)| why == jetwake::node::Wake::Work);
+            let is_stepping = next.is_some_and(|(_, why)| why == jetwake::node::Wake::Work)
+                && deadline < Some(MAX_STEP_PAUSE);
             let wake = Instant::now() + deadline.unwrap_or(MAX_IDLE_SLEEP).min(MAX_IDLE_SLEEP);
             // Setting a timer costs system calls, and one that fires early only costs an empty turn.
             if timer.is_elapsed() || wake < timer.deadline() {
@@ -501,6 +505,7 @@ impl<S: Storage> Runtime<S> {
                 | Command::Store { .. }
                 | Command::SyncStore { .. }
                 | Command::ReadSummaries { .. }
+                | Command::Page { .. }
                 | Command::Read { .. } => self.storage.perform(command),
                 Command::OpenGroup { .. } | Command::CloseGroup(_) | Command::EraseGroup(_) => {
                     self.note_group(&command);

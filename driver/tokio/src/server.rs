@@ -264,7 +264,8 @@ impl Server {
         let address = transport.address();
         let reloader =
             Reloader { started: Arc::new(server.clone()), transport: transport.reloader() };
-        let start = (server.initial_events(transport.client_options()), opened);
+        let mut start = (server.initial_events(transport.client_options()), opened);
+        start.0.extend((!in_memory).then(|| Event::PageIndexes { resident: resident_messages() }));
         let mut runtime =
             Runtime::with_hub(node, Clock::start(), transport, disk, start, observer, hub);
         if let Some(monitor) = monitor {
@@ -319,6 +320,19 @@ impl Server {
     fn run_until(self, stop: oneshot::Receiver<()>) -> Compiled<'static, Result<(), RuntimeError>> {
         Box::pin(self.runtime.run(self.inbound, self.disk, async { stop.await.unwrap_or(()) }))
     }
+}
+
+/// The number of messages whose index each stream keeps in memory.
+fn resident_messages() -> u64 {
+    const NAME: &str = "JETWAKE_RESIDENT_MESSAGES";
+    let given = std::env::var_os(NAME).and_then(|text| {
+        let number = text.to_str().and_then(|text| text.parse().ok());
+        if number.is_none() {
+            tracing::warn!(target: LOG, "{NAME} is {text:?}, and is ignored: expected a number");
+        }
+        number
+    });
+    given.unwrap_or(2_000_000)
 }
 
 /// Opens the disk on a thread that nothing waits for, unlike those of `spawn_blocking`. The disk

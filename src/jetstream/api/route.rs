@@ -19,7 +19,6 @@ use crate::event::{ClientMessage, Request};
 use crate::groups::Groups;
 use crate::ids::GroupId;
 use crate::internal::client_link::{API, Route};
-use crate::internal::work::Scheduler;
 use crate::jetstream::link::{
     Link, NEEDS_LEAF, STREAM_IDENTITY, bad_request, check_api_level, client_json, identity,
 };
@@ -145,7 +144,7 @@ impl Api {
                 if call.kind == ResponseType::ConsumerInfo
                     && !parts.delivery.count_pending(groups, &mut parts.link, id) =>
             {
-                let due = Scheduler::after_step(groups.now);
+                let due = groups.resume_at();
                 return self.stand_by(groups, &mut parts.link, message, arrived, due);
             }
             Responder::This(group) => Ok(group),

@@ -31,7 +31,7 @@ use crate::cluster::assignments::StreamKey;
 use crate::consumer::LiveInfo;
 use crate::event::ClientMessage;
 use crate::ids::{GroupId, Index, Sequence, Term};
-use crate::internal::work::{Exhausted, Scheduler};
+use crate::internal::work::Exhausted;
 use crate::stream::index::StreamIndex;
 use crate::time::{Duration, Time};
 use crate::wake::Wake;
@@ -198,6 +198,9 @@ impl Dispatcher {
         self.outgoing.release(turn);
         self.awaits = match stop {
             Stop::Behind => Await::Progress,
+            Stop::Searching if turn.source.is_some_and(|it| it.index.awaits_page()) => {
+                Await::Progress
+            }
             _ if lagging => Await::Progress,
             Stop::Drained => Await::Message,
             // A growing backlog may reach the threshold of a request.
@@ -206,7 +209,7 @@ impl Dispatcher {
         };
         let resume = match stop {
             Stop::Paused(time) | Stop::Paced(time) if !lagging => Some(time),
-            Stop::Searching => Some(Scheduler::after_step(now)),
+            Stop::Searching => turn.source.map(|source| source.index.resume_at(now)),
             _ if lagging || stop == Stop::Behind => Some(now + REPLICA_WAIT),
             _ => None,
         };
@@ -250,8 +253,11 @@ impl Dispatcher {
             if applied < required && now < until || !turn.has_room() {
                 return Ok(());
             }
-            let start = || Box::new(Reader::start(turn.consumer.config(), index, None));
-            let stream = self.starting.get_or_insert_with(start).first(turn, index)?;
+            let starting = match self.starting.take() {
+                Some(reader) => reader,
+                None => Box::new(Reader::start(turn.consumer.config(), index)?),
+            };
+            let stream = self.starting.insert(starting).first(turn, index)?;
             // In nats-server, only a single replica starts with an ack floor.
             turn.propose(&match turn.is_alone() {
                 true => ConsumerOp::ResetSequence { stream, reply: Bytes::new() },
@@ -577,7 +583,7 @@ impl Dispatcher {
 
     /// Restarts delivery at a sequence, as the proposed reset does.
     pub(super) fn restart(&mut self, turn: &mut Turn<'_>, index: &StreamIndex, from: Sequence) {
-        self.reader = Some(Reader::start(turn.consumer.config(), index, Some(from)));
+        self.reader = Some(Reader::start_at(turn.consumer.config(), index, from));
         (self.delivered, self.acks) = (turn.consumer.projected().delivered, Acks::default());
         (self.last_delivery, self.last_ack) = (None, None);
         self.push.iter_mut().for_each(Push::restart_flow);

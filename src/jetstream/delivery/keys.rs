@@ -41,7 +41,8 @@ pub(super) enum Admission {
 }
 
 impl Keys {
-    /// Rebuilds the state. Returns `None` while the replica is missing one of the messages.
+    /// Rebuilds the state. Returns `None` while the replica is missing one of the messages, or its
+    /// index reads their pages.
     pub(super) fn new(
         turn: &mut Turn<'_>,
         index: &StreamIndex,
@@ -53,6 +54,7 @@ impl Keys {
         if last.is_some_and(|last| *last > index.last()) {
             return None;
         }
+        index.require_each(state.pending.keys().copied().chain(state.deferred())).ok()?;
         let order = turn.consumer.config().key_order().unwrap_or(KeyOrder::NONE);
         let (key_of, active, waiting, ready, offered) = Default::default();
         let mut keys = Self { order, key_of, active, waiting, ready, offered };

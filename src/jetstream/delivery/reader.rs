@@ -59,7 +59,10 @@ fn size(message: &Message) -> u64 {
 }
 
 /// The first message that was stored at or after a consumer's start time.
-pub(super) fn first_at_start_time(config: &ConsumerConfig, index: &StreamIndex) -> Sequence {
+pub(super) fn first_at_start_time(
+    config: &ConsumerConfig,
+    index: &StreamIndex,
+) -> Result<Sequence, Exhausted> {
     let time = config.opt_start_time.filter(|time| !time.is_zero());
     index.first_at_or_after_time(time.map_or(Some(0), GoTime::unix_nanos).unwrap_or(i64::MAX))
 }
@@ -70,25 +73,26 @@ impl Reader {
         Self::new(Cursor::new(Filters::new(filters(config)), from))
     }
 
-    /// Creates a reader that starts at `from` or, without one, where the deliver policy says.
-    pub(super) fn start(
-        config: &ConsumerConfig,
-        index: &StreamIndex,
-        from: Option<Sequence>,
-    ) -> Self {
-        let filters = Filters::new(filters(config));
-        let first = from.unwrap_or_else(|| {
-            let first = match config.deliver_policy {
-                DeliverPolicy::All | DeliverPolicy::LastPerSubject => Sequence::ZERO,
-                DeliverPolicy::Last => index.last_matching(&filters).unwrap_or_default(),
-                DeliverPolicy::New => index.last().next(),
-                DeliverPolicy::ByStartSequence => Sequence::new(config.opt_start_seq),
-                DeliverPolicy::ByStartTime => first_at_start_time(config, index),
-            };
-            // A snapshot cannot hold a higher sequence.
-            first.max(index.first()).clamp(Sequence::new(1), Sequence::new(i64::MAX as u64))
-        });
-        let mut cursor = Cursor::new(filters, first);
+    /// Creates a reader that starts where the deliver policy says.
+    pub(super) fn start(config: &ConsumerConfig, index: &StreamIndex) -> Result<Self, Exhausted> {
+        let first = match config.deliver_policy {
+            DeliverPolicy::All | DeliverPolicy::LastPerSubject => Sequence::ZERO,
+            DeliverPolicy::Last => {
+                index.last_matching(&Filters::new(filters(config))).unwrap_or_default()
+            }
+            DeliverPolicy::New => index.last().next(),
+            DeliverPolicy::ByStartSequence => Sequence::new(config.opt_start_seq),
+            DeliverPolicy::ByStartTime => first_at_start_time(config, index)?,
+        };
+        // A snapshot cannot hold a higher sequence.
+        let first =
+            first.max(index.first()).clamp(Sequence::new(1), Sequence::new(i64::MAX as u64));
+        Ok(Self::start_at(config, index, first))
+    }
+
+    /// Creates a reader that starts at `first`.
+    pub(super) fn start_at(config: &ConsumerConfig, index: &StreamIndex, first: Sequence) -> Self {
+        let mut cursor = Cursor::new(Filters::new(filters(config)), first);
         if config.deliver_policy == DeliverPolicy::LastPerSubject {
             cursor = cursor.last_per_subject(index.last());
         }
@@ -209,11 +213,11 @@ impl Reader {
         } else {
             return Ok(());
         };
-        let Some(first) = sequences.first().and_then(|first| index.get(*first)) else {
+        let Some(size) = sequences.first().and_then(|first| index.max_size_of(*first)) else {
             return Ok(());
         };
         let max = if scarce { SMALL_READ_BYTES } else { READ_BYTES };
-        let bytes = (u64::from(first.size) * sequences.len() as u64).min(max);
+        let bytes = (u64::from(size) * sequences.len() as u64).min(max);
         self.reading = Some(Reading { load: None, redeliveries, bytes });
         turn.shared.tasks.push(Task::Read(sequences, max));
         Ok(())

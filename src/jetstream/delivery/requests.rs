@@ -21,6 +21,7 @@ use crate::ids::{PeerId, Sequence};
 use crate::jetstream::link::check_api_level;
 use crate::outbox::Outbox;
 use crate::stream::header_field;
+use crate::stream::index::StreamIndex;
 use crate::wire::{
     Ack, AckPolicy, AckSubject, ApiError, ApiResponse, ConsumerConfig, ConsumerOp, DeliverPolicy,
     PullRequest, ResponseType, read_json,
@@ -36,9 +37,9 @@ const MAX_RESETS: usize = 64;
 /// Whether the stream's message is the one that an ack means, as far as their timestamps show. The
 /// ack may be for a stream of the same name in another system, or for a deleted one.
 pub(super) fn is_own_message(turn: &Turn<'_>, ack: &AckSubject) -> bool {
-    let stored = turn.source.and_then(|source| source.index.get(ack.stream));
-    ack.timestamp == 0
-        || stored.is_none_or(|stored| stored.timestamp.cast_unsigned() == ack.timestamp)
+    let differs =
+        |index: &StreamIndex| index.has_other_time(ack.stream, ack.timestamp.cast_signed());
+    ack.timestamp == 0 || !turn.source.is_some_and(|source| differs(source.index))
 }
 
 impl Dispatcher {
@@ -249,8 +250,11 @@ impl Dispatcher {
         let (sequence, config) = (request.seq.unwrap_or_default(), turn.consumer.config());
         let by_time = config.deliver_policy == DeliverPolicy::ByStartTime;
         let step = if by_time && (1..=i64::MAX as u64).contains(&sequence.get()) {
-            if sequence < first_at_start_time(config, index) {
-                return Err(ApiError::CONSUMER_INVALID_RESET.with(&[("err", &"below start time")]));
+            let refused = |why| Err(ApiError::CONSUMER_INVALID_RESET.with(&[("err", &why)]));
+            match first_at_start_time(config, index) {
+                Ok(first) if sequence < first => return refused("below start time"),
+                Ok(_) => {}
+                Err(_) => return refused("the stream's index is being read: try again"),
             }
             Some(ConsumerOp::ResetSequence { stream: sequence, reply: Bytes::new() })
         } else {

@@ -89,6 +89,9 @@ impl Watch {
         let few = last >= seen && last.since(seen) < waiting.len() as u64;
         let Some(index) = index.filter(|_| few) else { return woken.extend(waiting) };
         for sequence in seen.get()..last.get() {
+            if index.require(Sequence::new(sequence + 1)).is_err() {
+                return woken.extend(waiting);
+            }
             let Some((subject, _)) = index.subject_of(Sequence::new(sequence + 1)) else {
                 continue;
             };

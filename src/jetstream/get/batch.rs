@@ -39,12 +39,26 @@ enum Source {
     Newest { sequences: VecDeque<Sequence>, up_to: Sequence },
 }
 
+/// The reason why a request has no batch.
+pub(super) enum NoBatch {
+    /// This status ends the request.
+    Status(&'static str),
+    /// The index must read a page first.
+    NotYet,
+}
+
+impl From<Exhausted> for NoBatch {
+    fn from(_: Exhausted) -> Self {
+        Self::NotYet
+    }
+}
+
 impl Batch {
-    /// Selects a request's messages, or returns the status that ends it.
-    pub(super) fn new(request: &GetRequest, index: &StreamIndex) -> Result<Self, &'static str> {
+    /// Selects a request's messages.
+    pub(super) fn new(request: &GetRequest, index: &StreamIndex) -> Result<Self, NoBatch> {
         let batch = u64::try_from(request.batch).unwrap_or(0);
         let (source, messages_left) = if request.multi_last.is_empty() {
-            let cursor = Cursor::new(Filters::new([&request.next_by_subj]), request.start(index));
+            let cursor = Cursor::new(Filters::new([&request.next_by_subj]), request.start(index)?);
             (Source::Range(cursor), batch)
         } else {
             (newest(request, index)?, if batch > 0 { batch } else { u64::MAX })
@@ -128,21 +142,23 @@ impl Batch {
     }
 }
 
-fn newest(request: &GetRequest, index: &StreamIndex) -> Result<Source, &'static str> {
+fn newest(request: &GetRequest, index: &StreamIndex) -> Result<Source, NoBatch> {
     let up_to = match (request.up_to_time, request.up_to_seq) {
-        (Some(time), _) => first_at(index, time).previous(),
+        (Some(time), _) => first_at(index, time)?.previous(),
         (None, 0) => index.last(),
         // This replica cannot know the messages as of a later sequence.
-        (None, sequence) if sequence > index.last().get() => return Err(NO_RESULTS),
+        (None, sequence) if sequence > index.last().get() => {
+            return Err(NoBatch::Status(NO_RESULTS));
+        }
         (None, sequence) => Sequence::new(sequence),
     };
     // Here an empty filter matches nothing.
     let mut filters = request.multi_last.iter().filter(|filter| !filter.is_empty()).peekable();
-    filters.peek().ok_or(NO_RESULTS)?;
-    let found = index.last_per_subject(&Filters::new(filters), up_to, MAX_MESSAGES);
-    let mut sequences = VecDeque::from(found.ok_or("413 Too Many Results")?);
+    filters.peek().ok_or(NoBatch::Status(NO_RESULTS))?;
+    let found = index.last_per_subject(&Filters::new(filters), up_to, MAX_MESSAGES)?;
+    let mut sequences = VecDeque::from(found.ok_or(NoBatch::Status("413 Too Many Results"))?);
     if sequences.is_empty() {
-        return Err(NO_RESULTS);
+        return Err(NoBatch::Status(NO_RESULTS));
     }
     sequences.retain(|sequence| sequence.get() >= request.seq);
     Ok(Source::Newest { sequences, up_to })

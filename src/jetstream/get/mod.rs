@@ -18,7 +18,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use self::batch::{Batch, NOT_FOUND};
+use self::batch::{Batch, NOT_FOUND, NoBatch};
 use self::request::GetRequest;
 use super::link::{Link, check_api_level, weight};
 use crate::canary::inject_bug;
@@ -104,7 +104,10 @@ impl Get {
                 Some(batch) => batch,
                 None => match Batch::new(request, index) {
                     Ok(batch) => Box::new(batch),
-                    Err(status) => return Err(End::Status(response::status(status))),
+                    Err(NoBatch::Status(status)) => {
+                        return Err(End::Status(response::status(status)));
+                    }
+                    Err(NoBatch::NotYet) => return Ok(Vec::new()),
                 },
             };
             let batch = self.batch.insert(batch);
@@ -114,12 +117,13 @@ impl Get {
                 false => Ok(next),
             };
         }
+        let Ok(start) = request.start(index) else { return Ok(Vec::new()) };
         let found = if !request.last_by_subj.is_empty() {
             index.last_of(&request.last_by_subj)
         } else if request.next_by_subj.is_empty() {
-            Some(request.start(index)).filter(|sequence| index.contains(*sequence))
+            Some(start).filter(|sequence| index.contains(*sequence))
         } else {
-            let mut from = self.searched.max(request.start(index));
+            let mut from = self.searched.max(start);
             let filters = Filters::new([&request.next_by_subj]);
             let found = index.next_matching(&filters, (&mut from, 1), allowance).pop();
             if found.is_none() && from <= index.last() {
@@ -367,7 +371,7 @@ impl Gets {
             let selected = match group.map(|group| &group.machine) {
                 Some(StateMachine::Stream(stream)) if stream.is_current() => {
                     let index = stream.index();
-                    let size = |at: &Sequence| index.get(*at).map_or(0, |it| u64::from(it.size));
+                    let size = |at: &Sequence| index.max_size_of(*at).map_or(0, u64::from);
                     let selected = groups.pace.work.search(groups.now, |it| get.select(index, it));
                     selected.map(|sequences| {
                         let first = sequences.first().map_or(0, size);

@@ -13,6 +13,7 @@ use serde_json::Value;
 use crate::cluster::api;
 use crate::event::ClientMessage;
 use crate::ids::Sequence;
+use crate::internal::work::Exhausted;
 use crate::limits::Limits;
 use crate::stream::index::StreamIndex;
 use crate::wire::{ApiError, GoTime, null_as_default, read_json, read_json_allowing};
@@ -50,7 +51,7 @@ fn text_as_bytes<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<By
 }
 
 /// The first message that was stored at or after a time.
-pub(super) fn first_at(index: &StreamIndex, time: GoTime) -> Sequence {
+pub(super) fn first_at(index: &StreamIndex, time: GoTime) -> Result<Sequence, Exhausted> {
     let beyond = if time < GoTime::from_unix_nanos(0) { i64::MIN } else { i64::MAX };
     index.first_at_or_after_time(time.unix_nanos().unwrap_or(beyond))
 }
@@ -109,8 +110,8 @@ impl GetRequest {
     }
 
     /// The sequence from which to search.
-    pub(super) fn start(&self, index: &StreamIndex) -> Sequence {
-        self.start_time.map_or(Sequence::new(self.seq), |time| first_at(index, time))
+    pub(super) fn start(&self, index: &StreamIndex) -> Result<Sequence, Exhausted> {
+        self.start_time.map_or(Ok(Sequence::new(self.seq)), |time| first_at(index, time))
     }
 
     fn selects(&self) -> bool {

@@ -564,6 +564,8 @@ impl Retention {
             };
             match group.leading {
                 _ if !stream.is_current() || stream.is_applying() => {}
+                // The stream had limits as its policy until now.
+                _ if index.require_all().is_err() => {}
                 Some(term) => next = retained.lead((term, stream), view, consumers, barriers),
                 None => retained.follow(index, consumers),
             }

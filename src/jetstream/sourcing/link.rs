@@ -135,7 +135,7 @@ impl Link {
             received = if is_mirror { received } else { received.previous() }
         );
         let last = stream.index().last_matching(&Filters::default()).filter(|_| is_mirror);
-        let newest = last.and_then(|last| stream.index().get(last));
+        let newest = last.and_then(|last| stream.index().times_of(last));
         let transforms = source.subject_transforms.iter();
         // The meta leader has refused invalid transforms.
         let transforms = transforms.filter_map(|one| Transform::new(&one.src, &one.dest).ok()?);
@@ -147,7 +147,7 @@ impl Link {
             filters: filters(source),
             transforms: transforms.collect(),
             received,
-            newest: newest.map(|message| Time::from_nanos(message.timestamp.cast_unsigned())),
+            newest: newest.map(|(_, time)| Time::from_nanos(time.cast_unsigned())),
             proposing: identity.clone(),
             identity,
             queue: VecDeque::new(),

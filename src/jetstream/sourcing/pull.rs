@@ -101,7 +101,7 @@ impl Sourcing {
         let mirror = groups.stream(group).filter(|_| link.is_mirror);
         let newest = mirror.and_then(|mirror| {
             let sequence = mirror.index().last_matching(&Filters::default())?;
-            Some((sequence, mirror.index().get(sequence)?.timestamp))
+            Some((sequence, mirror.index().times_of(sequence)?.1))
         });
         let request = Request {
             ticket: Ticket { group: group.0, link: pull.id, from },

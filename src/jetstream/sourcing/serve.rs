@@ -13,7 +13,6 @@ use crate::command::Message;
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::ids::{GroupId, GroupName, LoadId, PeerId, Sequence};
-use crate::internal::work::Scheduler;
 use crate::jetstream::link::identity;
 use crate::raft::Health;
 use crate::stream::index::{Cursor, Filters, StreamIndex};
@@ -34,6 +33,8 @@ pub(super) struct Session {
     request: Request,
     /// Its position is the first sequence that the request wants and that the origin may have.
     cursor: Cursor,
+    /// The request's start time, while the index reads the page that tells its sequence.
+    start_time: Option<i64>,
     state: State,
 }
 
@@ -81,7 +82,7 @@ impl Sourcing {
             return false;
         };
         let by_time = request.start_time.map(|time| index.first_at_or_after_time(time));
-        let from = from.max(by_time.unwrap_or_default()).max(index.first());
+        let from = from.max(by_time.and_then(Result::ok).unwrap_or_default()).max(index.first());
         if objection(groups, id, &request).is_none() {
             self.release_hold(groups, id, &request, request.committed);
         }
@@ -103,7 +104,8 @@ impl Sourcing {
             Some(old) => (old.cursor, state),
             None => (Cursor::new(Filters::new(&request.filters), from), State::Waiting(groups.now)),
         };
-        sessions.insert(key, Session { request, cursor, state });
+        let start_time = request.start_time.filter(|_| by_time.is_some_and(|found| found.is_err()));
+        sessions.insert(key, Session { request, cursor, start_time, state });
         self.due.insert(id);
         true
     }
@@ -157,6 +159,11 @@ impl Sourcing {
         let found = stream.filter(|_| matches!(session.state, State::Waiting(_))).map(|stream| {
             let (index, cursor) = (stream.index(), &mut session.cursor);
             groups.pace.work.search(now, |allowance| {
+                if let Some(time) = session.start_time {
+                    let from = index.first_at_or_after_time(time)?.max(cursor.position());
+                    *cursor = Cursor::new(Filters::new(&session.request.filters), from);
+                    session.start_time = None;
+                }
                 cursor.count(index, allowance)?;
                 cursor.peek(index, (Sequence::ZERO, limits.read_messages.max(1)), allowance)
             })
@@ -182,7 +189,7 @@ impl Sourcing {
             (State::Waiting(until), Ok(index)) => {
                 let from = session.cursor.position();
                 let Ok(wanted) = found.unwrap_or(Ok(Vec::new())) else {
-                    session.state = State::Waiting(until.max(Scheduler::after_step(now)));
+                    session.state = State::Waiting(until.max(index.resume_at(now)));
                     groups.step_stream_soon(id);
                     return true;
                 };
@@ -269,7 +276,7 @@ fn objection(groups: &Groups, id: GroupId, request: &Request) -> Option<Exchange
         return Some(Exchange::Identity(request.ticket, identity));
     }
     let index = stream.index();
-    let differs = |(at, time)| index.get(at).is_some_and(|own| own.timestamp != time);
+    let differs = |(at, time)| index.has_other_time(at, time);
     let diverged = request.committed > index.last() || request.newest.is_some_and(differs);
     (diverged && has_holds(groups, id)).then(|| {
         let why = format!(

@@ -6,6 +6,9 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+use bytes::Bytes;
+
+use super::page::{self, Page};
 use super::rows::{Column, Row, Rows, Values};
 
 /// The number of sequences in a chunk.
@@ -18,6 +21,9 @@ pub(in crate::stream) type Bits = [u64; LENGTH / 64];
 /// One chunk.
 #[derive(Debug)]
 pub(super) struct Chunk {
+    /// The first rows, while the driver has them.
+    page: Option<Box<Page>>,
+    /// The rows after those.
     rows: Rows,
     layout: Layout,
 }
@@ -35,7 +41,8 @@ enum Layout {
 impl Chunk {
     /// Creates an empty chunk whose next message has this offset.
     pub(super) fn new(start: usize) -> Self {
-        Self { rows: Rows::default(), layout: Layout::Dense { start, holes: None, holes_set: 0 } }
+        let layout = Layout::Dense { start, holes: None, holes_set: 0 };
+        Self { page: None, rows: Rows::default(), layout }
     }
 
     /// Creates a packed chunk with a message for each sequence.
@@ -43,10 +50,20 @@ impl Chunk {
         Self { rows: Rows::packed(messages), ..Self::new(0) }
     }
 
+    /// The number of rows in the page.
+    fn paged_rows(&self) -> usize {
+        self.page.as_ref().map_or(0, |page| page.rows.into())
+    }
+
+    /// The number of all rows.
+    fn len(&self) -> usize {
+        self.paged_rows() + self.rows.len()
+    }
+
     /// The number of messages.
     pub(super) fn live(&self) -> usize {
         match &self.layout {
-            Layout::Dense { holes_set, .. } => self.rows.len() - holes_set,
+            Layout::Dense { holes_set, .. } => self.len() - holes_set,
             Layout::Sparse(offsets) => offsets.len(),
         }
     }
@@ -58,12 +75,13 @@ impl Chunk {
 
     /// Extends a chunk that is not sealed, so that its next message has the offset `end`.
     pub(super) fn skip_to(&mut self, end: usize) {
+        let rows = self.len();
         let Layout::Dense { start, holes, holes_set } = &mut self.layout else { return };
-        if self.rows.len() == 0 {
+        if rows == 0 {
             *start = end;
             return;
         }
-        let skipped = *start + self.rows.len()..end;
+        let skipped = *start + rows..end;
         *holes_set += skipped.len();
         self.rows.grow(skipped.len());
         skipped.for_each(|at| set(holes.get_or_insert_default(), at));
@@ -74,44 +92,104 @@ impl Chunk {
             Layout::Dense { start, holes, .. } => {
                 let word = holes.as_ref().and_then(|holes| holes.get(offset / 64));
                 let hole = word.is_some_and(|word| word >> (offset % 64) & 1 == 1);
-                offset.checked_sub(*start).filter(|number| !hole && *number < self.rows.len())
+                offset.checked_sub(*start).filter(|number| !hole && *number < self.len())
             }
             Layout::Sparse(offsets) => offsets.binary_search(&(offset as u16)).ok(),
         }
     }
 
-    pub(super) fn get(&self, offset: usize) -> Option<Row<'_>> {
-        self.rows.get(self.row_number(offset)?)
+    pub(super) fn contains(&self, offset: usize) -> bool {
+        self.row_number(offset).is_some()
     }
 
-    pub(super) fn set(&mut self, offset: usize, column: Column, value: u64) {
-        if let Some(number) = self.row_number(offset) {
-            self.rows.set(number, column, value);
+    /// A message's row, unless that is in the page.
+    pub(super) fn get(&self, offset: usize) -> Option<Row<'_>> {
+        self.rows.get(self.row_number(offset)?.checked_sub(self.paged_rows())?)
+    }
+
+    /// The page, if it has a message's row.
+    pub(super) fn page_of(&self, offset: usize) -> Option<&Page> {
+        let page = self.page.as_deref()?;
+        (self.row_number(offset)? < page.rows.into()).then_some(page)
+    }
+
+    pub(super) const fn is_paged(&self) -> bool {
+        self.page.is_some()
+    }
+
+    /// Whether so many rows follow the page that it should be read, and written again with them.
+    pub(super) const fn has_outgrown_page(&self) -> bool {
+        self.is_paged() && self.rows.len() >= 64
+    }
+
+    /// Changes a message's row. Returns whether the page should be read.
+    pub(super) fn set(&mut self, offset: usize, column: Column, value: u64) -> bool {
+        let Some(number) = self.row_number(offset) else { return false };
+        match (number.checked_sub(self.paged_rows()), &mut self.page) {
+            (None, Some(page)) => return page.set(number, column, value),
+            (number, _) => self.rows.set(number.unwrap_or(0), column, value),
         }
+        false
+    }
+
+    /// Passes the messages' values in a column to `visit`, in order. Repetitions may be left out.
+    fn visit(&self, column: Column, visit: impl FnMut(u64)) {
+        match self.rows.packed_values(column).filter(|_| self.live() == self.len()) {
+            Some(values) => values.for_each(visit),
+            None => self.oldest_first(0).filter_map(|it| Some(it.1?.get(column))).for_each(visit),
+        }
+    }
+
+    /// Replaces the rows with a page, and returns that. A chunk whose timestamps decrease keeps its
+    /// rows, because the first and the last would not bound the others.
+    pub(super) fn page_out(&mut self) -> Option<Bytes> {
+        let (first, row) = self.oldest_first(0).next().filter(|_| !self.is_paged())?;
+        let (last, _) = self.newest_first().next()?;
+        let mut times = [row?.get(Column::Timestamp).cast_signed(); 2];
+        let (mut is_sorted, mut max_size) = (true, 0);
+        self.visit(Column::Timestamp, |time| {
+            is_sorted &= core::mem::replace(&mut times[1], time.cast_signed()) <= times[1];
+        });
+        self.visit(Column::Size, |size| max_size = max_size.max(size as u32));
+        let (bytes, checksum) = page::encode(is_sorted.then_some(&self.rows)?)?;
+        let (rows, messages) = (self.len() as u16, self.live() as u16);
+        let (ends, links) = ([first as u16, last as u16], Vec::new());
+        self.page = Some(Box::new(Page { rows, messages, ends, times, max_size, checksum, links }));
+        self.rows = Rows::default();
+        Some(bytes)
+    }
+
+    /// Takes the page back, and returns the number of its messages. Returns `None` for other bytes.
+    pub(super) fn page_in(&mut self, bytes: &[u8]) -> Option<usize> {
+        let mut rows = self.page.as_ref()?.decode(bytes)?;
+        // Only a chunk that still grew has further rows, and its page is not packed.
+        (0..).map_while(|number| self.rows.get(number)).for_each(|row| rows.push(row.values()));
+        self.rows = rows;
+        self.page.take().map(|page| page.messages.into())
     }
 
     /// Releases spare memory, once no more messages will be added.
     pub(super) fn seal(&mut self) {
         if self.is_mostly_holes() {
             let (mut rows, mut offsets) = (Rows::default(), Vec::with_capacity(self.live()));
-            for (offset, row) in self.oldest_first(0) {
+            for (offset, row) in self.oldest_first(0).filter_map(|(at, row)| Some((at, row?))) {
                 rows.push(row.values());
                 // Offsets end at 2,047.
                 offsets.push(offset as u16);
             }
-            *self = Self { rows, layout: Layout::Sparse(offsets) };
+            *self = Self { page: None, rows, layout: Layout::Sparse(offsets) };
         }
         self.rows.shrink();
     }
 
     /// Packs a sealed chunk, unless it is sparse: that has few rows, and removes them one by one.
     pub(super) fn pack(&mut self) {
-        if matches!(self.layout, Layout::Dense { .. }) {
+        if matches!(self.layout, Layout::Dense { .. }) && !self.is_paged() {
             self.rows.pack();
         }
     }
 
-    /// Removes a message, if it exists.
+    /// Removes a message, if it exists. Its row must not be in the page.
     pub(super) fn remove(&mut self, offset: usize) {
         let Some(number) = self.row_number(offset) else { return };
         match &mut self.layout {
@@ -143,7 +221,7 @@ impl Chunk {
                     }
                     found = word * 64 + messages.trailing_zeros() as usize;
                 }
-                (found < start + self.rows.len()).then_some(found)
+                (found < start + self.len()).then_some(found)
             }
             Layout::Sparse(offsets) => {
                 let from = offsets.partition_point(|at| usize::from(*at) < offset);
@@ -152,20 +230,23 @@ impl Chunk {
         }
     }
 
-    /// The messages from an offset on, with their offsets.
-    pub(super) fn oldest_first(&self, from: usize) -> impl Iterator<Item = (usize, Row<'_>)> {
+    /// The messages from an offset on, with their offsets, and their rows unless the page has those.
+    pub(super) fn oldest_first(
+        &self,
+        from: usize,
+    ) -> impl Iterator<Item = (usize, Option<Row<'_>>)> {
         core::iter::successors(self.at_or_after(from), |at| self.at_or_after(at + 1))
-            .filter_map(|at| Some((at, self.get(at)?)))
+            .map(|at| (at, self.get(at)))
     }
 
-    /// The messages with their offsets, newest first.
-    pub(super) fn newest_first(&self) -> impl Iterator<Item = (usize, Row<'_>)> {
-        (0..self.rows.len()).rev().filter_map(|number| {
+    /// Like [`oldest_first`](Self::oldest_first), from the newest message back.
+    pub(super) fn newest_first(&self) -> impl Iterator<Item = (usize, Option<Row<'_>>)> {
+        (0..self.len()).rev().filter_map(|number| {
             let offset = match &self.layout {
                 Layout::Dense { start, .. } => start + number,
                 Layout::Sparse(offsets) => usize::from(*offsets.get(number)?),
             };
-            Some((offset, self.get(offset)?))
+            self.contains(offset).then(|| (offset, self.get(offset)))
         })
     }
 
@@ -173,7 +254,7 @@ impl Chunk {
     pub(super) fn bits(&self) -> Bits {
         match &self.layout {
             Layout::Dense { start, holes, .. } => {
-                let mut bits = ones(*start, start + self.rows.len());
+                let mut bits = ones(*start, start + self.len());
                 for (bits, holes) in bits.iter_mut().zip(holes.iter().flat_map(|it| it.iter())) {
                     *bits &= !holes;
                 }
@@ -189,7 +270,7 @@ impl Chunk {
 
     /// Whether so few messages are left that [`seal`](Self::seal) would free most of the rows.
     pub(super) fn is_mostly_holes(&self) -> bool {
-        self.live() * 4 <= self.rows.len()
+        self.live() * 4 <= self.rows.len() && !self.is_paged()
     }
 }
 
@@ -218,7 +299,7 @@ mod tests {
 
     fn sizes(chunk: &Chunk) -> Vec<(usize, u64)> {
         let sizes: Vec<_> =
-            chunk.oldest_first(0).map(|(at, row)| (at, row.get(Column::Size))).collect();
+            chunk.oldest_first(0).map(|(at, row)| (at, row.unwrap().get(Column::Size))).collect();
         assert!(chunk.newest_first().map(|(at, _)| at).eq(sizes.iter().rev().map(|(at, _)| *at)));
         sizes
     }

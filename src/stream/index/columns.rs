@@ -7,8 +7,10 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+use serde::{Deserialize, Serialize};
+
 /// Values of equal width, each stored as its excess over `base`.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Bits {
     base: u64,
     width: u32,
@@ -72,7 +74,7 @@ impl Bits {
 }
 
 /// A column of at most 65,536 values.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Packed {
     /// The row at which each run but the first starts. Empty if `bits` has a value for each row.
     starts: Box<[u16]>,
@@ -106,6 +108,12 @@ impl Packed {
             return self.bits.get(row);
         }
         self.bits.get(self.starts.partition_point(|start| usize::from(*start) <= row))
+    }
+
+    /// The values of the column's `rows` rows, in order. Repetitions may be left out.
+    pub(super) fn values(&self, rows: usize) -> impl Iterator<Item = u64> {
+        let is_plain = self.starts.is_empty() && self.bits.width > 0;
+        (0..if is_plain { rows } else { self.starts.len() + 1 }).map(|at| self.bits.get(at))
     }
 
     /// Changes one of the column's `rows` values. If that needs another form, the column takes one

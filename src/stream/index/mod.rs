@@ -1,9 +1,9 @@
-//! The in-memory index of a stream's messages: sequences, timestamps, sizes, subjects and deletes.
+//! The index of a stream's messages: sequences, timestamps, sizes, subjects and deletes.
 //!
 //! A recent message takes 5 to 15 bytes, and an older one only the bits in which it differs from its
 //! neighbours. Messages are only appended, but may be removed anywhere.
 //! Runs of deleted sequences cost nothing, whatever their length. All counts are
-//! maintained incrementally.
+//! maintained incrementally. In a node, the rows of old messages may be in [pages](paging).
 
 mod bulk;
 mod chunk;
@@ -11,6 +11,8 @@ mod columns;
 mod cursor;
 mod keys;
 mod numbers;
+mod page;
+mod paging;
 mod query;
 mod removals;
 mod rows;
@@ -18,12 +20,14 @@ mod subjects;
 mod sweep;
 mod tokens;
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 pub(super) use self::chunk::Bits;
 use self::chunk::{CHUNK, Chunk, ones};
 pub(crate) use self::cursor::Cursor;
+use self::paging::Paging;
 pub(crate) use self::query::Filters;
 pub(crate) use self::removals::Version;
 use self::removals::{Removal, Removals};
@@ -31,7 +35,7 @@ use self::rows::{Column, Row, Values};
 use self::subjects::Subjects;
 pub(super) use self::sweep::Sweep;
 use crate::ids::Sequence;
-use crate::internal::work::{Garbage, Meter};
+use crate::internal::work::{Exhausted, Garbage, Meter};
 use crate::wire::StorageType;
 
 /// The number of sealed chunks that are not packed, because links to new messages still change
@@ -54,6 +58,9 @@ pub struct StreamIndex {
     bytes: u64,
     subjects: Subjects,
     removals: Removals,
+    paging: Option<Box<Paging>>,
+    /// Whether the driver has pages of messages that were all removed.
+    has_stale_pages: bool,
 }
 
 /// The metadata of one message.
@@ -180,6 +187,8 @@ impl StreamIndex {
             bytes: 0,
             subjects: Subjects::new(key),
             removals: Removals::new(key),
+            paging: None,
+            has_stale_pages: false,
         }
     }
 
@@ -219,7 +228,9 @@ impl StreamIndex {
     pub(crate) fn contains(&self, sequence: Sequence) -> bool {
         let sequence = sequence.get();
         if self.messages == 0 || self.deleted() > 0 {
-            return self.slot(sequence).is_some();
+            self.subjects.step();
+            let (number, offset) = place(sequence);
+            return self.chunk(number).is_some_and(|chunk| chunk.contains(offset));
         }
         (self.first..=self.last).contains(&sequence)
     }
@@ -231,21 +242,54 @@ impl StreamIndex {
         Some(IndexedMessage { timestamp: timestamp.cast_signed(), size: size as u32 })
     }
 
-    /// The messages from a sequence on, each with its subject's number.
-    fn oldest_first(&self, from: u64) -> impl Iterator<Item = (u64, u32)> {
+    /// The earliest and the latest possible timestamp of a message. They are equal if its row is in
+    /// memory, and for the stream's first and last message.
+    pub(crate) fn times_of(&self, sequence: Sequence) -> Option<(i64, i64)> {
+        let (number, offset) = place(sequence.get());
+        match self.chunk(number)?.page_of(offset) {
+            Some(page) => Some(page.times_at(offset)),
+            None => self.get(sequence).map(|message| (message.timestamp, message.timestamp)),
+        }
+    }
+
+    /// Whether a message exists and has a timestamp below `nanos`.
+    pub(crate) fn is_older(&self, sequence: Sequence, nanos: i64) -> Result<bool, Exhausted> {
+        let Some((earliest, latest)) = self.times_of(sequence) else { return Ok(false) };
+        if earliest < nanos && nanos <= latest {
+            self.require(sequence)?;
+        }
+        Ok(latest < nanos)
+    }
+
+    /// Whether a message exists and is known to have another timestamp.
+    pub(crate) fn has_other_time(&self, sequence: Sequence, nanos: i64) -> bool {
+        self.times_of(sequence).is_some_and(|(earliest, latest)| nanos < earliest || latest < nanos)
+    }
+
+    /// The size of a message, or an upper bound if its row is in a page.
+    pub(crate) fn max_size_of(&self, sequence: Sequence) -> Option<u32> {
+        let (number, offset) = place(sequence.get());
+        let chunk = self.chunk(number)?;
+        self.subjects.step();
+        let size = chunk.get(offset).map(|row| row.get(Column::Size) as u32);
+        size.or_else(|| Some(chunk.page_of(offset)?.max_size))
+    }
+
+    /// The messages from a sequence on, each with its subject's number unless that is in a page.
+    fn oldest_first(&self, from: u64) -> impl Iterator<Item = (u64, Option<u32>)> {
         let (first, offset) = place(from);
         let tail = (self.tail_number >= first).then_some((&self.tail_number, &self.tail));
         self.sealed.range(first..).chain(tail).flat_map(move |(number, chunk)| {
             let rows = chunk.oldest_first(if *number == first { offset } else { 0 });
-            rows.map(move |(at, row)| (number * CHUNK + at as u64, row.subject()))
+            rows.map(move |(at, row)| (number * CHUNK + at as u64, row.map(Row::subject)))
         })
     }
 
-    fn newest_first(&self) -> impl Iterator<Item = (Sequence, u32)> {
+    fn newest_first(&self) -> impl Iterator<Item = (Sequence, Option<u32>)> {
         let tail = core::iter::once((&self.tail_number, &self.tail));
         tail.chain(self.sealed.iter().rev()).flat_map(|(number, chunk)| {
             let sequence = move |at: usize| Sequence::new(number * CHUNK + at as u64);
-            chunk.newest_first().map(move |(at, row)| (sequence(at), row.subject()))
+            chunk.newest_first().map(move |(at, row)| (sequence(at), row.map(Row::subject)))
         })
     }
 
@@ -270,7 +314,7 @@ impl StreamIndex {
     /// The size of a subject's oldest message, if the subject has at least `count`.
     pub(super) fn oldest_size_at(&self, subject: &[u8], count: u64) -> Option<u32> {
         let subject = self.subjects.get(self.subjects.find(subject)?)?;
-        self.get(subject.first).filter(|_| subject.messages >= count).map(|oldest| oldest.size)
+        self.max_size_of(subject.first).filter(|_| subject.messages >= count)
     }
 
     /// The number of messages in `first..=last`. The cost is linear in the chunks of the range.
@@ -309,8 +353,10 @@ impl StreamIndex {
         let (mut next, mut left) = (first, bytes);
         for count in 0..messages {
             let Some(found) = self.at_or_after(next) else { return self.last() };
-            let size = self.get(found).map_or(0, |found| u64::from(found.size));
+            let size = self.max_size_of(found).map_or(0, u64::from);
             if count > 0 && size > left {
+                // With the exact sizes, the next range may be longer.
+                _ = self.require(found);
                 return found.previous();
             }
             left = left.saturating_sub(size);
@@ -430,6 +476,7 @@ impl StreamIndex {
         let chunks = core::mem::take(&mut self.sealed).into_values().map(drop);
         let garbage = chunks.chain(self.subjects.clear());
         self.removals.lose_track();
+        self.has_stale_pages |= self.paging.take().is_some();
         self.messages = 0;
         self.bytes = 0;
         self.first = self.last.saturating_add(1);
@@ -499,18 +546,23 @@ impl StreamIndex {
         if number == self.tail_number { Some(&self.tail) } else { self.sealed.get(&number) }
     }
 
+    /// A message's row, which the caller has [required](Self::require).
     fn slot(&self, sequence: u64) -> Option<Row<'_>> {
         self.subjects.step();
         let (number, offset) = place(sequence);
-        self.chunk(number)?.get(offset)
+        let chunk = self.chunk(number)?;
+        debug_assert!(chunk.page_of(offset).is_none(), "the row of {sequence} is in a page");
+        chunk.get(offset)
     }
 
     /// Sets the distance from a message to a neighbour on its subject.
     fn link(&mut self, sequence: u64, column: Column, neighbour: Option<u64>) {
         let (number, offset) = place(sequence);
         let tail = (number == self.tail_number).then_some(&mut self.tail);
-        if let Some(chunk) = tail.or_else(|| self.sealed.get_mut(&number)) {
-            chunk.set(offset, column, neighbour.map_or(0, |other| other.abs_diff(sequence)));
+        if let Some(chunk) = tail.or_else(|| self.sealed.get_mut(&number))
+            && chunk.set(offset, column, neighbour.map_or(0, |other| other.abs_diff(sequence)))
+        {
+            self.want(number);
         }
     }
 
@@ -534,6 +586,7 @@ impl StreamIndex {
     /// Adds a chunk with the tail's number.
     fn add_sealed(&mut self, chunk: Chunk) {
         self.sealed.insert(self.tail_number, chunk);
+        self.paging.iter_mut().for_each(|paging| paging.chunk_sealed(self.tail_number));
         if let Some(chunk) = self.sealed.values_mut().nth_back(RECENT_CHUNKS) {
             chunk.pack();
         }
@@ -578,6 +631,7 @@ impl StreamIndex {
             chunk.remove(offset);
             if chunk.live() == 0 {
                 self.sealed.remove(&number);
+                self.paging.iter_mut().for_each(|paging| paging.chunk_emptied(number));
             } else if chunk.is_mostly_holes() {
                 chunk.seal();
             }
@@ -614,6 +668,8 @@ impl StreamIndex {
     }
 }
 
+#[cfg(test)]
+mod paging_tests;
 #[cfg(test)]
 mod query_tests;
 #[cfg(test)]

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use super::subjects::{Subject, is_wild};
-use super::{Deleted, StreamIndex};
+use super::{Deleted, StreamIndex, place};
 use crate::ids::Sequence;
 use crate::internal::filter_tree::FilterTree;
 use crate::internal::work::{Allowance, Exhausted};
@@ -20,6 +20,8 @@ use crate::subject;
 
 /// The steps that each plan gets in the first round.
 const FIRST_BUDGET: usize = 16;
+/// The steps that the second plan gets before the first one waits for a page.
+const BUDGET_PER_PAGE: usize = 1024;
 /// Maximum matches that a search returns beyond those requested, to repay an expensive start.
 const MAX_EXTRA: usize = 32_768;
 
@@ -87,6 +89,13 @@ pub(super) struct Selection<'a> {
     pub(super) newest_through: u64,
 }
 
+impl Selection<'_> {
+    /// Whether every message from this sequence on is selected.
+    fn takes_all_from(self, sequence: u64) -> bool {
+        self.filters.matches_all() && self.newest_through <= sequence
+    }
+}
+
 /// The steps that a plan has left.
 struct Budget(usize);
 
@@ -137,11 +146,19 @@ impl StreamIndex {
     /// The newest message that matches.
     pub(crate) fn last_matching(&self, filters: &Filters) -> Option<Sequence> {
         let mut messages = self.newest_first();
-        for steps in rounds() {
+        for mut steps in rounds() {
             for _ in 0..steps {
-                let (sequence, subject) = messages.next()?;
-                if self.subject_matches(filters, subject) {
-                    return Some(sequence);
+                match messages.next()? {
+                    (sequence, _) if filters.matches_all() => return Some(sequence),
+                    (sequence, Some(it)) if self.subject_matches(filters, it) => {
+                        return Some(sequence);
+                    }
+                    (_, Some(_)) => {}
+                    // The subjects need no page.
+                    (_, None) => {
+                        steps = usize::MAX;
+                        break;
+                    }
                 }
             }
             if let Some(subjects) = self.find_subjects(filters, &mut Budget(steps)) {
@@ -167,17 +184,16 @@ impl StreamIndex {
 
     /// The first message whose timestamp is at least `nanos`, or the next sequence if there is
     /// none. Like nats-server, the search assumes that timestamps do not decrease.
-    pub(crate) fn first_at_or_after_time(&self, nanos: i64) -> Sequence {
+    pub(crate) fn first_at_or_after_time(&self, nanos: i64) -> Result<Sequence, Exhausted> {
         let (mut low, mut high) = (self.first, self.last.saturating_add(1));
         while low < high {
             let middle = low + (high - low) / 2;
-            let earlier = |at: &Sequence| self.get(*at).is_some_and(|it| it.timestamp < nanos);
-            match self.at_or_after(Sequence::new(middle)).filter(earlier) {
-                Some(found) => low = found.get().saturating_add(1),
-                None => high = middle,
+            match self.at_or_after(Sequence::new(middle)) {
+                Some(found) if self.is_older(found, nanos)? => low = found.get().saturating_add(1),
+                _ => high = middle,
             }
         }
-        self.at_or_after(Sequence::new(low)).unwrap_or(self.last().next())
+        Ok(self.at_or_after(Sequence::new(low)).unwrap_or(self.last().next()))
     }
 
     /// The number of subjects that match a filter, and one page of them in byte order, each with
@@ -225,16 +241,23 @@ impl StreamIndex {
         filters: &Filters,
         through: Sequence,
         max: usize,
-    ) -> Option<Vec<Sequence>> {
+    ) -> Result<Option<Vec<Sequence>>, Exhausted> {
+        if through < self.last() && self.is_loading_all() {
+            return Err(Exhausted);
+        }
         let mut found = alloc::collections::BTreeSet::new();
         for subject in filters.iter().flat_map(|filter| self.subjects_matching(filter)) {
-            let split = self.split(subject, through.next().get(), &mut Budget(usize::MAX))?;
+            let Some(split) = self.split(subject, through.next().get(), &mut Budget(usize::MAX))
+            else {
+                // This search keeps no progress, and may need any number of pages.
+                return self.require_all().and(Err(Exhausted));
+            };
             found.extend(split.below.map(Sequence::new));
             if found.len() > max {
-                return None;
+                return Ok(None);
             }
         }
-        Some(found.into_iter().collect())
+        Ok(Some(found.into_iter().collect()))
     }
 
     pub(super) fn subjects_matching(&self, filter: &[u8]) -> impl Iterator<Item = Subject<'_>> {
@@ -246,11 +269,12 @@ impl StreamIndex {
             || self.subjects.get(number).is_some_and(|subject| filters.matches(subject.text()))
     }
 
-    fn selects(&self, selection: Selection<'_>, (sequence, subject): (u64, u32)) -> bool {
-        let Selection { filters, newest_through } = selection;
-        let replaced = sequence < newest_through
-            && self.after(sequence).is_some_and(|after| after <= newest_through);
-        !replaced && self.subject_matches(filters, subject)
+    /// Whether a message is selected, or `None` if that depends on a page.
+    fn selects(&self, of: Selection<'_>, (sequence, subject): (u64, Option<u32>)) -> Option<bool> {
+        let Some(subject) = subject else { return of.takes_all_from(sequence).then_some(true) };
+        let replaced = sequence < of.newest_through
+            && self.after(sequence).is_some_and(|after| after <= of.newest_through);
+        Some(!replaced && self.subject_matches(of.filters, subject))
     }
 
     /// Adds the selected messages at or after `from` to `count`, and moves `from` past those that it
@@ -270,7 +294,14 @@ impl StreamIndex {
                 for _ in 0..steps {
                     let Some(message) = messages.next() else { break 'rounds };
                     allowance.visit()?;
-                    *count += u64::from(self.selects(selection, message));
+                    let Some(is_selected) = self.selects(selection, message) else {
+                        let plan = |budget: &mut _| self.count_by_subject(selection, *from, budget);
+                        let counted =
+                            attempt(allowance, BUDGET_PER_PAGE.min(allowance.left()), plan);
+                        rest = counted.ok_or_else(|| self.wait_for(message.0))?;
+                        break 'rounds;
+                    };
+                    *count += u64::from(is_selected);
                     *from = message.0.saturating_add(1);
                 }
                 let plan = |budget: &mut _| self.count_by_subject(selection, *from, budget);
@@ -284,6 +315,12 @@ impl StreamIndex {
         Ok(())
     }
 
+    /// Has the page with a message's row read.
+    fn wait_for(&self, sequence: u64) -> Exhausted {
+        self.want(place(sequence).0);
+        Exhausted
+    }
+
     fn count_by_subject(&self, of: Selection<'_>, from: u64, budget: &mut Budget) -> Option<u64> {
         let subjects = self.find_subjects(of.filters, budget)?;
         if subjects.len() == self.subjects.len() && of.newest_through < from.max(1) {
@@ -294,7 +331,7 @@ impl StreamIndex {
 
     /// Appends the next `wanted` selected messages at or after `from` to `found`, or all if there
     /// are fewer, and possibly more. Stops early once the messages that it passes over have used up
-    /// the allowance. Returns the sequence at which the next search continues.
+    /// the allowance, or at a page. Returns the sequence at which the next search continues.
     pub(super) fn search(
         &self,
         selection: Selection<'_>,
@@ -305,26 +342,42 @@ impl StreamIndex {
         let end = from.max(self.last.saturating_add(1));
         let enough = found.len().saturating_add(wanted);
         let mut messages = self.oldest_first(from);
-        for steps in rounds() {
+        for mut steps in rounds() {
+            let mut paged = None;
             for _ in 0..steps {
                 if found.len() >= enough {
                     return from;
                 }
                 let Some(message) = messages.next() else { return end };
-                if self.selects(selection, message) {
-                    found.push_back(message.0);
-                } else if allowance.visit().is_err() {
-                    return from;
+                match self.selects(selection, message) {
+                    Some(true) => found.push_back(message.0),
+                    Some(false) if allowance.visit().is_err() => return from,
+                    Some(false) => {}
+                    None => {
+                        (paged, steps) = (Some(message.0), BUDGET_PER_PAGE.min(allowance.left()));
+                        break;
+                    }
                 }
                 from = message.0.saturating_add(1);
             }
+            if selection.takes_all_from(from) {
+                continue;
+            }
             let plan = |budget: &mut _| self.heads(selection, from, budget);
-            let Some(mut heads) = attempt(allowance, steps, plan) else { continue };
+            let Some(mut heads) = attempt(allowance, steps, plan) else {
+                match paged.map(|sequence| self.wait_for(sequence)) {
+                    Some(Exhausted) => return from,
+                    None => continue,
+                }
+            };
             while let Some(Reverse(sequence)) = heads.pop() {
                 if found.len() >= enough.saturating_add(steps.min(MAX_EXTRA)) {
                     return sequence;
                 }
                 found.push_back(sequence);
+                if self.require(Sequence::new(sequence)).is_err() {
+                    return sequence.saturating_add(1);
+                }
                 heads.extend(self.after(sequence).map(Reverse));
             }
             break;
@@ -360,20 +413,33 @@ impl StreamIndex {
         Some((newest.or(above), count + u64::from(newest.is_some())))
     }
 
-    /// Walks a subject's messages from both ends until one side passes `at`.
+    /// Walks a subject's messages from both ends until one side passes `at`. Returns `None` if the
+    /// budget ends, or if both sides wait for a page.
     fn split(&self, subject: Subject<'_>, at: u64, budget: &mut Budget) -> Option<Split> {
         let (mut front, mut back) = (subject.first.get(), subject.last.get());
-        let (mut below, mut above) = (None, None);
-        for passed in 0..subject.messages {
+        let (mut below, mut above, mut passed) = (None, None, (0, 0));
+        while passed.0.max(passed.1) < subject.messages {
             if front >= at {
-                return Some(Split { below, above: Some(front), count: subject.messages - passed });
+                return Some(Split {
+                    below,
+                    above: Some(front),
+                    count: subject.messages - passed.0,
+                });
             }
             if back < at {
-                return Some(Split { below: Some(back), above, count: passed });
+                return Some(Split { below: Some(back), above, count: passed.1 });
             }
             budget.spend()?;
-            (below, above) = (Some(front), Some(back));
-            (front, back) = (self.after(front).unwrap_or(at), self.before(back).unwrap_or(0));
+            let before = passed;
+            if self.require(Sequence::new(front)).is_ok() {
+                (below, passed.0) = (Some(front), passed.0 + 1);
+                front = self.after(front).unwrap_or(at);
+            }
+            if self.require(Sequence::new(back)).is_ok() {
+                (above, passed.1) = (Some(back), passed.1 + 1);
+                back = self.before(back).unwrap_or(0);
+            }
+            (passed != before).then_some(())?;
         }
         Some(Split::default())
     }

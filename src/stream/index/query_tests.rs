@@ -79,8 +79,11 @@ fn check_queries(index: &StreamIndex, texts: &[&str], from: Sequence) {
     assert_eq!(Cursor::new(filters.clone(), from).pending(index), later.len() as u64);
     let mut newest = scan(index, texts, zero, from);
     newest.retain(|sequence| *sequence <= from);
-    assert_eq!(index.last_per_subject(&filters, from, 5), (newest.len() <= 5).then_some(newest));
-    let by_time = index.first_at_or_after_time(10 * from.get() as i64 - 3);
+    assert_eq!(
+        index.last_per_subject(&filters, from, 5),
+        Ok((newest.len() <= 5).then_some(newest))
+    );
+    let by_time = index.first_at_or_after_time(10 * from.get() as i64 - 3).unwrap();
     assert_eq!(by_time, index.at_or_after(from).unwrap_or(index.last().next()));
     if let [filter] = texts {
         let mut counts: Vec<_> = all.iter().filter_map(|at| index.subject_of(*at)).collect();
@@ -184,13 +187,13 @@ fn wildcard_queries_on_a_million_subjects_cost_as_much_as_their_matches() {
         assert_eq!(index.last_of(filter.as_bytes()), found.last().copied());
         assert_eq!(next(&index, &filters, zero, 100), found.first().copied());
         assert_eq!(index.subject_counts(filter.as_bytes(), 0, 100).0, matches);
-        assert_eq!(index.last_per_subject(&filters, index.last(), 100), Some(found));
+        assert_eq!(index.last_per_subject(&filters, index.last(), 100), Ok(Some(found)));
         let spent = steps(&index);
         assert!(spent < 300, "{filter}: {spent} steps");
     }
     // A filter that most subjects match is answered from the nearest messages.
     assert_eq!(index.last_of(b"k.*"), Some(index.last()));
-    assert_eq!(index.first_at_or_after_time(7_000_001).get(), 700_001);
+    assert_eq!(index.first_at_or_after_time(7_000_001).unwrap().get(), 700_001);
     assert!(steps(&index) < 50);
     assert_eq!(index.remove_matching(b"*.*.rare", Sequence::ZERO, 0).into_vec().len(), 1);
     assert!(steps(&index) < 100);

@@ -7,6 +7,8 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+use serde::{Deserialize, Serialize};
+
 use super::columns::Packed;
 
 /// A column of the table.
@@ -31,7 +33,7 @@ const PADDING: usize = 8;
 /// The values of one row, in the order of [`Column`].
 pub(super) type Values = [u64; COLUMNS];
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Rows {
     base: Values,
     /// The offset of each column in a row, followed by the row's length.
@@ -90,6 +92,11 @@ impl Rows {
 
     pub(super) fn get(&self, number: usize) -> Option<Row<'_>> {
         (number < self.len).then_some(Row { rows: self, number })
+    }
+
+    /// The values of a column in order, if the table is packed. Repetitions may be left out.
+    pub(super) fn packed_values(&self, column: Column) -> Option<impl Iterator<Item = u64>> {
+        Some(self.packed.as_ref()?[column as usize].values(self.len))
     }
 
     pub(super) fn push(&mut self, values: Values) {

@@ -70,13 +70,18 @@ impl Sweep {
             self.searched = None;
         }
         while let Some(&Reverse(sequence)) = self.heads.peek().filter(|it| it.0 < self.before) {
+            let excess = self.kept.len() as u64 >= self.keep;
+            index.require(Sequence::new(sequence))?;
+            self.kept
+                .front()
+                .filter(|_| excess)
+                .map_or(Ok(()), |it| index.require(Sequence::new(*it)))?;
             allowance.remove()?;
             self.heads.pop();
             let more = self.per_subject == 0
                 || index.oldest_beyond(Sequence::new(sequence), self.per_subject + 1).is_some();
             self.heads.extend(index.after(sequence).filter(|_| more).map(Reverse));
             self.kept.push_back(sequence);
-            let excess = self.kept.len() as u64 > self.keep;
             if let Some(oldest) = self.kept.pop_front_if(|_| excess) {
                 index.remove_into(Sequence::new(oldest), removed);
             }
@@ -93,6 +98,16 @@ impl StreamIndex {
         }
     }
 
+    /// Takes the removal of a message from the allowance, once its row is in memory.
+    pub(in crate::stream) fn admit_removal(
+        &self,
+        sequence: Sequence,
+        allowance: &mut Allowance,
+    ) -> Result<(), Exhausted> {
+        self.require(sequence)?;
+        allowance.remove()
+    }
+
     /// Removes the first message for as long as `excess` holds, and passes it to `removed`.
     pub(in crate::stream) fn remove_front(
         &mut self,
@@ -101,8 +116,8 @@ impl StreamIndex {
         mut removed: impl FnMut(Sequence),
     ) -> Result<(), Exhausted> {
         while self.messages > 0 && excess(self) {
-            allowance.remove()?;
             let first = self.first();
+            self.admit_removal(first, allowance)?;
             if !self.remove(first) {
                 break;
             }
@@ -119,7 +134,7 @@ impl StreamIndex {
         removed: &mut Ranges,
     ) -> Result<(), Exhausted> {
         while let Some(oldest) = self.oldest_beyond(sequence, max) {
-            allowance.remove()?;
+            self.admit_removal(oldest, allowance)?;
             if !self.remove(oldest) {
                 break;
             }
@@ -140,7 +155,7 @@ impl StreamIndex {
             match *part {
                 Deleted::Run(first, last) => {
                     while let Some(found) = self.at_or_after(first).filter(|found| *found <= last) {
-                        allowance.remove()?;
+                        self.admit_removal(found, allowance)?;
                         self.remove_into(found, removed);
                     }
                 }
@@ -150,8 +165,8 @@ impl StreamIndex {
                     for (word, (wanted, there)) in (0..).zip(bits.iter().zip(there)) {
                         let mut both = wanted & there;
                         while both != 0 {
-                            allowance.remove()?;
                             let bit = word * 64 + u64::from(both.trailing_zeros());
+                            self.admit_removal(base.plus(bit), allowance)?;
                             self.remove_into(base.plus(bit), removed);
                             both &= both - 1;
                         }

@@ -295,7 +295,8 @@ impl Stream {
         }
         let takes_room = |at: Sequence| {
             at > index.last() && leadership.messages() > 0
-                || index.subject_of(at).is_some_and(|(subject, _)| !deferred.wants(subject))
+                || index.require(at).is_ok()
+                    && index.subject_of(at).is_some_and(|(subject, _)| !deferred.wants(subject))
         };
         (evicts && deferred.last_unwanted.is_some_and(takes_room))
             .then_some((None, Reason::Removal))

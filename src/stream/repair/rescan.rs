@@ -68,11 +68,10 @@ impl SuspectRanges {
     }
 }
 
-/// Bytes of the messages from `first` to `last`.
+/// Bytes of the messages from `first` to `last`, at most.
 fn bytes_between(index: &StreamIndex, first: Sequence, last: Sequence) -> u64 {
     let all = core::iter::successors(index.at_or_after(first), |at| index.at_or_after(at.next()));
-    let messages = all.take_while(|at| *at <= last).filter_map(|at| index.get(at));
-    messages.map(|message| u64::from(message.size)).sum()
+    all.take_while(|at| *at <= last).filter_map(|at| index.max_size_of(at)).map(u64::from).sum()
 }
 
 impl SuspectRange {

@@ -37,6 +37,14 @@ impl Stream {
         }
         self.finish_applying(context);
         let LostMessages { first, last, .. } = *lost;
+        let index = &self.contents.index;
+        let stored =
+            core::iter::successors(index.at_or_after(first), |at| index.at_or_after(at.next()));
+        if index.require_each(stored.take_while(|at| *at <= last)).is_err() || self.is_applying() {
+            // A later read finds the same loss, and the pages in memory.
+            self.handle_read_failed(context, load, &lost.damage.what);
+            return true;
+        }
         if let Phase::Restoring(restore) = &mut self.phase {
             restore.passed_over = true;
         }

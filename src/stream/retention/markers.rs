@@ -82,6 +82,9 @@ impl Stream {
     pub(in crate::stream) fn end_with_markers(&mut self, ended: &[Sequence]) {
         let mut ending = BTreeMap::new();
         for sequence in ended {
+            if self.contents.index.require(*sequence).is_err() {
+                return;
+            }
             let Some((subject, messages)) = self.contents.index.subject_of(*sequence) else {
                 continue;
             };

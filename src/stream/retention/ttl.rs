@@ -174,7 +174,7 @@ impl Lifetimes {
     }
 
     /// The first message that has expired by `max_age`. Remove it and call again, until there is
-    /// none.
+    /// none. If its row is in a page, call again once that is read.
     pub(in crate::stream) fn first_aged(
         &mut self,
         index: &StreamIndex,
@@ -199,9 +199,9 @@ impl Lifetimes {
         }
         let mut ended = Ended::default();
         if let Some(age) = self.age {
-            let aged = |sequence| {
-                index.get(sequence).is_some_and(|found| found.timestamp.saturating_add(age) <= now)
-            };
+            // A later step continues at a message whose timestamp is in a page.
+            let young = now.saturating_sub(age).saturating_add(1);
+            let aged = |sequence| index.is_older(sequence, young) == Ok(true);
             let spared = self.oldest_aging(index).is_some_and(|(_, oldest)| oldest > index.first());
             let mut next = self.cursor;
             for _ in 0..max {
@@ -247,14 +247,15 @@ impl Lifetimes {
         self.ends.first().copied().filter(|_| self.allow_ttl)
     }
 
-    /// The expiry time and sequence of the first message that `max_age` applies to.
+    /// The expiry time and sequence of the first message that `max_age` applies to. The time may be
+    /// too early if the message's row is in a page.
     fn oldest_aging(&mut self, index: &StreamIndex) -> Option<(i64, Sequence)> {
         let age = self.age?;
         loop {
             let found = index.at_or_after(self.cursor)?;
             self.cursor = found;
             if !self.is_exempt(found) {
-                return Some((index.get(found)?.timestamp.saturating_add(age), found));
+                return Some((index.times_of(found)?.0.saturating_add(age), found));
             }
             self.cursor = found.next();
         }

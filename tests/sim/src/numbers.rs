@@ -108,6 +108,7 @@ impl Member {
             | Command::SyncStore { group, .. }
             | Command::Read { group, .. }
             | Command::ReadSummaries { group, .. }
+            | Command::Page { group, .. }
             | Command::Apply { group, .. }
             | Command::ApplySnapshot { group, .. }
             | Command::ApplySnapshotPart { group, .. }

@@ -30,7 +30,7 @@ use crate::canary::inject_bug;
 use crate::command::{Command, Destination, Place, StoreChange};
 use crate::context::Context;
 use crate::ids::{Index, PeerId, Sequence, StoreId};
-use crate::internal::work::{Allowance, Scheduler};
+use crate::internal::work::Allowance;
 use crate::stream::contents::{Applied, Contents};
 use crate::stream::index::message_size;
 use crate::stream::publish::header::Fields;
@@ -320,7 +320,7 @@ impl Follower {
         server: Option<PeerId>,
     ) {
         if !self.remove_deleted(context, contents) {
-            self.step = Step::Removing { until: Scheduler::after_step(context.now), server };
+            self.step = Step::Removing { until: contents.index.resume_at(context.now), server };
             return;
         }
         let Some((request, wanted)) = self.request(contents, me) else {

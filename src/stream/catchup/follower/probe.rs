@@ -17,7 +17,6 @@ use super::{CatchupError, Follower, Step};
 use crate::command::Report;
 use crate::context::Context;
 use crate::ids::PeerId;
-use crate::internal::work::Scheduler;
 use crate::stream::contents::Contents;
 use crate::stream::removal::Deletions;
 use crate::stream::space::NoSpace;
@@ -57,7 +56,7 @@ impl Follower {
             if !contents.store_deletions(context) {
                 self.stop_listening(context);
                 contents.removal.deletions.push_back(Deletions::of(&self.state));
-                let until = Scheduler::after_step(context.now);
+                let until = contents.index.resume_at(context.now);
                 (self.step, self.tries) = (Step::Removing { until, server: None }, 0);
                 return Ok(());
             }

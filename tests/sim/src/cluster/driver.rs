@@ -4,9 +4,11 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 
+use jetwake::command::Command;
 use jetwake::config::GroupKind;
 use jetwake::event::Event;
 use jetwake::ids::{ByteCount, GroupId};
+use jetwake::memory::MemoryDisk;
 use jetwake::options::{ClientOptions, Options, ServerOptions};
 use jetwake::status::Work;
 use jetwake::time::Duration;
@@ -25,6 +27,8 @@ const RECOMMENDED: PerMillion = 750_000;
 const SMALL_LIMITS: PerMillion = 250_000;
 /// The share of runs in which removing a few messages takes several steps.
 const SMALL_STEPS: PerMillion = 330_000;
+/// The share of runs in which indexes keep only a few messages in memory.
+const SMALL_INDEXES: PerMillion = 330_000;
 /// The visits of a node's default step.
 const DEFAULT_STEP: u32 = 4096;
 /// The most messages, subjects and filters that one event may visit.
@@ -43,6 +47,9 @@ pub(crate) struct Driver {
     watching: (usize, Duration),
     /// The visits of the first machine's steps, if they are small. The others take larger ones.
     small_step: Option<u32>,
+    /// The messages whose index a stream keeps in memory, and the pages of each machine.
+    resident: u64,
+    pages: Vec<MemoryDisk>,
     hosts: Vec<Host>,
     /// The logs whose compaction a disk is about to request.
     surveyed: BTreeSet<(Machine, GroupId)>,
@@ -111,6 +118,8 @@ impl Driver {
             self_managed,
             watching,
             small_step,
+            resident: if own.chance(SMALL_INDEXES) { own.below(16) } else { 2_000_000 },
+            pages: vec![MemoryDisk::new(); setup.machines],
             hosts,
             surveyed: BTreeSet::new(),
             dice,
@@ -186,7 +195,8 @@ impl Cluster {
     pub(super) fn start_driver(&mut self, machine: Machine) {
         let Some(driver) = &mut self.driver else { return };
         let (options, host) = (driver.options.clone(), &mut driver.hosts[machine.0]);
-        let (watching, silence) = driver.watching;
+        let ((watching, silence), resident) = (driver.watching, driver.resident);
+        driver.pages[machine.0].restart();
         // A new process takes its time from the wall clock.
         let behind = std::mem::take(&mut host.behind);
         host.set_back += behind;
@@ -197,8 +207,21 @@ impl Cluster {
             self.deliver(machine, Event::WatchPeers { silence });
         }
         self.deliver(machine, Event::ServersNamed(names));
+        self.deliver(machine, Event::PageIndexes { resident });
         if let Some(step) = self.small_step(machine) {
             self.deliver(machine, Event::WorkPerStep(step));
+        }
+    }
+
+    /// Keeps a page of an index, or returns it after the time of a load.
+    pub(super) fn perform_page(&mut self, machine: Machine, command: Command) {
+        let Some(pages) = self.driver.as_mut().map(|it| &mut it.pages[machine.0]) else { return };
+        pages.perform(command);
+        if let Some(event) = pages.poll().map(Box::new) {
+            self.coverage.count("pages of indexes read");
+            let at = self.now + self.disks[machine.0].takes(|conditions| &conditions.load);
+            let incarnation = self.incarnations[machine.0];
+            self.agenda.put(at, Due::Event { machine, incarnation, event });
         }
     }
 

@@ -82,6 +82,7 @@ impl Cluster {
                 let work = self.disks[machine.0].read(now, id, group, (first, last), most);
                 self.try_disk(machine, work);
             }
+            Command::Page { .. } => self.perform_page(machine, command),
             Command::Answer { id, answer } => self.answer(machine, id, answer),
             Command::Outcome { id, outcome, .. } => self.outcome(machine, id, outcome),
             Command::Apply { group, index, entries } => {
