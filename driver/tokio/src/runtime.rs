@@ -295,8 +295,9 @@ impl<S: Storage> Runtime<S> {
                 () = self.hub.called() => {}
                 next = Monitoring::probed(&mut self.monitoring) => probe = Some(next),
                 () = &mut timer => {}
-                // The timer would round the pause between two steps up to a millisecond.
-                () = std::future::ready(()), if is_stepping => {}
+                // The timer would round the pause between two steps up to a millisecond. On a busy machine,
+                // the disk's thread and the sockets' would wait for this one's time slice.
+                () = std::future::ready(()), if is_stepping => std::thread::yield_now(),
             }
             while batches.len() < MAX_BATCHES_PER_TURN
                 && let Ok(batch) = inbound.try_recv()

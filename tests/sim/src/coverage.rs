@@ -47,6 +47,7 @@ pub const STATES: &[&str] = &[
     "messages dropped",
     "messages of batches kept",
     "messages passed over",
+    "pages of indexes read",
     "proposals forwarded",
     "publishes acknowledged",
     "publishes acknowledged again",
