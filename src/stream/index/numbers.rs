@@ -30,9 +30,12 @@ impl Numbers {
         self.len
     }
 
-    /// A shard itself uses the lowest and the highest bits of a hash.
+    /// A shard itself uses the lowest and the highest bits of a hash. The last shards get twice as
+    /// many entries as the first, so that they do not all grow at the same moment.
     const fn shard(&self, hash: u64) -> usize {
-        (hash >> 40) as usize & self.shards.len().saturating_sub(1)
+        let bits = hash >> 36 & 0xffff;
+        let skewed = ((4 << 16) - bits) * bits / 3;
+        ((skewed * self.shards.len() as u64) >> 32) as usize
     }
 
     pub(super) fn find(&self, hash: u64, is: impl Fn(u32) -> bool) -> Option<u32> {

@@ -24,12 +24,21 @@ func init() {
 
 const batchedMessages = 2_000_000
 
-// fastBatch publishes one fast batch (ADR-50), with up to 16,384 messages unacknowledged.
 func fastBatch(c *cluster) []float64 {
-	const window = 16_384
 	count := max(2, scaled(batchedMessages))
 	must(c.js.CreateStream(c.ctx, jetstream.StreamConfig{Name: "S", Subjects: []string{"S.>"}, Replicas: 3, AllowBatchPublish: true}))
 	c.connectToLeader("S")
+	perSecond := c.publishBatch(count, func(number int) (string, []byte) { return "S.a", payload(number, 128) })
+	if stored := c.awaitCurrent("S").State.Msgs; stored != uint64(count) {
+		panic(fmt.Sprint("the stream has ", stored, " of ", count, " messages"))
+	}
+	return []float64{perSecond}
+}
+
+// publishBatch publishes one fast batch (ADR-50), with up to 16,384 messages unacknowledged, and
+// returns the messages per second.
+func (c *cluster) publishBatch(count int, message func(number int) (subject string, data []byte)) float64 {
+	const window = 16_384
 	inbox := c.nc.NewInbox()
 	responses := must(c.nc.SubscribeSync(inbox + ".>"))
 	// The response is a flow acknowledgement, or without a type the final one.
@@ -54,18 +63,15 @@ func fastBatch(c *cluster) []float64 {
 		case count:
 			operation = ".2.$FI"
 		}
-		check(c.nc.PublishRequest("S.a", inbox+".b.500.fail."+strconv.Itoa(number)+operation, payload(number, 128)))
+		subject, data := message(number)
+		check(c.nc.PublishRequest(subject, inbox+".b.500.fail."+strconv.Itoa(number)+operation, data))
 		for number < count && number-acknowledged >= window {
 			acknowledged = next().Seq
 		}
 	}
 	for next().Type != "" {
 	}
-	perSecond := float64(count) / time.Since(start).Seconds()
-	if stored := c.awaitCurrent("S").State.Msgs; stored != uint64(count) {
-		panic(fmt.Sprint("the stream has ", stored, " of ", count, " messages"))
-	}
-	return []float64{perSecond}
+	return float64(count) / time.Since(start).Seconds()
 }
 
 // delivery measures from each publish until a worker, which acknowledges it, has the message.
