@@ -132,6 +132,8 @@ pub struct Stream {
     members: Arc<[PeerId]>,
     /// Servers that announced that they cannot read binary snapshots.
     legacy: BTreeSet<PeerId>,
+    /// A counter that grows whenever `config` changes.
+    pub(crate) revision: u64,
     leadership: Option<Box<Leadership>>,
     pub(crate) origins: origins::Origins,
     republisher: republish::Republisher,
@@ -330,6 +332,7 @@ impl Stream {
             others: Arc::from([]),
             members: Arc::from([]),
             legacy: BTreeSet::new(),
+            revision: 0,
             leadership: None,
             origins: origins::Origins::default(),
             republisher: republish::Republisher::default(),

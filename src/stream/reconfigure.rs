@@ -87,6 +87,7 @@ impl Stream {
         config.metadata.remove(INCARNATION);
         let changed = !self.configured_by_log || self.config != config;
         (self.config, self.configured_by_log, self.updates) = (config, true, updates);
+        self.revision += u64::from(changed);
         let Some(leadership) = &mut self.leadership else { return };
         if !self.config.allow_atomic {
             leadership.batches.clear();
@@ -124,8 +125,9 @@ impl Stream {
             return;
         }
         let logged = self.contents.configured.as_ref().map(|configured| &configured.config);
-        if let Some(config) = change.or(logged) {
+        if let Some(config) = change.or(logged).filter(|config| **config != self.config) {
             self.config.clone_from(config);
+            self.revision += 1;
         }
         let Some(leadership) = &mut self.leadership else { return };
         leadership.unconfigured = match (change, logged) {

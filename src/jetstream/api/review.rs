@@ -31,8 +31,8 @@ pub(super) struct Reviewed {
     alone: bool,
     /// The time since which a group that had a leader has none, until that is reported.
     leaderless_since: Option<Time>,
-    /// The subjects on which this node takes the stream's publishes.
-    subjects: Vec<String>,
+    /// The revision of the configuration on whose subjects this node takes the stream's publishes.
+    subscribed: Option<u64>,
     /// Whether this node takes the stream's direct gets.
     direct_gets: bool,
     /// Whether it also takes those of the stream that it mirrors.
@@ -132,7 +132,9 @@ fn review_stream(groups: &mut Groups, link: &mut Link, id: GroupId, last: &mut R
     let StateMachine::Stream(stream) = &group.machine else { return };
     let config = stream.config();
     let subjects = if group.leading.is_some() { &config.subjects[..] } else { &[] };
-    let subjects = (subjects != last.subjects).then(|| subjects.to_vec());
+    let revision = group.leading.map(|_| stream.revision);
+    let wanted = subjects.iter().map(|subject| (subject.clone().into(), Bytes::new()));
+    let wanted = (revision != last.subscribed).then(|| wanted.collect());
     let offered = link.options.api && !link.takes_whole_api(groups);
     // A replica that only lags by the records in flight keeps serving.
     let current = || match group.health(groups.now, &groups.config.timers) {
@@ -149,10 +151,9 @@ fn review_stream(groups: &mut Groups, link: &mut Link, id: GroupId, last: &mut R
     let direct = ((direct_gets, mirror_gets) != (last.direct_gets, last.mirror_gets))
         .then(|| names.cloned().collect::<Vec<_>>());
     let usage = group.stored_by_type();
-    if let Some(subjects) = subjects {
-        let wanted = subjects.iter().map(|subject| (subject.clone().into(), Bytes::new()));
-        groups.out.set_client_subscriptions(Route::Publish(id), wanted.collect());
-        last.subjects = subjects;
+    if let Some(wanted) = wanted {
+        groups.out.set_client_subscriptions(Route::Publish(id), wanted);
+        last.subscribed = revision;
     }
     if let Some(names) = direct {
         let queue = Bytes::from_static(DIRECT_GET_QUEUE);
