@@ -325,7 +325,7 @@ impl Server {
 /// The number of messages whose index each stream keeps in memory.
 fn resident_messages() -> u64 {
     const NAME: &str = "JETWAKE_RESIDENT_MESSAGES";
-    let given = std::env::var_os(NAME).and_then(|text| {
+    let given = std::env::var_os(NAME).filter(|text| !text.is_empty()).and_then(|text| {
         let number = text.to_str().and_then(|text| text.parse().ok());
         if number.is_none() {
             tracing::warn!(target: LOG, "{NAME} is {text:?}, and is ignored: expected a number");

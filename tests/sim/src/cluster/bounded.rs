@@ -73,8 +73,9 @@ impl Cluster {
         let Refusal { group, client, request, code, text } = refusal;
         let history = &self.histories[group.0 as usize];
         let Some(reference) = &history.reference else { return };
-        // A node that lags may have counted messages that the model has since removed.
-        if node.status(*group).is_none_or(|status| status.applied != reference.applied()) {
+        // A node that lags may have counted messages that the model has since removed. That includes
+        // one in the middle of a record, which the model applies as soon as it is dispatched.
+        if node.status(*group).is_none_or(|status| status.processed != reference.applied()) {
             return;
         }
         let asked = |client: usize, request: RequestId| {
