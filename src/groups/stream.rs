@@ -184,7 +184,8 @@ impl Group {
 
 impl Groups {
     /// Calls [`Stream::propose_plain`] for a message of a fast batch, if the stream's last proposal
-    /// is that of the request `after`. Returns whether the message was proposed.
+    /// is that of the request `after`. A new configuration is a proposal too, so the stream still
+    /// allows batches then. Returns whether the message was proposed.
     pub(crate) fn propose_next_in_batch(
         &mut self,
         id: GroupId,
@@ -194,8 +195,7 @@ impl Groups {
         let mut is_proposed = false;
         self.run_step(id, &mut |group, context, _| {
             if let StateMachine::Stream(stream) = &mut group.machine {
-                is_proposed = stream.config().allow_batched()
-                    && stream.has_proposed(after)
+                is_proposed = stream.has_proposed(after)
                     && stream.propose_plain(context, &mut group.raft, request, message);
             }
             Effect::Queued

@@ -174,7 +174,7 @@ impl StreamIndex {
         // A limit below one chunk is reached only by writing the first and the growing chunk too.
         let is_tiny = resident < CHUNK;
         let mut front = sealed.iter().take(if is_tiny { 0 } else { FRONT_CHUNKS });
-        let first = front.clone().last().map_or(0, |(number, _)| number + 1);
+        let first = front.clone().fold(0, |_, (number, _)| number + 1);
         if let Some((number, _)) = front.find(|(_, chunk)| chunk.is_paged()) {
             paging.want(*number);
         }

@@ -146,7 +146,8 @@ impl StreamIndex {
     /// The newest message that matches.
     pub(crate) fn last_matching(&self, filters: &Filters) -> Option<Sequence> {
         let mut messages = self.newest_first();
-        for mut steps in rounds() {
+        for steps in rounds() {
+            let mut budget = Budget(steps);
             for _ in 0..steps {
                 match messages.next()? {
                     (sequence, _) if filters.matches_all() => return Some(sequence),
@@ -156,12 +157,12 @@ impl StreamIndex {
                     (_, Some(_)) => {}
                     // The subjects need no page.
                     (_, None) => {
-                        steps = usize::MAX;
+                        budget = Budget(usize::MAX);
                         break;
                     }
                 }
             }
-            if let Some(subjects) = self.find_subjects(filters, &mut Budget(steps)) {
+            if let Some(subjects) = self.find_subjects(filters, &mut budget) {
                 return subjects.iter().map(|subject| subject.last).max();
             }
         }
@@ -342,7 +343,7 @@ impl StreamIndex {
         let end = from.max(self.last.saturating_add(1));
         let enough = found.len().saturating_add(wanted);
         let mut messages = self.oldest_first(from);
-        for mut steps in rounds() {
+        for steps in rounds() {
             let mut paged = None;
             for _ in 0..steps {
                 if found.len() >= enough {
@@ -354,7 +355,7 @@ impl StreamIndex {
                     Some(false) if allowance.visit().is_err() => return from,
                     Some(false) => {}
                     None => {
-                        (paged, steps) = (Some(message.0), BUDGET_PER_PAGE.min(allowance.left()));
+                        paged = Some(message.0);
                         break;
                     }
                 }
@@ -363,6 +364,7 @@ impl StreamIndex {
             if selection.takes_all_from(from) {
                 continue;
             }
+            let steps = paged.map_or(steps, |_| BUDGET_PER_PAGE.min(allowance.left()));
             let plan = |budget: &mut _| self.heads(selection, from, budget);
             let Some(mut heads) = attempt(allowance, steps, plan) else {
                 match paged.map(|sequence| self.wait_for(sequence)) {
