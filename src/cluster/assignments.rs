@@ -85,10 +85,18 @@ impl Assigned {
         self.consumers.values().map(Box::as_ref)
     }
 
+    /// The consumers from this name on.
+    pub(super) fn consumers_from<'a>(
+        &'a self,
+        name: &str,
+    ) -> impl Iterator<Item = &'a ConsumerAssignment> + Clone + use<'a> {
+        let range = (Bound::Included(name), Bound::Unbounded);
+        self.consumers.range::<str, _>(range).map(|(_, consumer)| &consumer.assignment)
+    }
+
     /// The first consumer name that is greater than or equal to `name`.
     pub(super) fn consumer_from(&self, name: &str) -> Option<&str> {
-        let range = (Bound::Included(name), Bound::Unbounded);
-        self.consumers.range::<str, _>(range).next().map(|(name, _)| name.as_str())
+        self.consumers_from(name).next().map(|consumer| consumer.name.as_str())
     }
 }
 
@@ -137,6 +145,15 @@ impl Assignments {
     /// All streams, by account and name.
     pub fn streams(&self) -> impl Iterator<Item = (&StreamKey, &Assigned)> {
         self.streams.iter().map(|(key, stream)| (key, &**stream))
+    }
+
+    /// The streams from this one on, or all.
+    pub(super) fn streams_from(
+        &self,
+        first: Option<&StreamKey>,
+    ) -> impl Iterator<Item = (&StreamKey, &Assigned)> {
+        let range = (first.map_or(Bound::Unbounded, Bound::Included), Bound::Unbounded);
+        self.streams.range(range).map(|(key, stream)| (key, &**stream))
     }
 
     /// The streams of one account, by name.

@@ -7,6 +7,7 @@
 //! Upstream: `monitorCluster`, `applyMetaEntries` and `applyMetaSnapshot` in
 //! `server/jetstream_cluster.go`.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -22,6 +23,7 @@ use super::inflight::Inflight;
 use super::recovery::Recovery;
 use super::requests::Waiting;
 use super::servers::{Resources, Server, Servers};
+use super::snapshot_steps::SnapshotSteps;
 use super::stream_check::fixed;
 use crate::config::MetaConfig;
 use crate::ids::{ByteCount, Index, PeerId};
@@ -80,6 +82,8 @@ pub struct Meta {
     applied: Index,
     /// The last record whose entries are reflected in the assignments.
     settled: Index,
+    /// The snapshot in progress, for which later records wait.
+    pub(crate) snapshotting: Option<Box<SnapshotSteps>>,
 }
 
 /// An entry that cannot be applied. The member must halt, because the effect of skipping the entry
@@ -136,6 +140,7 @@ impl Meta {
             clients: None,
             applied: Index::ZERO,
             settled: Index::ZERO,
+            snapshotting: None,
         }
     }
 
@@ -242,8 +247,12 @@ impl Meta {
     /// # Errors
     /// See [`MetaSnapshot::encode`].
     pub fn snapshot(&self) -> Option<Result<Bytes, WireError>> {
-        let erased = self.groups_on_disk.is_empty() && self.changes.gone.is_empty();
-        erased.then(|| self.assignments.snapshot().encode())
+        self.may_snapshot().then(|| self.assignments.snapshot().encode())
+    }
+
+    /// Whether no replica of a removed group remains on disk.
+    pub(crate) fn may_snapshot(&self) -> bool {
+        self.groups_on_disk.is_empty() && self.changes.gone.is_empty()
     }
 
     /// Replaces all applied state with a leader's snapshot that is about to replace the log. Groups

@@ -35,6 +35,7 @@ pub mod placement;
 pub mod recovery;
 pub mod requests;
 pub mod servers;
+pub(crate) mod snapshot_steps;
 pub mod stream_check;
 mod stream_index;
 pub mod stream_request;

@@ -207,7 +207,10 @@ impl Group {
             StateMachine::Consumer(_) => None,
             StateMachine::Plain(plain) => plain.deadline().map(|time| (time, Wake::Request)),
             StateMachine::Stream(stream) => stream.deadline(),
-            StateMachine::Meta(meta) => meta.deadline().map(|time| (time, Wake::Recovery)),
+            StateMachine::Meta(meta) => {
+                let step = meta.snapshotting.as_ref().map(|steps| (steps.due, Wake::Work));
+                meta.deadline().map(|time| (time, Wake::Recovery)).into_iter().chain(step).min()
+            }
         };
         let info = self.info.deadline().map(|time| (time, Wake::Info));
         let wanted = self.wanted.as_ref().and_then(ResizeTarget::deadline);
@@ -220,6 +223,7 @@ impl Group {
 
     pub(super) fn handle_deadline(&mut self, context: &mut Context<'_>) {
         self.raft.handle_deadline(context);
+        self.continue_meta_snapshot(context);
         if let StateMachine::Stream(stream) = &mut self.machine
             && stream.deadline().is_some_and(|(time, _)| time <= context.now)
         {
@@ -524,7 +528,8 @@ impl Group {
             let is_full = match &mut self.machine {
                 StateMachine::Stream(stream) => stream.paused(context),
                 StateMachine::Plain(plain) => !plain.processed(self.raft.processed()),
-                StateMachine::Consumer(_) | StateMachine::Meta(_) => false,
+                StateMachine::Meta(meta) => meta.snapshotting.is_some(),
+                StateMachine::Consumer(_) => false,
             };
             if is_full {
                 return;
@@ -655,7 +660,8 @@ impl Group {
                 }
             },
             StateMachine::Stream(stream) => stream.snapshotting() || self.raft.snapshotting(),
-            StateMachine::Consumer(_) | StateMachine::Meta(_) => self.raft.snapshotting(),
+            StateMachine::Meta(meta) => meta.snapshotting.is_some() || self.raft.snapshotting(),
+            StateMachine::Consumer(_) => self.raft.snapshotting(),
         };
         // A halted member never finishes its snapshot.
         if self.snapshot_requests.is_empty() || writes && !self.raft.stands_aside() {

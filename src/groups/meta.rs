@@ -17,9 +17,11 @@ use crate::cluster::levels::add_version;
 use crate::cluster::meta::{Meta, decode};
 use crate::cluster::requests::{Asked, DeliveryFacts, Waiting};
 use crate::cluster::servers::Servers;
+use crate::cluster::snapshot_steps::SnapshotSteps;
 use crate::command::{Answer, Report};
 use crate::context::Context;
 use crate::ids::{ByteCount, LoadId, PeerId, RequestId};
+use crate::internal::work::Scheduler;
 use crate::limits::{Limits, Timers};
 use crate::raft::{Committed, Health};
 use crate::time::Time;
@@ -28,6 +30,9 @@ use crate::wire::{
     ConsumerInfoResponse, ConsumerPauseResponse, EntryKind, GoTime, ResponseType, StreamAssignment,
     StreamInfo, StreamInfoResponse,
 };
+
+/// The visits that encoding and checking an assignment counts as.
+const VISITS_PER_ASSIGNMENT: usize = 32;
 
 /// An API request for a change, and its origin.
 pub(crate) struct ApiChange {
@@ -187,19 +192,38 @@ impl Group {
         }
     }
 
-    /// Takes a snapshot of the assignments. Returns whether one was created, even if Raft rejected
-    /// it.
+    /// Begins a snapshot of the assignments. Returns whether it did, even if Raft rejected the result.
     pub(super) fn snapshot_meta(&mut self, context: &mut Context<'_>) -> bool {
-        let StateMachine::Meta(meta) = &self.machine else { return false };
-        let Some(data) = meta.snapshot() else { return false };
-        let taken = match data {
-            Ok(data) => self.raft.take_snapshot(context, meta.settled(), data, true),
+        let may_begin = |meta: &&mut Meta| meta.may_snapshot() && meta.snapshotting.is_none();
+        let Some(meta) = self.meta_mut().filter(may_begin) else { return false };
+        meta.snapshotting = Some(Box::new(SnapshotSteps::new((meta.applied(), meta.settled()))));
+        self.continue_meta_snapshot(context);
+        true
+    }
+
+    /// Takes the next step of the snapshot, if it is due.
+    pub(super) fn continue_meta_snapshot(&mut self, context: &mut Context<'_>) {
+        let StateMachine::Meta(meta) = &mut self.machine else { return };
+        let Some(mut steps) = meta.snapshotting.take_if(|it| it.due <= context.now) else { return };
+        if steps.of != (meta.applied(), meta.settled()) {
+            // The replay has ended, or a leader's snapshot has made this one unnecessary.
+            if steps.of.0 == meta.applied() {
+                self.snapshot_meta(context);
+            }
+            return;
+        }
+        let count = context.pace.work.step().div_ceil(VISITS_PER_ASSIGNMENT);
+        let taken = match steps.advance(meta.assignments(), count, context.limits) {
+            Ok(None) => {
+                steps.due = Scheduler::after_step(context.now);
+                return meta.snapshotting = Some(steps);
+            }
+            Ok(Some(data)) => self.raft.take_checked_snapshot(context, meta.settled(), data),
             Err(error) => Err(crate::command::SnapshotRefusal::Unreadable(format!("{error}"))),
         };
         if let Err(why) = taken {
             context.out.report(self.id, Report::SnapshotRefused(why));
         }
-        true
     }
 
     pub(super) fn apply_assignments(&mut self, context: &mut Context<'_>, committed: &Committed) {

@@ -134,6 +134,7 @@ pub use meta::assignment_report::AssignmentReport;
 pub use meta::client_info::ClientInfo;
 pub use meta::entry::MetaOp;
 pub use meta::raft_group::{LetGo, RaftGroup};
+pub(crate) use meta::snapshot::MetaSnapshotWriter;
 pub use meta::snapshot::{MetaSnapshot, MetaStream};
 pub use op::Op;
 pub use raft::append_entry::{

@@ -1,8 +1,9 @@
 //! No event does work in proportion to a stream's size, and nothing sees half of a long removal.
 
 use jetwake::event::{Event, Request};
-use jetwake::ids::Sequence;
+use jetwake::ids::{GroupName, Sequence};
 use jetwake::time::Duration;
+use jetwake::wire::{RaftSnapshot, s2};
 use serde_json::{Value, json};
 
 use crate::rig::{Servers, ok};
@@ -242,6 +243,38 @@ fn an_interest_stream_drops_the_messages_of_a_deleted_consumer_in_steps() {
     ok(servers.js("CONSUMER.DELETE.K.0", ""));
     servers.wait_for("the removal", |servers| servers.stored(0, "K") == Some(KEYS as usize / 2));
     assert!(servers.most_work.0 <= 2 * MAX_VISITS, "{:?}", servers.most_work);
+}
+
+#[test]
+fn a_meta_snapshot_takes_steps_and_is_the_same_whatever_their_size() {
+    let mut servers = filled(3, &Value::Null, 0, key);
+    let padding = json!({"metadata": {"padding": "x".repeat(30_000)}});
+    (0..12).for_each(|n| drop(consume(&mut servers, &format!("c{n}"), padding.clone())));
+    for name in ["A", "B", "Z"] {
+        servers.js_create(json!({"name": name}));
+    }
+    servers.wait(Duration::from_secs(1));
+    servers.listen("_IN.*", "");
+    let assignments = servers.node(0).assignments().expect("a meta group").snapshot();
+    for (at, step) in [32, 160, 4096].into_iter().enumerate() {
+        servers.handle(at, Event::WorkPerStep(step));
+    }
+    servers.snapshot_meta(0..3);
+    servers.client_send(&key(1), "_IN.publish", "", "x");
+    servers.client_send("$JS.API.STREAM.DELETE.A", "_IN.delete", "", "");
+    let meta = GroupName::new("_meta_").expect("a valid name");
+    let file = |servers: &Servers, at| Some(servers.disk(at).log(&meta)?.snapshot.clone()?.file);
+    assert_eq!([0, 1, 2].map(|at| file(&servers, at).is_some()), [false, false, true]);
+    assert_eq!(servers.received("_IN.publish").len(), 1);
+
+    servers.wait(Duration::from_secs(1));
+    assert_eq!(servers.received("_IN.delete").len(), 1);
+    for at in 0..3 {
+        let file = file(&servers, at).expect("a snapshot");
+        let data = RaftSnapshot::decode(&file, &meta).expect("a file").data;
+        assert_eq!(s2::decode_block(&data, u64::MAX).expect("a block"), assignments.document());
+        assert_eq!(servers.node(at).assignments().expect("a meta group").streams().count(), 3);
+    }
 }
 
 #[test]

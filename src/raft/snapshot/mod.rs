@@ -249,6 +249,27 @@ impl Raft {
         self.save_snapshot(context, (position, peer_state, data), Origin::Machine)
     }
 
+    /// Like a forced [`take_snapshot`](Self::take_snapshot), for data that the state machine has
+    /// already read back.
+    pub(crate) fn take_checked_snapshot(
+        &mut self,
+        context: &mut Context<'_>,
+        index: Index,
+        data: Bytes,
+    ) -> Result<(), SnapshotRefusal> {
+        let position = self.may_snapshot_at(index, true)?;
+        self.check_size(&data, context.limits)?;
+        self.machine_processed(index, index);
+        let peer_state = self.peer_state_of_snapshot(index).to_bytes();
+        self.write_snapshot(context, (position, peer_state, data), Origin::Machine);
+        Ok(())
+    }
+
+    fn check_size(&self, data: &Bytes, limits: &Limits) -> Result<(), SnapshotRefusal> {
+        let (found, limit) = (data.len() as u64, self.max_inline_data(limits));
+        if found > limit { Err(SnapshotRefusal::TooLarge { limit, found }) } else { Ok(()) }
+    }
+
     /// Writes a local snapshot, after checking that it could be read back.
     pub(super) fn save_snapshot(
         &mut self,
@@ -256,10 +277,7 @@ impl Raft {
         (position, peer_state, data): (Position, Bytes, Bytes),
         origin: Origin,
     ) -> Result<(), SnapshotRefusal> {
-        let (found, limit) = (data.len() as u64, self.max_inline_data(context.limits));
-        if found > limit {
-            return Err(SnapshotRefusal::TooLarge { limit, found });
-        }
+        self.check_size(&data, context.limits)?;
         self.check_state(&data, context.limits)
             .map_err(|error| SnapshotRefusal::Unreadable(format!("{error}")))?;
         self.write_snapshot(context, (position, peer_state, data), origin);

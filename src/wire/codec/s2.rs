@@ -61,13 +61,18 @@ pub fn encode_block(contents: &[u8]) -> Result<Vec<u8>, WireError> {
     }
     let mut block = Vec::new();
     varint::put(&mut block, contents.len() as u64);
+    append_pieces(contents, &mut block);
+    Ok(block)
+}
+
+/// Appends further contents to a block, which begins with the length of all.
+pub(crate) fn append_pieces(contents: &[u8], block: &mut Vec<u8>) {
     for piece in contents.chunks(PIECE) {
         let compressed = minlz::encode(piece);
         // After its length, a piece starts with a literal and never refers to earlier pieces.
         let length = varint::len(piece.len() as u64);
         block.extend_from_slice(&compressed[length..]);
     }
-    Ok(block)
 }
 
 /// The maximum size of a block for `contents` input bytes: about 1/30 more than the input.

@@ -3,6 +3,8 @@
 //! Upstream: `encodeMetaSnapshot` and `decodeMetaSnapshot` in `server/jetstream_cluster.go`. A
 //! snapshot without streams is zero bytes.
 
+mod writer;
+
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -11,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+pub(crate) use self::writer::MetaSnapshotWriter;
 use super::api_level;
 use super::assignment::{
     ConsumerAssignment, StreamAssignment, config_error, raw_config, read_stream_config,
@@ -111,9 +114,13 @@ impl MetaSnapshot {
             return Ok(Self::default());
         }
         let document = Bytes::from(s2::decode_block(bytes, limits.decompressed.get())?);
-        check_lists(&document, limits)?;
+        check_memory(memory_of_lists(&document), limits)?;
+        Self::from_document(&document, limits)
+    }
+
+    fn from_document(document: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         let limits = Limits { json: limits.decompressed, ..limits.clone() };
-        let document = go_json::open(FORMAT, Framing::Bare, &document, &limits)?;
+        let document = go_json::open(FORMAT, Framing::Bare, document, &limits)?;
         let written: Vec<StreamJson<&RawValue>> = go_json::parse(FORMAT, Framing::Bare, document)?;
         let mut streams = Vec::with_capacity(written.len());
         for stream in written {
@@ -180,9 +187,8 @@ impl ConsumerAssignment {
 
 /// Rejects a document whose lists would use too much memory, before allocating them. An element of
 /// a few bytes can decode to hundreds or thousands.
-fn check_lists(document: &[u8], limits: &Limits) -> Result<(), WireError> {
+fn check_memory(found: u64, limits: &Limits) -> Result<(), WireError> {
     let limit = limits.decompressed.get().saturating_mul(MEMORY_FACTOR);
-    let found = memory_of_lists(document);
     if found > limit {
         let fault = Fault::TooLarge { limit, found };
         return Err(WireError { format: FORMAT, field: "streams", offset: 0, fault });
