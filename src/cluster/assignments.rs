@@ -317,6 +317,11 @@ impl Assignments {
         Some(Change::ConsumerAssigned(key, resized.name.clone()))
     }
 
+    /// The number of groups of all streams and consumers.
+    pub(crate) fn group_count(&self) -> usize {
+        self.groups.len()
+    }
+
     /// Whether a stream or consumer has a group of this name.
     pub(super) fn has_group(&self, name: &str) -> bool {
         self.groups.contains_key(name)

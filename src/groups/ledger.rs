@@ -14,6 +14,10 @@ use crate::time::Time;
 /// their number. Beyond this, the last entry stands for all newer records.
 const MAX_APPLIES: usize = 64;
 
+/// Maximum commands of each kind that the health checks of all groups together look at. With more
+/// overdue ones, the groups that have waited longest report that.
+const MAX_HEALTH_VISITS: usize = 1 << 20;
+
 /// The awaited commands of all groups.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
@@ -164,21 +168,22 @@ impl Ledger {
     }
 
     /// The commands of a group that have been awaited since `latest` or earlier. `started` is the
-    /// time of the node's first event. Newer commands of other groups are not visited.
+    /// time of the node's first event. It looks at the oldest `max` of the node's writes, of its
+    /// store changes and of its loads, and at no newer ones of other groups.
     pub(crate) fn of(
         &self,
         group: GroupId,
         started: Time,
-        latest: Time,
+        (latest, max): (Time, usize),
     ) -> impl Iterator<Item = Awaited> {
         let awaited = move |group, command, since| Awaited { group, command, since };
         let is_old = move |awaited: &Awaited| awaited.since <= latest;
         let opening = self.opening.get(&group);
         let opening = opening
             .map(|since| awaited(group, AwaitedCommand::OpenGroup, since.unwrap_or(started)));
-        let writes = self.writes.iter();
+        let writes = self.writes.iter().take(max);
         let writes = writes.map(move |&(id, of, at)| awaited(of, AwaitedCommand::Write(id), at));
-        let stores = self.stores.iter();
+        let stores = self.stores.iter().take(max);
         let stores = stores.map(move |&(id, of, at)| awaited(of, AwaitedCommand::Store(id), at));
         let syncs = self.syncs.range((group, StoreId::ZERO)..=(group, StoreId::MAX));
         let syncs =
@@ -186,7 +191,7 @@ impl Ledger {
         let applies = self.applies.get(&group).into_iter().flatten().map(|(_, apply)| *apply);
         (opening.into_iter().chain(writes.take_while(is_old)).chain(stores.take_while(is_old)))
             .chain(syncs)
-            .chain(self.loads.values().copied().take_while(is_old))
+            .chain(self.loads.values().take(max).copied().take_while(is_old))
             .chain(applies)
             .chain(self.parts.get(&group).copied())
             .filter(move |awaited| awaited.group == group && is_old(awaited))
@@ -201,7 +206,7 @@ impl Groups {
         Some(self.unless_overdue(
             group,
             now,
-            group.reported_health(now, &self.config.timers, &self.pace.pairs),
+            group.reported_health(now, self.timers_of(group), &self.pace.pairs),
         ))
     }
 
@@ -216,7 +221,8 @@ impl Groups {
         let excused = |awaited: &Awaited| {
             group.raft.paused() && matches!(awaited.command, AwaitedCommand::Apply(_))
         };
-        let overdue = self.ledger.of(group.id, started, Time::ZERO + age);
+        let max = MAX_HEALTH_VISITS / self.slots.len().max(1);
+        let overdue = self.ledger.of(group.id, started, (Time::ZERO + age, max.max(1)));
         match overdue.filter(|awaited| !excused(awaited)).min_by_key(|awaited| awaited.since) {
             Some(Awaited { command, since, .. }) => {
                 Health::Overdue { command, waited: now.since(since) }

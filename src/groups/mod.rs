@@ -40,6 +40,7 @@ pub(crate) mod slots;
 mod state_machine_events;
 mod step;
 mod stream;
+mod stretch;
 pub(crate) mod timers;
 
 use alloc::collections::BTreeMap;
@@ -53,6 +54,7 @@ use self::journal::Journal;
 use self::ledger::Ledger;
 use self::slots::Slots;
 use self::step::Steps;
+use self::stretch::Stretch;
 use self::timers::Timers;
 use crate::budget::Budget;
 use crate::canary::inject_bug;
@@ -76,11 +78,11 @@ use crate::wire::{ApiError, ClientInfo, PublishAckResponse};
 /// Borrows the fields of [`Groups`] that make up a [`Context`] for an account. Unlike a method, it
 /// leaves the other fields free.
 macro_rules! borrow_context {
-    ($groups:ident, $account:expr) => {
+    ($groups:ident, $account:expr, $timers:expr) => {
         $crate::context::Context {
             now: $groups.now,
             limits: &$groups.config.limits,
-            timers: &$groups.config.timers,
+            timers: $timers,
             random: &mut $groups.random,
             out: &mut $groups.out,
             budget: &mut $groups.budget,
@@ -114,6 +116,7 @@ pub(crate) struct Groups {
     /// The names of all servers that are members of a group.
     pub(crate) peers: BTreeMap<PeerId, String>,
     timers: Timers,
+    stretch: Stretch,
     /// The meta group, if the node is a member of one.
     pub(crate) meta: Option<GroupId>,
     /// The name of the meta group's cluster; empty without one.
@@ -158,6 +161,7 @@ impl Groups {
             names: BTreeMap::new(),
             peers: names_of_peers(&config),
             timers: Timers::default(),
+            stretch: Stretch::default(),
             flushes: Flushes::default(),
             steps: Steps::None,
             meta: None,
@@ -200,7 +204,7 @@ impl Groups {
     }
 
     fn context(&mut self) -> Context<'_> {
-        borrow_context!(self, AccountNumber::default())
+        borrow_context!(self, AccountNumber::default(), &self.config.timers)
     }
 
     pub(crate) fn group_at(&self, id: GroupId) -> Option<&Group> {
@@ -260,6 +264,7 @@ impl Groups {
 
     /// Does the work between the meta group and the others, after the assignment changes.
     pub(crate) fn follow_meta(&mut self) {
+        self.stretch_timers();
         self.report_conflicts();
         self.follow_meta_membership();
         self.report_resized();

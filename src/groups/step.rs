@@ -75,7 +75,7 @@ impl Groups {
             }
             None => (self.slots.get_mut(id)?, None),
         };
-        let context = borrow_context!(self, group.account);
+        let context = borrow_context!(self, group.account, self.stretch.of(group, &self.config));
         let result = step(group, stream, context)?;
         if group.raft.has_to_flush(&self.config.limits) {
             self.flushes.insert(id);
@@ -148,7 +148,8 @@ impl Groups {
         step: &mut dyn FnMut(&mut Group, &mut Context<'_>, Names<'_>) -> Effect,
     ) {
         let Some(group) = self.slots.get_mut(id) else { return };
-        let mut context = borrow_context!(self, group.account);
+        let mut context =
+            borrow_context!(self, group.account, self.stretch.of(group, &self.config));
         let names = Names { of_peers: &self.peers, cluster: &self.cluster };
         group.raft.count_pulses(&context.pace.pairs);
         let was_asleep = group.raft.is_asleep();

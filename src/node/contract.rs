@@ -15,7 +15,8 @@ impl Node {
     /// Of a long backlog of records to apply, it lists the oldest and the last.
     pub fn awaited(&self, group: GroupId) -> Vec<Awaited> {
         let started = self.groups.started.unwrap_or(self.groups.now);
-        let mut awaited: Vec<_> = self.groups.ledger.of(group, started, self.groups.now).collect();
+        let mut awaited: Vec<_> =
+            self.groups.ledger.of(group, started, (self.groups.now, usize::MAX)).collect();
         awaited.sort_by_key(|awaited| awaited.since);
         awaited
     }

@@ -210,6 +210,39 @@ fn idle_streams_and_consumers_cost_no_work() {
     assert!(many < few + 40, "{many} allocations with 40 groups, and {few} with 2");
 }
 
+/// With a heartbeat of 1 ms, 50 streams exceed the node's rate of heartbeats four times.
+#[test]
+fn the_timers_of_very_many_streams_are_slower_and_a_failure_is_still_noticed() {
+    let ms = Duration::from_millis;
+    for (streams, beat) in [(1, 1), (50, 4)] {
+        let mut servers = Servers::serving_with(3, |config, _| {
+            let (election_min, election_max, lost_quorum) = (ms(40), ms(90), ms(100));
+            config.timers = Timers {
+                heartbeat: ms(1),
+                election_min,
+                election_max,
+                lost_quorum,
+                ..Timers::default()
+            };
+        });
+        for stream in (0..streams).map(|number| format!("S{number}")) {
+            servers.js_create(json!({"name": stream, "num_replicas": 3}));
+        }
+        servers.wait(ms(100));
+        ok(servers.publish("S0", "S0", "x"));
+        let leader = servers.stream_leader("S0").expect("a leader");
+        let is_asleep = |_: &u32| {
+            servers.wait(ms(1));
+            servers.stream_info(leader, "S0")["jetwake"]["asleep"] == true
+        };
+        let awake = (1..100).find(is_asleep).expect("the stream falls asleep");
+        assert!((3 * beat..=4 * beat).contains(&awake), "{awake} ms with {streams} streams");
+        servers.stop(leader);
+        servers.wait(ms(150));
+        ok(servers.publish("S0", "S0", "x"));
+    }
+}
+
 /// The mean heap of the nodes, once they share no bytes with a disk.
 fn heap(mut servers: Servers) -> i64 {
     let nodes: Vec<_> = servers.servers.iter_mut().map(|server| server.node.take()).collect();

@@ -137,7 +137,7 @@ fn review_stream(groups: &mut Groups, link: &mut Link, id: GroupId, last: &mut R
     let wanted = (revision != last.subscribed).then(|| wanted.collect());
     let offered = link.options.api && !link.takes_whole_api(groups);
     // A replica that only lags by the records in flight keeps serving.
-    let current = || match group.health(groups.now, &groups.config.timers) {
+    let current = || match group.health(groups.now, groups.timers_of(group)) {
         Health::Healthy => group.has(groups.me),
         Health::Applying { .. } | Health::NoSpace(_) => last.direct_gets,
         _ => false,

@@ -239,7 +239,7 @@ fn servable<'a>(
     let group = groups.group_at(id)?;
     let index = group.stream().filter(|stream| stream.is_current())?.index();
     let follows = || {
-        let health = group.health(groups.now, &groups.config.timers);
+        let health = group.health(groups.now, groups.timers_of(group));
         matches!(health, Health::Healthy | Health::Applying { .. })
             && group.has(groups.me)
             && request.ticket.from <= index.last().next()

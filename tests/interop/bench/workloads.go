@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"crypto/rand"
 	"fmt"
 	"os"
@@ -21,7 +22,9 @@ var workloads = []workload{
 		{"streams created and published to, 16 at a time, 1/s", "1x"}}, create},
 	{"idle", []row{
 		{"10,000 idle streams, % of a core on the busiest node", "under 0.5"},
-		{"10,000 idle streams, MiB on the largest node", "under 400"}}, idle},
+		{"10,000 idle streams, MiB on the largest node", "under 400"},
+		{"time until they serve again after a node's kill, s", ""},
+		{"that node's start, s", ""}}, idle},
 	{"publish-128", []row{{"pipelined publish, 128 B, messages/s", "2x and 1.2x"}},
 		func(c *cluster) []float64 { return publish(c, 1_000_000, 128)[:1] }},
 	{"publish-1k", []row{
@@ -143,7 +146,8 @@ func idle(c *cluster) []float64 {
 	const measured = 20 * time.Second
 	count := scaled(10_000)
 	rate(count, 16, func(number int) { c.createStream(fmt.Sprint("S", number)) })
-	time.Sleep(15 * time.Second)
+	// Many groups have slower heartbeats, and take longer to fall asleep.
+	time.Sleep(time.Duration(15+count/2500) * time.Second)
 	before := map[*node]float64{}
 	for _, n := range c.nodes {
 		before[n] = n.cpuSeconds()
@@ -151,11 +155,27 @@ func idle(c *cluster) []float64 {
 	time.Sleep(measured)
 	cpu := c.highest(func(n *node) float64 { return (n.cpuSeconds() - before[n]) / measured.Seconds() * 100 })
 	memory := c.highest((*node).memoryMiB)
-	// The figures count only if the streams work.
-	rate(min(count, 100), 4, func(number int) {
-		must(c.js.Publish(c.ctx, fmt.Sprint("S", number*count/min(count, 100), ".a"), nil))
-	})
-	return []float64{cpu, memory}
+	// A sample of the streams must work, also without the last node, and again after its return.
+	sample := func() {
+		rate(min(count, 100), 4, func(number int) {
+			c.await("a stream stores a message", func() bool {
+				ctx, cancel := context.WithTimeout(c.ctx, time.Second)
+				defer cancel()
+				_, err := c.js.Publish(ctx, fmt.Sprint("S", number*count/min(count, 100), ".a"), nil)
+				return err == nil
+			})
+		})
+	}
+	c.connect(c.nodes[0])
+	sample()
+	last, killed := c.nodes[len(c.nodes)-1], time.Now()
+	last.stop(syscall.SIGKILL)
+	sample()
+	failover, started := time.Since(killed).Seconds(), time.Now()
+	c.run(last)
+	c.await(last.name+" is healthy", last.isHealthy)
+	sample()
+	return []float64{cpu, memory, failover, time.Since(started).Seconds()}
 }
 
 // publish returns the messages per second, and the bytes that a replica writes per payload byte.
