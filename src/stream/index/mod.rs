@@ -3,7 +3,7 @@
 //! A recent message takes 5 to 15 bytes, and an older one only the bits in which it differs from its
 //! neighbours. Messages are only appended, but may be removed anywhere.
 //! Runs of deleted sequences cost nothing, whatever their length. All counts are
-//! maintained incrementally. In a node, the rows of old messages may be in [pages](paging).
+//! maintained incrementally. In a node, the rows of old messages may be in pages on disk.
 
 mod bulk;
 mod chunk;
