@@ -466,7 +466,7 @@ impl Cluster {
 
     /// Schedules the end of a fault.
     pub(crate) fn relieve_after(&mut self, lasts: Duration, relief: Relief) {
-        self.agenda.put(self.now + lasts, Due::Relief(relief));
+        self.agenda.put(self.now + lasts, Due::Relief(relief, self.heals));
     }
 
     /// The cluster's initial settings.

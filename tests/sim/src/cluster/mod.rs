@@ -119,23 +119,47 @@ pub struct Cluster {
     falsified_at: BTreeMap<GroupId, Vec<(Sequence, usize)>>,
     /// Whether the faults have ended. Compound faults and membership changes then stop.
     healed: bool,
+    /// The number of calls of [`heal`](Self::heal).
+    heals: u32,
 }
 
 /// A scheduled step. Events are boxed, because they are much larger than the other variants.
 #[derive(Debug)]
 enum Due {
     Arrival(Envelope),
-    Disk { machine: Machine, incarnation: u32, work: DiskWork },
-    Event { machine: Machine, incarnation: u32, event: Box<Event> },
-    Applied { machine: Machine, incarnation: u32, group: GroupId },
-    Request { machine: Machine, id: RequestId, group: GroupId, request: Request },
+    Disk {
+        machine: Machine,
+        incarnation: u32,
+        work: DiskWork,
+    },
+    Event {
+        machine: Machine,
+        incarnation: u32,
+        event: Box<Event>,
+    },
+    Applied {
+        machine: Machine,
+        incarnation: u32,
+        group: GroupId,
+    },
+    Request {
+        machine: Machine,
+        id: RequestId,
+        group: GroupId,
+        request: Request,
+    },
     Driver(Machine, driver::Step),
-    Engine { machine: Machine, incarnation: u32, step: engine::Step },
+    Engine {
+        machine: Machine,
+        incarnation: u32,
+        step: engine::Step,
+    },
     Links,
     Members(Scale),
     LeftBehind(Box<left_behind::LeftBehind>),
     Restart(Machine),
-    Relief(Relief),
+    /// The end of a fault, and the cluster's `heals` when the fault began.
+    Relief(Relief, u32),
     ReaderActs,
     ApplicationActs,
     JetStream(Box<leaves::Step>),
@@ -233,6 +257,7 @@ impl Cluster {
             events: 0,
             falsified_at: BTreeMap::new(),
             healed: false,
+            heals: 0,
             own_settings,
             dice,
             setup,
@@ -397,7 +422,9 @@ impl Cluster {
                     self.start(machine);
                 }
             }
-            Due::Relief(relief) => self.relieve(relief),
+            // `heal` has ended that fault, and its relief must not end a later one.
+            Due::Relief(Relief::Links | Relief::Resume(_), heals) if heals < self.heals => {}
+            Due::Relief(relief, _) => self.relieve(relief),
             Due::ReaderActs => self.reader_acts(),
             Due::ApplicationActs => self.application_acts(),
             Due::JetStream(step) => self.step_jetstream(*step),

@@ -71,6 +71,7 @@ impl Cluster {
     pub fn heal(&mut self) {
         self.log(None, None, |_| Kind::Healed);
         self.healed = true;
+        self.heals += 1;
         // A pending `Relief::Weather` restores the setup's conditions, so those must be fault-free
         // too.
         self.setup.network = NetworkConditions {

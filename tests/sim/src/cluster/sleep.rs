@@ -109,3 +109,23 @@ impl Cluster {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::faults::Relief;
+    use crate::setup::Setup;
+
+    #[test]
+    fn the_end_of_a_healed_fault_does_not_end_a_later_fault() {
+        let (mut cluster, second) = (Cluster::new(1, Setup::plain(3)), Duration::from_secs(1));
+        cluster.relieve_after(second, Relief::Links);
+        cluster.relieve_after(second, Relief::Resume(Machine(0)));
+        cluster.heal();
+        cluster.pause(Machine(0));
+        cluster.cut(Machine(1), Machine(2));
+        cluster.run_for(second * 2);
+        assert!(cluster.processes[0].paused);
+        assert!(cluster.network.is_cut(Machine(1), Machine(2)));
+    }
+}
