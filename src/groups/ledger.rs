@@ -168,8 +168,8 @@ impl Ledger {
     }
 
     /// The commands of a group that have been awaited since `latest` or earlier. `started` is the
-    /// time of the node's first event. It looks at the oldest `max` of the node's writes, of its
-    /// store changes and of its loads, and at no newer ones of other groups.
+    /// time of the node's first event. Only the node's oldest `max` writes, `max` store changes and
+    /// `max` loads are searched.
     pub(crate) fn of(
         &self,
         group: GroupId,
