@@ -275,6 +275,13 @@ pub enum Command {
         /// The operation.
         operation: PageOperation,
     },
+    /// Move all data of an open group to a place where an operator can read it, because the group was
+    /// rescued without this replica. The group stays open under its id and name, and is empty. Complete
+    /// it with [`Event::Opened`](crate::event::Event::Opened), after all its earlier commands.
+    ///
+    /// The move is atomic, and must be complete before any later log write becomes durable. Data in
+    /// memory is discarded.
+    SetAside(GroupId),
 }
 
 /// An operation on the pages of a stream's index. Pages need no fsync: a node builds them again at

@@ -167,6 +167,12 @@ impl MemoryDisk {
                 self.unsynced.retain(|other| *other != name);
                 return None;
             }
+            Command::SetAside(group) => {
+                let name = self.open.get(&group)?.clone();
+                self.perform(Command::EraseGroup(name.clone()));
+                self.page(group, PageOperation::Forget);
+                Event::Opened { group, disk: self.open(group, &name) }
+            }
             other => return Some(other),
         };
         // A later report of writes includes an earlier one.
