@@ -34,10 +34,10 @@ use self::verify::Verifier;
 use crate::failure::{WriteError, damage};
 use crate::reader::{Job, Reader, Wanted};
 use crate::segment::Position;
-use crate::state::{Change, State, encode};
+use crate::state::{ASIDE, Change, State, encode};
 use crate::volume::{Space, Volume};
 use crate::writer::Writer;
-use crate::{LOG, Report, index};
+use crate::{LOG, Report, index, unclaimed};
 
 /// Staged bytes at which store changes are written, although no command waits for them.
 const FLUSH_BYTES: u64 = 1 << 20;
@@ -190,6 +190,7 @@ impl Engine {
             | Command::SyncStore { group, .. }
             | Command::Read { group, .. }
             | Command::ReadSummaries { group, .. }
+            | Command::SetAside(group)
                 if self.memory.is_open(group) =>
             {
                 self.in_memory(command)
@@ -201,12 +202,13 @@ impl Engine {
                 let disk = self.open_group(group, &name, true);
                 (self.out.report)(Event::Opened { group, disk });
             }
+            Command::SetAside(group) => self.set_aside(group),
             Command::CloseGroup(group) => {
                 self.open.remove(&group);
                 self.in_memory(command);
             }
             Command::EraseGroup(ref name) => {
-                self.erase(name);
+                self.erase(name.as_str());
                 self.in_memory(command);
             }
             Command::Write { id, group, change } => {
@@ -264,6 +266,9 @@ impl Engine {
     }
 
     fn in_memory(&mut self, command: Command) {
+        if matches!(command, Command::SetAside(_)) {
+            self.commit();
+        }
         self.memory.perform(command);
         // Reports of writes cover all groups, so they wait for the earlier writes to files.
         match self.memory.poll() {
@@ -280,11 +285,33 @@ impl Engine {
     }
 
     /// The change precedes every later write in the segments, and so is durable before them.
-    fn erase(&mut self, name: &GroupName) {
-        if let Some(number) = self.numbers.remove(name.as_str()) {
+    pub(crate) fn erase(&mut self, name: &str) {
+        if let Some(number) = self.numbers.remove(name) {
             // This fails only for a group that does not exist.
             let _ = self.apply(number, Change::Erase);
         }
+    }
+
+    /// Renames a group, and opens an empty one in its place.
+    fn set_aside(&mut self, id: GroupId) {
+        self.commit();
+        let Ok(number) = self.number(id) else { return };
+        let group = &self.state.groups[&number];
+        let (Ok(name), assigned) = (GroupName::new(&group.name), group.assigned) else { return };
+        let mut names = (1_u64..).map(|count| format!("{name}{ASIDE}{count}"));
+        let unused = names.find(|aside| !self.numbers.contains_key(aside));
+        match unused.filter(|_| group.extents().next().is_some()) {
+            Some(aside) => {
+                self.numbers.remove(name.as_str());
+                self.numbers.insert(aside.clone(), number);
+                // This fails only for a group that does not exist.
+                let _ = self.apply(number, Change::Rename(aside));
+                unclaimed::warn_of_set_aside(self.volume.path(), &self.state.groups[&number]);
+            }
+            None => self.erase(name.as_str()),
+        }
+        let disk = self.open_group(id, &name, assigned);
+        (self.out.jobs)(Job::Report(Box::new(Event::Opened { group: id, disk })));
     }
 
     /// The number of an open group that exists.

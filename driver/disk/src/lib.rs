@@ -59,7 +59,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-use jetwake::command::{Command, StoreChange};
+use jetwake::command::{Command, PageOperation, StoreChange};
 use jetwake::event::{Event, Failure, Opened};
 use jetwake::ids::{GroupId, GroupName};
 use tokio::time::Instant;
@@ -342,8 +342,8 @@ impl Disk {
 
     /// Queues a disk command without blocking. Its result arrives through `report`.
     ///
-    /// Besides the log and store commands, these are `OpenGroup`, `CloseGroup`, `EraseGroup` and `Page`.
-    /// Returns the command if it is not a disk command.
+    /// Besides the log and store commands, these are `OpenGroup`, `CloseGroup`, `EraseGroup`,
+    /// `SetAside` and `Page`. Returns the command if it is not a disk command.
     pub fn perform(&self, command: Command) -> Option<Command> {
         let other = self.queue(command);
         self.writer.wake();
@@ -386,6 +386,10 @@ impl Disk {
             | Command::OpenGroup { .. }
             | Command::CloseGroup(_)
             | Command::EraseGroup(_) => self.writer.submit(command),
+            Command::SetAside(group) => {
+                self.reader.submit(Job::Page(*group, PageOperation::Forget));
+                self.writer.submit(command)
+            }
             _ => return Some(command),
         };
         if let Some(command) = refused {

@@ -87,6 +87,8 @@ pub(crate) enum Job {
     Delete { segment: u32, shred: u64 },
     /// Keep or return a page of an index. The engine has no part in this.
     Page(GroupId, PageOperation),
+    /// Report an event after the results of the earlier jobs.
+    Report(Box<Event>),
 }
 
 /// A verified block.
@@ -158,6 +160,7 @@ impl Reader {
                 return None;
             }
             Job::Page(group, operation) => return self.pages.perform(group, operation),
+            Job::Report(event) => return Some(*event),
             Job::Overwrite(job) => {
                 self.overwrite(job);
                 return None;

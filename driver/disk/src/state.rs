@@ -14,6 +14,10 @@ use serde::{Deserialize, Serialize};
 use crate::blocks::{Block, Blocks, Run};
 use crate::segment::{Extent, Position, Seed};
 
+/// Follows the name of a group that was set aside, and precedes a number. No node can open such a
+/// group, because a valid name has no dot.
+pub(crate) const ASIDE: &str = ".aside-";
+
 /// Appends a value's postcard encoding to `out`.
 pub(crate) fn encode<T: Serialize>(value: &T, out: Vec<u8>) -> Vec<u8> {
     postcard::to_extend(value, out).expect("a vector grows, and every sequence has a length")
@@ -154,6 +158,7 @@ pub(crate) enum Change {
     },
     /// Records a loss.
     Found(Damaged),
+    Rename(String),
 }
 
 /// The reason why messages are removed.
@@ -194,6 +199,7 @@ impl Change {
             | Self::Recovery(_)
             | Self::Place { .. }
             | Self::DropParts
+            | Self::Rename(_)
             | Self::Found(_) => Vec::new(),
         }
     }
@@ -233,6 +239,10 @@ impl State {
 }
 
 impl Group {
+    pub(crate) fn is_set_aside(&self) -> bool {
+        self.name.contains(ASIDE)
+    }
+
     /// Records that votes may be lost, and with `log_end` also the last records.
     pub(crate) fn note_loss(&mut self, found: &Damage, log_end: bool) {
         let log_end = log_end || self.findings.iter().any(|found| matches!(found, Damaged::Log(_)));
@@ -367,6 +377,7 @@ impl Group {
             Change::MoveMessages { run, blocks } => {
                 self.replace(&[run], Cause::Replaced, blocks)?
             }
+            Change::Rename(name) => self.name = name,
             Change::Found(damaged) => self.findings.push(damaged),
         }
         Ok(())

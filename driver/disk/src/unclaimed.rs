@@ -23,11 +23,24 @@ pub(crate) fn describe(group: &Group) -> String {
     }
 }
 
+/// Tells the operator what to do with a group that was set aside.
+pub(crate) fn warn_of_set_aside(dir: &Path, group: &Group) {
+    tracing::warn!(
+        target: LOG, "{}: {} is set aside with {} of messages, because the group was rescued without this \
+         replica; `jetwake check` lists, exports and discards it",
+        dir.display(), describe(group), format_size(group.message_bytes()),
+    );
+}
+
 /// Logs one warning for each group that is not in `claimed` and was not created at run time, and
 /// for corrupt files that were set aside.
 pub(crate) fn warn(dir: &Path, state: &State, claimed: &[GroupName]) {
     let claimed: BTreeSet<&str> = claimed.iter().map(GroupName::as_str).collect();
     for group in state.groups.values() {
+        if group.is_set_aside() {
+            warn_of_set_aside(dir, group);
+            continue;
+        }
         if group.assigned || claimed.contains(group.name.as_str()) {
             continue;
         }

@@ -167,3 +167,30 @@ fn nrg_memory_wal_empties_snapshots_dir() {
     rig.disk.close();
     assert_eq!(open(&Rig::open(dir.path()), C, &name, StorageType::Memory).snapshot, None);
 }
+
+#[test]
+fn a_group_that_is_set_aside_is_empty_and_its_files_keep_the_data() {
+    let dir = tempdir();
+    let mut rig = Rig::open(dir.path());
+    let assigned = [(GroupId(7), StorageType::File), (GroupId(8), StorageType::Memory)];
+    for (group, storage) in assigned {
+        let name = GroupName::new(format!("G{}", group.0)).unwrap();
+        rig.ask(Command::OpenGroup { group, name, storage });
+        rig.event();
+    }
+    for group in [A, A, GroupId(7), GroupId(8)] {
+        rig.add(group, &[4, 5, 6], 100);
+        let through = rig.append(group, 1, b"record");
+        // The second command finds nothing to keep.
+        (0..2).for_each(|_| rig.ask(Command::SetAside(group)));
+        assert_eq!(rig.event(), Event::Written { through });
+        for _ in 0..2 {
+            assert_eq!(rig.event(), Event::Opened { group, disk: rig.opened[1].clone() });
+        }
+    }
+    rig.fill(A, 1, 2);
+    rig.reopen().check(A, 1, 2);
+    let mut kept = jetwake_driver::disk::check::check(dir.path(), None).unwrap().contents;
+    kept.retain(|line| line.contains(".aside-"));
+    assert!(kept.len() == 3 && kept.iter().all(|line| line.contains("3 messages")), "{kept:?}");
+}
