@@ -280,7 +280,7 @@ pub enum Command {
     /// it with [`Event::Opened`](crate::event::Event::Opened), after all its earlier commands.
     ///
     /// The move is atomic, and must be complete before any later log write becomes durable. Data in
-    /// memory is discarded.
+    /// memory is discarded. Only after [`Event::RecoverGroups`](crate::event::Event::RecoverGroups).
     SetAside(GroupId),
 }
 

@@ -263,7 +263,7 @@ pub enum Event {
     /// that this node leads refuse publishes, and its replicas fetch no messages. Other writes go
     /// on, so that a purge can free space.
     DiskFull(bool),
-    /// The disk asks for a snapshot of a stream, so that its log is compacted although it has not
+    /// The disk asks for a snapshot of a group, so that its log is compacted although it has not
     /// reached [`Limits::log_before_snapshot`](crate::limits::Limits::log_before_snapshot). The log
     /// holds erased messages, or the space of removed ones. The node takes the snapshot as soon as
     /// it can.
@@ -314,6 +314,13 @@ pub enum Event {
         /// The bytes that were written.
         page: Bytes,
     },
+    /// Lets the groups that cannot elect a leader compare their replicas. Such a group goes on by
+    /// itself where that is safe, and otherwise after a [`Request::Rescue`]. This applies to
+    /// [self-managed](Self::SelfManaged) groups and to those that such a meta group assigns, and needs
+    /// [`Options::repair_logs`]. The driver must perform
+    /// [`Command::SetAside`](crate::command::Command::SetAside). Send it before the first
+    /// [`Event::Opened`].
+    RecoverGroups,
 }
 
 /// An event from the state machine of a plain group. Send these in the order in which they

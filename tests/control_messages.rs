@@ -29,8 +29,15 @@ fn assert_pinned(name: &str, control: Control) {
 
 #[test]
 fn each_channel_keeps_its_subject() {
-    let subjects =
-        ["SERVICE", "BACKUP", "SOURCE.AAAAAAAA", "META.READ", "SERVER", "PULSE.AAAAAAAA"];
+    let subjects = [
+        "SERVICE",
+        "BACKUP",
+        "SOURCE.AAAAAAAA",
+        "META.READ",
+        "SERVER",
+        "PULSE.AAAAAAAA",
+        "RECOVERY.AAAAAAAA",
+    ];
     for (channel, end) in Channel::ALL.into_iter().zip(subjects) {
         let subject = format!("$JSC.{end}");
         assert_eq!(channel.subject(peer(b'A')).as_bytes(), subject.as_bytes());

@@ -25,6 +25,7 @@ const LAYERS: &[&str] = &[
     "machine",
     // State that the groups of a node share.
     "hashed",
+    "cluster_facts",
     "outdated",
     "work",
     "budget",

@@ -48,7 +48,7 @@ impl Meta {
         self.new_groups.initial_members.get(group)?.as_deref()
     }
 
-    fn is_after_lost_records(&self, index: Index) -> bool {
+    pub(super) fn is_after_lost_records(&self, index: Index) -> bool {
         self.new_groups.lost_through.is_some_and(|lost_through| index > lost_through)
     }
 

@@ -144,6 +144,24 @@ impl Meta {
         }
     }
 
+    /// Takes the place of a state machine whose log was set aside. Its groups close, but keep their
+    /// data, because a rescued meta group may be missing their assignments.
+    pub(crate) fn succeed(&mut self, old: Self) {
+        let streams = old.assignments.streams();
+        self.changes.changes.extend(streams.map(|(key, _)| Change::StreamRemoved(key.clone())));
+        (self.reported, self.clients) = (old.reported, old.clients);
+    }
+
+    /// Erases no replica for lack of an assignment, which a lost record may have held.
+    pub(crate) fn keep_unassigned(&mut self) {
+        self.groups_on_disk.clear();
+    }
+
+    /// Has this server act on an unchanged assignment again.
+    pub(crate) fn repeat(&mut self, change: Option<Change>) {
+        self.changes.changes.extend(change);
+    }
+
     /// The configuration given at startup.
     pub const fn config(&self) -> &MetaConfig {
         &self.config
@@ -334,7 +352,9 @@ impl Meta {
         let mut answered = Vec::new();
         for entry in entries {
             let mut op = decode(&entry, limits)?;
-            self.note_committed(&mut op, index <= self.last_on_disk);
+            // A server that recovers its log may have responded to these requests before.
+            let is_recovered = self.replay.is_some() && !self.is_after_lost_records(index);
+            self.note_committed(&mut op, index <= self.last_on_disk || is_recovered);
             self.note_entry_groups(index, &op);
             self.apply_entry(op);
             if own {

@@ -56,6 +56,14 @@ impl Decided {
         *own_reply = reply;
     }
 
+    /// Numbers a stream's update `first` or higher. The stream's log may have updates that a rescued
+    /// meta group has lost, and ignores those with lower numbers.
+    pub(crate) fn count_updates_from(&mut self, first: u64) {
+        if let Self::Stream(StreamChange::Update, stream) = self {
+            stream.group.updates = stream.group.updates.max(first);
+        }
+    }
+
     /// Whether the proposal removes a stream or consumer.
     pub const fn is_removal(&self) -> bool {
         matches!(

@@ -125,6 +125,17 @@ pub enum Report {
     /// A stream in this server's settings has the name or a subject of a stream that a client
     /// created, as described. Both would take the same messages, so the driver should stop the node.
     SettingsConflict(String),
+    /// The group cannot elect a leader from the replicas that respond. The text names the remedies.
+    Stuck(String),
+    /// The group continues from this replica alone, in a new incarnation.
+    Rescued {
+        /// The first term of that incarnation.
+        term: Term,
+        /// The last record that it keeps of the previous one.
+        last: Index,
+    },
+    /// A rescue has left data on this server out of service, as described.
+    SetAside(String),
 }
 
 /// A field in which one member's settings for a stream differ from the configuration in effect.

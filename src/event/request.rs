@@ -1,5 +1,7 @@
 //! Client requests.
 
+use alloc::string::String;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -137,6 +139,16 @@ pub enum Request {
     /// sends it the log, and it neither votes nor counts towards a quorum.
     /// [`AddPeer`](Self::AddPeer) promotes it. Send it again after a restart.
     Learn,
+    /// Lists the groups of the whole cluster that cannot elect a leader, as JSON, with the state of
+    /// each replica. Any open group of any node takes it, after
+    /// [`Event::RecoverGroups`](super::Event::RecoverGroups).
+    Rescue {
+        /// Whether each listed group then continues from its best survivor, which may lose
+        /// acknowledged changes. The response does not wait for that.
+        confirm: bool,
+        /// Restricts the list to the meta group and this group, with its consumers if it is a stream.
+        group: Option<String>,
+    },
 }
 
 /// The subject of a [`Request::Linearizable`].

@@ -6,14 +6,16 @@
 //! Upstream: `processClusterCreateStream`, `processClusterUpdateStream` and `processStreamRemoval`
 //! in `server/jetstream_cluster.go`.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::Groups;
-use super::group::{NewGroup, StateMachine};
+use super::group::{Group, NewGroup, StateMachine};
 use super::journal::Entry;
+use super::recovery::Superseded;
 use super::replica_gc::RemovedReplicas;
 use crate::cluster::assignments::{self, Assignments, Change, StreamKey};
 use crate::cluster::consumer_group::wanted_peers;
@@ -26,7 +28,7 @@ use crate::ids::{GroupId, GroupName, PeerId};
 use crate::internal::hashed::HashMap;
 use crate::raft::Founding;
 use crate::subject::Subject;
-use crate::wire::{ConsumerAssignment, RaftGroup, StreamAssignment};
+use crate::wire::{ConsumerAssignment, RaftGroup, StorageType, StreamAssignment};
 
 /// The groups that are open because they are assigned to this server.
 #[derive(Debug, Default)]
@@ -118,7 +120,7 @@ impl Groups {
         let fixed = (group.0 as usize) < self.config.groups.len();
         match !fixed && disk.is_blank() && !self.knows_assignments() {
             true => self.assigned.blank.push((group, disk)),
-            false => self.with(group, |group, cx| group.open(cx, disk)),
+            false => Superseded::open(self, group, disk),
         }
     }
 
@@ -126,13 +128,13 @@ impl Groups {
     pub(super) fn open_blank(&mut self) {
         if !self.assigned.blank.is_empty() && self.knows_assignments() {
             for (group, disk) in core::mem::take(&mut self.assigned.blank) {
-                self.with(group, |group, cx| group.open(cx, disk));
+                Superseded::open(self, group, disk);
             }
         }
     }
 
     /// Whether this server has caught up with a meta leader, and its disk holds those assignments.
-    fn knows_assignments(&self) -> bool {
+    pub(super) fn knows_assignments(&self) -> bool {
         let group = self.meta_group();
         group.is_some_and(|group| {
             group.meta().is_some_and(Meta::was_current) && !group.raft.receiving_snapshot()
@@ -400,7 +402,10 @@ impl Groups {
         self.add_group(group, new);
         let meta = self.meta_group();
         if meta.is_some_and(|meta| meta.raft.is_self_managed()) {
-            self.with(group, |group, _| group.raft.set_assigned());
+            self.with(group, |group, _| {
+                group.raft.set_assigned();
+                group.in_memory = storage == StorageType::Memory;
+            });
         }
         Ok(Running { group, name })
     }
@@ -411,7 +416,14 @@ impl Groups {
     }
 
     pub(super) fn close_group(&mut self, id: GroupId) {
-        let Some(mut group) = self.slots.remove(id) else { return };
+        if self.remove_group(id).is_some() {
+            self.out.push(Command::CloseGroup(id));
+        }
+    }
+
+    /// Stops a group and returns it. Its disk stays open.
+    pub(super) fn remove_group(&mut self, id: GroupId) -> Option<Box<Group>> {
+        let mut group = self.slots.remove(id)?;
         self.assigned.removed.closed(id);
         self.assigned.blank.retain(|(blank, _)| *blank != id);
         self.names.remove(group.raft.name());
@@ -427,6 +439,6 @@ impl Groups {
         self.timers.set(id, None);
         self.flushes.remove(id);
         self.journal.push(Entry::Closed(id, acked));
-        self.out.push(Command::CloseGroup(id));
+        Some(group)
     }
 }

@@ -18,7 +18,9 @@ impl Groups {
     /// The owner of a channel's subscription; `None` if the channel needs a missing meta group.
     const fn owner(&self, channel: Channel) -> Option<GroupId> {
         match channel {
-            Channel::Service | Channel::Backup | Channel::Pulse => Some(NO_GROUP),
+            Channel::Service | Channel::Backup | Channel::Pulse | Channel::Recovery => {
+                Some(NO_GROUP)
+            }
             Channel::Source | Channel::MetaRead | Channel::Server => self.meta,
         }
     }
@@ -72,7 +74,7 @@ impl Groups {
         let is_known = || self.peers.contains_key(&sender);
         let is_member = || self.meta_group().is_some_and(|meta| meta.has(sender));
         let admitted = match control {
-            Control::Service(..) => sender != self.me && is_known(),
+            Control::Service(..) | Control::Recovery(..) => sender != self.me && is_known(),
             // Only the pulse of a watched peer has an effect.
             Control::Pulse(..) => true,
             Control::Backup(..) => is_known(),

@@ -1,9 +1,16 @@
 //! Starts the repairs that a group's corrupt data needs, as soon as its state allows them.
+//!
+//! Invariant: a replica gives data up only if it is the only one, or the survivor of a rescue.
+
+use bytes::Bytes;
 
 use super::group::{Group, StateMachine};
+use super::recovery::Census;
 use crate::canary::inject_bug;
 use crate::context::Context;
 use crate::event::{Damage, Damaged, Impairment};
+use crate::ids::Index;
+use crate::raft::Position;
 use crate::wire::StorageType;
 
 impl Group {
@@ -15,37 +22,92 @@ impl Group {
         self.raft.handle_corruption(context, damaged);
     }
 
-    /// Takes the next step in the recovery of a group's only member. Returns whether there was one.
+    /// Tells Raft and the stream whether this is the only replica.
+    pub(super) fn review_sole(&mut self, context: &Context<'_>) {
+        let (raft, cluster) = (&mut self.raft, &context.pace.cluster);
+        let assigned = self.wanted.as_ref().map(|wanted| &wanted.assigned[..]);
+        let is_named_alone = match assigned {
+            // An assignment drops a server only after its removal is committed.
+            Some(assigned) => assigned == [raft.me()] && cluster.knows_assignments,
+            // Another server may have been added since the configuration was written.
+            None => {
+                let is_current = !raft.census.enabled || cluster.servers.is_empty();
+                self.configured_alone && raft.others().is_empty() && is_current
+            }
+        };
+        let survives = raft.census.rescue.is_some() || raft.renumbers_to().is_some();
+        let is_counted_alone = self.census.as_deref().is_some_and(Census::is_alone);
+        raft.census.is_sole = is_named_alone || survives || is_counted_alone && raft.is_alone();
+        let StateMachine::Stream(stream) = &mut self.machine else { return };
+        // An intact log knows the members, but a former one may still have its replica.
+        let has_no_copy =
+            || !assigned.unwrap_or(&[]).iter().any(|it| raft.others_ever().contains(it));
+        let is_sole = !raft.is_opening()
+            && match raft.is_intact() {
+                true => raft.is_alone() && (raft.census.is_sole || has_no_copy()),
+                false => raft.census.is_sole,
+            };
+        stream.sole = Some(is_sole);
+    }
+
+    /// Takes the next step in the recovery of a member that goes on alone. Returns whether there was
+    /// one.
     fn recover_alone(&mut self, context: &mut Context<'_>) -> bool {
         let raft = &mut self.raft;
-        if let (true, StateMachine::Stream(stream)) = (raft.take_started_empty(), &self.machine)
-            && stream.config().storage == StorageType::File
-        {
-            let what = "the stream's only replica is not on this disk, so it starts empty".into();
-            let damage = Damage { file: Impairment::EMPTY_DISK.into(), offset: None, what };
-            raft.note_damage(context, Damaged::Store(damage));
+        let (is_rescue, started_empty) = (raft.census.rescue.is_some(), raft.take_started_empty());
+        if let StateMachine::Stream(stream) = &mut self.machine {
+            if started_empty && stream.config().storage == StorageType::File {
+                raft.note_damage(context, missing_replica());
+            }
+            let donor = || self.census.as_deref().and_then(Census::donor);
+            if stream.is_sole(context) && stream.do_without_peers(context, donor()) {
+                return true;
+            }
+        }
+        if !raft.census.is_sole {
+            return false;
         }
         // A missing record costs a stream its messages, and a consumer a redelivery. Without one of
-        // the meta group, the node might erase a stream.
-        let skips = matches!(self.machine, StateMachine::Stream(_) | StateMachine::Consumer(_));
-        if skips && raft.skip_corrupt_record(context) {
+        // the meta group, a stream might lose a consumer, and then the messages that it kept for it.
+        let may_skip = matches!(self.machine, StateMachine::Stream(_) | StateMachine::Consumer(_));
+        if (may_skip || is_rescue) && raft.skip_corrupt_record(context) {
             return true;
         }
         if !raft.recovers_alone() {
-            return false;
+            return raft.renumbers_to().is_some() && raft.is_intact() && raft.commit_alone();
         }
+        let last = raft.last_index();
         let entry = match &mut self.machine {
             StateMachine::Stream(stream) if stream.is_current() && !stream.is_applying() => {
-                if raft.commit_alone(context, stream.begun()) {
+                if stream.applied() > last {
+                    let data = stream.state_snapshot(context).filter(|_| !raft.snapshotting());
+                    return data.map(|it| raft.rebase(context, stream.position(), it)).is_some();
+                }
+                if stream.begun() > last {
+                    raft.fill(context);
                     return true;
                 }
-                if raft.handed().index != raft.last_index() || stream.begun() > raft.last_index() {
-                    return false;
+                // A survivor commits nothing before it has left the old incarnation.
+                if !is_rescue && raft.handed().index < last || raft.restore_pending() {
+                    return !is_rescue && raft.commit_alone();
                 }
-                stream.skip_lost_sequences()
+                let is_file = stream.config().storage == StorageType::File;
+                if is_file && last == Index::ZERO && raft.is_alone() {
+                    raft.note_damage(context, missing_replica());
+                }
+                // A stream in memory that has lost everything starts again, as in nats-server.
+                let skip = || stream.skip_lost_sequences(context, self.info.created());
+                (is_file || last > Index::ZERO).then(skip).flatten()
+            }
+            StateMachine::Plain(plain) if is_rescue && plain.recovered > last => {
+                // The state machine ignores a snapshot that it has applied.
+                let position = Position { index: plain.recovered, term: raft.term() };
+                let is_idle = !raft.snapshotting();
+                return is_idle.then(|| raft.rebase(context, position, Bytes::new())).is_some();
             }
             StateMachine::Consumer(_) => None,
             StateMachine::Meta(_) if raft.lost_only_log_end() => None,
+            StateMachine::Meta(_) | StateMachine::Plain(_) if is_rescue => None,
             StateMachine::Stream(_) | StateMachine::Meta(_) | StateMachine::Plain(_) => {
                 return false;
             }
@@ -67,4 +129,9 @@ impl Group {
         // A rescan would abandon the stream's snapshot.
         !self.raft.is_opening() && !stream.snapshotting() && stream.rescan_if_requested(context)
     }
+}
+
+fn missing_replica() -> Damaged {
+    let what = "the stream's only replica is not on this disk, so it starts empty".into();
+    Damaged::Store(Damage { file: Impairment::EMPTY_DISK.into(), offset: None, what })
 }

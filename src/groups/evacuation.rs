@@ -27,6 +27,8 @@ pub(super) struct Evacuation {
     streams: Vec<StreamKey>,
     /// The time at which to scan again, because a stream could not be moved.
     retry_at: Option<Time>,
+    /// The time until which servers may still join again after a rescue, and keep their replicas.
+    pub(super) paused_until: Time,
     /// Whether this server has been a member, and whether it has left since.
     was_member: bool,
     has_left: bool,
@@ -42,7 +44,7 @@ impl Group {
         };
         let retry = state.retry_at.take_if(|due| *due <= context.now).is_some();
         if retry || !state.scanned.as_ref().is_some_and(same) {
-            if self.raft.status().change.is_some() {
+            if context.now < state.paused_until || self.raft.status().change.is_some() {
                 return state.scanned = None;
             }
             let stranded = meta.assignments().streams().filter(|(_, stream)| {

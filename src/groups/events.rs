@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::group::Group;
 use super::meta::ApiChange;
+use super::recovery::Rescues;
 use super::step::Effect;
 use super::{Groups, error_answer, names_of_peers};
 use crate::cluster::api::ApiRequest;
@@ -17,6 +18,7 @@ use crate::ids::{GroupId, PeerId, RequestId};
 use crate::subject::Subject;
 use crate::time::Duration;
 use crate::wire::ApiError;
+use crate::wire::control::Channel;
 
 /// The number of consecutive times that a handled deadline may recur before it counts as a bug.
 const MAX_DEADLINE_REPEATS: u32 = 8;
@@ -116,6 +118,11 @@ impl Groups {
             Event::CompactLog(group) => {
                 self.with(group, |group, _| group.compaction_requested = true)
             }
+            Event::RecoverGroups => {
+                self.pace.cluster.recovers = true;
+                self.name_servers(self.peers.values().cloned().collect());
+                self.listen(Channel::Recovery);
+            }
             Event::SelfManaged { group } => self.with(group, Group::set_self_managed),
             Event::ServersNamed(names) => self.name_servers(names),
             Event::ServerTold { peer, server } => self.handle_server_report(peer, *server),
@@ -142,6 +149,8 @@ impl Groups {
         self.peers.extend(names_of_peers(&self.config));
         let names = names.into_iter().chain([self.config.name.clone()]);
         self.peers.extend(names.map(|name| (PeerId::from_name(&name), name)));
+        self.pace.cluster.servers =
+            self.peers.keys().copied().filter(|it| *it != self.me).collect();
     }
 
     /// Whether a message is on the subject of a group's info requests.
@@ -196,6 +205,10 @@ impl Groups {
             self.out.answer(id, error_answer(ApiError::STREAM_NOT_FOUND));
             return None;
         };
+        if let Request::Rescue { confirm, group } = request {
+            Rescues::begin(self, id, confirm, group);
+            return None;
+        }
         if let Request::Linearizable(query) = request {
             let max = self.pace.options.linearizable_reads;
             self.with(group, |group, cx| group.begin_query(cx, (id, query), max));
@@ -238,6 +251,7 @@ impl Groups {
     pub(crate) fn deadline_reached(&mut self) {
         self.tick_pairs();
         self.pace.work.free(self.now);
+        Rescues::finish_due(self);
         let mut repeats = 0;
         while let Some((time, group, wake)) = self.timers.first()
             && time <= self.now

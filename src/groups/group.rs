@@ -13,6 +13,7 @@ use super::linearizable::Queries;
 use super::member_settings::MemberSettings;
 use super::membership::Changes;
 use super::plain::Plain;
+use super::recovery::{self, Census};
 use super::resizing::ResizeTarget;
 use super::routing::{NEVER, Routing};
 use super::step::Effect;
@@ -63,6 +64,12 @@ pub(crate) struct Group {
     pub(super) settings: Option<Box<MemberSettings>>,
     /// In the meta group, the progress in moving replicas off former members.
     pub(super) evacuation: Evacuation,
+    /// The state of the other replicas, while the group has no leader.
+    pub(super) census: Option<Box<Census>>,
+    /// Whether the group was opened with this member alone.
+    pub(super) configured_alone: bool,
+    /// Whether a restart empties this replica.
+    pub(super) in_memory: bool,
     /// Pending linearizable reads.
     pub(super) queries: Queries,
     /// The leadership that the driver was last told of.
@@ -177,6 +184,9 @@ impl Group {
             wanted: None,
             settings: None,
             evacuation: Evacuation::default(),
+            census: None,
+            configured_alone: members == [me],
+            in_memory: false,
             queries: Queries::default(),
             announced: Leadership::default(),
             charged: [0; 2],
@@ -218,7 +228,8 @@ impl Group {
         let changes = self.changes.deadline().into_iter().chain(wanted).chain(settings).min();
         let changes = changes.map(|time| (time, Wake::Members));
         let routed = self.routing.deadline().map(|time| (time, Wake::Request));
-        machine.into_iter().chain(info).chain(changes).chain(routed).min()
+        let census = self.census.as_ref().map(|census| (census.deadline(), Wake::Repair));
+        machine.into_iter().chain(census).chain(info).chain(changes).chain(routed).min()
     }
 
     pub(super) fn handle_deadline(&mut self, context: &mut Context<'_>) {
@@ -450,6 +461,7 @@ impl Group {
     /// Exchanges the results of a step between Raft and the state machine, until neither has more.
     pub(super) fn settle(&mut self, context: &mut Context<'_>) {
         self.raft.settle(context);
+        self.review_sole(context);
         if let StateMachine::Plain(plain) = &mut self.machine {
             plain.check_recovered(context, &mut self.raft);
         }
@@ -484,7 +496,7 @@ impl Group {
         self.answer_snapshots(context);
         self.admit_joining(context);
         self.changes.settle(context, &self.raft);
-        if self.repair_disk(context) {
+        if self.repair_disk(context) || recovery::settle(self, context) {
             self.settle(context);
         }
     }
@@ -589,13 +601,13 @@ impl Group {
     /// same amount. Log catchups in progress delay it until the log is twice the threshold.
     fn compact_log(&mut self, context: &mut Context<'_>) {
         if self.compaction_requested
-            && let StateMachine::Stream(stream) = &mut self.machine
-            && stream.is_current()
+            && self.stream().is_none_or(Stream::is_current)
+            && self.meta().is_none_or(Meta::may_snapshot)
             && self.raft.may_snapshot(true).is_ok()
         {
             // If this attempt fails, the disk asks again when the log has changed.
             self.compaction_requested = false;
-            stream.snapshot(context);
+            self.begin_snapshot(context);
         }
         // A snapshot larger than the log that it frees would take disk bandwidth from the log.
         let step = self.log_before_snapshot(context).max(self.raft.snapshot_bytes());

@@ -33,6 +33,11 @@ impl PendingInfoRequests {
         Self { subject, topic: topic.unwrap_or_default(), ..Self::default() }
     }
 
+    /// When a client created the stream or consumer, in nanoseconds since the Unix epoch.
+    pub(super) fn created(&self) -> Option<i64> {
+        self.topic.created.unix_nanos().filter(|nanos| *nanos > 0)
+    }
+
     /// The time at which the next response or retry is due.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.requests.deadline().into_iter().chain(self.fanouts.deadline()).min()

@@ -1,6 +1,6 @@
 //! The commands that the driver has polled and not completed.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::Groups;
 use super::group::Group;
@@ -28,6 +28,8 @@ pub(crate) struct Ledger {
     /// The groups that wait for `Opened`, and since when; `None` for a configured group, which
     /// waits since the node's first event.
     opening: BTreeMap<GroupId, Option<Time>>,
+    /// The configured groups that were set aside. Their predecessors' events may still arrive.
+    pub(crate) set_aside: BTreeSet<GroupId>,
     writes: VecDeque<(WriteId, GroupId, Time)>,
     stores: VecDeque<(StoreId, GroupId, Time)>,
     syncs: BTreeMap<(GroupId, StoreId), Time>,
@@ -96,8 +98,11 @@ impl Ledger {
             }
             Command::OpenGroup { group, .. } => drop(self.opening.insert(group, Some(since))),
             // The driver still completes the group's loads, as it does all earlier commands.
-            Command::CloseGroup(group) => {
+            Command::CloseGroup(group) | Command::SetAside(group) => {
                 self.opening.remove(&group);
+                if let Command::SetAside(_) = command {
+                    self.opening.insert(group, Some(since));
+                }
                 self.applies.remove(&group);
                 self.parts.remove(&group);
                 self.forget_writes(group);

@@ -9,6 +9,7 @@
 // erases removed replicas. `resizing`, `scale_up` and `membership` change members. `api` responds
 // to clients and `info_requests` to other servers. `routing` passes requests to leaders, and
 // `machines` has the plain groups that are created at run time. `liveness` follows the peers.
+// `disk_repair` and `recovery` bring damaged groups back into service.
 pub(crate) mod api;
 mod assigned;
 pub(crate) mod consumer;
@@ -31,6 +32,7 @@ pub(crate) mod membership;
 mod meta;
 mod outcomes;
 mod plain;
+pub(crate) mod recovery;
 mod replica_gc;
 mod resizing;
 mod routing;
@@ -129,6 +131,8 @@ pub(crate) struct Groups {
     /// Groups with something to flush once the commands are drained.
     flushes: Flushes,
     steps: Steps,
+    rescues: recovery::Rescues,
+    superseded: recovery::Superseded,
     pub(crate) journal: Journal,
 }
 
@@ -164,6 +168,8 @@ impl Groups {
             stretch: Stretch::default(),
             flushes: Flushes::default(),
             steps: Steps::None,
+            rescues: recovery::Rescues::default(),
+            superseded: recovery::Superseded::default(),
             meta: None,
             cluster: String::new(),
             assigned: Assigned::default(),
@@ -200,7 +206,7 @@ impl Groups {
             StateMachine::Plain(_) | StateMachine::Consumer(_) => {}
         }
         self.slots.insert(group);
-        self.groups_opened += 1;
+        self.groups_opened = self.groups_opened.max(u64::from(id.0) + 1);
     }
 
     fn context(&mut self) -> Context<'_> {
@@ -248,7 +254,8 @@ impl Groups {
         let flush = self.next_flush().map(|time| (time, Wake::Commands));
         let tick = self.pace.pairs.deadline().map(|time| (time, Wake::Heartbeat));
         let free = self.pace.work.deadline().map(|time| (time, Wake::Work));
-        flush.into_iter().chain(tick).chain(free).chain(self.timers.deadline()).min()
+        let survey = self.rescues.deadline().map(|time| (time, Wake::Request));
+        flush.into_iter().chain(tick).chain(free).chain(survey).chain(self.timers.deadline()).min()
     }
 
     /// When the next group may flush, unless a write completes earlier; `None` if none waits.
@@ -269,6 +276,7 @@ impl Groups {
         self.follow_meta_membership();
         self.report_resized();
         self.replace_meta_log();
+        recovery::follow_meta(self);
         self.open_blank();
         self.erase_removed_replicas();
         self.report_server();

@@ -13,9 +13,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::Groups;
+use super::recovery::Superseded;
 use crate::command::Command;
 use crate::ids::{GroupId, GroupName, PeerId};
-use crate::raft::Position;
+use crate::raft::{Incarnation, Position};
 use crate::wire::RaftGroup;
 
 /// The local replicas of groups that removed this server.
@@ -61,9 +62,15 @@ impl Groups {
             self.group_at(id).is_some_and(|group| group.raft.may_be_needed(at))
         };
         let idle: Vec<_> =
-            removed.filter(|(id, at)| !needed(**id, **at)).map(|(id, _)| *id).collect();
-        for id in idle {
-            self.close_group(id);
+            removed.filter(|(id, at)| !needed(**id, **at)).map(|(id, at)| (*id, *at)).collect();
+        for (id, at) in idle {
+            if let Some(group) = self.remove_group(id) {
+                let incarnation = Incarnation::of(group.raft.term());
+                if group.raft.census.enabled && incarnation < Incarnation::of(at.term) {
+                    Superseded::keep_data(self, &group);
+                }
+                self.out.push(Command::CloseGroup(id));
+            }
             if let Some(name) = self.assigned.take(id) {
                 self.assigned.removed.erased.insert(name.as_str().into());
                 self.out.push(Command::EraseGroup(name));

@@ -27,9 +27,9 @@ use crate::wire::{
 /// A group's target membership, and the progress towards it.
 #[derive(Debug)]
 pub(super) struct ResizeTarget {
-    members: Vec<PeerId>,
+    pub(super) members: Vec<PeerId>,
     /// All servers in the assignment, including those waiting to be removed.
-    assigned: Vec<PeerId>,
+    pub(super) assigned: Vec<PeerId>,
     /// The log position up to which the replicas of all other servers are not needed, as recorded
     /// by the meta group.
     not_needed: Position,

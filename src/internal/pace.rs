@@ -5,6 +5,7 @@ use alloc::collections::BTreeSet;
 use core::time::Duration;
 
 use crate::ids::GroupId;
+use crate::internal::cluster_facts::ClusterFacts;
 use crate::internal::outdated::Outdated;
 use crate::internal::pairs::Pairs;
 use crate::internal::work::Scheduler;
@@ -28,6 +29,7 @@ pub struct Pace {
     /// Streams whose bytes are not fully counted yet, because they are still reading their stores.
     pub(crate) uncounted: BTreeSet<GroupId>,
     pub(crate) outdated: Outdated,
+    pub(crate) cluster: ClusterFacts,
     pub(crate) work: Scheduler,
     /// See [`Event::PageIndexes`](crate::event::Event::PageIndexes).
     pub(crate) resident_messages: Option<u64>,

@@ -199,7 +199,10 @@ impl Accounts {
                 return self
                     .with_each(groups, |account, groups| account.receive(groups, control.clone()));
             }
-            Control::MetaRead(..) | Control::Server(_) | Control::Pulse(..) => 0,
+            Control::MetaRead(..)
+            | Control::Server(_)
+            | Control::Pulse(..)
+            | Control::Recovery(..) => 0,
         };
         self.with(groups, number, |account, groups| account.receive(groups, control));
     }

@@ -177,6 +177,7 @@ impl JetStream {
             Control::MetaRead(_, _, exchange) => {
                 self.retention.handle_exchange(groups, sender, exchange)
             }
+            Control::Recovery(_, step) => crate::groups::recovery::receive(groups, sender, step),
             Control::Server(server) => groups.handle_server_report(sender, server),
             Control::Pulse(_, pulse) => groups.receive_pulse(sender, pulse),
         }

@@ -113,6 +113,11 @@ impl Node {
 
     fn opened_group(&self, id: GroupId) -> Result<Option<&Group>, Misuse> {
         match self.known(id)? {
+            Some(it)
+                if it.applied() == Index::ZERO && self.groups.ledger.set_aside.contains(&id) =>
+            {
+                Ok(None)
+            }
             Some(_) if self.groups.ledger.is_opening(id) => Err(Misuse::NotOpened(id)),
             group => Ok(group),
         }

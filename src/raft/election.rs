@@ -13,7 +13,7 @@ use super::catchup::follower::Cancelled;
 use super::failover::short_timeout;
 use super::follower::Follower;
 use super::recovery::RecoveryState;
-use super::{Context, DropReason, Raft, State, check_identity, send_to};
+use super::{Context, DropReason, Incarnation, Raft, State, check_identity, send_to};
 use crate::canary::inject_bug;
 use crate::command::{Command, Destination, Report, Role};
 use crate::event::TermAndVote;
@@ -66,7 +66,7 @@ impl Raft {
         let last_term = self.hard_state.term == Term::MAX;
         let may_lead = self.may_lead;
         inject_bug!(context.limits, HalfCaughtUpLeads, may_lead = true);
-        let able = may_lead && !self.observer && self.is_intact();
+        let able = may_lead && !self.observer && self.is_intact() && !self.is_renumbering();
         if !able || !self.may_be_elected() || last_term {
             return self.become_follower(context, None);
         }
@@ -135,6 +135,9 @@ impl Raft {
         payload: &Bytes,
     ) -> Result<(), DropReason> {
         let request = VoteRequest::decode(payload)?;
+        if Incarnation::of(request.term.max(request.last_term)) < Incarnation::of(self.term) {
+            self.census.outdated = Some(check_identity(from, Some(request.candidate))?);
+        }
         if request.term == Term::ZERO {
             // Term 0 is never used for elections: the sender, member or not, is probing for the
             // current term.
@@ -148,7 +151,7 @@ impl Raft {
         }
         let candidate = self.check_candidate(from, &request)?;
         // A member that is repairing its log still knows where it ends.
-        if !matches!(self.recovery, RecoveryState::Intact) {
+        if !matches!(self.recovery, RecoveryState::Intact) && self.census.voting_end.is_none() {
             self.refuse_vote(context, candidate, reply);
             return Ok(());
         }
@@ -249,6 +252,13 @@ impl Raft {
             self.campaign(context, CampaignReason::Requested);
         }
         matches!(self.state, State::Candidate(_))
+    }
+
+    /// Campaigns now, also as a candidate, unless a leader is known.
+    pub(crate) fn campaign_without_leader(&mut self, context: &mut Context<'_>) {
+        if self.leader().is_none() {
+            self.campaign(context, CampaignReason::Timeout);
+        }
     }
 
     /// Makes this member an observer, or an ordinary member again. An observer follows,
@@ -402,7 +412,7 @@ impl Raft {
     pub(super) fn is_sole_candidate(&self) -> bool {
         let alone = self.others.is_empty() && self.members().contains(&self.me);
         let able = self.may_lead && !self.observer && self.is_intact();
-        alone && able && self.hard_state.term < Term::MAX
+        alone && able && !self.is_renumbering() && self.hard_state.term < Term::MAX
     }
 
     /// Makes a follower campaign immediately if no other member could lead, or if the others wait

@@ -23,6 +23,11 @@ impl Raft {
         self.self_managed
     }
 
+    /// Whether no member can be a nats-server.
+    pub(crate) const fn has_only_jetwake_members(&self) -> bool {
+        self.assigned || self.self_managed
+    }
+
     fn awaits_first_election(&self) -> bool {
         let is_new = self.founding == Founding::New && self.hard_state.term == Term::ZERO;
         self.assigned && is_new && self.is_intact()

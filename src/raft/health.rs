@@ -93,6 +93,9 @@ pub enum Health {
         /// Its last sequence.
         last: Sequence,
     },
+    /// The group cannot elect a leader from the replicas that respond. The text describes this
+    /// member, and names the remedies.
+    Stuck(String),
 }
 
 /// The kind of data that a member is catching up on.
@@ -117,7 +120,7 @@ impl fmt::Display for Health {
         match self {
             Self::Healthy => f.write_str("healthy"),
             Self::Opening => f.write_str("reading its disk"),
-            Self::NoSpace(why) => f.write_str(why),
+            Self::NoSpace(why) | Self::Stuck(why) => f.write_str(why),
             Self::Aside(why) => write!(f, "halted: {why}"),
             Self::Impaired(waits) => write!(f, "impaired: {waits}"),
             Self::New(waits) => write!(f, "joining: {waits}"),

@@ -21,7 +21,7 @@ use bytes::Bytes;
 
 use super::catchup::leader::Load;
 use super::recovery::{IntactSince, LostState, RecoveryState};
-use super::{Context, DropReason, Position, Raft, State, send_to};
+use super::{Context, DropReason, Position, Raft, send_to};
 use crate::command::{Command, Destination, Report};
 use crate::event::{Damage, Damaged, Impairment, Loss, StoreMark};
 use crate::ids::{ByteCount, Index, LoadId, PeerId, Term};
@@ -146,12 +146,16 @@ impl Raft {
 
     /// Discards the unread records, if there are any, once their loss is on disk.
     pub(super) fn discard_tail(&mut self, context: &mut Context<'_>) {
+        let Some(end) = self.tail.as_ref().map(|tail| tail.end) else { return };
+        let knows_end = self.census.enabled && matches!(self.recovery, RecoveryState::Intact);
         if let Some(damage) = self.close_tail(context) {
             // A vote that waits for the disk must not follow the record of the loss.
             self.deferred_sends.clear();
             self.found.retain(|found| *found != damage);
             self.impair(context, LostState::Records, vec![damage]);
             self.log.end_here(context.out);
+            // The leader may fail, and its successor need this member's vote.
+            self.census.voting_end = knows_end.then_some(end);
         }
     }
 
@@ -279,6 +283,10 @@ impl Raft {
     /// whether it did.
     pub(crate) fn skip_corrupt_record(&mut self, context: &mut Context<'_>) -> bool {
         let Some(tail) = self.tail.as_ref().filter(|_| self.is_sole_member()) else { return false };
+        if tail.step == Step::Stuck && self.census.rescue.is_some() {
+            self.discard_tail(context);
+            return true;
+        }
         if !matches!(tail.step, Step::Missing { .. }) {
             return false;
         }
@@ -394,15 +402,5 @@ impl Raft {
             None if tail.step == Step::Loading => format!("reading the log from record {index}"),
             None => "waiting for a leader to recover records from".into(),
         })
-    }
-
-    /// Whether this follower is the only member according to both its log and its configuration.
-    /// The log alone proves nothing, because its lost records may have added members.
-    pub(super) fn is_sole_member(&self) -> bool {
-        let follows_none = matches!(self.state, State::Follower(_)) && self.leader().is_none();
-        self.configured_alone
-            && follows_none
-            && self.others.is_empty()
-            && self.members().contains(&self.me)
     }
 }

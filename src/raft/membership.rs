@@ -144,7 +144,7 @@ impl Membership {
     /// This differs from the members at the commit index. A member that just started knows of no
     /// commit after its snapshot, but changes happen one at a time, so all but the last are
     /// committed.
-    fn before_pending(&self, commit: Index) -> &Members {
+    pub(super) fn before_pending(&self, commit: Index) -> &Members {
         let mut changes = self.changes.iter().rev().map(|(_, members)| members);
         let skipped = usize::from(self.pending(commit).is_some());
         changes.nth(skipped).unwrap_or(&self.base)
@@ -314,7 +314,7 @@ impl Raft {
 
     /// Whether this member may campaign. That includes a member whose removal may be uncommitted,
     /// because the group may need its log (Raft thesis, section 4.2.2).
-    pub(super) fn may_be_elected(&self) -> bool {
+    pub(crate) fn may_be_elected(&self) -> bool {
         let before = || self.membership.before_pending(self.commit);
         self.members().contains(&self.me) || before().contains(&self.me)
     }

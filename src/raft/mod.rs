@@ -13,7 +13,7 @@
 //! * Replication: `log`, `catchup`, `snapshot`, `apply_progress`, `deferred_sends`.
 //! * Members: `membership`, `quorum`, `removed_replicas`.
 //! * Startup and failures: `startup`, `recovery`, `log_repair`, `sole_recovery`, `corruption`,
-//!   `room`, `fail_stop`, `drop_reason`.
+//!   `incarnation`, `room`, `fail_stop`, `drop_reason`.
 //! * Inspection: `status`, `health`, `idle`, `awaited`, `invariants`.
 
 mod apply_progress;
@@ -30,6 +30,7 @@ mod follower;
 mod forward;
 mod health;
 mod idle;
+mod incarnation;
 #[cfg(feature = "canaries")]
 mod injected;
 pub(crate) mod invariants;
@@ -87,6 +88,7 @@ use startup::Startup;
 pub use awaited::{Awaited, AwaitedCommand};
 pub use catchup::follower::{Cancelled, Catchup, Gap};
 pub use health::{Health, Lacking};
+pub(crate) use incarnation::Incarnation;
 pub(crate) use leader::APPEND_ENTRY_OVERHEAD;
 pub use leader::ProposeError;
 pub use log::Position;
@@ -174,8 +176,7 @@ pub struct Raft {
     /// The records from a corrupt one on, while they are being repaired.
     tail: Option<Box<UnreadTail>>,
     record_inboxes: RecordInboxes,
-    /// Whether this is the only member that the group was opened with.
-    configured_alone: bool,
+    pub(crate) census: sole_recovery::CensusLink,
     /// See [`lost_only_log_end`](Self::lost_only_log_end).
     lost_only_log_end: bool,
     /// See [`take_started_empty`](Self::take_started_empty).
@@ -246,7 +247,6 @@ impl Raft {
         form: StateForm,
         context: &mut Context<'_>,
     ) -> Self {
-        let configured_alone = members == [me];
         let members = Members::new(members.iter().copied());
         let subjects = Subjects::new(name, context.random);
         let mut raft = Self {
@@ -286,7 +286,7 @@ impl Raft {
             recovery: RecoveryState::Intact,
             tail: None,
             record_inboxes: RecordInboxes::new(),
-            configured_alone,
+            census: sole_recovery::CensusLink::default(),
             lost_only_log_end: false,
             started_empty: false,
             intact_since: None,
@@ -311,7 +311,9 @@ impl Raft {
         reply: Option<Subject>,
         payload: &Bytes,
     ) {
-        if matches!(self.state, State::Startup(_) | State::Halted(_)) {
+        if matches!(self.state, State::Startup(_) | State::Halted(_))
+            || self.census.rescue.is_some()
+        {
             return;
         }
         self.wake(context);
@@ -336,7 +338,12 @@ impl Raft {
         } else {
             self.handle_catchup_entry(context, subject, reply, payload)
         };
-        if let Err(reason) = handled {
+        if let Err(DropReason::FarTerm { term, current }) = handled
+            && self.census.enabled
+            && Incarnation::of(term) > Incarnation::of(current)
+        {
+            self.census.saw_newer = true;
+        } else if let Err(reason) = handled {
             let why = alloc::format!("{subject}: {reason}");
             context.out.report(self.group, Report::Refused { from, why });
         }

@@ -12,6 +12,9 @@
 //! A member that knows which records are corrupt first tries `log_repair`, and a group's only member
 //! follows `sole_recovery`.
 //!
+//! If a census finds a log with every committed record, an impaired member that has recovered its
+//! votes grants them by the end of that log.
+//!
 //! In a self-managed group, a server that the leader's whole log does not name as a member needs
 //! the terms of a majority only, so that it can replace a member that is down.
 //!
@@ -32,6 +35,7 @@ use crate::ids::{Index, PeerId, Term};
 use crate::outbox::Outbox;
 use crate::subject::Subject;
 use crate::time::Time;
+use crate::wire::control::recovery::{Condition, Replica};
 use crate::wire::{AppendEntry, VoteRequest, VoteResponse};
 
 /// Whether a member's disk can be trusted to hold its votes and acknowledged records.
@@ -152,7 +156,62 @@ impl Raft {
 
     /// The end of the log that a candidate's must reach to get this member's vote.
     pub(super) fn voting_end(&self) -> Position {
+        self.census.voting_end.unwrap_or_else(|| self.stored_end())
+    }
+
+    fn stored_end(&self) -> Position {
         self.tail.as_ref().map_or(self.log.last(), |tail| tail.end())
+    }
+
+    /// Takes the result of a census of all members: their highest term, and the end of a log with
+    /// every committed record. Returns whether this member is impaired, and now votes by that end.
+    pub(crate) fn vote_by(&mut self, context: &mut Context<'_>, term: Term, end: Position) -> bool {
+        if self.check_term(context, term).is_err() {
+            return false;
+        }
+        self.recovery.members_changed();
+        if let RecoveryState::Impaired(_, Repair::Probing(probe)) = &mut self.recovery {
+            probe.responses.insert(self.me, term);
+            self.finish_probe(context, false);
+        }
+        let is_impaired = matches!(self.recovery, RecoveryState::Impaired(..));
+        self.census.voting_end = is_impaired.then_some(end);
+        is_impaired
+    }
+
+    /// This member's part of a replica's state in a census.
+    pub(crate) fn describe(&self) -> Replica {
+        let end = self.stored_end();
+        let is_busy = self.census.rescue.is_some() || self.is_renumbering() && self.is_intact();
+        let condition = match &self.recovery {
+            _ if self.stands_aside() => Condition::Halted,
+            _ if self.is_opening() || is_busy => Condition::Busy,
+            RecoveryState::Intact => Condition::Intact,
+            RecoveryState::Blank(_) => Condition::New,
+            RecoveryState::Impaired(it, _) if it.is_of_empty_disk() && end.index == Index::ZERO => {
+                Condition::Empty
+            }
+            RecoveryState::Impaired(..) => Condition::Impaired,
+        };
+        Replica {
+            condition,
+            term: self.hard_state.term,
+            last_term: end.term,
+            last_index: end.index,
+            members: self.members().iter().collect(),
+            previous_members: self.membership.before_pending(self.commit).iter().collect(),
+            has_leader: self.leader().is_some(),
+            is_complete: self.may_lead && self.tail.is_none(),
+            ..Replica::default()
+        }
+    }
+
+    /// Whether this member has been impaired since it started.
+    pub(crate) fn was_impaired(&self) -> bool {
+        match self.intact_since {
+            Some(IntactSince::Repair(last)) => last > Index::ZERO,
+            since => since.is_none(),
+        }
     }
 
     /// Whether this node has never been a member, as far as it knows, and is missing only data that
@@ -194,6 +253,7 @@ impl Raft {
         lost_state: LostState,
         mut found: Vec<Damage>,
     ) {
+        self.census.voting_end = None;
         // A loss that was not repaired before the process stopped still applies.
         let (before, mut known) = match core::mem::take(&mut self.recovery) {
             RecoveryState::Impaired(Impairment { lost, found }, _) => (Some(lost), found),
@@ -257,6 +317,12 @@ impl Raft {
             && !self.was_member
             && self.is_new()
             && self.leader().is_some();
+        let is_assigned_blank = self.assigned && matches!(self.recovery, RecoveryState::Blank(_));
+        let is_unproven = self.census.enabled && !self.census.is_sole && !is_assigned_blank;
+        if self.others.is_empty() && is_unproven || self.census.rescue.is_some() {
+            // The lost records may have added members.
+            return;
+        }
         if silent.is_empty() || joins && majority {
             return self.finish_probe(context, !silent.is_empty());
         }
@@ -418,7 +484,8 @@ impl Raft {
         else {
             return;
         };
-        let waits = self.receiving_snapshot() || self.tail.is_some();
+        let waits =
+            self.receiving_snapshot() || self.tail.is_some() || self.census.rescue.is_some();
         if waits || matches!(self.state, State::Startup(_) | State::Halted(_)) {
             return;
         }
@@ -439,7 +506,7 @@ impl Raft {
     }
 
     pub(super) fn become_intact(&mut self, context: &mut Context<'_>) {
-        self.recovery = RecoveryState::Intact;
+        (self.recovery, self.census.voting_end) = (RecoveryState::Intact, None);
         self.intact_since = Some(IntactSince::Repair(self.log.durable()));
         self.mark_intact(context.out);
         self.campaign_if_alone();

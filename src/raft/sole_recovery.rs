@@ -1,27 +1,65 @@
-//! Recovery of a group's only member, which has no peer to recover lost records from.
+//! Recovery of a member that goes on alone: a group's only member, or the survivor of a rescue.
 //!
-//! It applies the records that it has, lets the state machine append an entry that accounts for the
-//! loss, and becomes intact. The entry is written first, so a crash never loses it alone.
+//! It lets the state machine append an entry that accounts for the loss, and becomes intact. The
+//! entry is written first, so a crash never loses it alone.
+//!
+//! A survivor's record also starts a new [`Incarnation`], and makes it the only member. Before it
+//! leads, it *renumbers* its log: it applies every record, and installs the result as a snapshot at
+//! the incarnation's first index. No index is then used twice, and every other replica needs that
+//! snapshot. The log alone shows that this step is due, so it survives a crash.
+
+use alloc::vec;
 
 use bytes::Bytes;
 
 use super::leader::append_entry_of;
-use super::recovery::{RecoveryState, Repair};
-use super::{Context, Raft};
-use crate::ids::{Index, Term};
-use crate::wire::{AppendEntryBuilder, EntryKind};
+use super::recovery::{LostState, RecoveryState, Repair};
+use super::snapshot::Origin;
+use super::{Context, Incarnation, Members, Position, Raft, State};
+use crate::command::Report;
+use crate::event::Damage;
+use crate::ids::{Index, PeerId, Term};
+use crate::wire::{AppendEntryBuilder, EntryKind, PeerState};
 
-/// Maximum number of empty records that replace lost ones which the store has applied.
-const MAX_FILLED: u64 = 4096;
+/// What a member and its group's census tell each other.
+#[derive(Debug, Default)]
+pub(crate) struct CensusLink {
+    /// Whether the group takes a census when it has no leader.
+    pub(crate) enabled: bool,
+    /// Whether something besides the log shows that the group has no other member. The log alone
+    /// proves nothing, because its lost records may have added members.
+    pub(crate) is_sole: bool,
+    /// The incarnation that this member is about to start. It ignores its peers meanwhile.
+    pub(crate) rescue: Option<Incarnation>,
+    /// The end by which this member votes while it is impaired: that of a log with every committed
+    /// record, or of its own before it discarded corrupt records.
+    pub(super) voting_end: Option<Position>,
+    /// Whether a message has claimed a newer incarnation.
+    pub(crate) saw_newer: bool,
+    /// The sender of a message from an older incarnation.
+    pub(crate) outdated: Option<PeerId>,
+}
 
 impl Raft {
-    /// Whether this is a sole member that lost records, and has read all the others.
+    /// Whether the log names this member and no other.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.others.is_empty() && self.members().contains(&self.me) && !self.is_opening()
+    }
+
+    /// Whether this follower has no member to recover from.
+    pub(super) fn is_sole_member(&self) -> bool {
+        self.census.is_sole && matches!(self.state, State::Follower(_)) && self.leader().is_none()
+    }
+
+    /// Whether this member goes on alone after a loss, and has read all its records.
     pub(crate) fn recovers_alone(&self) -> bool {
-        matches!(&self.recovery, RecoveryState::Impaired(loss, Repair::Fetching { .. })
-            if !loss.is_of_empty_disk())
+        let lost_records = matches!(&self.recovery,
+            RecoveryState::Impaired(loss, Repair::Fetching { .. }) if !loss.is_of_empty_disk());
+        self.is_sole_member()
             && self.tail.is_none()
-            && self.term > Term::ZERO
-            && self.is_sole_member()
+            && !self.receiving_snapshot()
+            && (self.census.rescue.is_some()
+                || lost_records && self.term > Term::ZERO && self.is_alone())
     }
 
     /// Whether this start found that the log may have lost its end, and discarded nothing itself.
@@ -35,26 +73,79 @@ impl Raft {
         core::mem::take(&mut self.started_empty)
     }
 
-    /// Extends the log to `begun`, the last record that the store has begun to apply, and commits
-    /// it. Returns whether that changed anything.
-    pub(crate) fn commit_alone(&mut self, context: &mut Context<'_>, begun: Index) -> bool {
-        while (1..=MAX_FILLED).contains(&begun.since(self.log.last().index)) {
-            let record = self.next_record(AppendEntryBuilder::new(), self.term);
-            self.log.append(self.term, record, context.out);
-            // An empty record cannot be sent to a later member.
-            self.corrupt_through = Some(self.log.last().index);
+    /// Stops voting, acknowledging and leading, also across a restart, because the log may be
+    /// missing committed records.
+    pub(crate) fn fence(&mut self, context: &mut Context<'_>, damage: Damage) {
+        self.wake(context);
+        self.deferred_sends.clear();
+        self.impair(context, LostState::Records, vec![damage]);
+        self.become_follower(context, None);
+    }
+
+    /// Replaces a log that ends before the state machine's own storage with a snapshot of that.
+    pub(crate) fn rebase(&mut self, context: &mut Context<'_>, position: Position, data: Bytes) {
+        if position.term > self.term {
+            self.adopt_term(context, position.term);
         }
-        let last = self.log.last().index;
-        core::mem::replace(&mut self.commit, last) < last
+        let peers = self.peer_state_at(self.log.last().index);
+        self.take_members(&peers);
+        self.write_snapshot(context, (position, peers.to_bytes(), data), Origin::Leader);
+        self.corrupt_through = Some(position.index.next());
+    }
+
+    /// Appends an empty record in place of a lost one that the store has begun to apply.
+    pub(crate) fn fill(&mut self, context: &mut Context<'_>) {
+        let record = self.next_record(AppendEntryBuilder::new(), self.term);
+        self.log.append(self.term, record, context.out);
+        // An empty record cannot be sent to a later member.
+        self.corrupt_through = Some(self.log.last().index);
+    }
+
+    /// Commits the whole log. Returns whether that changed anything.
+    pub(crate) fn commit_alone(&mut self) -> bool {
+        let durable = self.log.durable().max(self.commit);
+        core::mem::replace(&mut self.commit, durable) < durable
     }
 
     /// Gives up the lost records, and appends the state machine's `entry`, if any.
     pub(crate) fn accept_loss(&mut self, context: &mut Context<'_>, entry: Option<Bytes>) {
-        if let Some(entry) = entry {
-            let record =
-                self.next_record(append_entry_of(&[(EntryKind::Normal, &entry)]), self.term);
-            self.log.append(self.term, record, context.out);
+        let rescue = self.census.rescue.take();
+        let term = rescue.map_or(self.term, Incarnation::first_term);
+        let alone = PeerState { cluster_size: 1, peers: vec![self.me], domain: Default::default() };
+        let alone = alone.to_bytes();
+        let mut entries = vec![];
+        entries.extend(rescue.map(|_| (EntryKind::PeerState, &alone[..])));
+        entries.extend(entry.as_deref().map(|entry| (EntryKind::Normal, entry)));
+        if rescue.is_some() {
+            context.out.report(self.group, Report::Rescued { term, last: self.log.last().index });
+        }
+        if !entries.is_empty() {
+            let record = self.next_record(append_entry_of(&entries), term);
+            self.log.append(term, record, context.out);
+        }
+        if rescue.is_some() {
+            // After the record, from which a start would take the term.
+            self.adopt_term(context, term);
+            self.membership.append(self.log.last().index, Members::new([self.me]));
+            self.members_changed();
         }
         self.become_intact(context);
+    }
+
+    /// The index at which a survivor's next snapshot renumbers its log; `None` if that is not due.
+    pub(crate) fn renumbers_to(&self) -> Option<Index> {
+        let last = (self.census.enabled && self.is_alone()).then(|| self.log.last())?;
+        Some(Incarnation::of(last.term).first_index()).filter(|first| last.index < *first)
+    }
+
+    /// Whether a survivor's log is not yet renumbered on its disk.
+    pub(super) fn is_renumbering(&self) -> bool {
+        self.renumbers_to().is_some() || self.is_alone() && self.receiving_snapshot()
+    }
+
+    /// The position under which a snapshot of the state at `position` is stored.
+    pub(super) fn snapshot_label(&self, position: Position) -> Position {
+        let index = self.renumbers_to().filter(|_| position == self.log.last() && self.is_intact());
+        Position { index: index.unwrap_or(position.index), ..position }
     }
 }

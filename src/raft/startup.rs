@@ -139,7 +139,7 @@ impl Raft {
     }
 
     /// Whether this disk can never have held any data of the group.
-    pub(super) fn is_new_to(&self, disk: &Opened) -> bool {
+    pub(crate) fn is_new_to(&self, disk: &Opened) -> bool {
         disk.is_blank()
             && disk.standing == RecoveryStatus::Unknown
             && self.founding == Founding::New
@@ -410,13 +410,13 @@ impl Raft {
     }
 
     /// Handles a corrupt record found during startup. It is repaired in place, unless the member
-    /// needs a leader for another loss anyway.
+    /// needs a leader for another loss anyway and cannot become the survivor of a rescue.
     pub(super) fn startup_load_failed(&mut self, context: &mut Context<'_>, damage: Damage) {
         let State::Startup(Startup { last, machine, .. }) = self.state else { return };
         let after_snapshot = self.snapshots.current.as_ref().is_none_or(|snapshot| {
             self.log.term(snapshot.position.index) == Some(snapshot.position.term)
         });
-        let needs_leader = !self.is_intact() && !self.others.is_empty();
+        let needs_leader = !self.is_intact() && !self.others.is_empty() && !self.census.enabled;
         if !context.pace.options.repair_logs || !after_snapshot || needs_leader {
             return self.end_log_at_damage(context, damage);
         }

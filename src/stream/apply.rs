@@ -353,7 +353,7 @@ impl Stream {
             return Ok(false);
         }
         if proposed > expected {
-            if !(self.others.is_empty() && context.pace.options.repair_logs) {
+            if !self.is_sole(context) {
                 let (expected, found) = (expected.get(), proposed.get());
                 return Err(ApplyError::Sequence { expected, found });
             }

@@ -97,6 +97,7 @@ pub(crate) use publish::copy::NotCopied;
 pub(crate) use publish::header::{Trace, field as header_field};
 pub(crate) use publish::{without_api_level, without_source};
 pub(crate) use reconfigure::check_described;
+pub(crate) use repair::sole_replica::Donor;
 pub use scrub::{Compared, Difference};
 pub use state::{Snapshot, decode_snapshot};
 
@@ -130,6 +131,8 @@ pub struct Stream {
     others: Arc<[PeerId]>,
     /// The group's other current members.
     members: Arc<[PeerId]>,
+    /// Whether no other replica can supply what this one cannot read; `None` outside a node.
+    pub(crate) sole: Option<bool>,
     /// Servers that announced that they cannot read binary snapshots.
     legacy: BTreeSet<PeerId>,
     /// A counter that grows whenever `config` changes.
@@ -331,6 +334,7 @@ impl Stream {
             leader: None,
             others: Arc::from([]),
             members: Arc::from([]),
+            sole: None,
             legacy: BTreeSet::new(),
             revision: 0,
             leadership: None,

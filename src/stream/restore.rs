@@ -42,7 +42,7 @@ pub(super) struct Restore {
     /// The state of a member that is ahead and has supplied repaired messages.
     until: Option<CatchupState>,
     /// Stored messages that must be replaced.
-    suspect: SuspectRanges,
+    pub(super) suspect: SuspectRanges,
     /// Lost messages at the front of the stream that were deleted elsewhere. The store change waits
     /// until the restore has found the new first sequence.
     gone: Option<(Sequence, Sequence)>,

@@ -100,7 +100,7 @@ fn a_consumer_moves_to_another_server_of_its_stream_with_its_state() {
 fn a_purge_deletes_all_streams_of_the_named_account_only() {
     let mut servers = with_streams(0..40);
     assert_eq!(code(&servers.js("ACCOUNT.PURGE.other", "")), Some(10035));
-    assert_eq!(code(&servers.js("META.RESCUE", r#"{"quorum_needed":1}"#)), Some(10224));
+
     assert_eq!(servers.js("INFO", "")["streams"], 40);
     assert_eq!(servers.js("ACCOUNT.PURGE.$G", "")["initiated"], true);
     assert_eq!(servers.js("INFO", "")["streams"], 0);

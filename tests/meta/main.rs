@@ -23,6 +23,7 @@ mod placement;
 mod recovery;
 mod refusals;
 mod removals;
+mod rescue;
 mod resizing;
 mod retention;
 mod rig;

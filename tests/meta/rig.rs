@@ -53,6 +53,8 @@ pub(crate) struct Rig {
     /// The number of pages that were read, and whether the next one is corrupt.
     pub(crate) pages_read: usize,
     pub(crate) corrupts_page: bool,
+    /// The number of messages in each assigned replica that was set aside.
+    pub(crate) set_aside: Vec<usize>,
     /// A server whose messages of the meta group are delayed, and those messages.
     late: Option<(usize, VecDeque<Event>)>,
     /// A server whose log writes do not complete yet, and their completions.
@@ -104,6 +106,12 @@ impl Hooks for Rig {
             Command::OpenGroup { group, name, .. } => {
                 servers.groups[at].open.insert(*group, name.clone());
                 servers.groups[at].opened.insert(name.clone());
+            }
+            Command::SetAside(group) => {
+                servers.groups[at].roles.remove(group);
+                let name = servers.groups[at].open.get(group);
+                let count = name.and_then(|it| Some(servers.disk(at).store(it)?.messages.len()));
+                servers.set_aside.extend(count);
             }
             Command::CloseGroup(group) => {
                 servers.groups[at].open.remove(group).expect("the group is open");
@@ -446,7 +454,7 @@ impl Servers {
     }
 
     /// Passes a request to a group on a server, and waits for the answer.
-    fn call(&mut self, (at, group): (usize, GroupId), request: Request) -> Value {
+    pub(crate) fn call(&mut self, (at, group): (usize, GroupId), request: Request) -> Value {
         let id = self.ask(at, group, request);
         self.wait_for("an answer", |servers| servers.answers.contains_key(&id));
         self.answer(id).expect("an answer")

@@ -177,10 +177,10 @@ fn a_sole_member_that_may_have_lost_the_end_of_its_log_reuses_no_sequence() {
             lose_changes(disk);
         });
         node.elect(&[]);
-        assert_eq!(publish(&mut node), 1_000_006);
+        assert_eq!(publish(&mut node), (1 << 32) + 6);
         restart(&mut node, |disk| disk.damage.clear());
         node.elect(&[]);
-        assert_eq!((publish(&mut node), node.disk.store().messages().len()), (1_000_007, 7));
+        assert_eq!((publish(&mut node), node.disk.store().messages().len()), ((1 << 32) + 7, 7));
         node.node().check_invariants().unwrap();
     }
 }

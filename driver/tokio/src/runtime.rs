@@ -98,8 +98,15 @@ const fn role_in(report: &Report) -> Option<(Role, bool)> {
 pub trait Storage {
     /// Starts a `Write`, `Load`, `LoadSnapshot`, `Store`, `SyncStore` or `Read` command. If the node
     /// has a meta group, also `OpenGroup`, `CloseGroup` and `EraseGroup`, and after
-    /// [`Event::PageIndexes`] also `Page`. Must not block.
+    /// [`Event::PageIndexes`] also `Page`, and after [`Event::RecoverGroups`] `SetAside`. Must not block.
     fn perform(&mut self, command: Command);
+
+    /// Whether the storage performs [`Command::SetAside`], which a rescue needs. If so,
+    /// [`start_with_storage`](crate::embed::Builder::start_with_storage) sends
+    /// [`Event::RecoverGroups`].
+    fn sets_aside(&self) -> bool {
+        false
+    }
 
     /// Called after the last command of each turn. An implementation that batches commands can
     /// submit its batch here.
@@ -117,6 +124,10 @@ impl Storage for Disk {
         if let Some(other) = self.perform_in_turn(command) {
             tracing::error!(target: LOG, "the disk does not support this command: {other:?}");
         }
+    }
+
+    fn sets_aside(&self) -> bool {
+        true
     }
 
     fn turn_ends(&mut self) {
@@ -415,7 +426,9 @@ impl<S: Storage> Runtime<S> {
             return;
         }
         let ClientRequest { id, stream, request, weight } = request;
-        let group = self.names.group(&stream);
+        // A rescue concerns the whole cluster, and any group takes it.
+        let is_rescue = matches!(request, Request::Rescue { .. });
+        let group = if is_rescue { Some(GroupId(0)) } else { self.names.group(&stream) };
         if let Some(group) = group.filter(|group| self.names.refusal(*group, &request).is_none()) {
             let publish = matches!(request, Request::Publish { .. })
                 .then_some(Publish { group, received: now });
@@ -507,6 +520,7 @@ impl<S: Storage> Runtime<S> {
                 | Command::SyncStore { .. }
                 | Command::ReadSummaries { .. }
                 | Command::Page { .. }
+                | Command::SetAside(_)
                 | Command::Read { .. } => self.storage.perform(command),
                 Command::OpenGroup { .. } | Command::CloseGroup(_) | Command::EraseGroup(_) => {
                     self.note_group(&command);

@@ -265,6 +265,7 @@ impl Server {
         let reloader =
             Reloader { started: Arc::new(server.clone()), transport: transport.reloader() };
         let mut start = (server.initial_events(transport.client_options()), opened);
+        start.0.push(Event::RecoverGroups);
         start.0.extend((!in_memory).then(|| Event::PageIndexes { resident: resident_messages() }));
         let mut runtime =
             Runtime::with_hub(node, Clock::start(), transport, disk, start, observer, hub);

@@ -11,6 +11,7 @@
 
 mod changes;
 mod leaders;
+mod rescue;
 mod responder;
 mod review;
 mod route;

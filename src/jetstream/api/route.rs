@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::Api;
 use super::leaders::{serve_server_evacuation, serve_server_removal, serve_step_down};
+use super::rescue::serve_rescue;
 use super::responder::{Responder, Scope, responder};
 use super::streams::{
     list_configured_streams, respond_with_consumer_info, serve_get, serve_message_delete,
@@ -129,7 +130,12 @@ impl Api {
             Some(_) => Scope::Cluster,
             None => call.scope(),
         };
-        let group = match responder(groups, &parts.link, scope, call, arrived) {
+        let responder = match call.kind {
+            // No leader may exist. As in nats-server, every server responds.
+            ResponseType::MetaRescue => Responder::This(Some(GroupId(0))),
+            _ => responder(groups, &parts.link, scope, call, arrived),
+        };
+        let group = match responder {
             Responder::Other => return,
             Responder::Unknown { due } => {
                 return self.stand_by(groups, &mut parts.link, message, arrived, due);
@@ -191,18 +197,16 @@ fn refusal_here(groups: &Groups, parts: &Parts, call: Call<'_>) -> Option<ApiErr
             | T::MetaServerEvacuate
             | T::AccountPurge
     );
-    let of_servers =
-        matches!(kind, T::MetaLeaderStepDown | T::MetaServerRemove | T::MetaServerEvacuate);
+    let of_servers = matches!(
+        kind,
+        T::MetaLeaderStepDown | T::MetaServerRemove | T::MetaServerEvacuate | T::MetaRescue
+    );
     let lists = matches!(kind, T::ConsumerNames | T::ConsumerList);
     Some(match groups.meta {
         _ if kind == T::System && !call.of_consumers => ApiError::BAD_REQUEST,
         _ if !call.account.is_empty() && call.account != parts.link.account => ApiError::NO_ACCOUNT,
         _ if of_servers && parts.link.number > 0 => {
             bad_request("only the clients of the global account may administer the servers")
-        }
-        _ if kind == T::MetaRescue => {
-            let why = "a smaller quorum could lose committed changes";
-            ApiError::CLUSTER_RESCUE.with(&[("err", &why)])
         }
         _ if parts.transfers.is_being_restored(&parts.link, stream)
             && !of_meta
@@ -285,6 +289,7 @@ fn serve(
         }
         T::MetaServerRemove => serve_server_removal(groups, &mut parts.link, group, message),
         T::MetaServerEvacuate => serve_server_evacuation(groups, &mut parts.link, group, message),
+        T::MetaRescue => serve_rescue(groups, &mut parts.link, group, message),
         T::AccountPurge => {
             let all = groups.assignments().into_iter().flat_map(|all| all.of_account(call.account));
             let subjects = all

@@ -78,7 +78,7 @@ impl Raft {
         let (id, index, before) =
             (self.snapshots.last_checkpoint, position.index, self.log.base().index);
         let peer_state = self.peer_state_of_snapshot(index).to_bytes();
-        let writer = ChunkedWriter::new(&self.name, position, peer_state);
+        let writer = ChunkedWriter::new(&self.name, self.snapshot_label(position), peer_state);
         self.snapshots.task = SnapshotTask::Checkpoint(Box::new(Checkpoint {
             id,
             position,
@@ -252,7 +252,7 @@ impl Raft {
 
     /// Cancels the checkpoint being built or written, if any, and reports the reason to the state
     /// machine. Writes already submitted still complete, but have no further effect.
-    pub(in crate::raft) fn end_checkpoint(&mut self, out: &mut Outbox, why: &SnapshotRefusal) {
+    pub(crate) fn end_checkpoint(&mut self, out: &mut Outbox, why: &SnapshotRefusal) {
         let (id, parts) = match &self.snapshots.task {
             SnapshotTask::Checkpoint(checkpoint) => {
                 (Some(checkpoint.id), checkpoint.writer.on_disk())

@@ -336,6 +336,7 @@ impl Raft {
         (position, peer_state, data): (Position, Bytes, Bytes),
         origin: Origin,
     ) {
+        let position = self.snapshot_label(position);
         let file = encode(position, &peer_state, &data, &self.name);
         let large =
             matches!(self.form, StateForm::InParts) && data.len() > self.chunk_size(context.limits);
@@ -358,9 +359,17 @@ impl Raft {
         change: LogChange,
         snapshot: Snapshot,
         stored: Option<StoredFile>,
-        origin: Origin,
+        mut origin: Origin,
     ) {
         let position = snapshot.position;
+        if origin != Origin::Leader && Some(position.index) == self.renumbers_to() {
+            // The state machine learns its new index by restoring the snapshot.
+            if let Some(id) = core::mem::replace(&mut origin, Origin::Leader).checkpoint() {
+                let why = SnapshotRefusal::Replaced { index: position.index };
+                self.send_checkpoint_update(context.out, CheckpointUpdate::Ended { id, why });
+            }
+            self.take_members(&self.peer_state_at(position.index));
+        }
         inject_bug!(context.limits, CompactedTooSoon, {
             if origin != Origin::Leader {
                 self.log.compact(position.index, context.out);
@@ -404,6 +413,7 @@ impl Raft {
         let report = Report::Snapshot { index, installed: origin == Origin::Leader };
         context.out.report(self.group, report);
         if origin == Origin::Leader {
+            self.campaign_if_alone();
             return self.schedule_restore();
         }
         let freed = self.log.size_through(index);

@@ -52,7 +52,7 @@ impl Raft {
     }
 
     /// Whether a snapshot, or part of one, has yet to be passed to the state machine.
-    pub(in crate::raft) const fn restore_pending(&self) -> bool {
+    pub(crate) const fn restore_pending(&self) -> bool {
         self.snapshots.to_restore.is_some() || self.snapshots.restore.is_some()
     }
 

@@ -24,6 +24,8 @@ use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 use thiserror::Error;
 
+use super::rescan::SuspectRanges;
+use super::sole_replica::{Donor, not_served};
 use crate::command::{Command, Destination, Place, RepairRange, StoreChange};
 use crate::context::Context;
 use crate::event::{LostMessages, StoreMark, StoredMessage};
@@ -296,8 +298,9 @@ impl Stream {
         context: &mut Context<'_>,
         lost: LostMessages,
     ) {
+        let is_sole = self.is_sole(context);
         let Phase::Restoring(restore) = &mut self.phase else { return };
-        self.notices.push_back(Notice::StoreDamaged(lost.damage.clone()));
+        self.notices.extend((!is_sole).then(|| Notice::StoreDamaged(lost.damage.clone())));
         let (mark, from) = (restore.mark(), restore.first());
         let taken_in = self.contents.index.at_or_after(lost.first).is_some();
         if taken_in || lost.last < lost.first.max(from) || lost.first > mark.last {
@@ -307,11 +310,47 @@ impl Stream {
             );
             return self.stop(context, why);
         }
-        if self.others.is_empty() {
+        if self.others.is_empty() && !context.pace.options.repair_logs {
             let why = format!("{}; no other member has the messages", lost.damage);
             return self.stop(context, why);
         }
         self.repair_range(context, lost);
+        if is_sole && self.others.is_empty() {
+            self.give_up_repair(context, None);
+        }
+    }
+
+    /// Asks `donor` once for the range that is being repaired, however little it has applied, and
+    /// then goes on without that range. Returns whether it took one of these steps.
+    pub(super) fn give_up_repair(
+        &mut self,
+        context: &mut Context<'_>,
+        donor: Option<Donor>,
+    ) -> bool {
+        let Phase::Restoring(restore) = &mut self.phase else { return false };
+        let Some(repair) = &mut restore.repair else { return false };
+        if let Some(donor) = donor.filter(|donor| donor.last >= repair.range.1) {
+            if core::mem::take(&mut repair.min_applied) > Index::ZERO {
+                repair.discard_received();
+                self.request_piece(context, donor.peer);
+                return true;
+            } else if matches!(repair.step, Step::Receiving { .. }) {
+                return false;
+            }
+        }
+        repair.stop_listening(context);
+        let lost = repair.lost.clone();
+        (restore.repair, restore.passed_over) = (None, true);
+        if restore.replaced_bytes(lost.first).is_some() {
+            // The stored messages were only suspect, and are the best that remain.
+            restore.suspect = SuspectRanges::default();
+            let first = restore.first();
+            self.restore_from(context, first);
+        } else {
+            self.notices.extend([not_served(&lost), Notice::Renewing]);
+            self.restore_on(context, Some(lost.last.next()));
+        }
+        true
     }
 
     /// Whether this replica serves a request although its own repair is waiting. Otherwise replicas

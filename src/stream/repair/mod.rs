@@ -3,4 +3,4 @@
 pub(super) mod fetch;
 pub(super) mod incomplete;
 pub(super) mod rescan;
-mod sole_replica;
+pub(super) mod sole_replica;

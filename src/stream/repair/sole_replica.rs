@@ -1,4 +1,4 @@
-//! Damage to a stream's only replica, which nothing can repair.
+//! Damage that no member can repair: to a stream's only replica, or to the survivor of a rescue.
 //!
 //! Messages that cannot be read leave the index, so that reads pass over them. The store keeps
 //! their bytes. If the log may have lost its end, the stream skips the sequences that it may have
@@ -10,29 +10,52 @@ use bytes::Bytes;
 
 use crate::context::Context;
 use crate::event::{Damage, LostMessages};
-use crate::ids::{Index, LoadId};
+use crate::ids::{Index, LoadId, PeerId, Sequence};
+use crate::raft::Position;
 use crate::stream::index::{Deleted, Ranges};
 use crate::stream::{Notice, Phase, Stream};
 use crate::wire::DeleteRange;
+use crate::wire::control::recovery::Messages;
 
-/// The sequences skipped after the loss of a log's end: more than one segment has messages.
-const SKIPPED_SEQUENCES: u64 = 1_000_000;
+/// A lower bound on the time in which a stream assigns a sequence. A node needs four times as long.
+const NANOS_PER_SEQUENCE: u64 = 200;
+/// The sequences that are skipped besides, in case the clock was set back.
+const MIN_SKIPPED: u64 = 1 << 32;
+/// The most that the elapsed time adds, so that sequences stay exact in JavaScript clients.
+const MAX_SKIPPED: u64 = 1 << 44;
+
+/// A replica that is about to be set aside, and has the messages up to `last`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Donor {
+    pub(crate) peer: PeerId,
+    pub(crate) last: Sequence,
+}
+
+/// The notice that lost messages are passed over.
+pub(in crate::stream) fn not_served(lost: &LostMessages) -> Notice {
+    let LostMessages { first, last, damage, .. } = lost;
+    let what = format!(
+        "{}; messages {first} to {last} are not served, because no other replica has them",
+        damage.what
+    );
+    Notice::StoreDamaged(Damage { what, ..damage.clone() })
+}
 
 impl Stream {
+    /// Whether the stream gives up what it cannot read.
+    pub(crate) fn is_sole(&self, context: &Context<'_>) -> bool {
+        context.pace.options.repair_logs && self.sole.unwrap_or(self.others.is_empty())
+    }
+
     /// Completes a read as if the lost messages were deleted, and reports them, if this is the only
-    /// replica. Returns whether it is.
+    /// replica and it has read its store. Returns whether it did.
     pub(in crate::stream) fn pass_over_lost(
         &mut self,
         context: &mut Context<'_>,
         load: LoadId,
         lost: &LostMessages,
     ) -> bool {
-        let (sole, restoring) = match &mut self.phase {
-            Phase::Restoring(restore) if restore.reads(load) => (self.others.is_empty(), true),
-            Phase::Current => (self.members.is_empty(), false),
-            _ => (false, false),
-        };
-        if !sole || !context.pace.options.repair_logs {
+        if !self.is_sole(context) || !self.is_current() {
             return false;
         }
         self.finish_applying(context);
@@ -45,22 +68,57 @@ impl Stream {
             self.handle_read_failed(context, load, &lost.damage.what);
             return true;
         }
-        if let Phase::Restoring(restore) = &mut self.phase {
-            restore.passed_over = true;
-        }
         let index = &mut self.contents.index;
-        if restoring || index.count(first, last) > 0 {
+        if index.count(first, last) > 0 {
             index.remove_deleted([Deleted::Run(first, last)], &mut Ranges::default());
-            let what = format!(
-                "{}; messages {first} to {last} are not served, because no other replica has them",
-                lost.damage.what
-            );
-            self.notices.push_back(Notice::StoreDamaged(Damage { what, ..lost.damage.clone() }));
-            self.notices.push_back(Notice::Renewing);
+            self.notices.extend([not_served(lost), Notice::Renewing]);
         }
-        let next = if restoring { Some(last.next()) } else { index.at_or_after(last.next()) };
+        let next = index.at_or_after(last.next());
         self.handle_read(context, load, &[], next);
         true
+    }
+
+    /// Ends a wait for messages or records that no member will send. Returns whether there was one.
+    pub(crate) fn do_without_peers(
+        &mut self,
+        context: &mut Context<'_>,
+        donor: Option<Donor>,
+    ) -> bool {
+        let is_between_records = self.is_between_records();
+        match &mut self.phase {
+            Phase::Restoring(_) => self.give_up_repair(context, donor),
+            Phase::CatchingUp(follower) => {
+                let Some(lost) = follower.give_up(context, &mut self.contents) else {
+                    return false;
+                };
+                self.notices.extend((lost.first <= lost.last).then(|| not_served(&lost)));
+                self.notices.push_back(Notice::Renewing);
+                self.catchup_went_on(context);
+                true
+            }
+            Phase::Current if is_between_records && self.contents.until.take().is_some() => {
+                self.contents.put(context.out, self.contents.marking(), 0);
+                true
+            }
+            Phase::Current | Phase::Opening | Phase::Stopped(_) => false,
+        }
+    }
+
+    /// The messages that this replica has; `None` while it is counting them.
+    pub(crate) fn holdings(&self) -> Option<Messages> {
+        let last = match &self.phase {
+            Phase::Opening => return None,
+            Phase::Restoring(restore) => restore.repair.as_ref().map(|_| restore.mark().last)?,
+            _ => self.contents.index.last(),
+        };
+        let waiting = self.snapshot_waiting.as_ref().is_some_and(|it| it.0.index > self.applied());
+        let catches_up = waiting || matches!(self.phase, Phase::CatchingUp(_));
+        Some(Messages { count: self.contents.index.messages(), last: last.get(), catches_up })
+    }
+
+    /// The last record that is fully applied.
+    pub(crate) const fn position(&self) -> Position {
+        Position { index: self.contents.applied.index, term: self.contents.applied.term }
     }
 
     /// The last record that is at least partly applied.
@@ -68,20 +126,29 @@ impl Stream {
         self.contents.applied.index.plus(u64::from(self.contents.applied.entries > 0))
     }
 
-    /// Returns the entry that skips the sequences which lost records may have assigned, and reports
-    /// them. A mirror needs none: it copies those messages again.
-    pub(crate) fn skip_lost_sequences(&mut self) -> Option<Bytes> {
+    /// Returns the entry that skips all sequences which the stream can have assigned since its last
+    /// stored message, or since it was `created`, and reports them. A mirror needs none: it copies
+    /// those messages again.
+    pub(crate) fn skip_lost_sequences(
+        &mut self,
+        context: &Context<'_>,
+        created: Option<i64>,
+    ) -> Option<Bytes> {
         if self.config.mirror.is_some() {
             return None;
         }
+        let since =
+            Some(self.contents.last_time).filter(|time| *time > 0).or(created).unwrap_or(i64::MAX);
+        let elapsed = u64::try_from(context.wall_time().as_timestamp().saturating_sub(since));
+        let count = MIN_SKIPPED + (elapsed.unwrap_or(0) / NANOS_PER_SEQUENCE).min(MAX_SKIPPED);
         let first = self.contents.index.last().next();
-        let next = first.plus(SKIPPED_SEQUENCES);
+        let next = first.max(Sequence::new(self.config.first_seq)).plus(count);
         let what = format!(
-            "any messages from {first} on are lost, and no other replica has them; \
+            "any messages from {first} on are lost, unless the log still has them; \
              the stream continues at {next}"
         );
         let damage = Damage { file: "log".into(), offset: None, what };
         self.notices.push_back(Notice::StoreDamaged(damage));
-        Some(DeleteRange::new(first, SKIPPED_SEQUENCES).to_bytes())
+        Some(DeleteRange::new(first, next.since(first)).to_bytes())
     }
 }

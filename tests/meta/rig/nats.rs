@@ -115,6 +115,7 @@ impl Servers {
             // The program does the same.
             if self.has_meta_group(at) {
                 self.queue(at, Event::SelfManaged { group: META });
+                self.queue(at, Event::RecoverGroups);
             }
             let further = self.nats().further.clone();
             if !further.is_empty() {

@@ -22,6 +22,7 @@ mod peer;
 mod print;
 mod publish;
 mod replay;
+mod rescue;
 mod serve;
 #[cfg(feature = "nats")]
 mod shadow;
@@ -81,6 +82,7 @@ enum Command {
     Get(get::GetArguments),
     Info(info::InfoArguments),
     Peer(peer::PeerArguments),
+    Rescue(rescue::RescueArguments),
     #[cfg(feature = "nats")]
     Adopt(Box<adopt::AdoptArguments>),
     Certify(certify::CertifyArguments),
@@ -168,6 +170,7 @@ fn run(command: Command, serving: Option<jetwake_serve::Config>) -> Result<(), F
         Command::Get(arguments) => get::run(arguments),
         Command::Info(arguments) => info::run(arguments),
         Command::Peer(arguments) => peer::run(arguments),
+        Command::Rescue(arguments) => rescue::run(arguments),
         #[cfg(feature = "nats")]
         Command::Adopt(arguments) => adopt::run(*arguments),
         Command::Certify(arguments) => certify::run(arguments),

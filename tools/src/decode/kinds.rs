@@ -146,6 +146,9 @@ pub const KINDS: &[Kind] = &[
     kind(Channel::Pulse.format(), "$JSC.PULSE.*: a node's heartbeat (jetwake only)", |it| {
         control(Channel::Pulse, it)
     }),
+    kind(Channel::Recovery.format(), "$JSC.RECOVERY.*: a census or rescue (jetwake only)", |it| {
+        control(Channel::Recovery, it)
+    }),
     kind("pub_ack", "a publish acknowledgement, JSON", json_kinds::publish_ack),
     kind("api_response", "a JetStream API response, JSON", json_kinds::api_response),
     kind("cluster_info", "a group's leader and replicas, JSON", json_kinds::cluster_info),

@@ -57,7 +57,8 @@ impl Builder {
             let name = configured.name.clone();
             storage.perform(Command::OpenGroup { group, name, storage: StorageType::File });
         }
-        let start = (config.initial_events(None), Vec::new());
+        let mut start = (config.initial_events(None), Vec::new());
+        start.0.extend(storage.sets_aside().then_some(Event::RecoverGroups));
         let runtime = Runtime::with_hub(node, Clock::start(), transport, storage, start, None, hub);
         Ok(StorageServer { runtime, inbound, events })
     }

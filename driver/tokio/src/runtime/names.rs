@@ -233,6 +233,12 @@ impl Names {
                 let wrong = wrong.join(", ");
                 tracing::error!(target: LOG, group, %first, %last, "replicas differ: repairing these messages on {wrong}");
             }
+            Report::Stuck(why) | Report::SetAside(why) => {
+                tracing::error!(target: LOG, group, "{}", self.readable(why))
+            }
+            Report::Rescued { last, .. } => {
+                tracing::warn!(target: LOG, group, %last, "rescued: the group continues from this replica")
+            }
             Report::StoodAside(why) => {
                 tracing::error!(target: LOG, group, "halted: {}", self.readable(why))
             }

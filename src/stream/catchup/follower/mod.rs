@@ -29,6 +29,7 @@ use super::cancel::PendingCancel;
 use crate::canary::inject_bug;
 use crate::command::{Command, Destination, Place, StoreChange};
 use crate::context::Context;
+use crate::event::{Damage, LostMessages};
 use crate::ids::{Index, PeerId, Sequence, StoreId};
 use crate::internal::work::Allowance;
 use crate::stream::contents::{Applied, Contents};
@@ -538,6 +539,25 @@ impl Follower {
         contents.put(context.out, change, 0);
         self.received.sync_all(context, contents);
         self.step = Step::Finishing { through: contents.store.last() };
+    }
+
+    /// Finishes without the messages that have not arrived, and returns their range. Returns `None`
+    /// while the catchup waits only for this node.
+    pub(in crate::stream) fn give_up(
+        &mut self,
+        context: &mut Context<'_>,
+        contents: &mut Contents,
+    ) -> Option<LostMessages> {
+        if matches!(self.step, Step::Removing { .. } | Step::Finishing { .. }) {
+            return None;
+        }
+        self.abort(context, contents, "the replica goes on alone");
+        let (first, last) = (contents.index.last().next(), self.state.last);
+        contents.skip_to(last);
+        self.finish(context, contents, None);
+        let what = "a catchup was not completed".into();
+        let damage = Damage { file: "store".into(), offset: None, what };
+        Some(LostMessages { first, last, count: None, damage })
     }
 
     /// Starts a sync for the waiting acks, if one is due.

@@ -6,6 +6,7 @@
 
 mod backup;
 mod pulse;
+pub(crate) mod recovery;
 mod server;
 mod service;
 mod source;
@@ -19,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::backup::Transfer;
 pub use self::pulse::{Pulse, SleepChange};
+pub use self::recovery::RecoveryMessage;
 pub use self::server::{Resources, Server};
 pub use self::service::{ClientMessage, Notice, Usage};
 pub use self::source::{Batch, Exchange, Holder, Message, Request, Ticket};
@@ -45,12 +47,21 @@ pub enum Channel {
     Server,
     /// `$JSC.PULSE.<recipient>`.
     Pulse,
+    /// `$JSC.RECOVERY.<recipient>`.
+    Recovery,
 }
 
 impl Channel {
     /// All channels.
-    pub const ALL: [Self; 6] =
-        [Self::Service, Self::Backup, Self::Source, Self::MetaRead, Self::Server, Self::Pulse];
+    pub const ALL: [Self; 7] = [
+        Self::Service,
+        Self::Backup,
+        Self::Source,
+        Self::MetaRead,
+        Self::Server,
+        Self::Pulse,
+        Self::Recovery,
+    ];
 
     /// The subject, and the name of the format. The recipient's id follows a final dot.
     const fn names(self) -> (&'static str, &'static str) {
@@ -61,6 +72,7 @@ impl Channel {
             Self::MetaRead => ("$JSC.META.READ", "meta_read"),
             Self::Server => ("$JSC.SERVER", "server_report"),
             Self::Pulse => ("$JSC.PULSE.", "pulse"),
+            Self::Recovery => ("$JSC.RECOVERY.", "recovery"),
         }
     }
 
@@ -69,7 +81,7 @@ impl Channel {
         Self::ALL.into_iter().find(|channel| {
             let rest = subject.strip_prefix(channel.names().0.as_bytes());
             rest.is_some_and(|rest| {
-                rest.is_empty() != matches!(channel, Self::Source | Self::Pulse)
+                rest.is_empty() != matches!(channel, Self::Source | Self::Pulse | Self::Recovery)
             })
         })
     }
@@ -77,7 +89,9 @@ impl Channel {
     /// The subject on which a node receives this channel's messages.
     pub fn subject(self, recipient: PeerId) -> Subject {
         match self {
-            Self::Source | Self::Pulse => format!("{}{recipient}", self.names().0).into(),
+            Self::Source | Self::Pulse | Self::Recovery => {
+                format!("{}{recipient}", self.names().0).into()
+            }
             _ => Subject::from_static(self.names().0),
         }
     }
@@ -122,6 +136,8 @@ pub enum Control {
     Server(Server),
     /// The sender and its heartbeat.
     Pulse(PeerId, Pulse),
+    /// The sender and its step in the recovery of groups.
+    Recovery(PeerId, RecoveryMessage),
 }
 
 impl Control {
@@ -134,6 +150,7 @@ impl Control {
             Self::MetaRead(..) => Channel::MetaRead,
             Self::Server(_) => Channel::Server,
             Self::Pulse(..) => Channel::Pulse,
+            Self::Recovery(..) => Channel::Recovery,
         }
     }
 
@@ -144,6 +161,7 @@ impl Control {
             | Self::Backup(sender, ..)
             | Self::Source(sender, ..)
             | Self::Pulse(sender, _)
+            | Self::Recovery(sender, _)
             | Self::MetaRead(sender, ..) => *sender,
             Self::Server(server) => PeerId::from_name(&server.name),
         }
@@ -162,6 +180,7 @@ impl Control {
             Self::MetaRead(sender, to, read) => postcard::to_allocvec(&(sender, to, read)).ok(),
             Self::Server(server) => serde_json::to_vec(server).ok(),
             Self::Pulse(sender, pulse) => postcard::to_allocvec(&(sender, pulse)).ok(),
+            Self::Recovery(sender, step) => postcard::to_allocvec(&(sender, step)).ok(),
         };
         // This cannot fail: the vector grows as needed, and these types always serialize.
         encoded.unwrap_or_default().into()
@@ -185,6 +204,9 @@ impl Control {
                 .map(|(sender, to, read)| Self::MetaRead(sender, to, read)),
             Channel::Pulse => {
                 postcard::from_bytes(payload).map(|(sender, pulse)| Self::Pulse(sender, pulse))
+            }
+            Channel::Recovery => {
+                postcard::from_bytes(payload).map(|(sender, step)| Self::Recovery(sender, step))
             }
             Channel::Server if payload.len() > MAX_REPORT_BYTES => {
                 let (limit, found) = (MAX_REPORT_BYTES as u64, payload.len() as u64);

@@ -1,0 +1,321 @@
+//! One replica's view of the others while its group has no leader.
+//!
+//! Invariant: a verdict rests only on states that all held at one time, after this member started.
+//! The census polls in rounds, and judges once every server that responds has repeated its state in
+//! a round that began after the last change of any.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::verdict::{Remedy, Verdict, View};
+use super::{describe, send};
+use crate::command::Report;
+use crate::context::Context;
+use crate::event::{Damage, Impairment};
+use crate::groups::group::{Group, StateMachine};
+use crate::ids::{PeerId, Sequence, Term};
+use crate::raft::Incarnation;
+use crate::stream::Donor;
+use crate::time::Time;
+use crate::wire::control::recovery::{Condition, Poll, Replica, Step};
+
+/// The rounds in one heartbeat interval while the states change, and the number of such rounds.
+const QUICK_ROUNDS: u32 = 4;
+
+/// What a stuck group says in the log and in its health.
+pub(in crate::groups) const STUCK: &str = "the group cannot elect a leader: start its missing \
+    servers, or run `jetwake rescue` if their data is lost";
+
+/// The state of a census.
+#[derive(Debug)]
+pub(in crate::groups) struct Census {
+    /// The last time at which any replica was known to have a leader.
+    led_at: Time,
+    next_round: Time,
+    /// A poll's nonce is this random number plus its round.
+    nonce: u64,
+    round: u64,
+    pub(super) replicas: BTreeMap<PeerId, Replica>,
+    /// The newest response of each other server.
+    responses: BTreeMap<PeerId, Moment>,
+    /// The last change of `replicas`, other than of a term.
+    changed: Moment,
+    /// A server that has claimed a newer incarnation. No local log need name it.
+    informant: Option<PeerId>,
+    /// The time until which the census runs even with a leader, to verify a newer incarnation.
+    verify_until: Time,
+    /// Whether a rescue has ended this server's membership in a configured group.
+    pub(super) rejoins: bool,
+    verdict: Option<Verdict>,
+    is_stuck: bool,
+    is_alone: bool,
+    /// The time until which an operator's consent to a rescue from this replica holds.
+    consent_until: Time,
+    /// The time at which a survivor may ask for the snapshot that renumbers its log.
+    snapshot_at: Time,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Moment {
+    round: u64,
+    time: Time,
+}
+
+impl Census {
+    pub(super) fn new(context: &mut Context<'_>) -> Self {
+        let now = context.now;
+        Self {
+            led_at: now,
+            next_round: now + context.timers.election_min,
+            nonce: context.random.bits(),
+            round: 0,
+            replicas: BTreeMap::new(),
+            responses: BTreeMap::new(),
+            changed: Moment { round: 0, time: now },
+            informant: None,
+            verify_until: Time::ZERO,
+            rejoins: false,
+            verdict: None,
+            is_stuck: false,
+            is_alone: false,
+            consent_until: Time::ZERO,
+            snapshot_at: Time::ZERO,
+        }
+    }
+
+    pub(in crate::groups) const fn deadline(&self) -> Time {
+        self.next_round
+    }
+
+    /// Whether the other servers have confirmed that none of them is a member.
+    pub(in crate::groups) const fn is_alone(&self) -> bool {
+        self.is_alone
+    }
+
+    /// The best survivor, if the group needs a rescue.
+    pub(in crate::groups) fn survivor(&self) -> Option<PeerId> {
+        self.verdict.filter(|_| self.is_stuck).map(|verdict| verdict.survivor)
+    }
+
+    /// The other replica that is most likely to have the messages that this one cannot read.
+    pub(in crate::groups) fn donor(&self) -> Option<Donor> {
+        let donor = |peer: &PeerId| {
+            let stream = self.replicas.get(peer).filter(|it| it.is_complete)?.stream?;
+            Some(Donor { peer: *peer, last: Sequence::new(stream.last) })
+        };
+        self.responses.keys().filter_map(donor).max_by_key(|donor| donor.last)
+    }
+
+    /// Whether the census must go on although the member may know a leader.
+    pub(super) fn persists(&self, now: Time) -> bool {
+        self.rejoins || now < self.verify_until
+    }
+
+    /// Asks at once whether the group has a newer incarnation.
+    pub(super) fn verify(&mut self, context: &Context<'_>, informant: Option<PeerId>) {
+        self.informant = informant.or(self.informant);
+        if context.now >= self.verify_until {
+            self.verify_until = context.now + context.timers.election_min;
+            self.next_round = context.now;
+        }
+    }
+
+    /// Begins at once, because another replica has begun.
+    pub(super) const fn join_in(&mut self, now: Time) {
+        if self.round == 0 {
+            self.next_round = now;
+        }
+    }
+
+    /// Takes an operator's consent. It acts only on states that are newer than the consent.
+    pub(super) fn consent(&mut self, context: &Context<'_>) {
+        self.consent_until = context.now + context.timers.lost_quorum * 6;
+        (self.changed.round, self.next_round) = (self.round, context.now);
+    }
+
+    /// Takes the response to a poll. Returns whether it is to one of this census.
+    pub(super) fn receive(&mut self, now: Time, peer: PeerId, nonce: u64, state: Replica) -> bool {
+        let round = nonce.wrapping_sub(self.nonce);
+        let previous = self.responses.get(&peer).map_or(0, |response| response.round);
+        let is_new = previous < round && round <= self.round;
+        if is_new {
+            self.responses.insert(peer, Moment { round, time: now });
+            self.record(now, peer, state);
+        }
+        is_new
+    }
+
+    fn record(&mut self, now: Time, peer: PeerId, state: Replica) {
+        if state.has_leader {
+            (self.led_at, self.is_stuck, self.consent_until) = (now, false, Time::ZERO);
+        }
+        let before = self.replicas.remove(&peer).map(|it| Replica { term: state.term, ..it });
+        if before.as_ref() != Some(&state) {
+            self.changed = Moment { round: self.round, time: now };
+        }
+        self.replicas.insert(peer, state);
+    }
+
+    pub(super) fn view<'a>(&'a self, group: &'a Group, known: &'a [PeerId]) -> View<'a> {
+        let wanted = group.wanted.as_ref();
+        View {
+            me: group.raft.me(),
+            replicas: &self.replicas,
+            servers: wanted.map_or(known, |wanted| &wanted.assigned),
+            target: wanted.map(|wanted| &wanted.members[..]),
+            in_memory: group.in_memory,
+        }
+    }
+
+    /// Runs a round if one is due. Returns whether the group must settle again.
+    pub(super) fn advance(&mut self, group: &mut Group, context: &mut Context<'_>) -> bool {
+        let (now, timers, raft) = (context.now, context.timers, &group.raft);
+        let quick = timers.heartbeat / QUICK_ROUNDS;
+        if self.round == 0 && !raft.is_intact() {
+            // Most impaired members hear from a leader within a heartbeat.
+            let wait = if self.rejoins || raft.is_alone() { 0 } else { QUICK_ROUNDS + 1 };
+            self.next_round = self.next_round.min(self.led_at + quick * wait);
+        }
+        let is_applied = || raft.may_snapshot(true).is_ok_and(|it| it.index == raft.last_index());
+        if raft.renumbers_to().is_some() && now >= self.snapshot_at && is_applied() {
+            self.snapshot_at = now + timers.heartbeat;
+            group.evacuation.paused_until = now + timers.lost_quorum;
+            group.begin_snapshot(context);
+            return true;
+        }
+        if now < self.next_round {
+            return false;
+        }
+        let is_old = |_: &_, it: &mut Moment| now.since(it.time) >= timers.lost_quorum;
+        for (peer, _) in self.responses.extract_if(.., is_old) {
+            self.replicas.remove(&peer);
+            self.changed = Moment { round: self.round, time: now };
+        }
+        self.record(now, raft.me(), describe(group));
+        let oldest = self.responses.values().map(|it| it.round).min().unwrap_or(self.round);
+        if oldest > self.changed.round {
+            self.conclude(group, context);
+        }
+        let is_busy = self.round < self.changed.round + u64::from(QUICK_ROUNDS)
+            || now < self.consent_until
+            || self.rejoins && now.since(self.changed.time) < timers.lost_quorum;
+        let pause = if is_busy { quick } else { timers.lost_quorum / 5 };
+        self.next_round = now + pause.max(core::time::Duration::from_millis(1));
+        self.poll(group, context);
+        true
+    }
+
+    fn poll(&mut self, group: &Group, context: &mut Context<'_>) {
+        self.round += 1;
+        let raft = &group.raft;
+        let mut servers: BTreeSet<_> = self.view(group, &context.pace.cluster.servers).electorate();
+        servers
+            .extend(self.informant.iter().chain(raft.others().iter()).chain(self.responses.keys()));
+        let poll = Poll {
+            group: raft.name().as_str().into(),
+            nonce: self.nonce.wrapping_add(self.round),
+            assigned: group.wanted.is_some(),
+            rejoins: self.rejoins.then(|| raft.term()),
+        };
+        for server in servers.into_iter().filter(|server| *server != raft.me()) {
+            send(context.out, raft.me(), server, Step::Poll(poll.clone()));
+        }
+    }
+
+    fn highest_term(&self) -> Term {
+        self.replicas.values().map(|it| it.term.max(it.last_term)).max().unwrap_or_default()
+    }
+
+    /// Acts on states that held at one time.
+    fn conclude(&mut self, group: &mut Group, context: &mut Context<'_>) {
+        let (now, timers, me) = (context.now, context.timers, group.raft.me());
+        self.settle_empty_founder(group, context);
+        let verdict = self.view(group, &context.pace.cluster.servers).judge();
+        let before = core::mem::replace(&mut self.verdict, verdict).and_then(|it| it.remedy);
+        let Some(verdict) = verdict else { return };
+        // Replicas that can elect a leader may first have to fetch messages from each other.
+        let is_stuck = match verdict.may_elect {
+            true => now.since(self.changed.time) >= timers.catchup_silence + timers.lost_quorum * 2,
+            false => now.since(self.led_at) >= timers.lost_quorum,
+        };
+        let knows_servers = group.wanted.is_none() || context.pace.cluster.knows_assignments;
+        let is_waiting = |it: &Replica| it.condition == Condition::AwaitsMetaGroup;
+        let is_informed = knows_servers && !self.replicas.values().any(is_waiting);
+        // A stream or consumer that the assignment names alone has nothing else to wait for.
+        let is_last = group.raft.census.is_sole
+            && matches!(group.machine, StateMachine::Stream(_) | StateMachine::Consumer(_));
+        let has_no_choice = verdict.remedy == Some(Remedy::Continue)
+            || verdict.is_complete && is_stuck && (group.in_memory || is_last);
+        if is_informed && (has_no_choice || is_stuck && now < self.consent_until) {
+            if verdict.survivor == me {
+                self.rescue(group, context);
+            }
+            return;
+        }
+        if is_stuck && !self.is_alone && group.raft.is_alone() && group.raft.is_intact() {
+            // No former member has supplied the messages that this one cannot read.
+            return self.is_alone = true;
+        }
+        if !core::mem::replace(&mut self.is_stuck, is_stuck) && is_stuck {
+            context.out.report(group.id, Report::Stuck(STUCK.into()));
+        }
+        match verdict.remedy.filter(|_| is_informed) {
+            Some(Remedy::Elect(candidate, end)) => {
+                let votes = group.raft.vote_by(context, self.highest_term(), end);
+                if votes && before != verdict.remedy {
+                    let group = group.raft.name().as_str().into();
+                    send(context.out, me, candidate, Step::Campaign { group });
+                }
+            }
+            Some(Remedy::Alone) => self.is_alone = true,
+            Some(Remedy::Continue) | None => {}
+        }
+    }
+
+    /// Decides whether a group that is configured with this server alone, whose disk is empty, is new
+    /// or has grown since. Servers that do not respond cannot keep a new group from starting.
+    fn settle_empty_founder(&mut self, group: &mut Group, context: &mut Context<'_>) {
+        let own = self.replicas.get(&group.raft.me());
+        if !group.raft.is_alone() || own.is_none_or(|own| own.condition != Condition::New) {
+            return;
+        }
+        if let Some((peer, _)) = self.replicas.iter().find(|(_, it)| it.has_records()) {
+            let what = format!("empty, but {peer} has records of the group");
+            let damage = Damage { file: Impairment::EMPTY_DISK.into(), offset: None, what };
+            return group.raft.fence(context, damage);
+        }
+        let have_responded = self.responses.len() >= context.pace.cluster.servers.len();
+        self.is_alone = self.replicas.values().all(|it| it.condition != Condition::Busy)
+            && (have_responded || context.now.since(self.led_at) >= context.timers.heartbeat * 2);
+    }
+
+    /// Starts a new incarnation from this replica.
+    fn rescue(&mut self, group: &mut Group, context: &mut Context<'_>) {
+        let me = group.raft.me();
+        let rank = context.pace.cluster.servers.iter().filter(|server| **server < me).count();
+        // Replicas that are all empty cannot know which incarnations the group has had.
+        let is_empty = !self.replicas.values().any(Replica::has_records);
+        let highest = Incarnation::of(self.highest_term());
+        let has_forgotten = is_empty && highest == Incarnation::default();
+        let rescues = 1 + if has_forgotten { context.random.bits() as u16 % 4096 } else { 0 };
+        let Some(incarnation) = highest.after(rescues, rank as u8) else {
+            return group.raft.stop(context, "the group has used up its incarnations".into());
+        };
+        (self.is_stuck, self.rejoins, self.consent_until) = (false, false, Time::ZERO);
+        if let Some(meta) = group.meta_mut() {
+            meta.keep_unassigned();
+        }
+        let lost: Vec<String> = (self.view(group, &[]).electorate().iter())
+            .filter(|peer| {
+                self.replicas.get(peer).is_none_or(|it| it.condition != Condition::Intact)
+            })
+            .map(|peer| format!("{peer}"))
+            .collect();
+        let what = format!("continuing without the records of [{}]", lost.join(", "));
+        let file = if is_empty { Impairment::EMPTY_DISK } else { "log" }.into();
+        group.raft.fence(context, Damage { file, offset: None, what });
+        group.raft.census.rescue = Some(incarnation);
+    }
+}

@@ -1,0 +1,209 @@
+//! Brings a group that cannot elect a leader back into service.
+//!
+//! Its replicas take a `census` of each other, and reach a `verdict`. Unless that allows them to go on,
+//! the group is *stuck*, and waits for an operator's `rescue`. The replicas that a rescue has left
+//! behind are `set_aside`, and join again.
+
+mod census;
+mod rescue;
+mod set_aside;
+mod verdict;
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+pub(super) use self::census::{Census, STUCK};
+pub(super) use self::rescue::Rescues;
+pub(super) use self::set_aside::Superseded;
+use super::Groups;
+use super::group::{Group, StateMachine};
+use crate::command::{Command, Destination};
+use crate::context::Context;
+use crate::event::Damage;
+use crate::ids::{GroupId, GroupName, Index, PeerId};
+use crate::outbox::Outbox;
+use crate::raft::{Change, Incarnation};
+use crate::wire::control::recovery::{Condition, Poll, Replica, Step};
+use crate::wire::control::{Channel, Control, RecoveryMessage};
+
+fn send(out: &mut Outbox, me: PeerId, to: PeerId, step: Step) {
+    out.push(Command::Send {
+        to: Destination::Peers(Arc::from([to])),
+        subject: Channel::Recovery.subject(to),
+        reply: None,
+        payload: Control::Recovery(me, RecoveryMessage(step)).to_bytes(),
+    });
+}
+
+/// Whether the group may need this replica, as opposed to that of a learner or a removed server.
+fn takes_part(group: &Group) -> bool {
+    let is_assigned =
+        group.wanted.as_ref().is_some_and(|it| it.assigned.contains(&group.raft.me()));
+    is_assigned || group.raft.may_be_elected()
+}
+
+/// The state of a local replica.
+fn describe(group: &Group) -> Replica {
+    let mut replica = Replica { takes_part: takes_part(group), ..group.raft.describe() };
+    match &group.machine {
+        StateMachine::Stream(stream) => {
+            replica.stream = stream.holdings();
+            if replica.stream.is_none() && replica.exists() {
+                replica.condition = Condition::Busy;
+            }
+            let applied = stream.position();
+            if applied.index > replica.last_index {
+                (replica.last_term, replica.last_index) = (applied.term, applied.index);
+            }
+        }
+        StateMachine::Plain(plain) if plain.recovered > replica.last_index => {
+            // The state machine does not know the term of its last record.
+            if Incarnation::of_index(plain.recovered) == Incarnation::of(replica.term) {
+                replica.last_index = plain.recovered;
+            }
+        }
+        StateMachine::Plain(_) | StateMachine::Consumer(_) | StateMachine::Meta(_) => {}
+    }
+    replica
+}
+
+fn census<'a>(group: &'a mut Group, context: &mut Context<'_>) -> &'a mut Census {
+    group.census.get_or_insert_with(|| Box::new(Census::new(context)))
+}
+
+/// Starts, advances or ends a group's census. Returns whether the group must settle again.
+pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
+    if !group.raft.census.enabled {
+        return false;
+    }
+    if let Some(peer) = group.raft.census.outdated.take() {
+        let (raft, term) = (&group.raft, group.raft.term());
+        let step = Step::Superseded { group: raft.name().as_str().into(), term };
+        send(context.out, raft.me(), peer, step);
+    }
+    if core::mem::take(&mut group.raft.census.saw_newer) {
+        census(group, context).verify(context, None);
+    }
+    let raft = &group.raft;
+    if let Some(census) = &mut group.census {
+        let committed = raft.membership().at(raft.handed().index);
+        census.rejoins &= !(raft.last_index() > Index::ZERO && committed.contains(&raft.me()));
+    }
+    let persists = group.census.as_ref().is_some_and(|it| it.persists(context.now));
+    let needs_leader = || raft.leader().is_none() && !raft.is_opening() && takes_part(group);
+    if raft.stands_aside() || !persists && !needs_leader() {
+        group.census = None;
+        return false;
+    }
+    let mut census = group.census.take().unwrap_or_else(|| Box::new(Census::new(context)));
+    let has_acted = census.advance(group, context);
+    group.census = Some(census);
+    has_acted
+}
+
+/// Publishes what the groups need to know about the cluster, and wakes those that wait for it.
+pub(super) fn follow_meta(groups: &mut Groups) {
+    let knows = groups.knows_assignments();
+    if !core::mem::replace(&mut groups.pace.cluster.knows_assignments, knows) && knows {
+        let waiting = groups.slots.iter().filter(|it| it.wanted.is_some() && !it.raft.is_intact());
+        for id in waiting.map(|group| group.id).collect::<Vec<_>>() {
+            groups.with(id, |_, _| {});
+        }
+        Superseded::report_unassigned(groups);
+    }
+}
+
+/// Handles another node's message.
+pub(crate) fn receive(groups: &mut Groups, sender: PeerId, RecoveryMessage(step): RecoveryMessage) {
+    match step {
+        Step::Poll(poll) => answer_poll(groups, sender, poll),
+        Step::State { group, nonce, replica } => {
+            let max = groups.config.limits.members;
+            let fits = replica.members.len().max(replica.previous_members.len()) <= max;
+            if let Some(id) = find(groups, &group).filter(|_| fits) {
+                take_state(groups, id, sender, nonce, replica);
+            }
+        }
+        Step::Campaign { group } => {
+            if let Some(id) = find(groups, &group) {
+                groups.with(id, |group, context| group.raft.campaign_without_leader(context));
+            }
+        }
+        Step::Superseded { group, term } => {
+            let Some(id) = find(groups, &group) else { return };
+            groups.with(id, |group, context| {
+                if Incarnation::of(term) > Incarnation::of(group.raft.term()) {
+                    census(group, context).verify(context, Some(sender));
+                }
+            });
+        }
+        Step::Survey { nonce, only } => Rescues::answer_survey(groups, sender, nonce, only),
+        Step::Stuck { nonce, ticket, list } => {
+            Rescues::collect(groups, sender, nonce, ticket, list)
+        }
+        Step::Confirm { ticket } => Rescues::confirm(groups, ticket),
+    }
+}
+
+/// The open group with this name, if it takes a census.
+fn find(groups: &Groups, name: &str) -> Option<GroupId> {
+    named(groups, name).filter(|group| group.raft.census.enabled).map(|group| group.id)
+}
+
+fn named<'a>(groups: &'a Groups, name: &str) -> Option<&'a Group> {
+    groups.group_at(*groups.names.get(&GroupName::new(String::from(name)).ok()?)?)
+}
+
+fn answer_poll(groups: &mut Groups, sender: PeerId, poll: Poll) {
+    let awaits_meta = poll.assigned && groups.meta.is_some() && !groups.knows_assignments();
+    let replica = match named(groups, &poll.group) {
+        Some(group) if !(awaits_meta && group.raft.is_opening()) => describe(group),
+        _ if awaits_meta => Replica { condition: Condition::AwaitsMetaGroup, ..Replica::default() },
+        _ => Replica { condition: Condition::NoReplica, ..Replica::default() },
+    };
+    let incarnation = Some(Incarnation::of(replica.term)).filter(|it| *it > Incarnation::default());
+    let rejoins = incarnation.is_some() && poll.rejoins.map(Incarnation::of) == incarnation;
+    if let Some(id) = find(groups, &poll.group) {
+        groups.with(id, |group, context| {
+            if rejoins && group.wanted.is_none() {
+                readmit(group, context, sender);
+            }
+            if let Some(census) = &mut group.census {
+                census.join_in(context.now);
+            }
+        });
+    }
+    let Poll { group, nonce, .. } = poll;
+    send(&mut groups.out, groups.me, sender, Step::State { group, nonce, replica });
+}
+
+/// Adds a server again whose membership a rescue has ended. It repeats its request until then.
+fn readmit(group: &mut Group, context: &mut Context<'_>, peer: PeerId) {
+    group.evacuation.paused_until = context.now + context.timers.lost_quorum;
+    if group.raft.change_members(context, Change::Add(peer)).is_ok()
+        && let Some(stream) = group.stream_mut()
+    {
+        stream.forget_of(context, peer);
+    }
+}
+
+fn take_state(groups: &mut Groups, id: GroupId, sender: PeerId, nonce: u64, replica: Replica) {
+    let Some(Group { raft, census: Some(census), .. }) = groups.slots.get_mut(id) else { return };
+    let (own, other) = (Incarnation::of(raft.term()), Incarnation::of(replica.term));
+    let is_newer = other > own && replica.exists() && !raft.is_opening();
+    let has_state = replica.last_index >= other.first_index();
+    if !census.receive(groups.now, sender, nonce, replica) || !is_newer {
+        return;
+    }
+    if has_state {
+        Superseded::set_aside(groups, id, other);
+    } else if raft.is_intact() {
+        // This replica stays in place, because it is the best one if the survivor is lost too.
+        let what = format!("{sender} knows of a rescue without this replica");
+        let damage = Damage { file: "log".into(), offset: None, what };
+        groups.with(id, |group, context| group.raft.fence(context, damage));
+    }
+}

@@ -1,0 +1,257 @@
+//! Lists the cluster's stuck groups for an operator, and passes the consent to their rescue on.
+//!
+//! Invariant: a consent covers only the groups and survivors that were listed for it. It names that
+//! list by a random ticket, so a late or repeated message rescues nothing else.
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use serde::Serialize;
+
+use super::{Census, send};
+use crate::command::Answer;
+use crate::groups::Groups;
+use crate::groups::group::{Group, StateMachine};
+use crate::ids::{GroupId, PeerId, RequestId};
+use crate::time::Time;
+use crate::wire::control::recovery::{Condition, Step, StuckGroup, StuckList, StuckReplica};
+use crate::wire::{ApiError, ClientInfo, ResponseType};
+
+/// Maximum groups in a response, which must fit into one NATS message.
+const MAX_LISTED: usize = 500;
+/// Maximum surveys that a node runs, and tickets that it remembers.
+const MAX_OPEN: usize = 64;
+
+/// A node's part in the rescues that operators have requested.
+#[derive(Debug, Default)]
+pub(in crate::groups) struct Rescues {
+    /// The requests that wait for the other servers, oldest first.
+    surveys: VecDeque<Survey>,
+    tickets: VecDeque<Ticket>,
+}
+
+#[derive(Debug)]
+struct Survey {
+    request: RequestId,
+    confirm: bool,
+    nonce: u64,
+    until: Time,
+    awaited: BTreeSet<PeerId>,
+    tickets: BTreeMap<PeerId, u64>,
+    list: StuckList,
+}
+
+/// The groups that this node has listed in one response.
+#[derive(Debug)]
+struct Ticket {
+    number: u64,
+    until: Time,
+    groups: Vec<GroupId>,
+}
+
+/// nats-server's response to `META.RESCUE`, with the list.
+#[derive(Serialize)]
+struct Response<'a> {
+    #[serde(rename = "type")]
+    kind: ResponseType,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<ApiError>,
+    server: &'a str,
+    server_id: String,
+    #[serde(flatten)]
+    list: &'a StuckList,
+    unreachable: Vec<String>,
+}
+
+impl Rescues {
+    pub(in crate::groups) fn deadline(&self) -> Option<Time> {
+        self.surveys.front().map(|survey| survey.until)
+    }
+
+    /// Handles [`Request::Rescue`](crate::event::Request::Rescue).
+    pub(in crate::groups) fn begin(
+        groups: &mut Groups,
+        request: RequestId,
+        confirm: bool,
+        only: Option<String>,
+    ) {
+        let refusal = match () {
+            () if !groups.pace.cluster.recovers => Some("this server's driver does not support it"),
+            () if groups.rescues.surveys.len() >= MAX_OPEN => Some("too many requests are pending"),
+            () if only.as_ref().is_some_and(|it| it.len() > 1024) => Some("the name is too long"),
+            () => None,
+        };
+        if let Some(why) = refusal {
+            let error = ApiError::CLUSTER_RESCUE.with(&[("err", &why)]);
+            let refusal = crate::cluster::api::refusal(ResponseType::MetaRescue, error);
+            return groups.out.answer(request, Answer::Json(refusal));
+        }
+        let (me, nonce, servers) = (groups.me, groups.random.bits(), &groups.pace.cluster.servers);
+        for server in servers {
+            send(&mut groups.out, me, *server, Step::Survey { nonce, only: only.clone() });
+        }
+        groups.rescues.surveys.push_back(Survey {
+            request,
+            confirm,
+            nonce,
+            until: groups.now + groups.config.timers.heartbeat * 2,
+            awaited: servers.iter().copied().chain([me]).collect(),
+            tickets: BTreeMap::new(),
+            list: StuckList::default(),
+        });
+        Self::answer_survey(groups, me, nonce, only);
+    }
+
+    /// Lists the stuck groups of which this server has the best replica. An assigned group cannot be
+    /// rescued before the meta group, so `only` never excludes that.
+    pub(super) fn answer_survey(groups: &mut Groups, to: PeerId, nonce: u64, only: Option<String>) {
+        let (mut list, mut ids) = (StuckList::default(), Vec::new());
+        for group in groups.slots.iter() {
+            let Some(census) = &group.census else { continue };
+            let name = name_of(groups, group);
+            let is_meant = |only: &str| {
+                let rest = name.strip_prefix(only);
+                rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+                    || group.raft.name().as_str() == only
+            };
+            match census.survivor() {
+                _ if group.meta().is_none() && !only.as_deref().is_none_or(is_meant) => {}
+                None => list.undecided += 1,
+                Some(survivor) if survivor != groups.me => {}
+                Some(_) => {
+                    ids.push(group.id);
+                    match list.groups.len() < MAX_LISTED {
+                        true => list.groups.push(entry(groups, group, census, name)),
+                        false => list.omitted += 1,
+                    }
+                }
+            }
+        }
+        let (ticket, until) = (groups.random.bits(), groups.now + groups.config.timers.lost_quorum);
+        groups.rescues.tickets.truncate(MAX_OPEN - 1);
+        groups.rescues.tickets.push_front(Ticket { number: ticket, until, groups: ids });
+        match to == groups.me {
+            true => Self::collect(groups, to, nonce, ticket, list),
+            false => send(&mut groups.out, groups.me, to, Step::Stuck { nonce, ticket, list }),
+        }
+    }
+
+    /// Takes one server's response to a survey.
+    pub(super) fn collect(
+        groups: &mut Groups,
+        from: PeerId,
+        nonce: u64,
+        ticket: u64,
+        list: StuckList,
+    ) {
+        let survey = groups.rescues.surveys.iter_mut().find(|survey| survey.nonce == nonce);
+        let Some(survey) = survey.filter(|survey| survey.awaited.contains(&from)) else { return };
+        survey.awaited.remove(&from);
+        survey.tickets.insert(from, ticket);
+        let all = &mut survey.list;
+        all.groups.extend(list.groups);
+        all.groups.sort_by(|a, b| (a.kind != "meta", &a.name).cmp(&(b.kind != "meta", &b.name)));
+        let surplus = all.groups.len().saturating_sub(MAX_LISTED) as u64;
+        all.groups.truncate(MAX_LISTED);
+        all.omitted = all.omitted.saturating_add(list.omitted).saturating_add(surplus);
+        all.undecided = all.undecided.saturating_add(list.undecided);
+        Self::finish_due(groups);
+    }
+
+    /// Responds to the requests whose surveys are complete or out of time.
+    pub(in crate::groups) fn finish_due(groups: &mut Groups) {
+        let now = groups.now;
+        let is_due = |survey: &mut Survey| survey.awaited.is_empty() || survey.until <= now;
+        while let Some(survey) = groups.rescues.surveys.pop_front_if(is_due) {
+            let is_futile = survey.confirm && survey.list.groups.is_empty();
+            let response = Response {
+                kind: ResponseType::MetaRescue,
+                error: is_futile
+                    .then(|| ApiError::CLUSTER_RESCUE.with(&[("err", &"no group is stuck")])),
+                server: &groups.config.name,
+                server_id: groups.me.to_string(),
+                list: &survey.list,
+                unreachable: survey.awaited.iter().map(|it| server_name(groups, it)).collect(),
+            };
+            let json = serde_json::to_vec(&response).unwrap_or_default();
+            groups.out.answer(survey.request, Answer::Json(json.into()));
+            for (server, ticket) in survey.tickets.into_iter().filter(|_| survey.confirm) {
+                match server == groups.me {
+                    true => Self::confirm(groups, ticket),
+                    false => send(&mut groups.out, groups.me, server, Step::Confirm { ticket }),
+                }
+            }
+        }
+    }
+
+    pub(super) fn confirm(groups: &mut Groups, number: u64) {
+        let is_valid = |it: &&mut Ticket| it.number == number && groups.now < it.until;
+        let Some(ticket) = groups.rescues.tickets.iter_mut().find(is_valid) else { return };
+        for id in core::mem::take(&mut ticket.groups) {
+            groups.with(id, |group, context| {
+                if let Some(census) = group.census.as_mut().filter(|it| it.survivor().is_some()) {
+                    census.consent(context);
+                }
+            });
+        }
+    }
+}
+
+fn server_name(groups: &Groups, peer: &PeerId) -> String {
+    groups.peers.get(peer).cloned().unwrap_or_else(|| peer.to_string())
+}
+
+/// A group's name for operators: `.meta`, `[ACCOUNT/]STREAM[.CONSUMER]`, or a plain group's own.
+fn name_of(groups: &Groups, group: &Group) -> String {
+    let consumer = groups.assigned.consumer_of(group.id);
+    let Some(key) = consumer.map(|(key, _)| key).or(groups.assigned.stream_of(group.id)) else {
+        return match &group.machine {
+            StateMachine::Meta(_) => ".meta".into(),
+            StateMachine::Stream(stream) => stream.config().name.clone(),
+            _ => group.raft.name().to_string(),
+        };
+    };
+    let stream = match key.account.as_str() {
+        ClientInfo::GLOBAL_ACCOUNT | crate::machine::ACCOUNT => key.name.clone(),
+        account => format!("{account}/{}", key.name),
+    };
+    consumer.map_or(stream.clone(), |(_, name)| format!("{stream}.{name}"))
+}
+
+fn entry(groups: &Groups, group: &Group, census: &Census, name: String) -> StuckGroup {
+    let state = |peer| census.replicas.get(peer).cloned().unwrap_or_default();
+    let (own, servers) = (state(&groups.me), census.view(group, &[]).electorate());
+    let (last, sequence) = (own.last_index, own.stream.unwrap_or_default().last);
+    let (kind, mut may_lose) = match group.machine {
+        StateMachine::Stream(_) => {
+            ("stream", format!("messages after {sequence}, and recent deletions"))
+        }
+        StateMachine::Consumer(_) => {
+            ("consumer", format!("acks after record {last}; their messages are delivered again"))
+        }
+        StateMachine::Meta(_) => {
+            ("meta", format!("changes to streams and consumers after record {last}"))
+        }
+        StateMachine::Plain(_) => ("plain", format!("entries after record {last}")),
+    };
+    if !own.is_complete || own.condition == Condition::Impaired {
+        may_lose.push_str("; also what the survivor cannot read");
+    }
+    let replica = |peer| {
+        let it = state(peer);
+        StuckReplica {
+            server: server_name(groups, peer),
+            state: it.condition,
+            complete: it.is_complete,
+            last_index: it.last_index,
+            messages: it.stream.map(|it| it.count),
+            last_seq: it.stream.map(|it| it.last),
+        }
+    };
+    let mut replicas: Vec<_> = servers.iter().map(replica).collect();
+    replicas.sort_by(|a, b| a.server.cmp(&b.server));
+    let (raft_group, survivor) = (group.raft.name().to_string(), groups.config.name.clone());
+    StuckGroup { name, raft_group, kind: kind.into(), survivor, may_lose, replicas }
+}

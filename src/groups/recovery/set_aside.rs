@@ -1,0 +1,169 @@
+//! Replaces the replicas that a rescue has left behind with empty ones, and marks the empty replicas
+//! of groups that are not new.
+//!
+//! Invariant: a replica of an older incarnation is set aside, never erased, while its group exists.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec;
+use alloc::vec::Vec;
+
+use super::census;
+use crate::cluster::assignments::Change;
+use crate::command::{Command, LogChange, Report, SnapshotRefusal};
+use crate::event::{Damage, Impairment, Loss, Opened, RecoveryStatus, TermAndVote};
+use crate::groups::Groups;
+use crate::groups::group::{Group, NewGroup, StateMachine};
+use crate::ids::{GroupId, GroupName, Index};
+use crate::raft::Incarnation;
+use crate::wire::control::Channel;
+
+/// The finding of a member that asks to be added again. It is stored, so its text must not change.
+const FORMER_MEMBER: &str = "empty, because the group was rescued without this member";
+
+/// The replicas of this node that were set aside.
+#[derive(Debug, Default)]
+pub(in crate::groups) struct Superseded {
+    /// Those whose empty successors are being opened.
+    opening: BTreeMap<GroupName, Successor>,
+    /// The groups and names of the streams that ran here under the previous meta group.
+    streams: Vec<(GroupName, String)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Successor {
+    incarnation: Incarnation,
+    was_member: bool,
+}
+
+impl Superseded {
+    /// Has the driver keep the data of an open group that issues no more writes.
+    pub(in crate::groups) fn keep_data(groups: &mut Groups, old: &Group) {
+        let last = super::describe(old).last_index;
+        if last > Index::ZERO && !old.in_memory {
+            let what = format!(
+                "the group was rescued without this replica, whose data up to record {last} is set \
+                 aside: `jetwake check` lists and exports it"
+            );
+            groups.out.report(old.id, Report::SetAside(what));
+        }
+        groups.out.push(Command::SetAside(old.id));
+    }
+
+    /// Sets a replica aside, and opens an empty one in a newer incarnation.
+    pub(super) fn set_aside(groups: &mut Groups, id: GroupId, incarnation: Incarnation) {
+        let is_own = |it: &Channel| groups.out.subscriber(&it.subject(groups.me)) == Some(id);
+        let channels: Vec<_> = Channel::ALL.into_iter().filter(is_own).collect();
+        let Some(mut old) = groups.remove_group(id) else { return };
+        old.raft.end_checkpoint(&mut groups.out, &SnapshotRefusal::Over);
+        Self::keep_data(groups, &old);
+        let was_member =
+            old.raft.may_be_elected() || old.census.as_ref().is_some_and(|it| it.rejoins);
+        let successor = Successor { incarnation, was_member };
+        groups.superseded.opening.insert(old.raft.name().clone(), successor);
+        if let Some(config) = groups.config.groups.get(id.0 as usize) {
+            groups.add_group(id, NewGroup::from(config));
+            groups.ledger.set_aside.insert(id);
+            channels.into_iter().for_each(|channel| groups.listen(channel));
+            return Self::inherit(groups, *old);
+        }
+        groups.out.push(Command::CloseGroup(id));
+        let change = match groups.assigned.consumer_of(id) {
+            Some((key, name)) => Some(Change::ConsumerAssigned(key.clone(), name.into())),
+            None => groups.assigned.stream_of(id).cloned().map(Change::StreamUpdated),
+        };
+        groups.assigned.take(id);
+        groups.with_meta(|meta| meta.repeat(change));
+    }
+
+    /// Gives a configured group what the driver had told its predecessor.
+    fn inherit(groups: &mut Groups, old: Group) {
+        if old.meta().is_some() {
+            let stream = |group: &Group| {
+                let key = groups.assigned.stream_of(group.id).filter(|_| !group.in_memory)?;
+                Some((group.raft.name().clone(), key.name.clone()))
+            };
+            groups.superseded.streams = groups.slots.iter().filter_map(stream).collect();
+        }
+        groups.with(old.id, |group, context| {
+            group.set_self_managed(context);
+            group.raft.set_observer(context, old.raft.status().observer);
+            group.routing.announce_at = old.routing.announce_at;
+            group.announced = old.announced;
+            match (&mut group.machine, old.machine) {
+                (StateMachine::Meta(meta), StateMachine::Meta(old)) => meta.succeed(*old),
+                (StateMachine::Plain(plain), StateMachine::Plain(old)) => plain.window = old.window,
+                _ => {}
+            }
+            if old.raft.paused() {
+                group.raft.pause_applies(context);
+            }
+        });
+    }
+
+    /// Names the streams that ran here, and that the rescued meta group does not assign here.
+    pub(super) fn report_unassigned(groups: &mut Groups) {
+        for (group, stream) in core::mem::take(&mut groups.superseded.streams) {
+            if let Some(meta) = groups.meta.filter(|_| !groups.names.contains_key(&group)) {
+                let what = format!(
+                    "the rescued meta group does not assign stream {stream:?} to this server, which \
+                     keeps its data as {group}: `jetwake check` lists and exports it"
+                );
+                groups.out.report(meta, Report::SetAside(what));
+            }
+        }
+    }
+
+    /// Starts a group from its disk. An empty replica of a group that has had records is marked first,
+    /// so that it never helps to found the group again.
+    pub(in crate::groups) fn open(groups: &mut Groups, id: GroupId, mut disk: Opened) {
+        let Some(group) = groups.slots.get(id) else { return };
+        let successor = groups.superseded.opening.remove(group.raft.name());
+        let enabled = groups.pace.cluster.recovers
+            && groups.pace.options.repair_logs
+            && group.raft.has_only_jetwake_members();
+        let is_unused = disk.is_blank() && disk.standing == RecoveryStatus::Unknown;
+        if enabled && is_unused && (successor.is_some() || has_lost_replica(groups, group, &disk)) {
+            let was_member = successor.is_some_and(|it| it.was_member);
+            let what = if was_member { FORMER_MEMBER } else { "empty, but the group is not new" };
+            let damage =
+                Damage { file: Impairment::EMPTY_DISK.into(), offset: None, what: what.into() };
+            let impairment = Impairment { lost: Loss::Everything, found: vec![damage] };
+            disk.standing = RecoveryStatus::Impaired(impairment.clone());
+            groups.out.write(id, LogChange::Standing(disk.standing.clone()));
+            groups.out.report(id, Report::Impaired(impairment));
+            if let Some(Successor { incarnation, .. }) = successor {
+                let vote = TermAndVote { term: incarnation.first_term(), vote: None };
+                groups.out.write(id, LogChange::TermAndVote(*disk.vote.insert(vote)));
+            }
+        }
+        let rejoins = matches!(&disk.standing, RecoveryStatus::Impaired(impairment)
+            if impairment.found.iter().any(|damage| damage.what == FORMER_MEMBER));
+        groups.with(id, |group, context| {
+            group.raft.census.enabled = enabled;
+            if enabled && rejoins && group.wanted.is_none() {
+                census(group, context).rejoins = true;
+            }
+            group.review_sole(context);
+            group.open(context, disk);
+        });
+    }
+}
+
+/// Whether this server's empty replica of an assigned group may have had data before the server
+/// started, and it matters if all replicas are empty. A stream in files must not repeat its
+/// sequences, and a replicated group its terms.
+fn has_lost_replica(groups: &Groups, group: &Group, disk: &Opened) -> bool {
+    let Some(wanted) = group.wanted.as_ref().filter(|_| !group.raft.is_new_to(disk)) else {
+        return false;
+    };
+    let is_replicated = wanted.assigned.len() > 1;
+    if group.in_memory {
+        return is_replicated;
+    }
+    let started = groups.started.map(|started| groups.pace.wall.at(started).as_timestamp());
+    (is_replicated || group.stream().is_some())
+        && group.info.created() < started
+        && groups.meta_group().is_some_and(|meta| meta.raft.was_impaired())
+}

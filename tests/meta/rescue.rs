@@ -1,0 +1,198 @@
+//! Groups that have lost replicas: those that go on by themselves, and those that need a rescue.
+
+use jetwake::event::Request;
+use jetwake::options::Options;
+use jetwake::time::Duration;
+use serde_json::{Value, json};
+
+use crate::rig::{META, Servers, code, ok};
+
+const SKIPPED: u64 = 1 << 32;
+
+/// Servers with the program's options, a stream `S` of ten messages, and its consumer `C`.
+fn cluster(count: usize, replicas: usize, storage: &str) -> Servers {
+    let mut servers = Servers::serving_with(count, |_, options| {
+        let clients = options.clients.take();
+        *options = Options::recommended();
+        options.clients = clients;
+    });
+    servers.js_create(json!({ "name": "S", "num_replicas": replicas, "storage": storage }));
+    servers.js_consumer("S", "C", json!({}));
+    (0..10).for_each(|_| _ = publish(&mut servers));
+    servers.wait(Duration::from_secs(3));
+    servers
+}
+
+#[track_caller]
+fn publish(servers: &mut Servers) -> u64 {
+    servers.await_stream_leader("S");
+    servers.wait(Duration::from_millis(100));
+    ok(servers.js_publish("S", "x"))["seq"].as_u64().expect("a sequence")
+}
+
+/// Stops these servers for long enough that every leader notices, and starts them with empty disks
+/// or, for `memory`, with their meta groups alone.
+fn empty(servers: &mut Servers, which: &[usize], storage: &str) {
+    servers.stop_each(which.iter().copied());
+    for at in which {
+        if storage == "memory" { servers.keep_meta_alone(*at) } else { servers.lose_disk(*at) }
+    }
+    servers.wait(Duration::from_secs(15));
+    servers.start_each(which.iter().copied());
+}
+
+/// The list of stuck groups, once they have had time to notice.
+fn rescue(servers: &mut Servers, at: usize, confirm: bool, group: Option<&str>) -> Value {
+    servers.wait(Duration::from_secs(30));
+    servers.call((at, META), Request::Rescue { confirm, group: group.map(String::from) })
+}
+
+fn names(list: &Value) -> Vec<&str> {
+    let groups = list["groups"].as_array().expect("a list");
+    groups.iter().filter_map(|group| group["name"].as_str()).collect()
+}
+
+#[track_caller]
+fn await_replicas(servers: &mut Servers, replicas: usize, messages: usize) {
+    servers.wait_for("all replicas are back", |it| {
+        it.is_replicated("S", replicas, messages)
+            && it.members_of_consumer("S", "C") == Some(replicas)
+            && it.all_healthy()
+            && it.node(0).status(META).is_some_and(|meta| meta.members.len() == it.count())
+    });
+    assert_eq!(servers.complaints, [""; 0]);
+}
+
+#[test]
+fn a_group_goes_on_by_itself_where_no_operator_could_do_better() {
+    // The replicas, those that are emptied, the messages that remain, and whether sequences are skipped.
+    for (storage, replicas, emptied, kept, skips) in [
+        ("file", 2, 1, 10, false),
+        ("file", 4, 2, 10, false),
+        ("file", 1, 1, 0, true),
+        ("file", 2, 2, 0, true),
+        ("memory", 2, 1, 10, false),
+        ("memory", 3, 2, 10, true),
+        ("memory", 5, 4, 10, true),
+        ("memory", 3, 3, 0, false),
+    ] {
+        println!("{emptied} of {replicas} in {storage}");
+        let mut servers = cluster(5, replicas, storage);
+        let hosts = servers.hosts("S");
+        empty(&mut servers, &hosts[..emptied], storage);
+        servers.wait(Duration::from_secs(20));
+        let next = publish(&mut servers);
+        assert!(if skips { next > SKIPPED } else { next == kept + 1 }, "{next}");
+        await_replicas(&mut servers, replicas, kept as usize + 1);
+    }
+}
+
+#[test]
+fn a_rolling_restart_loses_nothing_of_a_stream_in_memory() {
+    for replicas in [2, 3] {
+        let mut servers = cluster(3, replicas, "memory");
+        servers.compact("S");
+        for at in 0..3 {
+            empty(&mut servers, &[at], "memory");
+            servers.wait_for("the server is healthy", |it| it.healthy(at));
+        }
+        assert_eq!(publish(&mut servers), 11);
+        await_replicas(&mut servers, replicas, 11);
+    }
+}
+
+#[test]
+fn a_lost_majority_waits_for_consent_and_then_continues_from_the_survivor() {
+    let mut servers = cluster(3, 3, "file");
+    assert_eq!(code(&rescue(&mut servers, 0, true, None)), Some(10224), "nothing is stuck");
+    empty(&mut servers, &[1, 2], "file");
+    let list = rescue(&mut servers, 2, false, None);
+    assert_eq!(names(&list), [".meta", "S", "S.C"]);
+    assert_eq!(list["groups"][1]["replicas"][0]["messages"], 10, "{list}");
+    let health = servers.node(0).health(META, servers.now).expect("the meta group").to_string();
+    assert!(health.contains("jetwake rescue"), "{health}");
+    assert_eq!(names(&rescue(&mut servers, 1, true, Some("S.C"))), [".meta", "S.C"]);
+    assert_eq!(names(&rescue(&mut servers, 1, true, None)), ["S"]);
+    assert!(publish(&mut servers) > SKIPPED);
+    await_replicas(&mut servers, 3, 11);
+    servers.restart_as_they_are();
+    await_replicas(&mut servers, 3, 11);
+}
+
+#[test]
+fn a_former_majority_that_returns_sets_its_data_aside_and_joins() {
+    for partitioned in [false, true] {
+        let mut servers = cluster(3, 3, "file");
+        servers.cut_off(0, true);
+        servers.disconnect(0);
+        servers.wait(Duration::from_secs(20));
+        assert_eq!(publish(&mut servers), 11);
+        let limit = |max| json!({ "name": "S", "num_replicas": 3, "max_msgs": max });
+        (100..103).for_each(|max| _ = ok(servers.js_configure("UPDATE", &limit(max))));
+        servers.js_create(json!({ "name": "LATER", "num_replicas": 2 }));
+        let later = servers.assigned(1, "LATER").expect("an assignment").group.name;
+        servers.stop_each([1, 2].into_iter().filter(|_| !partitioned));
+        assert_eq!(names(&rescue(&mut servers, 0, true, None)), [".meta", "S", "S.C"]);
+        servers.wait(Duration::from_secs(30));
+        servers.cut_off(0, false);
+        servers.connect(0);
+        servers.start_each([1, 2].into_iter().filter(|_| !partitioned));
+        await_replicas(&mut servers, 3, 10);
+        assert!(publish(&mut servers) > SKIPPED);
+        assert_eq!(servers.set_aside.iter().filter(|messages| **messages == 11).count(), 2);
+        assert!(servers.on_disk(1).contains(&later), "an unknown replica is never erased");
+        ok(servers.js_configure("UPDATE", &limit(5)));
+        await_replicas(&mut servers, 3, 5);
+    }
+}
+
+#[test]
+fn an_update_takes_effect_on_a_stream_that_is_newer_than_the_rescued_meta_group() {
+    let mut servers = cluster(3, 1, "file");
+    let host = servers.hosts("S")[0];
+    let survivor = servers.others(host)[0];
+    servers.stop(survivor);
+    servers.wait(Duration::from_secs(20));
+    let limit = |max| json!({ "name": "S", "max_msgs": max });
+    (100..103).for_each(|max| _ = ok(servers.js_configure("UPDATE", &limit(max))));
+    servers.stop_each(servers.others(survivor));
+    servers.start(survivor);
+    assert_eq!(names(&rescue(&mut servers, survivor, true, None)), [".meta"]);
+    servers.await_leader();
+    servers.start_each(servers.others(survivor));
+    await_replicas(&mut servers, 1, 10);
+    assert_eq!(publish(&mut servers), 11);
+    ok(servers.js_configure("UPDATE", &limit(5)));
+    await_replicas(&mut servers, 1, 5);
+}
+
+#[test]
+fn a_survivor_that_crashes_at_any_point_of_its_rescue_loses_nothing() {
+    for commands in 0..160 {
+        println!("after {commands} commands");
+        let mut servers = cluster(3, 3, "file");
+        servers.stop_each([1, 2]);
+        rescue(&mut servers, 0, true, None);
+        servers.dies = Some((0, commands));
+        servers.wait_for("the crash", |it| it.dies.is_none());
+        servers.start(0);
+        rescue(&mut servers, 0, true, None);
+        assert!(publish(&mut servers) > SKIPPED);
+        servers.start_each([1, 2]);
+        await_replicas(&mut servers, 3, 11);
+    }
+}
+
+#[test]
+fn the_api_refuses_a_rescue_that_is_malformed_or_not_needed() {
+    let mut servers = cluster(1, 1, "file");
+    for (request, error) in [
+        ("", Some(10003)),
+        (r#"{"quorum_needed":1,"dryrun":true}"#, Some(10025)),
+        (r#"{"quorum_needed":0}"#, Some(10224)),
+        (r#"{"quorum_needed":1}"#, Some(10224)),
+        (r#"{"dry_run":true}"#, None),
+    ] {
+        assert_eq!(code(&servers.js("META.RESCUE", request)), error, "{request}");
+    }
+}

@@ -1,0 +1,228 @@
+//! `jetwake rescue`: lists the groups that cannot elect a leader, and continues them from their best
+//! survivors.
+
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow, bail};
+use clap::Args;
+use jetwake::event::Request;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+
+use super::access::AccessArguments;
+use super::nats_access::NatsArguments;
+use super::{Failure, block_on, print_stderr};
+use crate::client::Client;
+use crate::text::printable;
+
+/// Time limit for one request, in which a server waits for its peers.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long the command waits for replicas without a leader to find out whether they are stuck.
+const DECISION_TIMEOUT: Duration = Duration::from_secs(25);
+/// How long it waits for the confirmed groups. With the default timers, the consent ends then.
+const RESCUE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// List the groups that have lost their quorum, and continue them from their best survivors.
+///
+/// Without --confirm nothing changes. Start every server that still has its data first: a rescue
+/// keeps only what the best running replica has. The other replicas set their data aside, and copy the
+/// survivor's.
+///
+/// Name a `jetwake serve` or the NATS server of a leaf with --server, as an operator's user, or a
+/// node's cluster port with --node. The exit status is 1 while a group is stuck.
+#[derive(Args)]
+pub(super) struct RescueArguments {
+    /// Only this group: `[ACCOUNT/]STREAM` with its consumers, `STREAM.CONSUMER`, or a plain group. A
+    /// stuck meta group is always included, because the others depend on it.
+    group: Option<String>,
+
+    /// Rescue the listed groups. Acknowledged messages that no running replica has are lost.
+    #[arg(long)]
+    confirm: bool,
+
+    /// Print the server's list as JSON.
+    #[arg(long)]
+    json: bool,
+
+    /// The JetStream domain, with --server.
+    #[arg(long, value_name = "NAME", requires = "servers")]
+    domain: Option<String>,
+
+    #[command(flatten)]
+    access: AccessArguments,
+
+    #[command(flatten)]
+    nats: NatsArguments,
+}
+
+#[derive(Deserialize)]
+struct List {
+    groups: Vec<Group>,
+    omitted: u64,
+    undecided: u64,
+    unreachable: Vec<String>,
+    #[serde(skip)]
+    json: Value,
+}
+
+#[derive(Deserialize)]
+struct Group {
+    name: String,
+    kind: String,
+    survivor: String,
+    may_lose: String,
+    replicas: Vec<Replica>,
+}
+
+#[derive(Deserialize)]
+struct Replica {
+    server: String,
+    state: String,
+    complete: bool,
+    last_index: u64,
+    messages: Option<u64>,
+    last_seq: Option<u64>,
+}
+
+enum Connection {
+    Node(Box<Client>),
+    Nats { client: async_nats::Client, subject: String },
+}
+
+struct Session {
+    connection: Connection,
+    group: Option<String>,
+}
+
+impl Session {
+    async fn request(&mut self, confirm: bool) -> anyhow::Result<List> {
+        let group = self.group.clone();
+        let response = async {
+            anyhow::Ok(match &mut self.connection {
+                Connection::Node(client) => {
+                    client.request_json("", &Request::Rescue { confirm, group }).await?
+                }
+                Connection::Nats { client, subject } => {
+                    // nats-server refuses a quorum of zero, so a list changes nothing there either.
+                    let quorum = u8::from(confirm);
+                    let body =
+                        json!({ "quorum_needed": quorum, "dry_run": !confirm, "group": group });
+                    let response = client.request(subject.clone(), body.to_string().into()).await;
+                    let hint =
+                        || format!("{subject} failed; it needs a user of the system account");
+                    serde_json::from_slice::<Value>(&response.with_context(hint)?.payload)?
+                }
+            })
+        };
+        let json =
+            timeout(REQUEST_TIMEOUT, response).await.context("the server does not respond")??;
+        if let Some(why) = json["error"]["description"].as_str() {
+            bail!("{}", printable(why));
+        }
+        let list = List::deserialize(&json).context("the response is not a list of groups")?;
+        Ok(List { json, ..list })
+    }
+
+    /// Lists the groups until `is_final` holds, or the time is up.
+    async fn list(
+        &mut self,
+        limit: Duration,
+        is_final: impl Fn(&List) -> bool,
+    ) -> anyhow::Result<List> {
+        let start = Instant::now();
+        loop {
+            let list = self.request(false).await?;
+            if is_final(&list) || start.elapsed() >= limit {
+                return Ok(list);
+            }
+            sleep(Duration::from_millis(250)).await;
+        }
+    }
+}
+
+impl Replica {
+    fn describe(&self) -> String {
+        let mut text = self.state.replace('_', " ");
+        if self.last_index > 0 {
+            text += &format!(", up to record {}", self.last_index);
+            if let (Some(messages), Some(last)) = (self.messages, self.last_seq) {
+                text += &format!(", {messages} messages up to sequence {last}");
+            }
+            if !self.complete {
+                text += ", some data is missing or corrupt";
+            }
+        }
+        text
+    }
+}
+
+impl List {
+    fn print(&self, as_json: bool) -> std::io::Result<()> {
+        let mut out = std::io::stdout().lock();
+        if as_json {
+            return writeln!(out, "{}", self.json);
+        }
+        let mut lines = Vec::new();
+        for Group { name, kind, survivor, may_lose, replicas } in &self.groups {
+            lines.push(format!("{kind} {name}: the best survivor is {survivor}"));
+            lines.extend(replicas.iter().map(|it| format!("  {}: {}", it.server, it.describe())));
+            lines.push(format!("  may be lost: {may_lose}"));
+        }
+        lines.extend(self.groups.is_empty().then(|| "no group is stuck".into()));
+        lines.extend((self.omitted > 0).then(|| format!("and {} more groups", self.omitted)));
+        if self.undecided > 0 {
+            lines.push(format!("{} replicas are still waiting for a leader", self.undecided));
+        }
+        if !self.unreachable.is_empty() {
+            lines.push(format!("no response from {}", self.unreachable.join(", ")));
+        }
+        lines.iter().try_for_each(|line| writeln!(out, "{}", printable(line)))
+    }
+}
+
+async fn connect(
+    access: AccessArguments,
+    nats: NatsArguments,
+    domain: Option<String>,
+) -> Result<Connection, Failure> {
+    if let Some(nats) = nats.access() {
+        let client = nats.connect("jetwake rescue", |_| {}).await.map_err(anyhow::Error::from)?;
+        let domain = domain.map_or(String::new(), |domain| format!("{domain}."));
+        return Ok(Connection::Nats { client, subject: format!("$JS.{domain}API.META.RESCUE") });
+    }
+    let (nodes, access) = access.load().map_err(|failure| match failure {
+        Failure::Usage(why) => Failure::Usage(format!("{why}; or --server nats://HOST:PORT")),
+        other => other,
+    })?;
+    for node in &nodes {
+        match Client::connect(node, &access).await {
+            Ok(client) => return Ok(Connection::Node(Box::new(client))),
+            Err(error) => print_stderr(&format!("warning: {error}")),
+        }
+    }
+    Err(anyhow!("none of these nodes is reachable").into())
+}
+
+pub(super) fn run(arguments: RescueArguments) -> Result<(), Failure> {
+    let RescueArguments { group, confirm, json, domain, access, nats } = arguments;
+    block_on(async {
+        let mut session = Session { connection: connect(access, nats, domain).await?, group };
+        let list = session.list(DECISION_TIMEOUT, |list| list.undecided == 0).await?;
+        if list.groups.is_empty() || !confirm {
+            list.print(json)?;
+            let hint = "nothing was changed: start the missing servers, or add --confirm";
+            return if list.groups.is_empty() { Ok(()) } else { Err(anyhow!(hint).into()) };
+        }
+        session.request(true).await?.print(json)?;
+        let is_done = |list: &List| list.groups.is_empty() && list.undecided == 0;
+        let rest = session.list(RESCUE_TIMEOUT, is_done).await?;
+        if is_done(&rest) {
+            print_stderr("rescued: the other replicas are copying from the survivors");
+            return Ok(());
+        }
+        rest.print(json)?;
+        Err(anyhow!("not every group has a leader yet: run the command again").into())
+    })
+}
