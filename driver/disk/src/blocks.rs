@@ -71,7 +71,8 @@ impl Runs {
 pub(crate) struct Block {
     pub(crate) data: Extent,
     pub(crate) table: Extent,
-    /// The number of messages in the table, or zero if even their sequences are lost.
+    /// The number of messages that were live when the block was written or last
+    /// [measured](Self::measure), or zero if even their sequences are lost.
     pub(crate) count: u32,
     /// Their total length.
     pub(crate) bytes: u32,
@@ -128,6 +129,22 @@ impl Block {
     pub(crate) fn bytes_of(&self, messages: u64) -> u64 {
         let count = u64::from(self.count.max(1));
         u64::from(self.bytes) * messages.min(count) / count
+    }
+
+    /// Whether [`live_bytes`](Self::live_bytes) is exact.
+    pub(crate) fn is_measured(&self) -> bool {
+        self.live_from(0) >= self.count.into()
+    }
+
+    /// Takes the length of the live messages from the table. Without one, the estimate stands.
+    pub(crate) fn measure(&mut self, table: Option<&[Place]>) {
+        let is_live = |place: &&Place| {
+            let at = self.live.partition_point(|run| run.1 < place.sequence.get());
+            self.live.get(at).is_some_and(|run| run.0 <= place.sequence.get())
+        };
+        let sum = |it: &[Place]| it.iter().filter(is_live).map(|it| u64::from(it.length)).sum();
+        self.bytes = table.map_or(self.live_bytes(), sum).min(self.bytes.into()) as u32;
+        self.count = self.live_from(0).min(self.count.into()) as u32;
     }
 
     /// An estimate of the length of the live messages.
@@ -194,6 +211,12 @@ impl Blocks {
         let (leaf, at) = self.find(from).unwrap_or((self.0.len(), 0));
         let blocks = self.0.range(leaf..).flatten().skip(at);
         blocks.take_while(move |block| from <= to && block.first() <= to)
+    }
+
+    /// The first block that ends at or after a sequence. Its live messages must not be changed.
+    pub(crate) fn at_or_after(&mut self, sequence: u64) -> Option<&mut Block> {
+        let (leaf, at) = self.find(sequence)?;
+        self.0[leaf].get_mut(at)
     }
 
     /// Removes a range of messages.

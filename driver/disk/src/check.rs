@@ -3,6 +3,8 @@
 //! The directory is read as a start reads it, through a volume that drops every change. A copy
 //! records each loss of the original, so a node that starts on it knows what it may have forgotten.
 
+mod groups;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
@@ -13,12 +15,16 @@ use jetwake::command::LogChange;
 use jetwake::event::{Damage, Failure};
 use jetwake::ids::Index;
 
+pub use self::groups::{discard, export};
 use crate::blocks::Block;
 use crate::codec::Cipher;
 use crate::data_dir::{self, DataDir, Format, SEGMENTS};
 use crate::engine::{Engine, Outputs, Sizes};
 use crate::failure::{damage, into_error};
+use crate::files::format_size;
 use crate::keys::{DataKey, Encryption};
+use crate::parity::Parity;
+use crate::placement::Assignments;
 use crate::reader::{BlockSource, Reader, Source, Wanted};
 use crate::replay::End;
 use crate::restore::Restored;
@@ -57,14 +63,12 @@ pub fn check_encrypted(
     encryption: Option<&Encryption>,
 ) -> Result<Checked, DiskError> {
     let _lock = DataDir::inspect(dir)?;
-    let key = DataKey::unlock(dir, encryption)?;
-    let cipher = key.as_ref().map(DataKey::cipher);
-    let volume = Arc::new(ReadOnly(Directory(dir.join(SEGMENTS), cipher)));
-    let restored = Restored::read(&*volume, true)?;
+    let Inspection { key, volume, restored } = Inspection::of(dir, encryption)?;
     let mut checked = Checked::default();
     checked.damage.extend(restored.harmless.iter().map(Damage::to_string));
-    if restored.lost_index(&*volume).is_some() {
-        return Err(DiskError::IndexLost { folder: volume.path().to_owned() });
+    for path in data_dir::differing_copies(dir)? {
+        let what = "the file and its backup differ; a start writes the wrong one again";
+        checked.damage.push(damage(&path, None, what).to_string());
     }
     if let Some(length) = restored.files.get(index::BACKUP) {
         let path = volume.path().join(index::BACKUP);
@@ -84,6 +88,17 @@ pub fn check_encrypted(
             checked.damage.push(found.to_string());
         }
     }
+    // An interrupted erasure leaves outdated parity.
+    for (&number, &length) in restored.segments.iter().filter(|it| !state.to_shred.contains(it.0)) {
+        let name = segment::name(number);
+        let (path, parity) =
+            (volume.path().join(&name), Parity::open(&*volume, number, state.seed));
+        let patches = parity.and_then(|it| it.patches(&*volume.open(&name)?, &(0..length)));
+        for patch in patches.map_err(|error| DiskError::io(&path, error))?.iter().flatten() {
+            let what = "a bad sector; parity restores it, and nothing in it is lost";
+            checked.damage.push(damage(&path, Some(patch.offset), what).to_string());
+        }
+    }
     // The copy gets a data key of its own.
     let mut copy_key = None;
     let copy = salvage.map(|to| {
@@ -92,8 +107,10 @@ pub fn check_encrypted(
         let volume = Arc::new(Directory(segments, copy_key.as_ref().map(DataKey::cipher)));
         Engine::start(volume.clone(), Sizes::of(volume.space()), &[], Outputs::discarded())
     });
-    let reader = Reader::new(volume, state.seed);
-    let mut walk = Walk { reader, copy: copy.transpose()?, checked, used: BTreeSet::new() };
+    let mut reader = Reader::new(volume, state.seed);
+    let assignments = Assignments::read(&mut reader, &state).map_err(into_error)?;
+    let mut walk =
+        Walk { reader, assignments, copy: copy.transpose()?, checked, used: BTreeSet::new() };
     state.groups.values().try_for_each(|group| walk.group(group)).map_err(into_error)?;
     for kept in state.preserved.iter().filter(|kept| restored.segments.contains_key(kept)) {
         let still = if walk.used.contains(kept) { "is still in use" } else { "is not in use" };
@@ -114,8 +131,29 @@ pub fn check_encrypted(
     Ok(walk.checked)
 }
 
+/// A locked directory as a start would find it.
+struct Inspection {
+    key: Option<DataKey>,
+    volume: Arc<dyn Volume>,
+    restored: Restored,
+}
+
+impl Inspection {
+    fn of(dir: &Path, encryption: Option<&Encryption>) -> Result<Self, DiskError> {
+        let key = DataKey::unlock(dir, encryption)?;
+        let cipher = key.as_ref().map(DataKey::cipher);
+        let volume = Arc::new(ReadOnly(Directory(dir.join(SEGMENTS), cipher)));
+        let restored = Restored::read(&*volume)?;
+        match restored.lost_index(&*volume) {
+            Some(_) => Err(DiskError::IndexLost { folder: volume.path().to_owned() }),
+            None => Ok(Self { key, volume, restored }),
+        }
+    }
+}
+
 /// A pass over all data.
 struct Walk {
+    assignments: Assignments,
     reader: Reader,
     /// The engine of the new directory.
     copy: Option<Engine>,
@@ -134,7 +172,7 @@ impl Walk {
         ];
         start.into_iter().flatten().try_for_each(|change| self.apply(number, change))?;
         self.snapshot(number, group)?;
-        let (records, messages) = (self.log(number, group)?, self.store(number, group)?);
+        let (records, (messages, bytes)) = (self.log(number, group)?, self.store(number, group)?);
         for found in &group.findings {
             let line = found.damage().to_string();
             if !self.checked.damage.contains(&line) {
@@ -143,7 +181,17 @@ impl Walk {
             self.apply(number, Change::Found(found.clone()))?;
         }
         let what = unclaimed::describe(group);
-        self.checked.contents.push(format!("{what}: {messages} messages, {records} log records"));
+        let mut line = format!("{what}: {messages} messages, {records} log records");
+        if let Some(first) = group.blocks.iter().next().map(Block::first) {
+            let (last, size) = (group.blocks.last(), format_size(bytes));
+            line = format!("{line}; sequences {first} to {last}, {size}");
+        }
+        if group.is_set_aside() {
+            line += "; set aside";
+        } else if self.assignments.lack(group) {
+            line += "; no assignment names it";
+        }
+        self.checked.contents.push(line);
         Ok(())
     }
 
@@ -177,9 +225,9 @@ impl Walk {
         Ok(readable)
     }
 
-    /// Returns the number of readable messages.
-    fn store(&mut self, number: u64, group: &Group) -> Result<usize, Failure> {
-        let mut readable = 0;
+    /// Returns the number of readable messages, and their bytes.
+    fn store(&mut self, number: u64, group: &Group) -> Result<(usize, u64), Failure> {
+        let mut readable = (0, 0);
         for block in group.blocks.iter() {
             let (data, table) = (self.source(block.data), self.source(block.table));
             let source = BlockSource { block: block.clone(), data, table };
@@ -196,7 +244,8 @@ impl Walk {
                 }
                 Err(failure) => return Err(failure),
             };
-            readable += messages.len();
+            readable.0 += messages.len();
+            readable.1 += u64::MAX - wanted.bytes;
             self.write(|copy| {
                 let blocks = lost.map_or_else(|| copy.pack(number, &messages), |lost| vec![lost]);
                 copy.apply(number, Change::MoveMessages { run, blocks })
@@ -292,6 +341,10 @@ impl Volume for ReadOnly<Directory> {
 
     fn random(&self) -> u64 {
         self.0.random()
+    }
+
+    fn is_read_only(&self) -> bool {
+        true
     }
 
     fn cipher(&self) -> Option<Cipher> {

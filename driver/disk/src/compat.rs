@@ -99,7 +99,7 @@ pub(crate) fn convert(
         let moved = names.find(|path| !path.exists()).map_or(Ok(()), |free| fs::rename(&at, free));
         moved.and_then(|()| sync_dir(dir.path())).map_err(|error| DiskError::io(&at, error))?;
     }
-    dir.set_format()?;
+    dir.set_format(None)?;
     tracing::info!(target: LOG, "{}: the conversion is complete", dir.path().display());
     Ok(())
 }

@@ -7,6 +7,8 @@ mod damage;
 mod encoding;
 mod erasure;
 mod rig;
+mod sectors;
+mod space;
 
 use std::ops::RangeInclusive;
 
@@ -21,7 +23,7 @@ use crate::engine::Sizes;
 use crate::fuzzing::{TINY, read_files};
 use crate::simulated::{Files, Simulated};
 use crate::state::encode;
-use crate::{index, segment, watermark};
+use crate::{index, parity, segment, watermark};
 
 fn seeds() -> RangeInclusive<u64> {
     1..=std::env::var("JETWAKE_DISK_TEST_SEEDS").map_or(1, |seeds| seeds.parse().unwrap())
@@ -61,7 +63,14 @@ fn without(files: &Files, names: &[&str]) -> Files {
     let mut left = Files::default();
     let kept = files.contents().filter(|(name, _)| !names.contains(name));
     kept.for_each(|(name, bytes)| left.put(name, bytes.into()));
+    (left.cipher, left.sector) = (files.cipher.clone(), files.sector);
     left
+}
+
+/// The files without their parity, so that any damage is more than it restores.
+fn unprotected(files: &Files) -> Files {
+    let names = files.contents().map(|file| file.0).filter(|name| parity::number(name).is_some());
+    without(files, &names.collect::<Vec<_>>())
 }
 
 /// The index as an earlier release wrote it, with these bytes after the state.
@@ -197,7 +206,7 @@ fn a_flipped_bit_is_reported_or_harmless_and_affects_one_group_at_most() {
         if stopped {
             rig.engine.close().unwrap();
         }
-        let (whole, mut noticed) = (volume.files().clone(), 0);
+        let (whole, mut noticed) = (unprotected(&volume.files()), 0);
         for (name, bytes) in whole.contents() {
             for at in (seed as usize % 53..bytes.len()).step_by(53) {
                 let (mut files, mut bytes) = (whole.clone(), bytes.to_vec());
@@ -301,8 +310,11 @@ fn a_torn_record_that_imitates_later_batches_is_no_damage() {
     workload.append(0, imitation.into());
     rig.volume.files().history = Some(Vec::new());
     run(&mut rig, &workload, before);
-    // The last two operations are the fsync and the write of the watermark.
-    let unsynced = rig.volume.files().history.take().unwrap().into_iter().nth_back(1).unwrap();
+    let precedes_fsync = |files: &Files| {
+        Rig::start(files.after_power_cut(&mut Random::new(0), 0)).contents() != workload.result()
+    };
+    let unsynced =
+        rig.volume.files().history.take().unwrap().into_iter().rfind(precedes_fsync).unwrap();
     for seed in 0..40 {
         let found = Rig::start(unsynced.after_power_cut(&mut Random::new(seed), 4)).contents();
         assert_eq!(assert_prefix(&workload, &found, before..=before, "torn"), before);
@@ -337,7 +349,7 @@ fn a_batch_after_a_torn_one_does_not_return_when_the_gap_is_filled() {
 fn a_busy_stream_is_written_once_and_a_start_does_not_read_it() {
     let (volume, mut workload) = (Simulated::default(), Workload::new(1));
     for round in 1..=60 {
-        workload.publish(0, (32, 1024), true, Vec::new());
+        workload.publish(0, (256, 1024), true, Vec::new());
         workload.push(Step::Commit);
         workload.push(Step::Tick);
         workload.push(Step::Work);
@@ -345,12 +357,15 @@ fn a_busy_stream_is_written_once_and_a_start_does_not_read_it() {
             workload.compact(0);
         }
     }
-    let sizes = Sizes { segment: 128 << 10, block: 32 << 10, ..TINY };
+    volume.files().sector = Some(4096);
+    let sizes = Sizes { segment: 1 << 20, block: 256 << 10, ..TINY };
     let mut rig = Rig::on(&volume, sizes).unwrap();
     run(&mut rig, &workload, 0);
     rig.settle();
-    let (payload, written) = (60 * 32 * 1024, volume.files().written);
-    assert!(written < payload * 11 / 10, "{written} bytes for {payload}");
+    let (payload, written) = (60 * 256 * 1024, volume.files().written);
+    // Each stripe has a sector of parity, and each commit writes that of the open one.
+    let parity = payload / 59 + 60 * 4400;
+    assert!(written - parity < payload * 11 / 10, "{written} bytes for {payload}");
     let restarted = Simulated::new(volume.files().after_power_cut(&mut Random::new(0), 8));
     let mut rig = Rig::on(&restarted, sizes).unwrap();
     let read = restarted.files().read;

@@ -5,7 +5,11 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use super::engine::RESERVE;
+use super::failure::{is_full, unless_corrupt};
 use super::files::{create_private, private_file};
+use super::keys::DataKey;
+use super::volume::unless_missing;
 use super::{DiskError, LOG};
 
 const LOCK: &str = "lock";
@@ -20,25 +24,41 @@ const LEGACY_DIRECTORIES: [&str; 5] = ["log", "store", "votes", "standing", "sna
 pub(super) const SEGMENTS: &str = "segments";
 
 /// The contents of `format`. The number increases with every change that older releases cannot
-/// read. A directory has the lowest format that describes it, and never returns to a lower one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// read. A start gives a directory the current format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
     /// The format that a start converts.
     Legacy,
+    Third,
+    Fourth,
+    FourthEncrypted,
     Plain,
-    Compressed,
-    /// It may be compressed too.
     Encrypted,
 }
 
 impl Format {
+    const ALL: [Self; 6] = [
+        Self::Legacy,
+        Self::Third,
+        Self::Fourth,
+        Self::FourthEncrypted,
+        Self::Plain,
+        Self::Encrypted,
+    ];
+
     const fn text(self) -> &'static str {
         match self {
             Self::Legacy => "jetwake disk 2\n",
-            Self::Plain => "jetwake disk 3\n",
-            Self::Compressed => "jetwake disk 4\n",
-            Self::Encrypted => "jetwake disk 4 encrypted\n",
+            Self::Third => "jetwake disk 3\n",
+            Self::Fourth => "jetwake disk 4\n",
+            Self::FourthEncrypted => "jetwake disk 4 encrypted\n",
+            Self::Plain => "jetwake disk 5\n",
+            Self::Encrypted => "jetwake disk 5 encrypted\n",
         }
+    }
+
+    pub(super) const fn is_encrypted(self) -> bool {
+        matches!(self, Self::FourthEncrypted | Self::Encrypted)
     }
 }
 
@@ -75,13 +95,14 @@ impl DataDir {
         &self.path
     }
 
-    /// Locks a directory of the current format against nodes, without changing it. The lock lasts
+    /// Locks a directory with segments against nodes, without changing it. The lock lasts
     /// until the file is closed. A copy of a directory may have no such file.
     pub(super) fn inspect(path: &Path) -> Result<Option<File>, DiskError> {
         let file = path.join(FORMAT);
-        let found = fs::read(&file).map_err(|error| DiskError::io(&file, error))?;
-        if format(path)? < Some(Format::Plain) {
-            return Err(other_format(file, &found));
+        match format(path)? {
+            None => return Err(DiskError::io(&file, rustix::io::Errno::NOENT.into())),
+            Some(old @ Format::Legacy) => return Err(other_format(file, old.text().as_bytes())),
+            Some(_) => {}
         }
         match File::open(path.join(LOCK)) {
             Ok(lock) => held(path, &lock, lock.try_lock_shared()).map(|()| Some(lock)),
@@ -93,17 +114,16 @@ impl DataDir {
     /// Refuses the directory of another server. One that names no server becomes this one's.
     pub(super) fn claim(&self, name: &str) -> Result<(), DiskError> {
         let file = self.path.join(SERVER);
-        match server(&self.path)? {
-            Some(found) if found == name => Ok(()),
+        let names = server(&self.path)?;
+        match names.first().filter(|_| names.iter().all(|found| found != name)).cloned() {
             Some(found) => Err(DiskError::OtherServer { file, found, expected: name.into() }),
             None => write_server(&self.path, name),
         }
     }
 
-    /// Durably marks the directory as having the current format.
-    #[cfg(feature = "format-2")]
-    pub(super) fn set_format(&self) -> Result<(), DiskError> {
-        raise_format(&self.path, Format::Plain)
+    /// Durably marks the directory as having the current format, and stores its key if it has one.
+    pub(super) fn set_format(&self, key: Option<&DataKey>) -> Result<(), DiskError> {
+        key.map_or_else(|| set_format(&self.path, Format::Plain), |key| key.store(&self.path))
     }
 
     /// Returns the directory of the segments, after creating it if necessary.
@@ -151,15 +171,55 @@ fn held(dir: &Path, lock: &File, result: Result<(), TryLockError>) -> Result<(),
     })
 }
 
-/// The server that a directory belongs to, if it names one.
-fn server(dir: &Path) -> Result<Option<String>, DiskError> {
-    let path = dir.join(SERVER);
-    let found = match fs::read(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        found => found.map_err(|error| DiskError::io(&path, error))?,
-    };
-    let name = found.strip_suffix(b"\n").unwrap_or(&found);
-    Ok((!name.is_empty()).then(|| String::from_utf8_lossy(name).into_owned()))
+/// Reads a file, if it exists. One with an unreadable sector counts as empty.
+pub(super) fn read(path: &Path) -> Result<Option<Vec<u8>>, DiskError> {
+    let read = unless_corrupt(fs::read(path)).map(Option::unwrap_or_default);
+    unless_missing(read).map_err(|error| DiskError::io(path, error))
+}
+
+/// The paths of a file and of its backup.
+fn copies(dir: &Path, name: &str) -> [PathBuf; 2] {
+    [dir.join(name), dir.join(name).with_extension("backup")]
+}
+
+/// Durably gives a file and its backup these contents, unless they have them.
+fn write_copies(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
+    for path in copies(dir, name) {
+        if read(&path)?.as_deref() != Some(bytes) {
+            let mut written = replace(&path, bytes);
+            // A node must start on a full disk, or nothing could be deleted.
+            let release = |name: &&str| fs::remove_file(dir.join(SEGMENTS).join(name)).is_ok();
+            if written.as_ref().is_err_and(is_full) && RESERVE.iter().rev().any(release) {
+                written = replace(&path, bytes);
+            }
+            written.map_err(|error| DiskError::io(&path, error))?;
+        }
+    }
+    Ok(())
+}
+
+/// The files that differ from their backups.
+pub(super) fn differing_copies(dir: &Path) -> Result<Vec<PathBuf>, DiskError> {
+    let mut differing = Vec::new();
+    for [path, backup] in [FORMAT, SERVER, "key"].map(|name| copies(dir, name)) {
+        let backup = read(&backup)?;
+        if backup.is_some() && backup != read(&path)? {
+            differing.push(path);
+        }
+    }
+    Ok(differing)
+}
+
+/// The names in `server` and its backup. One that looks corrupt comes last.
+fn server(dir: &Path) -> Result<Vec<String>, DiskError> {
+    let mut names = Vec::new();
+    for path in copies(dir, SERVER) {
+        let found = read(&path)?.unwrap_or_default();
+        let name = found.strip_suffix(b"\n").unwrap_or(&found);
+        names.extend((!name.is_empty()).then(|| String::from_utf8_lossy(name).into_owned()));
+    }
+    names.sort_by_key(|name| name.contains(['\0', char::REPLACEMENT_CHARACTER]));
+    Ok(names)
 }
 
 /// Prepares a missing or empty directory for a copy, and returns the directory of its segments. It
@@ -181,13 +241,12 @@ pub(super) fn begin_copy(to: &Path) -> Result<PathBuf, DiskError> {
 
 /// Makes a copy a data directory of the same server as the original.
 pub(super) fn complete_copy(from: &Path, to: &Path, format: Format) -> Result<(), DiskError> {
-    server(from)?.map_or(Ok(()), |name| write_server(to, &name))?;
-    raise_format(to, format)
+    server(from)?.first().map_or(Ok(()), |name| write_server(to, name))?;
+    set_format(to, format)
 }
 
 fn write_server(dir: &Path, name: &str) -> Result<(), DiskError> {
-    let path = dir.join(SERVER);
-    replace(&path, format!("{name}\n").as_bytes()).map_err(|error| DiskError::io(&path, error))
+    write_copies(dir, SERVER, format!("{name}\n").as_bytes())
 }
 
 fn other_format(file: PathBuf, found: &[u8]) -> DiskError {
@@ -197,13 +256,14 @@ fn other_format(file: PathBuf, found: &[u8]) -> DiskError {
 
 /// The format of a directory, or `None` if it has no `format` file.
 pub(super) fn format(dir: &Path) -> Result<Option<Format>, DiskError> {
-    let path = dir.join(FORMAT);
-    let found = match fs::read(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        found => found.map_err(|error| DiskError::io(&path, error))?,
+    let [path, backup] = copies(dir, FORMAT);
+    let is_version = |text: &[u8]| text.starts_with(b"jetwake disk ") && text.ends_with(b"\n");
+    let found = match read(&path)? {
+        Some(text) if is_version(&text) => Some(text),
+        corrupt => read(&backup)?.or(corrupt),
     };
-    let known = [Format::Legacy, Format::Plain, Format::Compressed, Format::Encrypted];
-    let known = known.into_iter().find(|format| format.text().as_bytes() == found);
+    let Some(found) = found else { return Ok(None) };
+    let known = Format::ALL.into_iter().find(|format| format.text().as_bytes() == found);
     known.map(Some).ok_or_else(|| other_format(path, &found))
 }
 
@@ -227,18 +287,12 @@ fn check_format(dir: &Path) -> Result<(), DiskError> {
             });
         }
     }
-    raise_format(dir, Format::Plain)
+    set_format(dir, Format::Plain)
 }
 
-/// Durably sets the format, unless the directory has that or a higher one.
-pub(super) fn raise_format(dir: &Path, to: Format) -> Result<(), DiskError> {
-    let path = dir.join(FORMAT);
-    let raised = match format(dir)? < Some(to) {
-        true => replace(&path, to.text().as_bytes()),
-        // An earlier attempt may have failed after its rename.
-        false => sync_dir(dir),
-    };
-    raised.map_err(|error| DiskError::io(&path, error))
+/// Durably sets the format.
+pub(super) fn set_format(dir: &Path, to: Format) -> Result<(), DiskError> {
+    write_copies(dir, FORMAT, to.text().as_bytes())
 }
 
 /// The name that a file has until it is renamed to `path`.

@@ -6,6 +6,7 @@
 //! [`tick`](Engine::tick).
 
 mod changes;
+mod compaction;
 mod compression;
 mod erasure;
 mod reads;
@@ -25,12 +26,14 @@ use jetwake::memory::MemoryDisk;
 use jetwake::wire::StorageType;
 use tokio::time::Instant;
 
+use self::compaction::LogWatch;
 use self::compression::Compression;
 pub(crate) use self::erasure::Overwrite;
 use self::erasure::Overwriting;
 use self::reclaim::Reclaim;
+pub(crate) use self::space::RESERVE;
 use self::space::Room;
-use self::verify::Verifier;
+use self::verify::{Protector, Verifier};
 use crate::failure::{WriteError, damage};
 use crate::reader::{Job, Reader, Wanted};
 use crate::segment::Position;
@@ -65,6 +68,11 @@ pub(crate) struct Sizes {
 }
 
 impl Sizes {
+    /// The length below which the description of a block or a group takes as much space as its data.
+    const fn tiny(self) -> u64 {
+        self.block / 256
+    }
+
     /// Chooses smaller sizes for a small file system.
     pub(crate) fn of(space: Option<Space>) -> Self {
         let total = space.map_or(u64::MAX, |space| space.total);
@@ -104,10 +112,7 @@ struct Open {
     log_failed: Option<Failure>,
     /// The same for the store.
     store_failed: Option<Failure>,
-    /// The log's last index at the last survey, and whether the node was asked to compact it since.
-    surveyed: (u64, bool),
-    /// An estimate of the bytes that were purged or deleted since the node was last asked.
-    removed: u64,
+    watch: LogWatch,
 }
 
 /// The commands that are performed but not reported.
@@ -145,6 +150,7 @@ pub(crate) struct Engine {
     reclaim: Reclaim,
     overwriting: Overwriting,
     verifier: Verifier,
+    protector: Protector,
     compression: Compression,
     /// The encoding of the last change, kept for its allocation.
     encoded: Vec<u8>,
@@ -161,6 +167,8 @@ struct Indexed {
     stale: bool,
     /// Whether a group was created since.
     lacks_group: bool,
+    /// The most items that a survey has counted, from the last one before it was written on.
+    items: u64,
 }
 
 impl Engine {
@@ -172,6 +180,7 @@ impl Engine {
     pub(crate) fn new_reader(&self) -> Reader {
         let mut reader = Reader::new(self.volume.clone(), self.state.seed);
         reader.corrupt.clone_from(&self.reader.corrupt);
+        reader.rewrites = true;
         reader
     }
 
@@ -479,7 +488,15 @@ impl Engine {
             result = index::write(&*self.volume, position, &self.state);
         }
         match result {
-            Ok(length) => self.indexed = Indexed { position, length, total, ..Indexed::default() },
+            Ok(length) => {
+                self.indexed = Indexed {
+                    position,
+                    length,
+                    total,
+                    items: self.reclaim.items,
+                    ..Indexed::default()
+                }
+            }
             Err(WriteError::Full(_)) => {}
             Err(WriteError::Fatal(failure)) => self.fail(failure),
         }
@@ -490,6 +507,7 @@ impl Engine {
         if self.failed.is_none() {
             self.writer.confirm();
             self.writer.watermark.sync().unwrap_or_else(|failure| self.fail(failure));
+            self.writer.parity.sync();
         }
         if self.flush() {
             self.commit();
@@ -518,6 +536,7 @@ impl Engine {
         if self.indexed.stale {
             self.write_index();
         }
+        self.writer.parity.sync();
         self.drain()
     }
 }

@@ -1,12 +1,16 @@
-//! Applies the changes that follow lost ones, for a server that has no peers to recover from.
+//! Applies the changes that follow lost ones, for the groups that have no other replica to recover from.
 //!
 //! What the later changes show to be missing gets an extent that no read accepts. A gap therefore
 //! looks like corrupt records and messages, and the node names them in the same way. A removal
 //! that was in a gap may be undone, so the result is not a state that replicas share.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+use jetwake::event::Failure;
 
 use crate::blocks::{Block, Run};
+use crate::placement::{Assignments, members};
+use crate::reader::Reader;
 use crate::segment::Extent;
 use crate::state::{Change, Group, State};
 
@@ -69,6 +73,30 @@ impl AfterGap {
             let _ = state.apply(number, change);
         }
     }
+}
+
+/// Returns the groups that have other replicas to their state `before` the first gap, so that they
+/// recover the rest from those. Returns the numbers of the groups that keep what follows it.
+///
+/// # Errors
+/// A read error that does not indicate corruption.
+pub(crate) fn rewind_replicated(
+    state: &mut State,
+    mut before: BTreeMap<u64, Group>,
+    reader: &mut Reader,
+) -> Result<BTreeSet<u64>, Failure> {
+    let (assignments, mut kept) = (Assignments::read(reader, state)?, BTreeSet::new());
+    for (number, group) in &state.groups {
+        let replicas = members(reader, group)?.or_else(|| assignments.replicas(group));
+        if replicas == Some(1) || group.is_set_aside() {
+            kept.insert(*number);
+        }
+    }
+    state.groups.retain(|number, _| kept.contains(number));
+    let names: BTreeSet<_> = state.groups.values().map(|group| &group.name).collect();
+    before.retain(|number, group| !kept.contains(number) && !names.contains(&group.name));
+    state.groups.append(&mut before);
+    Ok(kept)
 }
 
 /// A block for a range in which messages were lost, and their sequences too.

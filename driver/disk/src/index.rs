@@ -67,11 +67,22 @@ pub(crate) fn write(
 pub(crate) fn read(volume: &dyn Volume, name: &str, length: u64) -> io::Result<Option<Index>> {
     let bytes = read_around_bad_sectors(&*volume.open_to_read(name)?, 0, length)?;
     let (first, second) = bytes.split_at(bytes.len() / 2);
-    // If the file's length has changed, the first copy ends at the second's magic or at the end.
-    let ends = memchr::memmem::find_iter(&bytes, MAGIC).chain([bytes.len()]);
-    let mut copies = [first, second].into_iter().chain(ends.map(|end| &bytes[..end]));
-    let index = copies.find_map(verify).and_then(|body| decode(volume.cipher().as_ref(), body));
+    let index = intact_copy(&bytes).and_then(|body| decode(volume.cipher().as_ref(), body));
     Ok(index.map(|index| Index { degraded: name == NAME && first != second, ..index }))
+}
+
+/// Whether the backup is intact and has this length.
+pub(crate) fn has_backup(volume: &dyn Volume, length: u64) -> bool {
+    let bytes = volume.open_to_read(BACKUP).and_then(|file| file.read(0, length as usize));
+    bytes.is_ok_and(|bytes| verify(&bytes).is_some())
+}
+
+/// The stored fields of the first copy in a file that has the right checksum.
+pub(crate) fn intact_copy(file: &[u8]) -> Option<&[u8]> {
+    let (first, second) = file.split_at(file.len() / 2);
+    // If the file's length has changed, the first copy ends at the second's magic or at the end.
+    let ends = memchr::memmem::find_iter(file, MAGIC).chain([file.len()]);
+    [first, second].into_iter().chain(ends.map(|end| &file[..end])).find_map(verify)
 }
 
 fn decode(cipher: Option<&Cipher>, stored: &[u8]) -> Option<Index> {

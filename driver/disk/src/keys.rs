@@ -10,11 +10,10 @@ use std::{fmt, fs, io};
 use ring::hmac;
 use serde::Deserialize;
 
-use crate::codec::Cipher;
-use crate::data_dir::{self, Format};
-use crate::failure::unless_corrupt;
+use crate::codec::{Cipher, is_sealed, open_metadata};
+use crate::data_dir::{self, Format, SEGMENTS};
 use crate::segment::Seed;
-use crate::{DiskError, LOG};
+use crate::{DiskError, LOG, index};
 
 const FILES: [&str; 2] = ["key", "key.backup"];
 const MAGIC: &[u8] = b"jwkey4";
@@ -145,12 +144,10 @@ impl DataKey {
         };
         let mut copies = Vec::new();
         for path in FILES.map(|name| dir.join(name)) {
-            match unless_corrupt(fs::read(&path)) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                read => copies.push(read.map_err(|error| DiskError::io(&path, error))?),
-            }
+            copies.extend(data_dir::read(&path)?);
         }
-        let encrypted = !copies.is_empty() || data_dir::format(dir)? == Some(Format::Encrypted);
+        let encrypted =
+            !copies.is_empty() || data_dir::format(dir)?.is_some_and(Format::is_encrypted);
         let Some(encryption) = encryption else {
             return match encrypted {
                 true => refuse("it is encrypted, and no key is set"),
@@ -164,14 +161,19 @@ impl DataKey {
         if !encrypted {
             return Ok(Some(Self { key, wrapping, stored: false }));
         }
-        let intact: Vec<&[u8]> = copies.iter().flatten().filter_map(|copy| verify(copy)).collect();
+        let intact: Vec<&[u8]> = copies.iter().filter_map(|copy| verify(copy)).collect();
         let open = |cipher: &Cipher| -> Vec<[u8; 32]> {
             intact.iter().filter_map(|copy| cipher.open(MAGIC, copy)?.try_into().ok()).collect()
         };
         let current = open(&wrapping);
         let previous = encryption.previous.iter().flat_map(|key| open(&Cipher::new(key)));
-        match current.iter().copied().chain(previous).next() {
-            Some(key) => Ok(Some(Self { key, wrapping, stored: current.len() == FILES.len() })),
+        let keys: Vec<_> = current.iter().copied().chain(previous).collect();
+        match key_of_index(dir, &keys)? {
+            Some(key) => Ok(Some(Self { key, wrapping, stored: current == [key; FILES.len()] })),
+            None if !keys.is_empty() => refuse(
+                "`key` and `key.backup` do not hold the data key of this directory, but that of \
+                 another: restore one of its own",
+            ),
             None if intact.is_empty() => refuse(
                 "`key` and `key.backup` are missing or corrupt: restore one of them, or start with \
                  another directory",
@@ -186,7 +188,7 @@ impl DataKey {
             self.write(dir)?;
             tracing::info!(target: LOG, "data directory {}: only the configured key opens it from now on", dir.display());
         }
-        data_dir::raise_format(dir, Format::Encrypted)
+        data_dir::set_format(dir, Format::Encrypted)
     }
 
     /// Durably writes both files.
@@ -201,6 +203,22 @@ impl DataKey {
     pub(crate) fn cipher(&self) -> Cipher {
         Cipher::new(&self.key)
     }
+}
+
+/// The data key that decrypts the index, or the first one if there is no encrypted index. A key file
+/// may come from another directory of the same operator.
+fn key_of_index(dir: &Path, keys: &[[u8; 32]]) -> Result<Option<[u8; 32]>, DiskError> {
+    let mut fallback = keys.first();
+    for name in [index::BACKUP, index::NAME] {
+        let file = data_dir::read(&dir.join(SEGMENTS).join(name))?.unwrap_or_default();
+        let Some(sealed) = index::intact_copy(&file).filter(|it| is_sealed(it)) else { continue };
+        let fits = |key: &&[u8; 32]| open_metadata(Some(&Cipher::new(key)), sealed).is_some();
+        if let Some(key) = keys.iter().find(fits) {
+            return Ok(Some(*key));
+        }
+        fallback = None;
+    }
+    Ok(fallback.copied())
 }
 
 /// The checksum tells a corrupt file from a wrong key.

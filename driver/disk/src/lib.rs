@@ -2,18 +2,20 @@
 //!
 //! Logs, messages, votes and snapshots of all groups share one sequence of segment files. One thread
 //! appends to it, and one fsync serves every write that waits. A stream's store refers to the
-//! messages in the log records, so their bytes are written once. A second thread reads. Corrupt data
-//! is reported to the core, which repairs it from other replicas.
+//! messages in the log records, so their bytes are written once. A second thread reads. Parity
+//! restores a bad sector. Other corrupt data is reported to the core, which repairs it from
+//! other replicas.
 //!
 //! The data directory holds the following; `docs/storage-format.md` has the details.
 //!
 //! | path | contents |
 //! |---|---|
 //! | `lock` | locked by the node that uses the directory; holds its process ID |
-//! | `format` | the format version |
-//! | `server` | the name of the server that the directory belongs to |
+//! | `format`, `format.backup` | the format version |
+//! | `server`, `server.backup` | the name of the server that the directory belongs to |
 //! | `key`, `key.backup` | with [`Encryption`]: the key of the data, encrypted |
 //! | `segments/0000000001.seg`, … | data, and the changes that refer to it |
+//! | `segments/0000000001.sum`, … | the parity of each segment |
 //! | `segments/synced` | the position up to which the segments were fsynced |
 //! | `segments/index`, `index.backup` | the state of all groups as of one position in the segments |
 //! | `segments/reserve.1`, … | space that is given up when the disk is full |
@@ -37,6 +39,8 @@ mod gaps;
 mod index;
 mod keys;
 mod pages;
+mod parity;
+mod placement;
 mod reader;
 mod replay;
 mod restore;
@@ -287,7 +291,7 @@ impl Disk {
         if data_dir::is_legacy(dir.path())? {
             compat::convert(&dir, &volume(None), groups)?;
         }
-        key.iter().try_for_each(|key| key.store(dir.path()))?;
+        dir.set_format(key.as_ref())?;
         let volume = volume(key.as_ref().map(DataKey::cipher));
         data_dir::remove_legacy_files(dir.path());
         files::restrict_all(dir.path());

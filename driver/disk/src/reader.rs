@@ -19,8 +19,9 @@ use crate::codec::{self, Cipher};
 use crate::engine::Overwrite;
 use crate::failure::{damage, from_io, is_corrupt, is_out_of_descriptors};
 use crate::pages::Pages;
+use crate::parity::{self, Parity};
 use crate::segment::{self, Extent, Seed};
-use crate::volume::{File, Volume, await_descriptor, write_zeros};
+use crate::volume::{File, Volume, await_descriptor, unless_missing, write_zeros};
 use crate::{LOG, MAX_OPEN_TABLES};
 
 /// The number of blocks that a reader keeps, to serve consecutive small reads.
@@ -81,6 +82,8 @@ pub(crate) enum Job {
     Prefetch(Vec<Extent>),
     /// Report the first corrupt piece, if there is one.
     Verify(Verification),
+    /// Compute the missing parity of an ended segment. `queued` shows that the job is not done.
+    Protect { segment: u32, length: u64, queued: Arc<()> },
     /// Overwrite the unreferenced data of a segment.
     Overwrite(Overwrite),
     /// Delete a segment, after overwriting `shred` bytes of it.
@@ -108,6 +111,9 @@ pub(crate) struct Reader {
     pages: Pages,
     /// Receives the segment of each piece of corrupt data.
     pub(crate) corrupt: Option<Sender<u32>>,
+    /// Whether it writes restored sectors again. Only the reader that overwrites erased messages
+    /// may, or a restored sector could bring one back.
+    pub(crate) rewrites: bool,
 }
 
 impl Reader {
@@ -121,6 +127,7 @@ impl Reader {
             files,
             recent,
             corrupt: None,
+            rewrites: false,
         }
     }
 
@@ -160,6 +167,16 @@ impl Reader {
                 return None;
             }
             Job::Page(group, operation) => return self.pages.perform(group, operation),
+            Job::Protect { segment, length, queued: _queued } => {
+                let protected = self.volume.open(&segment::name(segment)).and_then(|file| {
+                    Parity::open(&*self.volume, segment, self.seed)?.complete(&*file, length)
+                });
+                if let Err(error) = unless_missing(protected) {
+                    let path = self.volume.path().join(parity::name(segment));
+                    tracing::warn!(target: LOG, "{}: cannot compute the parity; the node tries again later: {error}", path.display());
+                }
+                return None;
+            }
             Job::Report(event) => return Some(*event),
             Job::Overwrite(job) => {
                 self.overwrite(job);
@@ -319,14 +336,35 @@ impl Reader {
             let what = format!("{}: lost to earlier damage", what());
             return Err(Failure::Damaged(damage(self.volume.path(), None, what)));
         }
-        match self.stored(source).map(|stored| self.decode(extent, stored)) {
-            Ok(Some(bytes)) if extent.holds(&bytes, self.seed) => Ok(bytes),
-            Ok(_) => Err(self.corrupt(extent, what, "wrong checksum")),
+        let why = match self.stored(source).map(|stored| self.verify(extent, stored)) {
+            Ok(Some(bytes)) => return Ok(bytes),
+            Ok(None) => "wrong checksum".into(),
             Err(error) if is_corrupt(&error) || error.kind() == io::ErrorKind::NotFound => {
-                Err(self.corrupt(extent, what, &error.to_string()))
+                error.to_string()
             }
+            Err(error) => return Err(from_io(&self.path(extent.segment), &error)),
+        };
+        match unless_missing(self.restore(extent)) {
+            Ok(restored) => restored.flatten().ok_or_else(|| self.corrupt(extent, what, &why)),
             Err(error) => Err(from_io(&self.path(extent.segment), &error)),
         }
+    }
+
+    fn verify(&self, extent: Extent, stored: Bytes) -> Option<Bytes> {
+        self.decode(extent, stored).filter(|bytes| extent.holds(bytes, self.seed))
+    }
+
+    /// Computes corrupt data from its segment's parity.
+    fn restore(&self, extent: Extent) -> io::Result<Option<Bytes>> {
+        let file = self.volume.open(&segment::name(extent.segment))?;
+        let range = extent.offset..extent.offset.saturating_add(extent.stored().into());
+        // An extent that the file cannot hold is not worth its memory.
+        if matches!(file.read(range.end.saturating_sub(1), 1), Err(error) if error.kind() == io::ErrorKind::UnexpectedEof)
+        {
+            return Ok(None);
+        }
+        let parity = Parity::open(&*self.volume, extent.segment, self.seed)?;
+        parity.restore(&*file, range, self.rewrites, |stored| self.verify(extent, stored.into()))
     }
 
     /// Decrypts and decompresses the stored bytes of an extent, without verifying the result.
@@ -383,7 +421,7 @@ impl Reader {
     fn overwrite(&mut self, mut job: Overwrite) {
         self.forget(job.segment);
         let file = self.volume.open(&segment::name(job.segment));
-        let result = file.and_then(|file| job.perform(&*file, self.seed));
+        let result = file.and_then(|file| job.perform(&*self.volume, &*file, self.seed));
         if let Err(error) = &result {
             let path = self.path(job.segment);
             tracing::warn!(target: LOG, "{}: cannot overwrite erased messages, so the node moves the other data and deletes the file: {error}", path.display());
@@ -395,6 +433,7 @@ impl Reader {
         self.forget(segment);
         let name = segment::name(segment);
         let delete = || {
+            Parity::open(&*self.volume, segment, self.seed)?.delete(shred)?;
             if shred > 0 {
                 let file = self.volume.open(&name)?;
                 write_zeros(&*file, 0, shred)?;
@@ -402,8 +441,6 @@ impl Reader {
             }
             self.volume.remove(&name)
         };
-        delete().or_else(
-            |error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) },
-        )
+        unless_missing(delete()).map(drop)
     }
 }

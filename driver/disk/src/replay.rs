@@ -14,9 +14,10 @@ use jetwake::event::Damage;
 use crate::codec::{self, Cipher};
 use crate::failure::{damage, is_full, unless_corrupt};
 use crate::gaps::AfterGap;
+use crate::parity::{self, Parity};
 use crate::segment::{self, DATA, HEADER, Header, MAGIC, Position, Seed};
 use crate::state::{Change, State};
-use crate::volume::{File, Volume, read_around_bad_sectors};
+use crate::volume::{File, PAGE, Volume};
 use crate::{DiskError, LOG};
 
 /// What is known about the last fsync, apart from what the segments say.
@@ -128,7 +129,8 @@ pub(crate) fn replay_after_gap(
     Ok(if complete { after_gap.appended } else { BTreeSet::new() })
 }
 
-struct Segment {
+struct Segment<'a> {
+    parity: Parity<'a>,
     file: Box<dyn File>,
     path: PathBuf,
     length: u64,
@@ -136,12 +138,19 @@ struct Segment {
     cipher: Option<Cipher>,
 }
 
-impl Segment {
-    fn open(volume: &dyn Volume, number: u32, length: u64, seed: Seed) -> Result<Self, DiskError> {
+impl<'a> Segment<'a> {
+    fn open(
+        volume: &'a dyn Volume,
+        number: u32,
+        length: u64,
+        seed: Seed,
+    ) -> Result<Self, DiskError> {
         let name = segment::name(number);
         let path = volume.path().join(&name);
         let file = volume.open(&name).map_err(|error| DiskError::io(&path, error))?;
-        Ok(Self { file, path, length, seed, cipher: volume.cipher() })
+        let failed = |error| DiskError::io(&volume.path().join(parity::name(number)), error);
+        let parity = Parity::open(volume, number, seed).map_err(failed)?;
+        Ok(Self { parity, file, path, length, seed, cipher: volume.cipher() })
     }
 
     /// Returns `None` if the batches continue in the next segment.
@@ -195,15 +204,17 @@ impl Segment {
             return broken(end.offset, "batches that were fsynced are corrupt or missing");
         }
         if !followed {
-            // Bytes that cannot be read are never discarded.
             let rest = self.read(end.offset, self.length - end.offset)?;
             match (rest.map(|rest| rest.iter().all(|byte| *byte == 0)), evidence) {
                 _ if last => {}
                 (Some(true), _) => {}
-                (Some(false), Evidence::Synced(_)) => {
+                (_, Evidence::Synced(_)) => {
                     tracing::info!(target: LOG, "{}: the write at byte {} was interrupted before its fsync", self.path.display(), end.offset);
                 }
                 _ => return broken(end.offset, "a batch that may have been fsynced is corrupt"),
+            }
+            if !self.make_writable(end.offset)? {
+                return broken(end.offset, "the last sector of the batches is unreadable");
             }
             // Remains of later batches must not become valid again behind new ones.
             self.file.truncate(end.offset)?;
@@ -220,15 +231,48 @@ impl Segment {
         }
     }
 
+    /// Returns what `verify` makes of a range, which is restored from parity if it is corrupt.
+    fn verified<T>(
+        &self,
+        offset: u64,
+        length: u64,
+        verify: impl Fn(Vec<u8>) -> Option<T>,
+    ) -> io::Result<Option<T>> {
+        let end = offset.saturating_add(length);
+        match self.read(offset, length)?.and_then(&verify) {
+            None if end <= self.length => {
+                self.parity.restore(&*self.file, offset..end, true, verify)
+            }
+            found => Ok(found),
+        }
+    }
+
+    /// Replaces the sector in which the batches end, if it is unreadable: nothing can be appended
+    /// to it then. Returns false if parity does not restore it.
+    fn make_writable(&self, end: u64) -> io::Result<bool> {
+        let used = end - end % PAGE..end;
+        if self.read(used.start, end % PAGE)?.is_some() {
+            return Ok(true);
+        }
+        let patches = self.parity.patches(&*self.file, &used)?;
+        if !patches.iter().flatten().any(|patch| patch.offset == used.start) {
+            return Ok(false);
+        }
+        let mut sector = self.parity.read(&*self.file, used.clone())?;
+        sector.resize(PAGE as usize, 0);
+        self.file.write(used.start, &[&sector]).map(|()| true)
+    }
+
     fn batch(&self, at: Position) -> io::Result<Option<Batch>> {
-        let headers = self.read(at.offset, DATA)?.unwrap_or_default();
-        let header = headers.chunks(HEADER).find_map(|copy| Header::decode(copy, at, self.seed));
+        let header = self.verified(at.offset, DATA, |headers| {
+            headers.chunks(HEADER).find_map(|copy| Header::decode(copy, at, self.seed))
+        })?;
         let fits = |header: &Header| at.offset.saturating_add(header.length()) <= self.length;
         let Some(header) = header.filter(fits) else { return Ok(None) };
         for copy in 0..2 {
             let offset = at.offset + DATA + header.data + copy * header.changes;
-            let changes = self.read(offset, header.changes)?;
-            if let Some(changes) = changes.filter(|changes| self.seed.sum(changes) == header.sum) {
+            let verify = |it: Vec<u8>| (self.seed.sum(&it) == header.sum).then_some(it);
+            if let Some(changes) = self.verified(offset, header.changes, verify)? {
                 return Ok(Some(Batch { at, header, changes }));
             }
         }
@@ -237,7 +281,7 @@ impl Segment {
 
     /// Searches the rest of the segment for valid headers. Returns each with its batch's position.
     fn headers(&self, from: Position) -> io::Result<Vec<(Position, Header)>> {
-        let rest = read_around_bad_sectors(&*self.file, from.offset.min(self.length), self.length)?;
+        let rest = self.parity.read(&*self.file, from.offset.min(self.length)..self.length)?;
         let header = |found: usize| {
             let offset = from.offset + found as u64;
             let starts = [Some(offset), offset.checked_sub(HEADER as u64)].into_iter().flatten();

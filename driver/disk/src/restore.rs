@@ -11,7 +11,7 @@ use crate::failure::damage;
 use crate::index::{self, Index};
 use crate::replay::{End, Evidence, replay, replay_after_gap};
 use crate::segment::{self, Position};
-use crate::state::State;
+use crate::state::{Group, State};
 use crate::volume::Volume;
 use crate::watermark::{self, Watermark};
 
@@ -25,6 +25,8 @@ pub(crate) struct Restored {
     pub(crate) watermark: Option<Watermark>,
     /// The index, with the state after the replay. `None` if there is no usable index.
     pub(crate) replayed: Option<(Index, End)>,
+    /// The groups as they were before the first lost change, if there is one.
+    pub(crate) before_gap: Option<BTreeMap<u64, Group>>,
     /// The groups whose logs end where they should, although the replay passed a gap.
     pub(crate) continued: BTreeSet<u64>,
     /// Damage that other files make up for.
@@ -32,11 +34,11 @@ pub(crate) struct Restored {
 }
 
 impl Restored {
-    /// Reads a volume. With `past_gaps`, the replay also applies the batches after lost ones.
+    /// Reads a volume. The replay also applies the batches after lost ones.
     ///
     /// # Errors
     /// An error that does not indicate corruption.
-    pub(crate) fn read(volume: &dyn Volume, past_gaps: bool) -> Result<Self, DiskError> {
+    pub(crate) fn read(volume: &dyn Volume) -> Result<Self, DiskError> {
         let path = |name: &str| volume.path().join(name);
         let files = volume.list().map_err(|error| DiskError::io(volume.path(), error))?;
         let files = BTreeMap::from_iter(files);
@@ -57,7 +59,8 @@ impl Restored {
             None => Evidence::Synced(index.position),
         };
         let end = replay(volume, &this.segments, &mut index.state, index.position, evidence)?;
-        if past_gaps && let End::Broken(at, _) = &end {
+        if let End::Broken(at, _) = &end {
+            this.before_gap = Some(index.state.groups.clone());
             this.continued =
                 replay_after_gap(volume, &this.segments, &mut index.state, *at, evidence)?;
         }

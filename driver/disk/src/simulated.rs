@@ -12,7 +12,7 @@ use jetwake::random::Random;
 use rustix::io::Errno;
 
 use crate::codec::Cipher;
-use crate::volume::{File, Space, Volume};
+use crate::volume::{File, PAGE, Space, Volume};
 
 /// A write is torn in units of this many bytes, which is far less than a disk's sector.
 const SECTOR: usize = 64;
@@ -58,6 +58,10 @@ pub(crate) struct Files {
     /// The size of the file system, if it is limited.
     pub(crate) capacity: Option<u64>,
     pub(crate) cipher: Option<Cipher>,
+    /// The result of [`Volume::sector`], if it is not [`SECTOR`].
+    pub(crate) sector: Option<usize>,
+    /// A file and a page of it that cannot be read, nor written except as a whole, which ends that.
+    unreadable: Option<(usize, u64)>,
     /// The number of operations so far that change something.
     pub(crate) operations: usize,
     /// The bytes written so far.
@@ -102,6 +106,7 @@ impl Files {
             after.put(&name, bytes);
         }
         after.cipher.clone_from(&self.cipher);
+        after.sector = self.sector;
         after
     }
 
@@ -111,6 +116,17 @@ impl Files {
             self.add_inode(Inode { cached: bytes.clone(), durable: bytes, unsynced: Vec::new() });
         self.names.insert(name.into(), inode);
         self.durable_names.insert(name.into(), inode);
+    }
+
+    /// Makes the page at this offset of a file unreadable.
+    pub(crate) fn break_page(&mut self, name: &str, offset: u64) {
+        self.unreadable = self.inode(name).ok().map(|inode| (inode, offset));
+    }
+
+    /// The offset of the unreadable page, if a range of this file overlaps it.
+    fn unreadable_in(&self, inode: usize, offset: u64, length: usize) -> Option<u64> {
+        let (_, page) = self.unreadable.filter(|(file, _)| *file == inode)?;
+        (offset.max(page) < (offset + length as u64).min(page + PAGE)).then_some(page)
     }
 
     /// The name and contents of each file.
@@ -149,6 +165,9 @@ impl Files {
     }
 
     fn edit(&mut self, inode: usize, edit: Edit) {
+        if let Edit::Truncate(length) = edit {
+            self.unreadable.take_if(|(file, page)| *file == inode && length as u64 <= *page);
+        }
         if let Some(inode) = self.inodes.get_mut(&inode) {
             edit.apply(&mut inode.cached);
             inode.unsynced.push(edit);
@@ -176,6 +195,10 @@ impl Volume for Simulated {
 
     fn cipher(&self) -> Option<Cipher> {
         self.files().cipher.clone()
+    }
+
+    fn sector(&self) -> usize {
+        self.files().sector.unwrap_or(SECTOR)
     }
 
     fn list(&self) -> io::Result<Vec<(String, u64)>> {
@@ -246,6 +269,9 @@ impl File for Handle {
     fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let mut files = self.0.files();
         files.read += length;
+        if files.unreadable_in(self.1, offset, length).is_some() {
+            return Err(Errno::IO.into());
+        }
         let bytes = files
             .inodes
             .get(&self.1)
@@ -257,6 +283,12 @@ impl File for Handle {
     fn write(&self, offset: u64, pieces: &[&[u8]]) -> io::Result<()> {
         let available = self.0.space().map_or(u64::MAX, |space| space.available);
         let (mut files, mut data) = (self.0.files(), pieces.concat());
+        if let Some(page) = files.unreadable_in(self.1, offset, data.len()) {
+            if page < offset || offset + (data.len() as u64) < page + PAGE {
+                return Err(Errno::IO.into());
+            }
+            files.unreadable = None;
+        }
         let length = files.inodes.get(&self.1).map_or(0, |inode| inode.cached.len() as u64);
         let room = length.saturating_add(available).saturating_sub(offset);
         let mut result = files.operation().inspect_err(|_| data.truncate(data.len() / 2));

@@ -14,6 +14,7 @@ use crate::DiskError;
 use crate::engine::{Engine, Outputs, Sizes};
 use crate::reader::{Job, Reader};
 use crate::simulated::{Files, Simulated};
+use crate::volume::PAGE;
 
 /// A running engine. The same calls produce the same events and files.
 pub struct SimulatedDisk {
@@ -40,7 +41,7 @@ impl SimulatedDisk {
     ) -> Result<(Self, Vec<Opened>), DiskError> {
         let mut files = Files::default();
         contents.iter().for_each(|(name, bytes)| files.put(name, bytes.clone()));
-        files.random = seed;
+        (files.random, files.sector) = (seed, Some(PAGE as usize));
         let volume = Simulated::new(files);
         let ((job, jobs), (event, events)) = (channel(), channel());
         let out = Outputs {
@@ -70,6 +71,7 @@ impl SimulatedDisk {
     /// Does the periodic work of the write thread.
     pub fn tick(&mut self) {
         self.engine.tick();
+        self.engine.index_new_groups();
         self.engine.verify();
     }
 
@@ -100,7 +102,22 @@ impl SimulatedDisk {
         let history = files.history.take().unwrap_or_default();
         let files = history.get(random.below(history.len() + 1)).unwrap_or(&files);
         let eighths = random.below(9);
-        let left = files.after_power_cut(&mut random, eighths);
-        left.contents().map(|(name, bytes)| (name.into(), bytes.into())).collect()
+        contents(&files.after_power_cut(&mut random, eighths))
     }
+
+    /// Ends the process between two operations, and returns the files with all that was written.
+    pub fn kill(self) -> BTreeMap<String, Vec<u8>> {
+        contents(&self.volume.files())
+    }
+
+    /// Stops the engine in order, and returns its files.
+    pub fn stop(self) -> BTreeMap<String, Vec<u8>> {
+        // A disk that is full or has failed keeps what it has.
+        let _ = self.engine.close();
+        contents(&self.volume.files())
+    }
+}
+
+fn contents(files: &Files) -> BTreeMap<String, Vec<u8>> {
+    files.contents().map(|(name, bytes)| (name.into(), bytes.into())).collect()
 }

@@ -39,7 +39,7 @@ pub(crate) struct State {
     pub(crate) in_place: BTreeMap<u32, u64>,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Group {
     pub(crate) name: String,
     /// Whether the group was created at run time.
@@ -81,7 +81,7 @@ pub(crate) struct Record {
 }
 
 /// A snapshot file: its pieces, each with its offset in the file.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Chunks(pub(crate) Vec<(u64, Extent)>);
 
 impl Chunks {
@@ -239,6 +239,10 @@ impl State {
 }
 
 impl Group {
+    pub(crate) fn is_meta(&self) -> bool {
+        self.name == "_meta_"
+    }
+
     pub(crate) fn is_set_aside(&self) -> bool {
         self.name.contains(ASIDE)
     }

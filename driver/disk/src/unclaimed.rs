@@ -14,8 +14,8 @@ use crate::{LOG, segment};
 
 /// Names a group, and its stream if the store has the configuration.
 pub(crate) fn describe(group: &Group) -> String {
-    let configured = group.configured.as_ref();
-    match configured.and_then(|entry| ConfigureStream::decode(entry, &Limits::default()).ok()) {
+    let configured = group.configured.as_ref().and_then(|it| ConfigureStream::split(it).0);
+    match configured.and_then(|entry| ConfigureStream::decode(&entry, &Limits::default()).ok()) {
         Some(stream) => {
             format!("stream {} (group {})", stream.config.name.escape_debug(), group.name)
         }

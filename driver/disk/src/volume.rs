@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use crate::LOG;
 use crate::codec::Cipher;
-use crate::data_dir::{Format, raise_format, sync_dir};
+use crate::data_dir::sync_dir;
 use crate::failure::{is_out_of_descriptors, unless_corrupt};
 use crate::files::private_file;
 
 /// The unit in which the operating system caches a file, in bytes.
-const PAGE: u64 = 4096;
+pub(crate) const PAGE: u64 = 4096;
 /// The pause between two attempts to get a file descriptor, and the number of pauses.
 const DESCRIPTOR_WAIT: (Duration, u32) = (Duration::from_millis(50), 1200);
 
@@ -40,9 +40,13 @@ pub(crate) trait Volume: Send + Sync {
     fn random(&self) -> u64;
     /// The cipher for everything that is written, if the directory is encrypted.
     fn cipher(&self) -> Option<Cipher>;
-    /// Durably bars the releases that cannot read compressed data. Returns whether that succeeded.
-    fn allow_compression(&self) -> bool {
-        true
+    /// The unit in which the disk loses data, in bytes. It is part of the format.
+    fn sector(&self) -> usize {
+        PAGE as usize
+    }
+    /// Whether writes have no effect.
+    fn is_read_only(&self) -> bool {
+        false
     }
 }
 
@@ -65,6 +69,14 @@ pub(crate) trait File: Send {
 pub(crate) struct Space {
     pub(crate) total: u64,
     pub(crate) available: u64,
+}
+
+/// Turns the error for a missing file into `None`.
+pub(crate) fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 /// Overwrites a range of a file with zeros.
@@ -173,12 +185,6 @@ impl Volume for Directory {
 
     fn cipher(&self) -> Option<Cipher> {
         self.1.clone()
-    }
-
-    fn allow_compression(&self) -> bool {
-        let raised = self.0.parent().map(|dir| raise_format(dir, Format::Compressed));
-        let warn = |error| tracing::warn!(target: LOG, "{error}; the data is not compressed");
-        raised.is_some_and(|raised| raised.map_err(warn).is_ok())
     }
 }
 

@@ -16,7 +16,7 @@ use crate::volume::{File, Volume};
 
 pub(crate) const NAME: &str = "synced";
 const MAGIC: &[u8; 4] = b"jws3";
-/// The size of each of the file's two copies, in bytes.
+/// The size of a copy, in bytes. The file has one at the start of each of its two sectors.
 const COPY: usize = 32;
 
 /// The contents of the file.
@@ -38,7 +38,8 @@ impl Watermark {
             file => file?,
         };
         let mut copies = Vec::new();
-        for offset in [0, COPY as u64] {
+        // Formats 3 and 4 have the second copy directly after the first.
+        for offset in [0, COPY as u64, volume.sector() as u64] {
             copies.extend(unless_corrupt(file.read(offset, COPY))?.and_then(Self::decode));
         }
         Ok(copies.into_iter().max_by_key(|copy| copy.position))
@@ -99,16 +100,18 @@ impl WatermarkFile {
     }
 
     fn write(&mut self) -> io::Result<()> {
-        let copy = self.mark.encode();
+        let (copy, sector) = (self.mark.encode(), self.volume.sector());
         if let Some(file) = &self.file {
-            return file.write(0, &[&copy, &copy]);
+            return [0, sector as u64].into_iter().try_for_each(|at| file.write(at, &[&copy]));
         }
         // Emptying an existing file would lose its evidence in a crash.
         let file = match self.volume.open(NAME) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => self.volume.create(NAME)?,
             file => file?,
         };
-        file.write(0, &[&copy, &copy])?;
+        // Writing a part of an unreadable sector would fail.
+        let zeros = vec![0; sector - COPY];
+        file.write(0, &[&copy, &zeros, &copy, &zeros])?;
         file.sync()?;
         self.volume.sync()?;
         self.file = Some(file);

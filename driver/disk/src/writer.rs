@@ -12,6 +12,7 @@ use jetwake::event::Failure;
 
 use crate::codec::{self, Cipher};
 use crate::failure::{WriteError, from_io};
+use crate::parity::ParityWriter;
 use crate::reader::Source;
 use crate::segment::{self, DATA, Extent, Header, Position, Seed};
 use crate::volume::{File, Volume, write_zeros};
@@ -53,6 +54,7 @@ pub(crate) struct Writer {
     /// The durable bytes of that segment. All earlier segments are durable.
     synced: u64,
     pub(crate) watermark: WatermarkFile,
+    pub(crate) parity: ParityWriter,
     /// Complete batches.
     queue: VecDeque<Batch>,
     /// The batch that receives new data and changes.
@@ -73,6 +75,7 @@ impl Writer {
         mut segments: BTreeMap<u32, u64>,
         (file, end): (Box<dyn File>, Position),
         watermark: WatermarkFile,
+        parity: ParityWriter,
         unconfirmed: bool,
     ) -> Self {
         segments.insert(end.segment, end.offset);
@@ -86,6 +89,7 @@ impl Writer {
             written: end,
             synced: end.offset,
             watermark,
+            parity,
             queue: VecDeque::new(),
             open: Batch { at: end, ..Batch::default() },
             unsynced_changes: false,
@@ -202,6 +206,7 @@ impl Writer {
         pieces.extend([&batch.changes[..]; 2]);
         let path = || self.volume.path().join(segment::name(segment));
         self.file.write(offset, &pieces).map_err(|error| WriteError::of(&path(), &error))?;
+        pieces.iter().for_each(|piece| self.parity.append(piece));
 
         let end = offset + batch.length();
         let length = self.segments.entry(segment).or_default();
@@ -217,8 +222,9 @@ impl Writer {
         self.total += batch.length();
         self.unconfirmed = false;
         self.unsynced_changes |= !batch.changes.is_empty();
-        if let Some(next) = next {
+        if let Some((next, parity)) = next {
             self.sync().map_err(WriteError::Fatal)?;
+            std::mem::replace(&mut self.parity, parity).finish();
             (self.file, self.synced) = (next, 0);
             self.written = Position { segment: segment + 1, offset: 0 };
             self.segments.insert(segment + 1, 0);
@@ -226,12 +232,13 @@ impl Writer {
         Ok(())
     }
 
-    fn create(&self, segment: u32) -> Result<Box<dyn File>, WriteError> {
+    fn create(&self, segment: u32) -> Result<(Box<dyn File>, ParityWriter), WriteError> {
         let (name, dir) = (segment::name(segment), self.volume.path());
         let file = self.volume.create(&name);
         let file = file.map_err(|error| WriteError::of(&dir.join(&name), &error))?;
+        let parity = ParityWriter::create(self.volume.clone(), segment, self.seed);
         self.volume.sync().map_err(|error| WriteError::Fatal(from_io(dir, &error)))?;
-        Ok(file)
+        Ok((file, parity))
     }
 
     /// Makes all written batches durable. After a failure, the writer must not be used again.
@@ -241,6 +248,7 @@ impl Writer {
             self.file.sync().map_err(|error| from_io(&path(), &error))?;
             self.synced = self.written.offset;
             self.unconfirmed |= std::mem::take(&mut self.unsynced_changes);
+            self.parity.write();
             self.watermark.advance(self.written)?;
         }
         Ok(())

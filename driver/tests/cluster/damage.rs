@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use crate::rig::{Cluster, assert_acknowledged};
-use crate::support::{Run, ensure, jetwake, segments, wait_for};
+use crate::support::{Run, ensure, jetwake, remove_parity, segments, wait_for};
 
 /// Damages a data directory.
 type Damage = fn(&Path);
@@ -29,8 +29,9 @@ fn erase_indexes(dir: &Path) {
     }
 }
 
-/// Flips a bit in every copy of a message.
+/// Flips a bit in every copy of a message, and deletes the parity that would restore it.
 fn flip_in(dir: &Path, message: &str) {
+    remove_parity(dir);
     let start = &message.as_bytes()[..16];
     for file in segments(dir) {
         let bytes = fs::read(&file).expect("the file");

@@ -7,7 +7,7 @@ use jetwake::command::StoreChange;
 use jetwake::wire::{ConfigureStream, StoreCompression};
 use jetwake_driver::disk::{Disk, Encryption};
 
-use crate::rig::{A, Rig, mark, names};
+use crate::rig::{A, Rig, mark, names, record};
 use crate::support::{Run, assert_contains, jetwake, tempdir, tree, wait_for};
 
 const OLD: &[u8] = b"an old key of thirty-two or more bytes";
@@ -45,7 +45,7 @@ fn encryption_is_turned_on_and_its_key_changed_and_a_wrong_key_changes_nothing()
     wait_for("encryption", || (!dir.join("segments/0000000001.seg").exists()).then_some(()));
     disk.close();
     assert!(!readable(b"record 7 of") && !readable(b"odd/name"));
-    assert_eq!(format(dir), "jetwake disk 4 encrypted\n");
+    assert_eq!(format(dir), "jetwake disk 5 encrypted\n");
 
     let before = files(dir);
     assert_contains(Disk::open(dir, &names(), drop).unwrap_err(), "no key is set");
@@ -75,22 +75,37 @@ fn encryption_is_turned_on_and_its_key_changed_and_a_wrong_key_changes_nothing()
     check(&["--encryption-key-file", file, "--salvage", to]).succeeds();
     assert_eq!((records(&copy, &key(NEW)), format(&copy)), (Ok(10), format(dir)));
 
+    // The copy has another data key under the same key.
+    let restore = |name: &str| fs::copy(dir.join(name), copy.join(name)).unwrap();
+    for name in ["key", "key.backup", "key"] {
+        restore(name);
+        assert_eq!(records(&copy, &key(NEW)), Ok(10));
+    }
+    let _ = ["key", "key.backup"].map(restore);
+    let before = files(&copy);
+    assert_contains(records(&copy, &key(NEW)).unwrap_err(), "that of another");
+    assert!(files(&copy) == before);
+
     ["key", "key.backup"].iter().for_each(|name| fs::remove_file(dir.join(name)).unwrap());
     assert_contains(records(dir, &key(NEW)).unwrap_err(), "missing or corrupt");
     assert_contains(Disk::open(dir, &names(), drop).unwrap_err(), "no key is set");
 }
 
 #[test]
-fn a_directory_keeps_format_3_until_it_holds_compressed_data() {
+fn only_the_setting_itself_turns_compression_on() {
     let dir = tempdir();
+    let is_plain = |index| {
+        let record = record(A, index);
+        files(dir.path()).iter().any(|file| file.windows(record.len()).any(|it| it == record))
+    };
     let (mut rig, mut entry) = (Rig::open(dir.path()), ConfigureStream::default());
     entry.config.description = r#""compression":"s2""#.into();
     rig.store(A, StoreChange::Configure(entry.to_bytes()), mark(0));
     rig.fill(A, 1, 5);
-    assert_eq!(format(dir.path()), "jetwake disk 3\n");
+    assert!(is_plain(5));
     entry.config.compression = StoreCompression::S2;
     rig.store(A, StoreChange::Configure(entry.to_bytes()), mark(0));
     rig.fill(A, 6, 10);
-    assert_eq!(format(dir.path()), "jetwake disk 4\n");
+    assert!(!is_plain(10));
     rig.reopen().check(A, 1, 10);
 }

@@ -11,7 +11,7 @@ use jetwake::ids::{Index, Term};
 use rustix::process::Signal;
 
 use crate::rig::{A, B, Rig, names, record};
-use crate::support::{Ended, Process, segments, tempdir};
+use crate::support::{Ended, Process, remove_parity, segments, tempdir};
 
 /// The variable with a child's directory. Without it, the children's tests do nothing.
 const DIR: &str = "JETWAKE_DISK_TEST_DIR";
@@ -88,6 +88,7 @@ fn flip(file: &Path, at: usize) {
     let mut bytes = fs::read(file).unwrap();
     bytes[at] ^= 1 << (at % 8);
     fs::write(file, bytes).unwrap();
+    remove_parity(file.parent().unwrap());
 }
 
 /// The engine's own tests flip bits everywhere on a simulated volume. This checks real files, and

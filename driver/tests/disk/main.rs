@@ -6,6 +6,7 @@ mod groups;
 mod log;
 mod parts;
 mod rig;
+mod served;
 mod starts;
 mod store;
 mod streams;

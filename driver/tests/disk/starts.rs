@@ -12,7 +12,7 @@ use jetwake_driver::disk::check::check;
 use jetwake_driver::disk::{Disk, DiskError, Owner};
 
 use crate::rig::{A, B, Rig, copy, names, record};
-use crate::support::{assert_contains, segments, tempdir, tree};
+use crate::support::{assert_contains, remove_parity, segments, tempdir, tree};
 
 /// Fails if a file that cannot be opened for the moment counts as lost, which would discard the log.
 #[test]
@@ -89,6 +89,7 @@ fn a_salvaged_copy_has_what_follows_a_gap_and_reports_the_loss() {
     let at = bytes.windows(tenth.len()).position(|window| window == tenth).unwrap();
     bytes[at..][..1000].fill(0);
     fs::write(&segment, bytes).unwrap();
+    remove_parity(&crashed);
     let contents = || Vec::from_iter(tree(&crashed).into_iter().map(|it| (fs::read(&it).ok(), it)));
     let before = contents();
     let damage = check(&crashed, Some(&salvaged)).unwrap().damage;

@@ -18,7 +18,9 @@ use jetwake::wire::StreamConfig;
 use jetwake_driver::disk::{Disk, usage};
 
 use crate::rig::{A, names};
-use crate::support::{assert_contains, core_config, noise, open_disk, segments, tempdir};
+use crate::support::{
+    assert_contains, core_config, noise, open_disk, remove_parity, segments, tempdir,
+};
 
 struct Member {
     node: Node,
@@ -206,6 +208,7 @@ fn the_disk_reports_corruption_that_is_never_read() {
     let at = bytes.windows(10).position(|window| window == b"the victim").unwrap();
     bytes[at] ^= 1;
     fs::write(&file, bytes).unwrap();
+    remove_parity(dir.path());
     let mut member = Member::open(dir.path(), true);
     member.run_until(|member| !member.corrupt.is_empty());
     let [Damaged::Store(damage)] = &member.corrupt[..] else { panic!("{:?}", member.corrupt) };

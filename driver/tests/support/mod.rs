@@ -58,6 +58,13 @@ pub(crate) fn segments(dir: &Path) -> Vec<PathBuf> {
     paths
 }
 
+/// Deletes the parity of a data directory, so that the node cannot restore a bad sector itself.
+pub(crate) fn remove_parity(dir: &Path) {
+    for path in tree(dir).iter().filter(|path| path.extension().is_some_and(|it| it == "sum")) {
+        std::fs::remove_file(path).expect("a writable directory");
+    }
+}
+
 /// The number in an environment variable, or the default if it is not set.
 pub(crate) fn env_number(name: &str, default: usize) -> usize {
     std::env::var(name).map_or(default, |text| text.parse().expect(name))

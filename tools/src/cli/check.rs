@@ -5,16 +5,18 @@ use std::path::PathBuf;
 
 use anyhow::anyhow;
 use clap::Args;
-use jetwake_tokio::disk::check::check_encrypted;
+use jetwake_tokio::disk::check::{self, check_encrypted};
 
 use super::Failure;
 use super::keys::KeyArguments;
+use super::print::{Format, Printer};
 use crate::text::printable;
 
-/// Verify the data directory of a stopped node, without changing it.
+/// Verify the data directory of a stopped node.
 ///
 /// The command reads every log record, snapshot and message, and prints what each group holds and
-/// what is damaged. It exits with 1 if anything is damaged, unless --salvage made a copy.
+/// what is damaged. It exits with 1 if anything is damaged, unless --salvage made a copy. Only
+/// --discard changes the directory.
 #[derive(Args)]
 #[command(after_help = EXAMPLE)]
 pub(super) struct CheckArguments {
@@ -24,8 +26,17 @@ pub(super) struct CheckArguments {
 
     /// Copy everything that is readable to this new or empty directory. A node that starts on the
     /// copy knows what was lost.
-    #[arg(long, value_name = "NEWDIR")]
+    #[arg(long, value_name = "NEWDIR", group = "action")]
     salvage: Option<PathBuf>,
+
+    /// Print the messages of this group as JSON lines, as `get --format json` does. Messages that the
+    /// replica logged but did not apply come last, with seq 0.
+    #[arg(long, value_name = "GROUP", group = "action")]
+    export: Option<String>,
+
+    /// Delete this group for good. It must be set aside, or have no assignment.
+    #[arg(long, value_name = "GROUP", group = "action")]
+    discard: Option<String>,
 
     #[command(flatten)]
     keys: KeyArguments,
@@ -34,11 +45,30 @@ pub(super) struct CheckArguments {
 const EXAMPLE: &str = "\
 Examples:
   jetwake check data/n1
-  jetwake check data/n1 --salvage /mnt/new/n1";
+  jetwake check data/n1 --salvage /mnt/new/n1
+  jetwake check data/n1 --export S-R3F-4hTq9xLm.aside-1 > orders.jsonl
+  jetwake check data/n1 --discard S-R3F-4hTq9xLm.aside-1";
 
 /// Runs the command.
-pub(super) fn run(CheckArguments { dir, salvage, keys }: &CheckArguments) -> Result<(), Failure> {
+pub(super) fn run(arguments: &CheckArguments) -> Result<(), Failure> {
+    let CheckArguments { dir, salvage, export, discard, keys } = arguments;
     let encryption = keys.sources().map(|sources| sources.read()).transpose()?;
+    if let Some(group) = export {
+        let (mut printer, mut printed) = (Printer::new(Format::Json), Ok(()));
+        let lost = check::export(dir, group, encryption.as_ref(), &mut |message| {
+            printed = printer.print(&message);
+            printed.is_ok()
+        })?;
+        printed.and_then(|()| printer.flush())?;
+        return match lost.is_empty() {
+            true => Ok(()),
+            false => Err(anyhow!("group {group}: cannot read {}", lost.join(", ")).into()),
+        };
+    }
+    if let Some(group) = discard {
+        check::discard(dir, group, encryption.as_ref())?;
+        return Ok(writeln!(stdout(), "discarded group {}", printable(group))?);
+    }
     let checked = check_encrypted(dir, salvage.as_deref(), encryption.as_ref())?;
     let damage = checked.damage.iter().map(|found| format!("damaged: {found}"));
     let (last, result) = match (salvage, checked.damage.len()) {

@@ -109,8 +109,8 @@ fn a_conversion_keeps_everything_and_deletes_the_old_files() {
     let snapshot = fs::read(dir.path().join(format!("snapshots/{A}/snapshot.1.10.jws"))).unwrap();
     // Groups that are not configured at the time are converted too.
     drop(Disk::open(dir.path(), &[], drop).unwrap());
-    assert_eq!(entries(dir.path()), ["format", "lock", "segments"]);
-    assert_eq!(fs::read(dir.path().join("format")).unwrap(), b"jetwake disk 3\n");
+    assert_eq!(entries(dir.path()), ["format", "format.backup", "lock", "segments"]);
+    assert_eq!(fs::read(dir.path().join("format")).unwrap(), b"jetwake disk 5\n");
     let [a, b] = open(dir.path());
     assert_eq!(a.messages, (6..=100).filter(|sequence| *sequence != 55).collect::<Vec<_>>());
     assert_eq!(b.messages, [1, 2, 3]);
@@ -161,7 +161,7 @@ fn a_conversion_that_stops_at_any_point_is_repeated_or_completed() {
     install(dir.path(), &whole.files(), 0);
     fs::remove_dir_all(dir.path().join("store")).unwrap();
     assert_eq!(open(dir.path()), expected);
-    assert_eq!(entries(dir.path()), ["format", "lock", "segments"]);
+    assert_eq!(entries(dir.path()), ["format", "format.backup", "lock", "segments"]);
     // Most operations only write zeros.
     for files in history.iter().step_by(history.len() / 3) {
         let dir = fixture();

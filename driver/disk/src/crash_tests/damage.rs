@@ -1,5 +1,8 @@
 //! Files that are truncated, zeroed or missing at a start.
 
+use jetwake::ids::{Index, PeerId, Term};
+use jetwake::wire::{AppendEntryBuilder, EntryKind, PeerState, RaftSnapshot};
+
 use super::*;
 use crate::DiskError;
 
@@ -14,11 +17,11 @@ fn killed(rounds: usize) -> (Workload, Rig) {
     (workload, rig)
 }
 
-fn file(files: &Files, name: &str) -> Vec<u8> {
+pub(super) fn file(files: &Files, name: &str) -> Vec<u8> {
     files.contents().find(|file| file.0 == name).unwrap().1.to_vec()
 }
 
-fn with(files: &Files, name: &str, bytes: Vec<u8>) -> Files {
+pub(super) fn with(files: &Files, name: &str, bytes: Vec<u8>) -> Files {
     let mut files = files.clone();
     files.put(name, bytes);
     files
@@ -98,7 +101,7 @@ fn a_server_without_peers_refuses_to_start_without_any_index() {
 }
 
 #[test]
-fn a_server_without_peers_keeps_what_follows_a_bad_sector_and_names_the_rest() {
+fn a_server_without_peers_keeps_what_follows_lost_changes_and_names_the_rest() {
     let (workload, rig) = killed(30);
     let (whole, name) = (rig.volume.files().clone(), segment::name(2));
     for at in (0..3500).step_by(250) {
@@ -123,7 +126,7 @@ fn a_server_without_peers_keeps_what_follows_a_bad_sector_and_names_the_rest() {
 #[test]
 fn a_segment_with_unreadable_bytes_outlives_its_groups() {
     let (mut workload, rig) = killed(30);
-    let (whole, name) = (rig.volume.files().clone(), segment::name(1));
+    let (whole, name) = (unprotected(&rig.volume.files()), segment::name(1));
     let (mut zeroed, mut flipped) = (file(&whole, &name), file(&whole, &name));
     zeroed[1000..1512].fill(0);
     let message = workload.store(0).messages.pop_first().unwrap().1;
@@ -161,7 +164,7 @@ fn messages_are_not_stored_as_a_reference_to_a_corrupt_record() {
     for step in workload.steps[..opens].iter().chain([append, &Step::Commit, &Step::Tick]) {
         rig.step(step);
     }
-    let (files, expected) = (cut_power(&rig), &workload.result()[0]);
+    let (files, expected) = (unprotected(&cut_power(&rig)), &workload.result()[0]);
     let name = newest_segment(&files);
     let mut bytes = file(&files, &name);
     let at = memchr::memmem::find(&bytes, &expected.records[0]).unwrap();
@@ -174,4 +177,46 @@ fn messages_are_not_stored_as_a_reference_to_a_corrupt_record() {
     let found = rig.contents().remove(0);
     assert_eq!(found.messages, expected.messages);
     assert_eq!(found.faults.len(), 1, "only the record is corrupt: {:?}", found.faults);
+}
+
+#[test]
+fn on_a_server_with_peers_only_a_group_with_one_member_keeps_what_follows_lost_changes() {
+    let peers = ["a", "b"].map(PeerId::from_name);
+    let members = |count: usize| {
+        let (cluster_size, peers) = (count as u32, peers[..count].into());
+        PeerState { cluster_size, peers, domain: Default::default() }.to_bytes()
+    };
+    let record = |kind, data: &[u8]| {
+        let mut builder = AppendEntryBuilder::new();
+        assert!(builder.push(kind, data));
+        builder.finish(None, Term::ZERO, Index::ZERO, Term::ZERO, Index::ZERO, Term::ZERO)
+    };
+    for in_snapshot in [false, true] {
+        let (mut workload, mut rig) = (Workload::new(1), Rig::start(Files::default()));
+        for (group, peer_state) in [1, 1, 2].map(members).into_iter().enumerate() {
+            workload.append(group, record(EntryKind::PeerState, &peer_state));
+            if in_snapshot {
+                let (index, term, data) = (Index::new(1), Term::new(1), Default::default());
+                let file = RaftSnapshot { last_term: term, last_index: index, peer_state, data };
+                let file = file.to_bytes(&rig::name(group));
+                workload.write(group, LogChange::Snapshot { index, term, file });
+            }
+        }
+        for round in 0..27 {
+            workload.publish(round % GROUPS, (2, 60), true, Vec::new());
+            workload.push(Step::Commit);
+        }
+        workload.append(1, record(EntryKind::AddPeer, peers[1].as_bytes()));
+        workload.append(2, record(EntryKind::RemovePeer, peers[1].as_bytes()));
+        run(&mut rig, &workload, 0);
+        let (whole, name) = (rig.volume.files().clone(), segment::name(2));
+        let mut bytes = file(&whole, &name);
+        bytes[..512].fill(0);
+        let found = Rig::start(with(&whole, &name, bytes)).contents();
+        let last = |group: &Contents| group.messages.keys().next_back().copied();
+        let kept = [0, 1, 2].map(|at| last(&found[at]) == last(&workload.result()[at]));
+        assert_eq!(kept, [true, false, true]);
+        assert!(matches!(found[0].opened.damage[..], [Damaged::Vote(_)]));
+        assert!(matches!(found[1].opened.damage[..], [Damaged::Vote(_), Damaged::Log(_)]));
+    }
 }

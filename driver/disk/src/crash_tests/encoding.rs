@@ -8,7 +8,7 @@ use jetwake::random::Random;
 use jetwake::wire::{ConfigureStream, StoreCompression};
 
 use super::rig::{Rig, Step, Workload};
-use super::{assert_prefix, cut_power, durable, run, seeds};
+use super::{assert_prefix, cut_power, durable, run, seeds, unprotected};
 use crate::codec::Cipher;
 use crate::simulated::Files;
 
@@ -139,7 +139,7 @@ fn a_flipped_bit_in_encoded_data_is_reported_also_after_a_move() {
         let (volume, name) = (rig.volume.clone(), crate::segment::name(block.segment));
         rig.engine.close().unwrap();
         for at in (block.offset..block.offset + u64::from(block.stored())).step_by(5) {
-            let mut files = volume.files().clone();
+            let mut files = unprotected(&volume.files());
             let mut bytes = files.contents().find(|file| file.0 == name).unwrap().1.to_vec();
             bytes[at as usize] ^= 2;
             files.put(&name, bytes);

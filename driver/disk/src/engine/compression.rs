@@ -14,8 +14,6 @@ use crate::state::{Change, Value};
 pub(super) struct Compression {
     /// The decision for each group, by its number, since its configuration was last stored.
     groups: BTreeMap<u64, bool>,
-    /// Whether the directory's format allows compressed data.
-    allowed: bool,
 }
 
 impl Compression {
@@ -38,13 +36,9 @@ fn asks_for_compression(configured: &Bytes) -> bool {
 impl Engine {
     /// Stages a group's data for the next change.
     pub(super) fn put(&mut self, number: u64, data: Bytes) -> Extent {
-        let Compression { groups, allowed } = &mut self.compression;
-        let compress = *groups.entry(number).or_insert_with(|| {
+        let compress = *self.compression.groups.entry(number).or_insert_with(|| {
             let group = self.state.groups.get(&number);
-            let wanted =
-                group.and_then(|it| it.configured.as_ref()).is_some_and(asks_for_compression);
-            *allowed = *allowed || wanted && self.volume.allow_compression();
-            wanted && *allowed
+            group.and_then(|it| it.configured.as_ref()).is_some_and(asks_for_compression)
         });
         self.writer.put(data, compress)
     }

@@ -10,9 +10,10 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use super::Engine;
+use crate::parity::Parity;
 use crate::reader::Job;
 use crate::segment::{DATA, Extent, HEADER, Header, Position, Seed};
-use crate::volume::{File, write_zeros};
+use crate::volume::{File, Volume, write_zeros};
 
 /// Receives whether an [`Overwrite`] succeeded.
 type Outcome = Arc<OnceLock<bool>>;
@@ -31,9 +32,18 @@ pub(crate) struct Overwrite {
 }
 
 impl Overwrite {
-    /// Writes zeros over the ranges that have other bytes, and fsyncs the file.
-    pub(crate) fn perform(&mut self, file: &dyn File, seed: Seed) -> io::Result<()> {
-        let bytes = file.read(0, self.length as usize)?;
+    /// Writes zeros over the ranges that have other bytes, and fsyncs the file. It then replaces
+    /// the parity, from which those bytes could be computed.
+    pub(crate) fn perform(
+        &mut self,
+        volume: &dyn Volume,
+        file: &dyn File,
+        seed: Seed,
+    ) -> io::Result<()> {
+        let found = file.read(0, self.length as usize)?;
+        let parity = Parity::open(volume, self.segment, seed)?;
+        // A bad sector must remain restorable.
+        let mut bytes = parity.read(file, 0..self.length)?;
         let mut at = Position { segment: self.segment, offset: 0 };
         let header = |at: Position| {
             let copy = |skip| Header::decode(bytes.get(at.offset as usize + skip..)?, at, seed);
@@ -48,13 +58,15 @@ impl Overwrite {
         self.keep.sort_unstable_by_key(|range| range.start);
         let mut from = 0;
         for kept in &self.keep {
-            let unused = bytes.get(from as usize..kept.start.min(self.length) as usize);
-            if unused.is_some_and(|unused| unused.iter().any(|byte| *byte != 0)) {
+            let unused = from as usize..kept.start.min(self.length) as usize;
+            bytes.get_mut(unused.clone()).unwrap_or_default().fill(0);
+            if found.get(unused.clone()) != bytes.get(unused) {
                 write_zeros(file, from, kept.start.min(self.length))?;
             }
             from = from.max(kept.end);
         }
-        file.sync()
+        file.sync()?;
+        parity.replace(&bytes)
     }
 }
 

@@ -4,7 +4,7 @@ use jetwake::command::SnapshotFile;
 use jetwake::event::{Damaged, Event, Failure, Opened, RecoveryStatus, SnapshotFound};
 use jetwake::ids::{GroupId, GroupName, Index, LoadId};
 
-use super::{Engine, Open};
+use super::{Engine, LogWatch, Open};
 use crate::blocks::Block;
 use crate::failure::{damage, into_damage};
 use crate::reader::{BlockSource, Job, Wanted};
@@ -35,7 +35,7 @@ impl Engine {
             let _ = self.apply(number, Change::DropParts);
         }
         let mut open =
-            Open { number, log_failed: None, store_failed: None, surveyed: (0, false), removed: 0 };
+            Open { number, log_failed: None, store_failed: None, watch: LogWatch::default() };
         self.state.groups.entry(number).and_modify(|group| group.opened_at = group.last());
         let group = &self.state.groups[&number];
         let (before, last) = (group.before, group.last());

@@ -7,11 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::mpsc::Receiver;
 
-use jetwake::event::Event;
-use jetwake::ids::{GroupId, Sequence};
-
 use super::Engine;
-use crate::blocks::{Block, Run};
+use super::compaction::Footprint;
+use crate::blocks::{Block, Run, decode_table};
 use crate::reader::{Job, Wanted};
 use crate::segment::Extent;
 use crate::state::{Change, Group};
@@ -25,17 +23,17 @@ const MAX_SELECTED: usize = 32;
 /// More than the bytes of changes that moving a record or a chunk writes. A segment of moved data
 /// must not look sparse, or it would be moved again and again.
 const RECORD_COST: u64 = 80;
-/// The same for a block, and for each of its runs.
-const BLOCK_COST: (u64, u64) = (200, 40);
+/// The same for a block, without its runs.
+const BLOCK_COST: u64 = 200;
 /// A block is small if this many of its size fit into a full one. Each block takes memory, so
 /// neighbouring small ones are merged.
 const SMALL_PER_BLOCK: u64 = 32;
 /// Merging starts when a segment has this many such neighbours for each full block that fits in it.
 const NEIGHBOURS_PER_BLOCK: u64 = 4;
-/// The size of all streams' logs, in segments, above which the longer ones are compacted.
-const MAX_LOG_SEGMENTS: u64 = 16;
-/// The same in records.
-const MAX_LOG_RECORDS: u64 = 500_000;
+/// The maximum number of segments whose blocks one survey has measured.
+const MAX_MEASURED: usize = 4;
+/// The most tables that are read for that between two commits.
+const TABLES_PER_STEP: usize = 16;
 
 #[derive(Default)]
 pub(super) struct Reclaim {
@@ -57,6 +55,10 @@ pub(super) struct Reclaim {
     pub(super) corrupt: Option<Receiver<u32>>,
     /// The items to move, each with its group's number. They may have changed since the survey.
     queue: VecDeque<(u64, Item)>,
+    /// The blocks to measure: the number of each one's group, and its first sequence.
+    unmeasured: Vec<(u64, u64)>,
+    /// The groups, records, chunks and runs at the last survey.
+    pub(super) items: u64,
     /// The bytes written at the end of the last step.
     written: u64,
 }
@@ -78,10 +80,28 @@ enum Item {
 struct Use {
     /// An estimate of the bytes that moving its live data would write.
     bytes: u64,
+    /// The bytes of live messages that are estimated from their number, and may be far too many.
+    unmeasured: u64,
     /// The small blocks that follow another small block of their group.
     neighbours: u64,
     /// The bytes of its [stale](Group::stale) extents, if it has any.
     stale: Option<u64>,
+}
+
+/// What a survey found in each segment that the state refers to, and of each group.
+struct Survey {
+    used: BTreeMap<u32, Use>,
+    footprints: BTreeMap<u64, Footprint>,
+}
+
+/// An estimate of the bytes that moving a block writes besides its messages.
+fn overhead(block: &Block) -> u64 {
+    // Both copies of the changes have two varints for each run.
+    let run = 4 * u64::from(block.last().max(1).ilog2() / 7 + 1);
+    let (table, data) = (u64::from(block.table.stored()), u64::from(block.data.length.max(1)));
+    // A table that moves with its data describes only the live messages afterwards.
+    let live = if block.table.segment == block.data.segment { block.live_bytes() } else { data };
+    BLOCK_COST + run * block.live.len() as u64 + table * live.min(data) / data
 }
 
 /// Visits the extents of a group's log and snapshots.
@@ -115,9 +135,16 @@ impl Engine {
             return;
         }
         self.reclaim.due = false;
-        let used = self.survey();
+        let Survey { used, footprints } = self.survey();
+        self.indexed.items = self.indexed.items.max(self.reclaim.items);
+        if self.reclaim.items < self.indexed.items / 2
+            && self.indexed.length > self.sizes.segment / 4
+        {
+            self.write_index();
+        }
         self.delete_unused(&used);
-        self.request_compactions();
+        self.request_compactions(&footprints);
+        self.select_unmeasured(&used);
         if self.reclaim.queue.is_empty() {
             self.select(&used);
         } else {
@@ -125,67 +152,15 @@ impl Engine {
         }
     }
 
-    /// Asks the node to compact the logs that hold erased messages, or that keep the space of
-    /// removed ones. The node would otherwise wait until the log has grown, which it may never do.
-    fn request_compactions(&mut self) {
-        let min_bytes = if self.room.full { self.sizes.block } else { self.sizes.segment / 4 };
-        // Each record takes memory, and a start reads them all.
-        let groups = self.open.values().filter_map(|open| self.state.groups.get(&open.number));
-        let (mut streams, mut all_bytes, mut all_records) = (0, 0, 0);
-        for group in groups.filter(|group| group.mark.is_some() && !group.log.is_empty()) {
-            streams += 1;
-            all_bytes += group.log_bytes();
-            all_records += group.log.len() as u64;
-        }
-        let is_long = |own: u64, all: u64, max: u64| all > max && own >= all / streams;
-        for (id, open) in &mut self.open {
-            let Some(group) = self.state.groups.get(&open.number) else { continue };
-            let idle = open.surveyed.0 == group.last();
-            if !idle {
-                open.surveyed = (group.last(), false);
-            }
-            if open.surveyed.1 || group.mark.is_none() {
-                continue;
-            }
-            let (bytes, erased) = (group.log_bytes(), group.erased_at.is_some());
-            // A follower with a full disk learns of a purge only from a snapshot.
-            let wasteful = bytes > 0 && open.removed >= min_bytes
-                || bytes >= min_bytes && (self.room.full || bytes > 2 * group.message_bytes());
-            let long = is_long(bytes, all_bytes, MAX_LOG_SEGMENTS * self.sizes.segment)
-                || is_long(group.log.len() as u64, all_records, MAX_LOG_RECORDS);
-            if erased || long || wasteful && idle {
-                (open.surveyed.1, open.removed) = (true, 0);
-                (self.out.report)(Event::CompactLog(*id));
-            }
-            self.reclaim.due |= wasteful && !idle;
-        }
-    }
-
-    /// Adds the messages that are about to be removed to the group's count.
-    pub(super) fn count_removal(&mut self, id: GroupId, ranges: &[(Sequence, Sequence)]) {
-        let Some(open) = self.open.get_mut(&id) else { return };
-        let Some(group) = self.state.groups.get(&open.number) else { return };
-        let mut ranges = ranges.iter().map(|(first, last)| (first.get(), last.get())).peekable();
-        while let Some((first, last)) = ranges.next() {
-            for block in group.blocks.overlapping((first, last)) {
-                let own = block.first()..=block.last();
-                let span = last.min(*own.end()).saturating_sub(first.max(*own.start()));
-                let inside = |(first, last): &Run| own.contains(first) && own.contains(last);
-                let further = std::iter::from_fn(|| ranges.next_if(inside));
-                let spans = further.map(|(first, last)| last.saturating_sub(first)).chain([span]);
-                let messages =
-                    spans.fold(0, |sum: u64, it| sum.saturating_add(it).saturating_add(1));
-                open.removed = open.removed.saturating_add(block.bytes_of(messages));
-            }
-        }
-    }
-
     fn is_small(&self, block: &Block) -> bool {
         block.live_bytes() < self.sizes.block / SMALL_PER_BLOCK
     }
 
-    /// Finds every segment that the state refers to.
-    fn survey(&mut self) -> BTreeMap<u32, Use> {
+    fn is_tiny(&self, block: &Block) -> bool {
+        block.live_bytes() < self.sizes.tiny() && block.data != Extent::LOST
+    }
+
+    fn survey(&mut self) -> Survey {
         let (mut used, mut items) = (BTreeMap::<u32, Use>::new(), 0);
         for group in self.state.groups.values_mut().filter(|group| !group.stale.is_empty()) {
             let noted = std::mem::take(&mut group.stale);
@@ -198,27 +173,80 @@ impl Engine {
             let records = group.log.iter().map(|record| record.data.position());
             group.stale.extend(records.filter(|position| noted.contains(position)));
         }
-        for group in self.state.groups.values() {
-            visit_log(group, |_, extent| {
-                used.entry(extent.segment).or_default().bytes +=
-                    u64::from(extent.stored()) + RECORD_COST;
+        let (mut footprints, mut gaps) = (BTreeMap::<u64, Footprint>::new(), 0);
+        for (number, group) in &self.state.groups {
+            let footprint = footprints.entry(*number).or_default();
+            visit_log(group, |item, extent| {
+                let bytes = u64::from(extent.stored()) + RECORD_COST;
+                used.entry(extent.segment).or_default().bytes += bytes;
+                footprint.log += if matches!(item, Item::Record(_)) { bytes } else { 0 };
                 items += 1;
             });
-            let mut small_before = None;
-            for block in group.blocks.iter() {
-                let changes = BLOCK_COST.0 + BLOCK_COST.1 * block.live.len() as u64;
-                used.entry(block.table.segment).or_default().bytes +=
-                    u64::from(block.table.stored()) + changes;
+            let shared = group.log.iter().filter(|record| record.shared);
+            let mut shared: Vec<_> = shared.map(|record| record.data.position()).collect();
+            shared.sort_unstable();
+            let (mut blocks, mut small_before) = (group.blocks.iter().peekable(), None);
+            while let Some(block) = blocks.next() {
+                // A slow stream has one tiny block in each segment. A move joins it to the next.
+                let joins = |next: &&Block| {
+                    next.data.segment != block.data.segment
+                        && block.table.segment == block.data.segment
+                        && self.is_tiny(block)
+                        && self.is_tiny(next)
+                };
+                let saved = if blocks.peek().is_some_and(joins) { BLOCK_COST } else { 0 };
+                used.entry(block.table.segment).or_default().bytes += overhead(block) - saved;
                 let small = self.is_small(block).then_some(block.data.segment);
-                let data = used.entry(block.data.segment).or_default();
-                data.bytes += block.live_stored_bytes();
+                let (data, live) =
+                    (used.entry(block.data.segment).or_default(), block.live_stored_bytes());
+                match shared.binary_search(&block.data.position()) {
+                    Ok(_) => {
+                        footprint.logged_messages += live;
+                        footprint.log += saved;
+                    }
+                    Err(_) => data.bytes += live,
+                }
+                footprint.messages += live;
+                data.unmeasured += if block.is_measured() { 0 } else { live };
                 data.neighbours += u64::from(small.is_some() && small == small_before);
                 small_before = small;
                 items += 1;
+                gaps += block.live.len() as u64 - 1;
             }
         }
         self.reclaim.pause = TICKS_PER_SURVEY + items / ITEMS_PER_TICK;
-        used
+        self.reclaim.items = items + gaps + footprints.len() as u64;
+        Survey { used, footprints }
+    }
+
+    /// Queues the blocks of the segments whose live bytes are least certain.
+    fn select_unmeasured(&mut self, used: &BTreeMap<u32, Use>) {
+        let uncertain = self.writer.segments.iter().filter_map(|(segment, length)| {
+            let unmeasured = used.get(segment)?.unmeasured;
+            (unmeasured > length / 16).then_some((unmeasured, *segment))
+        });
+        let uncertain = BTreeSet::from_iter(uncertain);
+        let selected = Vec::from_iter(uncertain.iter().rev().take(MAX_MEASURED).map(|it| it.1));
+        self.reclaim.unmeasured.clear();
+        for (number, group) in self.state.groups.iter().filter(|_| !selected.is_empty()) {
+            let is_selected =
+                |it: &&Block| selected.contains(&it.data.segment) && !it.is_measured();
+            let blocks = group.blocks.iter().filter(is_selected);
+            self.reclaim.unmeasured.extend(blocks.map(|block| (*number, block.first())));
+        }
+    }
+
+    /// Measures some of the queued blocks. No change records that, because a start can repeat it.
+    fn measure(&mut self) {
+        let queue = &mut self.reclaim.unmeasured;
+        for (number, first) in queue.drain(queue.len().saturating_sub(TABLES_PER_STEP)..) {
+            let group = self.state.groups.get_mut(&number);
+            let Some(block) = group.and_then(|it| it.blocks.at_or_after(first)) else { continue };
+            let table = self.reader.read(&self.writer.source(block.table), &String::new).ok();
+            let places = table.and_then(|table| decode_table(&table, block.data.length as usize));
+            block.measure(places.as_deref());
+            self.reclaim.due = true;
+        }
     }
 
     fn delete_unused(&mut self, used: &BTreeMap<u32, Use>) {
@@ -290,7 +318,9 @@ impl Engine {
         // and the copy frees more than it writes.
         let urgent = self.room.full || garbage > (live / 2).max(4 * sizes.segment);
         let before = std::mem::take(&mut self.reclaim.sparse);
-        let mut room = self.volume.space().map_or(u64::MAX, |space| space.available / 2);
+        // Without the reserve, a deletion could free nothing on a disk that has no room at all.
+        let reserve = self.room.reserved as u64 * sizes.reserve;
+        let mut room = self.volume.space().map_or(u64::MAX, |it| it.available.midpoint(reserve));
         self.reclaim.emptying.clear();
         sparse.sort_unstable();
         for (bytes, segment, length) in sparse {
@@ -382,12 +412,14 @@ impl Engine {
 
     /// Whether [`work`](Self::work) has something to do.
     pub(crate) fn has_work(&self) -> bool {
-        !self.reclaim.queue.is_empty() && self.failed.is_none() && !self.room.is_stalled()
+        let is_queued = !self.reclaim.queue.is_empty() || !self.reclaim.unmeasured.is_empty();
+        is_queued && self.failed.is_none() && !self.room.is_stalled()
     }
 
     /// Moves some live data: at least as much as the node has written since the last call, so that
     /// space is freed as fast as it is used.
     pub(crate) fn work(&mut self) {
+        self.measure();
         let position = |engine: &Self| engine.writer.total() + engine.writer.staged();
         let start = position(self);
         let end = start + start.saturating_sub(self.reclaim.written).max(self.sizes.block);
@@ -437,7 +469,11 @@ impl Engine {
     /// Stages a copy of an extent. Corrupt bytes are copied as they
     /// are, with the checksum that they should have.
     fn copy(&mut self, number: u64, extent: Extent) -> Option<Extent> {
-        let Ok(stored) = self.reader.stored(&self.writer.source(extent)) else {
+        let source = self.writer.source(extent);
+        if let Ok(bytes) = self.reader.read(&source, &String::new) {
+            return Some(self.put(number, bytes));
+        }
+        let Ok(stored) = self.reader.stored(&source) else {
             self.reclaim.unreadable.insert(extent.segment);
             return None;
         };
@@ -456,8 +492,9 @@ impl Engine {
         let group = self.state.groups.get(&number)?;
         let (mut messages, mut wanted, mut last) = (Vec::new(), Wanted::ALL, None);
         for block in group.blocks.overlapping((first, u64::MAX)) {
-            let merges = self.reclaim.merged.contains(&block.data.segment) && self.is_small(block);
             let packed = u64::MAX - wanted.bytes;
+            let merges = self.reclaim.merged.contains(&block.data.segment) && self.is_small(block)
+                || last.is_some() && self.is_tiny(block);
             // A copy of the table would keep the subjects of erased messages.
             let shreds = self.is_in_the_way(group, block.table)
                 && (group.is_stale(block.table) || self.state.shreds_whole(block.table.segment));

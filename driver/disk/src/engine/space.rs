@@ -12,7 +12,7 @@ use crate::LOG;
 
 /// The files of the reserve. They are given up one at a time, so that one large write does not
 /// take the room for a purge unless it must.
-pub(super) const RESERVE: [&str; 4] = ["reserve.1", "reserve.2", "reserve.3", "reserve.4"];
+pub(crate) const RESERVE: [&str; 4] = ["reserve.1", "reserve.2", "reserve.3", "reserve.4"];
 
 #[derive(Default)]
 pub(super) struct Room {

@@ -10,9 +10,11 @@ use jetwake::memory::MemoryDisk;
 
 use super::compression::Compression;
 use super::space::{RESERVE, Room};
-use super::{Engine, Indexed, Outputs, Overwriting, Reclaim, Sizes, Verifier, Waiting};
+use super::{Engine, Indexed, Outputs, Overwriting, Protector, Reclaim, Sizes, Verifier, Waiting};
 use crate::failure::into_error;
+use crate::gaps::rewind_replicated;
 use crate::index;
+use crate::parity::{self, ParityWriter};
 use crate::reader::Reader;
 use crate::replay::End;
 use crate::restore::Restored;
@@ -38,8 +40,8 @@ impl Engine {
         Self::start_as(volume, sizes, configured, out, false)
     }
 
-    /// Like [`start`](Self::start). A server that is `alone` has no peers to recover from, so it
-    /// also applies the changes that follow lost ones, and does not start without an index.
+    /// Like [`start`](Self::start). A server that is `alone` has no peers to recover from, so all
+    /// its groups keep the changes that follow lost ones, and it does not start without an index.
     pub(crate) fn start_as(
         volume: Arc<dyn Volume>,
         sizes: Sizes,
@@ -49,24 +51,31 @@ impl Engine {
     ) -> Result<Self, DiskError> {
         // A killed process may have created or renamed a file without an fsync.
         volume.sync().map_err(|error| DiskError::io(volume.path(), error))?;
-        let restored = Restored::read(&*volume, alone)?;
+        let restored = Restored::read(&*volume)?;
         let lost_index = restored.lost_index(&*volume);
-        let Restored { files, segments, watermark, replayed, continued, harmless } = restored;
+        let Restored { files, segments, watermark, replayed, before_gap, mut continued, harmless } =
+            restored;
         if alone && lost_index.is_some() {
             return Err(DiskError::IndexLost { folder: volume.path().to_owned() });
         }
-        if files.contains_key(index::TEMPORARY) {
-            let failed = |error| DiskError::io(&volume.path().join(index::TEMPORARY), error);
-            volume.remove(index::TEMPORARY).map_err(failed)?;
+        let is_orphan =
+            |name: &str| parity::number(name).is_some_and(|it| !segments.contains_key(&it));
+        for name in files.keys().filter(|name| *name == index::TEMPORARY || is_orphan(name)) {
+            volume.remove(name).map_err(|error| DiskError::io(&volume.path().join(name), error))?;
         }
         harmless.iter().for_each(|found| tracing::warn!(target: LOG, "{found}; writing it again"));
         let length = files.get(index::NAME).copied().unwrap_or(0);
         let mut indexed = Indexed { length, ..Indexed::default() };
-        let mut degraded = !harmless.is_empty() || files.get(index::BACKUP) != Some(&(length / 2));
+        let mut degraded = !harmless.is_empty() || !index::has_backup(&*volume, length / 2);
         let (mut state, end) = match replayed {
             Some((index, end)) => {
                 indexed.position = index.position;
                 let mut state = index.state;
+                if let Some(before) = before_gap.filter(|_| !alone) {
+                    let mut reader = Reader::new(volume.clone(), state.seed);
+                    let kept = rewind_replicated(&mut state, before, &mut reader);
+                    continued = &continued & &kept.map_err(into_error)?;
+                }
                 if volume.cipher().is_some() && !index.encrypted {
                     tracing::info!(target: LOG, "{}: encrypting the existing data in the background", volume.path().display());
                     state.to_shred.extend(segments.keys());
@@ -87,7 +96,9 @@ impl Engine {
                 if let Some(End::Broken(at, found)) = end {
                     let sequel = match alone {
                         true => "this server has no peers, and continues with what is readable",
-                        false => "all groups recover from their peers",
+                        false => {
+                            "replicated groups recover from their peers, and the others continue with what is readable"
+                        }
                     };
                     tracing::error!(target: LOG, "{found}; acknowledged writes may be lost; {sequel}");
                     note_loss(&mut state, configured, &continued, &found);
@@ -102,6 +113,8 @@ impl Engine {
                 begin(&*volume, &state, last.saturating_add(1), &mut indexed)?
             }
         };
+        let failed = |error| DiskError::io(&volume.path().join(parity::name(end.segment)), error);
+        let parity = ParityWriter::resume(&volume, &*file, end, state.seed).map_err(failed)?;
         let mark = Watermark { position: end, seed: state.seed };
         let watermark = WatermarkFile::open(volume.clone(), mark).map_err(into_error)?;
         // A segment that was created but never continued is created again when it is needed.
@@ -117,6 +130,7 @@ impl Engine {
             segments,
             (file, end),
             watermark,
+            parity,
             indexed.stale,
         );
         let mut room = Room::default();
@@ -144,6 +158,7 @@ impl Engine {
             overwriting: Overwriting::default(),
             reclaim: Reclaim::default(),
             verifier: Verifier::default(),
+            protector: Protector::default(),
             encoded: Vec::new(),
             compression: Compression::default(),
         };

@@ -10,6 +10,7 @@ use super::Engine;
 use crate::reader::{Job, Verification};
 use crate::segment::Extent;
 use crate::state::Group;
+use crate::writer::Writer;
 
 /// The bytes that one step reads. At four steps a second, that is 2 MiB/s.
 const STEP_BYTES: u64 = 512 << 10;
@@ -45,6 +46,34 @@ impl Default for Verifier {
     fn default() -> Self {
         let (group, part) = (GroupId(0), Part::Snapshot);
         Self { rest: FIRST_REST, steps: 0, group, part, left: None, queued: Arc::default() }
+    }
+}
+
+/// Visits the ended segments, newest first, so that each gets the parity that it lacks: an earlier
+/// release wrote none, and parity can go bad too.
+#[derive(Default)]
+pub(super) struct Protector {
+    /// The steps to skip.
+    rest: u64,
+    /// The last segment that this round has visited.
+    visited: Option<u32>,
+    /// The queued job has a clone.
+    queued: Arc<()>,
+}
+
+impl Protector {
+    fn step(&mut self, writer: &Writer) -> Option<Job> {
+        self.rest = self.rest.saturating_sub(1);
+        if self.rest > 0 || Arc::strong_count(&self.queued) > 1 {
+            return None;
+        }
+        let end = self.visited.take().unwrap_or(writer.written().segment);
+        let Some((&segment, &length)) = writer.segments.range(..end).next_back() else {
+            self.rest = REST.0 + REST.1 * writer.segments.len() as u64;
+            return None;
+        };
+        self.visited = Some(segment);
+        Some(Job::Protect { segment, length, queued: self.queued.clone() })
     }
 }
 
@@ -87,6 +116,9 @@ impl Part {
 impl Engine {
     /// Gives the reader the next data to verify. Call it with every tick.
     pub(crate) fn verify(&mut self) {
+        if !self.room.full && self.failed.is_none() {
+            self.protector.step(&self.writer).into_iter().for_each(&mut self.out.jobs);
+        }
         let verifier = &mut self.verifier;
         verifier.rest = verifier.rest.saturating_sub(1);
         if verifier.rest > 0 || Arc::strong_count(&verifier.queued) > 1 {
