@@ -321,6 +321,17 @@ pub enum Event {
     /// [`Command::SetAside`](crate::command::Command::SetAside). Send it before the first
     /// [`Event::Opened`].
     RecoverGroups,
+    /// Makes the node judge its own fitness and exchange it with its peers. An
+    /// [unfit](crate::status::Unfit) server hands its groups over to fitter members, and ranks last in
+    /// placement. With a [self-managed](Self::SelfManaged) meta group, the servers also grant each
+    /// other the leases that keep a deleted stream from serving beside its successor. Send it right
+    /// after [`WatchPeers`](Self::WatchPeers), without which it has no effect.
+    WatchFitness,
+    /// The server will stop soon, and is unfit from now on. Needs [`WatchFitness`](Self::WatchFitness).
+    LameDuck,
+    /// The server stops once the next commands are performed, and its peers count it as offline.
+    /// Needs [`WatchFitness`](Self::WatchFitness).
+    Stopping,
 }
 
 /// An event from the state machine of a plain group. Send these in the order in which they

@@ -26,6 +26,7 @@ use crate::event::Event;
 use crate::groups::Groups;
 use crate::groups::control::NO_GROUP;
 use crate::groups::machines::is_of_machine;
+use crate::groups::watch::Watch;
 use crate::ids::PeerId;
 use crate::jetstream::Accounts;
 use crate::subject::Subject;
@@ -160,7 +161,8 @@ impl Node {
             self.receive(Some(self.groups.me), &subject, reply, &payload);
         }
         let Self { groups, jetstream } = self;
-        if groups.must_follow_meta() {
+        let follows_meta = groups.must_follow_meta();
+        if follows_meta {
             while let Some(changes) = groups.take_changes() {
                 jetstream.follow(groups);
                 for change in &changes.changes {
@@ -173,6 +175,7 @@ impl Node {
             }
             groups.follow_meta();
         }
+        Watch::review(groups, follows_meta);
         groups.wake_catchups();
         jetstream.follow(groups);
     }

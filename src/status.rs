@@ -7,6 +7,7 @@
 //!   [`Node::awaited`](crate::Node::awaited).
 //! * [`Assignments`] lists the streams and consumers that the meta group has assigned, from
 //!   [`Node::assignments`](crate::Node::assignments).
+//! * [`Unfit`] is the reason why the server should not lead, from [`Node::unfit`](crate::Node::unfit).
 //! * [`Work`] counts the work that grows with the data, from [`Node::work`](crate::Node::work).
 
 #[doc(inline)]
@@ -21,3 +22,5 @@ pub use crate::internal::work::Work;
 pub use crate::raft::{
     Awaited, AwaitedCommand, Cancelled, Catchup, Gap, Health, Lacking, PeerStatus, Position, Status,
 };
+#[doc(inline)]
+pub use crate::wire::control::Unfit;

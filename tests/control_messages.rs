@@ -131,7 +131,13 @@ fn a_pulse_keeps_its_bytes() {
     let change = |asleep_at| SleepChange { group: GroupName::new("g").expect("valid"), asleep_at };
     let changes = vec![change(Some((Term::new(5), Index::new(6)))), change(None)];
     let pulse = Pulse { session: 1, echo: 2, received: 3, first: 4, changes };
-    assert_pinned("pulse", Control::Pulse(peer(b'A'), pulse));
+    assert_pinned("pulse", Control::Pulse(peer(b'A'), pulse.clone()));
+    let longer = corpus("control/pulse_with_vitals");
+    let control = Control::decode(Channel::Pulse, &longer).expect("vitals");
+    assert!(format!("{control:?}").contains("unfit: Some(FullDisk), latency: Some(7ns)"));
+    assert_pinned("pulse_with_vitals", control);
+    // The previous release decodes it in this way.
+    assert_eq!(postcard::from_bytes(&longer), Ok((peer(b'A'), pulse)));
 }
 
 #[test]

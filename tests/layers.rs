@@ -35,6 +35,7 @@ const LAYERS: &[&str] = &[
     "client_link",
     "outbox",
     "pairs",
+    "fitness",
     "pace",
     "usage",
     "context",

@@ -64,7 +64,7 @@ pub fn create_group_for_consumer(
             return None;
         }
         random.shuffle(&mut online);
-        online.sort_by_key(|peer| !servers.is_online(peer));
+        online.sort_by_key(|peer| servers.rank(peer));
         online.truncate(replicas);
         online
     } else {

@@ -18,6 +18,7 @@ use super::meta::Meta;
 use super::requests::Decided;
 use crate::ids::PeerId;
 use crate::random::Random;
+use crate::wire::control::Unfit;
 use crate::wire::{ConsumerAssignment, ConsumerChange, RaftGroup, StreamAssignment};
 
 /// Remapping pauses while this many proposals without a waiting client are in flight, because new
@@ -73,6 +74,7 @@ impl RemapQueue {
 fn remap(
     consumer: &ConsumerAssignment,
     stream: &StreamAssignment,
+    unfit: &BTreeMap<PeerId, Unfit>,
     random: &mut Random,
 ) -> Option<ConsumerAssignment> {
     let mut config = consumer.config.clone();
@@ -93,6 +95,7 @@ fn remap(
     let mut more = of_stream.to_vec();
     more.retain(|peer| !stay.contains(peer));
     random.shuffle(&mut more);
+    more.sort_by_key(|peer| unfit.get(peer));
     ordered.extend(more.into_iter().take(count - stay.len()));
     ordered.append(&mut stay);
     // A stream may have fewer servers than its configured replica count.
@@ -122,8 +125,9 @@ impl Meta {
             // Skip offline streams: what their consumers still need is unknown.
             let runs = self.assignments.stream(&key).is_some_and(|one| one.offline().is_none());
             let stream = foresight.stream(&key).filter(|_| runs);
-            let next =
-                stream.and_then(|stream| remap(foresight.consumer(&key, &name)?, stream, random));
+            let next = stream.and_then(|stream| {
+                remap(foresight.consumer(&key, &name)?, stream, &self.unfit, random)
+            });
             if let Some(next) = next {
                 return Some(Decided::Consumer(ConsumerChange::Assign, next.into()));
             }

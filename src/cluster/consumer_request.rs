@@ -173,7 +173,9 @@ fn create(
             .ok_or(ApiError::INSUFFICIENT_RESOURCES)?;
     // The stream's leader is the first to have each message.
     let of_stream = stream.group.staying(stream.config.num_replicas);
-    let leader = grounds.leader.filter(|leader| of_stream.contains(leader));
+    let leader = grounds
+        .leader
+        .filter(|leader| of_stream.contains(leader) && grounds.servers.is_fit(leader));
     if let (Some(leader), [only]) = (leader, &mut group.peers[..]) {
         *only = leader;
     }
@@ -328,12 +330,11 @@ fn scaled(
         let mut more = of_stream.to_vec();
         more.retain(|peer| !stay.contains(peer));
         random.shuffle(&mut more);
+        more.sort_by_key(|peer| grounds.servers.rank(peer));
         stay.extend(more.into_iter().take(missing));
         group.scale_up = true;
     } else {
-        let keep_priority =
-            |peer: &PeerId| (grounds.servers.is_online(peer), Some(*peer) == grounds.leader);
-        stay.sort_by_key(keep_priority);
+        grounds.servers.sort_to_keep(&mut stay, grounds.leader);
     }
     group.peers = [leaving, stay].concat();
     group.preferred = grounds.leader;

@@ -19,6 +19,7 @@ use super::assignments::{Assignments, Change, StreamKey};
 use super::bootstrap::NewGroups;
 use super::committed::ForClients;
 use super::consumer_remap::RemapQueue;
+use super::deletions::Deletions;
 use super::inflight::Inflight;
 use super::recovery::Recovery;
 use super::requests::Waiting;
@@ -30,8 +31,9 @@ use crate::ids::{ByteCount, Index, PeerId};
 use crate::limits::Limits;
 use crate::stream::check_assigned;
 use crate::time::Time;
+use crate::wire::control::Unfit;
 use crate::wire::{
-    MetaOp, MetaSnapshot, MetaStream, RaftGroup, StreamAssignment, WireError, group_in,
+    MetaOp, MetaSnapshot, MetaStream, Op, RaftGroup, StreamAssignment, WireError, group_in,
 };
 
 /// The assignment changes that this server has to act on.
@@ -74,6 +76,9 @@ pub struct Meta {
     /// Fallback names for servers that have not reported about themselves.
     names: BTreeMap<PeerId, String>,
     reported: Servers,
+    /// The unfit servers in this node's view.
+    pub(crate) unfit: BTreeMap<PeerId, Unfit>,
+    pub(crate) deletions: Deletions,
     /// Consumers that may need remapping; `None` unless this node is the leader.
     pub(super) remap_queue: Option<RemapQueue>,
     changes: Changes,
@@ -135,6 +140,8 @@ impl Meta {
             client_requests: 0,
             names: BTreeMap::new(),
             reported: Servers::default(),
+            unfit: BTreeMap::new(),
+            deletions: Deletions::default(),
             remap_queue: None,
             changes: Changes::default(),
             clients: None,
@@ -181,6 +188,9 @@ impl Meta {
     /// Notes an entry found on disk in record `index`, whether committed or not.
     pub fn found(&mut self, index: Index, entry: &Bytes, limits: &Limits) {
         self.last_on_disk = index;
+        if Op::of(entry) == Ok(Op::RemoveStream) {
+            self.deletions.last = index;
+        }
         // An undecodable entry is reported when it is applied.
         if let Ok(Some(group)) = group_in(entry, limits)
             && group.may_be_on(self.me)
@@ -313,6 +323,7 @@ impl Meta {
     }
 
     fn apply_snapshot(&mut self, index: Index, snapshot: MetaSnapshot) {
+        self.deletions.note(index, None);
         self.applied = index;
         self.inflight.clear();
         if let Some(replay) = &mut self.replay {
@@ -356,6 +367,9 @@ impl Meta {
             let is_recovered = self.replay.is_some() && !self.is_after_lost_records(index);
             self.note_committed(&mut op, index <= self.last_on_disk || is_recovered);
             self.note_entry_groups(index, &op);
+            if let MetaOp::RemoveStream(stream) = &op {
+                self.deletions.note(index, Some(stream));
+            }
             self.apply_entry(op);
             if own {
                 self.inflight.first_applied();
@@ -561,6 +575,7 @@ impl Meta {
             servers.set_offline(*peer, true);
             servers.awaited.insert(*peer);
         }
+        servers.set_unfit(self.unfit.clone());
         servers
     }
 

@@ -23,6 +23,7 @@ pub mod consumer_check;
 pub mod consumer_group;
 mod consumer_remap;
 pub mod consumer_request;
+pub(crate) mod deletions;
 pub mod inflight;
 pub mod info;
 pub mod info_fanout;

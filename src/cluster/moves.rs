@@ -92,8 +92,9 @@ pub(super) fn replace_consumer_peer(
     if !target.contains(&peer) {
         return Ok(existing.clone());
     }
-    let mut free = stream.group.staying(stream.config.num_replicas).iter();
-    let free = free.find(|other| !target.contains(other) && !servers.is_lost(other));
+    let free = stream.group.staying(stream.config.num_replicas).iter();
+    let free = free.filter(|other| !target.contains(other) && !servers.is_lost(other));
+    let free = free.min_by_key(|other| servers.rank(other));
     target.insert(0, *free.ok_or(ApiError::PEER_REMAP)?);
     target.retain(|other| *other != peer);
     Ok(ConsumerAssignment { group: retarget(&existing.group, target), ..existing.clone() })

@@ -1,6 +1,6 @@
 //! Selects the servers for a stream's replicas.
 //!
-//! Only servers that meet the stream's requirements are candidates. Online servers rank first, then
+//! Only servers that meet the stream's requirements are candidates. Fit servers rank first, then
 //! those with the fewest replicated streams, then those with the most available storage. Ties are
 //! broken randomly, from the node's seed.
 //!
@@ -14,7 +14,7 @@ use core::cmp::Reverse;
 use core::fmt;
 
 use super::assignments::Assignments;
-use super::servers::{Server, Servers};
+use super::servers::{Rank, Server, Servers};
 use crate::ids::PeerId;
 use crate::random::Random;
 use crate::wire::{StorageType, StreamConfig};
@@ -100,7 +100,7 @@ impl fmt::Display for NoPlace {
 #[derive(Clone, Copy, Debug)]
 struct Candidate {
     peer: PeerId,
-    offline: bool,
+    rank: Rank,
     available: u64,
     replicated: u64,
     streams: u64,
@@ -132,9 +132,9 @@ pub fn select_peers(
         why.offline |= !why.no_members && !too_few;
         return Err(why);
     }
-    candidates.sort_by_key(|one| (one.offline, Reverse(one.available), one.streams));
+    candidates.sort_by_key(|one| (one.rank, Reverse(one.available), one.streams));
     if wanted.config.num_replicas > 1 {
-        candidates.sort_by_key(|one| (one.offline, one.replicated));
+        candidates.sort_by_key(|one| (one.rank, one.replicated));
     }
     let chosen = candidates.iter().take(missing).map(|one| one.peer);
     Ok(wanted.existing.iter().copied().chain(chosen).collect())
@@ -158,6 +158,8 @@ fn candidates(
         .collect();
     let mut members = field.members.to_vec();
     random.shuffle(&mut members);
+    // The first server with a unique tag takes it.
+    members.sort_by_key(|peer| field.servers.rank(peer));
     let mut found = Vec::new();
     for peer in members {
         let Some(server) = field.servers.get(&peer) else {
@@ -195,7 +197,13 @@ fn candidates(
             continue;
         }
         let (streams, replicated) = field.assignments.load(&peer);
-        found.push(Candidate { peer, offline: server.offline, available, replicated, streams });
+        found.push(Candidate {
+            peer,
+            rank: field.servers.rank(&peer),
+            available,
+            replicated,
+            streams,
+        });
     }
     found
 }
@@ -232,13 +240,12 @@ fn unique_tag<'a>(server: &'a Server, prefix: &str) -> Option<&'a str> {
     server.tags.iter().map(String::as_str).find(|tag| tag.starts_with(prefix))
 }
 
-/// Picks the preferred first leader: a random online peer, or any peer if none is online.
+/// Picks the preferred first leader: a random one of the fittest peers.
 pub fn preferred(peers: &[PeerId], servers: &Servers, random: &mut Random) -> Option<PeerId> {
-    let online: Vec<_> = peers.iter().filter(|peer| servers.is_online(peer)).collect();
-    match (peers, &online[..]) {
-        ([], _) => None,
-        ([only], _) => Some(*only),
-        (_, []) => peers.get(random.below(peers.len())).copied(),
-        (_, some) => some.get(random.below(some.len())).map(|peer| **peer),
+    let best = peers.iter().map(|peer| servers.rank(peer)).min()?;
+    let fittest: Vec<_> = peers.iter().filter(|peer| servers.rank(peer) == best).collect();
+    match peers {
+        [only] => Some(*only),
+        _ => fittest.get(random.below(fittest.len())).map(|peer| **peer),
     }
 }

@@ -101,8 +101,8 @@ pub struct Asked<'a> {
     pub members: &'a [PeerId],
     /// The servers.
     pub servers: &'a Servers,
-    /// The leader of the consumer that the request is about, or for a new consumer of its stream,
-    /// if known.
+    /// The leader of the stream or consumer that the request is about, or for a new consumer of its
+    /// stream, if known.
     pub leader: Option<PeerId>,
     /// The current time.
     pub now: GoTime,
@@ -194,7 +194,17 @@ impl Meta {
                 {
                     return Err(ApiError::STREAM_NOT_FOUND);
                 }
-                let stream = stream_request::update(request, grounds, random)?;
+                let before = foresight.stream(&request.key);
+                let mut stream = stream_request::update(request, grounds, random)?;
+                if let Some(StreamAssignment { config, group, .. }) = before
+                    && stream.config.num_replicas < config.num_replicas
+                {
+                    // A leader that a move has told to leave still leaves.
+                    let stays = |peer: &PeerId| group.staying(config.num_replicas).contains(peer);
+                    context
+                        .servers
+                        .sort_to_keep(&mut stream.group.peers, context.leader.filter(stays));
+                }
                 self.check_in_account(account, &stream.config)?;
                 Ok((Decided::Stream(StreamChange::Update, Box::new(stream)), waits))
             }

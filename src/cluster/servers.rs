@@ -3,9 +3,20 @@
 //! Upstream: `nodeInfo` in `server/jetstream_cluster.go` and `nodeToInfo` in `server/server.go`.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use core::cmp::Reverse;
 
 pub use crate::event::{Resources, Server};
 use crate::ids::PeerId;
+use crate::wire::control::Unfit;
+
+/// A server's suitability for a replica. A lower rank is better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    is_lost: bool,
+    unfit: Option<Unfit>,
+    follows: bool,
+    is_offline: bool,
+}
 
 /// The servers of a cluster by id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -13,6 +24,7 @@ pub struct Servers {
     known: BTreeMap<PeerId, Server>,
     /// Servers that have not yet had time to respond to a newly elected leader.
     pub(super) awaited: BTreeSet<PeerId>,
+    unfit: BTreeMap<PeerId, Unfit>,
 }
 
 impl Servers {
@@ -27,6 +39,31 @@ impl Servers {
         if let Some(server) = self.known.get_mut(&peer) {
             server.offline = offline;
         }
+    }
+
+    /// Sets the unfit servers. Those that have stopped or receive nothing are lost.
+    pub(super) fn set_unfit(&mut self, unfit: BTreeMap<PeerId, Unfit>) {
+        for (peer, _) in unfit.iter().filter(|(_, why)| **why >= Unfit::Deaf) {
+            self.set_offline(*peer, true);
+            self.awaited.remove(peer);
+        }
+        self.unfit = unfit;
+    }
+
+    pub(super) fn is_fit(&self, peer: &PeerId) -> bool {
+        !self.unfit.contains_key(peer)
+    }
+
+    pub(super) fn rank(&self, peer: &PeerId) -> Rank {
+        let (is_lost, is_offline) = (self.is_lost(peer), !self.is_online(peer));
+        Rank { is_lost, unfit: self.unfit.get(peer).copied(), follows: true, is_offline }
+    }
+
+    /// Moves the servers that a smaller group keeps to the end: the fittest, and among them the leader.
+    pub(super) fn sort_to_keep(&self, peers: &mut [PeerId], leader: Option<PeerId>) {
+        peers.sort_by_key(|peer| {
+            Reverse(Rank { follows: Some(*peer) != leader, ..self.rank(peer) })
+        });
     }
 
     /// Looks up a server.
@@ -59,6 +96,6 @@ impl Servers {
 
 impl FromIterator<(PeerId, Server)> for Servers {
     fn from_iter<T: IntoIterator<Item = (PeerId, Server)>>(servers: T) -> Self {
-        Self { known: servers.into_iter().collect(), awaited: BTreeSet::new() }
+        Self { known: servers.into_iter().collect(), ..Self::default() }
     }
 }

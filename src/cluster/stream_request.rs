@@ -248,7 +248,7 @@ fn check_consumers(
 /// [`RaftGroup::staying`]).
 ///
 /// When scaling down, nats-server drops peers at once, whether or not the remaining ones have
-/// caught up, and keeps the leader, which it finds by querying the group.
+/// caught up.
 fn replace(
     config: &StreamConfig,
     existing: &StreamAssignment,
@@ -324,7 +324,7 @@ fn cancel_move(
     Err(ApiError::CLUSTER_NO_PEERS.with(&[("err", &why)]))
 }
 
-/// Returns the peers for the new replica count, with outgoing peers first. Online peers and those
+/// Returns the peers for the new replica count, with outgoing peers first. Fit peers and those
 /// that have hosted the stream longer come last, so they stay when the stream scales down.
 fn scale(
     config: &StreamConfig,
@@ -334,7 +334,7 @@ fn scale(
 ) -> Result<Vec<PeerId>, ApiError> {
     let (replicas, mut peers) = (count(config), group.peers.clone());
     if replicas <= peers.len() {
-        peers.sort_by_key(|peer| grounds.servers.is_online(peer));
+        grounds.servers.sort_to_keep(&mut peers, None);
         return Ok(peers);
     }
     let (cluster, existing) = (group.cluster.as_str(), &group.peers[..]);

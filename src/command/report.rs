@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Misuse, SnapshotRefusal};
 use crate::event::{Damaged, Impairment};
 use crate::ids::{Index, LogSize, PeerId, RequestId, Sequence, Term};
+use crate::wire::control::Unfit;
 
 /// A notable event, for the driver's log and for tests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,6 +137,9 @@ pub enum Report {
     },
     /// A rescue has left data on this server out of service, as described.
     SetAside(String),
+    /// This server is unfit for this reason, or fit again. Only after
+    /// [`Event::WatchFitness`](crate::event::Event::WatchFitness).
+    Fitness(Option<Unfit>),
 }
 
 /// A field in which one member's settings for a stream differ from the configuration in effect.

@@ -17,6 +17,7 @@ use super::group::{Group, NewGroup, StateMachine};
 use super::journal::Entry;
 use super::recovery::Superseded;
 use super::replica_gc::RemovedReplicas;
+use super::watch::Watch;
 use crate::cluster::assignments::{self, Assignments, Change, StreamKey};
 use crate::cluster::consumer_group::wanted_peers;
 use crate::cluster::info_request::Topic;
@@ -63,6 +64,10 @@ impl Assigned {
     pub(crate) fn consumer_of(&self, group: GroupId) -> Option<(&StreamKey, &str)> {
         let (key, consumer) = self.owners.get(&group)?;
         Some((key, consumer.as_deref()?))
+    }
+
+    pub(super) fn has_streams(&self) -> bool {
+        !self.streams.is_empty()
     }
 
     /// Registers the open group of a stream or consumer.
@@ -366,6 +371,7 @@ impl Groups {
         let id = running.group;
         self.assigned.removed.note(id, &stream.group, self.me);
         self.assigned.put(key.clone(), None, running);
+        Watch::hold(self, id, key, &stream.config);
         self.with(id, |group, _| group.follow_assignment(&stream));
         Ok(())
     }

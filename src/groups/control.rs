@@ -76,7 +76,7 @@ impl Groups {
         let admitted = match control {
             Control::Service(..) | Control::Recovery(..) => sender != self.me && is_known(),
             // Only the pulse of a watched peer has an effect.
-            Control::Pulse(..) => true,
+            Control::Pulse(..) | Control::Vitals(..) => true,
             Control::Backup(..) => is_known(),
             Control::Source(..) | Control::Server(_) => sender != self.me && is_member(),
             Control::MetaRead(_, to, _) => to == self.me && is_member(),

@@ -7,9 +7,11 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::group::Group;
+use super::leader_lookup::LeaderLookups;
 use super::meta::ApiChange;
 use super::recovery::Rescues;
 use super::step::Effect;
+use super::watch::Watch;
 use super::{Groups, error_answer, names_of_peers};
 use crate::cluster::api::ApiRequest;
 use crate::command::Answer;
@@ -18,10 +20,19 @@ use crate::ids::{GroupId, PeerId, RequestId};
 use crate::subject::Subject;
 use crate::time::Duration;
 use crate::wire::ApiError;
-use crate::wire::control::Channel;
+use crate::wire::control::{Channel, Unfit};
 
 /// The number of consecutive times that a handled deadline may recur before it counts as a bug.
 const MAX_DEADLINE_REPEATS: u32 = 8;
+
+/// Whether a deleted stream must not confirm a request.
+const fn needs_lease(request: &Request) -> bool {
+    use Request::{Delete, Linearizable, Publish, Purge, Source};
+    matches!(
+        request,
+        Publish { .. } | Source { .. } | Delete { .. } | Purge { .. } | Linearizable(_)
+    )
+}
 
 impl Groups {
     /// Handles an event that concerns only groups.
@@ -29,10 +40,13 @@ impl Groups {
         match event {
             Event::Opened { group, disk } => self.opened(group, disk),
             Event::Connected(peer) => self.peer_connected(peer),
-            Event::Disconnected(peer) if self.pace.options.quick_rejoin => {
-                self.suspect(peer, Duration::ZERO);
+            Event::Disconnected(peer) => {
+                self.pace.fitness.disconnected(peer);
+                self.watch.is_due = true;
+                if self.pace.options.quick_rejoin {
+                    self.suspect(peer, Duration::ZERO);
+                }
             }
-            Event::Disconnected(_) => {}
             Event::Announced { peer, binary_snapshots } => {
                 for group in self.ids().collect::<Vec<_>>() {
                     self.with_stream(group, |stream, cx| {
@@ -95,12 +109,15 @@ impl Groups {
                 self.with_load(load, |group, cx| group.raft.handle_snapshot_loaded(cx, load, part));
             }
             Event::DiskFull(full) => {
-                self.pace.disk_full = full;
+                (self.pace.disk_full, self.watch.is_due) = (full, true);
                 if full {
                     self.wake_followers();
                 }
             }
             Event::WatchPeers { silence } => self.watch_peers(silence),
+            Event::WatchFitness => Watch::start(self),
+            Event::LameDuck => self.watch.leave(Unfit::LameDuck),
+            Event::Stopping => self.watch.leave(Unfit::Stopped),
             Event::DiskExhausted(exhausted) => self.pace.disk_exhausted = exhausted,
             Event::WorkPerStep(visits) => self.pace.work.set_step(visits),
             Event::PageIndexes { resident } => self.pace.resident_messages = Some(resident),
@@ -175,6 +192,9 @@ impl Groups {
         mut reply: Option<Subject>,
         payload: &Bytes,
     ) {
+        if self.lookups.awaits(subject) {
+            return LeaderLookups::receive(self, subject, payload);
+        }
         if self.group_at(id).is_some_and(|group| group.info.fanouts.await_at(subject)) {
             return self
                 .with(id, |group, cx| group.handle_info_response(cx, from, subject, payload));
@@ -207,6 +227,13 @@ impl Groups {
         };
         if let Request::Rescue { confirm, group } = request {
             Rescues::begin(self, id, confirm, group);
+            return None;
+        }
+        if Watch::is_fenced(self, group)
+            && needs_lease(&request)
+            && self.group_at(group).is_some_and(|it| it.raft.leads())
+        {
+            self.out.answer(id, error_answer(ApiError::CLUSTER_NOT_AVAIL));
             return None;
         }
         if let Request::Linearizable(query) = request {
@@ -250,6 +277,7 @@ impl Groups {
     /// Handles the expired deadlines of all groups.
     pub(crate) fn deadline_reached(&mut self) {
         self.tick_pairs();
+        LeaderLookups::expire(self);
         self.pace.work.free(self.now);
         Rescues::finish_due(self);
         let mut repeats = 0;

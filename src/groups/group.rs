@@ -81,6 +81,8 @@ pub(crate) struct Group {
     pub(super) other_deadline: Option<(Time, Wake)>,
     /// Whether the group was last settled for a heartbeat that changed nothing.
     pub(super) at_rest: bool,
+    /// Whether a deleted stream with this one's name or subjects may still serve.
+    pub(super) has_predecessor: bool,
 }
 
 #[derive(Debug)]
@@ -192,6 +194,7 @@ impl Group {
             charged: [0; 2],
             other_deadline: None,
             at_rest: false,
+            has_predecessor: false,
         }
     }
 
@@ -579,8 +582,11 @@ impl Group {
             stream.set_leader(context, self.raft.leader());
             stream.set_quorum_lacks_room(self.raft.quorum_lacks_room(context));
         }
+        // A stream whose log has a configuration has served before, so some leader has waited.
+        let waits =
+            self.has_predecessor && self.stream().is_some_and(|it| it.logged_config().is_none());
         // A leadership begins from the state after a whole record.
-        let may_lead = |term: &Term| self.leading == Some(*term) || !self.is_applying();
+        let may_lead = |term: &Term| self.leading == Some(*term) || !self.is_applying() && !waits;
         let leading = self.raft.leadership().filter(may_lead);
         if leading == self.leading {
             return;

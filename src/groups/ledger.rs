@@ -3,8 +3,9 @@
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::Groups;
+use super::disk_watch::{DiskWatch, Oldest};
 use super::group::Group;
-use crate::command::{Command, PageOperation};
+use crate::command::{Command, LogChange, PageOperation, StoreChange};
 use crate::event::{Event, StateMachineEvent};
 use crate::ids::{GroupId, Index, LoadId, StoreId, WriteId};
 use crate::raft::{Awaited, AwaitedCommand, Health};
@@ -38,6 +39,7 @@ pub(crate) struct Ledger {
     applies: BTreeMap<GroupId, VecDeque<(Index, Awaited)>>,
     /// The snapshot chunk that each state machine must report.
     parts: BTreeMap<GroupId, Awaited>,
+    pub(super) disk: DiskWatch,
 }
 
 impl Ledger {
@@ -57,15 +59,32 @@ impl Ledger {
         self.loads.get(&id).map(|load| load.command)
     }
 
+    pub(super) fn oldest(&self) -> Oldest {
+        [
+            self.writes.front().map(|(id, ..)| id.get()),
+            self.stores.front().map(|(id, ..)| id.get()),
+            self.loads.keys().next().map(|id| id.get()),
+        ]
+    }
+
     /// Records a command that the driver polled at `since`.
     pub(crate) fn issued(&mut self, command: &Command, since: Time) {
         let awaited = |group, command| Awaited { group, command, since };
         match *command {
-            Command::Write { id, group, .. } => {
+            Command::Write { id, group, ref change } => {
+                if let LogChange::Append { record: data, .. }
+                | LogChange::Snapshot { file: data, .. }
+                | LogChange::SnapshotPart { part: data, .. } = change
+                {
+                    self.disk.issued(data.len());
+                }
                 self.last_write = id;
                 self.writes.push_back((id, group, since));
             }
-            Command::Store { id, group, .. } => {
+            Command::Store { id, group, ref change, .. } => {
+                if let StoreChange::Messages { block, .. } = change {
+                    self.disk.issued(block.len());
+                }
                 self.last_store = id;
                 self.stores.push_back((id, group, since));
             }
@@ -118,10 +137,16 @@ impl Ledger {
     }
 
     /// Removes the commands that an event completes.
-    pub(crate) fn completed(&mut self, event: &Event) {
+    pub(crate) fn completed(&mut self, event: &Event, now: Time) {
         match *event {
-            Event::Opened { group, .. } => drop(self.opening.remove(&group)),
+            Event::Opened { group, .. } => {
+                self.opening.remove(&group);
+                self.disk.opened(now);
+            }
             Event::Written { through } => {
+                if let Some((.., since)) = self.writes.front().filter(|(id, ..)| *id <= through) {
+                    self.disk.written(*since, now);
+                }
                 while self.writes.pop_front_if(|(id, ..)| *id <= through).is_some() {}
             }
             Event::Stored { through } => {

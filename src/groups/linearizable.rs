@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::event::{Query, Request};
 use crate::ids::RequestId;
 use crate::raft::ReadIndex;
-use crate::wire::ApiError;
+use crate::wire::{ApiError, StreamConfig};
 
 /// A group's waiting reads, in the order of their arrival, which is also the order in which they
 /// become readable.
@@ -26,6 +26,13 @@ enum Waiting {
     Query(Query),
     /// The response to a publish that expects another last message.
     Refusal(Bytes),
+}
+
+impl StreamConfig {
+    /// Whether the stream's direct gets are linearizable.
+    pub(crate) fn is_linearizable(&self) -> bool {
+        self.metadata.get("jetwake.linearizable").is_some_and(|value| value != "false")
+    }
 }
 
 impl Group {

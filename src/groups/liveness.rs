@@ -4,12 +4,13 @@ use alloc::vec::Vec;
 
 use super::Groups;
 use super::group::Group;
+use super::watch::{VITALS_BYTES, Watch};
 use crate::canary::inject_bug;
 use crate::ids::{GroupId, PeerId};
 use crate::internal::pairs::Outcome;
 use crate::random::Random;
 use crate::time::Duration;
-use crate::wire::control::{Channel, Control, Pulse, SleepChange};
+use crate::wire::control::{Channel, Pulse, SleepChange, Vitals};
 
 /// The interval between the campaigns of the groups whose leader seems to be down.
 const CAMPAIGN_SPACING: Duration = Duration::from_micros(200);
@@ -42,28 +43,28 @@ impl Groups {
 
     /// Sends the pulses that are due, and acts on the silence of peers.
     pub(super) fn tick_pairs(&mut self) {
-        let max_message = self.config.limits.peer_message.get();
+        self.watch.has_ticked |= self.pace.pairs.deadline().is_some_and(|due| due <= self.now);
+        let max_message = self.config.limits.peer_message.get().saturating_sub(VITALS_BYTES);
         let max_unacked = (self.slots.len() + 256) * UNACKED_PER_GROUP;
         let outcome = self.pace.pairs.tick(self.now, max_message, max_unacked);
         self.follow_pairs(outcome);
     }
 
     pub(super) fn peer_connected(&mut self, peer: PeerId) {
-        if let Some(pulse) = self.pace.pairs.greeting(peer) {
-            self.send_control(peer, &Control::Pulse(self.me, pulse));
-        }
+        Watch::connected(self, peer);
         if self.pace.options.quick_rejoin {
             let me = self.me;
-            for id in self.select(|it| it.raft.leader().is_some_and(|of| of == peer || of == me)) {
+            for id in self.select(|it| it.raft.leader().is_none_or(|of| of == peer || of == me)) {
                 self.with(id, |group, cx| group.raft.peer_connected(cx, peer));
             }
         }
     }
 
-    pub(crate) fn receive_pulse(&mut self, from: PeerId, pulse: Pulse) {
+    pub(crate) fn receive_pulse(&mut self, from: PeerId, pulse: Pulse, vitals: Option<Vitals>) {
         let mut outcome = self.pace.pairs.receive(self.now, from, pulse);
         let changes = core::mem::take(&mut outcome.received);
         self.follow_pairs(outcome);
+        Watch::receive(self, from, vitals);
         for SleepChange { group, asleep_at } in changes {
             let id = self.names.get(&group).copied();
             match (id, asleep_at) {
@@ -85,7 +86,7 @@ impl Groups {
 
     fn follow_pairs(&mut self, outcome: Outcome) {
         for (to, pulse) in outcome.send {
-            self.send_control(to, &Control::Pulse(self.me, pulse));
+            Watch::send_pulse(self, to, pulse);
         }
         for peer in outcome.changed {
             for id in self.select(|Group { raft, .. }| {
@@ -126,7 +127,7 @@ impl Groups {
         }
     }
 
-    fn select(&self, wanted: impl Fn(&Group) -> bool) -> Vec<GroupId> {
+    pub(super) fn select(&self, wanted: impl Fn(&Group) -> bool) -> Vec<GroupId> {
         self.slots.iter().filter(|group| wanted(group)).map(|group| group.id).collect()
     }
 }

@@ -47,7 +47,10 @@ impl Changes {
             (Err(ChangeError::NotLeader), Change::Remove(peer))
                 if !raft.members().contains(&peer) =>
             {
-                Err(ChangeError::NotAMember(peer))
+                match raft.state_of(change) {
+                    ChangeState::Committed => Err(ChangeError::NotAMember(peer)),
+                    _ => Err(ChangeError::UnderWay),
+                }
             }
             (Err(ChangeError::NotLeader), Change::Remove(peer)) => raft
                 .forward_removal(context, peer)

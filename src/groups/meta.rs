@@ -9,10 +9,13 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::group::{Group, StateMachine};
+use super::leader_lookup::LeaderLookups;
 use super::{Groups, refusal as not_proposed};
 use crate::cluster::api::{self, ApiRequest};
 use crate::cluster::assignments::StreamKey;
+use crate::cluster::consumer_group::replicas;
 use crate::cluster::info::assigned_cluster_info;
+use crate::cluster::info_request::Topic;
 use crate::cluster::levels::add_version;
 use crate::cluster::meta::{Meta, decode};
 use crate::cluster::requests::{Asked, DeliveryFacts, Waiting};
@@ -35,6 +38,7 @@ use crate::wire::{
 const VISITS_PER_ASSIGNMENT: usize = 32;
 
 /// An API request for a change, and its origin.
+#[derive(Debug)]
 pub(crate) struct ApiChange {
     id: RequestId,
     request: ApiRequest,
@@ -51,6 +55,38 @@ impl ApiChange {
     pub(super) fn own(id: RequestId, request: ApiRequest, client: ClientInfo) -> Self {
         let (subject, reply) = (Bytes::new(), String::new());
         Self { id, request, client: Some(client), subject, reply, bound: false }
+    }
+
+    /// The stream or consumer whose number of replicas the change lowers.
+    fn scales_down(&self, groups: &Groups) -> Option<Topic> {
+        let (key, consumer) = match &self.request {
+            ApiRequest::UpdateStream { config, .. } => {
+                let account = ClientInfo::account_of(self.client.as_ref()).into();
+                let key = StreamKey { account, name: config.name.clone() };
+                let before = groups.assignment(&key)?.assignment.config.num_replicas;
+                (config.num_replicas.max(1) < before).then_some((key, None))?
+            }
+            ApiRequest::CreateConsumer { config, .. } => {
+                let (key, name) = self.consumer()?;
+                let stream = groups.assignment(&key)?;
+                let count = |config| replicas(config, &stream.assignment.config);
+                let before = count(&stream.consumer(name)?.assignment.config);
+                (count(config) < before).then(|| (key, Some(name.into())))?
+            }
+            _ => return None,
+        };
+        Some(Topic { account: key.account, stream: key.name, consumer, ..Topic::default() })
+    }
+
+    /// Proposes or refuses the change. `leader` is as in [`Asked`].
+    pub(super) fn propose(self, groups: &mut Groups, leader: Option<PeerId>) {
+        let Some(meta) = groups.meta else { return };
+        let (id, kind) = (self.id, self.request.response_type());
+        groups.with(meta, |group, cx| {
+            if let Err(error) = group.decide(cx, self, leader) {
+                cx.out.answer(id, Answer::Json(api::refusal(kind, error)));
+            }
+        });
     }
 
     /// The stream and the name of the consumer to be created or updated.
@@ -88,12 +124,16 @@ impl Groups {
         {
             return self.out.answer(id, Answer::Json(api::refusal(kind, error)));
         }
-        let leader = self.leader_of_consumer(&change);
-        self.with(meta, |group, cx| {
-            if let Err(error) = group.decide(cx, change, leader) {
-                cx.out.answer(id, Answer::Json(api::refusal(kind, error)));
-            }
-        });
+        let Some(topic) = change.scales_down(self) else {
+            let leader = self.leader_of_consumer(&change);
+            return change.propose(self, leader);
+        };
+        let subject = topic.subject();
+        let replica = self.out.subscriber(&subject).and_then(|id| self.group_at(id));
+        match replica.filter(|group| group.has(self.me)).map(|group| group.raft.leader()) {
+            Some(leader) => change.propose(self, leader),
+            None => LeaderLookups::begin(self, meta, subject, change),
+        }
     }
 
     /// The stream and the deliver subject of the consumer to be changed; `None` unless it is a push
@@ -143,6 +183,10 @@ impl Group {
     pub(super) fn settle_meta(&mut self, context: &Context<'_>) {
         let StateMachine::Meta(meta) = &mut self.machine else { return };
         meta.settle(context.now, self.raft.is_current());
+        if !context.pace.fitness.is_watched || !self.raft.is_self_managed() {
+            // Only a node with a lease follows them.
+            meta.deletions.pending = Vec::new();
+        }
         self.raft.machine_processed(meta.applied(), meta.settled());
     }
 

@@ -10,19 +10,24 @@
 // to clients and `info_requests` to other servers. `routing` passes requests to leaders, and
 // `machines` has the plain groups that are created at run time. `liveness` follows the peers.
 // `disk_repair` and `recovery` bring damaged groups back into service.
+// `watch` judges fitness with `disk_watch`, acts on it with `handover`, and keeps the `lease`.
 pub(crate) mod api;
 mod assigned;
 pub(crate) mod consumer;
 pub(crate) mod control;
 mod disk_repair;
+mod disk_watch;
 mod evacuation;
 mod events;
 mod flushes;
 pub(crate) mod group;
+mod handover;
 mod info;
 mod info_requests;
 pub(crate) mod invariants;
 pub(crate) mod journal;
+mod leader_lookup;
+mod lease;
 mod ledger;
 mod linearizable;
 mod liveness;
@@ -44,6 +49,7 @@ mod step;
 mod stream;
 mod stretch;
 pub(crate) mod timers;
+pub(crate) mod watch;
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -119,6 +125,8 @@ pub(crate) struct Groups {
     pub(crate) peers: BTreeMap<PeerId, String>,
     timers: Timers,
     stretch: Stretch,
+    watch: watch::Watch,
+    lookups: leader_lookup::LeaderLookups,
     /// The meta group, if the node is a member of one.
     pub(crate) meta: Option<GroupId>,
     /// The name of the meta group's cluster; empty without one.
@@ -166,6 +174,8 @@ impl Groups {
             peers: names_of_peers(&config),
             timers: Timers::default(),
             stretch: Stretch::default(),
+            watch: watch::Watch::default(),
+            lookups: leader_lookup::LeaderLookups::default(),
             flushes: Flushes::default(),
             steps: Steps::None,
             rescues: recovery::Rescues::default(),
@@ -255,7 +265,8 @@ impl Groups {
         let tick = self.pace.pairs.deadline().map(|time| (time, Wake::Heartbeat));
         let free = self.pace.work.deadline().map(|time| (time, Wake::Work));
         let survey = self.rescues.deadline().map(|time| (time, Wake::Request));
-        flush.into_iter().chain(tick).chain(free).chain(survey).chain(self.timers.deadline()).min()
+        let lookup = self.lookups.deadline().map(|time| (time, Wake::Info));
+        [flush, tick, free, survey, lookup, self.timers.deadline()].into_iter().flatten().min()
     }
 
     /// When the next group may flush, unless a write completes earlier; `None` if none waits.

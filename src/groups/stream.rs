@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 
 use super::group::{Group, StateMachine};
 use super::step::Effect;
+use super::watch::Watch;
 use super::{Groups, error_answer, refusal};
 use crate::command::Report;
 use crate::context::Context;
@@ -192,6 +193,9 @@ impl Groups {
         (after, request): (RequestId, RequestId),
         message: (&[u8], &[u8]),
     ) -> bool {
+        if Watch::is_fenced(self, id) {
+            return false;
+        }
         let mut is_proposed = false;
         self.run_step(id, &mut |group, context, _| {
             if let StateMachine::Stream(stream) = &mut group.machine {

@@ -6,6 +6,7 @@ pub(crate) mod client_link;
 pub(crate) mod cluster_facts;
 pub mod context;
 pub(crate) mod filter_tree;
+pub(crate) mod fitness;
 pub(crate) mod hashed;
 pub(crate) mod open_batches;
 pub mod outbox;

@@ -6,6 +6,7 @@ use core::time::Duration;
 
 use crate::ids::GroupId;
 use crate::internal::cluster_facts::ClusterFacts;
+use crate::internal::fitness::Fitness;
 use crate::internal::outdated::Outdated;
 use crate::internal::pairs::Pairs;
 use crate::internal::work::Scheduler;
@@ -20,6 +21,7 @@ pub struct Pace {
     pub(crate) wall: WallClock,
     pub(crate) options: Options,
     pub(crate) pairs: Pairs,
+    pub(crate) fitness: Fitness,
     /// See [`Event::DiskFull`](crate::event::Event::DiskFull).
     pub(crate) disk_full: bool,
     /// See [`Event::DiskExhausted`](crate::event::Event::DiskExhausted).

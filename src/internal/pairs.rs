@@ -133,6 +133,23 @@ impl Pairs {
         }
     }
 
+    pub(crate) const fn interval(&self) -> Duration {
+        self.interval
+    }
+
+    pub(crate) fn watched(&self) -> impl Iterator<Item = PeerId> {
+        self.peers.keys().copied()
+    }
+
+    pub(crate) fn is_watched(&self, peer: PeerId) -> bool {
+        self.peers.contains_key(&peer)
+    }
+
+    /// Whether no message of a watched peer has arrived for [`silence`](Self::silence).
+    pub(crate) fn is_quiet(&self, peer: PeerId) -> bool {
+        self.peers.get(&peer).is_some_and(|pair| pair.quiet > self.limit)
+    }
+
     pub(crate) fn forget(&mut self, peer: PeerId) {
         self.peers.remove(&peer);
     }

@@ -202,7 +202,8 @@ impl Accounts {
             Control::MetaRead(..)
             | Control::Server(_)
             | Control::Pulse(..)
-            | Control::Recovery(..) => 0,
+            | Control::Recovery(..)
+            | Control::Vitals(..) => 0,
         };
         self.with(groups, number, |account, groups| account.receive(groups, control));
     }

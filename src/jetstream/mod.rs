@@ -179,7 +179,8 @@ impl JetStream {
             }
             Control::Recovery(_, step) => crate::groups::recovery::receive(groups, sender, step),
             Control::Server(server) => groups.handle_server_report(sender, server),
-            Control::Pulse(_, pulse) => groups.receive_pulse(sender, pulse),
+            Control::Pulse(_, pulse) => groups.receive_pulse(sender, pulse, None),
+            Control::Vitals(_, pulse, vitals) => groups.receive_pulse(sender, pulse, Some(vitals)),
         }
     }
 

@@ -99,7 +99,7 @@ impl Node {
                 _ => return false,
             }
         }
-        self.groups.ledger.completed(event);
+        self.groups.ledger.completed(event, self.groups.now);
         true
     }
 

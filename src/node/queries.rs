@@ -8,6 +8,7 @@ use crate::command::Leadership;
 use crate::config::Config;
 use crate::consumer::Consumer;
 use crate::groups::group::Group;
+use crate::groups::watch::Watch;
 use crate::ids::{GroupId, GroupName, Index};
 use crate::internal::client_link::ClientCounters;
 use crate::internal::work::Work;
@@ -16,6 +17,7 @@ use crate::options::Options;
 use crate::raft;
 use crate::raft::Health;
 use crate::time::Time;
+use crate::wire::control::Unfit;
 
 /// An inconsistency in a node's state. It is always a bug in this crate, whatever the input was.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -71,6 +73,17 @@ impl Node {
     /// there is no such group. A `now` before the last event counts as that event's time.
     pub fn health(&self, group: GroupId, now: Time) -> Option<Health> {
         self.groups.health(group, now)
+    }
+
+    /// Returns the reason why this server should lead no group; `None` if it is fit, or without
+    /// [`Event::WatchFitness`](crate::Event::WatchFitness).
+    pub fn unfit(&self) -> Option<Unfit> {
+        self.groups.pace.fitness.unfit()
+    }
+
+    /// Whether new clients should come to this server: it is no lame duck, and no peer is fitter.
+    pub fn wants_clients(&self) -> bool {
+        Watch::wants_clients(&self.groups)
     }
 
     /// Returns a consumer's replica; `None` if the group is not a consumer's.

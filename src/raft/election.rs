@@ -157,6 +157,7 @@ impl Raft {
         }
         // A leader that requests votes has given up its own lease.
         let ignored = self.leader_is_live(context) && self.leader() != Some(candidate);
+        let ignored = ignored || context.pace.fitness.is_deaf(candidate);
         if candidate == self.me || ignored && request.term > self.hard_state.term {
             return Ok(());
         }
@@ -312,6 +313,7 @@ impl Raft {
         {
             // This member's log is newer than the candidate's: campaign before it retries.
             let (soonest, latest) = CAMPAIGN_SOON;
+            follower.has_yielded = true;
             follower.last_contact = context.now;
             follower.timeout = follower.timeout.min(context.random.duration(soonest..latest));
         }

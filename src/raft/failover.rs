@@ -1,12 +1,13 @@
-//! Starts an election early when the connection to the leader closes, or its node falls silent.
+//! Starts an election early when the connection to the leader closes, or its node falls silent,
+//! or a member of a group without a leader returns. An unfit server starts it late.
 //!
-//! Either is only a hint, and safety does not depend on it. It shortens this member's
+//! Each is only a hint, and safety does not depend on it. It shortens this member's
 //! election timeout and ends the leader's lease here. The members that still reach the leader ignore
 //! the campaign, and the candidate follows again at the leader's next heartbeat.
 
 use super::follower::Follower;
 use super::{Context, Raft, State};
-use crate::ids::PeerId;
+use crate::ids::{Index, PeerId};
 use crate::time::Duration;
 
 /// The unit of the shortened timeouts: 250 ms with the default timers.
@@ -15,6 +16,19 @@ pub(super) fn short_timeout(context: &Context<'_>) -> Duration {
 }
 
 impl Follower {
+    /// Postpones a campaign once if one of the `others` is fitter. Returns whether it did.
+    pub(super) fn yields(&mut self, context: &Context<'_>, others: &[PeerId]) -> bool {
+        let yields = !self.has_yielded && context.pace.fitness.yields_to_any(others);
+        if yields {
+            self.has_yielded = true;
+            self.timeout = match self.suspected_since {
+                Some(_) => short_timeout(context) * 4,
+                None => context.timers.election_max,
+            };
+        }
+        yields
+    }
+
     /// Returns to a full election timeout, if a suspicion has shortened it.
     pub(super) fn end_suspicion(&mut self, context: &mut Context<'_>) {
         if self.suspected_since.take().is_some() {
@@ -50,8 +64,28 @@ impl Raft {
         true
     }
 
+    /// Campaigns soon if no leader is known and the member `peer` is back, unless a leader greets
+    /// this member first.
+    pub(super) fn hasten_election(&mut self, context: &mut Context<'_>, peer: PeerId) {
+        let has_run = self.last_index() > Index::ZERO && self.is_intact();
+        let applies = context.pace.fitness.is_watched && context.pace.options.quick_rejoin;
+        if !applies || !has_run || self.leader().is_some() || !self.others.contains(&peer) {
+            return;
+        }
+        let (now, unit) = (context.now, short_timeout(context));
+        let soon = context.random.duration(unit * 2..unit * 4);
+        match &mut self.state {
+            State::Follower(it) if now + soon < it.last_contact + it.timeout => {
+                (it.last_contact, it.timeout, it.suspected_since) = (now, soon, Some(now));
+            }
+            State::Candidate(candidate) => candidate.until = candidate.until.min(now + soon),
+            _ => {}
+        }
+    }
+
     /// Ends the suspicion of a leader that this node has reached again, and greets a follower.
     pub(crate) fn peer_connected(&mut self, context: &mut Context<'_>, peer: PeerId) {
+        self.hasten_election(context, peer);
         match &mut self.state {
             State::Follower(follower) if follower.leader == Some(peer) => {
                 follower.end_suspicion(context);

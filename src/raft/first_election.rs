@@ -77,6 +77,7 @@ impl Raft {
 
     /// Repeats what a member may have missed before it announced itself.
     pub(super) fn member_announced(&mut self, context: &mut Context<'_>, peer: PeerId) {
+        self.hasten_election(context, peer);
         if !self.assigned || self.term != Term::new(1) || !self.others.contains(&peer) {
             if context.pace.options.quick_rejoin {
                 self.greet(context, peer);

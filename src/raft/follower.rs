@@ -40,6 +40,8 @@ pub(super) struct Follower {
     pub(super) transfer: bool,
     /// When the leader disconnected or fell silent, until it or a successor shows that it runs.
     pub(super) suspected_since: Option<Time>,
+    /// Whether this member, which is unfit, has left the others time to elect one of them.
+    pub(super) has_yielded: bool,
     /// The last record that a live append entry of this term showed to match the leader's log.
     matched: Index,
     /// The destination of acks, cached: a list with only the leader.
@@ -91,6 +93,7 @@ impl Follower {
             timeout,
             transfer: false,
             suspected_since: None,
+            has_yielded: false,
             matched: Index::ZERO,
             acks_to: None,
             reply: None,
@@ -138,7 +141,8 @@ impl Raft {
         let entry = AppendEntry::decode(payload)?;
         // The leader may be a member that was added after the end of this log.
         let leader = check_identity(from, entry.leader)?;
-        if leader == self.me {
+        // The heartbeats of a leader that gets no response would only prevent its replacement.
+        if leader == self.me || context.pace.fitness.is_deaf(leader) {
             return Ok(());
         }
         let term = entry.leader_term.max(entry.term);
@@ -201,6 +205,7 @@ impl Raft {
         let State::Follower(follower) = &mut self.state else { return };
         let new = follower.leader != Some(leader);
         follower.leader = Some(leader);
+        follower.has_yielded = false;
         follower.last_contact = context.now;
         // A leader's last messages can arrive just after its connection has closed.
         let in_flight = super::failover::short_timeout(context) / 2;
@@ -698,6 +703,7 @@ impl Raft {
             follower.leader = None;
             follower.last_contact = context.now;
             match intact {
+                true if follower.yields(context, &self.others) => return,
                 true => return self.campaign(context, CampaignReason::Timeout),
                 false => return self.end_catchup(context.out),
             }

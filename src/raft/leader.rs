@@ -663,7 +663,12 @@ impl Raft {
         if !matches!(self.state, State::Leader(_)) {
             return Err(ProposeError::NotLeader);
         }
-        let target = self.transfer_target(context, to);
+        self.transfer(context, self.transfer_target(context, to));
+        Ok(())
+    }
+
+    /// Ends this member's leadership, and makes `target` campaign.
+    pub(crate) fn transfer(&mut self, context: &mut Context<'_>, target: Option<PeerId>) {
         if let Some(target) = target {
             let transfer =
                 append_entry_of(&[(EntryKind::LeaderTransfer, &NamedPeer(target).to_bytes())]);
@@ -671,11 +676,8 @@ impl Raft {
         }
         inject_bug!(context.limits, TransferClearsVote, { self.hard_state.vote = None });
         self.become_follower(context, None);
-        Ok(())
     }
-}
 
-impl Raft {
     /// Whether a peer is reachable and is missing only records in flight. True for the leader
     /// itself, and always false on other members.
     pub fn keeps_up(&self, context: &Context<'_>, peer: PeerId) -> bool {
@@ -739,9 +741,11 @@ impl Raft {
             self.others.contains(peer)
                 && progress.is_reachable(context.now, context.timers.heartbeat)
         });
-        // Prefer a member that has caught up, then the requested one, then the most up-to-date.
+        // Prefer a member that has caught up, the fittest, the requested one, the most up-to-date.
         let rank = |peer: PeerId, progress: &Progress| {
-            (progress.is_within(near, last), to == Some(peer), progress.matched)
+            let fitness = &context.pace.fitness;
+            let is_ready = fitness.is_responsive(peer) && progress.is_within(near, last);
+            (is_ready, core::cmp::Reverse(fitness.of(peer)), to == Some(peer), progress.matched)
         };
         reachable.max_by_key(|(peer, progress)| rank(**peer, progress)).map(|(peer, _)| *peer)
     }

@@ -237,6 +237,9 @@ impl Raft {
         let members = self.members();
         match change {
             Change::Add(peer) if members.contains(&peer) => return Err(ChangeError::Member(peer)),
+            Change::Remove(_) if self.state_of(change) == ChangeState::UnderWay => {
+                return Err(ChangeError::UnderWay);
+            }
             Change::Remove(peer) if !members.contains(&peer) => {
                 return Err(ChangeError::NotAMember(peer));
             }

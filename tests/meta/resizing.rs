@@ -72,7 +72,7 @@ fn a_consumer_gets_more_replicas_and_fewer_and_knows_what_it_delivered() {
 }
 
 /// The remaining replica misses messages: the others keep them until it has them, even across
-/// restarts. It is chosen by a server without a replica, which does not know the leader.
+/// restarts. It is chosen by a server without a replica, which gets no response from the leader.
 ///
 /// Fails if the assignment drops the leaving members at once.
 #[test]
@@ -84,9 +84,12 @@ fn nobody_goes_before_those_that_stay_have_everything() {
     let others: Vec<_> = places(&servers).into_iter().filter(|at| *at != stays).collect();
     let chooses = (0..4).find(|at| !places(&servers).contains(at)).expect("one of four");
     servers.transfer_meta(chooses);
-    // The group's leader misses it by then, and the meta group's does not yet.
+    let (leader, group) = servers.await_consumer_leader("S", "d");
+    if leader != stays {
+        servers.ask(leader, group, Request::StepDown { to: Some(servers.peer(stays)) });
+    }
+    // The meta leader decides before it misses the server.
     servers.cut_off(stays, true);
-    servers.wait(Duration::from_secs(5));
     servers.scale_consumer("S", 1);
     servers.wait(Duration::from_secs(20));
     deliver(&mut servers, 2);

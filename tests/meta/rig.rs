@@ -40,6 +40,15 @@ pub(crate) struct Rig {
     pub(crate) loses_additions: bool,
     /// Servers that neither send nor receive messages of the meta group.
     pub(crate) behind: BTreeSet<usize>,
+    /// Servers that receive no messages, and servers that receive none from outside their set.
+    pub(crate) deaf: BTreeSet<usize>,
+    pub(crate) island: BTreeSet<usize>,
+    /// The time that a server's log writes take.
+    pub(crate) write_times: BTreeMap<usize, Duration>,
+    /// Servers that act as the release before `Event::WatchFitness`, from their next start on.
+    pub(crate) without_fitness: BTreeSet<usize>,
+    /// The number of elections that each server has won.
+    pub(crate) elections: BTreeMap<usize, usize>,
     /// A server that can read no log but the meta group's.
     pub(crate) unreadable: Option<usize>,
     /// A server that dies, and the number of commands that it performs first.
@@ -138,6 +147,8 @@ impl Hooks for Rig {
             let of_meta = subject.as_bytes().ends_with(b"._meta_");
             let either = |set: &BTreeSet<usize>| set.contains(&from) || set.contains(&to);
             if either(&servers.cut_off)
+                || servers.deaf.contains(&to)
+                || servers.island.contains(&from) != servers.island.contains(&to)
                 || of_meta && either(&servers.behind)
                 || servers.loses_catchups && subject.as_bytes().starts_with(b"$JSC.")
                 || servers.loses_additions && adds_a_peer(payload)
@@ -147,6 +158,9 @@ impl Hooks for Rig {
             if let Some((_, late)) = servers.late.as_mut().filter(|late| of_meta && late.0 == to) {
                 return late.push_back(event);
             }
+        }
+        if let (Event::Written { .. }, Some(&time)) = (&event, servers.write_times.get(&to)) {
+            return servers.queue_after(time, to, event);
         }
         match &mut servers.slow_disk {
             Some((slow, held)) if *slow == to && matches!(event, Event::Written { .. }) => {
@@ -161,6 +175,7 @@ impl Rig {
     fn note(&mut self, at: usize, group: Option<GroupId>, report: &Report) {
         match (group, report) {
             (Some(group), Report::Role { role, .. }) => {
+                *self.elections.entry(at).or_default() += usize::from(*role == Role::Leader);
                 _ = self.groups[at].roles.insert(group, *role)
             }
             (Some(META), Report::SnapshotRefused(_)) => self.refused_snapshots += 1,
@@ -217,6 +232,9 @@ impl Servers {
         self.create_node(at);
         let silence = self.servers[at].config.timers.peer_silence();
         self.queue(at, Event::WatchPeers { silence });
+        if !self.without_fitness.contains(&at) {
+            self.queue(at, Event::WatchFitness);
+        }
         if let Some(resident) = self.resident {
             self.queue(at, Event::PageIndexes { resident });
         }
@@ -285,6 +303,18 @@ impl Servers {
         let held = self.slow_disk.take().into_iter().flat_map(|(_, held)| held);
         held.for_each(|event| self.queue(at, event));
         self.run();
+    }
+
+    /// Runs `meanwhile` while a server's process is paused. The messages to it are lost.
+    pub(crate) fn with_pause(&mut self, at: usize, meanwhile: impl FnOnce(&mut Self)) {
+        let (node, groups) = (self.servers[at].node.take(), std::mem::take(&mut self.groups[at]));
+        meanwhile(self);
+        (self.servers[at].node, self.groups[at]) = (node, groups);
+    }
+
+    /// The number of groups that a server leads.
+    pub(crate) fn leaderships(&self, at: usize) -> usize {
+        self.groups[at].roles.values().filter(|role| **role == Role::Leader).count()
     }
 
     /// Delays the messages of the meta group to a server from now on.

@@ -237,7 +237,7 @@ impl Server {
     pub async fn lame_duck(&self) {
         self.accepts.send_replace(false);
         if let Some((_, inspector)) = &self.node {
-            inspector.step_down().await;
+            inspector.lame_duck().await;
         }
         self.shared.with(|state| state.router.enter_lame_duck());
         let Config { lame_duck_grace_period: grace, lame_duck_duration: duration, .. } =

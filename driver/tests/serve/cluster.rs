@@ -9,6 +9,10 @@ use crate::support::{certify, ensure, eventually, utf8};
 use crate::{Servers, create_orders};
 
 async fn start(servers: &mut Servers, index: usize) {
+    start_with(servers, index, "lame_duck_grace_period: 0.2").await;
+}
+
+async fn start_with(servers: &mut Servers, index: usize, conf: &str) {
     let routes: Vec<_> =
         (0..3).map(|at| format!("n{at}={}", servers.ports.address(6 + at))).collect();
     let [ca, certificate, key] =
@@ -24,7 +28,7 @@ async fn start(servers: &mut Servers, index: usize) {
         ["--timer", "heartbeat=100ms"],
         ["--timer", "lost_quorum=3s"],
     ];
-    servers.start(index, "lame_duck_grace_period: 0.2", flags.as_flattened()).await;
+    servers.start(index, conf, flags.as_flattened()).await;
 }
 
 #[tokio::test]
@@ -86,5 +90,33 @@ async fn a_client_of_one_server_survives_its_kill_and_a_lame_duck() {
     eventually("no quorum", unhealthy).await;
     for probe in ["js-enabled-only", "js-server-only"] {
         assert_eq!(servers.get(0, &format!("/healthz?{probe}=true")).await.0, 200);
+    }
+}
+
+#[tokio::test]
+async fn a_lame_duck_is_not_ready_and_gets_no_stream() {
+    let mut servers = Servers::new();
+    certify(&servers.path("certs"), "n0 n1 n2").succeeds();
+    for index in 0..3 {
+        start_with(&mut servers, index, "lame_duck_grace_period: 100").await;
+    }
+    let (client, _lingering) = (servers.client(0).await, servers.client(2).await);
+    let orders = create_orders(&client, 3).await;
+    servers.process(2).signal(Signal::USR2);
+    servers.logs(2, "unfit: the server is in lame duck mode").await;
+    for page in ["/healthz", "/healthz?js-server-only=true"] {
+        let (status, body) = servers.get(2, page).await;
+        assert!(status == 503 && body.to_string().contains("lame duck"), "{body}");
+    }
+    assert_eq!(servers.get(2, "/healthz?js-enabled-only=true").await.0, 200);
+    let has_moved = |info: &jetstream::stream::Info| {
+        info.cluster.as_ref().and_then(|it| it.leader.as_ref()).is_some_and(|it| it != "n2")
+    };
+    eventually("another leader", async || orders.get_info().await.is_ok_and(|it| has_moved(&it)))
+        .await;
+    let context = jetstream::new(client);
+    for name in ["A", "B", "C", "D"] {
+        let stream = eventually("a stream", async || context.create_stream(name).await).await;
+        assert!(has_moved(stream.cached_info()), "{name}");
     }
 }

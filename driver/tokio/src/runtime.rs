@@ -335,6 +335,7 @@ impl<S: Storage> Runtime<S> {
         if self.node.clients_connected() == Some(true) {
             self.handle(now, Event::Client(jetwake::event::ClientEvent::Stopping));
         }
+        self.handle(now, Event::Stopping);
         for group in self.node.groups().collect::<Vec<_>>() {
             let request = Request::StepDown { to: None };
             self.handle(now, Event::Request { id: OWN_REQUEST, group, request });
@@ -357,14 +358,18 @@ impl<S: Storage> Runtime<S> {
             self.handle_inbound(now, batch);
         }
         while let Some(events) = self.transport.client_events(self.node.client_backlog()) {
+            // The process may have been paused since the turn began, and its lease have ended.
+            let now = self.clock.now();
             self.note_client_events(now, &events);
             events.into_iter().for_each(|event| self.handle(now, Event::Client(event)));
         }
         while let Some(events) = self.transport.account_events(|it| self.node.account_backlog(it)) {
+            let now = self.clock.now();
             events.into_iter().for_each(|event| self.handle(now, Event::Client(event)));
         }
         let stream = |name: &str| self.names.group(name.as_bytes());
         self.hub.take_calls(&self.node, &stream, &|id| self.names.server(Some(id)), events);
+        let now = self.clock.now();
         for event in events.drain(..) {
             self.handle(now, event);
         }

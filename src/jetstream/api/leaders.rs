@@ -18,7 +18,7 @@ use crate::ids::{GroupId, PeerId};
 use crate::internal::client_link::API;
 use crate::jetstream::link::{Link, send_notice};
 use crate::time::Duration;
-use crate::wire::control::Notice;
+use crate::wire::control::{Notice, Unfit};
 use crate::wire::{ApiError, ApiResponse, Placement, ResponseType, null_as_default};
 
 /// The interval at which a node without a connection looks for one that has one. The first of them
@@ -91,8 +91,9 @@ impl Api {
             groups.with(id, |group, context| {
                 if group.has(to)
                     && group.raft.keeps_up(context, to)
-                    && group.raft.step_down(context, Some(to)).is_ok()
+                    && context.pace.fitness.is_responsive(to)
                 {
+                    group.raft.transfer(context, Some(to));
                     context.out.report(id, Report::ClientsUnreachable { to });
                 }
             });
@@ -112,6 +113,14 @@ pub(super) fn serve_step_down(
     // A single replica has nobody to step down for.
     if !others.is_empty() {
         let to = placement.map(|placement| successor(groups, &others, &placement)).transpose()?;
+        // A server that is less fit would hand the group back.
+        let fitness = &groups.pace.fitness;
+        let wanted = others.iter().filter(|peer| to.is_none_or(|to| to == **peer));
+        let best = wanted.map(|peer| fitness.of(*peer)).min().flatten();
+        if let Some(why) = best.filter(|why| best > fitness.own.unfit && *why < Unfit::Silent) {
+            let why = format!("no replacement peer is fit: {why}");
+            return Err(ApiError::CLUSTER_NO_PEERS.with(&[("err", &why)]));
+        }
         groups.with(id, |group, context| _ = group.raft.step_down(context, to));
     }
     link.respond(groups, &message.reply, kind, ApiResponse::success(kind).to_bytes());
@@ -144,7 +153,8 @@ fn successor(
         }
         None => tags.is_empty() && (cluster.is_empty() || *cluster == groups.cluster),
     };
-    others.iter().find(fits).copied().ok_or_else(|| no_peer("no replacement peer connected".into()))
+    let fittest = others.iter().filter(fits).min_by_key(|peer| groups.pace.fitness.of(**peer));
+    fittest.copied().ok_or_else(|| no_peer("no replacement peer connected".into()))
 }
 
 /// The member of the meta group that a request names.
@@ -164,8 +174,12 @@ pub(super) fn serve_server_removal(
     meta: GroupId,
     message: &ClientMessage,
 ) -> Result<(), ApiError> {
-    let peer = named_server(groups, message)?;
     let group = groups.group_at(meta).ok_or(ApiError::CLUSTER_NOT_AVAIL)?;
+    // The members already reflect a change that may yet be reverted.
+    if group.status().change.is_some() {
+        return Err(ApiError::CLUSTER_SERVER_MEMBER_CHANGE_INFLIGHT);
+    }
+    let peer = named_server(groups, message)?;
     check_server_removal(group, peer, groups.now, &groups.config.timers)?;
     let call = (message, ResponseType::MetaServerRemove);
     link.forward_to_group(groups, meta, call, Request::RemovePeer { peer });

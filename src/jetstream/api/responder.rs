@@ -242,6 +242,8 @@ fn member_responder(
     // A member that has just started has not heard the leader's heartbeat yet.
     let settled = group.info.opened + groups.config.timers.heartbeat * 2;
     let (open, give_up) = (!group.raft.is_opening(), arrived + MAX_WAIT);
+    // After a restart, only a leader can tell whether the last records were acknowledged.
+    let informs = informs && (group.info.had_leader || group.applied() >= group.raft.last_index());
     let earliest = match group.info.had_leader {
         true => arrived,
         false if open => settled.max(arrived).min(give_up),

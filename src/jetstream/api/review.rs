@@ -142,8 +142,13 @@ fn review_stream(groups: &mut Groups, link: &mut Link, id: GroupId, last: &mut R
         Health::Applying { .. } | Health::NoSpace(_) => last.direct_gets,
         _ => false,
     };
+    let fitness = &groups.pace.fitness;
+    let current =
+        || !(fitness.avoids_reads() && fitness.yields_to_any(group.raft.others())) && current();
     let direct_gets = offered && config.allow_direct && (group.leading.is_some() || current());
     let serves_origin = offered && config.mirror_direct && stream.origins.caught_up;
+    let serves_origin =
+        serves_origin && !(fitness.avoids_reads() && fitness.fitter_peers().next().is_some());
     let origin = config.mirror.as_ref().filter(|_| serves_origin).map(|origin| &origin.name);
     let origin = origin.filter(|name| !crate::jetstream::get::is_linearizable(groups, link, name));
     let mirror_gets = origin.is_some();

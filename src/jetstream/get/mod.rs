@@ -27,6 +27,7 @@ use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
 use crate::groups::invariants::check_sum;
+use crate::groups::watch::Watch;
 use crate::ids::{GroupId, Index, LoadId, Sequence};
 use crate::internal::client_link::NotSent;
 use crate::internal::outbox::Outbox;
@@ -181,13 +182,6 @@ impl Get {
     }
 }
 
-impl StreamConfig {
-    /// Whether the stream's direct gets are linearizable.
-    pub(crate) fn is_linearizable(&self) -> bool {
-        self.metadata.get("jetwake.linearizable").is_some_and(|value| value != "false")
-    }
-}
-
 /// Whether a stream's direct gets are linearizable, so that its mirrors must not serve them.
 pub(super) fn is_linearizable(groups: &Groups, link: &Link, stream: &str) -> bool {
     groups
@@ -293,7 +287,9 @@ impl Gets {
 
     fn begin_read(&mut self, groups: &mut Groups, link: &mut Link, get: Get) {
         let (id, mut read) = (get.group, None);
-        groups.with(id, |group, context| read = group.raft.begin_replica_read(context).ok());
+        if !Watch::is_fenced(groups, id) {
+            groups.with(id, |group, context| read = group.raft.begin_replica_read(context).ok());
+        }
         let Some(read) = read else {
             let end = get.unavailable();
             return finish(groups, link, get, end);

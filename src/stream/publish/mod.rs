@@ -231,6 +231,10 @@ impl Stream {
         if let Some(waiting) = kept.filter(|_| decided.as_ref().is_err_and(Refusal::is_full)) {
             return Err(waiting);
         }
+        // A duplicate's ack must not come from the cut-off leader of a deleted stream.
+        let is_confirmed_duplicate = |refused: &Refusal| {
+            matches!(refused, Refusal::Duplicate(_)) && context.pace.fitness.is_watched
+        };
         let answer = match decided {
             Ok(_) if trace == Trace::Only => Answer::Silent(Bytes::new()),
             Ok(mut proposal) => {
@@ -241,7 +245,7 @@ impl Stream {
                 // A deposed leader may still receive a NATS client's message, which its successor
                 // receives too, and stores.
                 Answer::Json(json)
-                    if refused.is_conflict()
+                    if (refused.is_conflict() || is_confirmed_duplicate(&refused))
                         && trace == Trace::None
                         && context.out.clients.owns(request) =>
                 {

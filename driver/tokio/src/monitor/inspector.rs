@@ -94,6 +94,12 @@ impl Inspector {
         let _ = self.ask(Purpose::StepDown).await;
     }
 
+    /// Makes the node hand over its groups, take no new ones, and report that it is not ready.
+    pub async fn lame_duck(&self) {
+        // A stalled loop drops a probe that has timed out.
+        while self.ask(Purpose::LameDuck).await.is_err() && !self.probes.is_closed() {}
+    }
+
     /// Produces a page of nats-server's monitoring, if there is one of this name. An error is the
     /// body of a 503 response.
     pub async fn page(&self, name: &str, options: &Value) -> Option<Result<Value, Value>> {
@@ -136,14 +142,14 @@ impl Inspector {
             return Ok(());
         }
         if is_set(options, &["js-server-only"]) {
-            return self.probe(Purpose::Health).await.map(drop);
+            return self.probe(Purpose::Health).await?.unready.map_or(Ok(()), Err);
         }
         if !is_set(options, &["js-meta-only"]) {
             return self.check_health().await;
         }
-        let groups = self.sample(Purpose::Health).await?.groups;
+        let Sample { groups, unready, .. } = self.sample(Purpose::Health).await?;
         let meta = groups.into_iter().find(|group| group.name == crate::client::META_GROUP);
-        meta.and_then(|meta| meta.problem).map_or(Ok(()), Err)
+        meta.and_then(|meta| meta.problem).or(unready).map_or(Ok(()), Err)
     }
 
     /// Fails with one line for each problem of the node.

@@ -67,6 +67,8 @@ pub(crate) enum Purpose {
     },
     /// Hand over the leadership of every group that has another member.
     StepDown,
+    /// Make the server unfit until it stops.
+    LameDuck,
 }
 
 /// The state of a node between two iterations of its event loop.
@@ -81,6 +83,8 @@ pub(crate) struct Sample {
     pub(crate) assigned_consumers: u64,
     /// The reasons, other than an open group's, why the node is unhealthy.
     pub(crate) problems: Vec<String>,
+    /// The reason why new clients should go to another server.
+    pub(crate) unready: Option<String>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) drops: Arc<Drops>,
     pub(crate) open_requests: usize,

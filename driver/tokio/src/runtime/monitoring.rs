@@ -152,6 +152,9 @@ impl<S: Storage> Runtime<S> {
             problems: self.transport.nats_problem().into_iter().collect(),
             ..Sample::default()
         };
+        let unfit = self.node.unfit().map(|why| why.to_string());
+        sample.unready = unfit.clone().filter(|_| !self.node.wants_clients());
+        sample.problems.extend(unfit);
         sample.problems.extend(self.transport.nats_warnings());
         sample.problems.extend(self.node.reached_storage_limit().map(storage_problem));
         let now = self.clock.now();
@@ -170,6 +173,10 @@ impl<S: Storage> Runtime<S> {
                 sample.jetstream = self.sample_jetstream(now, consumers)
             }
             Purpose::StepDown => self.hand_over(now),
+            Purpose::LameDuck => {
+                self.handle(now, Event::LameDuck);
+                self.perform(now);
+            }
         }
         // The HTTP client may have left meanwhile.
         let _ = probe.reply.send(sample);

@@ -10,6 +10,7 @@ use jetwake::event::Request;
 use jetwake::ids::{GroupId, GroupName, PeerId, Sequence, Term};
 use jetwake::machine::ACCOUNT;
 use jetwake::node::Node;
+use jetwake::status::Unfit;
 use jetwake::wire::ClientInfo;
 
 use crate::LOG;
@@ -253,6 +254,11 @@ impl Names {
                 let to = self.server(Some(*to));
                 tracing::warn!(target: LOG, group, to, "no connection to the NATS server: leadership transferred");
             }
+            Report::Fitness(Some(Unfit::Stopped)) => {}
+            Report::Fitness(Some(why)) => {
+                tracing::warn!(target: LOG, "unfit: {why}; fitter servers take over its groups");
+            }
+            Report::Fitness(None) => tracing::info!(target: LOG, "the server is fit again"),
             Report::SettingsAgree => {
                 tracing::info!(target: LOG, group, "settings no longer differ between the reachable members");
             }

@@ -100,6 +100,7 @@ impl ServerConfig {
     pub(crate) fn initial_events(&self, clients: Option<ClientOptions>) -> Vec<Event> {
         let mut events = vec![Event::Options(Box::new(self.options(clients)))];
         events.push(Event::WatchPeers { silence: self.settings.timers.peer_silence() });
+        events.push(Event::WatchFitness);
         events.extend(self.accounts_event());
         events.extend(self.settings.assigned());
         if let Some(jetstream) = &self.jetstream {

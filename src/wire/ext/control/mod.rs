@@ -10,6 +10,7 @@ pub(crate) mod recovery;
 mod server;
 mod service;
 mod source;
+mod vitals;
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -24,6 +25,8 @@ pub use self::recovery::RecoveryMessage;
 pub use self::server::{Resources, Server};
 pub use self::service::{ClientMessage, Notice, Usage};
 pub use self::source::{Batch, Exchange, Holder, Message, Request, Ticket};
+pub(crate) use self::vitals::{Condition, MetaProgress, Stamp};
+pub use self::vitals::{Unfit, Vitals};
 use crate::ids::PeerId;
 use crate::subject::Subject;
 use crate::wire::error::{Fault, WireError};
@@ -138,6 +141,8 @@ pub enum Control {
     Pulse(PeerId, Pulse),
     /// The sender and its step in the recovery of groups.
     Recovery(PeerId, RecoveryMessage),
+    /// The sender, its heartbeat and its state, on the channel of [`Pulse`](Self::Pulse).
+    Vitals(PeerId, Pulse, Vitals),
 }
 
 impl Control {
@@ -149,8 +154,8 @@ impl Control {
             Self::Source(..) => Channel::Source,
             Self::MetaRead(..) => Channel::MetaRead,
             Self::Server(_) => Channel::Server,
-            Self::Pulse(..) => Channel::Pulse,
             Self::Recovery(..) => Channel::Recovery,
+            Self::Pulse(..) | Self::Vitals(..) => Channel::Pulse,
         }
     }
 
@@ -162,6 +167,7 @@ impl Control {
             | Self::Source(sender, ..)
             | Self::Pulse(sender, _)
             | Self::Recovery(sender, _)
+            | Self::Vitals(sender, ..)
             | Self::MetaRead(sender, ..) => *sender,
             Self::Server(server) => PeerId::from_name(&server.name),
         }
@@ -181,6 +187,9 @@ impl Control {
             Self::Server(server) => serde_json::to_vec(server).ok(),
             Self::Pulse(sender, pulse) => postcard::to_allocvec(&(sender, pulse)).ok(),
             Self::Recovery(sender, step) => postcard::to_allocvec(&(sender, step)).ok(),
+            Self::Vitals(sender, pulse, vitals) => {
+                postcard::to_allocvec(&(sender, pulse, vitals)).ok()
+            }
         };
         // This cannot fail: the vector grows as needed, and these types always serialize.
         encoded.unwrap_or_default().into()
@@ -203,7 +212,10 @@ impl Control {
             Channel::MetaRead => postcard::from_bytes(payload)
                 .map(|(sender, to, read)| Self::MetaRead(sender, to, read)),
             Channel::Pulse => {
-                postcard::from_bytes(payload).map(|(sender, pulse)| Self::Pulse(sender, pulse))
+                postcard::take_from_bytes(payload).and_then(|((sender, pulse), rest)| match rest {
+                    [] => Ok(Self::Pulse(sender, pulse)),
+                    _ => Ok(Self::Vitals(sender, pulse, postcard::from_bytes(rest)?)),
+                })
             }
             Channel::Recovery => {
                 postcard::from_bytes(payload).map(|(sender, step)| Self::Recovery(sender, step))

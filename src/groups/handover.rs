@@ -1,0 +1,82 @@
+//! Transfers the leaderships of an unfit server to fitter members, a limited number at each tick.
+//!
+//! Invariant: a leader steps down only for a member that has its log and can be elected. One that
+//! declines all the same, as an observer does, is not asked again for a long time.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use super::Groups;
+use super::group::Group;
+use crate::context::Context;
+use crate::ids::{GroupId, PeerId, Term};
+use crate::time::{Duration, Time};
+use crate::wire::control::Unfit;
+
+/// Maximum groups that one tick tries to transfer, so that their elections do not delay each other.
+const GROUPS_PER_TICK: usize = 1024;
+/// The time after which a member that has declined is asked again.
+const RETRY_AFTER: Duration = Duration::from_secs(300);
+
+/// The transfers since this server became unfit.
+#[derive(Debug, Default)]
+pub(super) struct Handover {
+    /// The last group that was tried.
+    cursor: Option<GroupId>,
+    offers: BTreeMap<(GroupId, PeerId), Offer>,
+}
+
+/// The last transfer of a group to one member.
+#[derive(Debug)]
+struct Offer {
+    term: Term,
+    at: Time,
+    is_declined: bool,
+}
+
+impl Handover {
+    pub(super) fn tick(&mut self, groups: &mut Groups) {
+        let fitness = &groups.pace.fitness;
+        if fitness.own.unfit.is_none() {
+            return *self = Self::default();
+        }
+        self.offers.retain(|_, offer| groups.now.since(offer.at) < RETRY_AFTER);
+        let led = groups.slots.iter().filter(|Group { id, raft, .. }| {
+            Some(*id) > self.cursor
+                && raft.leader() == Some(groups.me)
+                && fitness.yields_to_any(raft.others())
+        });
+        let led: Vec<_> = led.map(|group| group.id).take(GROUPS_PER_TICK).collect();
+        self.cursor = led.get(GROUPS_PER_TICK - 1).copied();
+        for id in led {
+            groups.with(id, |group, context| self.transfer(group, context));
+        }
+    }
+
+    fn transfer(&mut self, group: &mut Group, context: &mut Context<'_>) {
+        let (raft, fitness, term) = (&group.raft, &context.pace.fitness, group.raft.term());
+        let others = raft.others().iter().copied();
+        let mut peers: Vec<_> =
+            others.filter(|it| fitness.is_responsive(*it) && raft.keeps_up(context, *it)).collect();
+        // A vote must reach the disk.
+        if peers.len() + usize::from(fitness.own.unfit < Some(Unfit::HungDisk))
+            < raft.members().quorum()
+        {
+            return;
+        }
+        peers.retain(|peer| {
+            let has_declined = self.offers.get_mut(&(group.id, *peer)).is_some_and(|offer| {
+                // A member that accepts campaigns in the next term.
+                offer.is_declined |= offer.term.next() == term;
+                offer.is_declined
+            });
+            let lacks_messages = group.stream().is_some_and(|stream| stream.serves(*peer));
+            fitness.is_fitter(*peer) && !has_declined && !lacks_messages
+        });
+        context.random.shuffle(&mut peers);
+        if let Some(to) = peers.into_iter().min_by_key(|peer| fitness.of(*peer)) {
+            self.offers.insert((group.id, to), Offer { term, at: context.now, is_declined: false });
+            group.raft.transfer(context, Some(to));
+        }
+    }
+}

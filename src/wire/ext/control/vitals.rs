@@ -1,0 +1,93 @@
+//! A server's fitness and its part in the leases, which follow a pulse in the same payload. A node
+//! that does not know them ignores those bytes.
+
+use alloc::vec::Vec;
+use core::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Index, PeerId};
+use crate::time::{Duration, Time};
+
+/// The reason why a server should lead no group and get no new replica. A greater one is worse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Unfit {
+    /// Its disk is far slower than those of the other servers.
+    SlowDisk,
+    /// It is about to stop.
+    LameDuck,
+    /// Its disk is nearly full.
+    FullDisk,
+    /// It lacks a record of the meta group that may delete its streams, and refuses publishes.
+    StaleMeta,
+    /// Its disk completes no command.
+    HungDisk,
+    /// It has sent nothing for a while, or its connection has just closed.
+    Silent,
+    /// It receives nothing from other servers.
+    Deaf,
+    /// It has stopped.
+    Stopped,
+}
+
+impl fmt::Display for Unfit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::SlowDisk => "the server's disk is far slower than those of its peers",
+            Self::LameDuck => "the server is in lame duck mode",
+            Self::FullDisk => "the server's disk is nearly full",
+            Self::StaleMeta => {
+                "the server refuses publishes until it has caught up with the meta group"
+            }
+            Self::HungDisk => "the server's disk does not respond",
+            Self::Silent => "the server does not respond",
+            Self::Deaf => "the server receives nothing from its peers",
+            Self::Stopped => "the server is stopping",
+        })
+    }
+}
+
+/// The sender's state, as it concerns one recipient.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Vitals {
+    pub(crate) condition: Condition,
+    /// Whether the recipient's messages have stopped arriving.
+    pub(crate) misses_recipient: bool,
+    /// The request for a lease.
+    pub(crate) stamp: Stamp,
+    /// The recipient's last request, if the sender grants it.
+    pub(crate) granted: Option<Stamp>,
+    pub(crate) meta: MetaProgress,
+}
+
+/// A server's own view of its fitness.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Condition {
+    pub(crate) unfit: Option<Unfit>,
+    /// The time that its disk takes for a write; `None` if it has not written lately.
+    pub(crate) latency: Option<Duration>,
+    /// One bit for each account, modulo 64, whose clients cannot reach the server.
+    pub(crate) disconnected: u64,
+}
+
+/// A time on the clock of one run of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Stamp {
+    pub(crate) run: u64,
+    pub(crate) time: Time,
+}
+
+/// The state of a server's member of the meta group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MetaProgress {
+    /// A digest of the members.
+    pub(crate) members: u64,
+    /// The server has closed the streams that records up to this one delete.
+    pub(crate) applied: Index,
+    /// The last record that may delete a stream. A grant counts once its recipient has applied it.
+    pub(crate) last_deletion: Index,
+    /// Members whose grants from this server have all expired.
+    pub(crate) expired: Vec<PeerId>,
+}
