@@ -332,6 +332,9 @@ pub enum Event {
     /// The server stops once the next commands are performed, and its peers count it as offline.
     /// Needs [`WatchFitness`](Self::WatchFitness).
     Stopping,
+    /// Lets the node emit [`StoreChange::EraseRanges`](crate::command::StoreChange::EraseRanges), so that
+    /// an erasure also reaches a replica that learns of the deletion from a snapshot.
+    EraseRanges,
 }
 
 /// An event from the state machine of a plain group. Send these in the order in which they

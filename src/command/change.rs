@@ -109,6 +109,10 @@ pub enum StoreChange {
     /// Remove a message, and overwrite its bytes once the log no longer holds them. Emitted only
     /// with [`Options::erase_messages`](crate::options::Options::erase_messages).
     Erase(Sequence),
+    /// Like [`Remove`](Self::Remove), for a replica that has missed an erasure: overwrite the bytes of
+    /// these messages, and of the records that the log has dropped. There may be no range. Emitted only
+    /// after [`Event::EraseRanges`](crate::event::Event::EraseRanges).
+    EraseRanges(Vec<(Sequence, Sequence)>),
 }
 
 /// Replacements for messages that [`Event::MessagesLost`](crate::event::Event::MessagesLost)

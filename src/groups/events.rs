@@ -119,6 +119,7 @@ impl Groups {
             Event::LameDuck => self.watch.leave(Unfit::LameDuck),
             Event::Stopping => self.watch.leave(Unfit::Stopped),
             Event::DiskExhausted(exhausted) => self.pace.disk_exhausted = exhausted,
+            Event::EraseRanges => self.pace.erases_ranges = true,
             Event::WorkPerStep(visits) => self.pace.work.set_step(visits),
             Event::PageIndexes { resident } => self.pace.resident_messages = Some(resident),
             Event::PageRead { load, page } => {

@@ -35,6 +35,8 @@ pub struct Pace {
     pub(crate) work: Scheduler,
     /// See [`Event::PageIndexes`](crate::event::Event::PageIndexes).
     pub(crate) resident_messages: Option<u64>,
+    /// See [`Event::EraseRanges`](crate::event::Event::EraseRanges).
+    pub(crate) erases_ranges: bool,
     /// The streams whose index may have pages.
     pub(crate) paging: BTreeSet<GroupId>,
 }

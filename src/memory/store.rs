@@ -67,7 +67,7 @@ impl Store {
     pub fn check(&self, change: &StoreChange, mark: &StoreMark) -> Result<(), String> {
         match change {
             StoreChange::Messages { block, places } => self.check_messages(block, places, mark)?,
-            StoreChange::Remove(ranges) => check_ranges(ranges)?,
+            StoreChange::Remove(ranges) | StoreChange::EraseRanges(ranges) => check_ranges(ranges)?,
             StoreChange::Mend(repair) => check_repair(repair)?,
             StoreChange::Exchange(exchange) => {
                 let Exchange { removed, block, places } = &**exchange;
@@ -134,7 +134,7 @@ impl Store {
     pub fn apply(&mut self, change: &StoreChange, mark: &StoreMark) {
         match change {
             StoreChange::Messages { block, places } => self.add(block, places),
-            StoreChange::Remove(ranges) => self.remove(ranges),
+            StoreChange::Remove(ranges) | StoreChange::EraseRanges(ranges) => self.remove(ranges),
             StoreChange::Exchange(exchange) => {
                 self.remove(&exchange.removed);
                 self.add(&exchange.block, &exchange.places);

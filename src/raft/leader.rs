@@ -488,12 +488,11 @@ impl Raft {
             return self.become_follower(context, None);
         }
         if self.disk_is_stuck(context.now, lost) {
-            if let Some(to) = self.transfer_target(context, None) {
+            let target = self.transfer_target(context, None);
+            if let Some(to) = target {
                 context.out.report(self.group, Report::HandedOver { to });
             }
-            // Cannot fail: this member is the leader.
-            let _ = self.step_down(context, None);
-            return;
+            return self.transfer(context, target);
         }
         self.expire_non_members(context.now, lost);
         self.expire_learners(context);
@@ -647,7 +646,7 @@ impl Raft {
     }
 
     /// Steps down and transfers leadership to `to`, if that member is reachable and is missing only
-    /// records in flight; otherwise to the most up-to-date such member. If there is none, the
+    /// records in flight; otherwise to the most up-to-date such member, fit ones first. If none, the
     /// target is a reachable member that lags (`to`, or else the most up-to-date), which may need
     /// more than one election. If no member is reachable, there is no transfer.
     ///

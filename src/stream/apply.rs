@@ -580,13 +580,11 @@ impl Stream {
         sequence: Sequence,
         erase: bool,
     ) {
-        let removed = !self.contents.only_adds() && self.contents.index.remove(sequence);
-        if removed && erase {
-            // The mark of this change must count the current entry as applied.
-            self.contents.applied.entries += 1;
-            self.contents.put(context.out, StoreChange::Erase(sequence), 0);
-            self.contents.applied.entries -= 1;
-        } else if removed {
+        let removed = match erase {
+            true => self.contents.erase(context.out, sequence, &self.origins),
+            false => !self.contents.only_adds() && self.contents.index.remove(sequence),
+        };
+        if removed && !erase {
             changes.removed.push(sequence);
         }
         let own = self.leadership.as_mut().and_then(|own| own.delete_applied());

@@ -63,6 +63,8 @@ pub(super) struct Contents {
     /// The number of proposed messages that failed when applied. Upstream: `clfs`.
     pub(super) failed: u64,
     pub(super) applied: Applied,
+    /// The last record that erased a message. A snapshot can move it past `applied`.
+    pub(super) erased_at: Index,
     /// An atomic batch that is neither committed nor abandoned yet.
     pub(super) staged: Option<StagedBatch>,
     /// Whether a snapshot's messages are missing. The store persists this.
@@ -107,6 +109,7 @@ impl Contents {
             last_time: 0,
             failed: 0,
             applied: Applied::default(),
+            erased_at: Index::ZERO,
             staged: None,
             snapshot_incomplete: false,
             until: None,

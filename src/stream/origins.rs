@@ -14,9 +14,10 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::Stream;
+use super::contents::Contents;
 use super::publish::header;
 use crate::command::StoreChange;
 use crate::event::StoreMark;
@@ -24,8 +25,8 @@ use crate::ids::{PeerId, Sequence};
 use crate::outbox::Outbox;
 use crate::time::Time;
 use crate::wire::{
-    ApiError, ConfigureStream, SourceConsumer, SourceState, SourceStates, StreamConfig, StreamInfo,
-    StreamSource, StreamSourceInfo, SubjectTransform,
+    ApiError, SourceConsumer, SourceState, SourceStates, StreamConfig, StreamInfo, StreamSource,
+    StreamSourceInfo, SubjectTransform,
 };
 
 /// Maximum positions that a stream keeps for sources that are not in its configuration. They let a
@@ -157,13 +158,18 @@ impl Origins {
     }
 
     /// The store change that persists a configuration and the positions, which are in postcard.
-    pub(super) fn persisted_with(&self, configured: &ConfigureStream) -> StoreChange {
-        let entry = configured.to_bytes();
-        if self.positions.is_empty() {
-            return StoreChange::Configure(entry);
+    pub(super) fn persisted_with(&self, contents: &Contents) -> Option<StoreChange> {
+        let mut entry = BytesMut::new();
+        contents.configuration_entry()?.encode_with_erasure(
+            [].into_iter(),
+            contents.erased_at,
+            u64::MAX,
+            &mut entry,
+        );
+        if !self.positions.is_empty() {
+            entry.extend(postcard::to_allocvec(&self.positions).unwrap_or_default());
         }
-        let positions = postcard::to_allocvec(&self.positions).unwrap_or_default();
-        StoreChange::Configure([&entry[..], &positions].concat().into())
+        Some(StoreChange::Configure(entry.freeze()))
     }
 
     /// Restores the positions that follow a persisted configuration.
@@ -200,9 +206,8 @@ impl Stream {
     /// without those messages, so after a crash in between they are applied again.
     pub(super) fn persist_positions(&mut self, out: &mut Outbox, mark: Option<StoreMark>) {
         if let Some(mark) = mark
-            && let Some(entry) = self.contents.configuration_entry()
+            && let Some(change) = self.origins.persisted_with(&self.contents)
         {
-            let change = self.origins.persisted_with(&entry);
             self.contents.store.change(out, change, mark, 0);
         }
     }

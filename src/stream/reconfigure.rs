@@ -155,6 +155,7 @@ impl Stream {
         let Some((Some(entry), positions)) = persisted.map(ConfigureStream::split) else { return };
         if let Ok(configured) = ConfigureStream::decode(&entry, limits) {
             self.contents.configure(configured);
+            self.contents.erased_at = ConfigureStream::erased_at(&entry, limits);
             self.origins.restore(&positions);
         }
     }
@@ -284,7 +285,7 @@ impl Contents {
         origins: &Origins,
     ) {
         self.configure(configured);
-        if let Some(change) = self.configuration_entry().map(|it| origins.persisted_with(&it)) {
+        if let Some(change) = origins.persisted_with(self) {
             self.put(out, change, 0);
         }
     }

@@ -9,11 +9,13 @@ use core::cmp::Reverse;
 
 use super::contents::Contents;
 use super::index::{Deleted, Ranges, Sweep};
+use super::origins::Origins;
 use super::publish::header::{self, Fields};
 use crate::command::StoreChange;
 use crate::context::Context;
 use crate::ids::Sequence;
 use crate::internal::work::{Allowance, Exhausted};
+use crate::outbox::Outbox;
 use crate::subject::{is_valid_filter, is_valid_publish};
 use crate::time::Time;
 use crate::wire::{DeleteBlock, StreamState};
@@ -86,6 +88,28 @@ impl Contents {
     pub(super) fn discard_messages(&mut self, context: &mut Context<'_>) {
         let garbage = self.index.drain().chain(self.lifetimes.clear());
         context.pace.work.discard(context.now, garbage);
+    }
+
+    /// Applies a delete that erases its message, and returns whether the replica had it. Add-only mode
+    /// does not defer it, because the deferred removals overwrite nothing.
+    pub(super) fn erase(
+        &mut self,
+        out: &mut Outbox,
+        sequence: Sequence,
+        origins: &Origins,
+    ) -> bool {
+        self.erased_at = self.erased_at.max(self.applied.index.next());
+        if let Some(change) = origins.persisted_with(self) {
+            self.put(out, change, 0);
+        }
+        let removed = self.index.remove(sequence);
+        if removed {
+            // The mark of this change must count the current entry as applied.
+            self.applied.entries += 1;
+            self.put(out, StoreChange::Erase(sequence), 0);
+            self.applied.entries -= 1;
+        }
+        removed
     }
 
     /// Removes the messages before `first`. If `first` is beyond the end, the last sequence moves up.
@@ -240,9 +264,12 @@ impl Contents {
         self.removal.begin_step(context);
         let mut removed = Ranges::default();
         let done = self.remove_deletions(context, &mut removed).is_ok();
-        if !removed.is_empty() {
+        // A snapshot does not say which message was erased. It may also have been only in the log.
+        let erases = context.pace.erases_ranges && self.erased_at > self.applied.index;
+        if !removed.is_empty() || erases && done {
             removed.sort();
             let change = match self.index.messages() {
+                _ if erases => StoreChange::EraseRanges(removed.into_vec()),
                 0 => StoreChange::Clear,
                 _ => StoreChange::Remove(removed.into_vec()),
             };

@@ -163,7 +163,12 @@ impl Stream {
         let Some(configured) = self.contents.configuration_entry() else { return Some(state) };
         let mut snapshot = BytesMut::new();
         let ended = self.contents.schedules.ended(&self.contents.index);
-        configured.encode_before_state(ended, longest_json(context.limits), &mut snapshot);
+        configured.encode_with_erasure(
+            ended,
+            self.contents.erased_at,
+            longest_json(context.limits),
+            &mut snapshot,
+        );
         snapshot.extend_from_slice(&state);
         Some(snapshot.freeze())
     }

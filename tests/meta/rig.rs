@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use jetwake::cluster::servers::{Resources, Server};
-use jetwake::command::{Answer, Command, PageOperation, Report, Role};
+use jetwake::command::{Answer, Command, PageOperation, Report, Role, StoreChange};
 use jetwake::config::{GroupKind, MetaConfig};
 use jetwake::event::{ConsumerAction, Damage, Event, Failure, Request};
 use jetwake::ids::{ByteCount, GroupId, GroupName, RequestId};
@@ -49,6 +49,8 @@ pub(crate) struct Rig {
     pub(crate) without_fitness: BTreeSet<usize>,
     /// The number of elections that each server has won.
     pub(crate) elections: BTreeMap<usize, usize>,
+    /// The erasures that each server has passed to its disk.
+    pub(crate) erasures: BTreeMap<usize, Vec<StoreChange>>,
     /// A server that can read no log but the meta group's.
     pub(crate) unreadable: Option<usize>,
     /// A server that dies, and the number of commands that it performs first.
@@ -121,6 +123,12 @@ impl Hooks for Rig {
                 let name = servers.groups[at].open.get(group);
                 let count = name.and_then(|it| Some(servers.disk(at).store(it)?.messages.len()));
                 servers.set_aside.extend(count);
+            }
+            Command::Store {
+                change: change @ (StoreChange::Erase(_) | StoreChange::EraseRanges(_)),
+                ..
+            } => {
+                servers.erasures.entry(at).or_default().push(change.clone());
             }
             Command::CloseGroup(group) => {
                 servers.groups[at].open.remove(group).expect("the group is open");
@@ -235,6 +243,7 @@ impl Servers {
         if !self.without_fitness.contains(&at) {
             self.queue(at, Event::WatchFitness);
         }
+        self.queue(at, Event::EraseRanges);
         if let Some(resident) = self.resident {
             self.queue(at, Event::PageIndexes { resident });
         }

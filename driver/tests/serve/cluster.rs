@@ -120,3 +120,35 @@ async fn a_lame_duck_is_not_ready_and_gets_no_stream() {
         assert!(has_moved(stream.cached_info()), "{name}");
     }
 }
+
+#[tokio::test]
+async fn an_erasure_reaches_a_server_that_was_down() {
+    const SECRET: &str = "to be forgotten";
+    let mut servers = Servers::new();
+    certify(&servers.path("certs"), "n0 n1 n2").succeeds();
+    for index in 0..3 {
+        start(&mut servers, index).await;
+    }
+    let dirs = [0, 1, 2].map(|index| servers.dir(index));
+    let holds = |index: usize| {
+        let mut grep = std::process::Command::new("grep");
+        grep.args(["-rqsF", SECRET]).arg(&dirs[index]).status().unwrap().success()
+    };
+    let client = servers.client(0).await;
+    let (orders, context) = (create_orders(&client, 3).await, jetstream::new(client));
+    for payload in ["before", SECRET, "after"] {
+        let message = jetstream::message::PublishMessage::build()
+            .message_id(&payload[..2])
+            .payload(payload.into());
+        eventually("an ack", async || {
+            context.send_publish("orders.new", message.clone()).await?.await
+        })
+        .await;
+    }
+    eventually("the third copy", async || holds(2)).await;
+    servers.stop(2);
+    eventually("the deletion", async || orders.delete_message(2).await).await;
+    eventually("the others to compact their logs", async || !holds(0) && !holds(1)).await;
+    start(&mut servers, 2).await;
+    eventually("the erasure", async || !holds(2)).await;
+}

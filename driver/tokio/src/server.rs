@@ -267,6 +267,7 @@ impl Server {
         let mut start = (server.initial_events(transport.client_options()), opened);
         start.0.push(Event::RecoverGroups);
         start.0.extend((!in_memory).then(|| Event::PageIndexes { resident: resident_messages() }));
+        start.0.push(Event::EraseRanges);
         let mut runtime =
             Runtime::with_hub(node, Clock::start(), transport, disk, start, observer, hub);
         if let Some(monitor) = monitor {

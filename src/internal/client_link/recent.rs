@@ -66,7 +66,7 @@ impl Recent {
                 self.records.remove(&(group, *sequence));
                 return;
             }
-            StoreChange::Clear | StoreChange::Mend(_) => {
+            StoreChange::Clear | StoreChange::Mend(_) | StoreChange::EraseRanges(_) => {
                 self.version += 1;
                 return self.forget_from(group, Sequence::ZERO);
             }

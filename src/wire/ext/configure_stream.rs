@@ -2,14 +2,15 @@
 //!
 //! The JSON is one line, so that other bytes can follow the entry. If a stream's log has such an
 //! entry, its snapshot starts with the latest one, followed by the stream state. In a snapshot the
-//! entry has one more field: the schedules that have ended but whose messages are still stored.
+//! entry has two more fields: the schedules that have ended but whose messages are still stored, and
+//! the last record that erased a message. Earlier releases ignore the latter.
 
 use alloc::vec::Vec;
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use crate::ids::Sequence;
+use crate::ids::{Index, Sequence};
 use crate::limits::Limits;
 use crate::wire::api::stream_config::StreamConfig;
 use crate::wire::codec::go_json::{self, Framing, json_encoders};
@@ -39,13 +40,17 @@ struct BeforeState<'a> {
     updates: u64,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     ended_schedules: &'a [Sequence],
+    #[serde(skip_serializing_if = "go_json::is_zero")]
+    erased_at: Index,
 }
 
-/// The field that only the snapshot form has.
+/// The fields that only the snapshot form has.
 #[derive(Deserialize)]
 struct InSnapshot {
     #[serde(default)]
     ended_schedules: Vec<Sequence>,
+    #[serde(default)]
+    erased_at: Index,
 }
 
 impl ConfigureStream {
@@ -67,13 +72,31 @@ impl ConfigureStream {
         max_bytes: u64,
         buffer: &mut BytesMut,
     ) {
+        self.encode_with_erasure(ended_schedules, Index::ZERO, max_bytes, buffer);
+    }
+
+    /// The same, with the last record that erased a message.
+    pub(crate) fn encode_with_erasure(
+        &self,
+        ended_schedules: impl Iterator<Item = Sequence>,
+        erased_at: Index,
+        max_bytes: u64,
+        buffer: &mut BytesMut,
+    ) {
         let Self { config, updates } = self;
+        // This field takes up to 33 bytes.
+        let rest = max_bytes
+            .checked_sub(33)
+            .filter(|rest| erased_at > Index::ZERO && *rest >= self.encoded_len() as u64);
+        let (erased_at, max_bytes) =
+            rest.map_or((Index::ZERO, max_bytes), |rest| (erased_at, rest));
         // The field's name with its punctuation takes 21 bytes, and so does the longest number with
         // a comma.
         let max_count = max_bytes.saturating_sub(self.encoded_len() as u64 + 21) / 21;
         let max_count = usize::try_from(max_count).unwrap_or(usize::MAX);
         let ended_schedules: Vec<_> = ended_schedules.take(max_count).collect();
-        let entry = BeforeState { config, updates: *updates, ended_schedules: &ended_schedules };
+        let entry =
+            BeforeState { config, updates: *updates, ended_schedules: &ended_schedules, erased_at };
         go_json::encode(FRAMING, &entry, buffer);
     }
 
@@ -87,6 +110,12 @@ impl ConfigureStream {
     ) -> Result<Vec<Sequence>, WireError> {
         let read: InSnapshot = go_json::decode(FORMAT, FRAMING, entry, limits)?;
         Ok(read.ended_schedules)
+    }
+
+    /// The last record that erased a message, according to a snapshot or a stored entry; zero if none.
+    pub(crate) fn erased_at(snapshot: &Bytes, limits: &Limits) -> Index {
+        let read = |entry| go_json::decode(FORMAT, FRAMING, &entry, limits).ok();
+        Self::split(snapshot).0.and_then(read).map_or(Index::ZERO, |it: InSnapshot| it.erased_at)
     }
 
     /// Splits a snapshot into its leading configuration entry, if any, and the stream state. Makes

@@ -81,6 +81,7 @@ impl Engine {
             StoreChange::Erase(sequence) => {
                 (removed, cause) = (runs(&[(sequence, sequence)]), Cause::Erased)
             }
+            StoreChange::EraseRanges(ranges) => (removed, cause) = (runs(&ranges), Cause::Erased),
             StoreChange::Clear => (removed, cause) = (vec![(0, u64::MAX)], Cause::Replaced),
             StoreChange::Mend(repair) => {
                 (removed, cause) = (runs(&[(repair.first, repair.last)]), Cause::Replaced);

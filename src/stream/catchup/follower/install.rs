@@ -16,7 +16,7 @@ use crate::stream::state::{Snapshot, decode_snapshot};
 use crate::stream::{Notice, Phase, Stream};
 use crate::subject::Subject;
 use crate::time::Time;
-use crate::wire::{CatchupState, RangeDigest, SyncRequest, WireError};
+use crate::wire::{CatchupState, ConfigureStream, RangeDigest, SyncRequest, WireError};
 
 impl Stream {
     /// Installs a snapshot of record `index`: applies its deletes and requests the missing
@@ -34,6 +34,8 @@ impl Stream {
     ) -> Result<(), WireError> {
         let snapshot = decode_snapshot(data, context.limits)?;
         self.finish_applying(context);
+        let erased_at = ConfigureStream::erased_at(data, context.limits);
+        self.contents.erased_at = self.contents.erased_at.max(erased_at);
         let position = Applied { index, term, entries: 0 };
         match &self.phase {
             Phase::Stopped(_) => {}
