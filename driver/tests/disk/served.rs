@@ -135,19 +135,7 @@ impl Client {
         eventually("a delivery", async || messages.next().await).await
     }
 
-    /// Waits until each stream listens on its subject, with a publish that it refuses.
-    async fn await_streams(&self) {
-        let mut headers = async_nats::HeaderMap::new();
-        headers.insert("Nats-Expected-Stream", "other");
-        for (name, _) in STREAMS {
-            let publish =
-                async || self.0.request_with_headers(name, headers.clone(), "".into()).await;
-            eventually("a stream that responds", publish).await;
-        }
-    }
-
     async fn finds_everything(&self) {
-        self.await_streams().await;
         for (name, _) in STREAMS {
             assert_eq!(self.json(name, "more").await["seq"], MESSAGES + 1);
             for sequence in 1..=MESSAGES {

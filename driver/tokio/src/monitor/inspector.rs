@@ -80,12 +80,13 @@ impl Inspector {
         Self { probes, pace, about, started: now(), responses: Arc::default() }
     }
 
-    /// Whether every group has a leader and is current. Unlike the pages, this is not rate limited.
+    /// Whether this node takes the proposals of all groups. Unlike the pages, this is not rate limited.
     pub async fn is_ready(&self) -> bool {
         let sample = self.ask(Purpose::Health).await;
         sample.is_ok_and(|sample| {
             sample.groups.iter().all(|group| group.problem.is_none())
-                && sample.totals.values().all(|totals| totals.led == totals.replicas)
+                && sample.serving
+                    == sample.totals.values().map(|totals| totals.replicas).sum::<u64>()
         })
     }
 

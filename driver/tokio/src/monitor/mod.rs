@@ -85,6 +85,8 @@ pub(crate) struct Sample {
     pub(crate) problems: Vec<String>,
     /// The reason why new clients should go to another server.
     pub(crate) unready: Option<String>,
+    /// The number of groups whose proposals this node takes.
+    pub(crate) serving: u64,
     pub(crate) counters: Arc<Counters>,
     pub(crate) drops: Arc<Drops>,
     pub(crate) open_requests: usize,

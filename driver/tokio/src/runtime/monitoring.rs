@@ -202,6 +202,8 @@ impl<S: Storage> Runtime<S> {
                 health => health,
             };
             let is_healthy = health.is_healthy() || self.is_starting(id, now);
+            sample.serving +=
+                u64::from(self.node.leadership(id).is_some_and(|it| it.takes_proposals));
             let totals = sample.totals.entry(named.kind).or_default();
             totals.replicas += 1;
             totals.led += u64::from(status.role == Some(Role::Leader));
