@@ -9,7 +9,7 @@ use crate::engine::{Engine, Outputs, Sizes};
 use crate::segment::{self, Header, Position, Seed};
 use crate::simulated::{Files, Simulated};
 use crate::state::State;
-use crate::{index, volume::Volume};
+use crate::{index, parity, volume::Volume};
 
 /// Sizes at which a few kilobytes exercise every part of the engine.
 pub(crate) const TINY: Sizes = Sizes { segment: 4096, block: 2048, reserve: 512, headroom: 8192 };
@@ -18,7 +18,8 @@ pub(crate) const TINY: Sizes = Sizes { segment: 4096, block: 2048, reserve: 512,
 /// not panic.
 ///
 /// The first byte of `input` says what the rest is: a segment, the changes of a batch, or the state
-/// in an index. The last two get valid checksums, which a fuzzer would not find.
+/// in an index. The last two get valid checksums, which a fuzzer would not find. The same
+/// bytes are also the segment's parity.
 pub fn read_files(input: &[u8]) {
     let Some((kind, bytes)) = input.split_first() else { return };
     let (seed, start) = (Seed(0), Position { segment: 1, offset: 0 });
@@ -45,6 +46,11 @@ pub fn read_files(input: &[u8]) {
         volume.files().put(index::NAME, copy.repeat(2));
     }
     volume.files().put(&segment::name(1), contents);
+    // The first stripe's number and length, its checksums, and its parity.
+    let mut slot = [&[0; 4], &(bytes.len() as u32).to_le_bytes(), bytes].concat();
+    slot.resize(8 + 4 * parity::SECTORS + volume.sector(), 0);
+    slot.extend(Seed(start.segment.into()).sum(&slot).to_le_bytes());
+    volume.files().put(&parity::name(1), slot.repeat(usize::from(kind / 3 % 3) + 1));
 
     let volume: Arc<dyn Volume> = Arc::new(volume);
     let (jobs, queued) = std::sync::mpsc::channel();

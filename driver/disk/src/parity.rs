@@ -20,7 +20,7 @@ use crate::segment::{self, Position, Seed};
 use crate::volume::{File, Volume, read_around_bad_sectors, unless_missing, write_zeros};
 
 /// The sectors of a stripe.
-const SECTORS: usize = 64;
+pub(crate) const SECTORS: usize = 64;
 /// The slots for the stripe that is growing. One holds its last durable parity while the other is
 /// written, so that a power failure cannot tear both.
 const OPEN_SLOTS: u64 = 2;
@@ -227,9 +227,11 @@ impl<'a> Parity<'a> {
     }
 
     fn rewrite(&self, segment: &dyn File, Patch { offset, bytes }: &Patch) {
-        // An unreadable sector can be written only as a whole. Nothing follows a short closed stripe.
-        let is_closed = matches!(self.closed(offset / self.layout.stripe()), Ok(Some(_)));
-        let zeros = vec![0; if is_closed { self.layout.sector - bytes.len() } else { 0 }];
+        // An unreadable sector can be written only as a whole. Zeros may fill it only if the segment
+        // ends with the patch: the writer may have appended to it, and closed the stripe, meanwhile.
+        let closed = self.closed(offset / self.layout.stripe()).ok().flatten();
+        let is_end = closed.is_some_and(|it| it.range().end == offset + bytes.len() as u64);
+        let zeros = vec![0; if is_end { self.layout.sector - bytes.len() } else { 0 }];
         let sequel = match segment.write(*offset, &[bytes, &zeros]) {
             Ok(()) => "and written again".into(),
             Err(error) => format!("but cannot be written again: {error}"),
@@ -432,5 +434,29 @@ impl ParityWriter {
             let path = self.volume.path().join(name(self.open.layout.segment));
             tracing::warn!(target: LOG, "{}: cannot write the parity, which the node computes again later: {error}", path.display());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::simulated::Simulated;
+
+    #[test]
+    fn rewriting_a_sector_keeps_what_was_appended_to_it_meanwhile() {
+        let volume = Simulated::default();
+        let segment = volume.create(&segment::name(1)).unwrap();
+        let mut writer = ParityWriter::create(Arc::new(volume.clone()), 1, Seed(0));
+        segment.write(0, &[b"fXrst"]).unwrap();
+        writer.append(b"first");
+        writer.write();
+        let append = |bytes| {
+            segment.write(5, &[b" second"]).unwrap();
+            writer.append(b" second");
+            writer.finish();
+            Some(bytes)
+        };
+        Parity::open(&volume, 1, Seed(0)).unwrap().restore(&*segment, 0..5, true, append).unwrap();
+        assert_eq!(segment.read(0, 12).unwrap(), b"first second");
     }
 }

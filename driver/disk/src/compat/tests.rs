@@ -168,9 +168,9 @@ fn a_conversion_that_stops_at_any_point_is_repeated_or_completed() {
         install(dir.path(), files, 4);
         assert_eq!(open(dir.path()), expected);
     }
-    // The last fsync is that of the directory.
+    // The fsync of the directory. Only that of the parity follows, which may fail.
     let (dir, failing) = (fixture(), Simulated::default());
-    failing.files().fault = Some((history.len() - 1, Errno::IO));
+    failing.files().fault = Some((history.len() - 2, Errno::IO));
     convert(&DataDir::open(dir.path()).unwrap(), &(Arc::new(failing) as Arc<dyn Volume>), &[])
         .unwrap_err();
     assert_eq!(open(dir.path()), expected);

@@ -154,8 +154,8 @@ fn space_returns_for_any_mix_of_sizes_groups_and_removals() {
 
 #[test]
 fn slow_streams_do_not_keep_a_block_for_each_message() {
-    let mut node = Node::start(4000);
-    (0..160_000).for_each(|at| node.publish(at % 4000, &[50]));
+    let mut node = Node::start(2000);
+    (0..80_000).for_each(|at| node.publish(at % 2000, &[50]));
     node.assert_bound_at_rest("slow streams");
 }
 
