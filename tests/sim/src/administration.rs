@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use jetwake::cluster::assignments::{Assignments, StreamKey};
 use jetwake::event::{GroupChange, GroupPlacement, Request, Routed};
-use jetwake::wire::{Placement, StreamConfig};
+use jetwake::wire::{Placement, StorageType, StreamConfig};
 
 use crate::dice::{Dice, PerMillion};
 use crate::network::Machine;
@@ -80,6 +80,9 @@ pub struct Administration {
     known: BTreeMap<&'static str, Known>,
     /// Whether [`PLAIN`] names a plain group.
     pub(crate) has_plain: bool,
+    /// The streams in memory, and those whose consumers are.
+    streams_in_memory: Vec<&'static str>,
+    consumers_in_memory: Vec<&'static str>,
     /// Whether a creation or deletion of that group may still be on its way to the leader.
     has_stray: bool,
 }
@@ -88,11 +91,24 @@ impl Default for Administration {
     fn default() -> Self {
         let nothing = Known { stream: Some(false), consumer: Some(false), waits: false };
         let known = NAMES.into_iter().map(|name| (name, nothing)).collect();
-        Self { requests: Vec::new(), known, has_plain: false, has_stray: false }
+        Self {
+            requests: Vec::new(),
+            known,
+            has_plain: false,
+            streams_in_memory: Vec::new(),
+            consumers_in_memory: Vec::new(),
+            has_stray: false,
+        }
     }
 }
 
 impl Administration {
+    /// Draws the streams and consumers that are created in memory.
+    pub(crate) fn use_memory(&mut self, dice: &mut Dice) {
+        let mut some = |share| NAMES.into_iter().filter(|_| dice.chance(share)).collect();
+        (self.streams_in_memory, self.consumers_in_memory) = (some(400_000), some(300_000));
+    }
+
     /// Draws a request, and returns its number. Returns `None` if the chosen stream has one
     /// outstanding.
     pub fn next_wish(&mut self, plan: &AdministrationPlan, dice: &mut Dice) -> Option<usize> {
@@ -110,18 +126,26 @@ impl Administration {
             _ => Effect::Creates,
         };
         let replicas = 1 + dice.place(plan.machines.min(5));
+        let storage = if self.streams_in_memory.contains(&stream) {
+            StorageType::Memory
+        } else {
+            StorageType::File
+        };
+        let in_memory = self.consumers_in_memory.contains(&stream);
         let (subject, payload) = match effect {
-            Effect::Creates => {
-                (format!("STREAM.CREATE.{stream}"), stream_config(stream, replicas, plan, dice))
-            }
-            Effect::Changes => {
-                (format!("STREAM.UPDATE.{stream}"), stream_config(stream, replicas, plan, dice))
-            }
+            Effect::Creates => (
+                format!("STREAM.CREATE.{stream}"),
+                stream_config(stream, replicas, storage, plan, dice),
+            ),
+            Effect::Changes => (
+                format!("STREAM.UPDATE.{stream}"),
+                stream_config(stream, replicas, storage, plan, dice),
+            ),
             Effect::Removes => (format!("STREAM.DELETE.{stream}"), Bytes::new()),
             Effect::CreatesConsumer => {
                 let replicas = [0, 0, replicas][dice.place(3)];
                 let config = format!(
-                    r#"{{"stream_name":"{stream}","config":{{"durable_name":"{CONSUMER}","ack_policy":"explicit","num_replicas":{replicas}}}}}"#
+                    r#"{{"stream_name":"{stream}","config":{{"durable_name":"{CONSUMER}","ack_policy":"explicit","mem_storage":{in_memory},"num_replicas":{replicas}}}}}"#
                 );
                 (format!("CONSUMER.CREATE.{stream}.{CONSUMER}"), config.into())
             }
@@ -218,12 +242,19 @@ impl Administration {
     }
 }
 
-fn stream_config(name: &str, replicas: usize, plan: &AdministrationPlan, dice: &mut Dice) -> Bytes {
+fn stream_config(
+    name: &str,
+    replicas: usize,
+    storage: StorageType,
+    plan: &AdministrationPlan,
+    dice: &mut Dice,
+) -> Bytes {
     let mut bound = |bounds: [i64; 4]| bounds[dice.place(4)];
     let mut config = StreamConfig::new(name, [format!("{name}.*")]);
     config.max_msgs = bound([-1, -1, 10, 200]);
     config.max_msgs_per_subject = bound([-1, -1, 1, 20]);
     config.duplicate_window = DAY;
+    config.storage = storage;
     config.num_replicas = replicas as i64;
     // A changed placement moves the stream.
     let clusters = [None, None, Some(""), Some("C")];

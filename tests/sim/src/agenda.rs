@@ -37,6 +37,15 @@ impl<T> Agenda<T> {
         self.things.iter().flatten().any(&mut holds)
     }
 
+    /// The time of the last scheduled item that satisfies a predicate.
+    pub(crate) fn last_at(&self, holds: impl Fn(&T) -> bool) -> Option<Time> {
+        let entries = self
+            .entries
+            .iter()
+            .filter(|Reverse((.., place))| self.things[*place].as_ref().is_some_and(&holds));
+        entries.map(|Reverse((at, ..))| *at).max()
+    }
+
     pub fn next_at(&self) -> Option<Time> {
         self.entries.peek().map(|Reverse((at, ..))| *at)
     }

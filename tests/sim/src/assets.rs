@@ -134,6 +134,19 @@ impl Assets {
     }
 }
 
+/// The groups of all assignments.
+pub(crate) fn all(assigned: &Assignments) -> Vec<Asset> {
+    let (mut assets, mut news) = (Assets::default(), News::default());
+    for (_, stream) in assigned.streams() {
+        assets.apply_op(MetaOp::AssignStream(Box::new(stream.assignment.clone())), &mut news);
+        for consumer in stream.consumers() {
+            assets
+                .apply_op(MetaOp::AssignConsumer(Box::new(consumer.assignment.clone())), &mut news);
+        }
+    }
+    news.new
+}
+
 fn name_of(group: &RaftGroup) -> Option<GroupName> {
     GroupName::new(group.name.clone()).ok()
 }

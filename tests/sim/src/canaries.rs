@@ -4,9 +4,11 @@
 use jetwake::canary::Canary;
 use jetwake::time::Duration;
 
+use crate::engine::StartEngine;
+use crate::faults::Fault;
 use crate::jetstream;
 use crate::story::Detail;
-use crate::workload::{Groups, Options, attempt};
+use crate::workload::{Groups, Options, attempt, attempt_on};
 
 /// The first canary that affects only streams.
 const OF_STREAMS: u8 = 35;
@@ -27,14 +29,38 @@ pub struct Hunt {
 
 /// Runs seeds from `first` on with a canary enabled, until one violates a rule.
 pub fn hunt(canary: Canary, first: u64, seeds: u64, options: &Options) -> Hunt {
+    hunt_on(canary, first, seeds, options, None)
+}
+
+/// Like [`hunt`], with an engine for the canaries that need damaged files.
+pub fn hunt_on(
+    canary: Canary,
+    first: u64,
+    seeds: u64,
+    options: &Options,
+    engine: Option<StartEngine>,
+) -> Hunt {
     let mut options = Options { canary: Some(canary), ..options.clone() };
     // Half of the mixed runs have no stream, and few of them move one.
     if options.groups == Groups::Mixed && canary.number() >= OF_STREAMS {
         let moves = canary == Canary::GoneBeforeCaughtUp;
         options.groups = if moves { Groups::Meta } else { Groups::Stream };
     }
-    let attempt =
-        if OF_JETSTREAM.contains(&canary.number()) { jetstream::attempt } else { attempt };
+    let needs_damage = matches!(canary, Canary::VotesByReadableLog | Canary::SequencesReused);
+    if needs_damage {
+        options
+            .faults
+            .retain(|fault| matches!(fault, Fault::Rot | Fault::CrashLeader | Fault::Isolate));
+    }
+    let attempt = |seed, options: &Options, detail| {
+        if needs_damage {
+            attempt_on(seed, options, detail, engine)
+        } else if OF_JETSTREAM.contains(&canary.number()) {
+            jetstream::attempt(seed, options, detail)
+        } else {
+            attempt(seed, options, detail)
+        }
+    };
     let mut hunt = Hunt { canary, seeds: 0, simulated: Duration::ZERO, found: None };
     for seed in (first..).take(usize::try_from(seeds).unwrap_or(usize::MAX)) {
         let outcome = attempt(seed, &options, Detail::None);

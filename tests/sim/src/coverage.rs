@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::faults::{self, Fault};
+use crate::pairs::Pairs;
 
 /// The states that a few hundred runs reach.
 pub const STATES: &[&str] = &[
@@ -22,15 +23,22 @@ pub const STATES: &[&str] = &[
     "changes taken back",
     "corruption reported by disks",
     "crashes",
+    "crashes during a rescue",
     "deletes acknowledged",
     "deliveries",
     "deliveries acknowledged",
     "deliveries of the same again",
+    "disks emptied",
     "disks reported as exhausted",
     "disks reported as nearly full",
     "elections won",
     "faults in sleeping groups",
+    "groups in memory that went on",
     "groups on the machines that were wanted",
+    "groups rescued",
+    "groups that may have lost data",
+    "groups without enough intact members",
+    "hung disks",
     "leaders asked to leave",
     "leaders that hand over well",
     "log writes lost",
@@ -47,13 +55,19 @@ pub const STATES: &[&str] = &[
     "messages dropped",
     "messages of batches kept",
     "messages passed over",
+    "messages that were only set aside",
+    "messages whose last copy was destroyed",
+    "orderly stops",
     "pages of indexes read",
     "proposals forwarded",
     "publishes acknowledged",
     "publishes acknowledged again",
     "publishes acknowledged as duplicates",
     "purges acknowledged",
+    "refusals left unchecked",
     "removals forwarded",
+    "replicas set aside",
+    "rescues while members were down",
     "resets",
     "snapshots installed",
     "snapshots of the meta group installed",
@@ -65,6 +79,7 @@ pub const STATES: &[&str] = &[
     "streams removed",
     "transfers asked for",
     "truncations",
+    "unfit leaders",
     "wall clocks set back",
 ];
 
@@ -74,6 +89,7 @@ pub struct Coverage {
     /// The key starts with the name's length, which makes most comparisons cheap.
     counts: BTreeMap<(usize, &'static str), u64>,
     faults: BTreeMap<Fault, u64>,
+    pub(crate) pairs: Pairs,
 }
 
 impl Coverage {
@@ -112,6 +128,12 @@ impl Coverage {
         faults::ALL.iter().map(|fault| (*fault, self.faults.get(fault).copied().unwrap_or(0)))
     }
 
+    /// How often each fault hit each shape of group.
+    #[doc(hidden)]
+    pub const fn pairs(&self) -> &Pairs {
+        &self.pairs
+    }
+
     /// The expected states that were not reached.
     pub fn missing(&self) -> impl Iterator<Item = &'static str> {
         STATES.iter().copied().filter(|state| self.get(state) == 0)
@@ -119,6 +141,7 @@ impl Coverage {
 
     /// Adds the counts of another run.
     pub fn merge(&mut self, other: &Self) {
+        self.pairs.merge(&other.pairs);
         for ((_, what), times) in &other.counts {
             self.add(what, *times);
         }

@@ -122,6 +122,12 @@ impl Deliveries {
         Step::Deliver(self.last)
     }
 
+    /// Treats every message as possibly pending again.
+    pub(crate) fn forget_responses(&mut self) {
+        self.numbers.clear();
+        self.messages.values_mut().for_each(|message| *message = Message::default());
+    }
+
     /// Records an error response.
     pub fn refused(&mut self, step: Step, code: u64) {
         match (step, code) {

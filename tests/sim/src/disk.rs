@@ -175,13 +175,22 @@ impl Disk {
 
     /// The contents that a process finds if it starts now.
     pub fn opened(&self, group: GroupId) -> Opened {
+        self.contents(group, |disk| (disk.log.durable(), disk.store.durable()))
+    }
+
+    /// The contents that the running process finds, which include its writes before it closed the group.
+    pub(crate) fn reopened(&self, group: GroupId) -> Opened {
+        self.contents(group, |disk| (disk.log.current(), disk.store.current()))
+    }
+
+    fn contents(&self, group: GroupId, parts: fn(&GroupDisk) -> (&Log, &Store)) -> Opened {
         if let Some(opened) = self.opened_by_engine.get(&group) {
             return opened.clone();
         }
         let Some(disk) = self.groups.get(&group) else {
             return Opened { standing: self.unwritten(group), ..Opened::default() };
         };
-        let (log, store) = (disk.log.durable(), disk.store.durable());
+        let (log, store) = parts(disk);
         Opened {
             standing: log.standing().cloned().unwrap_or_else(|| self.unwritten(group)),
             damage: log.damage().into_iter().chain(store.damage().map(Damaged::Store)).collect(),
@@ -200,6 +209,11 @@ impl Disk {
     pub fn erase(&mut self, group: GroupId) {
         self.groups.remove(&group);
         self.erased.extend(self.asked.write.map(|last| (group, last)));
+    }
+
+    /// Whether a log write of a group is not complete yet.
+    pub(crate) fn is_writing(&self, group: GroupId) -> bool {
+        self.waiting.iter().any(|write| write.group == group)
     }
 
     fn is_erased(&self, write: &LogWrite) -> bool {

@@ -13,12 +13,16 @@ use crate::dice::Dice;
 
 /// The states that a few hundred runs with an engine reach.
 pub const STATES: &[&str] = &[
+    "corrupt records of stored messages",
     "files deleted",
     "files truncated",
     "files with a flipped bit",
     "groups with damage on two nodes",
+    "repairs undone by a power cut",
+    "sectors overwritten",
     "starts of the real engine",
     "summaries read",
+    "unreadable messages left uncompared",
 ];
 
 /// The contents of a node's files, by name.
@@ -55,8 +59,11 @@ pub trait Engine {
     fn cut_power(self: Box<Self>, seed: u64) -> Files;
 }
 
-/// Flips a bit in one file, truncates it or deletes it. Returns the state that this reaches and a
-/// description, or `None` if it changed nothing.
+/// The state of a file with a bad sector.
+pub(crate) const BAD_SECTOR: &str = "sectors overwritten";
+
+/// Flips a bit in one file, overwrites a sector, truncates the file or deletes it. Returns the state
+/// that this reaches and a description, or `None` if it changed nothing.
 pub(crate) fn damage(files: &mut Files, dice: &mut Dice) -> Option<(&'static str, String)> {
     // Rare kinds of file, and the newest file of a kind, get more than their share.
     let kind = |name: &str| name.replace(|c: char| c.is_ascii_digit(), "");
@@ -70,7 +77,7 @@ pub(crate) fn damage(files: &mut Files, dice: &mut Dice) -> Option<(&'static str
     let name = if dice.chance(500_000) { names.last() } else { dice.pick(&names) }?.0.clone();
     let bytes = files.get_mut(&name)?;
     let at = dice.place(used(bytes));
-    Some(match dice.below(4) {
+    let (state, mut what) = match dice.below(6) {
         0 => {
             files.remove(&name);
             ("files deleted", format!("loses the file {name}"))
@@ -79,9 +86,22 @@ pub(crate) fn damage(files: &mut Files, dice: &mut Dice) -> Option<(&'static str
             bytes.truncate(at);
             ("files truncated", format!("has {name} truncated to {at} bytes"))
         }
+        2 | 3 => {
+            let (size, zeroes) = ([512, 4096][dice.place(2)], dice.chance(500_000));
+            let sector = bytes.chunks_mut(size).nth(at / size)?;
+            sector.fill_with(|| if zeroes { 0 } else { dice.bits() as u8 });
+            let (from, with) = (at / size * size, if zeroes { "zeroes" } else { "noise" });
+            (BAD_SECTOR, format!("has {with} in the {size} bytes from {from} of {name}"))
+        }
         _ => {
             bytes[at] ^= 1 << dice.below(8);
             ("files with a flipped bit", format!("has a bit flipped in byte {at} of {name}"))
         }
-    })
+    };
+    // With its parity, the engine restores most damage to a segment before a node sees it.
+    let parity = name.strip_suffix(".seg").filter(|_| dice.chance(600_000));
+    if parity.is_some_and(|number| files.remove(&format!("{number}.sum")).is_some()) {
+        what += ", and loses its parity";
+    }
+    Some((state, what))
 }

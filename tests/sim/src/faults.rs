@@ -14,6 +14,7 @@ use crate::cluster::Cluster;
 use crate::dice::Dice;
 use crate::disk::Rot;
 use crate::network::{Machine, NetworkConditions};
+use crate::pairs::Hazard;
 use crate::process::{ChangeDoom, Doom, RareChange};
 use crate::setup::Setup;
 
@@ -29,7 +30,7 @@ pub enum Fault {
     CrashAtChange,
     /// A leader crashes, and restarts.
     CrashLeader,
-    /// All processes crash at once, and restart.
+    /// All processes crash at once, and restart. In `jetwake sim`, it may be any subset.
     CrashAll,
     /// A process is suspended.
     Pause,
@@ -51,7 +52,7 @@ pub enum Fault {
     Replay,
     /// A machine's stream catchup acks are lost.
     NoAcks,
-    /// All operations of a disk are slow.
+    /// All operations of a disk are slow. In `jetwake sim`, the disk may also hang.
     SlowDisk,
     /// A disk is slow for message stores but not for logs, so committed records are applied late.
     SlowStore,
@@ -73,8 +74,8 @@ pub enum Fault {
     ClockDrift,
     /// A clock stops while its machine keeps running.
     ClockStall,
-    /// A machine's data is corrupted or lost, but never on so many machines that acknowledged data
-    /// would be lost.
+    /// A machine's data is corrupted or lost. Only `jetwake sim` does that on so many machines that
+    /// acknowledged data is lost.
     Rot,
     /// A message's payload changes on one replica, with a valid checksum. Occurs only in runs with
     /// frequent scrubbing.
@@ -228,6 +229,17 @@ pub struct FaultPlan {
 impl FaultPlan {
     /// Draws a plan from these kinds of fault. Durations are relative to the election timeout.
     pub fn drawn(kinds: &[Fault], setup: &Setup, dice: &mut Dice) -> Self {
+        Self::drawn_for(kinds, setup, false, dice)
+    }
+
+    /// Like [`drawn`](Self::drawn). If the cluster `recovers` from any damage, that may coincide with
+    /// changes of the members.
+    pub(crate) fn drawn_for(
+        kinds: &[Fault],
+        setup: &Setup,
+        recovers: bool,
+        dice: &mut Dice,
+    ) -> Self {
         let compares = setup.timers.comparison_rest < Timers::default().comparison_rest;
         // The clone keeps this choice from affecting the later ones.
         let falsifies = compares && kinds.contains(&Fault::Falsify) && dice.clone().chance(600_000);
@@ -237,7 +249,7 @@ impl FaultPlan {
         // Each run omits about half of the kinds.
         weights.retain(|_| kinds.len() == 1 || dice.chance(500_000));
         // Removing members could leave a corrupt replica as the only one.
-        if weights.iter().any(|(kind, _)| *kind == Fault::Rot) {
+        if !recovers && weights.iter().any(|(kind, _)| *kind == Fault::Rot) {
             weights.retain(|(kind, _)| *kind != Fault::Members);
         }
         // A new or repaired replica could copy a falsified message before scrubbing finds it.
@@ -313,6 +325,9 @@ impl Cluster {
         let victim = Machine(dice.place(machines.len()));
         let other =
             Machine((victim.0 + 1 + dice.place(machines.len().max(2) - 1)) % machines.len());
+        if fault == Fault::FullDisk {
+            self.count_hazard(victim, Hazard::Full);
+        }
         if self.disturb_leaves(fault, (group, victim), lasts)
             || self.disturb_driver(fault, (group, victim), lasts)
         {
@@ -461,6 +476,9 @@ impl Cluster {
     }
 
     fn disk_fault(&mut self, fault: Fault, victim: Machine, lasts: Duration, dice: &mut Dice) {
+        if fault == Fault::SlowDisk {
+            self.count_hazard(victim, Hazard::Slow);
+        }
         let disk = self.disk_mut(victim);
         match fault {
             Fault::SlowDisk => disk.slowness = 1 << dice.below(9),
@@ -497,6 +515,7 @@ impl Cluster {
                 let disk = self.disk_mut(machine);
                 (disk.slowness, disk.store_slowness) = (1, 1);
                 disk.conditions.read_failures = 0;
+                self.resume_disk(machine);
                 self.repair(machine);
             }
             Relief::Space(machine) => {

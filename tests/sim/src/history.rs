@@ -70,9 +70,17 @@ pub struct History {
     /// The model of a stream with limits, which can remove messages without a request.
     pub reference: Option<Reference>,
     pub administration: Administration,
+    /// Whether the group may have lost acknowledged changes. Other rules then decide which.
+    is_lossy: bool,
 }
 
 impl History {
+    /// Notes that the group may have lost acknowledged changes.
+    pub(crate) fn note_loss(&mut self) {
+        self.is_lossy = true;
+        self.deliveries.forget_responses();
+    }
+
     /// Records that a plain group has acknowledged a message. Returns true the first time.
     pub fn commit(&mut self, number: usize) -> bool {
         self.acknowledgements += 1;
@@ -264,6 +272,9 @@ impl History {
     /// Whether a message may be missing, because its stream has removed it or a client asked to
     /// remove it.
     pub fn may_be_gone(&self, sequence: Sequence, subject: &Bytes) -> bool {
+        if self.is_lossy {
+            return true;
+        }
         if let Some(reference) = &self.reference {
             return !reference.messages().contains_key(&sequence);
         }
@@ -273,8 +284,9 @@ impl History {
 
     /// Whether a message must be missing, because its removal was acknowledged.
     pub fn must_be_gone(&self, sequence: Sequence, subject: &Bytes) -> bool {
-        self.deletes.get(&sequence) == Some(&true)
-            || self.purges.iter().any(|purge| purge.done && purge.covers(sequence, subject))
+        !self.is_lossy
+            && (self.deletes.get(&sequence) == Some(&true)
+                || self.purges.iter().any(|purge| purge.done && purge.covers(sequence, subject)))
     }
 }
 

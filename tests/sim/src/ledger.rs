@@ -32,7 +32,7 @@ pub struct GroupLedger {
     machines: usize,
     founders: Voters,
     /// Every record that any log has had at each index. There is rarely more than one.
-    records: ByIndex<SmallVec<[Record; 1]>>,
+    records: BTreeMap<Index, SmallVec<[Record; 1]>>,
     /// The last durable record of each machine.
     last: Vec<Index>,
     /// The index of each machine's durable snapshot.
@@ -116,10 +116,17 @@ impl Ledger {
         }
         let before = ledger.records_at(entry.previous_index).iter();
         let before = before.filter(|record| record.term == entry.previous_term);
-        let voters = before.map(|record| record.voters).next().unwrap_or(ledger.founders);
+        // A rescue skips indexes, and its survivor goes on alone.
+        let alone =
+            || entry.leader.filter(|_| entry.previous_index > Index::ZERO).map(Voters::only);
+        let voters = before
+            .map(|record| record.voters)
+            .next_back()
+            .or_else(alone)
+            .unwrap_or(ledger.founders);
         let voters = voters.after(&entry);
         let record = Record { digest, term: entry.term, on: 0, was_on: 0, voters };
-        ledger.records.at(*index).push(record);
+        ledger.records.entry(*index).or_default().push(record);
         for (_, data) in entry.entries.iter().filter(|(kind, _)| *kind == 0) {
             if let Some(id) = records::entry_id(data) {
                 ledger.messages.entry(id).or_default().push((*index, digest));
@@ -134,7 +141,7 @@ impl Ledger {
             LogChange::Append { index, record } => {
                 ledger.last[machine.0] = *index;
                 let Some(digest) = digest_of(record) else { return };
-                let records = ledger.records.at(*index);
+                let records = ledger.records.entry(*index).or_default();
                 if let Some(known) = records.iter_mut().find(|known| known.digest == digest) {
                     known.on |= 1 << machine.0;
                 }
@@ -156,7 +163,7 @@ impl Ledger {
     pub fn lost(&mut self, machine: Machine, group: GroupId, from: Index, snapshot: bool) {
         let Some(ledger) = self.groups.get_mut(&group) else { return };
         if from <= ledger.last[machine.0] {
-            for record in ledger.records.from_mut(from).iter_mut().flatten() {
+            for record in ledger.records.range_mut(from..).flat_map(|(_, it)| it) {
                 record.was_on |= record.on & (1 << machine.0);
             }
             ledger.remove_after(machine, from.previous());
@@ -188,7 +195,7 @@ impl Ledger {
 
 impl GroupLedger {
     fn remove_after(&mut self, machine: Machine, last: Index) {
-        for record in self.records.from_mut(last.next()).iter_mut().flatten() {
+        for record in self.records.range_mut(last.next()..).flat_map(|(_, it)| it) {
             record.on &= !(1 << machine.0);
         }
         self.last[machine.0] = last;
@@ -219,7 +226,7 @@ impl GroupLedger {
 
     /// Every record that any log has had at an index.
     pub fn records_at(&self, index: Index) -> &[Record] {
-        self.records.get(index).map_or(&[], SmallVec::as_slice)
+        self.records.get(&index).map_or(&[], SmallVec::as_slice)
     }
 
     /// Checks that a record is durable, or was before corruption, on a quorum of its own membership
@@ -239,7 +246,7 @@ impl GroupLedger {
         let suffices = |voters: Voters| copies(voters) >= voters.quorum();
         let own = record.map_or(self.founders, |record| record.voters);
         // Members may have been added or removed before the record was committed.
-        let later = || self.records.from(index).iter().flatten();
+        let later = || self.records.range(index..).flat_map(|(_, it)| it);
         if suffices(own) || later().any(|record| record.voters != own && suffices(record.voters)) {
             Ok(())
         } else {

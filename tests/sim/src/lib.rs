@@ -76,6 +76,8 @@ pub mod network;
 #[doc(hidden)]
 pub mod numbers;
 #[doc(hidden)]
+pub mod pairs;
+#[doc(hidden)]
 pub mod plain;
 #[doc(hidden)]
 pub mod process;

@@ -87,8 +87,18 @@ impl Log {
 
     /// Whether the member has lost nothing but the contents of some records.
     pub(crate) fn is_complete(&self) -> bool {
+        self.has_all_files() && self.standing() == Some(&RecoveryStatus::Whole)
+    }
+
+    /// Whether the votes, the snapshot and the file with the records are readable.
+    pub(crate) const fn has_all_files(&self) -> bool {
         let Corruption { votes, snapshot, missing, .. } = self.corruption;
-        !(votes || snapshot || missing) && self.standing() == Some(&RecoveryStatus::Whole)
+        !(votes || snapshot || missing)
+    }
+
+    /// The unreadable records.
+    pub(crate) fn corrupt(&self) -> impl Iterator<Item = Index> {
+        self.corruption.records.iter().copied()
     }
 
     /// The changes that appended the records from this one on.

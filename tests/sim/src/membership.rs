@@ -43,6 +43,22 @@ impl Voters {
         self.machines >> machine.0 & 1 == 1
     }
 
+    pub(crate) fn only(peer: PeerId) -> Self {
+        Self { machines: bit_of(peer).unwrap_or(0), size: 1 }
+    }
+
+    /// The members after a machine is added, or removed if it is one.
+    pub(crate) const fn toggled(self, machine: Machine) -> Self {
+        let machines = self.machines ^ 1 << machine.0;
+        Self { machines, size: machines.count_ones() as usize }
+    }
+
+    pub(crate) fn iter(self) -> impl Iterator<Item = Machine> {
+        (0..64 - self.machines.leading_zeros() as usize)
+            .map(Machine)
+            .filter(move |at| self.contains(*at))
+    }
+
     pub const fn quorum(self) -> usize {
         self.size / 2 + 1
     }

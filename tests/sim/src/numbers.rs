@@ -116,6 +116,7 @@ impl Member {
             | Command::Checkpoint { group, .. }
             | Command::OpenGroup { group, .. }
             | Command::CloseGroup(group)
+            | Command::SetAside(group)
             | Command::Report { group: Some(group), .. } => group,
             _ => return Some(command),
         };

@@ -9,7 +9,7 @@ use rustc_hash::FxBuildHasher;
 use serde::{Serialize, Serializer};
 
 use crate::known::Known;
-use crate::records::{self, MessageId};
+use crate::records::{self, INCARNATION_SHIFT, MessageId};
 
 /// The digest of each entry by its message id, in the order of their first application.
 pub type Entries = IndexMap<MessageId, u64, FxBuildHasher>;
@@ -61,6 +61,12 @@ impl PlainMachine {
     pub fn install(&mut self, index: Index, data: &[u8]) -> Result<(), String> {
         let (applied, entries): (Index, Vec<(&[u8], u64)>) = postcard::from_bytes(data)
             .map_err(|error| format!("applies a snapshot that cannot be read: {error}"))?;
+        // A rescue renumbers a state with the first index of its incarnation.
+        let applied = if index.get().trailing_zeros() >= INCARNATION_SHIFT {
+            index.max(applied)
+        } else {
+            applied
+        };
         if applied != index {
             return Err(format!("applies a snapshot of {applied} as one of {index}"));
         }

@@ -8,6 +8,9 @@ use jetwake::command::{Place, StoreChange};
 use jetwake::ids::{Index, PeerId, Sequence, Term};
 use smallvec::SmallVec;
 
+/// The bits of a term or an index below its incarnation.
+pub(crate) const INCARNATION_SHIFT: u32 = 40;
+
 /// A copy of a message id. A slice would keep the whole message in memory.
 pub type MessageId = SmallVec<[u8; 24]>;
 

@@ -54,6 +54,11 @@ impl Store {
         !lost && !self.missing
     }
 
+    /// The number of unreadable messages.
+    pub(crate) fn unreadable(&self) -> u64 {
+        self.lost.iter().map(|(first, (last, _))| self.count(*first, *last)).sum()
+    }
+
     /// Whether a message is in an unreadable range.
     pub(crate) fn is_lost(&self, sequence: Sequence) -> bool {
         self.lost_around(sequence).is_some()

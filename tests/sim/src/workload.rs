@@ -32,7 +32,7 @@ const BOUNDS: u64 = 0x62_6f_75_6e_64_73;
 /// Separates the choice of runs with a meta group from all other random numbers of a seed.
 const META: u64 = 0x6d_65_74_61;
 /// The share of the mixed runs that have a meta group.
-const WITH_META: PerMillion = 50_000;
+const WITH_META: PerMillion = 150_000;
 /// Separates the choice of runs whose meta group places a plain group, and their share.
 const PLACED: u64 = u64::from_be_bytes(*b"\0\0placed");
 const WITH_PLACED: PerMillion = 400_000;
@@ -47,6 +47,11 @@ const WITH_ROUTERS: PerMillion = 300_000;
 /// Separates the random numbers of the drivers from all others of a seed.
 const DRIVER: u64 = 0x64_72_69_76_65_72;
 
+/// Separates the choice of the streams and consumers in memory.
+const MEMORY: u64 = u64::from_be_bytes(*b"\0\0memory");
+/// Separates the choice of runs that end with a long outage, and their share.
+const OUTAGE: u64 = u64::from_be_bytes(*b"\0\0outage");
+const WITH_OUTAGE: PerMillion = 250_000;
 /// Separates the random numbers of linearizable reads from all others of a seed.
 const READS: u64 = 0x72_65_61_64_73;
 /// The share of runs with linearizable reads. Their heartbeats would hide bugs that need a quiet group.
@@ -76,8 +81,8 @@ pub struct Options {
 pub enum Groups {
     Plain,
     Stream,
-    /// One to four plain groups or streams. One run in twenty has a meta group instead, and one in
-    /// five has JetStream clients.
+    /// One to four plain groups or streams. Three runs in twenty have a meta group instead, and one
+    /// in six has JetStream clients.
     Mixed,
     /// A meta group that creates and removes streams and consumers.
     Meta,
@@ -203,22 +208,28 @@ pub(crate) fn attempt_with(
     }
     limit_long_runs(&mut setup, options.time);
     (setup.detail, setup.digest) = (detail, options.digest);
-    let mut plan = FaultPlan::drawn(&kinds, &setup, &mut dice);
+    // An application has a driver of its own, which need not send any of the optional events.
+    let driver =
+        application.is_none().then(|| Driver::draw(&mut setup, engine, Dice::new(seed ^ DRIVER)));
+    let recovers = driver.as_ref().is_some_and(|driver| driver.recovers);
+    let mut plan = FaultPlan::drawn_for(&kinds, &setup, recovers, &mut dice);
     if plan.leaves_behind(&kinds, &mut Dice::new(seed.rotate_left(16))) {
         // Applying then waits for the slow store after every message.
         setup.limits.store_in_flight = ByteCount::new(1);
     }
     let places = options.groups == Groups::Meta && Dice::new(seed ^ PLACED).chance(WITH_PLACED);
-    // An application has a driver of its own, which need not send any of the optional events.
-    let mut cluster = if application.is_some() {
-        Cluster::new(dice.bits(), setup)
-    } else {
-        let mut driver = Driver::draw(&mut setup, engine, Dice::new(seed ^ DRIVER));
-        if places {
-            driver.offer_kind(KIND);
+    let mut cluster = match driver {
+        None => Cluster::new(dice.bits(), setup),
+        Some(mut driver) => {
+            if places {
+                driver.offer_kind(KIND);
+            }
+            Cluster::with_driver(dice.bits(), setup, driver)
         }
-        Cluster::with_driver(dice.bits(), setup, driver)
     };
+    if recovers {
+        cluster.history_mut(GroupId(0)).administration.use_memory(&mut Dice::new(seed ^ MEMORY));
+    }
     cluster.history_mut(GroupId(0)).administration.has_plain = places;
     if let Some(new_replicas) = application {
         cluster.add_application(new_replicas(&cluster.setup().limits), dice);
@@ -278,12 +289,12 @@ fn attempt_with_clients(
     draw_comparisons(&mut setup, &mut dice);
     limit_long_runs(&mut setup, options.time);
     (setup.detail, setup.digest) = (detail, options.digest);
-    let mut plan = FaultPlan::drawn(&options.faults, &setup, &mut dice);
+    let driver = Driver::draw(&mut setup, engine, Dice::new(seed ^ DRIVER));
+    let mut plan = FaultPlan::drawn_for(&options.faults, &setup, driver.recovers, &mut dice);
     // It displaces most other faults, so fewer runs have it than elsewhere.
     if options.faults.len() == 1 || dice.chance(300_000) {
         plan.leaves_behind(&options.faults, &mut dice);
     }
-    let driver = Driver::draw(&mut setup, engine, Dice::new(seed ^ DRIVER));
     finish(seed, Cluster::with_jetstream(setup, driver, is_routed, &mut dice), plan, options)
 }
 
@@ -291,7 +302,7 @@ fn attempt_with_clients(
 fn finish(seed: u64, mut cluster: Cluster, mut plan: FaultPlan, options: &Options) -> Outcome {
     let machines = cluster.setup().machines;
     let mut strikes = Vec::new();
-    let played = AssertUnwindSafe(|| play(&mut cluster, &mut plan, options, &mut strikes));
+    let played = AssertUnwindSafe(|| play(seed, &mut cluster, &mut plan, options, &mut strikes));
     let died = catch_unwind(played).err();
     let mut violations = cluster.violations().to_vec();
     if let Some(panic) = died {
@@ -316,7 +327,13 @@ fn finish(seed: u64, mut cluster: Cluster, mut plan: FaultPlan, options: &Option
     }
 }
 
-fn play(cluster: &mut Cluster, plan: &mut FaultPlan, options: &Options, strikes: &mut Vec<usize>) {
+fn play(
+    seed: u64,
+    cluster: &mut Cluster,
+    plan: &mut FaultPlan,
+    options: &Options,
+    strikes: &mut Vec<usize>,
+) {
     while let Some(strike) = plan.next_strike().filter(|strike| strike.at < options.time) {
         if !cluster.advance(Time::ZERO + strike.at) {
             return;
@@ -328,9 +345,18 @@ fn play(cluster: &mut Cluster, plan: &mut FaultPlan, options: &Options, strikes:
         }
     }
     if cluster.advance(Time::ZERO + options.time) {
+        let mut dice = Dice::new(seed ^ OUTAGE);
+        // A rescue could continue from a falsified replica.
+        if options.faults.contains(&Fault::CrashAll)
+            && !plan.falsifies()
+            && dice.chance(WITH_OUTAGE)
+        {
+            cluster.play_outage(&mut dice);
+        }
         cluster.settle();
         cluster.settle_application();
         cluster.disturb_sleeping_groups();
+        cluster.check_handover();
     }
 }
 
@@ -641,10 +667,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_of_twenty_mixed_runs_has_a_meta_group() {
+    fn three_of_twenty_mixed_runs_have_a_meta_group() {
         let has = |seed: &u64| Groups::Mixed.of_seed(*seed) == Groups::Meta;
-        assert!((450..550).contains(&(0..10_000).filter(has).count()));
+        assert!((1400..1600).contains(&(0..10_000).filter(has).count()));
         assert!((0..10_000).all(|seed| Groups::Stream.of_seed(seed) == Groups::Stream));
-        assert_eq!((1..30).filter(has).collect::<Vec<_>>(), [1, 11, 16, 20, 22]);
+        assert!([1, 11, 16, 20, 22].iter().all(has));
     }
 }

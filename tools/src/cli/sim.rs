@@ -1,5 +1,6 @@
 //! `jetwake sim`: runs one simulated cluster per seed, on all cores.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{IsTerminal, Write};
@@ -32,6 +33,8 @@ mod engine;
 
 /// With `--disk mixed`, the seeds that are a multiple of this run on the storage engine.
 const ENGINE_EVERY: u64 = 5;
+/// Interval at which the main thread checks for a signal.
+const SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
 /// Default number of seeds.
 const DEFAULT_SEEDS: u64 = 64;
 /// Maximum number of runs spent on shrinking a failing run.
@@ -49,8 +52,8 @@ const LINE_INTERVAL: Duration = Duration::from_secs(10);
 /// machine.
 ///
 /// Exits with 1 if an invariant is violated, and prints the command that reproduces the failure and
-/// the event log of the smallest failing run found. On SIGINT it finishes the running seeds and
-/// prints the results so far.
+/// the event log of the smallest failing run found. On SIGINT or SIGTERM it abandons the running
+/// seeds and prints the results so far.
 #[derive(Args)]
 pub(super) struct SimArguments {
     /// The first seed [default: 1]
@@ -125,8 +128,8 @@ enum Kind {
     Plain,
     /// One stream.
     Stream,
-    /// One to four plain groups or streams, chosen by the seed; one cluster in twenty has a meta
-    /// group, and one in five has JetStream clients.
+    /// One to four plain groups or streams, chosen by the seed; three clusters in twenty have a meta
+    /// group, and one in six has JetStream clients.
     Mixed,
     /// A meta group that creates and deletes streams and consumers.
     Meta,
@@ -277,6 +280,7 @@ impl Total {
             "simulated_hours": hours,
             "events": self.events,
             "failing_seeds": failing,
+            "missing_pairs": self.coverage.pairs().missing(),
         })
     }
 }
@@ -302,16 +306,20 @@ pub(super) fn run(arguments: SimArguments) -> Result<(), Failure> {
     let started = clock.now();
     let total = quietly(|| run_seeds(first, count, (shape, &options), clock, &interrupt));
     print(&total, clock.now().since(started), json)?;
+    // The results are printed, so a signal may now end the process at once.
+    let stopped = interrupt.0.swap(true, Ordering::Relaxed);
     let last = first.saturating_add(count - 1);
-    if arguments.story {
+    if arguments.story && !stopped {
         let detail = Detail::from_environment(Detail::Events);
         print_text(json, &shape.attempt(last, &options, detail).record)?;
     }
-    let (report_seed, report_options) = match total.failing.first() {
+    let (report_seed, report_options) = match total.failing.first().filter(|_| !stopped) {
         Some(outcome) => (outcome.seed, explain(outcome, shape, &options, json)?),
         None => (last, options),
     };
-    if let Some(file) = &arguments.report {
+    if let Some(file) = &arguments.report
+        && !stopped
+    {
         write_report(report_seed, shape, &report_options, file)?;
     }
     if json {
@@ -336,17 +344,33 @@ fn quietly<T>(simulate: impl FnOnce() -> T) -> T {
 }
 
 /// Calls `work` with 0, 1, 2 and so on, on all cores, until it returns `None`. Passes each result to
-/// `take` on this thread.
-fn on_all_cores<T: Send>(work: impl Fn(u64) -> Option<T> + Sync, take: impl FnMut(T)) {
+/// `take` on this thread. After an interrupt it does not wait for the running calls.
+fn on_all_cores<T: Send + 'static>(
+    work: impl Fn(u64) -> Option<T> + Send + Sync + 'static,
+    mut take: impl FnMut(T),
+    interrupt: &Interrupt,
+) {
     let (next, (sender, results)) = (AtomicU64::new(0), mpsc::channel());
-    let work = || work(next.fetch_add(1, Ordering::Relaxed));
-    thread::scope(|scope| {
-        for sender in vec![sender; thread::available_parallelism().map_or(1, usize::from)] {
-            scope
-                .spawn(move || std::iter::from_fn(work).try_for_each(|result| sender.send(result)));
+    let work = Arc::new(move || work(next.fetch_add(1, Ordering::Relaxed)));
+    let spawn = |sender: mpsc::Sender<T>| {
+        let work = Arc::clone(&work);
+        thread::spawn(move || std::iter::from_fn(&*work).try_for_each(|result| sender.send(result)))
+    };
+    let senders = vec![sender; thread::available_parallelism().map_or(1, usize::from)];
+    let workers: Vec<_> = senders.into_iter().map(spawn).collect();
+    loop {
+        match results.recv_timeout(SIGNAL_INTERVAL) {
+            Ok(result) => take(result),
+            Err(mpsc::RecvTimeoutError::Timeout) => {}
+            Err(mpsc::RecvTimeoutError::Disconnected) => break,
         }
-        results.into_iter().for_each(take);
-    });
+        if interrupt.is_set() {
+            return;
+        }
+    }
+    if let Some(panic) = workers.into_iter().find_map(|worker| worker.join().err()) {
+        std::panic::resume_unwind(panic);
+    }
 }
 
 /// Repeats a run with every message recorded, and writes its HTML report.
@@ -360,7 +384,7 @@ fn write_report(seed: u64, shape: Shape, options: &Options, file: &Path) -> Resu
     Ok(())
 }
 
-/// Set by SIGINT or SIGTERM, after which no new seed starts. A second signal exits immediately.
+/// Set by SIGINT or SIGTERM, which ends the runs. Once it is set, a signal exits immediately.
 #[derive(Clone, Default)]
 struct Interrupt(Arc<AtomicBool>);
 
@@ -376,7 +400,6 @@ impl Interrupt {
                     if flag.0.swap(true, Ordering::Relaxed) {
                         std::process::exit(130);
                     }
-                    print_stderr("stopping after the running seeds finish");
                 }
             });
         })?;
@@ -398,11 +421,15 @@ fn run_seeds(
 ) -> Total {
     let mut total = Total { states: shape.states(), ..Total::default() };
     let mut progress = Progress::new(count, clock);
-    let attempt = |offset| {
-        let seed = first.checked_add(offset).filter(|_| offset < count && !interrupt.is_set())?;
-        Some(shape.attempt(seed, options, Detail::None))
+    let own = options.clone();
+    let (begin, begun) = mpsc::channel();
+    let mut running = BTreeSet::new();
+    let attempt = move |offset| {
+        let seed = first.checked_add(offset).filter(|_| offset < count)?;
+        begin.send(seed).ok()?;
+        Some(shape.attempt(seed, &own, Detail::None))
     };
-    on_all_cores(attempt, |outcome| {
+    let take = |outcome: Outcome| {
         if let Some(violation) = outcome.violations.first() {
             let command = command(outcome.seed, outcome.machines, shape, options);
             progress.println(&format!(
@@ -410,10 +437,15 @@ fn run_seeds(
                 outcome.seed
             ));
         }
+        running.extend(begun.try_iter());
+        running.remove(&outcome.seed);
         total.add(outcome);
         progress.show(&total);
-    });
+    };
+    on_all_cores(attempt, take, interrupt);
     progress.end();
+    running.extend(begun.try_iter());
+    running.iter().for_each(|seed| print_stderr(&format!("abandoned seed {seed}")));
     total
 }
 
@@ -512,6 +544,11 @@ fn print(total: &Total, elapsed: Duration, json: bool) -> std::io::Result<()> {
     let _ = writeln!(text, "\nfaults injected:\n{}", columns(faults.collect()));
     let states = total.states.iter().map(|state| (*state, total.coverage.get(state)));
     let _ = writeln!(text, "states reached:\n{}", columns(states.collect()));
+    let _ = writeln!(
+        text,
+        "faults by the shape of the group that they hit:\n{}",
+        total.coverage.pairs()
+    );
     let missing = total.missing();
     if !missing.is_empty() {
         let _ = writeln!(text, "states not reached (untested): {}", missing.join(", "));
@@ -560,6 +597,9 @@ fn explain(
 ) -> std::io::Result<Options> {
     // A run with --strikes has been shrunk already.
     let tries = if options.strikes.is_some() { 0 } else { MAX_SHRINK_ATTEMPTS };
+    if tries > 0 {
+        print_stderr(&format!("shrinking seed {} in up to {tries} runs", outcome.seed));
+    }
     let attempt = |options: &Options, detail| shape.attempt(outcome.seed, options, detail);
     let shrunk = quietly(|| shrink_with(outcome, options, tries, &attempt));
     let (seed, tries, story) = (outcome.seed, shrunk.tries, &shrunk.outcome.story);

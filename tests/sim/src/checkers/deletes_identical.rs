@@ -1,6 +1,8 @@
 //! At the end, each replica's snapshot matches its messages: the same count, the same first
 //! sequence, and exactly the gaps as deleted.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use jetwake::ids::{GroupName, Sequence};
 use jetwake::limits::Limits;
@@ -36,33 +38,39 @@ pub fn check(
     let wrong = |sequence: Sequence, what: &str| {
         Err(format!("the snapshot of {machine} says that {sequence} is {what}, and it is not"))
     };
-    let deleted = deleted(&state);
-    let mut next = deleted.iter().peekable();
-    for at in state.first.get().max(1)..=state.last.get() {
-        let sequence = Sequence::new(at);
-        let says = next.next_if(|gone| **gone <= sequence).copied();
-        match (says, contents.contains_key(&sequence)) {
-            (Some(gone), _) if gone < sequence => return wrong(gone, "deleted once"),
-            (Some(_), true) => return wrong(sequence, "deleted"),
-            (None, false) => return wrong(sequence, "there"),
-            _ => {}
+    // A run may have billions of sequences, so only the messages between the runs are visited.
+    let check_held = |from: Sequence, before: Sequence| {
+        let mut between = (from.get()..before.get()).map(Sequence::new);
+        between.find(|at| !contents.contains_key(at)).map_or(Ok(()), |at| wrong(at, "there"))
+    };
+    let mut next = state.first.max(Sequence::new(1));
+    for Range { start, end } in deleted(&state) {
+        if start < next {
+            return wrong(start, "deleted once");
         }
+        if end > state.last.next() {
+            return wrong(end.previous(), "deleted below the last");
+        }
+        check_held(next, start)?;
+        if let Some((held, _)) = contents.range(start..end).next() {
+            return wrong(*held, "deleted");
+        }
+        next = end;
     }
-    next.next().map_or(Ok(()), |gone| wrong(*gone, "deleted below the last"))
+    check_held(next, state.last.next())
 }
 
-fn deleted(state: &StreamState) -> Vec<Sequence> {
+fn deleted(state: &StreamState) -> Vec<Range<Sequence>> {
     let mut deleted = Vec::new();
-    let mut run = |first: Sequence, count: u64| {
-        deleted.extend((0..count).map(|place| first.plus(place)));
-    };
+    let mut run =
+        |first: Sequence, count: u64| deleted.extend((count > 0).then(|| first..first.plus(count)));
     for block in &state.deleted {
         match block {
             DeleteBlock::Run { first, count } => run(first, count),
             DeleteBlock::Set(set) => set.runs().for_each(|(first, count)| run(first, count)),
         }
     }
-    deleted.sort_unstable();
+    deleted.sort_unstable_by_key(|run| run.start);
     deleted
 }
 

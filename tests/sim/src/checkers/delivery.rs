@@ -43,6 +43,8 @@ impl<'a> Delivery<'a> {
 pub(crate) struct Deliveries {
     pub(crate) config: ConsumerConfig,
     pub(crate) extensions: Extensions,
+    /// Whether it is a single replica in memory, which delivers without waiting for a commit.
+    pub(crate) is_volatile: bool,
     /// From the log: the messages that wait for earlier ones of their key.
     deferred: BTreeSet<Sequence>,
     /// From the log: the last message that was delivered.
@@ -142,7 +144,7 @@ impl Deliveries {
             return Err((BOUNDS, format!("message {message} is sent {times} times, of {max}")));
         }
         let committed = self.counts.get(&message).is_some_and(|known| *known >= count);
-        if !committed && self.config.ack_policy != AckPolicy::None {
+        if !committed && !self.is_volatile && self.config.ack_policy != AckPolicy::None {
             return Err((BOUNDS, format!("delivery {count} of message {message} is uncommitted")));
         }
         Ok(())

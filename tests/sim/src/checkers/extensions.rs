@@ -119,7 +119,8 @@ impl Extensions {
 
     /// The original sequence and the payload of each of this consumer's letters.
     fn letters<'a>(&'a self, streams: &Streams<'a>) -> impl Iterator<Item = (Sequence, &'a Bytes)> {
-        streams.letters.values().filter_map(|letter| {
+        // The letter that a consumer has just stored is among the last.
+        streams.letters.values().rev().filter_map(|letter| {
             let header = str::from_utf8(&letter.header).ok()?;
             let field = |name| header.lines().find_map(|line| line.strip_prefix(name));
             let sequence = Sequence::new(field("Jetwake-Dead-Sequence: ")?.parse().ok()?);

@@ -60,6 +60,7 @@ pub(crate) mod removals;
 pub mod replicas_identical;
 mod roles;
 pub(crate) mod schedules;
+pub(crate) mod survival;
 mod vote_binds;
 
 /// A violation of a rule.
@@ -130,6 +131,26 @@ impl Seen<'_> {
             Self::Durable { .. } => Sight::Durable,
             Self::Stands { .. } => Sight::Stands,
             Self::Acknowledged { .. } => Sight::Acknowledged,
+        }
+    }
+
+    /// The group that it concerns, if that is known.
+    pub(crate) fn group(&self, inboxes: &Inboxes) -> Option<GroupId> {
+        match self {
+            Self::Started { group, .. }
+            | Self::Durable { group, .. }
+            | Self::Stands { group, .. }
+            | Self::Acknowledged { group, .. }
+            | Self::Commanded(
+                Command::Write { group, .. }
+                | Command::Store { group, .. }
+                | Command::Apply { group, .. },
+            ) => Some(*group),
+            Self::Commanded(Command::Report { group, .. }) => *group,
+            Self::Commanded(Command::Send { subject, .. }) if Inboxes::may_have(subject) => {
+                inboxes.of_entries(subject).or(inboxes.of_votes(subject).map(|(group, _)| group))
+            }
+            Self::Commanded(_) => None,
         }
     }
 
@@ -242,15 +263,46 @@ impl Checkers {
         seen: &Seen<'_>,
         scene: &Scene<'_>,
     ) -> Vec<(&'static str, String)> {
+        self.see_some(machine, seen, scene, false)
+    }
+
+    /// Like [`see`](Self::see). A group that `is_lossy` is held only to [`DESPITE_LOSS`].
+    pub(crate) fn see_some(
+        &mut self,
+        machine: Machine,
+        seen: &Seen<'_>,
+        scene: &Scene<'_>,
+        is_lossy: bool,
+    ) -> Vec<(&'static str, String)> {
         let mut broken = Vec::new();
         for place in &self.subscribers[seen.sight() as usize] {
             let checker = &mut self.all[*place];
-            if let Err(what) = checker.see(machine, seen, scene) {
+            if (!is_lossy || DESPITE_LOSS.contains(&checker.rule()))
+                && let Err(what) = checker.see(machine, seen, scene)
+            {
                 broken.push((checker.rule(), what));
             }
         }
         broken
     }
+}
+
+/// The rules that also hold in a group that has lost committed records.
+const DESPITE_LOSS: [&str; 7] = [
+    differences_have_cause::DifferencesHaveCause::NAME,
+    durability_order::DurabilityOrder::NAME,
+    halt_for_cause::HaltForCause::NAME,
+    impaired_are_silent::ImpairedAreSilent::NAME,
+    leader_only_appends::LeaderOnlyAppends::NAME,
+    memory_bounded::MemoryBounded::NAME,
+    quorum_before_ack::QuorumBeforeAck::NAME,
+];
+
+/// Whether a violation is only the vote of an impaired member, which a recovering group asks for.
+/// The rule that a leader has all that is committed judges the result.
+pub(crate) fn is_impaired_vote(rule: &str, seen: &Seen<'_>, inboxes: &Inboxes) -> bool {
+    rule == impaired_are_silent::ImpairedAreSilent::NAME
+        && matches!(seen, Seen::Commanded(Command::Send { subject, .. }) if inboxes.of_votes(subject).is_some())
 }
 
 fn all(limits: &Limits) -> Vec<Box<dyn Checker>> {

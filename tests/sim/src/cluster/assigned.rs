@@ -5,18 +5,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jetwake::cluster::assignments::Assignments;
 use jetwake::cluster::consumer_group::wanted_peers;
+use jetwake::command::Role;
 use jetwake::config::GroupKind;
 use jetwake::event::Event;
 use jetwake::ids::{GroupId, GroupName, Index, PeerId};
 use jetwake::time::Duration;
-use jetwake::wire::{ConsumerAssignment, MetaSnapshot, StorageType, StreamAssignment};
+use jetwake::wire::{ConsumerAssignment, MetaSnapshot, RaftGroup, StorageType, StreamAssignment};
 
 use super::Cluster;
+use super::losses::{Harm, Losses};
 use crate::administration::NAMES;
-use crate::assets::{Asset, Assets};
+use crate::assets::{self, Asset, Assets};
 use crate::checkers::{Seen, erased_for_cause};
 use crate::client::ClientPlan;
 use crate::history::History;
+use crate::jetstream::plan::BUFFER;
 use crate::ledger;
 use crate::membership::Voters;
 use crate::network::Machine;
@@ -39,6 +42,10 @@ pub(super) struct Assigned {
     assets: Assets,
     /// Groups that were removed.
     pub(super) gone: BTreeSet<GroupId>,
+    /// Those of them whose assignments the meta group has lost.
+    orphans: BTreeSet<GroupId>,
+    /// Once the meta group may have lost records: each node's applied index and the groups that it knew then.
+    views: BTreeMap<Machine, View>,
     /// Machines that lost the meta group's data, and so may keep replicas that are no longer
     /// assigned.
     pub(super) forgetful: BTreeSet<Machine>,
@@ -48,16 +55,28 @@ pub(super) struct Assigned {
     volatile: BTreeMap<GroupId, (Machine, u32)>,
 }
 
+/// The assignments on one node.
+#[derive(Debug, Default)]
+struct View {
+    applied: Index,
+    leads: bool,
+    groups: BTreeSet<GroupId>,
+}
+
 impl Assigned {
+    pub(super) fn is_volatile(&self, group: GroupId) -> bool {
+        self.volatile.contains_key(&group)
+    }
+
     pub(super) fn of(groups: &[GroupKind]) -> Self {
         let meta = groups.iter().position(|group| matches!(group, GroupKind::Meta(_)));
         Self { meta: meta.map(|place| GroupId(place as u32)), ..Self::default() }
     }
 }
 
-/// Whether a group is a stream that loses everything when one process ends.
+/// Whether a group is the stream whose restarts the checkers of sources follow.
 fn is_volatile(kind: &GroupKind) -> bool {
-    matches!(kind, GroupKind::Stream(it) if it.storage == StorageType::Memory && it.num_replicas == 1)
+    matches!(kind, GroupKind::Stream(it) if it.name == BUFFER)
 }
 
 impl Cluster {
@@ -66,6 +85,9 @@ impl Cluster {
         let Some(meta) = self.assigned.meta else { return };
         self.renew_volatile(machine);
         let applied = node.applied(meta).unwrap_or_default();
+        if self.is_lossy(meta) {
+            return self.follow_view(machine, node, meta);
+        }
         while self.assigned.assets.applied() < applied {
             let index = self.assigned.assets.applied().next();
             let log = self.disks[machine.0].log(meta);
@@ -78,6 +100,63 @@ impl Cluster {
             news.gone.iter().for_each(|name| self.end_asset(name));
             news.let_go.iter().for_each(|name| self.check_erasable(name));
         }
+    }
+
+    /// Follows a meta group that no longer has a single log. Its leader decides which groups exist.
+    fn follow_view(&mut self, machine: Machine, node: &Member, meta: GroupId) {
+        let applied = node.applied(meta).unwrap_or_default();
+        let role = self.processes[machine.0].roles.get(&meta);
+        let last = self.disks[machine.0]
+            .log(meta)
+            .and_then(|log| log.record(applied))
+            .and_then(ledger::read);
+        // A leader is up to date once it has applied a record of its own term.
+        let leads = matches!(role, Some((Role::Leader, term, _)) if last.is_none_or(|(_, last)| last.term == *term))
+            && !self.is_former(machine, meta);
+        if self
+            .assigned
+            .views
+            .get(&machine)
+            .is_some_and(|it| (it.applied, it.leads) == (applied, leads))
+        {
+            return;
+        }
+        let mut groups = BTreeSet::new();
+        for asset in node.assignments().map(assets::all).unwrap_or_default() {
+            let group = self.numbers.of(&asset.name);
+            groups.insert(group);
+            if group.0 as usize == self.groups.len() {
+                self.begin_asset(asset);
+            }
+        }
+        let before = self
+            .assigned
+            .views
+            .remove(&machine)
+            .filter(|it| it.applied < applied)
+            .unwrap_or_default();
+        for deleted in before.groups.difference(&groups) {
+            self.assigned.orphans.remove(deleted);
+            self.end_asset(&self.numbers.name(*deleted));
+        }
+        for group in (self.setup.groups.len() as u32..self.groups.len() as u32)
+            .map(GroupId)
+            .filter(|_| leads)
+        {
+            if !groups.contains(&group) && !self.assigned.gone.contains(&group) {
+                self.assigned.orphans.insert(group);
+                self.end_asset(&self.numbers.name(group));
+                self.worsen(group, Harm::Lossy);
+            } else if groups.contains(&group)
+                && self.assigned.gone.remove(&group)
+                && !self.assigned.orphans.remove(&group)
+            {
+                // The meta group has lost the deletion, after which replicas may have been erased.
+                self.losses[group.0 as usize].forgive();
+                self.worsen(group, Harm::Forgotten);
+            }
+        }
+        self.assigned.views.insert(machine, View { applied, leads, groups });
     }
 
     /// Ends the volatile groups of a machine's previous process. Each starts over with an empty log, so
@@ -123,6 +202,7 @@ impl Cluster {
         });
         self.groups.push(kind.clone());
         self.histories.push(history);
+        self.losses.push(Losses::default());
         match &mut self.jetstream {
             Some(jetstream) => jetstream.promises.begin(group, &kind),
             None => drop(self.add_client(plan)),
@@ -138,7 +218,8 @@ impl Cluster {
     }
 
     /// Performs [`Command::OpenGroup`](jetwake::command::Command::OpenGroup).
-    pub(super) fn open_group(&mut self, machine: Machine, group: GroupId) {
+    pub(super) fn open_group(&mut self, machine: Machine, group: GroupId, storage: StorageType) {
+        self.losses[group.0 as usize].in_memory = storage == StorageType::Memory;
         if self.jetstream.is_some() && self.groups.get(group.0 as usize).is_some_and(is_volatile) {
             self.assigned.volatile.insert(group, (machine, self.incarnations[machine.0]));
         }
@@ -150,7 +231,7 @@ impl Cluster {
     pub(super) fn open_assigned(&mut self, machine: Machine) {
         for group in std::mem::take(&mut self.assigned.opening) {
             self.coverage.count("groups opened");
-            let disk = self.disks[machine.0].opened(group);
+            let disk = self.disks[machine.0].reopened(group);
             self.observe(machine, &Seen::Started { group, opened: &disk });
             self.deliver(machine, Event::Opened { group, disk });
         }
@@ -188,6 +269,12 @@ impl Cluster {
     fn check_erasable(&mut self, name: &GroupName) {
         let group = self.numbers.of(name);
         let Some(members) = self.led_members(group) else { return };
+        // A member may have lost its data since it caught up. The final check finds a missing message.
+        if self.is_lossy(group)
+            || self.harm(group) > Harm::None && !members.iter().all(|at| self.is_sound(*at, group))
+        {
+            return;
+        }
         let scene = (&self.ledger, &self.disks[..]);
         if let Err(what) = erased_for_cause::check(group, &members, scene) {
             self.violate(ERASED, what);
@@ -214,6 +301,26 @@ impl Cluster {
         nodes.max_by_key(applied)?.assignments()
     }
 
+    /// Starts the ledger of an only replica anew if it has lost everything, because its log does too.
+    pub(super) fn refound(&mut self, machine: Machine, group: GroupId) {
+        let is_assigned = group.0 as usize >= self.setup.groups.len();
+        if is_assigned
+            && self.is_lossy(group)
+            && self.disks[machine.0].log(group).is_none_or(|log| log.last() == Index::ZERO)
+        {
+            self.ledger.add_group(group, self.setup.machines, Voters::only(self.peers[machine.0]));
+        }
+    }
+
+    /// Whether the meta group wants one of its groups on other machines than this one.
+    pub(super) fn is_leaving(&self, machine: Machine, group: GroupId) -> bool {
+        let name = self.numbers.name(group);
+        let mut all = self.newest_assignments().into_iter().flat_map(placements);
+        all.any(|(it, staying)| {
+            it.name == name.as_str() && !staying.contains(&self.peers[machine.0])
+        })
+    }
+
     /// Stops the administrators, and waits until every group runs on its assigned machines.
     pub(super) fn settle_assigned(&mut self) {
         if self.assigned.meta.is_none() {
@@ -222,10 +329,11 @@ impl Cluster {
         for client in &mut self.clients {
             client.stopped |= client.plan.administers.is_some();
         }
-        let until = self.now + self.patience() * MOVES;
+        let (until, mut restarted) = (self.now + self.patience() * MOVES, BTreeSet::new());
         while let Err(what) = self.is_placed()
             && self.advance(until.min(self.now + CHECK_INTERVAL))
         {
+            self.restart_halted(&mut restarted);
             if self.now >= until {
                 self.violate(PLACED, format!("{what}\n{}", self.describe_stand()));
             }
@@ -285,7 +393,12 @@ impl Cluster {
         let fixed = self.setup.groups.len() as u32;
         let mut held = self.disks[machine.0].groups().filter(|group| group.0 >= fixed);
         match held.find(|group| !groups.contains(group)) {
-            Some(_) if self.assigned.forgetful.contains(&machine) => Ok(()),
+            Some(group)
+                if self.assigned.forgetful.contains(&machine)
+                    || self.assigned.orphans.contains(&group) =>
+            {
+                Ok(())
+            }
             Some(group) => Err(format!("{machine} still holds {group}")),
             None => Ok(()),
         }
@@ -299,10 +412,11 @@ impl Cluster {
         let offline = assigned.streams().find_map(|(key, stream)| {
             stream.offline().map(|why| format!("the stream {} does not run: {why}", key.name))
         });
+        self.assigned.orphans.iter().try_for_each(|group| self.check_orphan(*group))?;
         let told = &self.histories[meta.0 as usize].administration;
         offline
             .map_or(Ok(()), Err)
-            .and_then(|()| told.check(assigned))
+            .and_then(|()| if self.is_lossy(meta) { Ok(()) } else { told.check(assigned) })
             .map_err(|what| (ASSIGNED, what))
     }
 }
@@ -313,23 +427,27 @@ impl Cluster {
 /// A group is still being resized.
 fn wanted(assigned: &Assignments) -> Result<Vec<(GroupName, Vec<PeerId>)>, String> {
     let mut wanted = Vec::new();
-    for (_, stream) in assigned.streams() {
-        let (config, group) = (&stream.assignment.config, &stream.assignment.group);
-        let of_stream = (group, group.staying(config.num_replicas));
-        let consumers = stream.consumers().map(|consumer| &consumer.assignment);
-        let consumers = consumers.map(|consumer| (&consumer.group, wanted_peers(consumer, config)));
-        for (group, staying) in consumers.chain([of_stream]) {
-            if group.peers != staying {
-                return Err(format!(
-                    "{} has not finished resizing, with the peers {:?}",
-                    group.name, group.peers
-                ));
-            }
-            let name = GroupName::new(group.name.clone()).map_err(|error| error.to_string())?;
-            wanted.push((name, group.peers.clone()));
+    for (group, staying) in placements(assigned) {
+        if group.peers != staying {
+            return Err(format!(
+                "{} has not finished resizing, with the peers {:?}",
+                group.name, group.peers
+            ));
         }
+        let name = GroupName::new(group.name.clone()).map_err(|error| error.to_string())?;
+        wanted.push((name, group.peers.clone()));
     }
     Ok(wanted)
+}
+
+/// The group of each stream and consumer, with the peers that remain after any resizing.
+fn placements(assigned: &Assignments) -> impl Iterator<Item = (&RaftGroup, &[PeerId])> {
+    assigned.streams().flat_map(|(_, stream)| {
+        let (config, group) = (&stream.assignment.config, &stream.assignment.group);
+        let consumers = stream.consumers().map(|consumer| &consumer.assignment);
+        let consumers = consumers.map(|consumer| (&consumer.group, wanted_peers(consumer, config)));
+        consumers.chain([(group, group.staying(config.num_replicas))])
+    })
 }
 
 /// The assignments without the requesting client and the bootstrap hints, which neither a snapshot

@@ -43,10 +43,10 @@ impl Cluster {
     pub(super) fn follow_bounded(&mut self, machine: Machine, node: &Member) {
         for at in 0..self.histories.len() {
             let group = GroupId(at as u32);
-            let Some(reference) = &mut self.histories[at].reference else { continue };
-            if self.assigned.gone.contains(&group) {
+            if self.assigned.gone.contains(&group) || self.is_lossy(group) {
                 continue;
             }
+            let Some(reference) = &mut self.histories[at].reference else { continue };
             let applied = node.applied(group).unwrap_or_default();
             while reference.applied() < applied {
                 let index = reference.applied().next();
@@ -75,8 +75,12 @@ impl Cluster {
         let Some(reference) = &history.reference else { return };
         // A node that lags may have counted messages that the model has since removed. That includes
         // one in the middle of a record, which the model applies as soon as it is dispatched.
-        if node.status(*group).is_none_or(|status| status.processed != reference.applied()) {
-            return;
+        if self.is_lossy(*group)
+            || node.status(*group).is_none_or(|status| status.processed != reference.applied())
+        {
+            return self
+                .coverage
+                .add("refusals left unchecked", refused_for_cause::is_for_good(*code).into());
         }
         let asked = |client: usize, request: RequestId| {
             let numbers = self.clients[client].publications_asked(request, history).into_iter();
@@ -146,6 +150,11 @@ impl Cluster {
         // A clock may run slow, which the extra tenth allows for.
         let longest = Duration::from_secs(LONGEST.unsigned_abs()) + last.since(first);
         self.advance(self.now + longest * 11 / 10);
+        if self.is_lossy(group) {
+            // No model tells when the markers of those messages have expired.
+            self.advance(self.now + Duration::from_secs(3));
+            return;
+        }
         let now = self.clock_range().0.as_timestamp();
         let patience = self.patience();
         self.wait_for("expired messages are removed", patience, |cluster| {

@@ -6,6 +6,7 @@ use jetwake::event::Request;
 use jetwake::ids::{GroupId, RequestId, Sequence};
 use jetwake::time::Duration;
 
+use super::losses::Harm;
 use super::{Cluster, Due, Requester};
 use crate::administration::Outcome;
 use crate::checkers::{batches_whole, refused_for_cause};
@@ -214,6 +215,8 @@ impl Cluster {
         }
         match self.learn(group, task, told) {
             Ok(what) => self.coverage.count(what),
+            Err(_) if self.harm(group) == Harm::Forgotten => {}
+            Err(_) if self.is_lossy(group) && matches!(task, Task::Step(_)) => {}
             Err(what) => self.violate("responses are consistent", what),
         }
     }

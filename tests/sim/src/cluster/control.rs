@@ -4,17 +4,19 @@
 use jetwake::command::{Answer, Role};
 use jetwake::config::GroupKind;
 use jetwake::event::{Event, Request};
-use jetwake::ids::{GroupId, PeerId, RequestId};
+use jetwake::ids::{GroupId, Index, PeerId, RequestId};
 use jetwake::node::Node;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::StreamConfig;
 
+use super::losses::Harm;
 use super::{Cluster, Due, POLL_INTERVAL, Pending, Requester};
 use crate::checkers::Seen;
 use crate::dice::Dice;
 use crate::faults::Relief;
 use crate::network::Machine;
 use crate::numbers::Member;
+use crate::pairs::Hazard;
 use crate::process::{ChangeDoom, Doom};
 use crate::record::Kind;
 use crate::story::Detail;
@@ -31,6 +33,9 @@ impl Cluster {
 
     /// Starts a machine's process from the contents of its disk.
     pub(super) fn start(&mut self, machine: Machine) {
+        if self.operator.absent.contains(&machine) {
+            return;
+        }
         self.incarnations[machine.0] += 1;
         let incarnation = self.incarnations[machine.0];
         // Each start has a new seed, as with a driver that takes one from the operating system.
@@ -106,11 +111,26 @@ impl Cluster {
         self.incarnations[machine.0] += 1;
         self.requests.retain(|_, pending| pending.machine != machine);
         self.end_leaf(machine);
+        self.count_hazard(machine, Hazard::Restart);
+        // After damage, an unsynced write may be the last copy of a message.
+        let at_risk = |group: &GroupId| self.is_in_memory(*group) || self.harm(*group) > Harm::None;
+        let at_risk = self.disks[machine.0].groups().filter(at_risk);
+        let exposed: Vec<_> = at_risk.filter_map(|group| self.expose(machine, group)).collect();
         let wreck = self.crash_engine(machine).unwrap_or_else(|| self.disks[machine.0].crash());
         for (group, change) in &wreck.durable {
             self.became_durable(machine, *group, change);
         }
         self.note_corrupt_records(machine);
+        for exposed in exposed {
+            if self.is_in_memory(exposed.group) {
+                self.disks[machine.0].erase(exposed.group);
+                self.disks[machine.0].forget_commands();
+                self.ledger.lost(machine, exposed.group, Index::new(1), true);
+                self.note_damage(Some(exposed));
+            } else {
+                self.release(&exposed);
+            }
+        }
         self.coverage.count("crashes");
         self.coverage.add("log writes lost", wreck.lost_writes as u64);
         self.coverage.add("log writes that nobody was told of", wreck.durable.len() as u64);
@@ -150,6 +170,17 @@ impl Cluster {
                 self.deliver(machine, event);
             }
         }
+    }
+
+    /// Keeps a disk from completing anything until [`resume_disk`](Self::resume_disk).
+    pub(super) fn hang_disk(&mut self, machine: Machine) {
+        self.note(Some(machine), "hung disks");
+        self.count_hazard(machine, Hazard::Hung);
+        self.hung.entry(machine).or_default();
+    }
+
+    pub(crate) fn resume_disk(&mut self, machine: Machine) {
+        self.hung.remove(&machine).into_iter().flatten().for_each(|due| self.happen(due));
     }
 
     /// Cuts one direction of a link.

@@ -1,12 +1,14 @@
-//! Corrupts the disks of stopped processes, within the limits that a group can survive.
+//! Corrupts the disks of stopped processes.
 
 use jetwake::config::GroupKind;
 use jetwake::ids::GroupId;
 use jetwake::time::Duration;
 
 use super::Cluster;
+use crate::dice::Dice;
 use crate::disk::{DiskCopy, Rot};
 use crate::network::Machine;
+use crate::pairs::Hazard;
 use crate::record::Kind;
 
 impl Cluster {
@@ -16,6 +18,7 @@ impl Cluster {
     /// If the machine's process is running.
     pub fn spoil(&mut self, machine: Machine, group: GroupId, rot: Rot) -> bool {
         assert!(!self.is_up(machine), "{machine} is running, and would not notice");
+        let exposed = self.expose(machine, group);
         let Some(lost) = self.disks[machine.0].rot(group, rot) else { return false };
         self.ledger.lost(machine, group, lost.from, lost.snapshot);
         if self.assigned.meta == Some(group) {
@@ -35,6 +38,7 @@ impl Cluster {
             Rot::Wiped => "disks wiped",
         });
         self.log(machine, Some(group), |_| Kind::Fault(format!("its disk is damaged: {rot:?}")));
+        self.note_damage(exposed);
         true
     }
 
@@ -70,13 +74,21 @@ impl Cluster {
         standing.any(|status| status.change.is_some() || status.joining.is_some())
     }
 
-    /// The groups that may be corrupted. If streams can be resized at any time, that is only the
-    /// meta group, because one disk may come to hold a stream's only replica.
+    /// The groups that limited damage may hit. If streams can be resized at any time, that is only the
+    /// meta group, unless the nodes can recover a damaged replica that has become the only one.
     pub(super) fn corruptible_groups(&self) -> Vec<GroupId> {
         match self.assigned.meta {
-            Some(meta) if self.jetstream.is_none() => vec![meta],
+            Some(meta) if self.jetstream.is_none() && !self.recovers_groups() => vec![meta],
             _ => self.groups().collect(),
         }
+    }
+
+    /// Whether a fault may damage a replica of the disk model.
+    pub(super) fn may_damage(&self, machine: Machine, group: GroupId) -> bool {
+        !self.is_in_memory(group)
+            && (self.has_unlimited_damage()
+                || self.corruptible_groups().contains(&group)
+                    && self.others_are_sound(machine, group))
     }
 
     /// Whether a machine's disk has every vote, record and message of a group that it has
@@ -108,17 +120,57 @@ impl Cluster {
         }
     }
 
-    /// Crashes a process, corrupts its disk, and restarts it after `downtime`. Skips each group
-    /// that has no intact majority without this machine.
+    /// Crashes a process, corrupts its disk, and restarts it after `downtime`. With unlimited damage,
+    /// any other machines may be down or damaged with it.
     pub(crate) fn corrupt_for(&mut self, machine: Machine, rot: Rot, downtime: Duration) {
-        if self.has_engines() {
-            return self.damage_files(machine, downtime);
+        if self.has_unlimited_damage() {
+            let mut dice = self.dice.fork();
+            return self.corrupt_several(machine, rot, downtime, &mut dice);
         }
-        for group in self.corruptible_groups() {
-            if !self.others_are_sound(machine, group) {
-                continue;
+        if !self.has_engines() {
+            return self.spoil_groups(machine, rot, downtime);
+        }
+        let second = Some(Machine(self.dice.place(self.setup.machines)))
+            .filter(|_| self.dice.chance(500_000));
+        for machine in [machine].into_iter().chain(second) {
+            if self.stop_for_damage(machine, downtime) {
+                self.damage_files(machine);
             }
-            self.crash_for(machine, downtime);
+        }
+    }
+
+    fn corrupt_several(&mut self, first: Machine, rot: Rot, downtime: Duration, dice: &mut Dice) {
+        let share = [0, 0, 500_000, 1_000_000][dice.place(4)];
+        let mut stopped = self.machines();
+        stopped.retain(|at| {
+            (*at == first || dice.chance(share)) && self.stop_for_damage(*at, downtime)
+        });
+        stopped.retain(|at| *at == first || dice.chance(500_000));
+        for machine in stopped {
+            let rot = if machine == first { rot } else { Rot::drawn(dice) };
+            let rot = if dice.chance(100_000) { Rot::Wiped } else { rot };
+            match rot {
+                _ if !self.has_engines() => self.spoil_groups(machine, rot, downtime),
+                Rot::Wiped => {
+                    self.spoil_groups(machine, rot, downtime);
+                    self.delete_files(machine);
+                }
+                _ => self.damage_files(machine),
+            }
+        }
+    }
+
+    fn spoil_groups(&mut self, machine: Machine, rot: Rot, downtime: Duration) {
+        let groups: Vec<_> =
+            self.disks[machine.0].groups().filter(|it| self.may_damage(machine, *it)).collect();
+        if groups.is_empty() {
+            return;
+        }
+        self.crash_for(machine, downtime);
+        let is_emptied = rot == Rot::Wiped && self.has_unlimited_damage();
+        self.coverage.add("disks emptied", is_emptied.into());
+        self.count_hazard(machine, if is_emptied { Hazard::Emptied } else { Hazard::Damage });
+        for group in groups {
             self.spoil(machine, group, rot);
         }
     }

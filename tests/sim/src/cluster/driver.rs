@@ -19,10 +19,14 @@ use crate::dice::{Dice, PerMillion};
 use crate::engine::StartEngine;
 use crate::faults::{Fault, Relief};
 use crate::network::Machine;
+use crate::pairs::Hazard;
 use crate::setup::Setup;
 
 /// The share of runs with the program's options.
 const RECOMMENDED: PerMillion = 750_000;
+/// The share of those runs in which damage ignores what the groups can survive. In the others, all
+/// rules stay in force to the end.
+const UNLIMITED_DAMAGE: PerMillion = 700_000;
 /// The share of runs with small values of the limits that only refuse or delay work.
 const SMALL_LIMITS: PerMillion = 250_000;
 /// The share of runs in which removing a few messages takes several steps.
@@ -43,6 +47,9 @@ const SURVEY: Duration = Duration::from_millis(500);
 pub(crate) struct Driver {
     options: Options,
     self_managed: bool,
+    /// Whether the nodes get [`Event::RecoverGroups`].
+    pub(crate) recovers: bool,
+    unlimited_damage: bool,
     /// The number of machines, from the first on, that watch their peers, and the silence they allow.
     watching: (usize, Duration),
     /// The visits of the first machine's steps, if they are small. The others take larger ones.
@@ -61,6 +68,8 @@ pub(crate) struct Driver {
 /// The faults of a machine that outlast its process.
 #[derive(Clone, Copy, Debug, Default)]
 struct Host {
+    /// Whether an operator is about to stop the process.
+    is_lame: bool,
     room: Room,
     /// The lag of the wall clock relative to the monotonic clock of the running process.
     behind: Duration,
@@ -85,6 +94,8 @@ pub(super) enum Step {
     Verify(GroupId),
     /// The disk requests the compaction of a log.
     Compact(GroupId),
+    /// A lame duck stops, and stays down for this time.
+    Stop(Duration),
 }
 
 impl Driver {
@@ -93,7 +104,8 @@ impl Driver {
         let (mut options, mut self_managed) = (Options::recommended(), true);
         // The program's share of the default timeout: a simulated process has no scheduling delays.
         let mut watching = (setup.machines, setup.timers.election_min / 8 * 3);
-        if !dice.chance(RECOMMENDED) {
+        let recovers = dice.chance(RECOMMENDED);
+        if !recovers {
             watching.0 = dice.place(setup.machines + 1);
             let Options { erase_messages, read_summaries, repair_logs, .. } = &mut options;
             for on in [erase_messages, read_summaries, repair_logs, &mut self_managed] {
@@ -119,6 +131,8 @@ impl Driver {
             watching,
             small_step,
             resident: if own.chance(SMALL_INDEXES) { own.below(16) } else { 2_000_000 },
+            recovers,
+            unlimited_damage: recovers && own.chance(UNLIMITED_DAMAGE),
             pages: vec![MemoryDisk::new(); setup.machines],
             hosts,
             surveyed: BTreeSet::new(),
@@ -177,7 +191,17 @@ impl Cluster {
     pub(super) fn is_self_managed(&self, group: GroupId) -> bool {
         let is_consumer = matches!(self.groups[group.0 as usize], GroupKind::Consumer(_));
         let by_driver = self.driver.as_ref().is_some_and(|driver| driver.self_managed);
-        self.own_settings.is_some() || by_driver && !is_consumer
+        self.own_settings.is_some() || by_driver && (!is_consumer || self.recovers_groups())
+    }
+
+    /// Whether the nodes get [`Event::RecoverGroups`].
+    pub(crate) fn recovers_groups(&self) -> bool {
+        self.driver.as_ref().is_some_and(|driver| driver.recovers)
+    }
+
+    /// Whether damage may hit any replica, whatever the state of the others.
+    pub(super) fn has_unlimited_damage(&self) -> bool {
+        self.driver.as_ref().is_some_and(|driver| driver.unlimited_damage)
     }
 
     /// Whether the nodes run with [`Options::repair_logs`].
@@ -205,6 +229,11 @@ impl Cluster {
         self.deliver(machine, Event::Options(Box::new(options)));
         if machine.0 < watching {
             self.deliver(machine, Event::WatchPeers { silence });
+        }
+        if self.recovers_groups() {
+            for event in [Event::WatchFitness, Event::EraseRanges, Event::RecoverGroups] {
+                self.deliver(machine, event);
+            }
         }
         self.deliver(machine, Event::ServersNamed(names));
         self.deliver(machine, Event::PageIndexes { resident });
@@ -272,6 +301,28 @@ impl Cluster {
                 self.relieve_after(lasts * 2, Relief::Clock(victim));
                 true
             }
+            Fault::Crash if dice.chance(500_000) => {
+                let at = self.now + dice.duration(&(Duration::ZERO..lasts));
+                hosts[victim.0].is_lame = true;
+                self.note(Some(victim), "orderly stops");
+                self.deliver(victim, Event::LameDuck);
+                self.agenda.put(at, Due::Driver(victim, Step::Stop(lasts)));
+                true
+            }
+            Fault::SlowDisk => {
+                self.hang_disk(victim);
+                self.relieve_after(lasts * 2, Relief::Disk(victim));
+                true
+            }
+            Fault::CrashAll => {
+                let mut dice = dice.fork();
+                for machine in self.machines() {
+                    if machine == victim || dice.chance(500_000) {
+                        self.crash_for(machine, dice.duration(&(Duration::ZERO..lasts)));
+                    }
+                }
+                true
+            }
             _ if has_engines => false,
             Fault::FullDisk => {
                 let exhausted = self.now + dice.duration(&(Duration::ZERO..lasts * 2));
@@ -299,15 +350,17 @@ impl Cluster {
         }
     }
 
-    /// Corrupts a record or messages under a running process, if the group can repair them.
+    /// Corrupts a record or messages under a running process.
     fn corrupt(&mut self, machine: Machine, group: GroupId) -> bool {
         let committed = self.ledger.group(group).map(|it| it.committed_through());
+        let exposed = self.expose(machine, group);
         let corrupted = self.is_up(machine)
-            && self.corruptible_groups().contains(&group)
-            && self.others_are_sound(machine, group)
+            && self.may_damage(machine, group)
             && self.disks[machine.0].corrupt(group, committed.unwrap_or_default());
         if corrupted {
             self.note(Some(machine), "data corrupted under a running node");
+            self.count_hazard(machine, Hazard::Damage);
+            self.note_damage(exposed);
             self.agenda.put(self.now + VERIFY, Due::Driver(machine, Step::Verify(group)));
         }
         corrupted
@@ -320,6 +373,7 @@ impl Cluster {
                 self.set_room(machine, Room::Exhausted);
             }
             Step::Exhaust => {}
+            Step::Stop(downtime) => self.stop_lame_duck(machine, downtime),
             Step::Compact(group) => {
                 driver.surveyed.remove(&(machine, group));
                 self.deliver(machine, Event::CompactLog(group));
@@ -329,6 +383,14 @@ impl Cluster {
                 self.deliver(machine, Event::Corrupt { group, damaged });
                 self.agenda.put(self.now + VERIFY, Due::Driver(machine, step));
             }
+        }
+    }
+
+    /// Completes an orderly stop, if one has begun.
+    pub(super) fn stop_lame_duck(&mut self, machine: Machine, downtime: Duration) {
+        if self.driver.as_mut().is_some_and(|it| std::mem::take(&mut it.hosts[machine.0].is_lame)) {
+            self.deliver(machine, Event::Stopping);
+            self.crash_for(machine, downtime);
         }
     }
 

@@ -15,10 +15,11 @@ use jetwake::wire::StorageType;
 use super::{Cluster, Due};
 use crate::dice::Dice;
 use crate::disk::{Recovered, Wreck};
-use crate::engine::{Engine, Files, StartEngine, damage};
+use crate::engine::{BAD_SECTOR, Engine, Files, StartEngine, damage};
 use crate::faults::{Fault, Relief};
 use crate::log::Log;
 use crate::network::Machine;
+use crate::pairs::Hazard;
 use crate::record::Kind;
 use crate::setup::Setup;
 
@@ -148,6 +149,10 @@ impl Cluster {
                 volume.assigned.insert(*group, (name.clone(), *storage));
                 (Step::Report, Duration::ZERO)
             }
+            Command::SetAside(group) => {
+                volume.erased.insert(*group);
+                (Step::Report, Duration::ZERO)
+            }
             Command::EraseGroup(name) => {
                 volume.erased.extend(self.numbers.find(name));
                 (Step::Report, Duration::ZERO)
@@ -158,7 +163,11 @@ impl Cluster {
         engine.execute(command.clone());
         for event in engine.events() {
             match event {
-                Event::Opened { group, disk: opened } => disk.set_opened(group, opened),
+                Event::Opened { group, disk: opened }
+                    if matches!(command, Command::OpenGroup { .. }) =>
+                {
+                    disk.set_opened(group, opened)
+                }
                 event => volume.events.push(event),
             }
         }
@@ -196,7 +205,13 @@ impl Cluster {
             for (group, change) in self.disks[machine.0].follow(&event) {
                 self.became_durable(machine, group, &change);
             }
-            self.deliver(machine, event);
+            match event {
+                Event::Opened { group, disk } => {
+                    self.disks[machine.0].set_opened(group, disk);
+                    self.reopen(machine, group);
+                }
+                event => self.deliver(machine, event),
+            }
         }
     }
 
@@ -239,6 +254,11 @@ impl Cluster {
         self.volume(machine)?.0.files = files;
         let mut wreck = Wreck::default();
         for (group, recovered) in groups {
+            self.coverage.add("unreadable messages left uncompared", recovered.store.unreadable());
+            let is_undone = self.disks[machine.0]
+                .store(group)
+                .is_some_and(|it| it.unreadable() < recovered.store.unreadable());
+            self.coverage.add("repairs undone by a power cut", is_undone.into());
             match self.disks[machine.0].writes_to(group, &recovered) {
                 Ok(kept) => wreck.durable.extend(kept.into_iter().map(|change| (group, change))),
                 Err(_) if may_differ.contains(&group) => self.note_loss(machine, group, &recovered),
@@ -304,28 +324,34 @@ impl Cluster {
         }
     }
 
-    /// Stops a process, damages one of its files, and restarts it after a while. Half of the time,
-    /// the same happens to a second one.
-    pub(super) fn damage_files(&mut self, machine: Machine, downtime: Duration) {
-        let machines = self.setup.machines;
-        let Some((_, dice)) = self.volume(machine) else { return };
-        let second = Some(Machine(dice.place(machines))).filter(|_| dice.chance(500_000));
-        for machine in [machine].into_iter().chain(second) {
-            let Some((volume, dice)) = self.volume(machine) else { return };
-            let mut dice = dice.fork();
+    /// Stops a process for a while. Returns whether its disk may be damaged now.
+    pub(super) fn stop_for_damage(&mut self, machine: Machine, downtime: Duration) -> bool {
+        if let Some((volume, _)) = self.volume(machine) {
             let healthy = !volume.failing && volume.free.is_none();
-            let Some(engine) = volume.running.as_mut().filter(|_| healthy) else { continue };
+            let Some(engine) = volume.running.as_mut().filter(|_| healthy) else { return false };
             // No engine can tell damage to its very last write from a power cut during that write.
             engine.commit();
             engine.tick();
-            self.crash(machine);
-            self.restart_after(machine, downtime);
-            // Most bytes are redundant or garbage.
-            let must_harm = dice.chance(600_000);
-            for _ in 0..ATTEMPTS {
-                if self.try_damage(machine, must_harm, &mut dice) {
-                    break;
-                }
+        }
+        self.crash_for(machine, downtime);
+        true
+    }
+
+    /// Deletes all files of a stopped machine.
+    pub(super) fn delete_files(&mut self, machine: Machine) {
+        if let Some((volume, _)) = self.volume(machine) {
+            volume.files.clear();
+        }
+    }
+
+    /// Damages one file of a stopped machine.
+    pub(super) fn damage_files(&mut self, machine: Machine) {
+        let mut dice = self.dice.fork();
+        // Most bytes are redundant or garbage.
+        let must_harm = dice.chance(600_000);
+        for _ in 0..ATTEMPTS {
+            if self.try_damage(machine, must_harm, &mut dice) {
+                break;
             }
         }
     }
@@ -349,19 +375,31 @@ impl Cluster {
                 || !recovered.log.is_sound() && disk.log(*group).is_some()
         });
         if must_harm && groups.is_empty()
-            || !groups.iter().all(|(group, left)| self.survives(machine, *group, &left.log))
+            || !self.has_unlimited_damage()
+                && !groups.iter().all(|(group, left)| self.survives(machine, *group, &left.log))
         {
             return false;
         }
         self.coverage.count(state);
+        self.count_hazard(
+            machine,
+            if state == BAD_SECTOR { Hazard::Sector } else { Hazard::FileDamage },
+        );
         self.log(machine, None, |_| Kind::Fault(what));
         for (group, recovered) in groups {
             let mut members = self.members_of(group).into_iter();
             let second = members.any(|other| other != machine && !self.is_sound(other, group));
             self.coverage.add("groups with damage on two nodes", u64::from(second));
             self.log(machine, group, |_| Kind::Fault(format!("recovers {recovered}")));
+            let applied = recovered.store.mark().unwrap_or_default().applied;
+            self.coverage.add(
+                "corrupt records of stored messages",
+                recovered.log.corrupt().filter(|at| *at <= applied).count() as u64,
+            );
+            let exposed = self.expose(machine, group);
             self.note_loss(machine, group, &recovered);
             self.disks[machine.0].adopt(group, recovered);
+            self.note_damage(exposed);
         }
         if let Some((volume, _)) = self.volume(machine) {
             volume.files = files;

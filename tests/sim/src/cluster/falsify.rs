@@ -19,7 +19,12 @@ impl Cluster {
         let stream = matches!(self.groups[group.0 as usize], GroupKind::Stream(_));
         let others_are_correct =
             members.iter().all(|at| *at == machine || self.disks[at.0].holds_truth(group));
-        if !stream || members.len() < 3 || !members.contains(&machine) || !others_are_correct {
+        if !stream
+            || self.is_in_memory(group)
+            || members.len() < 3
+            || !members.contains(&machine)
+            || !others_are_correct
+        {
             return false;
         }
         if members.iter().any(|at| *at != machine && !self.is_well(*at, group)) {

@@ -30,6 +30,27 @@ impl Cluster {
         !process.paused && health.is_some_and(|health| health.is_healthy())
     }
 
+    /// Makes a leader of a settled cluster unfit, and checks that it hands its groups over.
+    pub(crate) fn check_handover(&mut self) {
+        let groups: Vec<_> = self.groups().filter(|it| self.members_of(*it).len() >= 3).collect();
+        let is_due = self.recovers_groups() && self.violations.is_empty();
+        let Some(&group) = self.dice.pick(&groups).filter(|_| is_due) else { return };
+        let Some(victim) = self.leader(group) else { return };
+        match self.dice.below(3) {
+            0 => self.deliver(victim, Event::LameDuck),
+            1 => self.deliver(victim, Event::DiskFull(true)),
+            _ => {
+                // A disk is judged only by the commands that it gets, and a new term is a write.
+                self.hang_disk(victim);
+                self.step_down(group, None);
+            }
+        }
+        self.note(Some(victim), "unfit leaders");
+        self.wait_for("an unfit server hands over all its groups", self.patience(), |cluster| {
+            groups.iter().all(|group| cluster.leader(*group).is_some_and(|it| it != victim))
+        });
+    }
+
     /// Pauses the state machine of a plain group, so that the node applies nothing to it.
     pub fn pause_machine(&mut self, machine: Machine, group: GroupId) {
         self.coverage.count("state machines paused");

@@ -70,7 +70,10 @@ impl Cluster {
         driver.serve_clients();
         let mut server = Server::new(setup.machines, dice.fork());
         server.routers = is_routed.then(|| Routers::new(dice.fork()));
-        let plan = Plan::draw(setup.machines, dice);
+        let mut plan = Plan::draw(setup.machines, dice);
+        if driver.recovers {
+            plan.use_memory(&mut driver.dice);
+        }
         let clients = Clients::new(plan, setup.client_interval * 4, &mut server, dice.fork());
         let promises = Promises::default();
         let jetstream =

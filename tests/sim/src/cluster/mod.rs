@@ -17,9 +17,11 @@ mod falsify;
 mod health;
 mod leaves;
 mod left_behind;
+mod losses;
 mod perform;
 mod promises;
 mod reader;
+mod rescue;
 mod scale;
 mod settle;
 mod sleep;
@@ -37,7 +39,7 @@ use jetwake::wire::StreamConfig;
 
 use crate::agenda::Agenda;
 use crate::checkers::consumer_floors::ConsumerFloors;
-use crate::checkers::{Checkers, Inboxes, Scene, Seen, Violation, budget_at_zero};
+use crate::checkers::{self, Checkers, Inboxes, Scene, Seen, Violation, budget_at_zero};
 use crate::client::{Client, Task, Told};
 use crate::clock::Clock;
 use crate::coverage::Coverage;
@@ -96,6 +98,10 @@ pub struct Cluster {
     network: Network,
     clients: Vec<Client>,
     histories: Vec<History>,
+    losses: Vec<losses::Losses>,
+    operator: rescue::Operator,
+    /// The machines whose disks hang, each with the steps that wait for it.
+    hung: BTreeMap<Machine, Vec<Due>>,
     /// The rejected publishes that are not checked yet.
     refusals: Vec<Refusal>,
     requests: BTreeMap<RequestId, Pending>,
@@ -154,6 +160,13 @@ enum Due {
         incarnation: u32,
         step: engine::Step,
     },
+    /// A disk has set a group aside.
+    Reopen {
+        machine: Machine,
+        incarnation: u32,
+        group: GroupId,
+    },
+    OperatorActs,
     Links,
     Members(Scale),
     LeftBehind(Box<left_behind::LeftBehind>),
@@ -238,6 +251,9 @@ impl Cluster {
             network,
             clients: Vec::new(),
             histories: histories(&setup),
+            losses: setup.groups.iter().map(|_| losses::Losses::default()).collect(),
+            operator: rescue::Operator::default(),
+            hung: BTreeMap::new(),
             refusals: Vec::new(),
             requests: BTreeMap::new(),
             answers: BTreeMap::new(),
@@ -405,7 +421,17 @@ impl Cluster {
             | Due::Event { machine, incarnation, .. }
             | Due::Applied { machine, incarnation, .. }
             | Due::Engine { machine, incarnation, .. }
+            | Due::Reopen { machine, incarnation, .. }
                 if self.incarnations[machine.0] != incarnation => {}
+            Due::Disk { machine, .. }
+            | Due::Engine { machine, .. }
+            | Due::Reopen { machine, .. }
+                if self.hung.contains_key(&machine) =>
+            {
+                self.hung.entry(machine).or_default().push(due);
+            }
+            Due::Reopen { machine, group, .. } => self.reopen(machine, group),
+            Due::OperatorActs => self.operator_acts(),
             Due::Disk { machine, work, .. } => self.disk_done(machine, work),
             Due::Event { machine, event, .. } => self.deliver(machine, *event),
             Due::Applied { machine, group, .. } => self.report_applied(machine, group),
@@ -544,6 +570,7 @@ impl Cluster {
             }
             // A source resets the consumer that it reads.
             if let Some(consumer) = node.consumer(group)
+                && !self.is_lossy(group)
                 && consumer.config().durable_name != crate::jetstream::plan::FEED
                 && let Err(what) = self.consumer_floors.see(machine, group, consumer)
             {
@@ -559,8 +586,10 @@ impl Cluster {
     /// The commit index of each group and whether it is catching up, if the event log includes
     /// messages.
     fn progress(&self, node: &Member) -> Vec<(Index, bool)> {
-        let logged = self.record.keeps(Detail::Messages);
-        let groups = (0..self.groups.len() as u32).filter(|_| logged).map(GroupId);
+        if !self.record.keeps(Detail::Messages) {
+            return Vec::new();
+        }
+        let groups = (0..self.groups.len() as u32).map(GroupId);
         groups
             .map(|group| node.status(group).unwrap_or_default())
             .map(|status| (status.commit, status.catching_up))
@@ -610,6 +639,7 @@ impl Cluster {
             if self.setup.digest {
                 self.trace.add(self.now, machine, &command);
             }
+            self.follow_losses(machine, &command);
             self.observe(machine, &Seen::Commanded(&command));
             match command {
                 Command::Client(command) => self.send_on_leaf(machine, node, command),
@@ -628,8 +658,11 @@ impl Cluster {
             ledger: &self.ledger,
             inboxes: &self.inboxes,
         };
-        for (rule, what) in self.checkers.see(machine, seen, &scene) {
-            self.violate(rule, what);
+        let is_lossy = seen.group(&self.inboxes).is_some_and(|group| self.is_lossy(group));
+        for (rule, what) in self.checkers.see_some(machine, seen, &scene, is_lossy) {
+            if !(self.recovers_groups() && checkers::is_impaired_vote(rule, seen, &self.inboxes)) {
+                self.violate(rule, what);
+            }
         }
     }
 

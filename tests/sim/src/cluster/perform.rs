@@ -59,7 +59,7 @@ impl Cluster {
                 if let Some(jetstream) = &mut self.jetstream {
                     jetstream.promises.store(group, &change);
                 }
-                if matches!(change, StoreChange::Erase(_)) {
+                if matches!(change, StoreChange::Erase(_) | StoreChange::EraseRanges(_)) {
                     self.request_compaction(machine, group);
                 }
                 let logged = self.record.keeps(Detail::Messages);
@@ -128,7 +128,8 @@ impl Cluster {
             }
             Command::Checkpoint { group, news } => self.update_checkpoint(machine, group, news),
             Command::Report { group, report } => self.report(machine, group, report),
-            Command::OpenGroup { group, .. } => self.open_group(machine, group),
+            Command::OpenGroup { group, storage, .. } => self.open_group(machine, group, storage),
+            Command::SetAside(group) => self.set_aside(machine, group),
             Command::CloseGroup(group) => self.close_group(machine, group),
             Command::EraseGroup(name) => self.erase_group(machine, &name),
             other => panic!("the simulator does not support the command {other:?}"),
@@ -269,7 +270,7 @@ impl Cluster {
     pub(super) fn applies(&mut self, machine: Machine, group: GroupId, through: Index) {
         let role = self.processes[machine.0].roles.get(&group);
         let term = role.map_or(Term::MAX, |(_, term, _)| *term);
-        if let Some(log) = self.disks[machine.0].log(group) {
+        if let Some(log) = self.disks[machine.0].log(group).filter(|_| !self.is_lossy(group)) {
             self.ledger.applied(group, through, term, log);
         }
     }

@@ -6,6 +6,7 @@ use jetwake::command::{ClientCommand, StoreChange};
 use jetwake::config::GroupKind;
 use jetwake::event::ClientMessage;
 use jetwake::ids::{GroupId, Index, Sequence};
+use jetwake::raft::Status;
 use jetwake::subject::matches;
 use jetwake::time::Duration;
 use jetwake::wire::{ConsumerOp, DeliverPolicy, DiscardPolicy, RetentionPolicy, StreamSource};
@@ -34,9 +35,15 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The time within which retention and sources repeat a lost request, and finish their work.
 const LONGEST_RETRY: Duration = Duration::from_secs(3);
 
+const FLOWS: &str = "new messages reach consumers, mirrors and sources after a loss";
+
 /// The history that the checkers need.
 #[derive(Debug, Default)]
 pub(super) struct Promises {
+    /// Whether a group may have lost committed data. New messages must then still flow.
+    pub(super) are_void: bool,
+    /// Since then, the last publish that each consumer has delivered.
+    delivered: BTreeMap<String, u64>,
     /// The groups of each stream. One in memory has a new group after each restart.
     streams: BTreeMap<String, Vec<GroupId>>,
     /// The mirrors and sources, each with the group that it copies to.
@@ -77,7 +84,7 @@ impl Promises {
 
     pub(super) fn store(&mut self, group: GroupId, change: &StoreChange) {
         let removed = match change {
-            StoreChange::Remove(ranges) => &ranges[..],
+            StoreChange::Remove(ranges) | StoreChange::EraseRanges(ranges) => &ranges[..],
             StoreChange::Exchange(exchange) => &exchange.removed,
             StoreChange::Erase(sequence) => &[(*sequence, *sequence)],
             _ => &[],
@@ -176,6 +183,9 @@ impl Cluster {
         let Some(JetStream { promises, clients, .. }) = self.jetstream.as_deref_mut() else {
             return;
         };
+        if promises.are_void {
+            return;
+        }
         let mut broken = Vec::new();
         let none = Contents::new();
         let [orders, dead] = [ORDERS, DEAD].map(|name| promises.streams.get(name)?.last().copied());
@@ -249,10 +259,18 @@ impl Cluster {
         let Some(JetStream { promises, server, .. }) = self.jetstream.as_deref_mut() else {
             return;
         };
+        if promises.are_void {
+            if let ClientCommand::Deliver { message, .. } = command {
+                let last = promises.delivered.entry(delivery.consumer.into()).or_default();
+                *last = publish_number(&message.payload).unwrap_or(0).max(*last);
+            }
+            return;
+        }
         let Some((group, _, deliveries)) = promises.consumers.get_mut(delivery.consumer) else {
             return;
         };
-        let term = node.status(*group).unwrap_or_default().term;
+        let Status { term, members, .. } = node.status(*group).unwrap_or_default();
+        deliveries.is_volatile = deliveries.config.mem_storage && members.len() == 1;
         self.coverage.add("messages redelivered", u64::from(!confirms && delivery.count > 1));
         let checked = if confirms {
             deliveries.confirm(term, delivery.message)
@@ -272,7 +290,10 @@ impl Cluster {
         self.await_promises();
         // The checkers cannot tell when interest retention has finished.
         let is_open_ended = |kind: &GroupKind| matches!(kind, GroupKind::Stream(it) if it.retention == RetentionPolicy::Interest);
-        if self.groups.iter().any(is_open_ended) && self.advance(self.now + LONGEST_RETRY) {
+        let are_void = self.jetstream.as_ref().is_some_and(|it| it.promises.are_void);
+        if (are_void || self.groups.iter().any(is_open_ended))
+            && self.advance(self.now + LONGEST_RETRY)
+        {
             self.await_promises();
         }
     }
@@ -289,6 +310,11 @@ impl Cluster {
             && self.advance(self.now + CHECK_INTERVAL)
         {
             self.restart_halted(&mut restarted);
+            if rule == FLOWS
+                && let Some(jetstream) = &mut self.jetstream
+            {
+                jetstream.clients.probe();
+            }
             if what != previous {
                 (previous, until) = (what, at_most.min(self.now + patience));
             } else if self.now >= until {
@@ -298,6 +324,22 @@ impl Cluster {
     }
 
     fn check_final(&self, JetStream { clients, promises, .. }: &JetStream) -> Result<(), Broken> {
+        if promises.are_void {
+            self.check_flow(promises, clients)?;
+            for group in self.groups() {
+                let node = self.leader(group).and_then(|at| self.processes[at.0].node.as_ref());
+                if let Some(consumer) = node.and_then(|node| node.consumer(group))
+                    && let Some(message) = consumer.state().pending.keys().next()
+                {
+                    let name = &consumer.config().durable_name;
+                    return Err((
+                        AT_LEAST_ONCE,
+                        format!("{name}, group {group}, keeps message {message} pending"),
+                    ));
+                }
+            }
+            return self.check_idle();
+        }
         if let Some(subject) = clients.unfinished() {
             return Err((PROGRESS, format!("{subject} does not succeed")));
         }
@@ -345,7 +387,47 @@ impl Cluster {
         {
             return Err((PROGRESS, "a schedule does not expire".into()));
         }
-        // Nothing may change the streams after these checks.
+        self.check_idle()
+    }
+
+    /// Checks that a message from after the faults has reached every reader of [`ORDERS`] that exists.
+    fn check_flow(&self, promises: &Promises, clients: &Clients) -> Result<(), Broken> {
+        let exists = |group: &GroupId| !self.assigned.gone.contains(group);
+        let Some(orders) =
+            promises.streams.get(ORDERS).and_then(|all| all.iter().copied().rfind(exists))
+        else {
+            return Ok(());
+        };
+        let is_new =
+            |number: Option<u64>| clients.first_probe.is_some_and(|first| number >= Some(first));
+        let copies = promises
+            .copies_of(ORDERS, b"orders.1")
+            .filter(|it| exists(it) && !self.may_be_full(*it));
+        for group in [orders].into_iter().chain(copies) {
+            if !promises.stored[&group].values().rev().any(|it| is_new(publish_number(&it.payload)))
+            {
+                return Err((
+                    FLOWS,
+                    format!("{}, group {group}, stores none", self.model(group).config().name),
+                ));
+            }
+        }
+        for (name, (group, ..)) in
+            promises.consumers.iter().filter(|(_, (group, ..))| exists(group))
+        {
+            let last = promises.delivered.get(name).copied();
+            if !is_new(last) {
+                return Err((
+                    FLOWS,
+                    format!("{name}, group {group}, delivers none after publish {last:?}"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Nothing may change the streams after the final checks.
+    fn check_idle(&self) -> Result<(), Broken> {
         let idle = |group| self.agrees(group) && self.all_is_committed(group);
         if self.groups().all(idle) && !self.has_client_traffic() {
             Ok(())
@@ -426,6 +508,9 @@ impl Cluster {
     /// the copied messages.
     pub(super) fn check_responses(&mut self) {
         let Some(JetStream { clients, promises, .. }) = self.jetstream.as_deref() else { return };
+        if promises.are_void {
+            return;
+        }
         let is_lost = |(stream, sequence, number): &&(&str, u64, u64)| {
             let is_it = |message: &StreamMessage| publish_number(&message.payload) == Some(*number);
             let mut stored = promises.streams[*stream].iter().map(|group| &promises.stored[group]);

@@ -178,7 +178,9 @@ impl Cluster {
 
     fn judge(&mut self, read: &Read, checked: Result<(), String>) {
         self.coverage.count("linearizable reads");
-        if let Err(what) = checked {
+        if let Err(what) = checked
+            && !self.is_lossy(read.group)
+        {
             self.violate(
                 RULE,
                 format!("a read of group {} at {} {what}", read.group, read.machine),

@@ -15,7 +15,8 @@ use jetwake::time::Duration;
 use jetwake::wire::{ConsumerConfig, ConsumerState, RaftSnapshot};
 use serde_json::Value;
 
-use super::{BUDGET, Cluster, POLL_INTERVAL, bounded};
+use super::losses::Harm;
+use super::{BUDGET, Cluster, Due, POLL_INTERVAL, bounded};
 use crate::checkers::acked_kept::{self, Contents};
 use crate::checkers::replicas_identical::{self, Replica};
 use crate::checkers::{
@@ -38,7 +39,7 @@ const SNAPSHOTS: usize = 5;
 /// The maximum number of attempts to snapshot all replicas of a consumer at one index.
 const CONSUMER_ROUNDS: usize = 3;
 /// The interval at which a wait measures the progress of the slowest members.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(20);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest wait despite progress, as a multiple of [`Cluster::patience`].
 pub(super) const MAX_EXTENSIONS: u32 = 10;
 /// The number of acknowledged messages that are published again to each leader at the end.
@@ -70,6 +71,9 @@ impl Cluster {
     /// Ends every fault: restores the links, disks and clocks, and starts or resumes every process.
     pub fn heal(&mut self) {
         self.log(None, None, |_| Kind::Healed);
+        if !self.healed && self.recovers_groups() {
+            self.agenda.put(self.now, Due::OperatorActs);
+        }
         self.healed = true;
         self.heals += 1;
         // A pending `Relief::Weather` restores the setup's conditions, so those must be fault-free
@@ -96,8 +100,10 @@ impl Cluster {
             (disk.conditions.read_failures, disk.conditions.part_rot) = (0, 0);
             self.processes[machine.0].doom = None;
             self.processes[machine.0].dies_at_change = None;
+            self.resume_disk(machine);
             self.restore_space(machine);
             self.resume(machine);
+            self.stop_lame_duck(machine, Duration::ZERO);
             // A halted group runs again after an operator restarts its node.
             if self.disks[machine.0].has_failed() || self.stands_aside(machine) {
                 self.crash(machine);
@@ -145,7 +151,9 @@ impl Cluster {
             cluster.groups().all(|group| {
                 let members = cluster.members_of(group).into_iter();
                 let mut stores = members.filter_map(|at| cluster.disks[at.0].store(group));
-                cluster.driver.is_none() || stores.all(|store| store.first_lost().is_none())
+                cluster.driver.is_none()
+                    || cluster.is_lossy(group)
+                    || stores.all(|store| store.first_lost().is_none())
             })
         });
         self.wait_for("every member is intact", patience, |cluster| {
@@ -247,7 +255,9 @@ impl Cluster {
         // Measuring the progress costs more than most conditions, so it is done less often.
         let (mut slowest_progress, mut seen) = (self.slowest_progress(), self.now);
         let mut restarted = BTreeSet::new();
-        while !holds(self) && self.advance(until.min(self.now + POLL_INTERVAL)) {
+        // Most conditions cost more than simulating the time in between. Only scripts need precision.
+        let poll = if self.driver.is_some() { POLL_INTERVAL * 13 } else { POLL_INTERVAL };
+        while !holds(self) && self.advance(until.min(self.now + poll)) {
             self.restart_halted(&mut restarted);
             if self.now < until.min(seen + PROGRESS_INTERVAL) {
                 continue;
@@ -294,7 +304,15 @@ impl Cluster {
             removed.retain(|at| !members.contains(at) && self.misses_messages_of(*at, group));
             [least(members, group), least(removed, group)]
         };
-        self.groups().flat_map(of_group).collect()
+        // The load on other groups must not prolong the wait for one that is stuck.
+        let is_whole =
+            |group| self.members_of(group).into_iter().all(|at| self.is_whole(at, group));
+        let mut groups: Vec<_> =
+            self.groups().filter(|it| !self.agrees(*it) || !is_whole(*it)).collect();
+        if groups.is_empty() {
+            groups.extend(self.groups());
+        }
+        groups.into_iter().flat_map(of_group).collect()
     }
 
     /// A replica's applied index and its number of messages. The store's mark can lag the applied
@@ -302,7 +320,12 @@ impl Cluster {
     pub(super) fn applied_and_stored(&self, at: Machine, group: GroupId) -> (Index, usize) {
         let applied = self.processes[at.0].node.as_ref().and_then(|node| node.applied(group));
         let store = self.disks[at.0].store(group);
-        (applied.unwrap_or_default(), store.map_or(0, |store| store.messages().len()))
+        // A store keeps the bytes of the messages that its stream has given up.
+        let given_up = store.filter(|_| self.is_lossy(group)).map_or(0, |store| store.unreadable());
+        (
+            applied.unwrap_or_default(),
+            store.map_or(0, |store| store.messages().len()) - given_up as usize,
+        )
     }
 
     /// The bytes that a replica has received of a snapshot, which may have thousands of small
@@ -318,12 +341,28 @@ impl Cluster {
     pub fn describe_stand(&self) -> String {
         let mut lines = Vec::new();
         for group in self.groups() {
+            if self.harm(group) > Harm::None || !self.operator.absent.is_empty() {
+                let verdict = if self.needs_rescue(group) {
+                    "needs a rescue"
+                } else {
+                    "must recover by itself"
+                };
+                let members: Vec<_> = self.voters(group).iter().map(|at| at.to_string()).collect();
+                lines.push(format!(
+                    "  group {group}, {} on {}, {verdict}",
+                    self.numbers.name(group),
+                    members.join(" ")
+                ));
+            }
             for machine in self.machines() {
                 let status = self.status(machine, group);
                 let log = self.disks[machine.0].log(group);
                 let log = log.map(|log| (log.base().get(), log.last().get()));
                 let stand = status.map_or("is down".into(), |status| {
-                    let role = status.aside.or(status.role.map(|role| format!("{role:?}")));
+                    let impaired =
+                        if status.standing == RecoveryStatus::Whole { "" } else { "impaired " };
+                    let role =
+                        status.aside.or(status.role.map(|role| format!("{impaired}{role:?}")));
                     format!(
                         "{} in term {}, applied {}, committed {}, log {log:?}",
                         role.unwrap_or("opening".into()),
@@ -413,8 +452,9 @@ impl Cluster {
         let members = self.members_of(group);
         for at in members.iter().copied() {
             let held = machine(at).entries();
+            self.check_served(at, group, &Contents::new())?;
             for publication in self.histories[group.0 as usize].committed() {
-                if !held.contains_key(&publication.id[..]) {
+                if !held.contains_key(&publication.id[..]) && !self.is_lossy(group) {
                     let id = publication.id.escape_ascii();
                     let what = format!("{at} is missing {id} of {group}, which was acknowledged");
                     return Err(("acknowledged entries are kept", what));
@@ -429,7 +469,12 @@ impl Cluster {
     }
 
     fn check_stream(&mut self, group: GroupId) -> Result<(), (&'static str, String)> {
-        if self.reference(group).is_some() {
+        if self.is_lossy(group) {
+            self.outlive(group);
+            self.wait_for("the replicas agree", self.patience(), |it| {
+                it.all_is_committed(group) && it.replicas_agree(group)
+            });
+        } else if self.reference(group).is_some() {
             self.check_bounded(group);
             // A message that expires between the reads would make the replicas differ.
             self.outlive(group);
@@ -440,7 +485,8 @@ impl Cluster {
             let contents = self.read_all(machine, group).map_err(|what| (PROGRESS, what))?;
             let state = self.read_state(machine, group).map_err(|what| (PROGRESS, what))?;
             let (state, digest) = state;
-            if let Some(reference) = self.reference(group) {
+            self.check_served(machine, group, &contents)?;
+            if let Some(reference) = self.reference(group).filter(|_| !self.is_lossy(group)) {
                 as_the_log_says::check_last(machine, &state, reference)
                     .map_err(|what| (bounded::RULE, what))?;
             }
@@ -449,7 +495,7 @@ impl Cluster {
         for replica in &replicas {
             let history = &self.histories[group.0 as usize];
             // JetStream clients keep their own history.
-            if self.jetstream.is_none() {
+            if self.jetstream.is_none() && self.harm(group) < Harm::Forgotten {
                 acked_kept::check(replica.machine, &replica.contents, history)
                     .map_err(|what| (KEPT, what))?;
             }
@@ -503,10 +549,12 @@ impl Cluster {
                 .map_err(|what| (PROGRESS, format!("{machine} of {group}: {what}")))?,
             None => ConsumerState::default(),
         };
-        let confirmed = &self.histories[group.0 as usize].deliveries;
-        confirmed
-            .check(config, &state)
-            .map_err(|what| ("deliveries are kept", format!("{machine} of {group}: {what}")))?;
+        if !self.is_lossy(group) {
+            let confirmed = &self.histories[group.0 as usize].deliveries;
+            confirmed
+                .check(config, &state)
+                .map_err(|what| ("deliveries are kept", format!("{machine} of {group}: {what}")))?;
+        }
         let snapshot = self.disks[machine.0].log(group).and_then(|log| log.snapshot());
         Ok(ConsumerReplica { machine, index: snapshot.map(|it| it.index), state })
     }

@@ -116,6 +116,19 @@ impl Disk {
         self.says_whole(group) && disk.log.durable().is_sound() && disk.store.durable().is_sound()
     }
 
+    /// Whether any data of a group is unreadable.
+    pub(crate) fn is_corrupt(&self, group: GroupId) -> bool {
+        self.groups
+            .get(&group)
+            .is_some_and(|it| !it.log.current().is_sound() || !it.store.current().is_sound())
+    }
+
+    /// Whether nothing shows that a group has ever had a record.
+    pub(crate) fn is_blank(&self, group: GroupId) -> bool {
+        let is_empty = |log: &Log| log.last() == Index::ZERO && log.snapshot().is_none();
+        self.log(group).is_none_or(is_empty) && !self.is_corrupt(group) && !self.is_stream(group)
+    }
+
     /// Whether a stream's store is missing messages that its snapshot covers.
     pub fn lacks_messages(&self, stream: GroupId) -> bool {
         let Some(disk) = self.groups.get(&stream) else { return false };

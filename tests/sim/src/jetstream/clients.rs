@@ -74,6 +74,8 @@ pub(crate) struct Clients {
     workers: Vec<Worker>,
     /// Whether the faults are over. Clients then write nothing, and acknowledge everything.
     pub(crate) draining: bool,
+    /// The number of the first publish after the faults.
+    pub(crate) first_probe: Option<u64>,
     /// The created consumers, each with the number of the first publish after its creation.
     pub(crate) created: BTreeMap<String, u64>,
     pub(crate) keys: KeyHistory,
@@ -121,6 +123,7 @@ impl Clients {
             acknowledged: Vec::new(),
             revisions: [0; KEYS],
             draining: false,
+            first_probe: None,
             created: BTreeMap::new(),
             keys: KeyHistory::default(),
             batches: FastBatches::default(),
@@ -146,6 +149,13 @@ impl Clients {
             let subject = format!("STREAM.UPDATE.{}", text(&config["name"]));
             self.changes.insert(subject, (config.clone(), Time::ZERO));
         }
+    }
+
+    /// Publishes a message that shows whether [`ORDERS`] and its readers work again.
+    pub(crate) fn probe(&mut self) {
+        self.first_probe.get_or_insert(self.numbered);
+        let subject = format!("orders.{}", self.dice.below(3));
+        self.publish(ORDERS, subject, "");
     }
 
     /// Disconnects a worker until a time. It misses the messages that are on their way.

@@ -86,7 +86,7 @@ impl Plan {
         });
         let mut streams = vec![orders, bucket, mirror, merged];
         for stream in &mut streams {
-            stream["num_replicas"] = one_of(dice, [1, 3, 3, 3, 3, 5]).min(machines).into();
+            stream["num_replicas"] = one_of(dice, [1, 2, 3, 3, 4, 5]).min(machines).into();
         }
         streams.extend(buffer);
         // The filters of a work queue's consumers must not overlap.
@@ -107,6 +107,17 @@ impl Plan {
         plan.extend(machines, &mut Dice::new(!dice.clone().bits()));
         plan.add_newer_features(machines, &mut Dice::new(dice.clone().bits().rotate_left(32)));
         plan
+    }
+
+    /// Moves some streams and consumers to memory, in three runs of ten.
+    pub(crate) fn use_memory(&mut self, dice: &mut Dice) {
+        let share = if dice.chance(300_000) { 400_000 } else { 0 };
+        for stream in self.streams.iter_mut().filter(|_| dice.chance(share)) {
+            stream["storage"] = "memory".into();
+        }
+        for consumer in self.consumers.iter_mut().filter(|_| dice.chance(share)) {
+            consumer["mem_storage"] = true.into();
+        }
     }
 
     pub(crate) fn has(&self, stream: &str) -> bool {

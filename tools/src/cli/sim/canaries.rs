@@ -5,11 +5,12 @@ use std::io::Write;
 use anyhow::anyhow;
 use indicatif::HumanCount;
 use jetwake::canary::Canary;
-use jetwake_sim::canaries::{Hunt, hunt};
+use jetwake_sim::canaries::{Hunt, hunt_on};
 use jetwake_sim::workload::Options;
+use tracing::subscriber::{NoSubscriber, with_default};
 
 use super::super::{Failure, print_stderr};
-use super::{on_all_cores, quietly};
+use super::{Interrupt, engine, on_all_cores, quietly};
 
 /// Default maximum number of seeds per canary.
 const DEFAULT_SEEDS: u64 = 500;
@@ -24,12 +25,18 @@ pub(super) fn run(
     let seeds = seeds.unwrap_or(DEFAULT_SEEDS);
     let canaries = chosen(numbers)?;
     let mut hunts = Vec::new();
-    let search = |index: u64| Some(hunt(*canaries.get(index as usize)?, first, seeds, options));
+    let options = options.clone();
+    let search = move |index: u64| {
+        let canary = *canaries.get(index as usize)?;
+        Some(with_default(NoSubscriber::new(), || {
+            hunt_on(canary, first, seeds, &options, Some(engine::start))
+        }))
+    };
     let take = |hunt| {
         print_stderr(&row(&hunt));
         hunts.push(hunt);
     };
-    quietly(|| on_all_cores(search, take));
+    quietly(|| on_all_cores(search, take, &Interrupt::default()));
     hunts.sort_by_key(|hunt| hunt.canary);
     let missed: Vec<_> = hunts
         .iter()

@@ -1,0 +1,200 @@
+//! The rules that hold whatever the disks have lost: a committed message stays for as long as a
+//! member has an intact copy, and no sequence is assigned twice.
+//!
+//! Only a fault can end that obligation, by destroying the last copy. A message that the nodes
+//! discard themselves is still owed. In a plain group, entries take the place of messages.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use jetwake::command::StoreChange;
+use jetwake::event::StoreMark;
+use jetwake::ids::{GroupId, Index, Sequence};
+use smallvec::SmallVec;
+
+use super::committed_stays::touched;
+use crate::disk::Disk;
+use crate::log::Log;
+use crate::records;
+use crate::store::Store;
+
+pub(crate) const SURVIVES: &str = "a message with an intact copy is kept";
+pub(crate) const ONCE: &str = "no sequence is assigned twice";
+
+/// What a group owes for a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Debt {
+    /// The group must serve it.
+    Served,
+    /// The group was rescued without it, so it must only remain on some disk.
+    Kept,
+    /// The log has removed it, or its last copy is destroyed or set aside.
+    Nothing,
+}
+
+/// A committed message or entry.
+#[derive(Debug)]
+pub(crate) struct Item {
+    /// `None` for an entry of a plain group.
+    pub(crate) sequence: Option<Sequence>,
+    /// The record that brought it, and that record's digest.
+    pub(crate) index: Index,
+    digest: Option<u64>,
+    pub(crate) bytes: Bytes,
+    pub(crate) debt: Debt,
+}
+
+/// The intact data of one replica.
+pub(crate) struct Copies<'a> {
+    log: &'a Log,
+    store: &'a Store,
+}
+
+impl<'a> Copies<'a> {
+    pub(crate) fn on(disk: &'a Disk, group: GroupId) -> Option<Self> {
+        Some(Self { log: disk.log(group)?, store: disk.store(group)? })
+    }
+
+    /// Whether the replica has the item, or can apply its log up to it.
+    pub(crate) fn has(&self, item: &Item) -> bool {
+        let Self { log, store } = self;
+        let follows = |applied: Index| {
+            (log.base()..item.index).contains(&applied)
+                && item.digest.is_some_and(|digest| log.digest(item.index) == Some(digest))
+                && !log.corrupt().any(|index| applied < index && index <= item.index)
+        };
+        let Some(sequence) = item.sequence else {
+            return item.index <= log.snapshot_index() || follows(log.snapshot_index());
+        };
+        match store.messages().get(&sequence) {
+            Some(stored) => !store.is_lost(sequence) && is_same(stored, &item.bytes),
+            None => follows(store.mark().unwrap_or_default().applied),
+        }
+    }
+}
+
+/// A catchup encodes a message differently than the log does.
+fn is_same(one: &Bytes, other: &Bytes) -> bool {
+    let decoded = || records::stream_message(one).zip(records::stream_message(other));
+    one == other || decoded().is_some_and(|(one, other)| one.same_as(&other))
+}
+
+/// Everything that a group has committed, in all its incarnations.
+#[derive(Debug, Default)]
+pub(crate) struct Survival {
+    pub(crate) items: Vec<Item>,
+    /// The positions in `items` for each sequence, or for each index of a plain group.
+    places: BTreeMap<u64, SmallVec<[usize; 2]>>,
+}
+
+impl Survival {
+    /// Follows a store write of the replica with this log.
+    ///
+    /// # Errors
+    /// A sequence that another message had.
+    pub(crate) fn store(
+        &mut self,
+        change: &StoreChange,
+        mark: &StoreMark,
+        log: &Log,
+        debt: Debt,
+    ) -> Result<(), Sequence> {
+        let index = touched(mark);
+        let removed = match change {
+            // A catchup also removes the messages that its source has lost.
+            _ if index <= log.snapshot_index() => &[][..],
+            StoreChange::Remove(ranges) | StoreChange::EraseRanges(ranges) => ranges,
+            StoreChange::Clear => &[(Sequence::ZERO, mark.last)],
+            StoreChange::Exchange(exchange) => &exchange.removed,
+            StoreChange::Erase(sequence) => &[(*sequence, *sequence)],
+            _ => &[],
+        };
+        for (first, last) in removed.iter().filter(|(first, last)| first <= last) {
+            for place in self.places.range(first.get()..=last.get()).flat_map(|(_, it)| it) {
+                self.items[*place].debt = Debt::Nothing;
+            }
+        }
+        let Some((block, places)) = records::appended(change) else { return Ok(()) };
+        let mut result = Ok(());
+        for place in places {
+            let Some(bytes) = records::at_place(block, place) else { continue };
+            let known = self.places.entry(place.sequence.get()).or_default();
+            if known.iter().any(|at| is_same(&self.items[*at].bytes, &bytes)) {
+                continue;
+            }
+            if !known.is_empty() {
+                result = Err(place.sequence);
+            }
+            known.push(self.items.len());
+            let (sequence, digest) = (Some(place.sequence), log.digest(index));
+            self.items.push(Item { sequence, index, digest, bytes, debt });
+        }
+        result
+    }
+
+    /// Follows a record that a plain group applies.
+    pub(crate) fn apply(&mut self, index: Index, entries: &[Bytes], log: &Log, debt: Debt) {
+        let (known, digest) = (self.places.entry(index.get()).or_default(), log.digest(index));
+        if !entries.is_empty() && known.iter().all(|at| self.items[*at].digest != digest) {
+            known.push(self.items.len());
+            let item = |bytes| Item { sequence: None, index, digest, bytes, debt };
+            self.items.extend(entries.iter().cloned().map(item));
+        }
+    }
+
+    /// The positions in `items` of those that are owed, and that a replica has.
+    pub(crate) fn held_by(&self, copies: &Copies<'_>) -> Vec<usize> {
+        let is_held =
+            |at: &usize| self.items[*at].debt != Debt::Nothing && copies.has(&self.items[*at]);
+        (0..self.items.len()).filter(is_held).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jetwake::command::{LogChange, Place};
+    use jetwake::ids::Term;
+
+    use super::*;
+
+    const FIRST: Sequence = Sequence::new(1);
+
+    fn message(payload: &[u8]) -> StoreChange {
+        let block = Bytes::from(records::tests::encode_message(0, 1, "s.1", "", payload));
+        let places = vec![Place { sequence: FIRST, offset: 0, length: block.len() as u32 }];
+        StoreChange::Messages { block, places }
+    }
+
+    fn mark(applied: u64) -> StoreMark {
+        StoreMark { applied: Index::new(applied), ..StoreMark::default() }
+    }
+
+    #[test]
+    fn another_message_with_the_same_sequence_is_found() {
+        let (mut survival, log) = (Survival::default(), Log::default());
+        let stored =
+            [b"a", b"a", b"b"].map(|it| survival.store(&message(it), &mark(1), &log, Debt::Served));
+        assert_eq!(stored, [Ok(()), Ok(()), Err(FIRST)]);
+    }
+
+    #[test]
+    fn a_message_is_owed_until_a_record_removes_it_and_held_while_it_is_readable() {
+        let (mut survival, mut log, mut store) =
+            (Survival::default(), Log::default(), Store::default());
+        survival.store(&message(b"a"), &mark(1), &log, Debt::Served).unwrap();
+        store.apply(&message(b"a"), &mark(1));
+        assert_eq!(survival.held_by(&Copies { log: &log, store: &store }), [0]);
+        store.lose_range(FIRST, FIRST, true);
+        assert!(survival.held_by(&Copies { log: &log, store: &store }).is_empty());
+
+        log.apply(&LogChange::Snapshot {
+            index: Index::new(5),
+            term: Term::new(1),
+            file: Bytes::new(),
+        });
+        for (applied, debt) in [(5, Debt::Served), (6, Debt::Nothing)] {
+            survival.store(&StoreChange::Erase(FIRST), &mark(applied), &log, Debt::Served).unwrap();
+            assert_eq!(survival.items[0].debt, debt);
+        }
+    }
+}

@@ -1,0 +1,466 @@
+//! Tracks what faults have destroyed of each group, and which rules still apply to it.
+//!
+//! Invariant: every judgement here comes from the contents of the disks, not from a node's status.
+
+use std::collections::BTreeMap;
+
+use jetwake::command::{Command, Report, Role};
+use jetwake::config::GroupKind;
+use jetwake::ids::{GroupId, Index, Term};
+
+use super::Cluster;
+use crate::checkers::acked_kept::Contents;
+use crate::checkers::survival::{Copies, Debt, Item, ONCE, SURVIVES, Survival};
+use crate::log::Log;
+use crate::membership::Voters;
+use crate::network::Machine;
+use crate::pairs::{Hazard, Shape};
+use crate::record::Kind;
+use crate::records::INCARNATION_SHIFT;
+use crate::{ledger, records};
+
+const CONSENT: &str = "a group in files gives up data only with an operator's consent";
+const FORMER: &str = "a former member does not lead";
+
+/// The worst that has happened to a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Harm {
+    #[default]
+    None,
+    /// Some replicas have lost data. Every rule still applies.
+    Damaged,
+    /// The group may go on without committed data. The rules that assume one history have ended,
+    /// and those of [`Survival`] remain.
+    Lossy,
+    /// No disk need know its earlier terms and sequences, so they may repeat.
+    Forgotten,
+}
+
+/// The losses of one group.
+#[derive(Debug, Default)]
+pub(super) struct Losses {
+    pub(super) harm: Harm,
+    pub(super) in_memory: bool,
+    survival: Survival,
+    leaders: BTreeMap<Term, Machine>,
+}
+
+impl Losses {
+    /// Ends all debts.
+    pub(super) fn forgive(&mut self) {
+        self.survival.items.iter_mut().for_each(|item| item.debt = Debt::Nothing);
+    }
+}
+
+/// A replica just before a fault.
+pub(super) struct Exposed {
+    machine: Machine,
+    pub(super) group: GroupId,
+    held: Vec<usize>,
+    /// The members in its incarnation or a later one.
+    members: Vec<Machine>,
+    is_sole: bool,
+}
+
+/// The end of a log, and the members according to it.
+struct LogEnd {
+    term: Term,
+    index: Index,
+    voters: Voters,
+    /// The members as of the commit index in the last record.
+    committed: Voters,
+}
+
+impl Cluster {
+    pub(super) fn harm(&self, group: GroupId) -> Harm {
+        self.losses.get(group.0 as usize).map_or(Harm::None, |losses| losses.harm)
+    }
+
+    pub(super) fn is_lossy(&self, group: GroupId) -> bool {
+        self.harm(group) >= Harm::Lossy
+    }
+
+    pub(super) fn is_in_memory(&self, group: GroupId) -> bool {
+        self.losses.get(group.0 as usize).is_some_and(|losses| losses.in_memory)
+    }
+
+    pub(super) fn worsen(&mut self, group: GroupId, harm: Harm) {
+        let harm =
+            if harm == Harm::Lossy && self.is_in_memory(group) { Harm::Forgotten } else { harm };
+        let before = self.harm(group);
+        self.losses[group.0 as usize].harm = harm.max(before);
+        if harm < Harm::Lossy {
+            return;
+        }
+        self.histories[group.0 as usize].note_loss();
+        if harm > before {
+            self.coverage.add("groups that may have lost data", u64::from(before < Harm::Lossy));
+            self.log(None, group, |_| Kind::Fault(format!("group {group} is now {harm:?}")));
+        }
+        if let Some(jetstream) = &mut self.jetstream {
+            jetstream.promises.are_void = true;
+        }
+    }
+
+    fn incarnation(&self, machine: Machine, group: GroupId) -> u64 {
+        let Some(log) = self.disks[machine.0].log(group) else { return 0 };
+        let last = log.record(log.last()).and_then(ledger::read).map(|(_, last)| last.term);
+        last.max(log.vote().map(|vote| vote.term)).unwrap_or_default().get() >> INCARNATION_SHIFT
+    }
+
+    /// Whether a group was rescued without this replica.
+    pub(super) fn is_former(&self, machine: Machine, group: GroupId) -> bool {
+        let is_newer = |at| self.incarnation(Machine(at), group) > self.incarnation(machine, group);
+        self.is_lossy(group) && (0..self.setup.machines).any(is_newer)
+    }
+
+    fn log_end(&self, machine: Machine, group: GroupId) -> Option<LogEnd> {
+        let (log, known) = (self.disks[machine.0].log(group)?, self.ledger.group(group)?);
+        let of_snapshot = || {
+            let snapshot = log.snapshot()?;
+            let record =
+                known.records_at(snapshot.index).iter().rfind(|it| it.term == snapshot.term);
+            let stated =
+                || Voters::of_peer_state(&records::peer_state_of_snapshot(&snapshot.file)?);
+            let voters = record.map(|it| it.voters).or_else(stated)?;
+            Some(LogEnd { term: snapshot.term, index: snapshot.index, voters, committed: voters })
+        };
+        let Some((digest, last)) = log.record(log.last()).and_then(ledger::read) else {
+            return of_snapshot();
+        };
+        let voters = known.voters_at(log.last(), Some(digest))?;
+        let committed = known.voters_at(last.commit, log.digest(last.commit));
+        let committed = committed.or_else(|| Some(of_snapshot()?.voters)).unwrap_or(voters);
+        Some(LogEnd { term: last.term, index: log.last(), voters, committed })
+    }
+
+    /// The end of the most up-to-date log.
+    fn best_end(&self, group: GroupId) -> LogEnd {
+        let ends = self.machines().into_iter().filter_map(|at| self.log_end(at, group));
+        ends.max_by_key(|end| (end.term, end.index)).unwrap_or_else(|| {
+            let voters = self.ledger.group(group).map(|it| it.founders()).unwrap_or_default();
+            LogEnd { term: Term::ZERO, index: Index::ZERO, voters, committed: voters }
+        })
+    }
+
+    /// The members according to the most up-to-date log.
+    pub(super) fn voters(&self, group: GroupId) -> Voters {
+        self.best_end(group).voters
+    }
+
+    /// Whether a member has all its votes and records, or the others have those that are corrupt.
+    fn has_whole_log(&self, machine: Machine, group: GroupId, members: &[Machine]) -> bool {
+        let Some(log) = self.disks[machine.0].log(group) else { return false };
+        let has_copy = |index| {
+            let mut logs = members.iter().filter_map(|at| self.disks[at.0].log(group));
+            logs.any(|other| other.is_readable(index) && other.digest(index) == log.digest(index))
+        };
+        self.disks[machine.0].says_whole(group)
+            && log.has_all_files()
+            && log.corrupt().all(has_copy)
+    }
+
+    /// Whether the members that are present cannot prove that they have everything.
+    ///
+    /// With `n` members and a quorum of `q`, any `n - q + 1` intact ones have every committed
+    /// record. That helps only if all respond. Otherwise it takes a quorum.
+    pub(super) fn needs_rescue(&self, group: GroupId) -> bool {
+        let absent = &self.operator.absent;
+        if absent.is_empty() && (self.harm(group) == Harm::None || self.is_in_memory(group)) {
+            return false;
+        }
+        let best = self.best_end(group);
+        let ends = best.voters.iter().filter_map(|at| self.log_end(at, group));
+        let ends = ends.filter(|end| {
+            end.term.get() >> INCARNATION_SHIFT == best.term.get() >> INCARNATION_SHIFT
+        });
+        // The lost records may have added a machine that has lost its own, or removed one that is leaving.
+        let may_change = |at: &Machine| match best.voters.contains(*at) {
+            true => self.is_leaving(*at, group),
+            false => self.disks[at.0].holds(group) && !self.has_whole_log(*at, group, &[]),
+        };
+        let has_lost = best.voters.iter().any(|at| !self.has_whole_log(at, group, &[]));
+        let changed = self
+            .machines()
+            .into_iter()
+            .filter(|at| has_lost && may_change(at))
+            .map(|at| best.voters.toggled(at));
+        ends.map(|end| end.voters).chain([best.voters, best.committed]).chain(changed).any(
+            |voters| {
+                let present: Vec<_> = voters.iter().filter(|at| !absent.contains(at)).collect();
+                let (count, quorum) = (voters.iter().count(), voters.quorum());
+                let needed =
+                    if absent.is_empty() { (count + 1).saturating_sub(quorum) } else { quorum };
+                let intact =
+                    || present.iter().filter(|at| self.has_whole_log(**at, group, &present));
+                let has_messages = |at: &Machine| {
+                    self.disks[at.0].store(group).is_some_and(|store| store.is_sound())
+                        && !self.misses_messages_of(*at, group)
+                };
+                intact().count() < needed || !intact().any(has_messages)
+            },
+        )
+    }
+
+    /// Notes what a replica has, before a fault that may destroy some of it.
+    pub(super) fn expose(&self, machine: Machine, group: GroupId) -> Option<Exposed> {
+        if !self.recovers_groups() || self.assigned.is_volatile(group) {
+            return None;
+        }
+        let held = self.losses[group.0 as usize]
+            .survival
+            .held_by(&Copies::on(&self.disks[machine.0], group)?);
+        let LogEnd { voters, committed, .. } = self.best_end(group);
+        let is_current =
+            |at: &Machine| self.incarnation(*at, group) >= self.incarnation(machine, group);
+        let is_sole = [voters, committed].iter().any(|it| it.iter().eq([machine]));
+        Some(Exposed {
+            machine,
+            group,
+            held,
+            members: voters.iter().filter(is_current).collect(),
+            is_sole,
+        })
+    }
+
+    /// Ends the debts for the messages whose last copy was on this replica, and is gone.
+    pub(super) fn release(&mut self, exposed: &Exposed) {
+        let Exposed { machine, group, .. } = *exposed;
+        let copies = |at: &Machine| Copies::on(&self.disks[at.0], group);
+        let left: Vec<_> = exposed.members.iter().chain([&machine]).filter_map(copies).collect();
+        let mut lost = 0;
+        for place in &exposed.held {
+            let item = &mut self.losses[group.0 as usize].survival.items[*place];
+            if !left.iter().any(|copies| copies.has(item)) {
+                (item.debt, lost) = (Debt::Nothing, lost + 1);
+            }
+        }
+        if lost > 0 && !self.assigned.gone.contains(&group) {
+            self.coverage.add("messages whose last copy was destroyed", lost);
+            self.worsen(group, Harm::Lossy);
+        }
+    }
+
+    /// Notes that a fault has damaged or destroyed a replica.
+    pub(super) fn note_damage(&mut self, exposed: Option<Exposed>) {
+        let Some(exposed) = exposed else { return };
+        let group = exposed.group;
+        self.release(&exposed);
+        let is_empty = |at: &Machine| self.disks[at.0].is_blank(group);
+        // The meta group tells an assigned group that it is not new.
+        let is_assigned = group.0 as usize >= self.setup.groups.len();
+        let harm = match exposed.members.iter().all(is_empty) {
+            true if !is_assigned => Harm::Forgotten,
+            true => Harm::Lossy,
+            false if exposed.is_sole => Harm::Lossy,
+            false => Harm::Damaged,
+        };
+        self.worsen(group, harm);
+        self.coverage.add("groups without enough intact members", self.needs_rescue(group).into());
+    }
+
+    /// Follows a command before it is checked and performed.
+    pub(super) fn follow_losses(&mut self, machine: Machine, command: &Command) {
+        let (Command::Store { group, .. }
+        | Command::Apply { group, .. }
+        | Command::Report { group: Some(group), .. }) = *command
+        else {
+            return;
+        };
+        if !self.recovers_groups() || self.assigned.is_volatile(group) {
+            return;
+        }
+        let is_former = self.is_former(machine, group);
+        let debt = if is_former { Debt::Kept } else { Debt::Served };
+        let losses = &mut self.losses[group.0 as usize];
+        match (command, self.disks[machine.0].log(group)) {
+            (Command::Store { change, mark, .. }, Some(log)) => {
+                if let Err(sequence) = losses.survival.store(change, mark, log, debt)
+                    && losses.harm == Harm::Lossy
+                {
+                    self.violate(
+                        ONCE,
+                        format!("{machine} stores another message {sequence} of {group}"),
+                    );
+                }
+            }
+            (Command::Apply { index, entries, .. }, Some(log)) => {
+                losses.survival.apply(*index, entries, log, debt);
+            }
+            (Command::Report { report: Report::Role { role: Role::Leader, term, .. }, .. }, _) => {
+                let first = *losses.leaders.entry(*term).or_insert(machine);
+                if losses.harm == Harm::Lossy && first != machine {
+                    self.violate(
+                        "one leader a term",
+                        format!("{first} and {machine} both lead term {term} of {group}"),
+                    );
+                } else if losses.harm == Harm::Lossy && is_former && self.healed {
+                    self.violate(
+                        FORMER,
+                        format!("{machine} leads term {term} of {group} after its rescue"),
+                    );
+                }
+                self.refound(machine, group);
+            }
+            (Command::Report { report: Report::Rescued { .. }, .. }, _) => {
+                self.note_rescue(machine, group)
+            }
+            (Command::Report { report: Report::Members { members, .. }, .. }, _)
+                if losses.harm > Harm::None && self.leader(group) == Some(machine) =>
+            {
+                self.note_members(group, &self.machines_of(members));
+            }
+            _ => {}
+        }
+    }
+
+    /// A group may remove its last intact replica before it has found the damage of the others.
+    fn note_members(&mut self, group: GroupId, members: &[Machine]) {
+        let is_corrupt = |at: &Machine| self.disks[at.0].is_corrupt(group);
+        if members.iter().all(is_corrupt) {
+            self.owe_only_copies(group, members, Debt::Nothing);
+            self.worsen(group, Harm::Lossy);
+        }
+    }
+
+    fn note_rescue(&mut self, survivor: Machine, group: GroupId) {
+        let members: Vec<_> = self.voters(group).iter().collect();
+        if self.assigned.meta == Some(group) {
+            self.assigned.forgetful.insert(survivor);
+        }
+        if self.operator.confirmed.contains(&group) {
+            self.coverage.count("groups rescued");
+            self.interrupt_rescue(survivor);
+        } else if self.is_in_memory(group) {
+            self.coverage.count("groups in memory that went on");
+        } else if !members.iter().all(|at| *at == survivor || self.is_leaving(*at, group))
+            && !members.iter().all(|at| self.disks[at.0].is_blank(group))
+        {
+            self.violate(CONSENT, format!("{survivor} rescues {group}, which has {members:?}"));
+        }
+        if !self.operator.absent.is_empty() {
+            self.coverage.count("rescues while members were down");
+            let present = members.into_iter().filter(|at| !self.operator.absent.contains(at));
+            let debt = if self.is_in_memory(group) { Debt::Nothing } else { Debt::Kept };
+            self.owe_only_copies(group, &present.collect::<Vec<_>>(), debt);
+        }
+        self.worsen(group, Harm::Lossy);
+    }
+
+    /// Reduces the debt for the messages that only other machines than these have.
+    fn owe_only_copies(&mut self, group: GroupId, machines: &[Machine], debt: Debt) {
+        for item in &mut self.losses[group.0 as usize].survival.items {
+            let has = |at: usize| Copies::on(&self.disks[at], group).is_some_and(|it| it.has(item));
+            if item.debt == Debt::Served
+                && !machines.iter().any(|at| has(at.0))
+                && (0..self.disks.len()).any(has)
+            {
+                item.debt = debt;
+            }
+        }
+    }
+
+    /// Notes that an operator can still read what a replica has.
+    pub(super) fn note_set_aside(&mut self, machine: Machine, group: GroupId) {
+        let Some(exposed) = self.expose(machine, group) else { return };
+        for place in exposed.held {
+            let item = &mut self.losses[group.0 as usize].survival.items[place];
+            if item.debt == Debt::Kept || self.assigned.gone.contains(&group) {
+                item.debt = Debt::Nothing;
+                self.coverage.count("messages that were only set aside");
+            }
+        }
+    }
+
+    /// Checks that a member serves every message or entry that its group owes.
+    pub(super) fn check_served(
+        &self,
+        machine: Machine,
+        group: GroupId,
+        contents: &Contents,
+    ) -> Result<(), (&'static str, String)> {
+        let entries = self.processes[machine.0].machines.get(&group).map(|it| it.entries());
+        let is_served = |item: &Item| match item.sequence {
+            Some(sequence) => {
+                let both = contents.get(&sequence).zip(records::stream_message(&item.bytes));
+                both.is_some_and(|(held, owed)| held.same_as(&owed))
+            }
+            None => records::entry_id(&item.bytes)
+                .is_none_or(|id| entries.is_some_and(|it| it.contains_key(&id))),
+        };
+        self.check_debts(group, |item| match item.debt {
+            Debt::Served => is_served(item),
+            _ => self.is_on_a_disk(group, item),
+        })
+    }
+
+    /// Checks that a group whose assignment is lost still has its data.
+    pub(super) fn check_orphan(&self, group: GroupId) -> Result<(), (&'static str, String)> {
+        self.check_debts(group, |item| self.is_on_a_disk(group, item))
+    }
+
+    fn is_on_a_disk(&self, group: GroupId, item: &Item) -> bool {
+        self.is_in_memory(group)
+            || self.disks.iter().filter_map(|disk| Copies::on(disk, group)).any(|it| it.has(item))
+    }
+
+    fn check_debts(
+        &self,
+        group: GroupId,
+        is_met: impl Fn(&Item) -> bool,
+    ) -> Result<(), (&'static str, String)> {
+        let items = self.losses[group.0 as usize].survival.items.iter();
+        let mut missing = items.filter(|item| item.debt != Debt::Nothing && !is_met(item));
+        let Some(Item { sequence, index, debt, .. }) = missing.next() else { return Ok(()) };
+        let what = sequence.map_or("an entry".into(), |sequence| format!("message {sequence}"));
+        let more = missing.count();
+        Err((
+            SURVIVES,
+            format!(
+                "group {group} is missing {what} of record {index} ({debt:?}), and {more} more"
+            ),
+        ))
+    }
+
+    /// Counts a fault of a machine for every group of which it is a member.
+    pub(crate) fn count_hazard(&mut self, machine: Machine, hazard: Hazard) {
+        if self.driver.is_none() {
+            return;
+        }
+        for group in self.groups() {
+            let LogEnd { voters, committed, .. } = self.best_end(group);
+            let Some(known) = self.ledger.group(group).filter(|_| voters.contains(machine)) else {
+                continue;
+            };
+            let (count, founders, in_memory) =
+                (voters.iter().count(), known.founders(), self.is_in_memory(group));
+            let kind = match self.groups[group.0 as usize] {
+                GroupKind::Stream(_) => Shape::Stream { in_memory },
+                GroupKind::Consumer(_) => Shape::Consumer { in_memory },
+                GroupKind::Plain => Shape::Plain,
+                GroupKind::Meta(_) => Shape::Meta,
+            };
+            let gained = voters.iter().any(|at| !founders.contains(at));
+            let past = match (gained, founders.iter().any(|at| !voters.contains(at))) {
+                (true, true) => Some(Shape::Moved),
+                (true, false) => Some(Shape::Grown),
+                (false, true) => Some(Shape::Shrunk),
+                (false, false) => None,
+            };
+            let changing = (voters != committed).then_some(Shape::Changing);
+            let down =
+                voters.iter().filter(|at| hazard == Hazard::Restart && !self.is_up(*at)).count();
+            let majority = (down >= voters.quorum()).then_some(Hazard::MajorityDown);
+            for hazard in [Some(hazard), majority, (down == count).then_some(Hazard::AllDown)]
+                .into_iter()
+                .flatten()
+            {
+                let shapes = [Shape::Replicas { count, in_memory }, kind]
+                    .into_iter()
+                    .chain(past)
+                    .chain(changing);
+                shapes.for_each(|shape| self.coverage.pairs.count(hazard, shape));
+            }
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! The operator who rescues stuck groups once the faults are over, and the disks' part in that.
+//!
+//! Invariant: the operator confirms a rescue only where the disks show that the group cannot recover
+//! by itself. Any other group that stays stuck fails the run.
+
+use std::collections::BTreeSet;
+
+use jetwake::command::{Answer, Command, PageOperation};
+use jetwake::event::{Event, Request};
+use jetwake::ids::{GroupId, Index, RequestId};
+use jetwake::time::{Duration, Time};
+use serde_json::Value;
+
+use super::perform::CONTRACT;
+use super::{Cluster, Due, POLL_INTERVAL};
+use crate::checkers::Seen;
+use crate::dice::Dice;
+use crate::network::Machine;
+use crate::pairs::Hazard;
+use crate::process::Doom;
+use crate::record::Kind;
+
+/// The interval at which the operator acts.
+const INTERVAL: Duration = Duration::from_millis(200);
+const INTERRUPTED: &str = "crashes during a rescue";
+
+/// The state of the operator.
+#[derive(Debug, Default)]
+pub(super) struct Operator {
+    /// The machines that stay down for now.
+    pub(super) absent: Vec<Machine>,
+    /// The groups whose rescue it has confirmed.
+    pub(super) confirmed: BTreeSet<GroupId>,
+    /// The request for the list of stuck groups.
+    listing: Option<RequestId>,
+    confirming: Vec<RequestId>,
+}
+
+impl Cluster {
+    /// Lists the stuck groups if any needs a rescue, and rescues those that do.
+    pub(super) fn operator_acts(&mut self) {
+        self.agenda.put(self.now + INTERVAL, Due::OperatorActs);
+        let Operator { listing, confirming, .. } = &mut self.operator;
+        confirming.retain(|id| self.requests.contains_key(id));
+        if !confirming.is_empty() || listing.is_some_and(|id| self.requests.contains_key(&id)) {
+            return;
+        }
+        let answer = listing.take().and_then(|id| self.answers.remove(&id));
+        let mut stuck: Vec<_> = self.groups().filter(|group| self.needs_rescue(*group)).collect();
+        let machine = Machine(self.dice.place(self.setup.machines));
+        if stuck.is_empty() || !self.is_up(machine) {
+            return;
+        }
+        let Some(Answer::Json(json)) = answer else {
+            let request = Request::Rescue { confirm: false, group: None };
+            self.operator.listing = Some(self.ask(machine, GroupId(0), request));
+            return;
+        };
+        let list: Value = serde_json::from_slice(&json).unwrap_or_default();
+        let Some(listed) = list["groups"].as_array() else {
+            return self.violate(CONTRACT, format!("the list of stuck groups is {json:?}"));
+        };
+
+        // Any confirmation also covers the meta group.
+        if let Some(meta) = self.assigned.meta.filter(|meta| stuck.contains(meta)) {
+            stuck = vec![meta];
+        }
+        stuck.retain(|group| {
+            listed.iter().any(|it| it["raft_group"] == self.numbers.name(*group).as_str())
+        });
+        for group in stuck {
+            self.log(machine, group, |_| Kind::Fault(format!("is asked to rescue group {group}")));
+            self.operator.confirmed.insert(group);
+            let group = Some(self.numbers.name(group).as_str().into());
+            let id = self.ask(machine, GroupId(0), Request::Rescue { confirm: true, group });
+            self.operator.confirming.push(id);
+        }
+    }
+
+    /// Lets the survivor of a rescue crash soon, in some runs once.
+    pub(super) fn interrupt_rescue(&mut self, survivor: Machine) {
+        if self.coverage.get(INTERRUPTED) == 0 && self.dice.chance(200_000) {
+            self.note(Some(survivor), INTERRUPTED);
+            let commands = self.dice.below(20) as u32;
+            self.processes[survivor.0].doom =
+                Some(Doom { commands, downtime: Some(INTERVAL / 10) });
+        }
+    }
+
+    /// Keeps some machines down while all other faults end, until the rest serves without them.
+    pub(crate) fn play_outage(&mut self, dice: &mut Dice) {
+        let mut absent = self.machines();
+        for _ in 0..=dice.place(absent.len() / 2) {
+            absent.remove(dice.place(absent.len()));
+        }
+        if absent.is_empty() || !self.recovers_groups() {
+            return;
+        }
+        for machine in &absent {
+            self.note(Some(*machine), "long outages");
+            self.count_hazard(*machine, Hazard::Outage);
+            self.crash(*machine);
+        }
+        self.operator.absent = absent;
+        self.heal();
+        self.wait_for("every group with an intact member serves", self.patience() * 2, |cluster| {
+            cluster.groups().all(|group| {
+                let survives = |at| {
+                    cluster.is_sound(at, group)
+                        && !cluster.operator.absent.contains(&at)
+                        && (!cluster.is_up(at) || cluster.status(at, group).is_some())
+                };
+                !cluster.voters(group).iter().any(survives)
+                    || cluster.leader(group).is_some() && !cluster.needs_rescue(group)
+            })
+        });
+        self.advance(self.now + dice.duration(&(Duration::ZERO..Duration::from_secs(2))));
+        self.wait_for("every rescue is answered", self.patience(), |it| {
+            it.operator.confirming.is_empty()
+        });
+        self.operator.absent.clear();
+    }
+
+    /// Performs [`Command::SetAside`].
+    pub(super) fn set_aside(&mut self, machine: Machine, group: GroupId) {
+        self.coverage.count("replicas set aside");
+        self.log(machine, group, |_| Kind::Wrote("sets its data aside".into()));
+        self.note_set_aside(machine, group);
+        if self.assigned.meta == Some(group) {
+            self.assigned.forgetful.insert(machine);
+        }
+        self.close_group(machine, group);
+        self.perform_page(machine, Command::Page { group, operation: PageOperation::Forget });
+        self.disks[machine.0].erase(group);
+        self.disks[machine.0].begin(group);
+        self.ledger.lost(machine, group, Index::new(1), true);
+        if !self.has_engines() {
+            let is_earlier =
+                |due: &Due| matches!(due, Due::Disk { machine: at, .. } if *at == machine);
+            self.reopen_at(self.agenda.last_at(is_earlier).unwrap_or(self.now), machine, group);
+        }
+    }
+
+    fn reopen_at(&mut self, at: Time, machine: Machine, group: GroupId) {
+        self.agenda
+            .put(at, Due::Reopen { machine, incarnation: self.incarnations[machine.0], group });
+    }
+
+    /// Completes [`Command::SetAside`], after the group's earlier writes.
+    pub(super) fn reopen(&mut self, machine: Machine, group: GroupId) {
+        // A node closes an assigned group at once, and its successor has the same global id.
+        if group.0 as usize >= self.setup.groups.len() {
+            return;
+        }
+        if !self.has_engines() && self.disks[machine.0].is_writing(group) {
+            return self.reopen_at(self.now + POLL_INTERVAL, machine, group);
+        }
+        let disk = self.disks[machine.0].opened(group);
+        self.observe(machine, &Seen::Started { group, opened: &disk });
+        self.deliver(machine, Event::Opened { group, disk });
+    }
+}
