@@ -47,6 +47,16 @@ fn each_channel_keeps_its_subject() {
 }
 
 #[test]
+fn the_steps_of_a_recovery_keep_their_bytes() {
+    for step in ["Poll", "State", "Campaign", "Superseded", "Survey", "Stuck", "Confirm"] {
+        let bytes = corpus(&format!("control/recovery_{}", step.to_lowercase()));
+        let control = Control::decode(Channel::Recovery, &bytes).expect(step);
+        assert!(format!("{control:?}").contains(&format!("RecoveryMessage({step}")), "{control:?}");
+        assert_eq!(control.to_bytes(), bytes);
+    }
+}
+
+#[test]
 fn notices_keep_their_bytes() {
     let [subject, reply, header, payload] = ["s", "r", "h", "p"].map(Bytes::from);
     let message = ClientMessage { subject, reply, header, payload };

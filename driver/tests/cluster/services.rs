@@ -289,6 +289,32 @@ async fn a_start_applies_only_what_the_database_does_not_hold() {
 }
 
 #[tokio::test]
+async fn a_rescue_replaces_the_databases_of_former_members_and_repeats_no_index() {
+    let (mut servers, databases) = (Servers::new(3), [(); 3].map(|()| Database::default()));
+    let counts = servers.start_all(|number, builder| databases[number].add_to(builder)).await;
+    counts[leader(&counts).await].propose("x").await.unwrap();
+    assert_eq!(counts[0].read(|it| it.lock().count).await, Ok(1));
+    servers.stop(0).await;
+    let mut lost = Index::ZERO;
+    for _ in 0..20 {
+        lost = eventually("a commit", async || counts[1].propose_indexed("x").await).await.0;
+    }
+    servers.stop(1).await;
+    servers.stop(2).await;
+    let count = servers.start(0, |builder| databases[0].add_to(builder)).await;
+    let rescue = Request::Rescue { confirm: true, group: None };
+    eventually("a stuck group", async || count.request(rescue.clone()).await).await;
+    status(&count, |status| status.role == Some(Role::Leader)).await;
+    let (index, output) = count.propose_indexed("x").await.unwrap();
+    assert!(index > lost && output == 2, "{output} at {index}, after {lost}");
+    for number in [1, 2] {
+        let former = servers.start(number, |builder| databases[number].add_to(builder)).await;
+        status(&count, |status| status.members.len() > number).await;
+        assert_eq!(former.read(|it| it.lock().count).await, Ok(2));
+    }
+}
+
+#[tokio::test]
 async fn a_failed_state_machine_halts_only_its_replica_until_a_restart() {
     let (mut servers, databases) = (Servers::new(3), [(); 3].map(|()| Database::default()));
     let add = |number: usize, builder: &mut Builder| {

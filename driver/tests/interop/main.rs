@@ -48,6 +48,7 @@ mod migration;
 mod mixed;
 mod nodes;
 mod observe;
+mod operations;
 mod quorums;
 mod random;
 mod raw;

@@ -142,7 +142,9 @@ pub(crate) fn receive(groups: &mut Groups, sender: PeerId, RecoveryMessage(step)
         }
         Step::Survey { nonce, only } => Rescues::answer_survey(groups, sender, nonce, only),
         Step::Stuck { nonce, ticket, list } => {
-            Rescues::collect(groups, sender, nonce, ticket, list)
+            if let Ok(list) = serde_json::from_str(&list) {
+                Rescues::collect(groups, sender, nonce, ticket, list);
+            }
         }
         Step::Confirm { ticket } => Rescues::confirm(groups, ticket),
     }

@@ -134,7 +134,10 @@ impl Rescues {
         groups.rescues.tickets.push_front(Ticket { number: ticket, until, groups: ids });
         match to == groups.me {
             true => Self::collect(groups, to, nonce, ticket, list),
-            false => send(&mut groups.out, groups.me, to, Step::Stuck { nonce, ticket, list }),
+            false => {
+                let list = serde_json::to_string(&list).unwrap_or_default();
+                send(&mut groups.out, groups.me, to, Step::Stuck { nonce, ticket, list });
+            }
         }
     }
 

@@ -24,8 +24,8 @@ pub(crate) enum Step {
     Superseded { group: String, term: Term },
     /// Requests the stuck groups of which the recipient is the best survivor.
     Survey { nonce: u64, only: Option<String> },
-    /// The response to a survey. `ticket` identifies it in a confirmation.
-    Stuck { nonce: u64, ticket: u64, list: StuckList },
+    /// The response to a survey, with a [`StuckList`] in JSON. `ticket` identifies it in a confirmation.
+    Stuck { nonce: u64, ticket: u64, list: String },
     /// An operator has agreed to the rescue of the groups in that response.
     Confirm { ticket: u64 },
 }
