@@ -138,6 +138,19 @@ impl Raft {
         Some(Incarnation::of(last.term).first_index()).filter(|first| last.index < *first)
     }
 
+    /// Whether this configured member has the whole log since a rescue, and no record has added it.
+    pub(crate) fn was_left_out(&self) -> bool {
+        let base = self.log.base();
+        let is_whole =
+            base.index > Index::ZERO && base.index == Incarnation::of(base.term).first_index();
+        is_whole
+            && self.was_member
+            && self.is_intact()
+            && !self.is_opening()
+            && !self.members().contains(&self.me)
+            && self.membership.ever().all(|peer| peer != self.me)
+    }
+
     /// Whether a survivor's log is not yet renumbered on its disk.
     pub(super) fn is_renumbering(&self) -> bool {
         self.renumbers_to().is_some() || self.is_alone() && self.receiving_snapshot()

@@ -167,7 +167,7 @@ fn an_update_takes_effect_on_a_stream_that_is_newer_than_the_rescued_meta_group(
 }
 
 #[test]
-fn a_survivor_that_crashes_at_any_point_of_its_rescue_loses_nothing() {
+fn a_crash_at_any_point_of_a_rescue_or_of_a_return_loses_nothing() {
     for commands in 0..160 {
         println!("after {commands} commands");
         let mut servers = cluster(3, 3, "file");
@@ -178,7 +178,11 @@ fn a_survivor_that_crashes_at_any_point_of_its_rescue_loses_nothing() {
         servers.start(0);
         rescue(&mut servers, 0, true, None);
         assert!(publish(&mut servers) > SKIPPED);
+        servers.dies = Some((1, commands));
         servers.start_each([1, 2]);
+        servers.wait_for("the second crash", |it| it.dies.is_none());
+        servers.wait(Duration::from_secs(15));
+        servers.start(1);
         await_replicas(&mut servers, 3, 11);
     }
 }

@@ -87,6 +87,9 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
     if core::mem::take(&mut group.raft.census.saw_newer) {
         census(group, context).verify(context, None);
     }
+    if group.wanted.is_none() && group.routing.announce_at.is_none() && group.raft.was_left_out() {
+        census(group, context).rejoins = true;
+    }
     let raft = &group.raft;
     if let Some(census) = &mut group.census {
         let committed = raft.membership().at(raft.handed().index);
