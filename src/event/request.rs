@@ -151,6 +151,17 @@ pub enum Request {
     },
 }
 
+impl Request {
+    /// Whether this is a [`Rescue`](Self::Rescue), or the [`Api`](Self::Api) request `META.RESCUE`.
+    /// Both concern the whole cluster, and need no leader.
+    pub fn is_rescue(&self) -> bool {
+        match self {
+            Self::Api { subject, .. } => subject == "$JS.API.META.RESCUE",
+            other => matches!(other, Self::Rescue { .. }),
+        }
+    }
+}
+
 /// The subject of a [`Request::Linearizable`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -226,8 +226,8 @@ impl Groups {
             self.out.answer(id, error_answer(ApiError::STREAM_NOT_FOUND));
             return None;
         };
-        if let Request::Rescue { confirm, group } = request {
-            Rescues::begin(self, id, confirm, group);
+        if request.is_rescue() {
+            Rescues::begin(self, id, request);
             return None;
         }
         if Watch::is_fenced(self, group)

@@ -159,6 +159,7 @@ impl Raft {
             return Ok(());
         }
         self.discard_tail(context);
+        self.discard_log_without_snapshot(context);
         if term > self.term {
             self.adopt_term(context, term);
             self.become_follower(context, Some(leader));

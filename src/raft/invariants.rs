@@ -63,7 +63,7 @@ impl Raft {
         let covered =
             self.snapshots.current.as_ref().map_or(Index::ZERO, |snapshot| snapshot.position.index);
         holds!(
-            base.index <= covered,
+            base.index <= covered || self.lacks_snapshot() && self.census.enabled,
             "{} is compacted, but the snapshot ends at {covered}",
             base.index
         );

@@ -323,7 +323,7 @@ impl Raft {
 
     fn follows_log(&self, entry: &AppendEntry) -> bool {
         let last = self.log.last();
-        let same_term = entry.previous_term == last.term || last.index == Index::ZERO;
+        let same_term = entry.previous_term == last.term || last.term == Term::ZERO;
         entry.previous_index == last.index && same_term && entry.term >= last.term
     }
 

@@ -484,8 +484,10 @@ impl Raft {
         else {
             return;
         };
-        let waits =
-            self.receiving_snapshot() || self.tail.is_some() || self.census.rescue.is_some();
+        let waits = self.receiving_snapshot()
+            || self.tail.is_some()
+            || self.census.rescue.is_some()
+            || self.lacks_snapshot();
         if waits || matches!(self.state, State::Startup(_) | State::Halted(_)) {
             return;
         }

@@ -129,6 +129,9 @@ impl Raft {
             self.membership.append(self.log.last().index, Members::new([self.me]));
             self.members_changed();
         }
+        if self.lacks_snapshot() {
+            self.corrupt_through = Some(self.log.last().index);
+        }
         self.become_intact(context);
     }
 

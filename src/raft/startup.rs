@@ -314,7 +314,14 @@ impl Raft {
         // Records that the snapshot covers are read too: the last of them must match the snapshot.
         let base = Position { index: first.previous(), term: covered.term };
         let joins = first <= covered.index.next();
-        let known = if !joins || base.index == covered.index { covered } else { base };
+        // The store takes the place of a lost snapshot, and the log may have messages that it lacks.
+        let keeps_log = self.census.enabled
+            && self.snapshots.barrier.has_separate_store()
+            && self.snapshots.current.is_none()
+            && !joins
+            && startup.machine.applied >= base.index;
+        let known =
+            if !joins && !keeps_log || base.index == covered.index { covered } else { base };
         self.log = Log::new(self.group, known, cache);
         startup.last = last;
         let missing = !joins || log.is_none() && unreadable.is_some();
@@ -326,8 +333,10 @@ impl Raft {
             );
             let damage = unreadable.unwrap_or_else(|| found("log", what));
             self.impair(context, LostState::Records, vec![damage]);
-            // The records after the gap are unusable; the leader has them.
-            self.log.reset(covered, context.out);
+            if !keeps_log {
+                // The records after the gap are unusable; the leader has them.
+                self.log.reset(covered, context.out);
+            }
         } else if let Some(damage) = unreadable {
             // The log is complete from its first record, so the snapshot is not needed.
             self.note_damage(context, Damaged::Snapshot(damage));
@@ -339,7 +348,7 @@ impl Raft {
             );
             self.impair(context, LostState::Records, vec![found("log", what)]);
         }
-        if !missing && first <= last {
+        if keeps_log || !missing && first <= last {
             startup.load = Some(context.out.load(self.group, first, last, context.limits.load));
             self.state = State::Startup(startup);
         } else {
@@ -350,6 +359,24 @@ impl Raft {
             }
             self.state = State::Startup(startup);
             self.opened(context);
+        }
+    }
+
+    /// Whether the log begins after records that no snapshot covers. The term of its base is unknown.
+    pub(super) fn lacks_snapshot(&self) -> bool {
+        self.snapshots.current.is_none() && self.log.base().index > Index::ZERO
+    }
+
+    /// Discards such a log once a leader can replace it, because it does not show the members.
+    pub(super) fn discard_log_without_snapshot(&mut self, context: &mut Context<'_>) {
+        if self.lacks_snapshot() && !self.is_intact() {
+            self.revert_changes(Index::ZERO);
+            self.log.reset(Position::default(), context.out);
+            (self.commit, self.dispatched) = (Index::ZERO, Index::ZERO);
+            (self.apply_progress, self.applying, self.corrupt_through) = Default::default();
+            self.snapshots.barrier = Default::default();
+            self.keeps_messages_apart();
+            self.loads.clear();
         }
     }
 
@@ -373,7 +400,7 @@ impl Raft {
                 // A disk that lost changes may have lost a truncation between the two records.
                 Ok(entry)
                     if !self.is_intact()
-                        && index > covered.next()
+                        && index > covered.max(self.log.base().index).next()
                         && entry.previous_term != self.log.last().term =>
                 {
                     let what = format!("record {index} does not follow the one before it");

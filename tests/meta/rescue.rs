@@ -1,6 +1,8 @@
 //! Groups that have lost replicas: those that go on by themselves, and those that need a rescue.
 
+use jetwake::command::{Command, LogChange};
 use jetwake::event::Request;
+use jetwake::ids::{ByteCount, GroupId, GroupName, WriteId};
 use jetwake::options::Options;
 use jetwake::time::Duration;
 use serde_json::{Value, json};
@@ -84,6 +86,43 @@ fn a_group_goes_on_by_itself_where_no_operator_could_do_better() {
         let next = publish(&mut servers);
         assert!(if skips { next > SKIPPED } else { next == kept + 1 }, "{next}");
         await_replicas(&mut servers, replicas, kept as usize + 1);
+    }
+}
+
+/// Restarts a server with a corrupt snapshot of `S`, and with a store that lacks one logged message.
+fn corrupt_snapshot(servers: &mut Servers, at: usize) {
+    let group = servers.group(at, "S").expect("a replica");
+    servers.call((at, group), Request::Snapshot);
+    let name = GroupName::new(servers.assigned(at, "S").unwrap().group.name).unwrap();
+    let (mut disk, group) = (servers.disk(at).clone(), GroupId(99));
+    publish(servers);
+    servers.stop(at);
+    let log = servers.disk(at).log(&name).unwrap();
+    let (last, snapshot) = (log.last(), log.snapshot.clone().unwrap());
+    let record = log.load(last, last, ByteCount::MAX).unwrap().remove(0);
+    let (index, term, file) = (snapshot.index, snapshot.term, vec![0; 100].into());
+    disk.open(group, &name);
+    for change in
+        [LogChange::Append { index: last, record }, LogChange::Snapshot { index, term, file }]
+    {
+        disk.perform(Command::Write { id: WriteId::ZERO, group, change });
+    }
+    servers.servers[at].disk = disk;
+    servers.start(at);
+}
+
+#[test]
+fn the_current_replicas_and_not_the_founders_decide_who_recovers_alone() {
+    for (founders, replicas) in [(1, 1), (1, 3), (3, 1), (3, 3)] {
+        println!("from {founders} to {replicas}");
+        let mut servers = cluster(3, founders, "file");
+        let first = servers.await_stream_leader("S").0;
+        servers.js_configure("UPDATE", &json!({ "name": "S", "num_replicas": replicas }));
+        await_replicas(&mut servers, replicas, 10);
+        corrupt_snapshot(&mut servers, first);
+        let next = publish(&mut servers);
+        assert!(if replicas == 1 { next > SKIPPED } else { next == 12 }, "{next}");
+        await_replicas(&mut servers, replicas, 12);
     }
 }
 

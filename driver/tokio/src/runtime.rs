@@ -431,9 +431,7 @@ impl<S: Storage> Runtime<S> {
             return;
         }
         let ClientRequest { id, stream, request, weight } = request;
-        // A rescue concerns the whole cluster, and any group takes it.
-        let is_rescue = matches!(request, Request::Rescue { .. });
-        let group = if is_rescue { Some(GroupId(0)) } else { self.names.group(&stream) };
+        let group = if request.is_rescue() { Some(GroupId(0)) } else { self.names.group(&stream) };
         if let Some(group) = group.filter(|group| self.names.refusal(*group, &request).is_none()) {
             let publish = matches!(request, Request::Publish { .. })
                 .then_some(Publish { group, received: now });

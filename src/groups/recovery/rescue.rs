@@ -8,10 +8,12 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{Census, send};
+use crate::cluster::api::{read_required, refusal};
 use crate::command::Answer;
+use crate::event::Request;
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
 use crate::ids::{GroupId, PeerId, RequestId};
@@ -21,6 +23,8 @@ use crate::wire::{ApiError, ClientInfo, ResponseType};
 
 /// Maximum groups in a response, which must fit into one NATS message.
 const MAX_LISTED: usize = 500;
+/// Maximum bytes of a group's name in a request.
+const MAX_NAME: usize = 1024;
 /// Maximum surveys that a node runs, and tickets that it remembers.
 const MAX_OPEN: usize = 64;
 
@@ -51,6 +55,43 @@ struct Ticket {
     groups: Vec<GroupId>,
 }
 
+/// The payload of `META.RESCUE`. A misspelt `dry_run` must not start a rescue, so unknown fields are
+/// refused.
+///
+/// Upstream: `JSApiMetaRescueRequest` in `server/jetstream_api.go`, which has only the first field.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Parameters {
+    quorum_needed: i64,
+    dry_run: bool,
+    group: Option<String>,
+}
+
+impl Parameters {
+    fn read(groups: &Groups, request: Request) -> Result<Self, ApiError> {
+        let read = match request {
+            Request::Rescue { confirm, group } => {
+                Self { quorum_needed: 1, dry_run: !confirm, group }
+            }
+            Request::Api { payload, .. } => read_required(&payload, &groups.config.limits)?,
+            _ => return Err(ApiError::BAD_REQUEST),
+        };
+        let quorum = groups.meta_group().map_or(1, |meta| meta.raft.members().quorum());
+        let why = if !read.dry_run && !(1..=quorum as i64).contains(&read.quorum_needed) {
+            "raft: rescue quorum must be between 1 and current quorum"
+        } else if read.group.as_ref().is_some_and(|name| name.len() > MAX_NAME) {
+            "the group's name is too long"
+        } else if !groups.pace.cluster.recovers {
+            "this server's driver does not support it"
+        } else if groups.rescues.surveys.len() >= MAX_OPEN {
+            "too many requests are pending"
+        } else {
+            return Ok(read);
+        };
+        Err(ApiError::CLUSTER_RESCUE.with(&[("err", &why)]))
+    }
+}
+
 /// nats-server's response to `META.RESCUE`, with the list.
 #[derive(Serialize)]
 struct Response<'a> {
@@ -70,24 +111,15 @@ impl Rescues {
         self.surveys.front().map(|survey| survey.until)
     }
 
-    /// Handles [`Request::Rescue`](crate::event::Request::Rescue).
-    pub(in crate::groups) fn begin(
-        groups: &mut Groups,
-        request: RequestId,
-        confirm: bool,
-        only: Option<String>,
-    ) {
-        let refusal = match () {
-            () if !groups.pace.cluster.recovers => Some("this server's driver does not support it"),
-            () if groups.rescues.surveys.len() >= MAX_OPEN => Some("too many requests are pending"),
-            () if only.as_ref().is_some_and(|it| it.len() > 1024) => Some("the name is too long"),
-            () => None,
+    /// Starts the survey for a request that [is a rescue](Request::is_rescue).
+    pub(in crate::groups) fn begin(groups: &mut Groups, request: RequestId, body: Request) {
+        let (confirm, only) = match Parameters::read(groups, body) {
+            Ok(Parameters { dry_run, group, .. }) => (!dry_run, group),
+            Err(error) => {
+                let refusal = refusal(ResponseType::MetaRescue, error);
+                return groups.out.answer(request, Answer::Json(refusal));
+            }
         };
-        if let Some(why) = refusal {
-            let error = ApiError::CLUSTER_RESCUE.with(&[("err", &why)]);
-            let refusal = crate::cluster::api::refusal(ResponseType::MetaRescue, error);
-            return groups.out.answer(request, Answer::Json(refusal));
-        }
         let (me, nonce, servers) = (groups.me, groups.random.bits(), &groups.pace.cluster.servers);
         for server in servers {
             send(&mut groups.out, me, *server, Step::Survey { nonce, only: only.clone() });

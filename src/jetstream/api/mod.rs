@@ -11,7 +11,6 @@
 
 mod changes;
 mod leaders;
-mod rescue;
 mod responder;
 mod review;
 mod route;

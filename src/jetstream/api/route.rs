@@ -8,7 +8,6 @@ use bytes::Bytes;
 
 use super::Api;
 use super::leaders::{serve_server_evacuation, serve_server_removal, serve_step_down};
-use super::rescue::serve_rescue;
 use super::responder::{Responder, Scope, responder};
 use super::streams::{
     list_configured_streams, respond_with_consumer_info, serve_get, serve_message_delete,
@@ -289,7 +288,6 @@ fn serve(
         }
         T::MetaServerRemove => serve_server_removal(groups, &mut parts.link, group, message),
         T::MetaServerEvacuate => serve_server_evacuation(groups, &mut parts.link, group, message),
-        T::MetaRescue => serve_rescue(groups, &mut parts.link, group, message),
         T::AccountPurge => {
             let all = groups.assignments().into_iter().flat_map(|all| all.of_account(call.account));
             let subjects = all

@@ -204,6 +204,9 @@ impl Raft {
     fn may_snapshot_at(&self, index: Index, force: bool) -> Result<Position, SnapshotRefusal> {
         match &self.state {
             State::Startup(_) => return Err(SnapshotRefusal::Opening),
+            _ if self.lacks_snapshot() && !self.is_intact() => {
+                return Err(SnapshotRefusal::Opening);
+            }
             State::Halted(why) => return Err(SnapshotRefusal::Aside(why.clone())),
             State::Leader(leader) if !force && leader.catchups_running() > 0 => {
                 return Err(SnapshotRefusal::CatchupsRunning {

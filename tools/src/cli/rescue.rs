@@ -98,18 +98,19 @@ struct Session {
 
 impl Session {
     async fn request(&mut self, confirm: bool) -> anyhow::Result<List> {
-        let group = self.group.clone();
+        // nats-server refuses a quorum of zero, so a list changes nothing there either.
+        let body =
+            json!({ "quorum_needed": u8::from(confirm), "dry_run": !confirm, "group": self.group });
+        let payload = body.to_string().into();
         let response = async {
             anyhow::Ok(match &mut self.connection {
                 Connection::Node(client) => {
-                    client.request_json("", &Request::Rescue { confirm, group }).await?
+                    let subject = "$JS.API.META.RESCUE".into();
+                    let request = Request::Api { client: Default::default(), subject, payload };
+                    client.request_json("", &request).await?
                 }
                 Connection::Nats { client, subject } => {
-                    // nats-server refuses a quorum of zero, so a list changes nothing there either.
-                    let quorum = u8::from(confirm);
-                    let body =
-                        json!({ "quorum_needed": quorum, "dry_run": !confirm, "group": group });
-                    let response = client.request(subject.clone(), body.to_string().into()).await;
+                    let response = client.request(subject.clone(), payload).await;
                     let hint =
                         || format!("{subject} failed; it needs a user of the system account");
                     serde_json::from_slice::<Value>(&response.with_context(hint)?.payload)?
