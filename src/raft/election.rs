@@ -66,7 +66,7 @@ impl Raft {
         let last_term = self.hard_state.term == Term::MAX;
         let may_lead = self.may_lead;
         inject_bug!(context.limits, HalfCaughtUpLeads, may_lead = true);
-        let able = may_lead && !self.observer && self.is_intact() && !self.is_renumbering();
+        let able = may_lead && !self.observer && self.is_intact() && !self.is_held_back();
         if !able || !self.may_be_elected() || last_term {
             return self.become_follower(context, None);
         }
@@ -414,7 +414,7 @@ impl Raft {
     pub(super) fn is_sole_candidate(&self) -> bool {
         let alone = self.others.is_empty() && self.members().contains(&self.me);
         let able = self.may_lead && !self.observer && self.is_intact();
-        alone && able && !self.is_renumbering() && self.hard_state.term < Term::MAX
+        alone && able && !self.is_held_back() && self.hard_state.term < Term::MAX
     }
 
     /// Makes a follower campaign immediately if no other member could lead, or if the others wait

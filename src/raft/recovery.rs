@@ -487,6 +487,7 @@ impl Raft {
         let waits = self.receiving_snapshot()
             || self.tail.is_some()
             || self.census.rescue.is_some()
+            || self.unreached_first_index().is_some()
             || self.lacks_snapshot();
         if waits || matches!(self.state, State::Startup(_) | State::Halted(_)) {
             return;

@@ -34,6 +34,8 @@ pub(crate) struct CensusLink {
     /// The end by which this member votes while it is impaired: that of a log with every committed
     /// record, or of its own before it discarded corrupt records.
     pub(super) voting_end: Option<Position>,
+    /// See [`Raft::await_census`].
+    is_awaited: bool,
     /// Whether a message has claimed a newer incarnation.
     pub(crate) saw_newer: bool,
     /// The sender of a message from an older incarnation.
@@ -95,37 +97,41 @@ impl Raft {
 
     /// Appends an empty record in place of a lost one that the store has begun to apply.
     pub(crate) fn fill(&mut self, context: &mut Context<'_>) {
-        let record = self.next_record(AppendEntryBuilder::new(), self.term);
-        self.log.append(self.term, record, context.out);
+        self.append_alone(context, AppendEntryBuilder::new());
         // An empty record cannot be sent to a later member.
         self.corrupt_through = Some(self.log.last().index);
     }
 
-    /// Commits the whole log. Returns whether that changed anything.
+    /// Commits the whole log once it is durable. Returns whether that changed anything.
     pub(crate) fn commit_alone(&mut self) -> bool {
-        let durable = self.log.durable().max(self.commit);
-        core::mem::replace(&mut self.commit, durable) < durable
+        let last = self.log.last().index;
+        self.log.durable() == last && core::mem::replace(&mut self.commit, last) < last
+    }
+
+    /// Appends a record without a leader; a survivor does so in the term of its new incarnation.
+    fn append_alone(&mut self, context: &mut Context<'_>, entries: AppendEntryBuilder) {
+        let term = self.census.rescue.map_or(self.term, Incarnation::first_term);
+        if term > self.term {
+            context.out.report(self.group, Report::Rescued { term, last: self.log.last().index });
+        }
+        self.log.append(term, self.next_record(entries, term), context.out);
+        if term > self.term {
+            // After the record, from which a start would take the term.
+            self.adopt_term(context, term);
+        }
     }
 
     /// Gives up the lost records, and appends the state machine's `entry`, if any.
     pub(crate) fn accept_loss(&mut self, context: &mut Context<'_>, entry: Option<Bytes>) {
-        let rescue = self.census.rescue.take();
-        let term = rescue.map_or(self.term, Incarnation::first_term);
         let alone = PeerState { cluster_size: 1, peers: vec![self.me], domain: Default::default() };
         let alone = alone.to_bytes();
         let mut entries = vec![];
-        entries.extend(rescue.map(|_| (EntryKind::PeerState, &alone[..])));
+        entries.extend(self.census.rescue.map(|_| (EntryKind::PeerState, &alone[..])));
         entries.extend(entry.as_deref().map(|entry| (EntryKind::Normal, entry)));
-        if rescue.is_some() {
-            context.out.report(self.group, Report::Rescued { term, last: self.log.last().index });
-        }
         if !entries.is_empty() {
-            let record = self.next_record(append_entry_of(&entries), term);
-            self.log.append(term, record, context.out);
+            self.append_alone(context, append_entry_of(&entries));
         }
-        if rescue.is_some() {
-            // After the record, from which a start would take the term.
-            self.adopt_term(context, term);
+        if self.census.rescue.take().is_some() {
             self.membership.append(self.log.last().index, Members::new([self.me]));
             self.members_changed();
         }
@@ -137,8 +143,25 @@ impl Raft {
 
     /// The index at which a survivor's next snapshot renumbers its log; `None` if that is not due.
     pub(crate) fn renumbers_to(&self) -> Option<Index> {
-        let last = (self.census.enabled && self.is_alone()).then(|| self.log.last())?;
+        self.is_alone().then(|| self.unreached_first_index())?
+    }
+
+    /// The first index of the last record's incarnation, if the log ends before it.
+    pub(super) fn unreached_first_index(&self) -> Option<Index> {
+        let last = self.census.enabled.then(|| self.log.last())?;
         Some(Incarnation::of(last.term).first_index()).filter(|first| last.index < *first)
+    }
+
+    /// Sets whether this member must not campaign, because a rescue may have superseded it.
+    pub(crate) fn await_census(&mut self, waits: bool) {
+        if core::mem::replace(&mut self.census.is_awaited, waits) {
+            self.campaign_if_alone();
+        }
+    }
+
+    /// Whether a rescue, or the question of one, keeps this member from campaigning.
+    pub(super) fn is_held_back(&self) -> bool {
+        self.census.is_awaited || self.is_renumbering()
     }
 
     /// Whether this configured member has the whole log since a rescue, and no record has added it.

@@ -186,6 +186,22 @@ fn a_former_majority_that_returns_sets_its_data_aside_and_joins() {
 }
 
 #[test]
+fn an_only_member_that_was_rescued_while_its_group_grew_does_not_lead_again() {
+    let mut servers = cluster(3, 1, "file");
+    let host = servers.hosts("S")[0];
+    servers.loses_catchups = true;
+    servers.js_configure("UPDATE", &json!({ "name": "S", "num_replicas": 3 }));
+    servers.stop(host);
+    servers.loses_catchups = false;
+    assert!(names(&rescue(&mut servers, (host + 1) % 3, true, None)).contains(&"S"));
+    assert!(publish(&mut servers) > SKIPPED);
+    servers.elected.clear();
+    servers.start(host);
+    servers.wait_for("three members", |it| it.members_of_stream("S") == Some(3));
+    assert!(!servers.elected.contains(&host));
+}
+
+#[test]
 fn an_update_takes_effect_on_a_stream_that_is_newer_than_the_rescued_meta_group() {
     let mut servers = cluster(3, 1, "file");
     let host = servers.hosts("S")[0];

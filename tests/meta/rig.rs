@@ -64,6 +64,8 @@ pub(crate) struct Rig {
     /// The number of pages that were read, and whether the next one is corrupt.
     pub(crate) pages_read: usize,
     pub(crate) corrupts_page: bool,
+    /// The servers that have become the leader of a group.
+    pub(crate) elected: BTreeSet<usize>,
     /// The number of messages in each assigned replica that was set aside.
     pub(crate) set_aside: Vec<usize>,
     /// A server whose messages of the meta group are delayed, and those messages.
@@ -184,6 +186,7 @@ impl Rig {
         match (group, report) {
             (Some(group), Report::Role { role, .. }) => {
                 *self.elections.entry(at).or_default() += usize::from(*role == Role::Leader);
+                self.elected.extend((*role == Role::Leader).then_some(at));
                 _ = self.groups[at].roles.insert(group, *role)
             }
             (Some(META), Report::SnapshotRefused(_)) => self.refused_snapshots += 1,

@@ -171,9 +171,16 @@ impl Census {
 
     /// Runs a round if one is due. Returns whether the group must settle again.
     pub(super) fn advance(&mut self, group: &mut Group, context: &mut Context<'_>) -> bool {
-        let (now, timers, raft) = (context.now, context.timers, &group.raft);
+        let (now, timers) = (context.now, context.timers);
+        // A member that needs no vote would not learn of a rescue on a server that it was about to add.
+        let assigned = group.wanted.as_ref().map_or(0, |wanted| wanted.assigned.len());
+        let waits = group.raft.is_alone()
+            && self.responses.len() + 1 < assigned
+            && now.since(self.led_at) < timers.heartbeat * 2;
+        group.raft.await_census(waits);
+        let raft = &group.raft;
         let quick = timers.heartbeat / QUICK_ROUNDS;
-        if self.round == 0 && !raft.is_intact() {
+        if self.round == 0 && (waits || !raft.is_intact()) {
             // Most impaired members hear from a leader within a heartbeat.
             let wait = if self.rejoins || raft.is_alone() { 0 } else { QUICK_ROUNDS + 1 };
             self.next_round = self.next_round.min(self.led_at + quick * wait);
@@ -199,6 +206,7 @@ impl Census {
             self.conclude(group, context);
         }
         let is_busy = self.round < self.changed.round + u64::from(QUICK_ROUNDS)
+            || waits
             || now < self.consent_until
             || self.rejoins && now.since(self.changed.time) < timers.lost_quorum;
         let pause = if is_busy { quick } else { timers.lost_quorum / 5 };
