@@ -35,7 +35,7 @@ impl Group {
                 self.configured_alone && raft.others().is_empty() && is_current
             }
         };
-        let survives = raft.census.rescue.is_some() || raft.renumbers_to().is_some();
+        let survives = raft.is_survivor();
         let is_counted_alone = self.census.as_deref().is_some_and(Census::is_alone);
         raft.census.is_sole = is_named_alone || survives || is_counted_alone && raft.is_alone();
         let StateMachine::Stream(stream) = &mut self.machine else { return };
@@ -59,8 +59,8 @@ impl Group {
             if started_empty && stream.config().storage == StorageType::File {
                 raft.note_damage(context, missing_replica());
             }
-            let donor = || self.census.as_deref().and_then(Census::donor);
-            if stream.is_sole(context) && stream.do_without_peers(context, donor()) {
+            let donors = || self.census.as_deref().map(Census::donors).unwrap_or_default();
+            if stream.is_sole(context) && stream.do_without_peers(context, &donors()) {
                 return true;
             }
         }
@@ -70,7 +70,7 @@ impl Group {
         // A missing record costs a stream its messages, and a consumer a redelivery. Without one of
         // the meta group, a stream might lose a consumer, and then the messages that it kept for it.
         let may_skip = matches!(self.machine, StateMachine::Stream(_) | StateMachine::Consumer(_));
-        if (may_skip || is_rescue) && raft.skip_corrupt_record(context) {
+        if (may_skip || raft.is_survivor()) && raft.skip_corrupt_record(context) {
             return true;
         }
         if !raft.recovers_alone() {
@@ -107,7 +107,7 @@ impl Group {
             }
             StateMachine::Consumer(_) => None,
             StateMachine::Meta(_) if raft.lost_only_log_end() => None,
-            StateMachine::Meta(_) | StateMachine::Plain(_) if is_rescue => None,
+            StateMachine::Meta(_) | StateMachine::Plain(_) if raft.is_survivor() => None,
             StateMachine::Stream(_) | StateMachine::Meta(_) | StateMachine::Plain(_) => {
                 return false;
             }

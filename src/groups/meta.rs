@@ -182,7 +182,15 @@ impl Group {
     /// Lets the state machine apply its staged entries, and reports its progress to Raft.
     pub(super) fn settle_meta(&mut self, context: &Context<'_>) {
         let StateMachine::Meta(meta) = &mut self.machine else { return };
-        meta.settle(context.now, self.raft.is_current());
+        if self.raft.is_survivor() {
+            meta.keep_unassigned();
+        }
+        let has_all =
+            || self.raft.is_intact() && self.raft.handed().index == self.raft.last_index();
+        meta.settle(
+            context.now,
+            self.raft.is_current() || self.raft.renumbers_to().is_some() && has_all(),
+        );
         if !context.pace.fitness.is_watched || !self.raft.is_self_managed() {
             // Only a node with a lease follows them.
             meta.deletions.pending = Vec::new();

@@ -159,7 +159,7 @@ impl Raft {
         self.census.voting_end.unwrap_or_else(|| self.stored_end())
     }
 
-    fn stored_end(&self) -> Position {
+    pub(super) fn stored_end(&self) -> Position {
         self.tail.as_ref().map_or(self.log.last(), |tail| tail.end())
     }
 
@@ -486,8 +486,7 @@ impl Raft {
         };
         let waits = self.receiving_snapshot()
             || self.tail.is_some()
-            || self.census.rescue.is_some()
-            || self.unreached_first_index().is_some()
+            || self.is_survivor()
             || self.lacks_snapshot();
         if waits || matches!(self.state, State::Startup(_) | State::Halted(_)) {
             return;

@@ -147,9 +147,14 @@ impl Raft {
     }
 
     /// The first index of the last record's incarnation, if the log ends before it.
-    pub(super) fn unreached_first_index(&self) -> Option<Index> {
-        let last = self.census.enabled.then(|| self.log.last())?;
+    fn unreached_first_index(&self) -> Option<Index> {
+        let last = self.census.enabled.then(|| self.stored_end())?;
         Some(Incarnation::of(last.term).first_index()).filter(|first| last.index < *first)
+    }
+
+    /// Whether a rescue from this member has begun and is not complete, also before a restart.
+    pub(crate) fn is_survivor(&self) -> bool {
+        self.census.rescue.is_some() || self.unreached_first_index().is_some()
     }
 
     /// Sets whether this member must not campaign, because a rescue may have superseded it.

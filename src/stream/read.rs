@@ -36,6 +36,12 @@ enum Postponed {
     Last(Vec<u8>),
 }
 
+impl Reads {
+    pub(super) fn is_of_client(&self, load: LoadId) -> bool {
+        self.requests.contains_key(&load)
+    }
+}
+
 impl Stream {
     /// Reads from `first` on, up to `max` messages and `bytes` bytes, but at least one message if
     /// there is one. A replica that is not current rejects the read, because missing messages would

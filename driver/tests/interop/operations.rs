@@ -157,7 +157,7 @@ fn each_command_of_the_manual_cures_its_symptom() {
     it.shell(2, "rm -r $DIR && mv $NEWDIR $DIR").succeeds();
     it.start(2);
     it.await_health();
-    let get = format!("jetwake get ORDERS --format json --node {}", it.route(2));
+    let get = format!("jetwake get ORDERS --count 0 --format json --node {}", it.route(2));
     assert_eq!(json_lines(&it.shell(2, &get).succeeds()).len(), 3);
     assert_eq!(it.unused, BTreeSet::new());
 }

@@ -99,13 +99,15 @@ impl Census {
         self.verdict.filter(|_| self.is_stuck).map(|verdict| verdict.survivor)
     }
 
-    /// The other replica that is most likely to have the messages that this one cannot read.
-    pub(in crate::groups) fn donor(&self) -> Option<Donor> {
+    /// The other replicas that may have messages which this one cannot read, the likeliest first.
+    pub(in crate::groups) fn donors(&self) -> Vec<Donor> {
         let donor = |peer: &PeerId| {
-            let stream = self.replicas.get(peer).filter(|it| it.is_complete)?.stream?;
+            let stream = self.replicas.get(peer).filter(|it| it.exists())?.stream?;
             Some(Donor { peer: *peer, last: Sequence::new(stream.last) })
         };
-        self.responses.keys().filter_map(donor).max_by_key(|donor| donor.last)
+        let mut donors: Vec<_> = self.responses.keys().filter_map(donor).collect();
+        donors.sort_by_key(|donor| core::cmp::Reverse(donor.last));
+        donors
     }
 
     /// Whether the census must go on although the member may know a leader.
@@ -312,9 +314,6 @@ impl Census {
             return group.raft.stop(context, "the group has used up its incarnations".into());
         };
         (self.is_stuck, self.rejoins, self.consent_until) = (false, false, Time::ZERO);
-        if let Some(meta) = group.meta_mut() {
-            meta.keep_unassigned();
-        }
         let lost: Vec<String> = (self.view(group, &[]).electorate().iter())
             .filter(|peer| {
                 self.replicas.get(peer).is_none_or(|it| it.condition != Condition::Intact)

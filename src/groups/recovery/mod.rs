@@ -199,8 +199,8 @@ fn readmit(group: &mut Group, context: &mut Context<'_>, peer: PeerId) {
 fn take_state(groups: &mut Groups, id: GroupId, sender: PeerId, nonce: u64, replica: Replica) {
     let Some(Group { raft, census: Some(census), .. }) = groups.slots.get_mut(id) else { return };
     let (own, other) = (Incarnation::of(raft.term()), Incarnation::of(replica.term));
-    let is_newer = other > own && replica.exists() && !raft.is_opening();
-    let has_state = replica.last_index >= other.first_index();
+    let is_newer = other > own && !raft.is_opening();
+    let has_state = replica.exists() && replica.last_index >= other.first_index();
     if !census.receive(groups.now, sender, nonce, replica) || !is_newer {
         return;
     }

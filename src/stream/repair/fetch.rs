@@ -29,7 +29,7 @@ use super::sole_replica::{Donor, not_served};
 use crate::command::{Command, Destination, Place, RepairRange, StoreChange};
 use crate::context::Context;
 use crate::event::{LostMessages, StoreMark, StoredMessage};
-use crate::ids::{Index, PeerId, Sequence};
+use crate::ids::{Index, PeerId, Sequence, Term};
 use crate::stream::index::message_size;
 use crate::stream::space::NoSpace;
 use crate::stream::{Notice, Phase, Stream};
@@ -51,6 +51,11 @@ pub(in crate::stream) struct Repair {
     range: (Sequence, Sequence),
     /// The index that the server must have applied.
     min_applied: Index,
+    /// Whether the current attempt does not require that. A server that is behind has removed fewer
+    /// messages, so it has the right ones if it has as many.
+    asks_any: bool,
+    /// The servers that a replica which goes on alone has tried. It takes whatever they have.
+    donors: Vec<PeerId>,
     step: Step,
     /// The number of attempts so far.
     turns: usize,
@@ -117,6 +122,8 @@ impl Repair {
             range,
             lost,
             min_applied,
+            asks_any: false,
+            donors: Vec::new(),
             step: Step::Backoff { until: now },
             turns: 0,
             block: BytesMut::new(),
@@ -237,6 +244,9 @@ impl Repair {
     /// A jetwake node always sends one, so it was probably dropped. After enough attempts, a
     /// response without a state is accepted.
     fn is_missing_state(&self, others: &[PeerId]) -> bool {
+        if self.asks_any {
+            return !self.is_complete() && self.donors.is_empty();
+        }
         !self.is_complete()
             && self.until.is_none()
             && self.turns <= others.len().saturating_mul(STATE_ROUNDS)
@@ -315,28 +325,31 @@ impl Stream {
             return self.stop(context, why);
         }
         self.repair_range(context, lost);
-        if is_sole && self.others.is_empty() {
-            self.give_up_repair(context, None);
+        if is_sole && self.sole.is_none() {
+            self.give_up_repair(context, &[]);
         }
     }
 
-    /// Asks `donor` once for the range that is being repaired, however little it has applied, and
+    /// Asks each donor once for the range that is being repaired, however little it has applied, and
     /// then goes on without that range. Returns whether it took one of these steps.
-    pub(super) fn give_up_repair(
-        &mut self,
-        context: &mut Context<'_>,
-        donor: Option<Donor>,
-    ) -> bool {
+    pub(super) fn give_up_repair(&mut self, context: &mut Context<'_>, donors: &[Donor]) -> bool {
         let Phase::Restoring(restore) = &mut self.phase else { return false };
         let Some(repair) = &mut restore.repair else { return false };
-        if let Some(donor) = donor.filter(|donor| donor.last >= repair.range.1) {
-            if core::mem::take(&mut repair.min_applied) > Index::ZERO {
-                repair.discard_received();
-                self.request_piece(context, donor.peer);
-                return true;
-            } else if matches!(repair.step, Step::Receiving { .. }) {
-                return false;
+        if !repair.donors.is_empty() && matches!(repair.step, Step::Receiving { .. }) {
+            return false;
+        }
+        let is_untried =
+            |it: &&Donor| it.last >= repair.range.0 && !repair.donors.contains(&it.peer);
+        if let Some(donor) = donors.iter().find(is_untried) {
+            repair.donors.push(donor.peer);
+            repair.discard_received();
+            if donor.last < repair.range.1 {
+                // The next read finds the rest.
+                (repair.range.1, repair.lost.last) = (donor.last, donor.last);
             }
+            repair.asks_any = true;
+            self.request_piece(context, donor.peer);
+            return true;
         }
         repair.stop_listening(context);
         let lost = repair.lost.clone();
@@ -357,7 +370,7 @@ impl Stream {
     /// that are all damaged would wait for each other.
     ///
     /// A replica that is ahead of the requester must send its state, which it knows only if it has
-    /// read its store before.
+    /// read its store before, unless the requester takes messages from any replica.
     pub(in crate::stream) fn serves_while_repairing(&self, request: &SyncRequest) -> bool {
         let Phase::Restoring(restore) = &self.phase else { return false };
         let applied = restore.mark().applied;
@@ -365,7 +378,7 @@ impl Stream {
         restore.repair.is_some()
             && restore.can_serve()
             && request.state
-            && (applied == request.min_applied || ahead)
+            && (applied == request.min_applied || ahead || request.min_applied == Index::ZERO)
     }
 
     /// Requests replacements for a range of lost or suspect messages.
@@ -392,21 +405,30 @@ impl Stream {
             repair.step = Step::Backoff { until: context.now + context.timers.catchup_retry };
             return;
         };
+        // Without a leader, no other member may ever apply as much.
+        let is_odd_round = (repair.turns / self.others.len()) % 2 == 1;
+        let asks_any = is_odd_round && self.leader.is_none() && context.pace.options.repair_logs;
+        repair.asks_any = asks_any && repair.lost.count.is_some();
         repair.turns = repair.turns.saturating_add(1);
         self.request_piece(context, server);
     }
 
     /// Requests the next piece from a member.
     fn request_piece(&mut self, context: &mut Context<'_>, server: PeerId) {
+        let applied = self.contents.applied;
         let Some(repair) = self.phase.repair() else { return };
         repair.stop_listening(context);
         let (first, last) = repair.next_piece();
+        let min_applied = if repair.asks_any { Index::ZERO } else { repair.min_applied };
+        // With its term, the server learns that this record is committed.
+        let names_record = self.leader.is_none() && min_applied == applied.index;
         let request = SyncRequest {
             peer: Some(self.me),
             first,
             last,
             delete_ranges: true,
-            min_applied: repair.min_applied,
+            min_applied,
+            term: if names_record { applied.term } else { Term::ZERO },
             state: true,
             of: Some(server),
             ..SyncRequest::default()

@@ -65,6 +65,9 @@ impl Stream {
             core::iter::successors(index.at_or_after(first), |at| index.at_or_after(at.next()));
         if index.require_each(stored.take_while(|at| *at <= last)).is_err() || self.is_applying() {
             // A later read finds the same loss, and the pages in memory.
+            if self.reads.is_of_client(load) {
+                self.handle_read(context, load, &[], index.at_or_after(last.next()));
+            }
             self.handle_read_failed(context, load, &lost.damage.what);
             return true;
         }
@@ -79,14 +82,10 @@ impl Stream {
     }
 
     /// Ends a wait for messages or records that no member will send. Returns whether there was one.
-    pub(crate) fn do_without_peers(
-        &mut self,
-        context: &mut Context<'_>,
-        donor: Option<Donor>,
-    ) -> bool {
+    pub(crate) fn do_without_peers(&mut self, context: &mut Context<'_>, donors: &[Donor]) -> bool {
         let is_between_records = self.is_between_records();
         match &mut self.phase {
-            Phase::Restoring(_) => self.give_up_repair(context, donor),
+            Phase::Restoring(_) => self.give_up_repair(context, donors),
             Phase::CatchingUp(follower) => {
                 let Some(lost) = follower.give_up(context, &mut self.contents) else {
                     return false;
