@@ -158,8 +158,11 @@ impl Raft {
     }
 
     /// Sets whether this member must not campaign, because a rescue may have superseded it.
-    pub(crate) fn await_census(&mut self, waits: bool) {
-        if core::mem::replace(&mut self.census.is_awaited, waits) {
+    pub(crate) fn await_census(&mut self, context: &mut Context<'_>, waits: bool) {
+        let has_waited = core::mem::replace(&mut self.census.is_awaited, waits);
+        if waits && matches!(self.state, State::Candidate(_)) {
+            self.become_follower(context, None);
+        } else if has_waited {
             self.campaign_if_alone();
         }
     }

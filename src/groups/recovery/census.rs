@@ -124,6 +124,11 @@ impl Census {
         }
     }
 
+    /// Whether a server has responded in the current round.
+    fn has_responded(&self, server: PeerId) -> bool {
+        self.responses.get(&server).is_some_and(|response| response.round == self.round)
+    }
+
     /// Begins at once, because another replica has begun.
     pub(super) const fn join_in(&mut self, now: Time) {
         if self.round == 0 {
@@ -174,12 +179,13 @@ impl Census {
     /// Runs a round if one is due. Returns whether the group must settle again.
     pub(super) fn advance(&mut self, group: &mut Group, context: &mut Context<'_>) -> bool {
         let (now, timers) = (context.now, context.timers);
-        // A member that needs no vote would not learn of a rescue on a server that it was about to add.
-        let assigned = group.wanted.as_ref().map_or(0, |wanted| wanted.assigned.len());
-        let waits = group.raft.is_alone()
-            && self.responses.len() + 1 < assigned
-            && now.since(self.led_at) < timers.heartbeat * 2;
-        group.raft.await_census(waits);
+        // An election would not reveal a rescue on an assigned server that the local log does not name.
+        let mut assigned = group.wanted.iter().flat_map(|wanted| &wanted.assigned);
+        let is_unasked = |it: &PeerId| !group.has(*it) && !self.replicas.contains_key(it);
+        let is_starting = !group.info.had_leader && now.since(self.led_at) < timers.heartbeat * 2;
+        let waits = is_starting && assigned.any(is_unasked)
+            || now < self.verify_until && self.informant.is_some_and(|it| !self.has_responded(it));
+        group.raft.await_census(context, waits);
         let raft = &group.raft;
         let quick = timers.heartbeat / QUICK_ROUNDS;
         if self.round == 0 && (waits || !raft.is_intact()) {

@@ -99,7 +99,7 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
     let needs_leader = || raft.leader().is_none() && !raft.is_opening() && takes_part(group);
     if raft.stands_aside() || !persists && !needs_leader() {
         group.census = None;
-        group.raft.await_census(false);
+        group.raft.await_census(context, false);
         return false;
     }
     let mut census = group.census.take().unwrap_or_else(|| Box::new(Census::new(context)));
