@@ -56,10 +56,10 @@ impl Decided {
         *own_reply = reply;
     }
 
-    /// Numbers a stream's update `first` or higher. The stream's log may have updates that a rescued
+    /// Numbers a stream's configuration `first` or higher. The stream's log may have updates that a rescued
     /// meta group has lost, and ignores those with lower numbers.
     pub(crate) fn count_updates_from(&mut self, first: u64) {
-        if let Self::Stream(StreamChange::Update, stream) = self {
+        if let Self::Stream(_, stream) = self {
             stream.group.updates = stream.group.updates.max(first);
         }
     }

@@ -135,7 +135,7 @@ pub enum Report {
         /// The last record that it keeps of the previous one.
         last: Index,
     },
-    /// A rescue has left data on this server out of service, as described.
+    /// After a rescue, this server keeps data that needs an operator's attention, as described.
     SetAside(String),
     /// This server is unfit for this reason, or fit again. Only after
     /// [`Event::WatchFitness`](crate::event::Event::WatchFitness).

@@ -9,9 +9,9 @@ use super::recovery::Census;
 use crate::canary::inject_bug;
 use crate::context::Context;
 use crate::event::{Damage, Damaged, Impairment};
-use crate::ids::Index;
+use crate::ids::{Index, Sequence};
 use crate::raft::Position;
-use crate::wire::StorageType;
+use crate::wire::{DeleteRange, StorageType};
 
 impl Group {
     /// See [`Event::Corrupt`](crate::event::Event::Corrupt).
@@ -91,13 +91,18 @@ impl Group {
                 if !is_rescue && raft.handed().index < last || raft.restore_pending() {
                     return !is_rescue && raft.commit_alone();
                 }
+                let has_batches = stream.config().allow_atomic;
                 let is_file = stream.config().storage == StorageType::File;
                 if is_file && last == Index::ZERO && raft.is_alone() {
                     raft.note_damage(context, missing_replica());
                 }
                 // A stream in memory that has lost everything starts again, as in nats-server.
                 let skip = || stream.skip_lost_sequences(context, self.info.created());
-                (is_file || last > Index::ZERO).then(skip).flatten()
+                match is_rescue && raft.census.is_lossless {
+                    // Any entry ends an incomplete batch, in which no snapshot can be taken.
+                    true => has_batches.then(|| DeleteRange::new(Sequence::new(1), 1).to_bytes()),
+                    false => (is_file || last > Index::ZERO).then(skip).flatten(),
+                }
             }
             StateMachine::Plain(plain) if is_rescue && plain.recovered > last => {
                 // The state machine ignores a snapshot that it has applied.

@@ -471,6 +471,9 @@ impl Group {
         loop {
             self.install(context);
             self.apply(context);
+            if recovery::may_be_outdated(self, &context.pace.cluster) {
+                self.stream_mut().into_iter().for_each(Stream::keep_logged_config);
+            }
             if !self.take_notices(context) {
                 break;
             }

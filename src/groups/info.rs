@@ -79,6 +79,12 @@ impl Group {
             {
                 Health::Opening
             }
+            // The server has yet to open the replicas that are assigned to it.
+            (StateMachine::Meta(meta), Health::Healthy | Health::Applying { .. })
+                if !meta.was_current() =>
+            {
+                Health::Opening
+            }
             (_, Health::NoLeader { .. }) if self.is_outside() && self.raft.was_member() => {
                 Health::NotAMember
             }

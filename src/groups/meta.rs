@@ -26,7 +26,7 @@ use crate::context::Context;
 use crate::ids::{ByteCount, LoadId, PeerId, RequestId};
 use crate::internal::work::Scheduler;
 use crate::limits::{Limits, Timers};
-use crate::raft::{Committed, Health, Incarnation};
+use crate::raft::{Committed, Health};
 use crate::time::Time;
 use crate::wire::{
     ApiError, ApiResponse, AppendEntry, ClientInfo, ClusterInfo, ConsumerAssignment, ConsumerInfo,
@@ -377,7 +377,9 @@ impl Group {
         let (mut decided, waiting) =
             meta.decide_with(change.request, input, delivery, context.random)?;
         decided.set_requester(input.subject, change.reply);
-        decided.count_updates_from(Incarnation::of(self.raft.term()).first_index().get());
+        if waiting.new || waiting.kind == ResponseType::StreamUpdate {
+            decided.count_updates_from(context.pace.cluster.first_update);
+        }
         let entry = decided.to_bytes();
         if !decided.is_removal() {
             // Leave headroom: later entries for the same asset add its new servers or the deleting

@@ -20,6 +20,7 @@ use crate::ids::{GroupId, PeerId};
 use crate::limits::Limits;
 use crate::raft::{Change, ChangeState, Members, Position, Raft};
 use crate::time::Time;
+use crate::wire::control::Unfit;
 use crate::wire::{
     ConsumerAssignment, ConsumerChange, LetGo, RaftGroup, StreamAssignment, StreamChange,
 };
@@ -70,6 +71,7 @@ impl ResizeTarget {
         me: PeerId,
         keeps_up: impl Fn(PeerId) -> bool,
         keeps_others_out: impl Fn(PeerId) -> bool,
+        can_join: impl Fn(PeerId) -> bool,
     ) -> Option<Change> {
         let last = match self.step {
             Step::Change(Change::Add(last), _) => Some(last),
@@ -79,7 +81,8 @@ impl ResizeTarget {
         let tried = self.members.iter().position(|peer| Some(*peer) == last);
         let turn = tried.map_or(0, |tried| tried + 1);
         let in_turn = self.members.iter().skip(turn).chain(self.members.iter().take(turn));
-        if let Some(peer) = in_turn.copied().find(|peer| !members.contains(peer)) {
+        let missing = in_turn.copied().filter(|peer| !members.contains(peer));
+        if let Some(peer) = missing.min_by_key(|peer| !can_join(*peer)) {
             // A joining peer waits for a response from every member, so a dead member would block
             // it.
             let lost =
@@ -205,9 +208,21 @@ impl Group {
         if self.raft.joining().is_some_and(|peer| !wanted.members.contains(&peer)) {
             self.raft.stop_adding();
         }
+        let can_join = |peer| {
+            !context.pace.cluster.has_left(peer)
+                && context.pace.fitness.of(peer) < Some(Unfit::FullDisk)
+        };
+        let is_waiting = |peer: &PeerId| !self.raft.members().contains(peer) && can_join(*peer);
+        if self.raft.joining().is_some_and(|peer| !can_join(peer))
+            && wanted.members.iter().any(is_waiting)
+        {
+            self.raft.stop_adding();
+            wanted.step = Step::None;
+        }
         let now = context.now;
         let (members, me) = (self.raft.members(), self.raft.me());
-        let keeps_up = |peer| self.raft.keeps_up(context, peer);
+        let keeps_up =
+            |peer| self.raft.keeps_up(context, peer) && context.pace.fitness.is_responsive(peer);
         let keeps_others_out = |peer| self.raft.keeps_others_out(context, peer);
         let is_blocked =
             || members.iter().any(|peer| wanted.can_go_first(peer, members, keeps_others_out));
@@ -226,7 +241,7 @@ impl Group {
             Step::Wait(retry_at) | Step::Report(retry_at) if now < retry_at => return false,
             _ => {}
         }
-        let change = wanted.next_change(members, me, keeps_up, keeps_others_out);
+        let change = wanted.next_change(members, me, keeps_up, keeps_others_out, can_join);
         if change.is_none() && !wanted.must_report(&self.raft) {
             wanted.step = Step::None;
             return false;

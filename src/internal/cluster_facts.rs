@@ -13,4 +13,15 @@ pub(crate) struct ClusterFacts {
     pub(crate) knows_assignments: bool,
     /// The other servers whose names are known.
     pub(crate) servers: Vec<PeerId>,
+    /// The committed members of the meta group; empty unless this server knows its assignments.
+    pub(crate) meta_members: Vec<PeerId>,
+    /// The lowest number of a stream's update since the meta group's last rescue; zero without one.
+    pub(crate) first_update: u64,
+}
+
+impl ClusterFacts {
+    /// Whether an operator or a rescue has removed this server from the meta group.
+    pub(crate) fn has_left(&self, server: PeerId) -> bool {
+        !self.meta_members.is_empty() && !self.meta_members.contains(&server)
+    }
 }

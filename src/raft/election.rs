@@ -146,12 +146,19 @@ impl Raft {
             if reply.is_none() {
                 self.member_announced(context, candidate);
             }
+            let is_recovering = reply.is_some() && self.census.enabled;
             self.refuse_vote(context, candidate, reply);
+            if is_recovering {
+                self.greet(context, candidate);
+            }
             return Ok(());
         }
         let candidate = self.check_candidate(from, &request)?;
         // A member that is repairing its log still knows where it ends.
-        if !matches!(self.recovery, RecoveryState::Intact) && self.census.voting_end.is_none() {
+        let admits = |end: super::Position| end.index.get() > 0 || self.others.contains(&candidate);
+        if !matches!(self.recovery, RecoveryState::Intact)
+            && !self.census.voting_end.is_some_and(admits)
+        {
             self.refuse_vote(context, candidate, reply);
             return Ok(());
         }

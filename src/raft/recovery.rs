@@ -179,6 +179,17 @@ impl Raft {
         is_impaired
     }
 
+    /// Lets an impaired member without records vote for any member, once it has recovered its votes.
+    pub(crate) fn vote_for_any_member(&mut self) {
+        if let RecoveryState::Impaired(_, Repair::Fetching { by_majority: false, .. }) =
+            self.recovery
+            && self.log.last().index == Index::ZERO
+            && self.others.len() == 1
+        {
+            self.census.voting_end.get_or_insert_default();
+        }
+    }
+
     /// This member's part of a replica's state in a census.
     pub(crate) fn describe(&self) -> Replica {
         let end = self.stored_end();

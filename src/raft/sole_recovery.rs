@@ -31,6 +31,8 @@ pub(crate) struct CensusLink {
     pub(crate) is_sole: bool,
     /// The incarnation that this member is about to start. It ignores its peers meanwhile.
     pub(crate) rescue: Option<Incarnation>,
+    /// Whether that rescue is known to keep every committed record.
+    pub(crate) is_lossless: bool,
     /// The end by which this member votes while it is impaired: that of a log with every committed
     /// record, or of its own before it discarded corrupt records.
     pub(super) voting_end: Option<Position>,

@@ -97,6 +97,18 @@ impl Stream {
         }
     }
 
+    /// The number of the meta group's update that this replica follows.
+    pub(crate) const fn updates(&self) -> u64 {
+        self.updates
+    }
+
+    /// Ignores the assigned configuration in favour of the log's, unless that is a restore's.
+    pub(crate) fn keep_logged_config(&mut self) {
+        if self.logged_config().is_some_and(|it| it.restore_id().is_none() && *it != self.config) {
+            self.follow_log(None);
+        }
+    }
+
     /// The last configuration that was applied from the log.
     pub(crate) fn logged_config(&self) -> Option<&StreamConfig> {
         self.contents.configured.as_ref().map(|configured| &configured.config)

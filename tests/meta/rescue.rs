@@ -1,13 +1,14 @@
 //! Groups that have lost replicas: those that go on by themselves, and those that need a rescue.
 
 use jetwake::command::{Command, LogChange};
-use jetwake::event::Request;
+use jetwake::event::{Event, Request};
 use jetwake::ids::{ByteCount, GroupId, GroupName, WriteId};
 use jetwake::options::Options;
+use jetwake::status::Health;
 use jetwake::time::Duration;
 use serde_json::{Value, json};
 
-use crate::rig::{META, Servers, code, ok};
+use crate::rig::{META, Servers, code, ok, server_name};
 
 const SKIPPED: u64 = 1 << 32;
 
@@ -132,7 +133,16 @@ fn a_rolling_restart_loses_nothing_of_a_stream_in_memory() {
         let mut servers = cluster(3, replicas, "memory");
         servers.compact("S");
         for at in 0..3 {
-            empty(&mut servers, &[at], "memory");
+            servers.stop(at);
+            servers.wait(Duration::from_secs(15));
+            servers.js_create(json!({ "name": format!("NEWS{at}"), "num_replicas": 2 }));
+            servers.keep_meta_alone(at);
+            servers.with_slow_disk(at, |it| {
+                it.start(at);
+                it.wait(Duration::from_secs(2));
+                // A driver lets a short backlog pass, but this one hides the replicas.
+                assert_eq!(it.node(at).health(META, it.now), Some(Health::Opening));
+            });
             servers.wait_for("the server is healthy", |it| it.healthy(at));
         }
         assert_eq!(publish(&mut servers), 11);
@@ -154,6 +164,8 @@ fn a_lost_majority_waits_for_consent_and_then_continues_from_the_survivor() {
     assert_eq!(names(&rescue(&mut servers, 1, true, None)), ["S"]);
     assert!(publish(&mut servers) > SKIPPED);
     await_replicas(&mut servers, 3, 11);
+    let gaps = servers.js("STREAM.INFO.S", r#"{"deleted_details":true}"#);
+    assert!(gaps["error"].to_string().contains("deleted sequences exceeds"), "{gaps}");
     servers.restart_as_they_are();
     await_replicas(&mut servers, 3, 11);
 }
@@ -201,24 +213,120 @@ fn an_only_member_that_was_rescued_while_its_group_grew_does_not_lead_again() {
     assert!(!servers.elected.contains(&host));
 }
 
-#[test]
-fn an_update_takes_effect_on_a_stream_that_is_newer_than_the_rescued_meta_group() {
+/// Rescues the meta group from a server that was down during `change` to the only replica of `S`, an
+/// interest stream without consumers. That replica then returns with ten messages.
+fn outlive_meta(change: impl FnOnce(&mut Servers)) -> Servers {
     let mut servers = cluster(3, 1, "file");
-    let host = servers.hosts("S")[0];
-    let survivor = servers.others(host)[0];
+    servers.js_configure("UPDATE", &json!({ "name": "S", "retention": "interest" }));
+    ok(servers.js("CONSUMER.DELETE.S.C", ""));
+    servers.wait(Duration::from_secs(3));
+    let survivor = servers.others(servers.hosts("S")[0])[0];
     servers.stop(survivor);
     servers.wait(Duration::from_secs(20));
-    let limit = |max| json!({ "name": "S", "max_msgs": max });
-    (100..103).for_each(|max| _ = ok(servers.js_configure("UPDATE", &limit(max))));
+    change(&mut servers);
+    (0..10).for_each(|_| _ = publish(&mut servers));
     servers.stop_each(servers.others(survivor));
     servers.start(survivor);
-    assert_eq!(names(&rescue(&mut servers, survivor, true, None)), [".meta"]);
+    let list = rescue(&mut servers, survivor, true, None);
+    assert_eq!((names(&list), &list["offline"][0]), (vec![".meta"], &json!("S")));
     servers.await_leader();
     servers.start_each(servers.others(survivor));
-    await_replicas(&mut servers, 1, 10);
-    assert_eq!(publish(&mut servers), 11);
-    ok(servers.js_configure("UPDATE", &limit(5)));
-    await_replicas(&mut servers, 1, 5);
+    for _ in 0..2 {
+        servers.wait(Duration::from_secs(30));
+        assert!(servers.is_replicated("S", 1, 10));
+        servers.restart_as_they_are();
+    }
+    servers
+}
+
+#[test]
+fn a_stream_keeps_a_configuration_that_the_rescued_meta_group_has_lost() {
+    let limit = |max| json!({ "name": "S", "max_msgs": max });
+    let mut servers =
+        outlive_meta(|it| (100..103).for_each(|max| _ = it.js_configure("UPDATE", &limit(max))));
+    assert_eq!(publish(&mut servers), 21);
+    let info = servers.js("STREAM.INFO.S", "");
+    assert_eq!([&info["config"]["max_msgs"], &info["state"]["messages"]], [102, 11]);
+    servers.js_configure("UPDATE", &limit(5));
+    servers.wait_for("the new limit", |it| it.is_replicated("S", 1, 5));
+}
+
+#[test]
+fn an_interest_stream_keeps_the_messages_of_a_lost_consumer_until_its_next_update() {
+    let mut servers = outlive_meta(|it| _ = it.js_consumer("S", "NEW", json!({})));
+    servers.await_stream_leader("S");
+    servers.js_configure("UPDATE", &json!({ "name": "S", "retention": "interest" }));
+    servers.wait_for("the removal", |it| it.is_replicated("S", 1, 0));
+}
+
+#[test]
+fn the_removal_of_a_dead_server_heals_its_pairs_and_its_only_consumers() {
+    for storage in ["file", "memory"] {
+        let mut servers = cluster(4, 2, storage);
+        servers.js_consumer("S", "ONE", json!({ "num_replicas": 1 }));
+        let dead = servers.consumer_hosts("S", "ONE")[0];
+        servers.stop(dead);
+        servers.wait(Duration::from_secs(20));
+        ok(servers.js("SERVER.REMOVE", &json!({ "peer": server_name(dead) }).to_string()));
+        assert_eq!(publish(&mut servers), 11);
+        servers.wait_for("the replacements", |it| {
+            it.is_replicated("S", 2, 11)
+                && it.consumer_leader("S", "ONE").is_some()
+                && it.others(dead).into_iter().all(|at| it.healthy(at))
+        });
+    }
+}
+
+#[test]
+fn scaling_down_removes_a_server_that_has_just_stopped_before_a_running_one() {
+    for follower in 0..2 {
+        let mut servers = cluster(3, 3, "file");
+        let leader = servers.await_stream_leader("S").0;
+        servers.transfer_meta(leader);
+        let stopped = servers.others(leader)[follower];
+        publish(&mut servers);
+        servers.stop(stopped);
+        servers.handle(leader, Event::Disconnected(servers.peer(stopped)));
+        servers.js_configure("UPDATE", &json!({ "name": "S", "num_replicas": 1 }));
+        servers.wait_for("one member", |it| it.members_of_stream("S") == Some(1));
+    }
+}
+
+#[test]
+fn an_emptied_replica_in_memory_waits_for_no_heartbeat() {
+    for delay in [0, 300, 600] {
+        let mut servers = cluster(3, 3, "memory");
+        let follower = (0..3)
+            .find(|at| ![servers.leader(), servers.stream_leader("S")].contains(&Some(*at)))
+            .unwrap();
+        publish(&mut servers);
+        servers.wait(Duration::from_millis(delay));
+        servers.stop(follower);
+        servers.keep_meta_alone(follower);
+        servers.start(follower);
+        servers.wait(Duration::from_millis(100));
+        assert_eq!(servers.stored(follower, "S"), Some(11), "after {delay} ms");
+    }
+}
+
+#[test]
+fn a_survivor_adds_the_running_servers_before_it_tries_the_dead_ones() {
+    for running in 1..5 {
+        let mut servers = cluster(5, 5, "file");
+        servers.stop_each((1..5).filter(|at| *at != running));
+        rescue(&mut servers, 0, true, None);
+        servers.wait(Duration::from_secs(8));
+        assert_eq!(servers.members_of_stream("S"), Some(2), "with {running}");
+    }
+}
+
+#[test]
+fn a_pair_in_memory_survives_a_restart_beside_a_server_that_takes_no_census() {
+    let mut servers = cluster(3, 2, "memory");
+    servers.loses_catchups = true;
+    let first = servers.hosts("S")[0];
+    empty(&mut servers, &[first], "memory");
+    servers.wait_for("both replicas", |it| it.is_replicated("S", 2, 10));
 }
 
 #[test]

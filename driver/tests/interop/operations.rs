@@ -143,8 +143,16 @@ fn each_command_of_the_manual_cures_its_symptom() {
     }
     it.shell(1, "jetwake rescue --server $NATS_URL --confirm").succeeds();
     assert!(it.publish(1, "d") > 1 << 32);
+    it.shell(0, "jetwake rescue ORDRES").fails(1, "no running server has a replica of ORDRES");
+    it.shell(0, "nats stream edit ORDERS --replicas 2 --force").succeeds();
+    it.shell(0, "nats consumer add ORDERS C --pull --defaults").succeeds();
     it.start(2);
     it.await_health();
+    it.shell(0, "nats stream edit ORDERS --replicas 3 --force").succeeds();
+    let get = format!("jetwake get ORDERS --count 0 --format json --node {}", it.route(2));
+    wait_for("the third replica", || {
+        it.shell(2, &format!("{get} && jetwake info --check")).result()
+    });
 
     it.stop(2);
     let listed = it.shell(2, "jetwake check $DIR").succeeds();
@@ -157,7 +165,6 @@ fn each_command_of_the_manual_cures_its_symptom() {
     it.shell(2, "rm -r $DIR && mv $NEWDIR $DIR").succeeds();
     it.start(2);
     it.await_health();
-    let get = format!("jetwake get ORDERS --count 0 --format json --node {}", it.route(2));
     assert_eq!(json_lines(&it.shell(2, &get).succeeds()).len(), 3);
     assert_eq!(it.unused, BTreeSet::new());
 }

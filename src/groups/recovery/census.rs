@@ -10,7 +10,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::verdict::{Remedy, Verdict, View};
-use super::{describe, send};
+use super::{describe, may_be_outdated, send};
 use crate::command::Report;
 use crate::context::Context;
 use crate::event::{Damage, Impairment};
@@ -262,8 +262,15 @@ impl Census {
         // A stream or consumer that the assignment names alone has nothing else to wait for.
         let is_last = group.raft.census.is_sole
             && matches!(group.machine, StateMachine::Stream(_) | StateMachine::Consumer(_));
-        let has_no_choice = verdict.remedy == Some(Remedy::Continue)
-            || verdict.is_complete && is_stuck && (group.in_memory || is_last);
+        // The stream may have moved to servers that a rescued meta group does not know of.
+        let may_be_elsewhere = !group.in_memory
+            && may_be_outdated(group, &context.pace.cluster)
+            && !self.replicas.values().any(Replica::has_records);
+        let has_no_choice = !may_be_elsewhere
+            && (verdict.remedy == Some(Remedy::Continue)
+                || is_stuck && verdict.is_complete && (group.in_memory || is_last)
+                || is_stuck && self.outlives_removed_servers(group, context));
+        self.vote_for_partner(group, context);
         if is_informed && (has_no_choice || is_stuck && now < self.consent_until) {
             if verdict.survivor == me {
                 self.rescue(group, context);
@@ -287,6 +294,34 @@ impl Census {
             }
             Some(Remedy::Alone) => self.is_alone = true,
             Some(Remedy::Continue) | None => {}
+        }
+    }
+
+    /// Whether an assigned group waits only for servers that have left the cluster, and can do without
+    /// them: it loses nothing, is in memory, or is a consumer that the meta group has moved off them.
+    fn outlives_removed_servers(&self, group: &Group, context: &Context<'_>) -> bool {
+        let (view, cluster) = (self.view(group, &[]), &context.pace.cluster);
+        let mut missing = view.electorate();
+        missing.retain(|peer| !self.replicas.contains_key(peer));
+        let Some(target) = view.target.filter(|_| !missing.is_empty()) else { return false };
+        let is_moved_consumer = matches!(group.machine, StateMachine::Consumer(_))
+            && !target.iter().any(|peer| missing.contains(peer));
+        missing.iter().all(|peer| cluster.has_left(*peer))
+            && self.replicas.values().all(|it| it.condition != Condition::Halted)
+            && (group.in_memory || is_moved_consumer || view.has_everything(is_unused))
+    }
+
+    /// Lets an emptied member of a pair in memory vote for a partner that takes no census, because it
+    /// runs an earlier release. The partner campaigns only if it is intact, and then has everything.
+    fn vote_for_partner(&self, group: &mut Group, context: &Context<'_>) {
+        let is_pair =
+            group.wanted.as_ref().is_some_and(|it| it.assigned.len() == 2 && it.members.len() == 2);
+        if is_pair
+            && group.in_memory
+            && self.responses.is_empty()
+            && context.pace.cluster.knows_assignments
+        {
+            group.raft.vote_for_any_member();
         }
     }
 
@@ -328,7 +363,15 @@ impl Census {
             .collect();
         let what = format!("continuing without the records of [{}]", lost.join(", "));
         let file = if is_empty { Impairment::EMPTY_DISK } else { "log" }.into();
+        let is_replacement = self.outlives_removed_servers(group, context);
+        group.raft.census.is_lossless =
+            self.view(group, &[]).has_everything(|it| is_replacement && is_unused(it));
         group.raft.fence(context, Damage { file, offset: None, what });
         group.raft.census.rescue = Some(incarnation);
     }
+}
+
+/// Whether a replica looks like that of a server which was assigned, but never added.
+fn is_unused(replica: &Replica) -> bool {
+    matches!(replica.condition, Condition::New | Condition::Empty)
 }

@@ -24,6 +24,7 @@ use crate::command::{Command, Destination};
 use crate::context::Context;
 use crate::event::Damage;
 use crate::ids::{GroupId, GroupName, Index, PeerId};
+use crate::internal::cluster_facts::ClusterFacts;
 use crate::outbox::Outbox;
 use crate::raft::{Change, Incarnation};
 use crate::wire::control::recovery::{Condition, Poll, Replica, Step};
@@ -74,6 +75,12 @@ fn census<'a>(group: &'a mut Group, context: &mut Context<'_>) -> &'a mut Census
     group.census.get_or_insert_with(|| Box::new(Census::new(context)))
 }
 
+/// Whether a stream's assignment is from before the meta group's last rescue. That may have lost
+/// updates of the stream, its move to other servers, or some of its consumers.
+pub(crate) fn may_be_outdated(group: &Group, cluster: &ClusterFacts) -> bool {
+    group.wanted.is_some() && group.stream().is_some_and(|it| it.updates() < cluster.first_update)
+}
+
 /// Starts, advances or ends a group's census. Returns whether the group must settle again.
 pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
     if !group.raft.census.enabled {
@@ -111,6 +118,14 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
 /// Publishes what the groups need to know about the cluster, and wakes those that wait for it.
 pub(super) fn follow_meta(groups: &mut Groups) {
     let knows = groups.knows_assignments();
+    if let Some(Group { raft, .. }) = groups.meta.and_then(|id| groups.slots.get(id))
+        && raft.census.enabled
+    {
+        let (cluster, applied) = (&mut groups.pace.cluster, raft.handed().index);
+        cluster.first_update = Incarnation::of_index(applied).first_index().get();
+        cluster.meta_members.clear();
+        cluster.meta_members.extend(raft.membership().at(applied).iter().filter(|_| knows));
+    }
     if !core::mem::replace(&mut groups.pace.cluster.knows_assignments, knows) && knows {
         let waiting = groups.slots.iter().filter(|it| it.wanted.is_some() && !it.raft.is_intact());
         for id in waiting.map(|group| group.id).collect::<Vec<_>>() {

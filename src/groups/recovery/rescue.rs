@@ -12,11 +12,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{Census, send};
 use crate::cluster::api::{read_required, refusal};
+use crate::cluster::assignments::StreamKey;
 use crate::command::Answer;
 use crate::event::Request;
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
 use crate::ids::{GroupId, PeerId, RequestId};
+use crate::raft::Health;
 use crate::time::Time;
 use crate::wire::control::recovery::{Condition, Step, StuckGroup, StuckList, StuckReplica};
 use crate::wire::{ApiError, ClientInfo, ResponseType};
@@ -104,6 +106,8 @@ struct Response<'a> {
     #[serde(flatten)]
     list: &'a StuckList,
     unreachable: Vec<String>,
+    /// The streams and consumers without a replica on any server that responds.
+    offline: Vec<String>,
 }
 
 impl Rescues {
@@ -141,15 +145,25 @@ impl Rescues {
     pub(super) fn answer_survey(groups: &mut Groups, to: PeerId, nonce: u64, only: Option<String>) {
         let (mut list, mut ids) = (StuckList::default(), Vec::new());
         for group in groups.slots.iter() {
-            let Some(census) = &group.census else { continue };
             let name = name_of(groups, group);
             let is_meant = |only: &str| {
                 let rest = name.strip_prefix(only);
                 rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
                     || group.raft.name().as_str() == only
             };
+            let is_meant = only.as_deref().is_none_or(is_meant);
+            list.matched += u64::from(is_meant);
+            if !is_meant && group.meta().is_none() {
+                continue;
+            }
+            let Some(census) = &group.census else {
+                let health = groups.health(group.id, groups.now);
+                let is_failing =
+                    matches!(health, Some(Health::LeaderSilent { .. } | Health::NoQuorum { .. }));
+                list.undecided += u64::from(is_failing);
+                continue;
+            };
             match census.survivor() {
-                _ if group.meta().is_none() && !only.as_deref().is_none_or(is_meant) => {}
                 None => list.undecided += 1,
                 Some(survivor) if survivor != groups.me => {}
                 Some(_) => {
@@ -191,6 +205,7 @@ impl Rescues {
         let surplus = all.groups.len().saturating_sub(MAX_LISTED) as u64;
         all.groups.truncate(MAX_LISTED);
         all.omitted = all.omitted.saturating_add(list.omitted).saturating_add(surplus);
+        all.matched = all.matched.saturating_add(list.matched);
         all.undecided = all.undecided.saturating_add(list.undecided);
         Self::finish_due(groups);
     }
@@ -208,6 +223,7 @@ impl Rescues {
                 server: &groups.config.name,
                 server_id: groups.me.to_string(),
                 list: &survey.list,
+                offline: offline(groups, &survey),
                 unreachable: survey.awaited.iter().map(|it| server_name(groups, it)).collect(),
             };
             let json = serde_json::to_vec(&response).unwrap_or_default();
@@ -248,11 +264,29 @@ fn name_of(groups: &Groups, group: &Group) -> String {
             _ => group.raft.name().to_string(),
         };
     };
+    assigned_name(key, consumer.map(|(_, name)| name))
+}
+
+fn assigned_name(key: &StreamKey, consumer: Option<&str>) -> String {
     let stream = match key.account.as_str() {
         ClientInfo::GLOBAL_ACCOUNT | crate::machine::ACCOUNT => key.name.clone(),
         account => format!("{account}/{}", key.name),
     };
-    consumer.map_or(stream.clone(), |(_, name)| format!("{stream}.{name}"))
+    consumer.map_or(stream.clone(), |name| format!("{stream}.{name}"))
+}
+
+fn offline(groups: &Groups, survey: &Survey) -> Vec<String> {
+    let streams = groups.assignments().into_iter().flat_map(|all| all.streams());
+    let all = streams.flat_map(|(key, stream)| {
+        let consumers = stream
+            .consumers()
+            .map(move |it| (key, Some(&*it.assignment.name), &it.assignment.group));
+        [(key, None, &stream.assignment.group)].into_iter().chain(consumers)
+    });
+    all.filter(|(.., group)| !group.peers.iter().any(|peer| survey.tickets.contains_key(peer)))
+        .take(MAX_LISTED)
+        .map(|(key, consumer, _)| assigned_name(key, consumer))
+        .collect()
 }
 
 fn entry(groups: &Groups, group: &Group, census: &Census, name: String) -> StuckGroup {
@@ -266,12 +300,18 @@ fn entry(groups: &Groups, group: &Group, census: &Census, name: String) -> Stuck
         StateMachine::Consumer(_) => {
             ("consumer", format!("acks after record {last}; their messages are delivered again"))
         }
-        StateMachine::Meta(_) => {
-            ("meta", format!("changes to streams and consumers after record {last}"))
-        }
+        StateMachine::Meta(_) => (
+            "meta",
+            format!(
+                "changes to streams and consumers after record {last} (a stream whose creation is \
+                 missing goes out of service, and stays on disk)"
+            ),
+        ),
         StateMachine::Plain(_) => ("plain", format!("entries after record {last}")),
     };
-    if !own.is_complete || own.condition == Condition::Impaired {
+    if census.view(group, &[]).has_everything(|_| false) {
+        may_lose = "nothing".into();
+    } else if !own.is_complete || own.condition == Condition::Impaired {
         may_lose.push_str("; also what the survivor cannot read");
     }
     let replica = |peer| {

@@ -120,6 +120,21 @@ impl View<'_> {
         (!is_unsafe).then_some(Remedy::Elect(peer, end))
     }
 
+    /// Whether the local replica is in every quorum and can read everything, so that it has every
+    /// committed record. `ignores` accepts the servers that cannot have become members meanwhile.
+    pub(super) fn has_everything(&self, ignores: impl Fn(&Replica) -> bool) -> bool {
+        let Some(own) = self.replicas.get(&self.me) else { return false };
+        let needs_me = |members: &[PeerId]| members.len() <= 2 && members.contains(&self.me);
+        let is_known =
+            |it: &PeerId| own.members.contains(it) || self.replicas.get(it).is_some_and(&ignores);
+        own.condition == Condition::Intact
+            && own.is_complete
+            && needs_me(&own.members)
+            && needs_me(&own.previous_members)
+            && self.target.is_some_and(|target| target.contains(&self.me))
+            && self.electorate().iter().all(is_known)
+    }
+
     /// Whether no other server can be a member, given that the local log names none.
     fn is_alone(&self) -> bool {
         let is_behind = |own: &Replica, (peer, it): (PeerId, &Replica)| {

@@ -244,6 +244,8 @@ fn member_responder(
     let (open, give_up) = (!group.raft.is_opening(), arrived + MAX_WAIT);
     // After a restart, only a leader can tell whether the last records were acknowledged.
     let informs = informs && (group.info.had_leader || group.applied() >= group.raft.last_index());
+    // A replica that has lost its data would report an empty stream.
+    let informs = informs && group.raft.is_intact();
     let earliest = match group.info.had_leader {
         true => arrived,
         false if open => settled.max(arrived).min(give_up),

@@ -73,9 +73,15 @@ pub(super) fn serve_stream_info(
     let max_payload = groups.out.clients.max_payload().unwrap_or_default();
     let max_payload = usize::try_from(max_payload).unwrap_or(usize::MAX);
     if details.deleted_details {
-        // Each takes at least two bytes, so a list that is cut off here is refused as too large.
-        let deleted = index.deleted_sequences().take(max_payload / 2 + 1);
-        info.state.deleted = deleted.map(Sequence::get).collect();
+        // Each takes at least two bytes.
+        let count = index.deleted();
+        if count > max_payload as u64 / 2 {
+            let why = alloc::format!(
+                "the list of {count} deleted sequences exceeds the NATS server's max_payload of {max_payload}"
+            );
+            return Err(ApiError::STREAM_GENERAL.with(&[("err", &why)]));
+        }
+        info.state.deleted = index.deleted_sequences().map(Sequence::get).collect();
     }
     let mut page = Page::default();
     if !details.subjects_filter.is_empty() {

@@ -29,15 +29,20 @@ use super::sourcing::{Hold, Sourcing};
 use crate::canary::inject_bug;
 use crate::cluster::assignments::Change;
 use crate::cluster::consumer_check::filters;
+use crate::command::Report;
 use crate::consumer::Consumer;
 use crate::groups::Groups;
-use crate::groups::group::StateMachine;
+use crate::groups::group::{Group, StateMachine};
 use crate::groups::journal::{Bookmark, Entry};
+use crate::groups::recovery::may_be_outdated;
 use crate::groups::slots::Slots;
 use crate::ids::{GroupId, Sequence, Term};
+use crate::internal::cluster_facts::ClusterFacts;
 use crate::internal::filter_tree::FilterTree;
 use crate::internal::work::Allowance;
 use crate::limits::Limits;
+use crate::outbox::Outbox;
+use crate::raft::Incarnation;
 use crate::stream::Stream;
 use crate::stream::index::{Filters, StreamIndex};
 use crate::time::{Duration, Time};
@@ -81,6 +86,9 @@ struct Retained {
     releasing: BTreeSet<GroupId>,
     /// In a work queue, the acknowledged messages of deleted consumers.
     orphans: BTreeSet<Sequence>,
+    /// The last message that an interest stream keeps for the consumers that a rescued meta group may
+    /// have lost, until the stream's next update.
+    kept_through: Option<Sequence>,
     leading: Option<Leading>,
 }
 
@@ -222,6 +230,28 @@ impl Retained {
             _ = if add { names.insert(name.into()) } else { names.remove(name) };
             if !names.is_empty() {
                 self.by_filter.insert(filter, names);
+            }
+        }
+    }
+
+    /// Sets [`kept_through`](Self::kept_through) for a stream that has outlived its meta group.
+    fn review_rescue(&mut self, group: &Group, cluster: &ClusterFacts, out: &mut Outbox) {
+        let was_rescued = || Incarnation::of(group.raft.term()) > Incarnation::default();
+        if !may_be_outdated(group, cluster) || was_rescued() {
+            if let (Some(_), Some(own)) = (self.kept_through.take(), &mut self.leading) {
+                own.sweep_again = true;
+            }
+        } else if let (None, Some(_), Some(stream)) =
+            (self.kept_through, group.leading, group.stream())
+            && stream.config().retention == RetentionPolicy::Interest
+        {
+            let last = *self.kept_through.insert(stream.index().last());
+            let what = alloc::format!(
+                "the rescued meta group may have lost consumers, so the messages up to {last} stay: \
+                 create the missing consumers, and then update the stream with `nats stream edit`"
+            );
+            if stream.index().messages() > 0 {
+                out.report(group.id, Report::SetAside(what));
             }
         }
     }
@@ -406,7 +436,7 @@ impl Retained {
                 inject_bug!(view.limits, QueueKeepsCopied, { return false });
                 !matched && view.holds.values().any(|hold| hold.has_copied(view.index, sequence))
             } else {
-                !needed
+                !needed && Some(sequence) > self.kept_through
             };
             unneeded && !view.is_held(sequence)
         });
@@ -553,6 +583,7 @@ impl Retention {
         };
         let (mut next, mut decide_at, now) = (Next::Wait, None, groups.now);
         groups.slots.with_consumers(id, |group, consumers| {
+            retained.review_rescue(group, &groups.pace.cluster, &mut groups.out);
             let StateMachine::Stream(stream) = &mut group.machine else { return };
             let (index, holds) = (stream.index(), sourcing.holds_on(key));
             let view = View {
@@ -564,6 +595,8 @@ impl Retention {
             };
             match group.leading {
                 _ if !stream.is_current() || stream.is_applying() => {}
+                // The assignment is outdated.
+                _ if stream.config().retention == RetentionPolicy::Limits => {}
                 // The stream had limits as its policy until now.
                 _ if index.require_all().is_err() => {}
                 Some(term) => next = retained.lead((term, stream), view, consumers, barriers),

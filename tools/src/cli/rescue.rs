@@ -31,7 +31,7 @@ const RESCUE_TIMEOUT: Duration = Duration::from_secs(60);
 /// survivor's.
 ///
 /// Name a `jetwake serve` or the NATS server of a leaf with --server, as an operator's user, or a
-/// node's cluster port with --node. The exit status is 1 while a group is stuck.
+/// node's cluster port with --node. The exit status is 1 while a group has no leader.
 #[derive(Args)]
 pub(super) struct RescueArguments {
     /// Only this group: `[ACCOUNT/]STREAM` with its consumers, `STREAM.CONSUMER`, or a plain group. A
@@ -62,7 +62,9 @@ struct List {
     groups: Vec<Group>,
     omitted: u64,
     undecided: u64,
+    matched: u64,
     unreachable: Vec<String>,
+    offline: Vec<String>,
     #[serde(skip)]
     json: Value,
 }
@@ -145,7 +147,8 @@ impl Session {
 
 impl Replica {
     fn describe(&self) -> String {
-        let mut text = self.state.replace('_', " ");
+        let is_damaged = self.state == "intact" && !self.complete;
+        let mut text = if is_damaged { "damaged".into() } else { self.state.replace('_', " ") };
         if self.last_index > 0 {
             text += &format!(", up to record {}", self.last_index);
             if let (Some(messages), Some(last)) = (self.messages, self.last_seq) {
@@ -179,6 +182,9 @@ impl List {
         if !self.unreachable.is_empty() {
             lines.push(format!("no response from {}", self.unreachable.join(", ")));
         }
+        if !self.offline.is_empty() {
+            lines.push(format!("no running server has a replica of {}", self.offline.join(", ")));
+        }
         lines.iter().try_for_each(|line| writeln!(out, "{}", printable(line)))
     }
 }
@@ -210,17 +216,27 @@ pub(super) fn run(arguments: RescueArguments) -> Result<(), Failure> {
     let RescueArguments { group, confirm, json, domain, access, nats } = arguments;
     block_on(async {
         let mut session = Session { connection: connect(access, nats, domain).await?, group };
+        // While this request waits for servers that have just failed, the groups notice that too.
+        session.request(false).await?;
         let list = session.list(DECISION_TIMEOUT, |list| list.undecided == 0).await?;
+        if let Some(name) = session.group.as_deref().filter(|_| list.matched == 0) {
+            let name = printable(name);
+            return Err(anyhow!("no running server has a replica of {name}; outside the global account, write ACCOUNT/STREAM").into());
+        }
         if list.groups.is_empty() || !confirm {
             list.print(json)?;
             let hint = "nothing was changed: start the missing servers, or add --confirm";
-            return if list.groups.is_empty() { Ok(()) } else { Err(anyhow!(hint).into()) };
+            return if list.groups.is_empty() && list.undecided == 0 {
+                Ok(())
+            } else {
+                Err(anyhow!(hint).into())
+            };
         }
         session.request(true).await?.print(json)?;
         let is_done = |list: &List| list.groups.is_empty() && list.undecided == 0;
         let rest = session.list(RESCUE_TIMEOUT, is_done).await?;
         if is_done(&rest) {
-            print_stderr("rescued: the other replicas are copying from the survivors");
+            print_stderr("rescued: each of these groups has a leader");
             return Ok(());
         }
         rest.print(json)?;

@@ -37,6 +37,7 @@ fn storage_problem(limit: &str) -> String {
 
 /// A monitor, and the statistics that the loop keeps for it.
 pub(super) struct Monitoring {
+    started: Time,
     monitor: Monitor,
     /// Commit latencies by group.
     commits: BTreeMap<GroupId, Latencies>,
@@ -96,8 +97,13 @@ impl<S: Storage> Runtime<S> {
     /// Answers the monitor's probes from now on, and keeps it until the loop ends.
     pub(crate) fn monitor(&mut self, monitor: Monitor) {
         let drops = Arc::clone(self.transport.drops());
-        self.monitoring =
-            Some(Monitoring { monitor, commits: BTreeMap::new(), timed: None, drops });
+        self.monitoring = Some(Monitoring {
+            monitor,
+            commits: BTreeMap::new(),
+            timed: None,
+            drops,
+            started: self.clock.now(),
+        });
     }
 
     /// Starts timing a NATS client's publish, unless one is being timed. Matching every ack to its
@@ -234,7 +240,11 @@ impl<S: Storage> Runtime<S> {
     /// Whether a client created this group so recently that it need not have a leader yet.
     fn is_starting(&self, group: GroupId, now: Time) -> bool {
         let created = self.created(group).and_then(|it| u64::try_from(it.unix_nanos()?).ok());
-        created.is_some_and(|nanos| now.since(Time::from_nanos(nanos)) < STARTUP_GRACE)
+        // A replica from before the start may have data to recover.
+        let started = self.monitoring.as_ref().map_or(now, |monitoring| monitoring.started);
+        created
+            .map(Time::from_nanos)
+            .is_some_and(|at| at >= started && now.since(at) < STARTUP_GRACE)
     }
 
     /// The time at which a client created this stream or consumer.

@@ -102,6 +102,8 @@ pub(crate) struct StuckList {
     pub(crate) omitted: u64,
     /// The number of replicas without a leader whose groups are not known to be stuck.
     pub(crate) undecided: u64,
+    /// The number of replicas that the request names, stuck or not.
+    pub(crate) matched: u64,
 }
 
 /// A group that needs a rescue. In a response to an operator, the field names are JSON keys.
