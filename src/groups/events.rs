@@ -116,7 +116,10 @@ impl Groups {
             }
             Event::WatchPeers { silence } => self.watch_peers(silence),
             Event::WatchFitness => Watch::start(self),
-            Event::LameDuck => self.watch.leave(Unfit::LameDuck),
+            Event::LameDuck => {
+                self.watch.leave(Unfit::LameDuck);
+                super::recovery::prepare_to_stop(self);
+            }
             Event::Stopping => self.watch.leave(Unfit::Stopped),
             Event::DiskExhausted(exhausted) => self.pace.disk_exhausted = exhausted,
             Event::EraseRanges => self.pace.erases_ranges = true,

@@ -86,6 +86,13 @@ impl Node {
         Watch::wants_clients(&self.groups)
     }
 
+    /// Whether a running server may still have to copy a stream or consumer in memory from this one.
+    /// Before an orderly stop, a driver then sends [`Event::LameDuck`](crate::event::Event::LameDuck),
+    /// upon which the node asks its peers, and runs on for a limited time while this holds.
+    pub fn is_needed(&self) -> bool {
+        crate::groups::recovery::is_needed(&self.groups)
+    }
+
     /// Returns a consumer's replica; `None` if the group is not a consumer's.
     pub fn consumer(&self, group: GroupId) -> Option<&Consumer> {
         self.groups.consumer(group)

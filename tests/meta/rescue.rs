@@ -151,6 +151,25 @@ fn a_rolling_restart_loses_nothing_of_a_stream_in_memory() {
 }
 
 #[test]
+fn a_server_is_needed_until_a_restarted_peer_has_copied_its_stream_in_memory() {
+    for replicas in [2, 3] {
+        let mut servers = cluster(3, replicas, "memory");
+        servers.compact("S");
+        for at in (0..3).cycle().take(6) {
+            servers.handle(at, Event::LameDuck);
+            assert!(servers.wait_within(Duration::from_secs(8), |it| !it.node(at).is_needed()));
+            servers.handle(at, Event::Stopping);
+            servers.stop(at);
+            servers.keep_meta_alone(at);
+            servers.start(at);
+            servers.wait(Duration::from_millis(300));
+        }
+        await_replicas(&mut servers, replicas, 10);
+        assert_eq!(publish(&mut servers), 11);
+    }
+}
+
+#[test]
 fn a_lost_majority_waits_for_consent_and_then_continues_from_the_survivor() {
     let mut servers = cluster(3, 3, "file");
     assert_eq!(code(&rescue(&mut servers, 0, true, None)), Some(10224), "nothing is stuck");

@@ -57,6 +57,9 @@ const MAX_STEP_PAUSE: Duration = Duration::from_micros(200);
 const MAX_IDLE_SLEEP: Duration = Duration::from_mins(1);
 /// Maximum time that a stopping node waits for its last messages to be sent.
 const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
+/// Maximum time that a stop waits for other servers to copy the streams in memory. Container runtimes
+/// kill a process after 10 s.
+const MAX_STOP_DELAY: Duration = Duration::from_secs(8);
 /// The ID of the driver's own requests, whose responses are discarded.
 pub(crate) const OWN_REQUEST: RequestId = RequestId::MAX;
 
@@ -268,7 +271,8 @@ impl<S: Storage> Runtime<S> {
         let mut events = Vec::with_capacity(MAX_DISK_EVENTS_PER_TURN);
         let mut backlogs = Vec::new();
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
-        loop {
+        let mut stop_at: Option<Instant> = None;
+        while stop_at.is_none_or(|at| Instant::now() < at && self.node.is_needed()) {
             if self.storage.has_ended() {
                 return Err(RuntimeError::Disk);
             }
@@ -291,7 +295,14 @@ impl<S: Storage> Runtime<S> {
             let mut probe = None;
             tokio::select! {
                 biased;
-                () = &mut stop => break,
+                () = &mut stop, if stop_at.is_none() => {
+                    if !self.node.is_needed() {
+                        break;
+                    }
+                    stop_at = Some(Instant::now() + MAX_STOP_DELAY);
+                    let now = self.clock.now();
+                    self.handle(now, Event::LameDuck);
+                }
                 taken = disk.recv_many(&mut events, MAX_DISK_EVENTS_PER_TURN) => {
                     if taken == 0 {
                         return Err(RuntimeError::Disk);

@@ -48,6 +48,8 @@ pub(in crate::groups) struct Census {
     verify_until: Time,
     /// Whether a rescue has ended this server's membership in a configured group.
     pub(super) rejoins: bool,
+    /// For a server that is about to stop, the time by which the others have responded if they can.
+    stop_after: Option<Time>,
     verdict: Option<Verdict>,
     is_stuck: bool,
     is_alone: bool,
@@ -77,6 +79,7 @@ impl Census {
             informant: None,
             verify_until: Time::ZERO,
             rejoins: false,
+            stop_after: None,
             verdict: None,
             is_stuck: false,
             is_alone: false,
@@ -112,7 +115,21 @@ impl Census {
 
     /// Whether the census must go on although the member may know a leader.
     pub(super) fn persists(&self, now: Time) -> bool {
-        self.rejoins || now < self.verify_until
+        self.rejoins || now < self.verify_until || self.stop_after.is_some()
+    }
+
+    /// Polls from now on, also with a leader.
+    pub(super) fn prepare_to_stop(&mut self, context: &Context<'_>) {
+        self.stop_after = Some(context.now + context.timers.heartbeat);
+        self.next_round = context.now;
+    }
+
+    /// Whether a server is still recovering its replica, or has not had time to say so.
+    pub(super) fn may_need_copy(&self, server: &PeerId, now: Time) -> bool {
+        match self.replicas.get(server) {
+            Some(it) => it.condition != Condition::Intact || !it.is_complete,
+            None => self.stop_after.is_none_or(|time| now < time),
+        }
     }
 
     /// Asks at once whether the group has a newer incarnation.

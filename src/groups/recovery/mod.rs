@@ -135,6 +135,35 @@ pub(super) fn follow_meta(groups: &mut Groups) {
     }
 }
 
+/// The replicas whose contents a stop would take from other members.
+fn shared_in_memory(groups: &Groups) -> impl Iterator<Item = &Group> {
+    groups.slots.iter().filter(|group| {
+        let is_shared = group.wanted.as_ref().is_some_and(|wanted| wanted.assigned.len() > 1);
+        group.in_memory
+            && is_shared
+            && group.raft.census.enabled
+            && !group.raft.stands_aside()
+            && group.raft.last_index() > Index::ZERO
+    })
+}
+
+/// Has the replicas in memory find out whether the others have their contents.
+pub(super) fn prepare_to_stop(groups: &mut Groups) {
+    for id in shared_in_memory(groups).map(|group| group.id).collect::<Vec<_>>() {
+        groups.with(id, |group, context| census(group, context).prepare_to_stop(context));
+    }
+}
+
+/// See [`Node::is_needed`](crate::node::Node::is_needed).
+pub(crate) fn is_needed(groups: &Groups) -> bool {
+    shared_in_memory(groups).any(|group| {
+        let wanted = group.wanted.iter().flat_map(|wanted| &wanted.members);
+        wanted
+            .filter(|peer| **peer != groups.me && groups.pace.fitness.is_responsive(**peer))
+            .any(|peer| group.census.as_ref().is_none_or(|it| it.may_need_copy(peer, groups.now)))
+    })
+}
+
 /// Handles another node's message.
 pub(crate) fn receive(groups: &mut Groups, sender: PeerId, RecoveryMessage(step): RecoveryMessage) {
     match step {

@@ -164,7 +164,9 @@ impl Rescues {
                 continue;
             };
             match census.survivor() {
-                None => list.undecided += 1,
+                None => {
+                    list.undecided += u64::from(group.raft.leader().is_none() || census.rejoins)
+                }
                 Some(survivor) if survivor != groups.me => {}
                 Some(_) => {
                     ids.push(group.id);
