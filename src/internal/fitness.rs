@@ -64,6 +64,11 @@ impl Fitness {
         self.peers.get(&peer)?.unfit()
     }
 
+    /// Whether a peer has sent a pulse since this node started.
+    pub(crate) fn has_pulsed(&self, peer: PeerId) -> bool {
+        self.peers.contains_key(&peer)
+    }
+
     pub(crate) fn unfit_peers(&self) -> impl Iterator<Item = (PeerId, Unfit)> {
         self.peers.iter().filter_map(|(id, peer)| Some((*id, peer.unfit()?)))
     }

@@ -371,6 +371,10 @@ impl Stream {
     /// Judges a range once all members have responded or timed out.
     fn judge_answers(&mut self, context: &mut Context<'_>) {
         let Some(leading) = &mut self.scrub.leading else { return };
+        // Only a jetwake node sends pulses.
+        leading
+            .jetwake_peers
+            .extend(self.members.iter().filter(|it| context.pace.fitness.has_pulsed(**it)));
         leading.leave_out_silent(context.out);
         let Step::Querying(query) = &leading.step else { return };
         if query.answers.is_empty() {

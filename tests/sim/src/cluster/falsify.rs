@@ -76,3 +76,33 @@ impl Cluster {
         self.disks[machine.0].store(group).is_none_or(Store::is_true)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use jetwake::time::Duration;
+
+    use super::*;
+    use crate::cluster::driver::Driver;
+    use crate::{ClientPlan, Dice, Setup};
+
+    #[test]
+    fn a_member_that_misses_the_first_scrub_of_an_idle_stream_is_asked_again() {
+        let (group, second) = (GroupId(0), Duration::from_secs(1));
+        let mut setup = Setup { timers: crate::workload::quick_timers(), ..Setup::stream(3) };
+        setup.timers.comparison_rest = second * 5;
+        let mut drivers = (0..).map(|seed| Driver::draw(&mut setup.clone(), None, Dice::new(seed)));
+        let driver = drivers.find(|driver| driver.recovers).unwrap();
+        let mut cluster = Cluster::with_driver(1, setup, driver);
+        cluster.wait_for_leader(group);
+        cluster.add_client(ClientPlan { messages: 5, ..ClientPlan::default() });
+        cluster.run_for(second);
+        cluster.machines().into_iter().for_each(|machine| cluster.snapshot(machine, group));
+        cluster.run_for(second);
+        let follower = cluster.followers(group)[0];
+        assert!(cluster.falsify(follower, group, 0));
+        cluster.disk_mut(follower).conditions.read_failures = 1_000_000;
+        cluster.run_for(second * 5);
+        cluster.disk_mut(follower).conditions.read_failures = 0;
+        cluster.wait("the repair", second * 20, |it| it.holds_truth(follower, group));
+    }
+}
