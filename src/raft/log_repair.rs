@@ -36,6 +36,7 @@ pub(super) struct UnreadTail {
     damage: Damage,
     /// The last record on disk. While that is unread, the term is the highest that it can have.
     end: Position,
+    pub(super) is_term_assumed: bool,
     /// The progress of the state machine's own store.
     machine: StoreMark,
     /// The position that identifies the corrupt records up to it.
@@ -101,6 +102,7 @@ impl Raft {
             damage,
             end,
             machine,
+            is_term_assumed: machine.applied != last,
             anchor: None,
             replaced: 0,
             step: Step::Loading,
@@ -165,7 +167,7 @@ impl Raft {
             (&mut self.tail, records.first().map(AppendEntry::decode))
             && entry.previous_index.next() == tail.end.index
         {
-            tail.end.term = entry.term;
+            (tail.end.term, tail.is_term_assumed) = (entry.term, false);
         }
     }
 

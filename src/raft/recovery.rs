@@ -208,6 +208,7 @@ impl Raft {
             condition,
             term: self.hard_state.term,
             last_term: end.term,
+            is_term_assumed: self.tail.as_ref().is_some_and(|tail| tail.is_term_assumed),
             last_index: end.index,
             members: self.members().iter().collect(),
             previous_members: self.membership.before_pending(self.commit).iter().collect(),

@@ -90,7 +90,12 @@ impl View<'_> {
         let by_messages = self.existing().any(|(_, it)| it.stream.is_some_and(|it| it.catches_up));
         let rank = |(_, it): &(PeerId, &Replica)| {
             let stored = it.stream.filter(|_| by_messages).map(|it| (it.count > 0, it.last));
-            (stored, it.end(), it.is_complete, it.condition == Condition::Intact)
+            // An assumed term must not outrank a readable log that is as long.
+            let is_as_long =
+                |other: &&Replica| it.is_term_assumed && other.last_index >= it.last_index;
+            let terms = self.replicas.values().filter(is_as_long).map(|other| other.last_term);
+            let end = (terms.min().unwrap_or(it.last_term), it.last_index, !it.is_term_assumed);
+            (stored, end, it.is_complete, it.condition == Condition::Intact)
         };
         self.existing().filter(|(_, it)| it.takes_part).max_by_key(rank).map(|(peer, _)| peer)
     }
@@ -219,6 +224,30 @@ mod tests {
             Some(Remedy::Continue) => "continue",
             None if !verdict.may_elect => "stuck",
             _ => "other",
+        }
+    }
+
+    #[test]
+    fn a_short_log_whose_last_record_is_corrupt_is_not_the_best_survivor() {
+        let peers = ["a", "b"].map(PeerId::from_name);
+        let log = |term, index, is_term_assumed| Replica {
+            condition: Condition::Impaired,
+            last_term: Term::new(term),
+            last_index: Index::new(index),
+            is_term_assumed,
+            takes_part: true,
+            ..Replica::default()
+        };
+        for (other, best) in [
+            (log(9, 2, true), 0),
+            (log(9, 6, true), 0),
+            (log(9, 7, true), 1),
+            (log(9, 2, false), 1),
+        ] {
+            let replicas = &peers.into_iter().zip([log(1, 6, false), other]).collect();
+            let view =
+                View { me: peers[0], replicas, servers: &peers, target: None, in_memory: false };
+            assert_eq!(view.survivor(), Some(peers[best]), "{replicas:?}");
         }
     }
 

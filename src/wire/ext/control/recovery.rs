@@ -72,6 +72,8 @@ pub(crate) struct Replica {
     pub(crate) term: Term,
     /// The term and index of the last record that its log or its store has.
     pub(crate) last_term: Term,
+    /// Whether the last record is unreadable, so that `last_term` is only the highest that it can have.
+    pub(crate) is_term_assumed: bool,
     pub(crate) last_index: Index,
     /// The members according to its log.
     pub(crate) members: Vec<PeerId>,
