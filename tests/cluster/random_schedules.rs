@@ -88,7 +88,7 @@ fn plain_groups_keep_every_rule() {
 fn streams_keep_every_rule() {
     let options = of(Groups::Stream);
     // Earlier seeds see everything but messages that end by themselves.
-    let coverage = play_from(21, "streams_keep_every_rule", &options, run);
+    let coverage = play_from(61, "streams_keep_every_rule", &options, run);
     assert_covers(
         &coverage,
         &[
@@ -175,7 +175,8 @@ fn clients_of_the_routers_get_what_is_promised() {
 
 #[test]
 fn many_groups_of_both_kinds_keep_every_rule() {
-    let coverage = play("many_groups_of_both_kinds_keep_every_rule", &of(Groups::Mixed));
+    let coverage =
+        play_from(21, "many_groups_of_both_kinds_keep_every_rule", &of(Groups::Mixed), run);
     assert_covers(
         &coverage,
         &["acks confirmed", "catchups of logs", "elections won", "publishes acknowledged"],
@@ -195,6 +196,25 @@ fn nodes_survive_what_the_disk_and_the_clock_of_the_program_report() {
             "disks reported as exhausted",
             "disks reported as nearly full",
             "wall clocks set back",
+        ],
+    );
+}
+
+#[test]
+fn intact_data_comes_back_into_service_after_any_loss() {
+    let faults = vec![Fault::CrashAll, Fault::Rot, Fault::SlowDisk, Fault::Snapshot];
+    let options = Options { faults, time: Duration::from_secs(15), ..of(Groups::Meta) };
+    assert_covers(
+        &play("intact_data_comes_back_into_service_after_any_loss", &options),
+        &[
+            "disks emptied",
+            "groups in memory that went on",
+            "groups rescued",
+            "hung disks",
+            "messages whose last copy was destroyed",
+            "replicas set aside",
+            "rescues while members were down",
+            "unfit leaders",
         ],
     );
 }

@@ -44,29 +44,34 @@ fn planted_defects_need_a_program_that_has_them() {
 fn passing_runs_end_with_their_coverage() {
     let printed =
         sim(&["--seed", "11", "--seeds", "2", "--minutes", "0.1", "--nodes", "3"]).succeeds();
-    for expected in ["2 seeds, ", "faults injected:", "states reached:"] {
+    for expected in ["2 seeds, ", "faults injected:", "states reached:", "\nR3 file "] {
         assert!(printed.contains(expected), "{printed}");
     }
     assert!(printed.ends_with("no invariant was violated\n"), "{printed}");
 }
 
+/// Schedules drift with the code, so the test requires the states in which bugs were found.
 #[test]
 fn nodes_on_the_storage_engine_recover_from_damaged_files() {
-    let run = ["--disk", "engine", "--faults", "rot", "--groups", "stream", "--nodes", "3"];
-    let output = sim(&[&run[..], &["--seeds", "8", "--minutes", "0.1"]].concat());
+    let run =
+        ["--disk", "engine", "--faults", "rot,snapshot", "--groups", "stream", "--nodes", "3"];
+    let output = sim(&[&run[..], &["--seeds", "30", "--minutes", "0.2"]].concat());
     let (printed, logged) = (output.succeeds(), output.stderr);
     let (reached, missing) = printed.split_once("states not reached").expect("a short run");
-    for state in ["files deleted", "files truncated", "files with a flipped bit", "summaries read"]
-    {
+    for state in [
+        "corrupt records of stored messages",
+        "disks emptied",
+        "files deleted",
+        "files truncated",
+        "files with a flipped bit",
+        "groups rescued",
+        "repairs undone by a power cut",
+        "sectors overwritten",
+        "summaries read",
+    ] {
         assert!(reached.contains(state) && !missing.contains(state), "{state}: {printed}");
     }
     assert!(!logged.contains("simulated/"), "the engine logs its faults: {logged}");
-}
-
-/// In this run a node loses power after its writes of repaired messages have failed.
-#[test]
-fn a_failed_repair_leaves_the_store_as_it_was() {
-    sim(&["--seed", "1025", "--minutes", "1"]).succeeds();
 }
 
 #[test]
@@ -79,6 +84,8 @@ fn the_same_seeds_give_the_same_result_as_json_on_one_line() {
     assert!(value["events"].as_u64().is_some_and(|events| events > 100), "{once}");
     assert!(value["simulated_hours"].as_f64().is_some_and(|hours| hours > 0.0), "{once}");
     assert_eq!(once.trim_end().lines().count(), 1, "{once}");
+    let missing = value["missing_pairs"].as_array().map_or(0, Vec::len);
+    assert!(missing > 0, "two seeds cannot reach every pair: {once}");
     assert_eq!(once, play());
 }
 
@@ -122,8 +129,13 @@ fn a_signal_ends_it_with_the_results_so_far() {
     assert_eq!(sim.exit_code(), Some(1));
 }
 
-/// In this run a replica has stored messages as references to a log record that becomes corrupt.
 #[test]
-fn a_corrupt_log_record_costs_no_stored_message() {
-    sim(&["--seed", "101245", "--minutes", "0.1"]).succeeds();
+fn a_signal_does_not_wait_for_a_long_seed() {
+    let mut command = jetwake(&["sim", "--seed", "3", "--minutes", "10000", "--story"]);
+    let mut sim = Process::spawn(command.stderr(Stdio::piped()));
+    let mut log = BufReader::new(sim.child.stderr.take().expect("stderr is piped")).lines();
+    assert_contains(log.next().expect("a line").unwrap(), "0 of 1 seeds");
+    sim.signal(Signal::TERM);
+    assert_eq!(sim.exit_code(), Some(1));
+    assert_contains(log.last().expect("a reason").unwrap(), "stopped by a signal after 0 of 1");
 }

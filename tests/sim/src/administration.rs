@@ -125,7 +125,9 @@ impl Administration {
             (Some(true), _) => Effect::Changes,
             _ => Effect::Creates,
         };
-        let replicas = 1 + dice.place(plan.machines.min(5));
+        // Few clusters have room for the most replicas, so those get a double share.
+        let most = plan.machines.min(5);
+        let replicas = most.min(1 + dice.place(most + 1));
         let storage = if self.streams_in_memory.contains(&stream) {
             StorageType::Memory
         } else {

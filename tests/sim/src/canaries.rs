@@ -48,9 +48,7 @@ pub fn hunt_on(
     }
     let needs_damage = matches!(canary, Canary::VotesByReadableLog | Canary::SequencesReused);
     if needs_damage {
-        options
-            .faults
-            .retain(|fault| matches!(fault, Fault::Rot | Fault::CrashLeader | Fault::Isolate));
+        options.faults.retain(|fault| *fault == Fault::Rot);
     }
     let attempt = |seed, options: &Options, detail| {
         if needs_damage {

@@ -275,6 +275,14 @@ impl FaultPlan {
         }
     }
 
+    /// Makes damage frequent, along with the changes of members and the restarts that it must survive.
+    pub(crate) fn favour_damage(&mut self, kinds: &[Fault]) {
+        if kinds.contains(&Fault::Rot) && !self.falsifies() {
+            let more = [(Fault::Rot, 25), (Fault::Members, 10), (Fault::CrashAll, 5)];
+            self.weights.extend(more.into_iter().filter(|(kind, _)| kinds.contains(kind)));
+        }
+    }
+
     /// Whether the plan includes [`Fault::Falsify`].
     pub fn falsifies(&self) -> bool {
         self.weights.iter().any(|(kind, _)| *kind == Fault::Falsify)

@@ -72,6 +72,8 @@ pub struct History {
     pub administration: Administration,
     /// Whether the group may have lost acknowledged changes. Other rules then decide which.
     is_lossy: bool,
+    /// The sequences at which a rescue has kept another message than the one that was committed.
+    disputed: BTreeSet<Sequence>,
 }
 
 impl History {
@@ -79,6 +81,12 @@ impl History {
     pub(crate) fn note_loss(&mut self) {
         self.is_lossy = true;
         self.deliveries.forget_responses();
+    }
+
+    /// Allows either of two messages at a sequence.
+    pub(crate) fn dispute(&mut self, sequence: Sequence) {
+        self.disputed.insert(sequence);
+        self.by_sequence.remove(&sequence);
     }
 
     /// Records that a plain group has acknowledged a message. Returns true the first time.
@@ -146,7 +154,9 @@ impl History {
             return Err(format!("{id} is acknowledged as {one} and as {two}"));
         }
         self.acknowledged.entry(number).or_default().insert(sequence);
-        self.by_sequence.insert(sequence, number);
+        if !self.disputed.contains(&sequence) {
+            self.by_sequence.insert(sequence, number);
+        }
         Ok(first)
     }
 

@@ -117,8 +117,12 @@ impl Ledger {
         let before = ledger.records_at(entry.previous_index).iter();
         let before = before.filter(|record| record.term == entry.previous_term);
         // A rescue skips indexes, and its survivor goes on alone.
-        let alone =
-            || entry.leader.filter(|_| entry.previous_index > Index::ZERO).map(Voters::only);
+        let alone = || {
+            entry
+                .leader
+                .filter(|_| entry.previous_index.get() >> records::INCARNATION_SHIFT > 0)
+                .map(Voters::only)
+        };
         let voters = before
             .map(|record| record.voters)
             .next_back()

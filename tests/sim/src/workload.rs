@@ -47,6 +47,8 @@ const WITH_ROUTERS: PerMillion = 300_000;
 /// Separates the random numbers of the drivers from all others of a seed.
 const DRIVER: u64 = 0x64_72_69_76_65_72;
 
+/// Separates the choice of runs with much damage.
+const DAMAGE: u64 = u64::from_be_bytes(*b"\0\0damage");
 /// Separates the choice of the streams and consumers in memory.
 const MEMORY: u64 = u64::from_be_bytes(*b"\0\0memory");
 /// Separates the choice of runs that end with a long outage, and their share.
@@ -217,6 +219,9 @@ pub(crate) fn attempt_with(
         // Applying then waits for the slow store after every message.
         setup.limits.store_in_flight = ByteCount::new(1);
     }
+    if recovers && favours_damage(seed, engine) {
+        plan.favour_damage(&kinds);
+    }
     let places = options.groups == Groups::Meta && Dice::new(seed ^ PLACED).chance(WITH_PLACED);
     let mut cluster = match driver {
         None => Cluster::new(dice.bits(), setup),
@@ -295,7 +300,15 @@ fn attempt_with_clients(
     if options.faults.len() == 1 || dice.chance(300_000) {
         plan.leaves_behind(&options.faults, &mut dice);
     }
+    if driver.recovers && favours_damage(seed, engine) {
+        plan.favour_damage(&options.faults);
+    }
     finish(seed, Cluster::with_jetstream(setup, driver, is_routed, &mut dice), plan, options)
+}
+
+/// Whether a run has much damage. Few runs have an engine, so most of those do.
+fn favours_damage(seed: u64, engine: Option<StartEngine>) -> bool {
+    Dice::new(seed ^ DAMAGE).chance(if engine.is_some() { 700_000 } else { 150_000 })
 }
 
 /// Injects the faults, lets the cluster settle, and collects the result.
@@ -361,7 +374,10 @@ fn play(
 }
 
 fn draw_setup(options: &Options, dice: &mut Dice) -> Setup {
-    let drawn = [1, 2, 3, 3, 3, 4, 5][dice.place(7)];
+    // The groups that a meta group assigns are often smaller than the cluster.
+    let sizes =
+        if options.groups == Groups::Meta { [1, 2, 3, 3, 5, 4, 5] } else { [1, 2, 3, 3, 3, 4, 5] };
+    let drawn = sizes[dice.place(7)];
     let machines = if options.machines == 0 { drawn } else { options.machines };
     let groups = match options.groups {
         Groups::Plain => vec![GroupKind::Plain],

@@ -39,7 +39,7 @@ const SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
 const DEFAULT_SEEDS: u64 = 64;
 /// Maximum number of runs spent on shrinking a failing run.
 const MAX_SHRINK_ATTEMPTS: usize = 200;
-/// Interval between progress lines without a terminal. The first line follows the first seed.
+/// Interval between progress lines without a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Run deterministic cluster simulations with fault injection and check the safety invariants.
@@ -393,10 +393,15 @@ impl Interrupt {
         let interrupt = Self::default();
         let flag = interrupt.clone();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+        let mut next = {
+            let _entered = runtime.enter();
+            stop_signal(false)
+        };
         thread::Builder::new().name("signals".into()).spawn(move || {
             runtime.block_on(async {
-                while let Ok(stop) = stop_signal(false) {
+                while let Ok(stop) = next {
                     stop.await;
+                    next = stop_signal(false);
                     if flag.0.swap(true, Ordering::Relaxed) {
                         std::process::exit(130);
                     }
@@ -421,6 +426,7 @@ fn run_seeds(
 ) -> Total {
     let mut total = Total { states: shape.states(), ..Total::default() };
     let mut progress = Progress::new(count, clock);
+    progress.show(&total);
     let own = options.clone();
     let (begin, begun) = mpsc::channel();
     let mut running = BTreeSet::new();

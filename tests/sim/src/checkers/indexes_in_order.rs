@@ -34,6 +34,17 @@ impl Rule for IndexesInOrder {
         if let Seen::Started { group, .. } = seen {
             self.stands.remove(&(machine, *group));
         }
+        // So does an impaired member that discards a log without a snapshot.
+        if let Seen::Commanded(Command::Write {
+            group,
+            change: LogChange::Reset { last: Index::ZERO },
+            ..
+        }) = seen
+            && scene.disks[machine.0].log(*group).is_some_and(|log| log.is_impaired())
+            && let Some((_, before)) = self.stands.get_mut(&(machine, *group))
+        {
+            (before.applied, before.commit) = (Index::ZERO, Index::ZERO);
+        }
         // A member that finds a corrupt record may discard the committed ones that it has not applied.
         if let Seen::Commanded(Command::Write { group, change, .. }) = seen
             && matches!(change, LogChange::Standing(RecoveryStatus::Impaired(_)))

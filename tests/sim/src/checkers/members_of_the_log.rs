@@ -53,6 +53,10 @@ fn voters(members: &[PeerId], scene: &Scene<'_>) -> Voters {
 /// member that joins later.
 fn named(machine: Machine, group: GroupId, index: Index, scene: &Scene<'_>) -> Option<Voters> {
     let (known, log) = scene.log(machine, group).filter(|_| index > Index::ZERO)?;
+    // A log whose snapshot is lost does not show the members.
+    if log.is_impaired() && log.snapshot_index() < log.base() {
+        return None;
+    }
     let committed = || known.committed(index).and_then(|digest| known.record(index, digest));
     match log.record(index) {
         None => committed().map(|record| record.voters),

@@ -88,17 +88,15 @@ pub(crate) struct Survival {
 }
 
 impl Survival {
-    /// Follows a store write of the replica with this log.
-    ///
-    /// # Errors
-    /// A sequence that another message had.
+    /// Follows a store write of the replica with this log. Returns the sequences that other
+    /// messages have had.
     pub(crate) fn store(
         &mut self,
         change: &StoreChange,
         mark: &StoreMark,
         log: &Log,
         debt: Debt,
-    ) -> Result<(), Sequence> {
+    ) -> Vec<Sequence> {
         let index = touched(mark);
         let removed = match change {
             // A catchup also removes the messages that its source has lost.
@@ -114,8 +112,8 @@ impl Survival {
                 self.items[*place].debt = Debt::Nothing;
             }
         }
-        let Some((block, places)) = records::appended(change) else { return Ok(()) };
-        let mut result = Ok(());
+        let Some((block, places)) = records::appended(change) else { return Vec::new() };
+        let mut reused = Vec::new();
         for place in places {
             let Some(bytes) = records::at_place(block, place) else { continue };
             let known = self.places.entry(place.sequence.get()).or_default();
@@ -123,13 +121,13 @@ impl Survival {
                 continue;
             }
             if !known.is_empty() {
-                result = Err(place.sequence);
+                reused.push(place.sequence);
             }
             known.push(self.items.len());
             let (sequence, digest) = (Some(place.sequence), log.digest(index));
             self.items.push(Item { sequence, index, digest, bytes, debt });
         }
-        result
+        reused
     }
 
     /// Follows a record that a plain group applies.
@@ -174,14 +172,14 @@ mod tests {
         let (mut survival, log) = (Survival::default(), Log::default());
         let stored =
             [b"a", b"a", b"b"].map(|it| survival.store(&message(it), &mark(1), &log, Debt::Served));
-        assert_eq!(stored, [Ok(()), Ok(()), Err(FIRST)]);
+        assert_eq!(stored, [vec![], vec![], vec![FIRST]]);
     }
 
     #[test]
     fn a_message_is_owed_until_a_record_removes_it_and_held_while_it_is_readable() {
         let (mut survival, mut log, mut store) =
             (Survival::default(), Log::default(), Store::default());
-        survival.store(&message(b"a"), &mark(1), &log, Debt::Served).unwrap();
+        survival.store(&message(b"a"), &mark(1), &log, Debt::Served);
         store.apply(&message(b"a"), &mark(1));
         assert_eq!(survival.held_by(&Copies { log: &log, store: &store }), [0]);
         store.lose_range(FIRST, FIRST, true);
@@ -193,7 +191,7 @@ mod tests {
             file: Bytes::new(),
         });
         for (applied, debt) in [(5, Debt::Served), (6, Debt::Nothing)] {
-            survival.store(&StoreChange::Erase(FIRST), &mark(applied), &log, Debt::Served).unwrap();
+            survival.store(&StoreChange::Erase(FIRST), &mark(applied), &log, Debt::Served);
             assert_eq!(survival.items[0].debt, debt);
         }
     }

@@ -139,6 +139,26 @@ impl Cluster {
         }
     }
 
+    /// Leaves a machine that lags with just enough damaged peers for a quorum, while the intact ones
+    /// are down. They must not elect it.
+    pub(super) fn return_to_damaged_peers(&mut self, machine: Machine, lasts: Duration) {
+        if self.healed {
+            return;
+        }
+        let count = self.setup.machines;
+        for offset in 1..count {
+            let other = Machine((machine.0 + offset) % count);
+            if offset > count / 2 {
+                self.crash_for(other, lasts);
+            } else if !self.has_engines() {
+                self.spoil_groups(other, Rot::Record, Duration::ZERO);
+            } else if self.stop_for_damage(other, Duration::ZERO) {
+                self.damage_files(other);
+            }
+        }
+        self.mend();
+    }
+
     fn corrupt_several(&mut self, first: Machine, rot: Rot, downtime: Duration, dice: &mut Dice) {
         let share = [0, 0, 500_000, 1_000_000][dice.place(4)];
         let mut stopped = self.machines();

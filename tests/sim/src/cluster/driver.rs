@@ -96,6 +96,8 @@ pub(super) enum Step {
     Compact(GroupId),
     /// A lame duck stops, and stays down for this time.
     Stop(Duration),
+    /// An isolated machine returns, and for this time finds only damaged peers.
+    Return(Duration),
 }
 
 impl Driver {
@@ -323,6 +325,13 @@ impl Cluster {
                 }
                 true
             }
+            Fault::Rot if dice.chance(300_000) => {
+                // Without its log, the machine cannot repair the records of the others.
+                self.snapshot(victim, group);
+                self.isolate(victim);
+                self.agenda.put(self.now + lasts / 2, Due::Driver(victim, Step::Return(lasts * 2)));
+                true
+            }
             _ if has_engines => false,
             Fault::FullDisk => {
                 let exhausted = self.now + dice.duration(&(Duration::ZERO..lasts * 2));
@@ -373,6 +382,7 @@ impl Cluster {
                 self.set_room(machine, Room::Exhausted);
             }
             Step::Exhaust => {}
+            Step::Return(lasts) => self.return_to_damaged_peers(machine, lasts),
             Step::Stop(downtime) => self.stop_lame_duck(machine, downtime),
             Step::Compact(group) => {
                 driver.surveyed.remove(&(machine, group));

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use jetwake::command::{Command, LogChange};
+use jetwake::command::{Command, LogChange, StoreChange};
 use jetwake::event::Event;
 use jetwake::ids::{GroupId, GroupName, Index};
 use jetwake::time::Duration;
@@ -127,6 +127,17 @@ impl Cluster {
 
     /// Passes a disk command to the engine, if there is one.
     pub(super) fn submit_to_engine(&mut self, machine: Machine, command: &Command) {
+        // A failure at a random time would rarely hit a repair.
+        if matches!(command, Command::Store { change: StoreChange::Mend(_), .. })
+            && !self.healed
+            && let Some((Volume { running: Some(engine), failing, .. }, dice)) =
+                self.volume(machine)
+            && dice.chance(100_000)
+        {
+            engine.fail_after(0);
+            *failing = true;
+            self.relieve_after(TICK, Relief::Space(machine));
+        }
         let Some(Engines { volumes, .. }) = self.driver.as_mut().and_then(|it| it.engines.as_mut())
         else {
             return;
@@ -372,6 +383,9 @@ impl Cluster {
         let disk = &self.disks[machine.0];
         groups.retain(|(group, recovered)| {
             disk.writes_to(*group, recovered).is_err()
+                || disk
+                    .store(*group)
+                    .is_some_and(|it| it.unreadable() < recovered.store.unreadable())
                 || !recovered.log.is_sound() && disk.log(*group).is_some()
         });
         if must_harm && groups.is_empty()

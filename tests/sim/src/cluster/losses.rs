@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 
 use jetwake::command::{Command, Report, Role};
 use jetwake::config::GroupKind;
-use jetwake::ids::{GroupId, Index, Term};
+use jetwake::ids::{GroupId, Index, Sequence, Term};
 
 use super::Cluster;
 use crate::checkers::acked_kept::Contents;
+use crate::checkers::committed_stays::touched;
 use crate::checkers::survival::{Copies, Debt, Item, ONCE, SURVIVES, Survival};
 use crate::log::Log;
 use crate::membership::Voters;
@@ -20,7 +21,6 @@ use crate::records::INCARNATION_SHIFT;
 use crate::{ledger, records};
 
 const CONSENT: &str = "a group in files gives up data only with an operator's consent";
-const FORMER: &str = "a former member does not lead";
 
 /// The worst that has happened to a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,6 +43,8 @@ pub(super) struct Losses {
     pub(super) in_memory: bool,
     survival: Survival,
     leaders: BTreeMap<Term, Machine>,
+    /// The members that were set aside after the faults.
+    rejoining: Vec<Machine>,
 }
 
 impl Losses {
@@ -93,6 +95,17 @@ impl Cluster {
             return;
         }
         self.histories[group.0 as usize].note_loss();
+        if let Some(model) =
+            self.histories[group.0 as usize].reference.as_ref().filter(|_| before < Harm::Lossy)
+        {
+            // One replica may have stored a message that the others removed within its record.
+            let is_removed = |item: &&mut Item| {
+                item.index <= model.applied()
+                    && item.sequence.is_some_and(|at| !model.messages().contains_key(&at))
+            };
+            let items = self.losses[group.0 as usize].survival.items.iter_mut();
+            items.filter(is_removed).for_each(|item| item.debt = Debt::Nothing);
+        }
         if harm > before {
             self.coverage.add("groups that may have lost data", u64::from(before < Harm::Lossy));
             self.log(None, group, |_| Kind::Fault(format!("group {group} is now {harm:?}")));
@@ -153,7 +166,11 @@ impl Cluster {
         let Some(log) = self.disks[machine.0].log(group) else { return false };
         let has_copy = |index| {
             let mut logs = members.iter().filter_map(|at| self.disks[at.0].log(group));
-            logs.any(|other| other.is_readable(index) && other.digest(index) == log.digest(index))
+            // Only the next record identifies a corrupt one, and a member serves none after its own first.
+            let serves = |other: &Log| {
+                other.corrupt().all(|at| at > index) && other.digest(index) == log.digest(index)
+            };
+            index < log.last() && logs.any(serves)
         };
         self.disks[machine.0].says_whole(group)
             && log.has_all_files()
@@ -166,7 +183,10 @@ impl Cluster {
     /// record. That helps only if all respond. Otherwise it takes a quorum.
     pub(super) fn needs_rescue(&self, group: GroupId) -> bool {
         let absent = &self.operator.absent;
-        if absent.is_empty() && (self.harm(group) == Harm::None || self.is_in_memory(group)) {
+        // After a loss in the meta group, empty replicas do not show that the data is nowhere else.
+        let is_unharmed = self.harm(group) == Harm::None
+            && !self.assigned.meta.is_some_and(|meta| self.is_lossy(meta));
+        if absent.is_empty() && (is_unharmed || self.is_in_memory(group)) {
             return false;
         }
         let best = self.best_end(group);
@@ -247,10 +267,15 @@ impl Cluster {
         let group = exposed.group;
         self.release(&exposed);
         let is_empty = |at: &Machine| self.disks[at.0].is_blank(group);
-        // The meta group tells an assigned group that it is not new.
+        // The meta group tells an assigned stream or replicated group that it is not new.
         let is_assigned = group.0 as usize >= self.setup.groups.len();
         let harm = match exposed.members.iter().all(is_empty) {
-            true if !is_assigned => Harm::Forgotten,
+            true if !is_assigned
+                || exposed.is_sole
+                    && !matches!(self.groups[group.0 as usize], GroupKind::Stream(_)) =>
+            {
+                Harm::Forgotten
+            }
             true => Harm::Lossy,
             false if exposed.is_sole => Harm::Lossy,
             false => Harm::Damaged,
@@ -275,13 +300,11 @@ impl Cluster {
         let losses = &mut self.losses[group.0 as usize];
         match (command, self.disks[machine.0].log(group)) {
             (Command::Store { change, mark, .. }, Some(log)) => {
-                if let Err(sequence) = losses.survival.store(change, mark, log, debt)
-                    && losses.harm == Harm::Lossy
-                {
-                    self.violate(
-                        ONCE,
-                        format!("{machine} stores another message {sequence} of {group}"),
-                    );
+                let reused = losses.survival.store(change, mark, log, debt);
+                if losses.harm == Harm::Lossy {
+                    reused
+                        .into_iter()
+                        .for_each(|it| self.check_reuse(machine, group, it, touched(mark)));
                 }
             }
             (Command::Apply { index, entries, .. }, Some(log)) => {
@@ -294,12 +317,8 @@ impl Cluster {
                         "one leader a term",
                         format!("{first} and {machine} both lead term {term} of {group}"),
                     );
-                } else if losses.harm == Harm::Lossy && is_former && self.healed {
-                    self.violate(
-                        FORMER,
-                        format!("{machine} leads term {term} of {group} after its rescue"),
-                    );
                 }
+                self.coverage.add("elections won by former members", is_former.into());
                 self.refound(machine, group);
             }
             (Command::Report { report: Report::Rescued { .. }, .. }, _) => {
@@ -311,6 +330,18 @@ impl Cluster {
                 self.note_members(group, &self.machines_of(members));
             }
             _ => {}
+        }
+    }
+
+    /// Judges a second message with one sequence. A survivor keeps its last records, although
+    /// another leader of the old incarnation may replace them. Nothing else may cause that.
+    fn check_reuse(&mut self, machine: Machine, group: GroupId, sequence: Sequence, index: Index) {
+        let newest = self.machines().into_iter().map(|at| self.incarnation(at, group)).max();
+        if Some(index.get() >> INCARNATION_SHIFT) < newest {
+            self.coverage.count("sequences that a survivor kept");
+            self.histories[group.0 as usize].dispute(sequence);
+        } else {
+            self.violate(ONCE, format!("{machine} stores another message {sequence} of {group}"));
         }
     }
 
@@ -333,17 +364,28 @@ impl Cluster {
             self.interrupt_rescue(survivor);
         } else if self.is_in_memory(group) {
             self.coverage.count("groups in memory that went on");
+        } else if members.len() == 2
+            && members.contains(&survivor)
+            && self.disks[survivor.0].durable_log(group).is_some_and(Log::is_sound)
+        {
+            // One of two members is in every quorum, so it must lose nothing.
+            return self.worsen(group, Harm::Lossy);
         } else if !members.iter().all(|at| *at == survivor || self.is_leaving(*at, group))
             && !members.iter().all(|at| self.disks[at.0].is_blank(group))
         {
             self.violate(CONSENT, format!("{survivor} rescues {group}, which has {members:?}"));
         }
-        if !self.operator.absent.is_empty() {
-            self.coverage.count("rescues while members were down");
-            let present = members.into_iter().filter(|at| !self.operator.absent.contains(at));
-            let debt = if self.is_in_memory(group) { Debt::Nothing } else { Debt::Kept };
-            self.owe_only_copies(group, &present.collect::<Vec<_>>(), debt);
-        }
+        let absent = &self.operator.absent;
+        self.coverage.add("rescues while members were down", u64::from(!absent.is_empty()));
+        // A corrupt replica cannot supply a part of a run of messages, or the records after its damage.
+        let mut donors = members;
+        donors.retain(|at| !absent.contains(at) && !self.disks[at.0].is_corrupt(group));
+        donors.push(survivor);
+        self.owe_only_copies(
+            group,
+            &donors,
+            if self.is_in_memory(group) { Debt::Nothing } else { Debt::Kept },
+        );
         self.worsen(group, Harm::Lossy);
     }
 
@@ -360,11 +402,30 @@ impl Cluster {
         }
     }
 
+    fn names_itself(&self, machine: Machine, group: GroupId) -> bool {
+        self.log_end(machine, group).is_some_and(|end| end.voters.contains(machine))
+            && !self.disks[machine.0].is_corrupt(group)
+    }
+
+    /// Whether every configured group again has the members that its rescue left behind.
+    pub(super) fn have_rejoined(&self) -> bool {
+        (0..self.setup.groups.len() as u32).map(GroupId).all(|group| {
+            let is_behind = |at| self.is_former(at, group) && self.names_itself(at, group);
+            let mut rejoining = self.losses[group.0 as usize].rejoining.iter();
+            !self.machines().into_iter().any(is_behind)
+                && rejoining.all(|at| self.members_of(group).contains(at))
+        })
+    }
+
     /// Notes that an operator can still read what a replica has.
     pub(super) fn note_set_aside(&mut self, machine: Machine, group: GroupId) {
+        if self.healed && self.names_itself(machine, group) {
+            self.losses[group.0 as usize].rejoining.push(machine);
+        }
         let Some(exposed) = self.expose(machine, group) else { return };
         for place in exposed.held {
             let item = &mut self.losses[group.0 as usize].survival.items[place];
+
             if item.debt == Debt::Kept || self.assigned.gone.contains(&group) {
                 item.debt = Debt::Nothing;
                 self.coverage.count("messages that were only set aside");
@@ -379,6 +440,10 @@ impl Cluster {
         group: GroupId,
         contents: &Contents,
     ) -> Result<(), (&'static str, String)> {
+        // Stricter rules cover the other groups.
+        if !self.is_lossy(group) {
+            return Ok(());
+        }
         let entries = self.processes[machine.0].machines.get(&group).map(|it| it.entries());
         let is_served = |item: &Item| match item.sequence {
             Some(sequence) => {
@@ -447,7 +512,8 @@ impl Cluster {
                 (false, true) => Some(Shape::Shrunk),
                 (false, false) => None,
             };
-            let changing = (voters != committed).then_some(Shape::Changing);
+            let changing =
+                (voters != committed || self.members_change(group)).then_some(Shape::Changing);
             let down =
                 voters.iter().filter(|at| hazard == Hazard::Restart && !self.is_up(*at)).count();
             let majority = (down >= voters.quorum()).then_some(Hazard::MajorityDown);

@@ -450,6 +450,8 @@ impl Cluster {
             }
             // `heal` has ended that fault, and its relief must not end a later one.
             Due::Relief(Relief::Links | Relief::Resume(_), heals) if heals < self.heals => {}
+            Due::Relief(Relief::Disk(machine), heals)
+                if heals < self.heals && self.hung.contains_key(&machine) => {}
             Due::Relief(relief, _) => self.relieve(relief),
             Due::ReaderActs => self.reader_acts(),
             Due::ApplicationActs => self.application_acts(),

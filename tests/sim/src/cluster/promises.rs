@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use super::Cluster;
 use super::leaves::JetStream;
+use super::losses::Harm;
 use super::settle::{KEPT, MAX_EXTENSIONS, PROGRESS};
 use crate::checkers::acked_kept::Contents;
 use crate::checkers::copies::{MIRROR, Origin, SOURCE};
@@ -35,6 +36,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The time within which retention and sources repeat a lost request, and finish their work.
 const LONGEST_RETRY: Duration = Duration::from_secs(3);
 
+/// The rounds of publishes after a loss. Many would hide a reader that waits for its old position.
+const PROBES: u32 = 5;
 const FLOWS: &str = "new messages reach consumers, mirrors and sources after a loss";
 
 /// The history that the checkers need.
@@ -305,15 +308,19 @@ impl Cluster {
         let patience = self.patience() + last.since(first);
         let (mut until, at_most) =
             (self.now, self.now + patience * MAX_EXTENSIONS * MAX_EXTENSIONS);
+        let mut probe_at = self.now;
         let (mut previous, mut restarted) = (String::new(), BTreeSet::new());
         while let Some(Err((rule, what))) = self.jetstream.as_ref().map(|it| self.check_final(it))
             && self.advance(self.now + CHECK_INTERVAL)
         {
             self.restart_halted(&mut restarted);
             if rule == FLOWS
+                && self.now >= probe_at
+                && self.groups().all(|group| self.agrees(group))
                 && let Some(jetstream) = &mut self.jetstream
             {
                 jetstream.clients.probe();
+                probe_at = self.now + patience / PROBES;
             }
             if what != previous {
                 (previous, until) = (what, at_most.min(self.now + patience));
@@ -403,6 +410,11 @@ impl Cluster {
         let copies = promises
             .copies_of(ORDERS, b"orders.1")
             .filter(|it| exists(it) && !self.may_be_full(*it));
+        // A mirror keeps its sequences, so it cannot follow an origin that uses them again.
+        let has_restarted =
+            self.harm(orders) == Harm::Forgotten || promises.streams[ORDERS].len() > 1;
+        let copies =
+            copies.filter(|it| !has_restarted || self.model(*it).config().mirror.is_none());
         for group in [orders].into_iter().chain(copies) {
             if !promises.stored[&group].values().rev().any(|it| is_new(publish_number(&it.payload)))
             {

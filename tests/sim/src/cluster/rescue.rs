@@ -3,9 +3,9 @@
 //! Invariant: the operator confirms a rescue only where the disks show that the group cannot recover
 //! by itself. Any other group that stays stuck fails the run.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use jetwake::command::{Answer, Command, PageOperation};
+use jetwake::command::{Answer, Command, PageOperation, Role};
 use jetwake::event::{Event, Request};
 use jetwake::ids::{GroupId, Index, RequestId};
 use jetwake::time::{Duration, Time};
@@ -34,12 +34,17 @@ pub(super) struct Operator {
     /// The request for the list of stuck groups.
     listing: Option<RequestId>,
     confirming: Vec<RequestId>,
+    /// Whether it waits for the absent machines instead of rescuing more groups.
+    rests: bool,
+    /// The groups that a former member leads, and since when.
+    usurped: BTreeMap<GroupId, Time>,
 }
 
 impl Cluster {
     /// Lists the stuck groups if any needs a rescue, and rescues those that do.
     pub(super) fn operator_acts(&mut self) {
         self.agenda.put(self.now + INTERVAL, Due::OperatorActs);
+        self.check_former_leaders();
         let Operator { listing, confirming, .. } = &mut self.operator;
         confirming.retain(|id| self.requests.contains_key(id));
         if !confirming.is_empty() || listing.is_some_and(|id| self.requests.contains_key(&id)) {
@@ -48,7 +53,7 @@ impl Cluster {
         let answer = listing.take().and_then(|id| self.answers.remove(&id));
         let mut stuck: Vec<_> = self.groups().filter(|group| self.needs_rescue(*group)).collect();
         let machine = Machine(self.dice.place(self.setup.machines));
-        if stuck.is_empty() || !self.is_up(machine) {
+        if stuck.is_empty() || self.operator.rests || !self.is_up(machine) {
             return;
         }
         let Some(Answer::Json(json)) = answer else {
@@ -74,6 +79,33 @@ impl Cluster {
             let group = Some(self.numbers.name(group).as_str().into());
             let id = self.ask(machine, GroupId(0), Request::Rescue { confirm: true, group });
             self.operator.confirming.push(id);
+        }
+    }
+
+    /// Former members may elect one of them before the survivor's response arrives, but no later.
+    fn check_former_leaders(&mut self) {
+        let before = std::mem::take(&mut self.operator.usurped);
+        for group in self.groups() {
+            let leads = |at: &Machine| {
+                matches!(self.processes[at.0].roles.get(&group), Some((Role::Leader, ..)))
+            };
+            let Some(leader) =
+                self.machines().into_iter().filter(leads).find(|at| self.is_former(*at, group))
+            else {
+                continue;
+            };
+            let is_current = |at| !self.is_former(at, group) && self.status(at, group).is_some();
+            if !self.machines().into_iter().any(is_current) {
+                continue;
+            }
+            let since = before.get(&group).copied().unwrap_or(self.now);
+            self.operator.usurped.insert(group, since);
+            if self.now.since(since) >= self.setup.timers.heartbeat * 2 {
+                self.violate(
+                    "a former member does not lead",
+                    format!("{leader} leads {group} after its rescue"),
+                );
+            }
         }
     }
 
@@ -115,9 +147,13 @@ impl Cluster {
             })
         });
         self.advance(self.now + dice.duration(&(Duration::ZERO..Duration::from_secs(2))));
+        self.operator.rests = true;
         self.wait_for("every rescue is answered", self.patience(), |it| {
             it.operator.confirming.is_empty()
         });
+        // A survivor acts on the confirmation a few rounds of its census later.
+        self.advance(self.now + self.setup.timers.heartbeat * 2);
+        self.operator.rests = false;
         self.operator.absent.clear();
     }
 

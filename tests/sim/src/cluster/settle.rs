@@ -146,6 +146,11 @@ impl Cluster {
         self.wait_for("every group has a leader that all follow", patience, |cluster| {
             cluster.groups().all(|group| cluster.agrees(group))
         });
+        self.wait_for(
+            "the former members of rescued groups join again",
+            patience,
+            Self::have_rejoined,
+        );
         // A disk finds corrupt messages in the background, and reads of them fail until the repair.
         self.wait_for("corrupt messages are repaired", patience, |cluster| {
             cluster.groups().all(|group| {
@@ -563,6 +568,13 @@ impl Cluster {
     fn check_snapshots(&mut self, group: GroupId, replicas: &[Replica]) -> Result<(), String> {
         let name = self.numbers.name(group);
         for Replica { machine, contents, .. } in replicas {
+            // Giving up unreadable messages adds no record, so the last snapshot may still count them.
+            if self.is_lossy(group)
+                && self.disks[machine.0].store(group).is_some_and(|it| it.unreadable() > 0)
+            {
+                self.coverage.count("snapshots left unchecked");
+                continue;
+            }
             // A stream that has applied nothing has no snapshot.
             if let Some(file) = self.newest_snapshot(*machine, group)? {
                 deletes_identical::check(*machine, &file, &name, contents)?;

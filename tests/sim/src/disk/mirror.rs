@@ -83,6 +83,17 @@ impl Recovered {
                 }
                 Some(Event::MessagesLost { lost, .. }) if lost.last >= first => {
                     let range = lost.first..=lost.last;
+                    // A repair that did not reach the disk may have removed some of them from the model.
+                    if let Some(GroupDisk { store: model, .. }) = old {
+                        let durable = model.durable().messages().range(range.clone());
+                        let repaired = durable.filter(|(at, _)| {
+                            model.durable().is_lost(**at) && !model.current().is_lost(**at)
+                        });
+                        store
+                            .data
+                            .messages
+                            .extend(repaired.map(|(at, record)| (*at, record.clone())));
+                    }
                     let old = old
                         .iter()
                         .flat_map(|it| it.store.current().messages().range(range.clone()));

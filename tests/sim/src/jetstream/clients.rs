@@ -151,11 +151,10 @@ impl Clients {
         }
     }
 
-    /// Publishes a message that shows whether [`ORDERS`] and its readers work again.
+    /// Publishes messages that show whether [`ORDERS`] and its readers work again.
     pub(crate) fn probe(&mut self) {
         self.first_probe.get_or_insert(self.numbered);
-        let subject = format!("orders.{}", self.dice.below(3));
-        self.publish(ORDERS, subject, "");
+        (0..3).for_each(|subject| self.publish(ORDERS, format!("orders.{subject}"), ""));
     }
 
     /// Disconnects a worker until a time. It misses the messages that are on their way.
