@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::access::AccessArguments;
+#[cfg(feature = "nats")]
 use super::nats_access::NatsArguments;
 use super::{Failure, block_on, print_stderr};
 use crate::client::Client;
@@ -47,12 +48,14 @@ pub(super) struct RescueArguments {
     json: bool,
 
     /// The JetStream domain, with --server.
+    #[cfg(feature = "nats")]
     #[arg(long, value_name = "NAME", requires = "servers")]
     domain: Option<String>,
 
     #[command(flatten)]
     access: AccessArguments,
 
+    #[cfg(feature = "nats")]
     #[command(flatten)]
     nats: NatsArguments,
 }
@@ -90,7 +93,11 @@ struct Replica {
 
 enum Connection {
     Node(Box<Client>),
-    Nats { client: async_nats::Client, subject: String },
+    #[cfg(feature = "nats")]
+    Nats {
+        client: async_nats::Client,
+        subject: String,
+    },
 }
 
 struct Session {
@@ -111,6 +118,7 @@ impl Session {
                     let request = Request::Api { client: Default::default(), subject, payload };
                     client.request_json("", &request).await?
                 }
+                #[cfg(feature = "nats")]
                 Connection::Nats { client, subject } => {
                     let response = client.request(subject.clone(), payload).await;
                     let hint =
@@ -189,17 +197,14 @@ impl List {
     }
 }
 
-async fn connect(
-    access: AccessArguments,
-    nats: NatsArguments,
-    domain: Option<String>,
-) -> Result<Connection, Failure> {
-    if let Some(nats) = nats.access() {
+async fn connect(arguments: RescueArguments) -> Result<Connection, Failure> {
+    #[cfg(feature = "nats")]
+    if let Some(nats) = arguments.nats.access() {
         let client = nats.connect("jetwake rescue", |_| {}).await.map_err(anyhow::Error::from)?;
-        let domain = domain.map_or(String::new(), |domain| format!("{domain}."));
+        let domain = arguments.domain.map_or(String::new(), |domain| format!("{domain}."));
         return Ok(Connection::Nats { client, subject: format!("$JS.{domain}API.META.RESCUE") });
     }
-    let (nodes, access) = access.load().map_err(|failure| match failure {
+    let (nodes, access) = arguments.access.load().map_err(|failure| match failure {
         Failure::Usage(why) => Failure::Usage(format!("{why}; or --server nats://HOST:PORT")),
         other => other,
     })?;
@@ -213,9 +218,9 @@ async fn connect(
 }
 
 pub(super) fn run(arguments: RescueArguments) -> Result<(), Failure> {
-    let RescueArguments { group, confirm, json, domain, access, nats } = arguments;
+    let (group, confirm, json) = (arguments.group.clone(), arguments.confirm, arguments.json);
     block_on(async {
-        let mut session = Session { connection: connect(access, nats, domain).await?, group };
+        let mut session = Session { connection: connect(arguments).await?, group };
         // While this request waits for servers that have just failed, the groups notice that too.
         session.request(false).await?;
         let list = session.list(DECISION_TIMEOUT, |list| list.undecided == 0).await?;
