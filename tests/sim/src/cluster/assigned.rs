@@ -301,7 +301,7 @@ impl Cluster {
         nodes.max_by_key(applied)?.assignments()
     }
 
-    /// Starts the ledger of an only replica anew if it has lost everything, because its log does too.
+    /// Resets the recorded history of a sole replica that has lost its data, because its log restarts.
     pub(super) fn refound(&mut self, machine: Machine, group: GroupId) {
         let is_assigned = group.0 as usize >= self.setup.groups.len();
         if is_assigned
