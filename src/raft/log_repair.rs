@@ -292,7 +292,7 @@ impl Raft {
         if !matches!(tail.step, Step::Missing { .. }) {
             return false;
         }
-        let term = tail.anchor.unwrap_or(tail.end).term;
+        let (term, end) = (tail.anchor.unwrap_or(tail.end).term, tail.end.index);
         if tail.anchor.is_none() && matches!(self.recovery, RecoveryState::Intact) {
             // Nothing shows what the record did, as if the log had lost its end.
             let damage = tail.damage.clone();
@@ -301,6 +301,8 @@ impl Raft {
         }
         let record = self.next_record(AppendEntryBuilder::new(), term);
         self.replace_record(context, &record);
+        // The later records may depend on the lost one, so no other member could apply them.
+        self.corrupt_through = Some(end);
         true
     }
 

@@ -324,6 +324,10 @@ impl Raft {
             if !joins && !keeps_log || base.index == covered.index { covered } else { base };
         self.log = Log::new(self.group, known, cache);
         startup.last = last;
+        if unreadable.is_some() && self.census.enabled {
+            // No leader may send a snapshot that replaces the corrupt file.
+            self.corrupt_through = Some(Index::new(1));
+        }
         let missing = !joins || log.is_none() && unreadable.is_some();
         if missing {
             self.lost_only_log_end = false;

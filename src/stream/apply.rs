@@ -269,7 +269,7 @@ impl Stream {
             }
             Op::DeleteRange => {
                 let range = DeleteRange::decode(&record.slice_ref(data), context.limits)?;
-                self.apply_delete_range(&range)
+                self.apply_delete_range(context, &range)
             }
             Op::ConfigureStream => {
                 let entry = ConfigureStream::decode(&record.slice_ref(data), context.limits)?;
@@ -562,10 +562,15 @@ impl Stream {
 
     /// Moves the last sequence past a range that a mirror's origin has deleted. Any part of the
     /// range up to the last sequence is already applied.
-    fn apply_delete_range(&mut self, range: &DeleteRange) -> Result<(), ApplyError> {
+    fn apply_delete_range(
+        &mut self,
+        context: &Context<'_>,
+        range: &DeleteRange,
+    ) -> Result<(), ApplyError> {
         let Some(last) = range.last() else { return Ok(()) };
         let end = self.contents.index.last();
-        if range.first > end.next() {
+        // An only replica may have skipped the records before this one.
+        if range.first > end.next() && !self.is_sole(context) {
             let (expected, found) = (end.get(), range.first.previous().get());
             return Err(ApplyError::Sequence { expected, found });
         }

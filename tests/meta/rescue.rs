@@ -128,6 +128,20 @@ fn the_current_replicas_and_not_the_founders_decide_who_recovers_alone() {
 }
 
 #[test]
+fn an_emptied_server_that_was_added_at_run_time_votes_and_joins_again() {
+    for count in [2, 3] {
+        let mut servers = cluster(count, count, "file");
+        // As with `--joins`, their configuration does not name them.
+        for at in 1..count {
+            servers.servers[at].config.groups[0].members.remove(at);
+        }
+        empty(&mut servers, &[1, 2][..count - 1], "file");
+        assert_eq!(names(&rescue(&mut servers, 0, true, None)).is_empty(), count == 2);
+        await_replicas(&mut servers, count, 10);
+    }
+}
+
+#[test]
 fn a_rolling_restart_loses_nothing_of_a_stream_in_memory() {
     for replicas in [2, 3] {
         let mut servers = cluster(3, replicas, "memory");

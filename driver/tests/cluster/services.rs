@@ -315,6 +315,23 @@ async fn a_rescue_replaces_the_databases_of_former_members_and_repeats_no_index(
 }
 
 #[tokio::test]
+async fn an_only_replica_that_has_lost_its_disk_repeats_no_index() {
+    let mut servers = Servers::new(3);
+    let mut kinds = servers.start_all(|_, builder| tapes(builder)).await;
+    eventually("a group", async || kinds[0].create("a", GroupPlacement::replicas(1)).await).await;
+    let host = placed(&servers, &kinds, 1, "").await.remove(0);
+    let propose = async |kind: &Groups<Tape>| {
+        let tape = eventually("a replica", async || kind.get("a").await).await;
+        eventually("a commit", async || tape.propose_indexed("x").await).await.0
+    };
+    let lost = propose(&kinds[number(&host)]).await;
+    servers.stop(number(&host)).await;
+    std::fs::remove_dir_all(servers.dir.path().join(&host)).unwrap();
+    kinds[number(&host)] = servers.start(number(&host), tapes).await;
+    assert!(propose(&kinds[number(&host)]).await > lost);
+}
+
+#[tokio::test]
 async fn a_failed_state_machine_halts_only_its_replica_until_a_restart() {
     let (mut servers, databases) = (Servers::new(3), [(); 3].map(|()| Database::default()));
     let add = |number: usize, builder: &mut Builder| {

@@ -48,6 +48,8 @@ pub(in crate::groups) struct Census {
     verify_until: Time,
     /// Whether a rescue has ended this server's membership in a configured group.
     pub(super) rejoins: bool,
+    /// Whether another replica's log has named this server as a member.
+    pub(super) was_named: bool,
     /// For a server that is about to stop, the time by which the others have responded if they can.
     stop_after: Option<Time>,
     verdict: Option<Verdict>,
@@ -79,6 +81,7 @@ impl Census {
             informant: None,
             verify_until: Time::ZERO,
             rejoins: false,
+            was_named: false,
             stop_after: None,
             verdict: None,
             is_stuck: false,

@@ -103,7 +103,9 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
         census.rejoins &= !(raft.last_index() > Index::ZERO && committed.contains(&raft.me()));
     }
     let persists = group.census.as_ref().is_some_and(|it| it.persists(context.now));
-    let needs_leader = || raft.leader().is_none() && !raft.is_opening() && takes_part(group);
+    // A member that was added at run time may have lost the record of that.
+    let may_be_member = || takes_part(group) || !raft.is_intact();
+    let needs_leader = || raft.leader().is_none() && !raft.is_opening() && may_be_member();
     if raft.stands_aside() || !persists && !needs_leader() {
         group.census = None;
         group.raft.await_census(context, false);
@@ -244,6 +246,7 @@ fn take_state(groups: &mut Groups, id: GroupId, sender: PeerId, nonce: u64, repl
     let Some(Group { raft, census: Some(census), .. }) = groups.slots.get_mut(id) else { return };
     let (own, other) = (Incarnation::of(raft.term()), Incarnation::of(replica.term));
     let is_newer = other > own && !raft.is_opening();
+    census.was_named |= replica.has_records() && replica.members.contains(&groups.me);
     let has_state = replica.exists() && replica.last_index >= other.first_index();
     if !census.receive(groups.now, sender, nonce, replica) || !is_newer {
         return;

@@ -165,7 +165,9 @@ impl Rescues {
             };
             match census.survivor() {
                 None => {
-                    list.undecided += u64::from(group.raft.leader().is_none() || census.rejoins)
+                    list.undecided += u64::from(
+                        group.raft.leader().is_none() && super::takes_part(group) || census.rejoins,
+                    )
                 }
                 Some(survivor) if survivor != groups.me => {}
                 Some(_) => {

@@ -58,8 +58,8 @@ impl Superseded {
         let Some(mut old) = groups.remove_group(id) else { return };
         old.raft.end_checkpoint(&mut groups.out, &SnapshotRefusal::Over);
         Self::keep_data(groups, &old);
-        let was_member =
-            old.raft.may_be_elected() || old.census.as_ref().is_some_and(|it| it.rejoins);
+        let was_member = old.raft.may_be_elected()
+            || old.census.as_ref().is_some_and(|it| it.rejoins || it.was_named);
         let successor = Successor { incarnation, was_member };
         groups.superseded.opening.insert(old.raft.name().clone(), successor);
         if let Some(config) = groups.config.groups.get(id.0 as usize) {
@@ -153,7 +153,7 @@ impl Superseded {
 
 /// Whether this server's empty replica of an assigned group may have had data before the server
 /// started, and it matters if all replicas are empty. A stream in files must not repeat its
-/// sequences, and a replicated group its terms.
+/// sequences, a plain group its indexes, and a replicated group its terms.
 fn has_lost_replica(groups: &Groups, group: &Group, disk: &Opened) -> bool {
     let Some(wanted) = group.wanted.as_ref().filter(|_| !group.raft.is_new_to(disk)) else {
         return false;
@@ -163,7 +163,7 @@ fn has_lost_replica(groups: &Groups, group: &Group, disk: &Opened) -> bool {
         return is_replicated;
     }
     let started = groups.started.map(|started| groups.pace.wall.at(started).as_timestamp());
-    (is_replicated || group.stream().is_some())
+    (is_replicated || !matches!(group.machine, StateMachine::Consumer(_)))
         && group.info.created() < started
         && groups.meta_group().is_some_and(|meta| meta.raft.was_impaired())
 }

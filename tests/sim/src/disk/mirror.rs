@@ -57,7 +57,13 @@ impl Recovered {
                     Some(Event::Loaded { records, .. }) if !records.is_empty() => records,
                     Some(Event::LoadFailed { .. }) => {
                         log.spoil_record(first);
-                        let old = old.and_then(|old| old.log.current().record(first));
+                        // The truncation of a corrupt record may not have reached the disk.
+                        let old = old.and_then(|GroupDisk { log, .. }| {
+                            let durable = log.durable().record(first);
+                            durable
+                                .filter(|_| !log.durable().is_readable(first))
+                                .or(log.current().record(first))
+                        });
                         vec![old.cloned().unwrap_or_default()]
                     }
                     other => return Err(format!("a load of record {first} ends with {other:?}")),
