@@ -63,6 +63,9 @@ pub(crate) struct Writer {
     unsynced_changes: bool,
     /// Whether no batch on disk shows yet that the last changes are durable.
     unconfirmed: bool,
+    /// The newest copy of corrupt data that the durable watermark does not cover. A start would take
+    /// its batch for a torn one, and discard it.
+    pub(crate) corrupt_copy: Option<Position>,
     /// The bytes of all batches written since the start.
     total: u64,
 }
@@ -94,6 +97,7 @@ impl Writer {
             open: Batch { at: end, ..Batch::default() },
             unsynced_changes: false,
             unconfirmed,
+            corrupt_copy: None,
             total: 0,
         }
     }
@@ -250,6 +254,10 @@ impl Writer {
             self.unconfirmed |= std::mem::take(&mut self.unsynced_changes);
             self.parity.write();
             self.watermark.advance(self.written)?;
+            if self.corrupt_copy.is_some() {
+                self.watermark.sync()?;
+                self.corrupt_copy.take_if(|copy| *copy < self.written);
+            }
         }
         Ok(())
     }

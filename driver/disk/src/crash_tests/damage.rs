@@ -147,6 +147,29 @@ fn a_segment_with_unreadable_bytes_outlives_its_groups() {
 }
 
 #[test]
+fn a_batch_with_a_copy_of_corrupt_data_is_not_mistaken_for_a_torn_one() {
+    let (mut workload, rig) = killed(60);
+    let (whole, name) = (unprotected(&rig.volume.files()), segment::name(1));
+    let mut bytes = file(&whole, &name);
+    let at = memchr::memmem::find(&bytes, &workload.result()[0].records[0]).unwrap();
+    bytes[at] ^= 1;
+    let (mut rig, mut done) = (Rig::start(with(&whole, &name, bytes)), workload.steps.len());
+    workload.steps[..GROUPS].iter().for_each(|open| _ = rig.step(open));
+    workload.erase(1);
+    for round in 0..200 {
+        workload.push(Step::Tick);
+        workload.compact(2);
+        workload.append(2, vec![round; 200].into());
+        workload.push(Step::Work);
+        workload.push(Step::Commit);
+        run(&mut rig, &workload, std::mem::replace(&mut done, workload.steps.len()));
+        let found = Rig::start(cut_power(&rig)).contents().remove(2).records;
+        assert_eq!(found.last(), workload.result()[2].records.last(), "round {round}");
+    }
+    assert!(rig.volume.files().contents().all(|file| file.0 != name), "the record has not moved");
+}
+
+#[test]
 fn a_read_waits_for_a_file_descriptor() {
     let (workload, mut rig) = killed(6);
     rig.volume.files().without_descriptor = 3;

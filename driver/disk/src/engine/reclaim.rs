@@ -484,6 +484,7 @@ impl Engine {
                 Extent { length: extent.length, encoded: copy.stored(), ..copy }
             }
         };
+        self.writer.corrupt_copy = Some(copy.position());
         Some(Extent { sum: extent.sum, ..copy })
     }
 
