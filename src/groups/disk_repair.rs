@@ -37,7 +37,8 @@ impl Group {
         };
         let survives = raft.is_survivor();
         let is_counted_alone = self.census.as_deref().is_some_and(Census::is_alone);
-        raft.census.is_sole = is_named_alone || survives || is_counted_alone && raft.is_alone();
+        raft.census.is_sole = (is_named_alone || survives || is_counted_alone && raft.is_alone())
+            && !raft.is_leaving_incarnation();
         let StateMachine::Stream(stream) = &mut self.machine else { return };
         // An intact log knows the members, but a former one may still have its replica.
         let has_no_copy =
@@ -54,7 +55,7 @@ impl Group {
     /// one.
     fn recover_alone(&mut self, context: &mut Context<'_>) -> bool {
         let raft = &mut self.raft;
-        let (is_rescue, started_empty) = (raft.census.rescue.is_some(), raft.take_started_empty());
+        let (is_rescue, started_empty) = (raft.census.is_rescuing, raft.take_started_empty());
         if let StateMachine::Stream(stream) = &mut self.machine {
             if started_empty && stream.config().storage == StorageType::File {
                 raft.note_damage(context, missing_replica());
@@ -87,7 +88,7 @@ impl Group {
                     raft.fill(context);
                     return true;
                 }
-                // A survivor commits nothing before it has left the old incarnation.
+                // A survivor commits nothing before its record has made it the only member.
                 if !is_rescue && raft.handed().index < last || raft.restore_pending() {
                     return !is_rescue && raft.commit_alone();
                 }

@@ -52,6 +52,7 @@ impl Groups {
 
     pub(super) fn peer_connected(&mut self, peer: PeerId) {
         Watch::connected(self, peer);
+        super::recovery::peer_connected(self, peer);
         if self.pace.options.quick_rejoin {
             let me = self.me;
             for id in self.select(|it| it.raft.leader().is_none_or(|of| of == peer || of == me)) {

@@ -19,9 +19,13 @@ pub(crate) struct DeferredSends {
 }
 
 impl DeferredSends {
+    pub(super) fn is_durable(&self, write: WriteId) -> bool {
+        write <= self.written
+    }
+
     /// Emits the command once `write` is durable, or immediately if it already is.
     pub(crate) fn send_after(&mut self, write: WriteId, command: Command, out: &mut Outbox) {
-        if write <= self.written {
+        if self.is_durable(write) {
             out.push(command);
         } else {
             self.waiting.push_back((write, command));

@@ -85,6 +85,7 @@ impl Raft {
         .min(timers.election_min);
         let longest =
             if shortest < timers.election_min { shortest * 2 } else { timers.election_max };
+        self.skip_forgotten_terms(Term::ZERO);
         self.term = self.hard_state.term.next();
         self.hard_state = TermAndVote { term: self.term, vote: Some(self.me) };
         let own_vote = self.write_term_and_vote(context.out);
@@ -147,6 +148,9 @@ impl Raft {
                 self.member_announced(context, candidate);
             }
             let is_recovering = reply.is_some() && self.census.enabled;
+            if is_recovering && self.others.contains(&candidate) && self.recovery.note_probe() {
+                self.probe_terms(context);
+            }
             self.refuse_vote(context, candidate, reply);
             if is_recovering {
                 self.greet(context, candidate);
@@ -170,6 +174,7 @@ impl Raft {
         }
         self.check_term(context, request.term)?;
         let before = self.hard_state;
+        self.skip_forgotten_terms(request.term);
         if request.term > self.hard_state.term {
             self.enter_term(request.term);
             self.cancel_catchup(context.out, Cancelled::NewTerm(request.term));
@@ -189,7 +194,9 @@ impl Raft {
             self.write_term_and_vote(context.out);
         }
         // An intact initial member has lost no record, so its vote counts even with an empty log.
-        let initial_member = self.founding.is_initial_member();
+        // In a configured group, it became intact by finding every other member's log empty.
+        let has_founded = self.census.enabled && !self.assigned && self.is_intact();
+        let initial_member = self.founding.is_initial_member() || has_founded;
         inject_bug!(context.limits, WipedDiskVotes, initial_member = true);
         let response = VoteResponse {
             term: self.hard_state.term,

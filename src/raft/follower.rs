@@ -158,6 +158,13 @@ impl Raft {
             self.reject(context, leader, reply);
             return Ok(());
         }
+        let would_discard = self.tail.is_some() || self.lacks_snapshot();
+        if would_discard && self.census.leaderless.contains(&leader) {
+            // A delayed message of a former leader must not cost records that no one else may have.
+            self.census.saw_newer = true;
+            return Ok(());
+        }
+        self.census.skips_terms = false;
         self.discard_tail(context);
         self.discard_log_without_snapshot(context);
         if term > self.term {

@@ -37,6 +37,8 @@ pub(super) struct UnreadTail {
     /// The last record on disk. While that is unread, the term is the highest that it can have.
     end: Position,
     pub(super) is_term_assumed: bool,
+    /// The last record that the store or the log's last record shows to be committed.
+    pub(super) commit: Index,
     /// The progress of the state machine's own store.
     machine: StoreMark,
     /// The position that identifies the corrupt records up to it.
@@ -53,6 +55,8 @@ enum Step {
     Loading,
     /// The next record is corrupt. It is requested again at this time, if it has an anchor.
     Missing { retry_at: Time },
+    /// The next record is corrupt, and the memory for replacements is used up.
+    Full,
     /// Only a leader can repair the log.
     Stuck,
 }
@@ -103,6 +107,7 @@ impl Raft {
             end,
             machine,
             is_term_assumed: machine.applied != last,
+            commit: machine.begun(),
             anchor: None,
             replaced: 0,
             step: Step::Loading,
@@ -124,6 +129,7 @@ impl Raft {
         }
         self.close_tail(context);
         if self.is_intact() {
+            self.census.voting_end = None;
             self.intact_since = Some(IntactSince::Start(self.log.last().index));
             if !self.others.is_empty() {
                 context.out.report(self.group, Report::Repaired { last: self.log.last().index });
@@ -148,7 +154,7 @@ impl Raft {
 
     /// Discards the unread records, if there are any, once their loss is on disk.
     pub(super) fn discard_tail(&mut self, context: &mut Context<'_>) {
-        let Some(end) = self.tail.as_ref().map(|tail| tail.end) else { return };
+        let Some(end) = self.tail.as_ref().map(|_| self.voting_end()) else { return };
         let knows_end = self.census.enabled && matches!(self.recovery, RecoveryState::Intact);
         if let Some(damage) = self.close_tail(context) {
             // A vote that waits for the disk must not follow the record of the loss.
@@ -168,6 +174,7 @@ impl Raft {
             && entry.previous_index.next() == tail.end.index
         {
             (tail.end.term, tail.is_term_assumed) = (entry.term, false);
+            tail.commit = tail.commit.max(entry.commit.min(tail.end.index));
         }
     }
 
@@ -285,11 +292,11 @@ impl Raft {
     /// whether it did.
     pub(crate) fn skip_corrupt_record(&mut self, context: &mut Context<'_>) -> bool {
         let Some(tail) = self.tail.as_ref().filter(|_| self.is_sole_member()) else { return false };
-        if tail.step == Step::Stuck && self.census.rescue.is_some() {
+        if tail.step == Step::Stuck && self.census.is_rescuing {
             self.discard_tail(context);
             return true;
         }
-        if !matches!(tail.step, Step::Missing { .. }) {
+        if !matches!(tail.step, Step::Missing { .. } | Step::Full) {
             return false;
         }
         let (term, end) = (tail.anchor.unwrap_or(tail.end).term, tail.end.index);
@@ -314,8 +321,8 @@ impl Raft {
 
     fn replace_record(&mut self, context: &mut Context<'_>, record: &Bytes) {
         let Some(tail) = &mut self.tail else { return };
-        if tail.replaced > context.limits.log_cache.get() {
-            return self.await_leader();
+        if tail.replaced > context.limits.log_cache.get() && !self.census.is_sole {
+            return tail.step = Step::Full;
         }
         tail.replaced += record.len() as u64;
         if self.replay_tail(context, record) {
@@ -340,7 +347,10 @@ impl Raft {
             return false;
         };
         let begun = tail.machine.begun();
-        if let Err(error) = self.replay_change(index, &entry, context.limits) {
+        // A change may depend on one in a record that a member without peers has skipped.
+        if let Err(error) = self.replay_change(index, &entry, context.limits)
+            && !self.census.is_sole
+        {
             self.halt(context, format!("log record {index}: {error}"));
             return false;
         }

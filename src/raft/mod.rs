@@ -311,9 +311,7 @@ impl Raft {
         reply: Option<Subject>,
         payload: &Bytes,
     ) {
-        if matches!(self.state, State::Startup(_) | State::Halted(_))
-            || self.census.rescue.is_some()
-        {
+        if matches!(self.state, State::Startup(_) | State::Halted(_)) || self.census.is_rescuing {
             return;
         }
         self.wake(context);

@@ -77,6 +77,8 @@ pub(super) struct TermProbe {
     responses: BTreeMap<PeerId, Term>,
     /// The time at which the members that have not responded are probed again.
     retry_at: Time,
+    /// Whether another member has probed meanwhile, and so has lost its votes too.
+    is_mutual: bool,
 }
 
 impl RecoveryState {
@@ -99,6 +101,12 @@ impl RecoveryState {
         if let Self::Impaired(_, repair @ Repair::Fetching { by_majority: true, .. }) = self {
             *repair = Repair::Probing(TermProbe::default());
         }
+    }
+
+    /// Notes another member's probe. Returns whether this member should repeat its own at once,
+    /// so that the other learns of both losses before it has all responses.
+    pub(super) fn note_probe(&mut self) -> bool {
+        self.probe_mut().is_some_and(|probe| !core::mem::replace(&mut probe.is_mutual, true))
     }
 
     /// The time of the next probe, if one is in progress.
@@ -174,7 +182,8 @@ impl Raft {
             probe.responses.insert(self.me, term);
             self.finish_probe(context, false);
         }
-        let is_impaired = matches!(self.recovery, RecoveryState::Impaired(..));
+        let is_impaired =
+            matches!(self.recovery, RecoveryState::Impaired(..)) || self.tail.is_some();
         self.census.voting_end = is_impaired.then_some(end);
         is_impaired
     }
@@ -193,7 +202,7 @@ impl Raft {
     /// This member's part of a replica's state in a census.
     pub(crate) fn describe(&self) -> Replica {
         let end = self.stored_end();
-        let is_busy = self.census.rescue.is_some() || self.is_renumbering() && self.is_intact();
+        let is_busy = self.census.is_rescuing || self.is_renumbering() && self.is_intact();
         let condition = match &self.recovery {
             _ if self.stands_aside() => Condition::Halted,
             _ if self.is_opening() || is_busy => Condition::Busy,
@@ -210,6 +219,8 @@ impl Raft {
             last_term: end.term,
             is_term_assumed: self.tail.as_ref().is_some_and(|tail| tail.is_term_assumed),
             last_index: end.index,
+            commit: self.tail.as_ref().map_or(self.commit, |tail| tail.commit.max(self.commit)),
+            gap: self.tail.as_ref().map(|_| self.log.last().index.next()),
             members: self.members().iter().collect(),
             previous_members: self.membership.before_pending(self.commit).iter().collect(),
             has_leader: self.leader().is_some(),
@@ -266,6 +277,7 @@ impl Raft {
         mut found: Vec<Damage>,
     ) {
         self.census.voting_end = None;
+        let is_mutual = self.recovery.probe().is_some_and(|probe| probe.is_mutual);
         // A loss that was not repaired before the process stopped still applies.
         let (before, mut known) = match core::mem::take(&mut self.recovery) {
             RecoveryState::Impaired(Impairment { lost, found }, _) => (Some(lost), found),
@@ -291,6 +303,9 @@ impl Raft {
         context.out.write(self.group, LogChange::Standing(standing.clone()));
         context.out.report(self.group, Report::Impaired(impairment));
         self.init_recovery(standing, false);
+        if let Some(probe) = self.recovery.probe_mut() {
+            probe.is_mutual = is_mutual;
+        }
     }
 
     /// Reports damage to data on which no vote or ack depends.
@@ -331,7 +346,7 @@ impl Raft {
             && self.leader().is_some();
         let is_assigned_blank = self.assigned && matches!(self.recovery, RecoveryState::Blank(_));
         let is_unproven = self.census.enabled && !self.census.is_sole && !is_assigned_blank;
-        if self.others.is_empty() && is_unproven || self.census.rescue.is_some() {
+        if self.others.is_empty() && is_unproven || self.census.is_rescuing {
             // The lost records may have added members.
             return;
         }
@@ -395,6 +410,9 @@ impl Raft {
         // The probed peers are the members according to the local records, which may be stale. So
         // also include any term that this member has learned from a leader or another peer.
         let promised = highest.max(self.log.last().term).max(self.hard_state.term);
+        self.census.skips_terms |= probe.is_mutual
+            && self.leader().is_none()
+            && matches!(self.recovery, RecoveryState::Impaired(..));
         if promised > Term::ZERO {
             // This member may have voted for any candidate in these terms. A vote for itself, which
             // is never counted, prevents a second vote.

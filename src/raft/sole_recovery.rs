@@ -3,11 +3,12 @@
 //! It lets the state machine append an entry that accounts for the loss, and becomes intact. The
 //! entry is written first, so a crash never loses it alone.
 //!
-//! A survivor's record also starts a new [`Incarnation`], and makes it the only member. Before it
+//! A survivor first enters a new [`Incarnation`], and its record makes it the only member. Before it
 //! leads, it *renumbers* its log: it applies every record, and installs the result as a snapshot at
 //! the incarnation's first index. No index is then used twice, and every other replica needs that
 //! snapshot. The log alone shows that this step is due, so it survives a crash.
 
+use alloc::collections::BTreeSet;
 use alloc::vec;
 
 use bytes::Bytes;
@@ -29,8 +30,8 @@ pub(crate) struct CensusLink {
     /// Whether something besides the log shows that the group has no other member. The log alone
     /// proves nothing, because its lost records may have added members.
     pub(crate) is_sole: bool,
-    /// The incarnation that this member is about to start. It ignores its peers meanwhile.
-    pub(crate) rescue: Option<Incarnation>,
+    /// Whether this survivor has yet to append its first record. It ignores its peers meanwhile.
+    pub(crate) is_rescuing: bool,
     /// Whether that rescue is known to keep every committed record.
     pub(crate) is_lossless: bool,
     /// The end by which this member votes while it is impaired: that of a log with every committed
@@ -38,8 +39,14 @@ pub(crate) struct CensusLink {
     pub(super) voting_end: Option<Position>,
     /// See [`Raft::await_census`].
     is_awaited: bool,
-    /// Whether a message has claimed a newer incarnation.
+    /// Whether a message has claimed a newer incarnation, or a leader that the census does not know.
     pub(crate) saw_newer: bool,
+    /// The servers that knew no leader at their last response to the census.
+    pub(crate) leaderless: BTreeSet<PeerId>,
+    /// Whether several members have lost their votes, and no leader has made contact since.
+    pub(super) skips_terms: bool,
+    /// Whether a server has connected that may not be a member.
+    pub(crate) has_met_server: bool,
     /// The sender of a message from an older incarnation.
     pub(crate) outdated: Option<PeerId>,
 }
@@ -62,7 +69,7 @@ impl Raft {
         self.is_sole_member()
             && self.tail.is_none()
             && !self.receiving_snapshot()
-            && (self.census.rescue.is_some()
+            && (self.census.is_rescuing
                 || lost_records && self.term > Term::ZERO && self.is_alone())
     }
 
@@ -110,17 +117,23 @@ impl Raft {
         self.log.durable() == last && core::mem::replace(&mut self.commit, last) < last
     }
 
-    /// Appends a record without a leader; a survivor does so in the term of its new incarnation.
+    /// Appends a record without a leader.
     fn append_alone(&mut self, context: &mut Context<'_>, entries: AppendEntryBuilder) {
-        let term = self.census.rescue.map_or(self.term, Incarnation::first_term);
-        if term > self.term {
-            context.out.report(self.group, Report::Rescued { term, last: self.log.last().index });
-        }
-        self.log.append(term, self.next_record(entries, term), context.out);
-        if term > self.term {
-            // After the record, from which a start would take the term.
-            self.adopt_term(context, term);
-        }
+        self.log.append(self.term, self.next_record(entries, self.term), context.out);
+    }
+
+    /// Makes this fenced member the survivor of a rescue.
+    pub(crate) fn begin_rescue(&mut self, context: &mut Context<'_>, incarnation: Incarnation) {
+        let (term, last) = (incarnation.first_term(), self.stored_end().index);
+        self.census.is_rescuing = true;
+        context.out.report(self.group, Report::Rescued { term, last });
+        self.adopt_term(context, term);
+    }
+
+    /// Whether a crash would still return this survivor to its old incarnation. It must give nothing
+    /// up until then, or it would differ from the other replicas there.
+    pub(crate) fn is_leaving_incarnation(&self) -> bool {
+        self.census.is_rescuing && !self.deferred_sends.is_durable(self.term_written)
     }
 
     /// Gives up the lost records, and appends the state machine's `entry`, if any.
@@ -128,12 +141,12 @@ impl Raft {
         let alone = PeerState { cluster_size: 1, peers: vec![self.me], domain: Default::default() };
         let alone = alone.to_bytes();
         let mut entries = vec![];
-        entries.extend(self.census.rescue.map(|_| (EntryKind::PeerState, &alone[..])));
+        entries.extend(self.census.is_rescuing.then(|| (EntryKind::PeerState, &alone[..])));
         entries.extend(entry.as_deref().map(|entry| (EntryKind::Normal, entry)));
         if !entries.is_empty() {
             self.append_alone(context, append_entry_of(&entries));
         }
-        if self.census.rescue.take().is_some() {
+        if core::mem::take(&mut self.census.is_rescuing) {
             self.membership.append(self.log.last().index, Members::new([self.me]));
             self.members_changed();
         }
@@ -150,13 +163,15 @@ impl Raft {
 
     /// The first index of the last record's incarnation, if the log ends before it.
     fn unreached_first_index(&self) -> Option<Index> {
-        let last = self.census.enabled.then(|| self.stored_end())?;
+        let is_known = self.tail.as_ref().is_none_or(|tail| !tail.is_term_assumed);
+        let last = (self.census.enabled && is_known).then(|| self.stored_end())?;
         Some(Incarnation::of(last.term).first_index()).filter(|first| last.index < *first)
     }
 
-    /// Whether a rescue from this member has begun and is not complete, also before a restart.
+    /// Whether a rescue from this member has begun and is not complete, also before a restart. After
+    /// one, a corrupt record needs a new census, because another replica may have it.
     pub(crate) fn is_survivor(&self) -> bool {
-        self.census.rescue.is_some() || self.unreached_first_index().is_some()
+        self.census.is_rescuing || self.tail.is_none() && self.unreached_first_index().is_some()
     }
 
     /// Sets whether this member must not campaign, because a rescue may have superseded it.
@@ -164,7 +179,7 @@ impl Raft {
         let has_waited = core::mem::replace(&mut self.census.is_awaited, waits);
         if waits && matches!(self.state, State::Candidate(_)) {
             self.become_follower(context, None);
-        } else if has_waited {
+        } else if has_waited && !waits {
             self.campaign_if_alone();
         }
     }

@@ -20,7 +20,7 @@ use super::snapshot::writer::StoredFile;
 use super::snapshot::{Body, Snapshot};
 use super::{Context, Position, Raft, State, StateForm};
 use crate::canary::inject_bug;
-use crate::command::{Report, SnapshotFile};
+use crate::command::{LogChange, Report, SnapshotFile};
 use crate::event::{
     Damage, Damaged, Opened, RecoveryStatus, SnapshotFound, StoreMark, TermAndVote,
 };
@@ -37,6 +37,8 @@ pub(super) struct Startup {
     machine: StoreMark,
     /// Whether the driver reported unreadable records.
     damaged: bool,
+    /// Whether the records that the snapshot covers are left unread, because one is corrupt.
+    skips_covered: bool,
     /// The snapshot that is being read in chunks, before the log.
     snapshot: Option<Box<ReadingSnapshot>>,
 }
@@ -395,12 +397,21 @@ impl Raft {
         if !startup.awaits(load) {
             return;
         }
-        let last = startup.last;
+        let (last, skips_covered) = (startup.last, startup.skips_covered);
         // The snapshot already gives the members as of the records that it covers.
         let covered = self.snapshots.current.as_ref().map_or(Index::ZERO, |s| s.position.index);
         for record in records {
             let index = self.log.last().index.next();
             match AppendEntry::decode(record) {
+                // The node stopped just before the snapshot replaced this log.
+                Ok(entry)
+                    if skips_covered
+                        && entry.previous_index == covered
+                        && index == covered.next()
+                        && entry.previous_term != self.log.base().term =>
+                {
+                    return self.opened(context);
+                }
                 // A disk that lost changes may have lost a truncation between the two records.
                 Ok(entry)
                     if !self.is_intact()
@@ -443,7 +454,24 @@ impl Raft {
     /// Handles a corrupt record found during startup. It is repaired in place, unless the member
     /// needs a leader for another loss anyway and cannot become the survivor of a rescue.
     pub(super) fn startup_load_failed(&mut self, context: &mut Context<'_>, damage: Damage) {
-        let State::Startup(Startup { last, machine, .. }) = self.state else { return };
+        let State::Startup(startup) = &mut self.state else { return };
+        let Startup { last, machine, skips_covered, .. } = *startup;
+        let covered = self.snapshots.current.as_ref().map_or(Position::default(), |it| it.position);
+        if self.census.enabled && self.log.last().index < covered.index {
+            startup.skips_covered = true;
+            self.log = Log::new(self.group, covered, context.limits.log_cache.get());
+            let (next, bytes) = (covered.index.next(), context.limits.load);
+            startup.load = (next <= last).then(|| context.out.load(self.group, next, last, bytes));
+            self.note_damage(context, Damaged::Log(damage));
+            if next > last {
+                self.opened(context);
+            }
+            return;
+        }
+        if skips_covered && self.log.last() == covered {
+            // Nothing shows that the later records follow the snapshot.
+            self.impair(context, LostState::Records, vec![damage.clone()]);
+        }
         let after_snapshot = self.snapshots.current.as_ref().is_none_or(|snapshot| {
             self.log.term(snapshot.position.index) == Some(snapshot.position.term)
         });
@@ -472,7 +500,13 @@ impl Raft {
         let [applied, begun] = [startup.machine.applied, startup.machine.begun()]
             .map(|index| index.min(self.log.last().index));
         if let Some(covered) = self.snapshots.current.as_ref().map(|snapshot| snapshot.position) {
-            self.start_log_after(context, covered);
+            if !startup.skips_covered {
+                self.start_log_after(context, covered);
+            } else if self.stored_end().index > covered.index {
+                context.out.write(self.group, LogChange::Compact { through: covered.index });
+            } else {
+                self.log.reset(covered, context.out);
+            }
             if applied < covered.index {
                 self.schedule_restore();
             }

@@ -21,8 +21,20 @@ const MAX_TERM_LEAD: u64 = 1 << 32;
 /// members. A term further ahead has no effect: reaching it would take more elections than a group
 /// has time for.
 const MAX_TERM_SPREAD: u64 = 16 * MAX_TERM_LEAD;
+/// The terms that members skip if several have lost their votes.
+const FORGOTTEN_TERMS: u64 = 1024;
 
 impl Raft {
+    /// Passes over the terms of elections that no disk may remember, before this member takes part in
+    /// another. The caller persists the term.
+    pub(super) fn skip_forgotten_terms(&mut self, candidate: Term) {
+        let term = self.hard_state.term.plus(FORGOTTEN_TERMS);
+        let has_skipped = candidate.since(self.hard_state.term) > FORGOTTEN_TERMS / 2;
+        if core::mem::take(&mut self.census.skips_terms) && !has_skipped && term > self.term {
+            self.enter_term(term);
+        }
+    }
+
     /// Checks that the group can have reached `term` since this member's last contact with it.
     pub(super) fn check_plausible_term(&self, term: Term) -> Result<(), DropReason> {
         let current = self.hard_state.term;

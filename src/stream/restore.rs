@@ -15,7 +15,7 @@ use bytes::Bytes;
 use crate::command::{Command, RepairRange, StoreChange};
 use crate::context::Context;
 use crate::event::{StoreMark, StoredMessage, StoredSummary};
-use crate::ids::{LoadId, Sequence};
+use crate::ids::{LoadId, PeerId, Sequence};
 use crate::limits::Limits;
 use crate::subject;
 use crate::wire::{CatchupState, StreamMessageView, StreamState, SummaryReader};
@@ -48,6 +48,8 @@ pub(super) struct Restore {
     gone: Option<(Sequence, Sequence)>,
     /// Whether lost messages were left out of the index, because no other replica has them.
     pub(super) passed_over: bool,
+    /// The member that supplied the last lost range.
+    pub(super) supplier: Option<PeerId>,
     /// Whether any range was suspect.
     replaces: bool,
     /// The stream's state at the mark, if the store has been read before.
@@ -74,6 +76,7 @@ impl Restore {
             suspect,
             gone: None,
             passed_over: false,
+            supplier: None,
             state: None,
         }
     }

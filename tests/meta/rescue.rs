@@ -2,7 +2,7 @@
 
 use jetwake::command::{Command, LogChange};
 use jetwake::event::{Event, Request};
-use jetwake::ids::{ByteCount, GroupId, GroupName, WriteId};
+use jetwake::ids::{ByteCount, GroupId, GroupName, PeerId, WriteId};
 use jetwake::options::Options;
 use jetwake::status::Health;
 use jetwake::time::Duration;
@@ -90,6 +90,16 @@ fn a_group_goes_on_by_itself_where_no_operator_could_do_better() {
     }
 }
 
+#[test]
+fn an_only_replica_skips_sequences_although_its_emptied_server_has_recovered_the_meta_group() {
+    let mut servers = cluster(3, 1, "file");
+    let host = servers.hosts("S")[0];
+    servers.stop(host);
+    servers.keep_meta_alone(host);
+    servers.start(host);
+    assert!(publish(&mut servers) > SKIPPED);
+}
+
 /// Restarts a server with a corrupt snapshot of `S`, and with a store that lacks one logged message.
 fn corrupt_snapshot(servers: &mut Servers, at: usize) {
     let group = servers.group(at, "S").expect("a replica");
@@ -139,6 +149,46 @@ fn an_emptied_server_that_was_added_at_run_time_votes_and_joins_again() {
         assert_eq!(names(&rescue(&mut servers, 0, true, None)).is_empty(), count == 2);
         await_replicas(&mut servers, count, 10);
     }
+}
+
+#[test]
+fn a_majority_holds_the_first_election_once_all_founders_have_met() {
+    let mut servers = cluster(3, 3, "file");
+    empty(&mut servers, &[0, 1, 2], "file");
+    servers.wait(Duration::from_secs(2));
+    assert_eq!(servers.leader(), None);
+    servers.stop(2);
+    servers.await_leader();
+}
+
+#[test]
+fn members_that_have_all_lost_their_votes_repeat_no_term_that_only_they_knew() {
+    let mut servers = cluster(4, 4, "file");
+    let term = |it: &Servers, at| it.node(at).status(META).expect("a member").term;
+    servers.stop_each([0, 1]);
+    servers.wait(Duration::from_secs(300));
+    let forgotten = term(&servers, 2);
+    empty(&mut servers, &[2, 3], "file");
+    servers.start_each([0, 1]);
+    let leader = servers.await_leader();
+    assert!(term(&servers, leader) > forgotten);
+}
+
+#[test]
+fn a_rescue_from_a_server_that_missed_its_removal_leaves_one_group() {
+    let mut servers = cluster(3, 3, "file");
+    servers.cut_off(0, true);
+    servers.disconnect(0);
+    servers.wait(Duration::from_secs(20));
+    ok(servers.js("SERVER.REMOVE", &json!({ "peer": server_name(0) }).to_string()));
+    assert!(names(&rescue(&mut servers, 0, true, None)).contains(&".meta"));
+    servers.wait(Duration::from_secs(30));
+    servers.cut_off(0, false);
+    servers.connect(0);
+    for at in [1, 2] {
+        servers.queue(at, Event::Connected(PeerId::from_name(&server_name(0))));
+    }
+    await_replicas(&mut servers, 3, 10);
 }
 
 #[test]

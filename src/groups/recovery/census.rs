@@ -138,10 +138,10 @@ impl Census {
     /// Asks at once whether the group has a newer incarnation.
     pub(super) fn verify(&mut self, context: &Context<'_>, informant: Option<PeerId>) {
         self.informant = informant.or(self.informant);
-        if context.now >= self.verify_until {
-            self.verify_until = context.now + context.timers.election_min;
-            self.next_round = context.now;
-        }
+        let pause = context.timers.heartbeat / QUICK_ROUNDS;
+        let soon = if context.now < self.verify_until { context.now + pause } else { context.now };
+        self.next_round = self.next_round.min(soon);
+        self.verify_until = context.now + context.timers.election_min;
     }
 
     /// Whether a server has responded in the current round.
@@ -307,7 +307,7 @@ impl Census {
         match verdict.remedy.filter(|_| is_informed) {
             Some(Remedy::Elect(candidate, end)) => {
                 let votes = group.raft.vote_by(context, self.highest_term(), end);
-                if votes && before != verdict.remedy {
+                if votes && candidate != me && before != verdict.remedy {
                     let group = group.raft.name().as_str().into();
                     send(context.out, me, candidate, Step::Campaign { group });
                 }
@@ -387,7 +387,7 @@ impl Census {
         group.raft.census.is_lossless =
             self.view(group, &[]).has_everything(|it| is_replacement && is_unused(it));
         group.raft.fence(context, Damage { file, offset: None, what });
-        group.raft.census.rescue = Some(incarnation);
+        group.raft.begin_rescue(context, incarnation);
     }
 }
 

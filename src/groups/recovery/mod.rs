@@ -26,7 +26,7 @@ use crate::event::Damage;
 use crate::ids::{GroupId, GroupName, Index, PeerId};
 use crate::internal::cluster_facts::ClusterFacts;
 use crate::outbox::Outbox;
-use crate::raft::{Change, Incarnation};
+use crate::raft::{Change, Incarnation, Position};
 use crate::wire::control::recovery::{Condition, Poll, Replica, Step};
 use crate::wire::control::{Channel, Control, RecoveryMessage};
 
@@ -56,18 +56,23 @@ fn describe(group: &Group) -> Replica {
                 replica.condition = Condition::Busy;
             }
             let applied = stream.position();
+            replica.gap.take_if(|gap| *gap <= applied.index);
             if applied.index > replica.last_index {
                 (replica.last_term, replica.last_index) = (applied.term, applied.index);
             }
         }
-        StateMachine::Plain(plain) if plain.recovered > replica.last_index => {
+        StateMachine::Plain(plain) => {
             // The state machine does not know the term of its last record.
             if Incarnation::of_index(plain.recovered) == Incarnation::of(replica.term) {
-                replica.last_index = plain.recovered;
+                replica.gap.take_if(|gap| *gap <= plain.recovered);
+                replica.last_index = replica.last_index.max(plain.recovered);
             }
         }
-        StateMachine::Plain(_) | StateMachine::Consumer(_) | StateMachine::Meta(_) => {}
+        StateMachine::Consumer(_) | StateMachine::Meta(_) => {}
     }
+    // The records that it has lost may have added it.
+    replica.takes_part |=
+        group.wanted.is_none() && !group.raft.is_intact() && replica.has_records();
     replica
 }
 
@@ -91,7 +96,10 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
         let step = Step::Superseded { group: raft.name().as_str().into(), term };
         send(context.out, raft.me(), peer, step);
     }
-    if core::mem::take(&mut group.raft.census.saw_newer) {
+    let has_met_outsider = !group.raft.is_opening()
+        && core::mem::take(&mut group.raft.census.has_met_server)
+        && context.pace.cluster.servers.iter().any(|server| !group.has(*server));
+    if core::mem::take(&mut group.raft.census.saw_newer) || has_met_outsider {
         census(group, context).verify(context, None);
     }
     if group.wanted.is_none() && group.routing.announce_at.is_none() && group.raft.was_left_out() {
@@ -108,6 +116,7 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
     let needs_leader = || raft.leader().is_none() && !raft.is_opening() && may_be_member();
     if raft.stands_aside() || !persists && !needs_leader() {
         group.census = None;
+        group.raft.census.leaderless.clear();
         group.raft.await_census(context, false);
         return false;
     }
@@ -134,6 +143,16 @@ pub(super) fn follow_meta(groups: &mut Groups) {
             groups.with(id, |_, _| {});
         }
         Superseded::report_unassigned(groups);
+    }
+}
+
+/// Has the configured groups ask a server that is not their member whether it has rescued them.
+/// It may have been removed without its knowledge, and no Raft message would reach it.
+pub(super) fn peer_connected(groups: &mut Groups, peer: PeerId) {
+    for id in (0..groups.config.groups.len() as u32).map(GroupId) {
+        if groups.slots.get(id).is_some_and(|it| it.raft.is_opening() || !it.has(peer)) {
+            groups.with(id, |group, _| group.raft.census.has_met_server = true);
+        }
     }
 }
 
@@ -248,7 +267,23 @@ fn take_state(groups: &mut Groups, id: GroupId, sender: PeerId, nonce: u64, repl
     let is_newer = other > own && !raft.is_opening();
     census.was_named |= replica.has_records() && replica.members.contains(&groups.me);
     let has_state = replica.exists() && replica.last_index >= other.first_index();
-    if !census.receive(groups.now, sender, nonce, replica) || !is_newer {
+    let has_leader = replica.has_leader;
+    // A log has every earlier record of the term in which it ends.
+    let index = replica.commit.min(replica.last_index).min(raft.last_index());
+    let committed = Position { index, term: replica.last_term };
+    let can_apply = !replica.is_term_assumed && replica.members.contains(&groups.me);
+    if !census.receive(groups.now, sender, nonce, replica) {
+        return;
+    }
+    match has_leader {
+        true => raft.census.leaderless.remove(&sender),
+        false => raft.census.leaderless.insert(sender),
+    };
+    if !is_newer {
+        // The other replica may need the messages in those records.
+        if can_apply && !has_leader {
+            groups.with(id, |group, _| group.raft.learn_committed(committed));
+        }
         return;
     }
     if has_state {

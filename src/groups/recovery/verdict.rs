@@ -56,6 +56,15 @@ impl Replica {
     pub(super) fn has_records(&self) -> bool {
         self.last_index > Index::ZERO
     }
+
+    /// Whether this replica has the state up to a record that `other` cannot read. A record that
+    /// is not known to be committed may be a deposed leader's.
+    fn fills_gap_of(&self, other: &Self) -> bool {
+        let readable = self.gap.map_or(self.last_index, Index::previous);
+        let is_same_log = other.is_term_assumed || self.last_term == other.last_term;
+        !self.stream.is_some_and(|it| it.catches_up)
+            && other.gap.is_some_and(|gap| gap <= readable && (gap <= self.commit || is_same_log))
+    }
 }
 
 impl View<'_> {
@@ -95,32 +104,46 @@ impl View<'_> {
                 |other: &&Replica| it.is_term_assumed && other.last_index >= it.last_index;
             let terms = self.replicas.values().filter(is_as_long).map(|other| other.last_term);
             let end = (terms.min().unwrap_or(it.last_term), it.last_index, !it.is_term_assumed);
-            (stored, end, it.is_complete, it.condition == Condition::Intact)
+            // Among equals, the survivor of an interrupted rescue goes on.
+            let tie = (it.stream.map(|it| it.count), Incarnation::of(it.term));
+            (stored, end, it.is_complete, it.condition == Condition::Intact, tie)
         };
-        self.existing().filter(|(_, it)| it.takes_part).max_by_key(rank).map(|(peer, _)| peer)
+        let eligible = || self.existing().filter(|(_, it)| it.takes_part);
+        // A state without its last records has existed once, unlike one with a gap.
+        let is_bettered = |it: &Replica| eligible().any(|(_, other)| other.fills_gap_of(it));
+        eligible().filter(|(_, it)| !is_bettered(it)).max_by_key(rank).map(|(peer, _)| peer)
     }
 
     /// A member with every committed record, if each quorum that may have committed one has an
-    /// intact member.
-    fn safe_candidate(&self) -> Option<Remedy> {
-        let (_, best) = self.best_intact(|_| true)?;
-        let (members, previous) = (&best.members, &best.previous_members);
-        let lost = |members: &[PeerId]| members.len() - self.intact(members);
-        // The lost logs may have held one more change of members.
-        let may_be_added = |(peer, it): (PeerId, &Replica)| {
-            it.condition != Condition::Intact && !members.contains(&peer)
+    /// intact member that `counts` accepts.
+    fn safe_candidate(&self, counts: impl Fn(&Replica) -> bool) -> Option<Remedy> {
+        let is_witness = |peer: &PeerId| {
+            self.replicas
+                .get(peer)
+                .is_some_and(|it| it.condition == Condition::Intact && counts(it))
         };
+        let (_, best) = self.best_intact(is_witness)?;
+        let has_committed = |(_, it): (_, &Replica)| {
+            it.last_term == best.last_term && !it.is_term_assumed && it.commit >= best.last_index
+        };
+        let members = &best.members;
+        let previous =
+            if self.existing().any(has_committed) { members } else { &best.previous_members };
+        let lost = |members: &[PeerId]| members.iter().filter(|it| !is_witness(it)).count();
+        // The lost logs may have held one more change of members.
+        let may_be_added = |(peer, _)| !is_witness(&peer) && !members.contains(&peer);
         let may_be_removed = |peer: &PeerId| {
-            self.condition(peer) == Condition::Intact
-                && self.target.is_some_and(|target| !target.contains(peer))
+            is_witness(peer) && self.target.is_some_and(|target| !target.contains(peer))
         };
         let (size, lost_now) = (members.len(), lost(members));
         let is_unsafe = lost_now >= quorum(size)
             || lost(previous) >= quorum(previous.len())
             || self.existing().any(may_be_added) && lost_now + 1 >= quorum(size + 1)
             || members.iter().any(may_be_removed) && lost_now >= quorum(size - 1)
+            || self.existing().any(|(_, it)| it.commit > best.last_index)
             || self.existing().any(|(_, it)| Incarnation::of(it.term) > Incarnation::of(best.term));
-        let (peer, it) = self.best_intact(|it| members.contains(it) || previous.contains(it))?;
+        let (peer, it) = self
+            .best_intact(|it| is_witness(it) && (members.contains(it) || previous.contains(it)))?;
         let end = Position { index: it.last_index, term: it.last_term };
         (!is_unsafe).then_some(Remedy::Elect(peer, end))
     }
@@ -164,7 +187,12 @@ impl View<'_> {
         let any = |condition| self.existing().any(|(_, it)| it.condition == condition);
         let holders = self.existing().filter(|(_, it)| it.has_records()).count();
         let is_empty = holders == 0 && !any(Condition::Impaired);
-        if is_empty && !any(Condition::Empty) && (is_complete || self.target.is_none()) {
+        // An assignment drops a founder only after the group has run.
+        let has_founders = self.electorate().iter().all(|peer| self.servers.contains(peer));
+        if is_empty
+            && !any(Condition::Empty)
+            && (is_complete && has_founders || self.target.is_none())
+        {
             // The group is being founded.
             return None;
         }
@@ -173,7 +201,9 @@ impl View<'_> {
             self.intact(&it.members) >= quorum(it.members.len())
                 && self.best_intact(|peer| it.members.contains(peer)).is_some_and(is_newest)
         });
-        let candidate = self.safe_candidate().filter(|_| is_complete);
+        // A replica that cannot lead may have the longest log, with records that were never committed.
+        let candidate = self.safe_candidate(|it| it.is_complete);
+        let candidate = candidate.or_else(|| self.safe_candidate(|_| true)).filter(|_| is_complete);
         let can_lead = |(_, it): (_, &Replica)| it.is_complete && it.condition == Condition::Intact;
         let may_elect =
             (has_quorum || candidate.is_some()) && (holders > 1 || self.existing().any(can_lead));
@@ -227,27 +257,71 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_short_log_whose_last_record_is_corrupt_is_not_the_best_survivor() {
-        let peers = ["a", "b"].map(PeerId::from_name);
-        let log = |term, index, is_term_assumed| Replica {
-            condition: Condition::Impaired,
+    fn pair() -> [PeerId; 2] {
+        ["a", "b"].map(PeerId::from_name)
+    }
+
+    /// An intact member of the pair.
+    fn log(term: u64, last: u64, commit: u64) -> Replica {
+        Replica {
+            condition: Condition::Intact,
             last_term: Term::new(term),
-            last_index: Index::new(index),
-            is_term_assumed,
+            last_index: Index::new(last),
+            commit: Index::new(commit),
+            members: pair().to_vec(),
+            previous_members: pair().to_vec(),
             takes_part: true,
+            is_complete: true,
             ..Replica::default()
-        };
+        }
+    }
+
+    fn corrupt_at(index: u64, log: Replica) -> Replica {
+        Replica { gap: Some(Index::new(index)), is_complete: false, ..log }
+    }
+
+    fn judge_pair(replicas: [Replica; 2]) -> Verdict {
+        let (servers, replicas) = (&pair(), &pair().into_iter().zip(replicas).collect());
+        let view = View { me: servers[0], replicas, servers, target: None, in_memory: false };
+        view.judge().expect("no leader is known")
+    }
+
+    #[test]
+    fn the_best_survivor_is_judged_by_what_it_can_read() {
+        let assumed = |log| Replica { is_term_assumed: true, ..log };
         for (other, best) in [
-            (log(9, 2, true), 0),
-            (log(9, 6, true), 0),
-            (log(9, 7, true), 1),
-            (log(9, 2, false), 1),
+            (assumed(log(9, 2, 0)), 0),
+            (assumed(log(9, 6, 0)), 0),
+            (assumed(log(9, 7, 0)), 1),
+            (log(9, 2, 0), 1),
+            (corrupt_at(6, assumed(log(9, 8, 0))), 0),
+            (corrupt_at(6, log(1, 8, 0)), 0),
+            (corrupt_at(7, log(1, 8, 0)), 1),
+            (corrupt_at(4, log(2, 8, 0)), 0),
+            (corrupt_at(5, log(2, 8, 0)), 1),
         ] {
-            let replicas = &peers.into_iter().zip([log(1, 6, false), other]).collect();
-            let view =
-                View { me: peers[0], replicas, servers: &peers, target: None, in_memory: false };
-            assert_eq!(view.survivor(), Some(peers[best]), "{replicas:?}");
+            assert_eq!(
+                judge_pair([log(1, 6, 4), other.clone()]).survivor,
+                pair()[best],
+                "{other:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_intact_one_of_a_pair_is_elected_unless_the_other_may_have_committed_alone() {
+        let impaired = |log| Replica { condition: Condition::Impaired, ..log };
+        let added = Replica { previous_members: pair()[1..].to_vec(), ..log(1, 6, 5) };
+        for (replicas, is_elected) in [
+            ([log(1, 6, 5), corrupt_at(7, log(1, 8, 6))], true),
+            ([log(1, 6, 5), corrupt_at(7, log(1, 8, 7))], false),
+            ([log(1, 6, 5), impaired(log(1, 8, 7))], false),
+            ([added.clone(), impaired(log(1, 7, 6))], true),
+            ([added, impaired(log(1, 7, 5))], false),
+        ] {
+            let remedy = judge_pair(replicas.clone()).remedy;
+            let found = matches!(remedy, Some(Remedy::Elect(peer, _)) if peer == pair()[0]);
+            assert_eq!(found, is_elected, "{replicas:?}");
         }
     }
 

@@ -43,6 +43,9 @@ use crate::wire::{
 /// How many times each member is tried for the final state that jetwake nodes send.
 const STATE_ROUNDS: usize = 8;
 
+/// The term in the request of a replica that goes on alone. Even a server in a catchup responds.
+const SALVAGE: Term = Term::MAX;
+
 /// A range of lost messages, and the part received so far.
 #[derive(Debug)]
 pub(in crate::stream) struct Repair {
@@ -229,10 +232,10 @@ impl Repair {
         Ok(())
     }
 
-    /// The member to try: first the leader, then each in turn.
-    fn server(&self, leader: Option<PeerId>, others: &[PeerId]) -> Option<PeerId> {
-        let leader = leader.filter(|leader| self.turns == 0 && others.contains(leader));
-        leader.or_else(|| others.get(self.turns.checked_rem(others.len())?).copied())
+    /// The member to try: first the `preferred` one, then each in turn.
+    fn server(&self, preferred: Option<PeerId>, others: &[PeerId]) -> Option<PeerId> {
+        let preferred = preferred.filter(|peer| self.turns == 0 && others.contains(peer));
+        preferred.or_else(|| others.get(self.turns.checked_rem(others.len())?).copied())
     }
 
     /// Whether as many messages arrived as the store had.
@@ -372,6 +375,10 @@ impl Stream {
     /// A replica that is ahead of the requester must send its state, which it knows only if it has
     /// read its store before, unless the requester takes messages from any replica.
     pub(in crate::stream) fn serves_while_repairing(&self, request: &SyncRequest) -> bool {
+        let is_salvage = request.term == SALVAGE && request.min_applied == Index::ZERO;
+        if is_salvage && !matches!(self.phase, Phase::Stopped(_)) {
+            return self.holdings().is_some();
+        }
         let Phase::Restoring(restore) = &self.phase else { return false };
         let applied = restore.mark().applied;
         let ahead = applied > request.min_applied && restore.state.is_some();
@@ -400,8 +407,9 @@ impl Stream {
     }
 
     fn request_lost(&mut self, context: &mut Context<'_>) {
-        let Some(repair) = self.phase.repair() else { return };
-        let Some(server) = repair.server(self.leader, &self.others) else {
+        let Phase::Restoring(restore) = &mut self.phase else { return };
+        let Some(repair) = &mut restore.repair else { return };
+        let Some(server) = repair.server(self.leader.or(restore.supplier), &self.others) else {
             repair.step = Step::Backoff { until: context.now + context.timers.catchup_retry };
             return;
         };
@@ -428,7 +436,11 @@ impl Stream {
             last,
             delete_ranges: true,
             min_applied,
-            term: if names_record { applied.term } else { Term::ZERO },
+            term: match () {
+                () if repair.asks_any && repair.donors.contains(&server) => SALVAGE,
+                () if names_record => applied.term,
+                () => Term::ZERO,
+            },
             state: true,
             of: Some(server),
             ..SyncRequest::default()
@@ -469,7 +481,7 @@ impl Stream {
                     repair.discard_received();
                     self.repair_failed(context, &RepairError::NoState);
                 }
-                false => self.repaired(context),
+                false => self.repaired(context, server),
             },
             Ok(true) => self.request_piece(context, server),
             Ok(false) => {}
@@ -514,6 +526,12 @@ impl Stream {
                 repair.piece = received;
                 self.request_piece(context, server);
             }
+            _ if !all && !repair.donors.is_empty() && repair.next > repair.range.0 => {
+                // The donor cannot read the rest, which the next read finds.
+                (repair.range.1, repair.lost.last) =
+                    (repair.next.previous(), repair.next.previous());
+                self.repaired(context, server);
+            }
             _ => {
                 // Another server may still have messages that this one has removed.
                 repair.discard_received();
@@ -523,10 +541,11 @@ impl Stream {
     }
 
     /// Stores the range once the server has sent all that it has of it.
-    fn repaired(&mut self, context: &mut Context<'_>) {
+    fn repaired(&mut self, context: &mut Context<'_>, server: PeerId) {
         let Phase::Restoring(restore) = &mut self.phase else { return };
         let Some(mut repair) = restore.repair.take() else { return };
         repair.stop_listening(context);
+        restore.supplier = Some(server);
         let replaced = restore.replaced_bytes(repair.lost.first).unwrap_or(repair.bytes);
         if repair.bytes > replaced
             && let Err(why) = NoSpace::check(context, repair.bytes - replaced)

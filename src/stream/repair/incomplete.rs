@@ -264,13 +264,15 @@ impl Stream {
         while let Some(served) = self.server.next_ending() {
             if let Phase::Restoring(restore) = &self.phase {
                 let applied = restore.mark().applied;
-                let state = served.zip(restore.state.clone());
+                let state = served.zip(restore.state.clone()).filter(|_| restore.can_serve());
                 let state = state.map(|(served, state)| CatchupState { applied, served, state });
                 self.server.finish(context, state.map(|state| state.to_bytes()));
                 continue;
             }
             let state = match (served, &self.contents.until) {
                 (None, _) => None,
+                // In a catchup, the messages are not those of any one record.
+                _ if matches!(self.phase, Phase::CatchingUp(_)) => None,
                 (Some(served), Some(until)) => Some(CatchupState { served, ..until.clone() }),
                 (Some(_), None) if !self.is_between_records() => return,
                 (Some(served), None) => {

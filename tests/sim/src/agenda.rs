@@ -46,6 +46,15 @@ impl<T> Agenda<T> {
         entries.map(|Reverse((at, ..))| *at).max()
     }
 
+    /// Removes the scheduled items that satisfy a predicate.
+    pub(crate) fn cancel(&mut self, holds: impl Fn(&T) -> bool) {
+        self.entries.retain(|Reverse((.., place))| {
+            let is_cancelled = self.things[*place].take_if(|due| holds(due)).is_some();
+            self.free.extend(is_cancelled.then_some(*place));
+            !is_cancelled
+        });
+    }
+
     pub fn next_at(&self) -> Option<Time> {
         self.entries.peek().map(|Reverse((at, ..))| *at)
     }

@@ -130,7 +130,9 @@ impl Store {
         self.data.apply(change, mark);
         match change {
             StoreChange::Mend(repair) => {
+                let rest = self.lost_around(repair.last).filter(|(_, to, _)| *to > repair.last);
                 self.lost.retain(|from, (to, _)| *to < repair.first || *from > repair.last);
+                self.lost.extend(rest.map(|(_, to, counted)| (repair.last.next(), (to, counted))));
             }
             StoreChange::Clear => (self.lost, self.missing) = (BTreeMap::new(), false),
             _ => {}

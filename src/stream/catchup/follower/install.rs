@@ -216,6 +216,10 @@ impl Stream {
         };
         follower.abort(context, &mut self.contents, &why);
         follower.retried = Some(why.clone());
+        if matches!(error, CatchupError::TooManyAcks { .. }) {
+            // The server works, and longer pauses could keep this replica behind a busy stream for good.
+            follower.tries = 0;
+        }
         let until = if follower.tries < TRIES {
             requested_at + context.timers.catchup_retry
         } else {

@@ -75,6 +75,10 @@ pub(crate) struct Replica {
     /// Whether the last record is unreadable, so that `last_term` is only the highest that it can have.
     pub(crate) is_term_assumed: bool,
     pub(crate) last_index: Index,
+    /// The last record that it knows to be committed.
+    pub(crate) commit: Index,
+    /// The first record that it cannot read, unless its state machine has that one.
+    pub(crate) gap: Option<Index>,
     /// The members according to its log.
     pub(crate) members: Vec<PeerId>,
     /// The members before an uncommitted change, and otherwise the same.

@@ -55,12 +55,18 @@ impl<'a> Copies<'a> {
         Some(Self { log: disk.log(group)?, store: disk.store(group)? })
     }
 
+    /// Whether the item's own record is readable, even if an earlier one is not.
+    fn has_record_of(&self, item: &Item) -> bool {
+        item.digest.is_some_and(|digest| self.log.digest(item.index) == Some(digest))
+            && self.log.is_readable(item.index)
+    }
+
     /// Whether the replica has the item, or can apply its log up to it.
     pub(crate) fn has(&self, item: &Item) -> bool {
         let Self { log, store } = self;
         let follows = |applied: Index| {
             (log.base()..item.index).contains(&applied)
-                && item.digest.is_some_and(|digest| log.digest(item.index) == Some(digest))
+                && self.has_record_of(item)
                 && !log.corrupt().any(|index| applied < index && index <= item.index)
         };
         let Some(sequence) = item.sequence else {
@@ -142,8 +148,9 @@ impl Survival {
 
     /// The positions in `items` of those that are owed, and that a replica has.
     pub(crate) fn held_by(&self, copies: &Copies<'_>) -> Vec<usize> {
-        let is_held =
-            |at: &usize| self.items[*at].debt != Debt::Nothing && copies.has(&self.items[*at]);
+        // A running state machine applies the records after a corrupt one that it has passed.
+        let has = |it: &Item| copies.has(it) || it.sequence.is_none() && copies.has_record_of(it);
+        let is_held = |at: &usize| self.items[*at].debt != Debt::Nothing && has(&self.items[*at]);
         (0..self.items.len()).filter(is_held).collect()
     }
 }

@@ -12,8 +12,8 @@ use jetwake::ids::{GroupId, GroupName, Index, PeerId};
 use jetwake::time::Duration;
 use jetwake::wire::{ConsumerAssignment, MetaSnapshot, RaftGroup, StorageType, StreamAssignment};
 
-use super::Cluster;
 use super::losses::{Harm, Losses};
+use super::{Cluster, Due};
 use crate::administration::NAMES;
 use crate::assets::{self, Asset, Assets};
 use crate::checkers::{Seen, erased_for_cause};
@@ -249,6 +249,12 @@ impl Cluster {
         process.members.remove(&group);
         process.machines.remove(&group);
         process.makings.remove(&group);
+        if group.0 as usize >= self.setup.groups.len() {
+            // A successor has the same global id, but a driver would address these to the closed replica.
+            let is_stale = |event: &Event| matches!(event, Event::Applied { group: of, .. } | Event::Machine { group: of, .. } if *of == group);
+            process.held.retain(|event| !is_stale(event));
+            self.agenda.cancel(|due| matches!(due, Due::Event { machine: at, event, .. } if *at == machine && is_stale(event)));
+        }
     }
 
     pub(super) fn erase_group(&mut self, machine: Machine, name: &GroupName) {
@@ -313,10 +319,17 @@ impl Cluster {
     }
 
     /// Whether the meta group wants one of its groups on other machines than this one.
-    pub(super) fn is_leaving(&self, machine: Machine, group: GroupId) -> bool {
+    /// `acting` is the node that is handling an event, which `processes` does not hold meanwhile.
+    pub(super) fn is_leaving(
+        &self,
+        machine: Machine,
+        group: GroupId,
+        acting: Option<&Member>,
+    ) -> bool {
         let name = self.numbers.name(group);
-        let mut all = self.newest_assignments().into_iter().flat_map(placements);
-        all.any(|(it, staying)| {
+        let known =
+            acting.and_then(|node| node.assignments()).or_else(|| self.newest_assignments());
+        known.into_iter().flat_map(placements).any(|(it, staying)| {
             it.name == name.as_str() && !staying.contains(&self.peers[machine.0])
         })
     }

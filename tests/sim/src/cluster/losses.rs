@@ -15,6 +15,7 @@ use crate::checkers::survival::{Copies, Debt, Item, ONCE, SURVIVES, Survival};
 use crate::log::Log;
 use crate::membership::Voters;
 use crate::network::Machine;
+use crate::numbers::Member;
 use crate::pairs::{Hazard, Shape};
 use crate::record::Kind;
 use crate::records::INCARNATION_SHIFT;
@@ -177,6 +178,22 @@ impl Cluster {
             && log.corrupt().all(has_copy)
     }
 
+    /// Whether a sound replica has the messages that another is missing, or can apply as much.
+    fn can_supply(&self, from: Machine, to: Machine, group: GroupId) -> bool {
+        let (source, target) = (&self.disks[from.0], &self.disks[to.0]);
+        let (Some(source_store), Some(store)) = (source.store(group), target.store(group)) else {
+            return true;
+        };
+        let applied = touched(&store.mark().unwrap_or_default());
+        let needed = applied.max(target.log(group).map_or(Index::ZERO, Log::snapshot_index));
+        let is_lost = |it: &&Sequence| store.is_lost(**it);
+        let lost = || store.messages().keys().filter(is_lost);
+        self.log_end(from, group).is_some_and(|end| end.index >= needed)
+            || !self.misses_messages_of(to, group)
+                && lost().eq(source_store.messages().keys().filter(is_lost))
+                && lost().all(|it| store.lost(*it, *it).is_some_and(|run| run.count.is_some()))
+    }
+
     /// Whether the members that are present cannot prove that they have everything.
     ///
     /// With `n` members and a quorum of `q`, any `n - q + 1` intact ones have every committed
@@ -190,13 +207,14 @@ impl Cluster {
             return false;
         }
         let best = self.best_end(group);
-        let ends = best.voters.iter().filter_map(|at| self.log_end(at, group));
+        let ends = best.voters.iter().filter(|at| !absent.contains(at));
+        let ends = ends.filter_map(|at| self.log_end(at, group));
         let ends = ends.filter(|end| {
             end.term.get() >> INCARNATION_SHIFT == best.term.get() >> INCARNATION_SHIFT
         });
         // The lost records may have added a machine that has lost its own, or removed one that is leaving.
         let may_change = |at: &Machine| match best.voters.contains(*at) {
-            true => self.is_leaving(*at, group),
+            true => self.is_leaving(*at, group, None),
             false => self.disks[at.0].holds(group) && !self.has_whole_log(*at, group, &[]),
         };
         let has_lost = best.voters.iter().any(|at| !self.has_whole_log(at, group, &[]));
@@ -217,7 +235,13 @@ impl Cluster {
                     self.disks[at.0].store(group).is_some_and(|store| store.is_sound())
                         && !self.misses_messages_of(*at, group)
                 };
-                intact().count() < needed || !intact().any(has_messages)
+                // A member with an older log wins no election, and may be unable to repair the newest.
+                let newest = intact()
+                    .max_by_key(|at| self.log_end(**at, group).map(|end| (end.term, end.index)));
+                let can_repair = |at: &Machine| {
+                    newest.is_some_and(|newest| self.can_supply(*at, *newest, group))
+                };
+                intact().count() < needed || !intact().any(|at| has_messages(at) && can_repair(at))
             },
         )
     }
@@ -285,7 +309,7 @@ impl Cluster {
     }
 
     /// Follows a command before it is checked and performed.
-    pub(super) fn follow_losses(&mut self, machine: Machine, command: &Command) {
+    pub(super) fn follow_losses(&mut self, machine: Machine, node: &Member, command: &Command) {
         let (Command::Store { group, .. }
         | Command::Apply { group, .. }
         | Command::Report { group: Some(group), .. }) = *command
@@ -322,10 +346,16 @@ impl Cluster {
                 self.refound(machine, group);
             }
             (Command::Report { report: Report::Rescued { .. }, .. }, _) => {
-                self.note_rescue(machine, group)
+                self.note_rescue(machine, node, group);
+                // The survivor's last records may delete groups that it still lists now.
+                self.follow_assigned(machine, node);
             }
             (Command::Report { report: Report::Members { members, .. }, .. }, _)
-                if losses.harm > Harm::None && self.leader(group) == Some(machine) =>
+                if losses.harm > Harm::None
+                    && matches!(
+                        self.processes[machine.0].roles.get(&group),
+                        Some((Role::Leader, ..))
+                    ) =>
             {
                 self.note_members(group, &self.machines_of(members));
             }
@@ -354,8 +384,16 @@ impl Cluster {
         }
     }
 
-    fn note_rescue(&mut self, survivor: Machine, group: GroupId) {
+    fn note_rescue(&mut self, survivor: Machine, node: &Member, group: GroupId) {
         let members: Vec<_> = self.voters(group).iter().collect();
+        // A consumer does not wait for the stopped servers that it is moved off.
+        let leaves = |at: &Machine| self.is_leaving(*at, group, Some(node));
+        let others = || members.iter().filter(|at| **at != survivor);
+        let stopped = || others().filter(|at| !self.is_up(**at));
+        let is_moved = others().all(leaves)
+            || matches!(self.groups[group.0 as usize], GroupKind::Consumer(_))
+                && stopped().count() > 0
+                && stopped().all(leaves);
         if self.assigned.meta == Some(group) {
             self.assigned.forgetful.insert(survivor);
         }
@@ -370,9 +408,7 @@ impl Cluster {
         {
             // One of two members is in every quorum, so it must lose nothing.
             return self.worsen(group, Harm::Lossy);
-        } else if !members.iter().all(|at| *at == survivor || self.is_leaving(*at, group))
-            && !members.iter().all(|at| self.disks[at.0].is_blank(group))
-        {
+        } else if !is_moved && !members.iter().all(|at| self.disks[at.0].is_blank(group)) {
             self.violate(CONSENT, format!("{survivor} rescues {group}, which has {members:?}"));
         }
         let absent = &self.operator.absent;

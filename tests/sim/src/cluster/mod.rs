@@ -641,7 +641,7 @@ impl Cluster {
             if self.setup.digest {
                 self.trace.add(self.now, machine, &command);
             }
-            self.follow_losses(machine, &command);
+            self.follow_losses(machine, node, &command);
             self.observe(machine, &Seen::Commanded(&command));
             match command {
                 Command::Client(command) => self.send_on_leaf(machine, node, command),

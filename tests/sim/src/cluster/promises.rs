@@ -291,8 +291,9 @@ impl Cluster {
             return;
         }
         self.await_promises();
-        // The checkers cannot tell when interest retention has finished.
-        let is_open_ended = |kind: &GroupKind| matches!(kind, GroupKind::Stream(it) if it.retention == RetentionPolicy::Interest);
+        // The checkers cannot tell when interest retention has finished, or a mirror has skipped its
+        // origin's last sequences.
+        let is_open_ended = |kind: &GroupKind| matches!(kind, GroupKind::Stream(it) if it.retention == RetentionPolicy::Interest || it.mirror.is_some());
         let are_void = self.jetstream.as_ref().is_some_and(|it| it.promises.are_void);
         if (are_void || self.groups.iter().any(is_open_ended))
             && self.advance(self.now + LONGEST_RETRY)

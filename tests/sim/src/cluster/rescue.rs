@@ -52,8 +52,10 @@ impl Cluster {
         }
         let answer = listing.take().and_then(|id| self.answers.remove(&id));
         let mut stuck: Vec<_> = self.groups().filter(|group| self.needs_rescue(*group)).collect();
-        let machine = Machine(self.dice.place(self.setup.machines));
-        if stuck.is_empty() || self.operator.rests || !self.is_up(machine) {
+        let mut running = self.machines();
+        running.rotate_left(self.dice.place(self.setup.machines));
+        let Some(machine) = running.into_iter().find(|at| self.is_up(*at)) else { return };
+        if stuck.is_empty() || self.operator.rests {
             return;
         }
         let Some(Answer::Json(json)) = answer else {
@@ -113,7 +115,7 @@ impl Cluster {
     pub(super) fn interrupt_rescue(&mut self, survivor: Machine) {
         if self.coverage.get(INTERRUPTED) == 0 && self.dice.chance(200_000) {
             self.note(Some(survivor), INTERRUPTED);
-            let commands = self.dice.below(20) as u32;
+            let commands = self.dice.below(40) as u32;
             self.processes[survivor.0].doom =
                 Some(Doom { commands, downtime: Some(INTERVAL / 10) });
         }
@@ -135,6 +137,8 @@ impl Cluster {
         }
         self.operator.absent = absent;
         self.heal();
+        // By then a leader without a quorum has stepped down.
+        let proven_at = self.now + self.patience();
         self.wait_for("every group with an intact member serves", self.patience() * 2, |cluster| {
             cluster.groups().all(|group| {
                 let survives = |at| {
@@ -143,7 +147,8 @@ impl Cluster {
                         && (!cluster.is_up(at) || cluster.status(at, group).is_some())
                 };
                 !cluster.voters(group).iter().any(survives)
-                    || cluster.leader(group).is_some() && !cluster.needs_rescue(group)
+                    || cluster.leader(group).is_some()
+                        && (cluster.now >= proven_at || !cluster.needs_rescue(group))
             })
         });
         self.advance(self.now + dice.duration(&(Duration::ZERO..Duration::from_secs(2))));

@@ -130,13 +130,12 @@ impl Recovered {
     }
 
     fn has_store(&self, store: &Store) -> bool {
+        // The unreadable messages are the model's newest, which a repair may have changed.
+        let is_readable = |(at, _): &(&Sequence, _)| !self.store.is_lost(**at);
         let (own, other) = (self.store.messages(), store.messages());
-        // The bytes of an unreadable message are the model's newest, which a repair may have changed.
-        let is_equal = |(at, record)| self.store.is_lost(at) || other.get(&at) == Some(record);
         self.store.mark() == store.mark()
-            && own.keys().eq(other.keys())
-            && own.iter().map(|(at, record)| (*at, record)).all(is_equal)
-            && (self.store.is_sound() || !store.is_sound())
+            && own.iter().filter(is_readable).eq(other.iter().filter(is_readable))
+            && other.keys().all(|at| !self.store.is_lost(*at) || store.is_lost(*at))
     }
 }
 
