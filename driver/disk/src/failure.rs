@@ -47,6 +47,12 @@ pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
 /// Whether a read error indicates a bad disk or bad contents. Any other error, such as a missing
 /// permission or a lack of memory, may be temporary, so the data must not be treated as lost.
 pub(crate) fn is_corrupt(error: &io::Error) -> bool {
+    is_of_bad_disk(error)
+        || matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
+}
+
+/// Whether the disk or the file system could not supply the bytes.
+pub(crate) fn is_of_bad_disk(error: &io::Error) -> bool {
     let bad_disk = [
         Errno::IO,
         Errno::BADMSG,
@@ -54,7 +60,6 @@ pub(crate) fn is_corrupt(error: &io::Error) -> bool {
         Errno::UCLEAN,
     ];
     bad_disk.iter().any(|bad| error.raw_os_error() == Some(bad.raw_os_error()))
-        || matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 
 /// Turns a read error that indicates corruption into `None`.

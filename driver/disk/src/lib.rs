@@ -38,6 +38,7 @@ pub mod fuzzing;
 mod gaps;
 mod index;
 mod keys;
+mod outage;
 mod pages;
 mod parity;
 mod placement;
@@ -210,7 +211,8 @@ pub struct Disk {
     /// Whether the caller has called `end_turn`, and whether it has queued an urgent command since.
     has_turns: bool,
     is_urgent: bool,
-    _dir: DataDir,
+    /// The threads share it, so that it stays locked while they run.
+    _dir: Arc<DataDir>,
 }
 
 impl std::fmt::Debug for Disk {
@@ -315,9 +317,15 @@ impl Disk {
         let opened = (0..).zip(groups).map(open).collect();
 
         let (mut reader, completed) = (engine.new_reader(), report.clone());
-        let writer = Worker::start("disk-write", channel(), move |queue| run(engine, &queue))?;
+        let dir = Arc::new(dir);
+        let (lock, reader_lock) = (dir.clone(), dir.clone());
+        let writer = Worker::start("disk-write", channel(), move |queue| {
+            run(engine, &queue);
+            drop(lock);
+        })?;
         let reader = Worker::start("disk-read", jobs, move |jobs| {
             jobs.commands.iter().filter_map(|job| reader.perform(job)).for_each(&*completed);
+            drop((reader, reader_lock));
         })?;
         let (has_turns, is_urgent) = (false, false);
         let disk = Self {
@@ -424,6 +432,15 @@ impl Disk {
         self.writer.has_ended() || self.reader.has_ended()
     }
 
+    /// Takes no more commands, and returns whether the queued ones completed in time. If not, the
+    /// threads go on by themselves, and dropping the disk does not wait for them.
+    #[doc(hidden)]
+    pub fn finish_within(&mut self, limit: Duration) -> bool {
+        let has_written = self.writer.finish_within(limit);
+        // The reader ends only after the writer.
+        self.reader.finish_within(if has_written { limit } else { Duration::ZERO }) && has_written
+    }
+
     /// Waits until all queued commands are complete and reported, and unlocks the directory.
     pub fn close(self) {
         drop(self);
@@ -494,6 +511,20 @@ mod tests {
             std::thread::sleep(Duration::from_millis(10));
         }
         panic!("it does not");
+    }
+
+    #[test]
+    fn a_hung_disk_is_left_behind_with_its_lock() {
+        let (dir, gate) = (tempfile::tempdir().unwrap(), Arc::new(std::sync::Barrier::new(2)));
+        let hangs = gate.clone();
+        let report = move |event| _ = matches!(event, Event::Opened { .. }).then(|| hangs.wait());
+        let (mut disk, _) = Disk::open(dir.path(), &[], report).unwrap();
+        let (name, storage) = (GroupName::new("g").unwrap(), jetwake::wire::StorageType::File);
+        disk.perform(Command::OpenGroup { group: GroupId(0), name, storage });
+        assert!(!disk.finish_within(Duration::from_millis(20)));
+        drop(disk);
+        assert!(matches!(Disk::open(dir.path(), &[], drop), Err(DiskError::InUse { .. })));
+        gate.wait();
     }
 
     #[cfg(not(feature = "format-2"))]

@@ -3,7 +3,7 @@
 //! Jobs run on their own thread, so a slow read delays no write. That thread also deletes segments,
 //! in the order of its queue, so a segment outlives every read that was planned for it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use jetwake::ids::{GroupId, LoadId, Sequence};
 use crate::blocks::{Block, Run, decode_summary, decode_table};
 use crate::codec::{self, Cipher};
 use crate::engine::Overwrite;
-use crate::failure::{damage, from_io, is_corrupt, is_out_of_descriptors};
+use crate::failure::{damage, from_io, is_corrupt, is_of_bad_disk, is_out_of_descriptors};
 use crate::pages::Pages;
 use crate::parity::{self, Parity};
 use crate::segment::{self, Extent, Seed};
@@ -26,6 +26,8 @@ use crate::{LOG, MAX_OPEN_TABLES};
 
 /// The number of blocks that a reader keeps, to serve consecutive small reads.
 const CACHED_BLOCKS: usize = 16;
+/// The pauses for which a read is repeated before its data counts as lost.
+const MAX_PAUSES: u32 = 40;
 
 /// An extent, and its bytes if they are not written yet.
 pub(crate) struct Source {
@@ -109,6 +111,8 @@ pub(crate) struct Reader {
     /// The most recently read blocks, newest first.
     recent: VecDeque<Contents>,
     pages: Pages,
+    /// The segments whose read errors have outlasted [`MAX_PAUSES`].
+    unreadable: BTreeSet<u32>,
     /// Receives the segment of each piece of corrupt data.
     pub(crate) corrupt: Option<Sender<u32>>,
     /// Whether it writes restored sectors again. Only the reader that overwrites erased messages
@@ -126,6 +130,7 @@ impl Reader {
             seed,
             files,
             recent,
+            unreadable: BTreeSet::new(),
             corrupt: None,
             rewrites: false,
         }
@@ -345,9 +350,28 @@ impl Reader {
             Err(error) => return Err(from_io(&self.path(extent.segment), &error)),
         };
         match unless_missing(self.restore(extent)) {
-            Ok(restored) => restored.flatten().ok_or_else(|| self.corrupt(extent, what, &why)),
+            Ok(Some(Some(restored))) => Ok(restored),
+            Ok(_) => self.read_again(source)?.ok_or_else(|| self.corrupt(extent, what, &why)),
             Err(error) => Err(from_io(&self.path(extent.segment), &error)),
         }
+    }
+
+    /// Waits for a read error to pass. A check gives nothing up, and does not wait.
+    fn read_again(&mut self, source: &Source) -> Result<Option<Bytes>, Failure> {
+        let extent = source.extent;
+        if self.volume.is_read_only() || self.unreadable.contains(&extent.segment) {
+            return Ok(None);
+        }
+        for _ in 0..MAX_PAUSES {
+            match unless_missing(self.stored(source)) {
+                Ok(stored) => return Ok(stored.and_then(|stored| self.verify(extent, stored))),
+                Err(error) if is_of_bad_disk(&error) => self.volume.pause(),
+                Err(error) if is_corrupt(&error) => return Ok(None),
+                Err(error) => return Err(from_io(&self.path(extent.segment), &error)),
+            }
+        }
+        self.unreadable.insert(extent.segment);
+        Ok(None)
     }
 
     fn verify(&self, extent: Extent, stored: Bytes) -> Option<Bytes> {
@@ -415,6 +439,7 @@ impl Reader {
     /// Closes a segment's file, which would otherwise keep its space after its deletion.
     pub(crate) fn forget(&mut self, segment: u32) {
         self.files.remove(&segment);
+        self.unreadable.remove(&segment);
         self.recent.retain(|contents| contents.extents[0].segment != segment);
     }
 

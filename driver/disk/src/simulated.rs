@@ -62,6 +62,8 @@ pub(crate) struct Files {
     pub(crate) sector: Option<usize>,
     /// A file and a page of it that cannot be read, nor written except as a whole, which ends that.
     unreadable: Option<(usize, u64)>,
+    /// The number of pauses after which that page is readable again.
+    pub(crate) heals_after: Option<u32>,
     /// The number of operations so far that change something.
     pub(crate) operations: usize,
     /// The bytes written so far.
@@ -199,6 +201,14 @@ impl Volume for Simulated {
 
     fn sector(&self) -> usize {
         self.files().sector.unwrap_or(SECTOR)
+    }
+
+    fn pause(&self) {
+        let mut files = self.files();
+        files.heals_after = files.heals_after.map(|pauses| pauses.saturating_sub(1));
+        if files.heals_after == Some(0) {
+            files.unreadable = None;
+        }
     }
 
     fn list(&self) -> io::Result<Vec<(String, u64)>> {

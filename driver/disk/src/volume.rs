@@ -6,11 +6,11 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::LOG;
 use crate::codec::Cipher;
 use crate::data_dir::sync_dir;
 use crate::failure::{is_out_of_descriptors, unless_corrupt};
 use crate::files::private_file;
+use crate::{LOG, outage};
 
 /// The unit in which the operating system caches a file, in bytes.
 pub(crate) const PAGE: u64 = 4096;
@@ -43,6 +43,10 @@ pub(crate) trait Volume: Send + Sync {
     /// The unit in which the disk loses data, in bytes. It is part of the format.
     fn sector(&self) -> usize {
         PAGE as usize
+    }
+    /// Waits before a failed read is repeated.
+    fn pause(&self) {
+        std::thread::sleep(outage::PAUSE);
     }
     /// Whether writes have no effect.
     fn is_read_only(&self) -> bool {
@@ -127,6 +131,18 @@ pub(crate) fn await_descriptor<T>(
 /// The directory of the segments in a data directory, and its cipher.
 pub(crate) struct Directory(pub(crate) PathBuf, pub(crate) Option<Cipher>);
 
+/// An open file of a [`Directory`].
+struct Handle {
+    file: fs::File,
+    dir: PathBuf,
+}
+
+impl Directory {
+    fn handle(&self, file: fs::File) -> Box<dyn File> {
+        Box::new(Handle { file, dir: self.0.clone() })
+    }
+}
+
 impl Volume for Directory {
     fn path(&self) -> &Path {
         &self.0
@@ -147,16 +163,16 @@ impl Volume for Directory {
 
     fn open(&self, name: &str) -> io::Result<Box<dyn File>> {
         let open = || fs::File::options().read(true).write(true).open(self.0.join(name));
-        Ok(Box::new(await_descriptor(&self.0, open)?))
+        Ok(self.handle(await_descriptor(&self.0, open)?))
     }
 
     fn open_to_read(&self, name: &str) -> io::Result<Box<dyn File>> {
-        Ok(Box::new(fs::File::open(self.0.join(name))?))
+        Ok(self.handle(fs::File::open(self.0.join(name))?))
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn File>> {
         let create = || private_file().read(true).truncate(true).open(self.0.join(name));
-        Ok(Box::new(await_descriptor(&self.0, create)?))
+        Ok(self.handle(await_descriptor(&self.0, create)?))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -188,10 +204,11 @@ impl Volume for Directory {
     }
 }
 
-impl File for fs::File {
+impl File for Handle {
     fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; length];
-        self.read_exact_at(&mut bytes, offset)?;
+        let read = || self.file.read_exact_at(&mut bytes, offset);
+        outage::read(&self.dir, read, outage::responds, std::thread::sleep)?;
         Ok(bytes)
     }
 
@@ -199,7 +216,8 @@ impl File for fs::File {
     fn prefetch(&self, offset: u64, length: u64) {
         // A length of zero would mean the rest of the file. The read itself reports any error.
         if let Some(length) = std::num::NonZeroU64::new(length) {
-            let _ = rustix::fs::fadvise(self, offset, Some(length), rustix::fs::Advice::WillNeed);
+            let _ =
+                rustix::fs::fadvise(&self.file, offset, Some(length), rustix::fs::Advice::WillNeed);
         }
     }
 
@@ -211,7 +229,8 @@ impl File for fs::File {
         let mut left = &mut slices[..];
         while !left.is_empty() {
             let next = &left[..left.len().min(MAX_PIECES)];
-            let written = rustix::io::retry_on_intr(|| rustix::io::pwritev(self, next, offset))?;
+            let written =
+                rustix::io::retry_on_intr(|| rustix::io::pwritev(&self.file, next, offset))?;
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
@@ -222,17 +241,17 @@ impl File for fs::File {
     }
 
     fn truncate(&self, length: u64) -> io::Result<()> {
-        self.set_len(length)
+        self.file.set_len(length)
     }
 
     fn allocate(&self, length: u64) -> io::Result<()> {
-        match rustix::fs::fallocate(self, rustix::fs::FallocateFlags::empty(), 0, length) {
+        match rustix::fs::fallocate(&self.file, rustix::fs::FallocateFlags::empty(), 0, length) {
             Err(rustix::io::Errno::OPNOTSUPP) => write_zeros(self, 0, length),
             result => Ok(result?),
         }
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.sync_data()
+        self.file.sync_data()
     }
 }

@@ -88,6 +88,16 @@ impl<T> Worker<T> {
         self.thread.iter().for_each(|thread| thread.thread().unpark());
     }
 
+    /// Closes the queue, and detaches the thread unless it ends in time. Returns whether it ended.
+    pub(crate) fn finish_within(&mut self, limit: Duration) -> bool {
+        self.queue = None;
+        self.wake();
+        for _ in (0..limit.as_millis()).take_while(|_| !self.has_ended()) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        self.thread.take_if(|thread| !thread.is_finished()).is_none()
+    }
+
     pub(crate) fn has_ended(&self) -> bool {
         self.thread.as_ref().is_none_or(JoinHandle::is_finished)
     }

@@ -102,10 +102,23 @@ pub struct Extension<'a> {
 
 type Attach<'a> = Box<dyn FnOnce(&mut Transport) + Send + 'a>;
 
+/// The time for which a server that stops waits for its disk.
+const MAX_CLOSE: std::time::Duration = std::time::Duration::from_secs(20);
+
 /// A server's storage.
 enum Backend {
     Disk(Box<Disk>),
     Memory(Box<MemoryDisk>, mpsc::UnboundedSender<Event>),
+}
+
+impl Drop for Backend {
+    /// Leaves a hung disk behind. That is like a crash, and the directory stays locked meanwhile.
+    fn drop(&mut self) {
+        let Self::Disk(disk) = self else { return };
+        if !disk.finish_within(MAX_CLOSE) {
+            tracing::error!(target: LOG, "stopping without the disk, which has not finished its work within {MAX_CLOSE:?}");
+        }
+    }
 }
 
 impl Storage for Backend {

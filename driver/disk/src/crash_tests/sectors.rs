@@ -138,3 +138,18 @@ fn an_erasure_leaves_no_trace_in_the_parity_and_keeps_it_valid() {
         assert!(start(files).contents() == workload.result(), "{case}");
     });
 }
+
+#[test]
+fn a_read_error_that_passes_loses_nothing() {
+    let (workload, mut rig) = (workload(1), start(Files::default()));
+    run(&mut rig, &workload, 0);
+    rig.engine.close().unwrap();
+    let mut rig = start(unprotected(&rig.volume.files()));
+    let extents =
+        rig.engine.state().groups.values().flat_map(|it| it.blocks.iter()).map(|it| it.data);
+    let oldest = extents.min_by_key(|it| it.segment).unwrap();
+    rig.volume.files().break_page(&segment::name(oldest.segment), oldest.offset);
+    rig.volume.files().heals_after = Some(12);
+    assert!(rig.contents() == workload.result());
+    assert_eq!(rig.volume.files().heals_after, Some(0));
+}

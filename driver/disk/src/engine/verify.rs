@@ -98,7 +98,10 @@ impl Part {
                 Some((index, index, vec![group.record(index).filter(|_| index <= to)?.data]))
             }
             Self::Store => {
-                let block = group.blocks.overlapping((from, to)).next()?;
+                // An only replica has given up the unreadable messages before its first.
+                let from = from.max(group.mark.map_or(0, |mark| mark.first.get()));
+                let block =
+                    group.blocks.overlapping((from, to.max(from))).next().filter(|_| from <= to)?;
                 Some((block.first(), block.last(), vec![block.data, block.table]))
             }
         }
