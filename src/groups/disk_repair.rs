@@ -60,6 +60,9 @@ impl Group {
             if started_empty && stream.config().storage == StorageType::File {
                 raft.note_damage(context, missing_replica());
             }
+            if is_rescue && stream.rescan_if_requested(context) {
+                return true;
+            }
             let donors = || self.census.as_deref().map(Census::donors).unwrap_or_default();
             if stream.is_sole(context) && stream.do_without_peers(context, &donors()) {
                 return true;

@@ -61,9 +61,11 @@ impl Groups {
                 }
             }
             Event::WriteFailed { group, failure, .. } => {
+                Watch::write_failed(self, group, &failure);
                 self.with(group, |group, cx| group.handle_failure(cx, &failure));
             }
             Event::StoreFailed { group, failure } => {
+                Watch::write_failed(self, group, &failure);
                 self.with(group, |group, cx| group.handle_store_failure(cx, &failure));
             }
             Event::Stored { through } => {

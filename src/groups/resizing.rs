@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::event::Opened;
 use crate::ids::{GroupId, PeerId};
 use crate::limits::Limits;
-use crate::raft::{Change, ChangeState, Members, Position, Raft};
+use crate::raft::{Change, ChangeState, Incarnation, Members, Position, Raft};
 use crate::time::Time;
 use crate::wire::control::Unfit;
 use crate::wire::{
@@ -46,6 +46,8 @@ enum Step {
     Change(Change, Time),
     /// A remaining member is missing data. Check again at this time.
     Wait(Time),
+    /// The leader reads its store. Check again after each step, and at this time.
+    Read(Time),
     /// The result must be reported to the meta group, and again at this time.
     Report(Time),
     /// This server was removed. Ask again at this time whether its replica is needed.
@@ -58,9 +60,15 @@ impl ResizeTarget {
             Step::None => None,
             Step::Change(_, retry_at)
             | Step::Wait(retry_at)
+            | Step::Read(retry_at)
             | Step::Report(retry_at)
             | Step::Probe(retry_at) => Some(retry_at),
         }
+    }
+
+    /// The newest incarnation of the group that the meta group knows of.
+    pub(super) fn incarnation(&self) -> Incarnation {
+        Incarnation::of(self.not_needed.term)
     }
 
     /// The next change. Missing members are added first, in turn. Surplus members are then removed:
@@ -114,9 +122,12 @@ impl ResizeTarget {
 
     /// Whether the membership must be reported to the meta group: a server is waiting to be
     /// removed, or a non-member has a newer replica, because a leader with an outdated assignment
-    /// added it back.
+    /// added it back. An only replica also reports a new incarnation, which no other disk would show.
     fn must_report(&self, raft: &Raft) -> bool {
-        let waits = self.assigned.len() > self.members.len();
+        let is_unrecorded = raft.census.enabled
+            && self.assigned.len() == 1
+            && Incarnation::of(raft.handed().term) > self.incarnation();
+        let waits = self.assigned.len() > self.members.len() || is_unrecorded;
         (waits || raft.has_stray_after(self.not_needed)) && raft.status().change.is_none()
     }
 
@@ -272,6 +283,15 @@ impl Group {
             wanted.step = Step::Report(now + context.timers.lost_quorum);
             return true;
         };
+        if let StateMachine::Stream(stream) = &mut self.machine
+            && self.raft.census.enabled
+            && !self.in_memory
+            && wanted.members == [me]
+            && !stream.check_store(context)
+        {
+            wanted.step = Step::Read(now + context.timers.heartbeat);
+            return false;
+        }
         if let (Change::Add(peer), StateMachine::Stream(stream)) = (change, &mut self.machine) {
             stream.forget_of(context, peer);
         }

@@ -13,6 +13,7 @@ use super::handover::Handover;
 use super::lease::Lease;
 use crate::cluster::assignments::StreamKey;
 use crate::command::{Command, Report};
+use crate::event::Failure;
 use crate::ids::{GroupId, Index, PeerId};
 use crate::random::Random;
 use crate::time::Duration;
@@ -31,6 +32,8 @@ pub(crate) struct Watch {
     pub(super) has_ticked: bool,
     /// What the driver has announced about the server's end.
     leaving: Option<Unfit>,
+    /// Whether the disk has failed a write.
+    has_failed: bool,
     /// The last [`Report::Fitness`].
     reported: Option<Unfit>,
     /// The peers to which this server leaves direct gets.
@@ -48,6 +51,7 @@ impl Watch {
         if !groups.pace.pairs.silence().is_zero() && !groups.pace.fitness.is_watched {
             let seed = Random::salt(groups.config.seed, &groups.config.name);
             groups.watch.lease = Lease::new(Random::new(seed ^ groups.now.as_nanos()).bits());
+            groups.pace.pairs.ticks_alone = true;
             (groups.pace.fitness.is_watched, groups.watch.is_due) = (true, true);
         }
     }
@@ -55,6 +59,14 @@ impl Watch {
     /// Notes that the server is a lame duck, or stops.
     pub(super) fn leave(&mut self, how: Unfit) {
         (self.leaving, self.is_due) = (self.leaving.max(Some(how)), true);
+    }
+
+    /// Notes a write that has failed for good. An idle group would not find out until its next one.
+    pub(super) fn write_failed(groups: &mut Groups, id: GroupId, failure: &Failure) {
+        let is_on_disk = groups.slots.get(id).is_some_and(|group| !group.in_memory);
+        if is_on_disk && !matches!(failure, Failure::Damaged(_)) {
+            (groups.watch.has_failed, groups.watch.is_due) = (true, true);
+        }
     }
 
     /// Whether new clients should come to this server. If no other is fitter, they must.
@@ -196,6 +208,7 @@ impl Watch {
         let Groups { watch, pace, ledger, out, .. } = groups;
         let reasons = [
             watch.leaving,
+            watch.has_failed.then_some(Unfit::FailedDisk),
             ledger.disk.unfit(),
             pace.disk_full.then_some(Unfit::FullDisk),
             (watch.lapsed_for >= pace.pairs.silence()).then_some(Unfit::StaleMeta),

@@ -102,7 +102,10 @@ impl Fitness {
 
     /// Whether this server should leave the reads that any replica serves to others.
     pub(crate) const fn avoids_reads(&self) -> bool {
-        matches!(self.own.unfit, Some(Unfit::SlowDisk | Unfit::StaleMeta | Unfit::HungDisk))
+        matches!(
+            self.own.unfit,
+            Some(Unfit::SlowDisk | Unfit::StaleMeta | Unfit::HungDisk | Unfit::FailedDisk)
+        )
     }
 
     /// The peers that are [fitter](Self::is_fitter).

@@ -33,6 +33,8 @@ const FORGET_TICKS: u32 = 1024;
 /// This node's side of each pair.
 #[derive(Debug, Default)]
 pub(crate) struct Pairs {
+    /// Whether the ticks go on without a peer, because they also time the disk.
+    pub(crate) ticks_alone: bool,
     /// The time between ticks; zero unless the node watches its peers.
     interval: Duration,
     /// The ticks after which a peer is silent.
@@ -155,7 +157,7 @@ impl Pairs {
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        (!self.peers.is_empty()).then_some(self.next_tick)
+        (self.ticks_alone || !self.peers.is_empty()).then_some(self.next_tick)
     }
 
     pub(crate) fn is_paired(&self, peer: PeerId) -> bool {

@@ -588,6 +588,7 @@ impl Stream {
         self.schedule_read(context, load, messages);
         self.client_read(context, load, messages, next);
         self.scrub_read(context, load, messages, next);
+        self.completeness.own.handle_read(context, &mut self.contents, load, next);
     }
 
     /// Handles a read that found messages lost. Fails the read and starts a repair.
@@ -624,6 +625,7 @@ impl Stream {
         self.schedule_read_failed(context, load);
         self.client_read_failed(context, load, why);
         self.scrub_read_failed(context, load);
+        self.completeness.own.handle_read_failed(context, load);
     }
 
     /// Handles a peer's catchup request. `log` is the last index of this node's log.

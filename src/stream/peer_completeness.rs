@@ -13,6 +13,7 @@ use alloc::sync::Arc;
 use bytes::Bytes;
 
 use super::Stream;
+use super::repair::store_check::StoreCheck;
 use crate::command::{Command, Destination};
 use crate::context::Context;
 use crate::ids::{GroupName, Index, PeerId, Sequence};
@@ -31,6 +32,8 @@ pub(super) struct PeerCompleteness {
     queries: BTreeMap<PeerId, Query>,
     /// Peers whose catchup requests showed that they are jetwake nodes.
     jetwake_peers: BTreeSet<PeerId>,
+    /// Whether this leader can read its own messages.
+    pub(super) own: StoreCheck,
 }
 
 /// A query whether a peer has every message through a record.
@@ -83,6 +86,12 @@ impl Stream {
     /// Discards all responses as possibly stale, so that the members are queried again.
     pub fn forget_who_has_all(&mut self) {
         self.completeness.complete_through.clear();
+        self.completeness.own = StoreCheck::default();
+    }
+
+    /// Whether this leader has read all its messages. Starts to read them otherwise.
+    pub(crate) fn check_store(&mut self, context: &mut Context<'_>) -> bool {
+        self.completeness.own.run(context, &mut self.contents)
     }
 
     /// Discards a member's response, and cancels any query to it.

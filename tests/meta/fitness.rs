@@ -1,6 +1,6 @@
 //! An unfit server hands over its groups and gets no new ones, unless no other is fitter.
 
-use jetwake::event::{Event, Request};
+use jetwake::event::{Damage, Event, Failure, Request};
 use jetwake::random::Random;
 use jetwake::status::Unfit;
 use jetwake::time::Duration;
@@ -90,6 +90,28 @@ fn an_unfit_server_hands_over_all_groups_and_gets_no_new_one() {
         keep_busy(&mut servers, 20);
         assert_eq!((servers.leaderships(0), servers.elections[&0]), (0, 0), "{why:?}");
     }
+}
+
+#[test]
+fn a_single_server_notices_its_hung_disk() {
+    let mut servers = Servers::serving_with(1, |_, _| {});
+    configure(&mut servers, "CREATE", "BUSY", 1);
+    afflict(&mut servers, 0, Unfit::HungDisk);
+    keep_busy(&mut servers, 6);
+    assert_eq!(servers.node(0).unfit(), Some(Unfit::HungDisk));
+}
+
+#[test]
+fn a_failed_write_of_one_group_makes_a_server_hand_over_all() {
+    let mut servers = led_by_first();
+    let group = servers.group(0, "BUSY").unwrap();
+    let failure = Failure::Io(Damage { file: "store".into(), offset: None, what: "fails".into() });
+    servers.handle(0, Event::StoreFailed { group, failure });
+    servers.wait(SECOND * 2);
+    assert_eq!(servers.leaderships(1) + servers.leaderships(2), GROUPS);
+    assert!(!servers.node(0).wants_clients());
+    configure(&mut servers, "CREATE", "NEW", 2);
+    assert!(!servers.hosts("NEW").contains(&0));
 }
 
 #[test]

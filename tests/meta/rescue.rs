@@ -14,7 +14,17 @@ const SKIPPED: u64 = 1 << 32;
 
 /// Servers with the program's options, a stream `S` of ten messages, and its consumer `C`.
 fn cluster(count: usize, replicas: usize, storage: &str) -> Servers {
-    let mut servers = Servers::serving_with(count, |_, options| {
+    compared_every(Duration::from_secs(2), count, replicas, storage)
+}
+
+fn compared_every(
+    comparison_rest: Duration,
+    count: usize,
+    replicas: usize,
+    storage: &str,
+) -> Servers {
+    let mut servers = Servers::serving_with(count, |config, options| {
+        config.timers.comparison_rest = comparison_rest;
         let clients = options.clients.take();
         *options = Options::recommended();
         options.clients = clients;
@@ -97,6 +107,77 @@ fn an_only_replica_skips_sequences_although_its_emptied_server_has_recovered_the
     servers.stop(host);
     servers.keep_meta_alone(host);
     servers.start(host);
+    assert!(publish(&mut servers) > SKIPPED);
+}
+
+#[test]
+fn an_only_replica_that_returns_after_a_start_without_its_disk_passes_the_sequences_since() {
+    for published in [0, 1] {
+        let mut servers = cluster(3, 1, "file");
+        servers.js_create(json!({ "name": "M", "num_replicas": 3, "mirror": { "name": "S" } }));
+        servers.js_create(json!({ "name": "T", "num_replicas": 3, "sources": [{ "name": "S" }] }));
+        servers.wait(Duration::from_secs(3));
+        let host = servers.hosts("S")[0];
+        let disk = servers.disk(host).clone();
+        empty(&mut servers, &[host], "file");
+        let meanwhile = (0..published).map(|_| publish(&mut servers)).max().unwrap_or(SKIPPED);
+        servers.wait(Duration::from_secs(20));
+        servers.stop(host);
+        servers.servers[host].disk = disk;
+        servers.start(host);
+        let next = publish(&mut servers);
+        assert!(next > meanwhile, "{next}");
+        servers.wait_for("the copies", |it| {
+            it.is_replicated("S", 1, 11)
+                && ["M", "T"].iter().all(|copy| it.is_replicated(copy, 3, 11 + published))
+        });
+        empty(&mut servers, &[host], "file");
+        assert!(publish(&mut servers) > next);
+    }
+}
+
+#[test]
+fn a_replica_reads_all_its_messages_before_it_becomes_the_only_copy() {
+    for is_rescue in [true, false] {
+        let mut servers = compared_every(Duration::from_secs(3600), 5, 5, "file");
+        let leader = servers.await_stream_leader("S").0;
+        let others = servers.others(leader);
+        if is_rescue {
+            servers.stop(others[0]);
+        }
+        publish(&mut servers);
+        servers.corrupt = Some(leader);
+        if is_rescue {
+            servers.stop_each(others[1..].iter().copied());
+            servers.wait(Duration::from_secs(20));
+            servers.start(others[0]);
+            rescue(&mut servers, leader, true, None);
+        } else {
+            servers.js_configure("UPDATE", &json!({ "name": "S", "num_replicas": 1 }));
+        }
+        servers.wait(Duration::from_secs(30));
+        assert_eq!(servers.members_of_stream("S"), Some(1 + usize::from(is_rescue)));
+        ok(servers.js("STREAM.MSG.GET.S", r#"{"seq":1}"#));
+    }
+}
+
+#[test]
+fn a_list_counts_the_replicas_whose_survivor_has_just_stopped() {
+    let mut servers = cluster(3, 3, "file");
+    empty(&mut servers, &[1, 2], "file");
+    servers.wait(Duration::from_secs(30));
+    servers.stop(0);
+    let list = servers.call((1, META), Request::Rescue { confirm: false, group: None });
+    assert!(names(&list).is_empty() && list["undecided"] == 2, "{list}");
+}
+
+#[test]
+fn one_of_a_pair_needs_consent_if_the_meta_group_may_have_lost_its_removal() {
+    let mut servers = cluster(3, 2, "file");
+    let stale = servers.hosts("S")[0];
+    servers.stop_each(servers.others(stale));
+    rescue(&mut servers, stale, true, Some(".meta"));
+    assert!(names(&rescue(&mut servers, stale, true, None)).contains(&"S"));
     assert!(publish(&mut servers) > SKIPPED);
 }
 

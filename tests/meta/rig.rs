@@ -10,7 +10,7 @@ use bytes::Bytes;
 use jetwake::cluster::servers::{Resources, Server};
 use jetwake::command::{Answer, Command, PageOperation, Report, Role, StoreChange};
 use jetwake::config::{GroupKind, MetaConfig};
-use jetwake::event::{ConsumerAction, Damage, Event, Failure, Request};
+use jetwake::event::{ConsumerAction, Damage, Event, Failure, LostMessages, Request};
 use jetwake::ids::{ByteCount, GroupId, GroupName, RequestId};
 use jetwake::limits::Limits;
 use jetwake::memory::{Log, MemoryDisk};
@@ -53,6 +53,8 @@ pub(crate) struct Rig {
     pub(crate) erasures: BTreeMap<usize, Vec<StoreChange>>,
     /// A server that can read no log but the meta group's.
     pub(crate) unreadable: Option<usize>,
+    /// A server whose stores cannot read message 1 until it is repaired.
+    pub(crate) corrupt: Option<usize>,
     /// A server that dies, and the number of commands that it performs first.
     pub(crate) dies: Option<(usize, usize)>,
     /// Reports that a group has halted or refused something.
@@ -108,6 +110,15 @@ impl Hooks for Rig {
                 let damage = Damage { file: "log".into(), offset: None, what: "no answer".into() };
                 servers.queue(at, Event::LoadFailed { load: *id, failure: Failure::Io(damage) });
                 return None;
+            }
+            &Command::Read { id, first, .. } if servers.corrupt == Some(at) && first.get() == 1 => {
+                let damage = Damage { file: "store".into(), offset: None, what: "corrupt".into() };
+                let lost = LostMessages { first, last: first, count: Some(1), damage };
+                servers.queue(at, Event::MessagesLost { load: id, lost });
+                return None;
+            }
+            Command::Store { change: StoreChange::Mend(_), .. } => {
+                _ = servers.corrupt.take_if(|it| *it == at)
             }
             Command::Page { operation: PageOperation::Read { id, .. }, .. } => {
                 servers.pages_read += 1;

@@ -10,14 +10,14 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::verdict::{Remedy, Verdict, View};
-use super::{describe, may_be_outdated, send};
+use super::{describe, knows_target, may_be_outdated, recorded_incarnation, send};
 use crate::command::Report;
 use crate::context::Context;
 use crate::event::{Damage, Impairment};
 use crate::groups::group::{Group, StateMachine};
 use crate::ids::{PeerId, Sequence, Term};
 use crate::raft::Incarnation;
-use crate::stream::Donor;
+use crate::stream::{Donor, Stream};
 use crate::time::Time;
 use crate::wire::control::recovery::{Condition, Poll, Replica, Step};
 
@@ -118,7 +118,7 @@ impl Census {
 
     /// Whether the census must go on although the member may know a leader.
     pub(super) fn persists(&self, now: Time) -> bool {
-        self.rejoins || now < self.verify_until || self.stop_after.is_some()
+        self.rejoins || now < self.verify_until.max(self.consent_until) || self.stop_after.is_some()
     }
 
     /// Polls from now on, also with a leader.
@@ -199,6 +199,9 @@ impl Census {
     /// Runs a round if one is due. Returns whether the group must settle again.
     pub(super) fn advance(&mut self, group: &mut Group, context: &mut Context<'_>) -> bool {
         let (now, timers) = (context.now, context.timers);
+        if group.raft.leader().is_some() {
+            self.consent_until = Time::ZERO;
+        }
         // An election would not reveal a rescue on an assigned server that the local log does not name.
         let mut assigned = group.wanted.iter().flat_map(|wanted| &wanted.assigned);
         let is_unasked = |it: &PeerId| !group.has(*it) && !self.replicas.contains_key(it);
@@ -328,7 +331,9 @@ impl Census {
             && !target.iter().any(|peer| missing.contains(peer));
         missing.iter().all(|peer| cluster.has_left(*peer))
             && self.replicas.values().all(|it| it.condition != Condition::Halted)
-            && (group.in_memory || is_moved_consumer || view.has_everything(is_unused))
+            && (group.in_memory
+                || is_moved_consumer
+                || knows_target(group, cluster) && view.has_everything(is_unused))
     }
 
     /// Lets an emptied member of a pair in memory vote for a partner that takes no census, because it
@@ -370,8 +375,11 @@ impl Census {
         let is_empty = !self.replicas.values().any(Replica::has_records);
         let highest = Incarnation::of(self.highest_term());
         let has_forgotten = is_empty && highest == Incarnation::default();
-        let rescues = 1 + if has_forgotten { context.random.bits() as u16 % 4096 } else { 0 };
-        let Some(incarnation) = highest.after(rescues, rank as u8) else {
+        let recorded = recorded_incarnation(group);
+        // Jumps from a recorded incarnation add up, so they are shorter.
+        let spread = if recorded > highest { 16 } else { 4096 };
+        let rescues = 1 + if has_forgotten { context.random.bits() as u16 % spread } else { 0 };
+        let Some(incarnation) = highest.max(recorded).after(rescues, rank as u8) else {
             return group.raft.stop(context, "the group has used up its incarnations".into());
         };
         (self.is_stuck, self.rejoins, self.consent_until) = (false, false, Time::ZERO);
@@ -381,13 +389,27 @@ impl Census {
             })
             .map(|peer| format!("{peer}"))
             .collect();
-        let what = format!("continuing without the records of [{}]", lost.join(", "));
+        let what = match recorded > highest && lost.is_empty() {
+            true => "continuing without what this server stored in another data directory".into(),
+            false => format!("continuing without the records of [{}]", lost.join(", ")),
+        };
         let file = if is_empty { Impairment::EMPTY_DISK } else { "log" }.into();
         let is_replacement = self.outlives_removed_servers(group, context);
-        group.raft.census.is_lossless =
-            self.view(group, &[]).has_everything(|it| is_replacement && is_unused(it));
+        group.raft.census.is_lossless = recorded <= highest
+            && knows_target(group, &context.pace.cluster)
+            && self.view(group, &[]).has_everything(|it| is_replacement && is_unused(it));
         group.raft.fence(context, Damage { file, offset: None, what });
         group.raft.begin_rescue(context, incarnation);
+        // Damage that no read has found yet must show before the other copies are set aside.
+        if !group.in_memory && self.donors().iter().any(|it| it.last > Sequence::ZERO) {
+            group.stream_mut().into_iter().for_each(Stream::request_rescan);
+        }
+    }
+
+    /// Starts a new incarnation from an only replica, without asking any other server.
+    pub(super) fn rescue_alone(&mut self, group: &mut Group, context: &mut Context<'_>) {
+        self.record(context.now, group.raft.me(), describe(group));
+        self.rescue(group, context);
     }
 }
 

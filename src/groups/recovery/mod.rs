@@ -27,6 +27,7 @@ use crate::ids::{GroupId, GroupName, Index, PeerId};
 use crate::internal::cluster_facts::ClusterFacts;
 use crate::outbox::Outbox;
 use crate::raft::{Change, Incarnation, Position};
+use crate::stream::Stream;
 use crate::wire::control::recovery::{Condition, Poll, Replica, Step};
 use crate::wire::control::{Channel, Control, RecoveryMessage};
 
@@ -86,10 +87,39 @@ pub(crate) fn may_be_outdated(group: &Group, cluster: &ClusterFacts) -> bool {
     group.wanted.is_some() && group.stream().is_some_and(|it| it.updates() < cluster.first_update)
 }
 
+/// Whether the assignment would show that the other members have removed this one.
+fn knows_target(group: &Group, cluster: &ClusterFacts) -> bool {
+    cluster.knows_assignments && group.stream().map_or(0, Stream::updates) >= cluster.first_update
+}
+
+/// The newest incarnation of a group in files that the meta group knows of.
+fn recorded_incarnation(group: &Group) -> Incarnation {
+    group
+        .wanted
+        .as_ref()
+        .filter(|_| !group.in_memory)
+        .map(|it| it.incarnation())
+        .unwrap_or_default()
+}
+
+/// Whether this only replica's server has meanwhile run the group from another data directory.
+fn is_overtaken(group: &Group) -> bool {
+    let raft = &group.raft;
+    Incarnation::of(raft.term()) < recorded_incarnation(group)
+        && group.wanted.as_ref().is_some_and(|it| it.assigned == [raft.me()])
+        && raft.is_alone()
+        && raft.last_index() > Index::ZERO
+        && describe(group).exists()
+}
+
 /// Starts, advances or ends a group's census. Returns whether the group must settle again.
 pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
     if !group.raft.census.enabled {
         return false;
+    }
+    if context.pace.cluster.knows_assignments && is_overtaken(group) {
+        Census::new(context).rescue_alone(group, context);
+        return true;
     }
     if let Some(peer) = group.raft.census.outdated.take() {
         let (raft, term) = (&group.raft, group.raft.term());
@@ -138,11 +168,15 @@ pub(super) fn follow_meta(groups: &mut Groups) {
         cluster.meta_members.extend(raft.membership().at(applied).iter().filter(|_| knows));
     }
     if !core::mem::replace(&mut groups.pace.cluster.knows_assignments, knows) && knows {
-        let waiting = groups.slots.iter().filter(|it| it.wanted.is_some() && !it.raft.is_intact());
+        let waiting = groups
+            .slots
+            .iter()
+            .filter(|it| it.wanted.is_some() && !it.raft.is_intact() || is_overtaken(it));
         for id in waiting.map(|group| group.id).collect::<Vec<_>>() {
             groups.with(id, |_, _| {});
         }
         Superseded::report_unassigned(groups);
+        Rescues::meta_serves(groups);
     }
 }
 

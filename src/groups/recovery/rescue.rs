@@ -1,7 +1,9 @@
 //! Lists the cluster's stuck groups for an operator, and passes the consent to their rescue on.
 //!
 //! Invariant: a consent covers only the groups and survivors that were listed for it. It names that
-//! list by a random ticket, so a late or repeated message rescues nothing else.
+//! list by a random ticket, so a late or repeated message rescues nothing else. The one exception are
+//! the groups that the meta group's survivor opens in its rescue: after a restart it does not know that
+//! its last records are committed, and so cannot list the groups that they assign.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -36,6 +38,8 @@ pub(in crate::groups) struct Rescues {
     /// The requests that wait for the other servers, oldest first.
     surveys: VecDeque<Survey>,
     tickets: VecDeque<Ticket>,
+    /// The confirmed ticket under which this server is rescuing the meta group.
+    of_meta: Option<Ticket>,
 }
 
 #[derive(Debug)]
@@ -55,6 +59,10 @@ struct Ticket {
     number: u64,
     until: Time,
     groups: Vec<GroupId>,
+    /// The name in the request.
+    only: Option<String>,
+    /// The number of groups that the node had opened.
+    opened: u64,
 }
 
 /// The payload of `META.RESCUE`. A misspelt `dry_run` must not start a rescue, so unknown fields are
@@ -146,12 +154,7 @@ impl Rescues {
         let (mut list, mut ids) = (StuckList::default(), Vec::new());
         for group in groups.slots.iter() {
             let name = name_of(groups, group);
-            let is_meant = |only: &str| {
-                let rest = name.strip_prefix(only);
-                rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
-                    || group.raft.name().as_str() == only
-            };
-            let is_meant = only.as_deref().is_none_or(is_meant);
+            let is_meant = is_meant(only.as_deref(), group, &name);
             list.matched += u64::from(is_meant);
             if !is_meant && group.meta().is_none() {
                 continue;
@@ -169,7 +172,9 @@ impl Rescues {
                         group.raft.leader().is_none() && super::takes_part(group) || census.rejoins,
                     )
                 }
-                Some(survivor) if survivor != groups.me => {}
+                Some(survivor) if survivor != groups.me => {
+                    list.waiting += u64::from(super::takes_part(group))
+                }
                 Some(_) => {
                     ids.push(group.id);
                     match list.groups.len() < MAX_LISTED {
@@ -181,7 +186,13 @@ impl Rescues {
         }
         let (ticket, until) = (groups.random.bits(), groups.now + groups.config.timers.lost_quorum);
         groups.rescues.tickets.truncate(MAX_OPEN - 1);
-        groups.rescues.tickets.push_front(Ticket { number: ticket, until, groups: ids });
+        groups.rescues.tickets.push_front(Ticket {
+            number: ticket,
+            until,
+            groups: ids,
+            only,
+            opened: groups.groups_opened,
+        });
         match to == groups.me {
             true => Self::collect(groups, to, nonce, ticket, list),
             false => {
@@ -211,6 +222,7 @@ impl Rescues {
         all.omitted = all.omitted.saturating_add(list.omitted).saturating_add(surplus);
         all.matched = all.matched.saturating_add(list.matched);
         all.undecided = all.undecided.saturating_add(list.undecided);
+        all.waiting = all.waiting.saturating_add(list.waiting);
         Self::finish_due(groups);
     }
 
@@ -218,7 +230,12 @@ impl Rescues {
     pub(in crate::groups) fn finish_due(groups: &mut Groups) {
         let now = groups.now;
         let is_due = |survey: &mut Survey| survey.awaited.is_empty() || survey.until <= now;
-        while let Some(survey) = groups.rescues.surveys.pop_front_if(is_due) {
+        while let Some(mut survey) = groups.rescues.surveys.pop_front_if(is_due) {
+            let list = &mut survey.list;
+            if list.groups.is_empty() {
+                // Their survivor has stopped, or has not told them of its rescue yet.
+                list.undecided = list.undecided.saturating_add(core::mem::take(&mut list.waiting));
+            }
             let is_futile = survey.confirm && survey.list.groups.is_empty();
             let response = Response {
                 kind: ResponseType::MetaRescue,
@@ -242,16 +259,47 @@ impl Rescues {
     }
 
     pub(super) fn confirm(groups: &mut Groups, number: u64) {
-        let is_valid = |it: &&mut Ticket| it.number == number && groups.now < it.until;
-        let Some(ticket) = groups.rescues.tickets.iter_mut().find(is_valid) else { return };
-        for id in core::mem::take(&mut ticket.groups) {
+        let is_valid = |it: &Ticket| it.number == number && groups.now < it.until;
+        let tickets = &mut groups.rescues.tickets;
+        let Some(ticket) = tickets.iter().position(is_valid).and_then(|at| tickets.remove(at))
+        else {
+            return;
+        };
+        for &id in &ticket.groups {
             groups.with(id, |group, context| {
                 if let Some(census) = group.census.as_mut().filter(|it| it.survivor().is_some()) {
                     census.consent(context);
                 }
             });
         }
+        if groups.meta.is_some_and(|meta| ticket.groups.contains(&meta)) {
+            groups.rescues.of_meta = Some(ticket);
+        }
     }
+
+    /// Extends a consent to the groups that the meta group's rescue has opened.
+    pub(super) fn meta_serves(groups: &mut Groups) {
+        let Some(Ticket { only, opened, until, .. }) = groups.rescues.of_meta.take() else {
+            return;
+        };
+        let is_rescued = groups.meta_group().is_some_and(|meta| meta.raft.is_alone());
+        let is_covered = |it: &Group| {
+            u64::from(it.id.0) >= opened && is_meant(only.as_deref(), it, &name_of(groups, it))
+        };
+        if is_rescued && groups.now < until {
+            for id in groups.select(is_covered) {
+                groups.with(id, |group, context| super::census(group, context).consent(context));
+            }
+        }
+    }
+}
+
+/// Whether a request names a group, whose name for operators is `name`, or its stream.
+fn is_meant(only: Option<&str>, group: &Group, name: &str) -> bool {
+    only.is_none_or(|only| {
+        name.strip_prefix(only).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+            || group.raft.name().as_str() == only
+    })
 }
 
 fn server_name(groups: &Groups, peer: &PeerId) -> String {
@@ -313,7 +361,9 @@ fn entry(groups: &Groups, group: &Group, census: &Census, name: String) -> Stuck
         ),
         StateMachine::Plain(_) => ("plain", format!("entries after record {last}")),
     };
-    if census.view(group, &[]).has_everything(|_| false) {
+    if super::knows_target(group, &groups.pace.cluster)
+        && census.view(group, &[]).has_everything(|_| false)
+    {
         may_lose = "nothing".into();
     } else if !own.is_complete || own.condition == Condition::Impaired {
         may_lose.push_str("; also what the survivor cannot read");

@@ -409,12 +409,15 @@ impl Stream {
     fn request_lost(&mut self, context: &mut Context<'_>) {
         let Phase::Restoring(restore) = &mut self.phase else { return };
         let Some(repair) = &mut restore.repair else { return };
-        let Some(server) = repair.server(self.leader.or(restore.supplier), &self.others) else {
+        // The local log may end before the leader's addition.
+        let stranger = self.leader.filter(|it| *it != self.me && !self.others.contains(it));
+        let others: Vec<_> = self.others.iter().copied().chain(stranger).collect();
+        let Some(server) = repair.server(self.leader.or(restore.supplier), &others) else {
             repair.step = Step::Backoff { until: context.now + context.timers.catchup_retry };
             return;
         };
         // Without a leader, no other member may ever apply as much.
-        let is_odd_round = (repair.turns / self.others.len()) % 2 == 1;
+        let is_odd_round = (repair.turns / others.len()) % 2 == 1;
         let asks_any = is_odd_round && self.leader.is_none() && context.pace.options.repair_logs;
         repair.asks_any = asks_any && repair.lost.count.is_some();
         repair.turns = repair.turns.saturating_add(1);

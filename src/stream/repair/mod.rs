@@ -3,4 +3,6 @@
 pub(super) mod fetch;
 pub(super) mod incomplete;
 pub(super) mod rescan;
+mod skip;
 pub(super) mod sole_replica;
+pub(super) mod store_check;

@@ -8,21 +8,15 @@ use alloc::format;
 
 use bytes::Bytes;
 
+use super::skip::Remains;
 use crate::context::Context;
 use crate::event::{Damage, LostMessages};
 use crate::ids::{Index, LoadId, PeerId, Sequence};
 use crate::raft::Position;
-use crate::stream::index::{Deleted, Ranges};
+use crate::stream::index::{Deleted, Filters, Ranges};
 use crate::stream::{Notice, Phase, Stream};
 use crate::wire::DeleteRange;
 use crate::wire::control::recovery::Messages;
-
-/// A lower bound on the time in which a stream assigns a sequence. A node needs four times as long.
-const NANOS_PER_SEQUENCE: u64 = 200;
-/// The sequences that are skipped besides, in case the clock was set back.
-const MIN_SKIPPED: u64 = 1 << 32;
-/// The most that the elapsed time adds, so that sequences stay exact in JavaScript clients.
-const MAX_SKIPPED: u64 = 1 << 44;
 
 /// A replica that is about to be set aside, and has the messages up to `last`.
 #[derive(Clone, Copy, Debug)]
@@ -35,7 +29,8 @@ pub(crate) struct Donor {
 pub(in crate::stream) fn not_served(lost: &LostMessages) -> Notice {
     let LostMessages { first, last, damage, .. } = lost;
     let what = format!(
-        "{}; messages {first} to {last} are not served, because no other replica has them",
+        "{}; messages {first} to {last} are not served, because no other replica has them; \
+         `jetwake check --export` prints them if the disk recovers",
         damage.what
     );
     Notice::StoreDamaged(Damage { what, ..damage.clone() })
@@ -55,7 +50,10 @@ impl Stream {
         load: LoadId,
         lost: &LostMessages,
     ) -> bool {
-        if !self.is_sole(context) || !self.is_current() {
+        // No rescan would reach what this replica gave up at the front while it was the only one.
+        let is_given_up =
+            context.pace.options.repair_logs && lost.last < self.contents.index.first();
+        if !(is_given_up || self.is_sole(context)) || !self.is_current() {
             return false;
         }
         self.finish_applying(context);
@@ -136,12 +134,15 @@ impl Stream {
         if self.config.mirror.is_some() {
             return None;
         }
-        let since =
-            Some(self.contents.last_time).filter(|time| *time > 0).or(created).unwrap_or(i64::MAX);
-        let elapsed = u64::try_from(context.wall_time().as_timestamp().saturating_sub(since));
-        let count = MIN_SKIPPED + (elapsed.unwrap_or(0) / NANOS_PER_SEQUENCE).min(MAX_SKIPPED);
-        let first = self.contents.index.last().next();
-        let next = first.max(Sequence::new(self.config.first_seq)).plus(count);
+        let index = &self.contents.index;
+        let remains = Remains {
+            created,
+            start: Sequence::new(self.config.first_seq),
+            newest: index.last_matching(&Filters::default()).unwrap_or_default(),
+            last_time: Some(self.contents.last_time).filter(|time| *time > 0),
+            last: index.last(),
+        };
+        let (first, next) = (index.last().next(), remains.next(context.wall_time().as_timestamp()));
         let what = format!(
             "any messages from {first} on are lost, unless the log still has them; \
              the stream continues at {next}"

@@ -136,6 +136,17 @@ impl Session {
         Ok(List { json, ..list })
     }
 
+    /// Fails if no server knows the named group. A stuck meta group may not have opened it yet.
+    fn check_name(&self, list: &List) -> anyhow::Result<()> {
+        match self.group.as_deref().filter(|_| list.matched == 0 && !list.has_meta()) {
+            Some(name) => bail!(
+                "no running server has a replica of {}; outside the global account, write ACCOUNT/STREAM",
+                printable(name)
+            ),
+            None => Ok(()),
+        }
+    }
+
     /// Lists the groups until `is_final` holds, or the time is up.
     async fn list(
         &mut self,
@@ -171,6 +182,29 @@ impl Replica {
 }
 
 impl List {
+    const fn is_done(&self) -> bool {
+        self.groups.is_empty() && self.undecided == 0
+    }
+
+    fn has_meta(&self) -> bool {
+        self.groups.iter().any(|group| group.kind == "meta")
+    }
+
+    fn lacks_survivor_of(&self, confirmed: &Self) -> bool {
+        confirmed.groups.iter().any(|group| self.unreachable.contains(&group.survivor))
+    }
+
+    /// Whether only groups remain that the meta group's rescue has opened. A restarted survivor does
+    /// not know before that its last meta records are committed.
+    fn follows_from(&self, confirmed: &Self) -> bool {
+        let is_new = |group: &Group| confirmed.groups.iter().all(|it| it.name != group.name);
+        confirmed.has_meta()
+            && self.undecided == 0
+            && !self.groups.is_empty()
+            && self.groups.iter().all(is_new)
+            && self.unreachable.iter().all(|server| confirmed.unreachable.contains(server))
+    }
+
     fn print(&self, as_json: bool) -> std::io::Result<()> {
         let mut out = std::io::stdout().lock();
         if as_json {
@@ -224,10 +258,7 @@ pub(super) fn run(arguments: RescueArguments) -> Result<(), Failure> {
         // While this request waits for servers that have just failed, the groups notice that too.
         session.request(false).await?;
         let list = session.list(DECISION_TIMEOUT, |list| list.undecided == 0).await?;
-        if let Some(name) = session.group.as_deref().filter(|_| list.matched == 0) {
-            let name = printable(name);
-            return Err(anyhow!("no running server has a replica of {name}; outside the global account, write ACCOUNT/STREAM").into());
-        }
+        session.check_name(&list)?;
         if list.groups.is_empty() || !confirm {
             list.print(json)?;
             let hint = "nothing was changed: start the missing servers, or add --confirm";
@@ -237,10 +268,26 @@ pub(super) fn run(arguments: RescueArguments) -> Result<(), Failure> {
                 Err(anyhow!(hint).into())
             };
         }
-        session.request(true).await?.print(json)?;
-        let is_done = |list: &List| list.groups.is_empty() && list.undecided == 0;
-        let rest = session.list(RESCUE_TIMEOUT, is_done).await?;
-        if is_done(&rest) {
+        let mut confirmed = session.request(true).await?;
+        confirmed.print(json)?;
+        let is_over = |list: &List| {
+            list.is_done() || list.follows_from(&confirmed) || list.lacks_survivor_of(&confirmed)
+        };
+        let mut rest = session.list(RESCUE_TIMEOUT, is_over).await?;
+        if rest.follows_from(&confirmed) {
+            confirmed = session.request(true).await?;
+            confirmed.print(json)?;
+            rest = session.list(RESCUE_TIMEOUT, List::is_done).await?;
+        }
+        if rest.lacks_survivor_of(&confirmed) {
+            rest.print(json)?;
+            return Err(anyhow!(
+                "a survivor no longer responds: start it before you run the command again"
+            )
+            .into());
+        }
+        session.check_name(&rest)?;
+        if rest.is_done() {
             print_stderr("rescued: each of these groups has a leader");
             return Ok(());
         }

@@ -108,6 +108,8 @@ pub(crate) struct StuckList {
     pub(crate) omitted: u64,
     /// The number of replicas without a leader whose groups are not known to be stuck.
     pub(crate) undecided: u64,
+    /// The number of replicas of stuck groups that are not the best survivor.
+    pub(crate) waiting: u64,
     /// The number of replicas that the request names, stuck or not.
     pub(crate) matched: u64,
 }

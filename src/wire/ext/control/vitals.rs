@@ -23,6 +23,8 @@ pub enum Unfit {
     StaleMeta,
     /// Its disk completes no command.
     HungDisk,
+    /// A write to its disk has failed, and it must be restarted.
+    FailedDisk,
     /// It has sent nothing for a while, or its connection has just closed.
     Silent,
     /// It receives nothing from other servers.
@@ -41,6 +43,9 @@ impl fmt::Display for Unfit {
                 "the server refuses publishes until it has caught up with the meta group"
             }
             Self::HungDisk => "the server's disk does not respond",
+            Self::FailedDisk => {
+                "a write to the server's disk has failed: check the disk, and restart the server"
+            }
             Self::Silent => "the server does not respond",
             Self::Deaf => "the server receives nothing from its peers",
             Self::Stopped => "the server is stopping",

@@ -76,6 +76,10 @@ impl Cluster {
             listed.iter().any(|it| it["raft_group"] == self.numbers.name(*group).as_str())
         });
         for group in stuck {
+            // The previous request may have crashed it.
+            if !self.is_up(machine) {
+                return;
+            }
             self.log(machine, group, |_| Kind::Fault(format!("is asked to rescue group {group}")));
             self.operator.confirmed.insert(group);
             let group = Some(self.numbers.name(group).as_str().into());

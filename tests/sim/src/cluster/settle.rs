@@ -183,7 +183,10 @@ impl Cluster {
             patience,
             |cluster| {
                 let rests = |group| {
-                    cluster.is_healthy(group)
+                    // A survivor repairs its store as soon as it has added another member.
+                    let leader = cluster.leader(group).filter(|_| cluster.is_lossy(group));
+                    leader.and_then(|at| cluster.status(at, group)?.joining).is_none()
+                        && cluster.is_healthy(group)
                         && cluster.all_is_committed(group)
                         && cluster.replicas_agree(group)
                 };
