@@ -335,6 +335,12 @@ pub enum Event {
     /// Lets the node emit [`StoreChange::EraseRanges`](crate::command::StoreChange::EraseRanges), so that
     /// an erasure also reaches a replica that learns of the deletion from a snapshot.
     EraseRanges,
+    /// Like [`Written`](Self::Written), for one write that has overtaken those of other groups. The
+    /// earlier writes of its own group must have been reported. A group in memory thus need not wait
+    /// for a disk.
+    WrittenAhead(WriteId),
+    /// The same for [`Stored`](Self::Stored).
+    StoredAhead(StoreId),
 }
 
 /// An event from the state machine of a plain group. Send these in the order in which they

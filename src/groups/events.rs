@@ -60,6 +60,17 @@ impl Groups {
                     self.with(group, |group, cx| group.raft.handle_written(cx, through));
                 }
             }
+            Event::WrittenAhead(id) => {
+                self.flushes.written_ahead(id);
+                if let Some(group) = self.out.take_write(id) {
+                    self.with(group, |group, cx| group.raft.handle_written(cx, id));
+                }
+            }
+            Event::StoredAhead(id) => {
+                if let Some(group) = self.out.take_store(id) {
+                    self.with_stream(group, |stream, _| stream.handle_stored(id));
+                }
+            }
             Event::WriteFailed { group, failure, .. } => {
                 Watch::write_failed(self, group, &failure);
                 self.with(group, |group, cx| group.handle_failure(cx, &failure));

@@ -39,6 +39,10 @@ impl Flushes {
         while self.in_flight.pop_front_if(|(write, _)| *write <= through).is_some() {}
     }
 
+    pub(super) fn written_ahead(&mut self, id: WriteId) {
+        self.in_flight.retain(|(write, _)| *write != id);
+    }
+
     /// When the next group may flush, unless a write completes earlier; `None` if none waits.
     pub(super) fn due(&self, now: Time, max: Option<NonZeroUsize>) -> Option<Time> {
         let is_full = max.is_some_and(|max| self.in_flight.len() >= max.get());

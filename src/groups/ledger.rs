@@ -8,6 +8,7 @@ use super::group::Group;
 use crate::command::{Command, LogChange, PageOperation, StoreChange};
 use crate::event::{Event, StateMachineEvent};
 use crate::ids::{GroupId, Index, LoadId, StoreId, WriteId};
+use crate::internal::outbox::remove_sorted;
 use crate::raft::{Awaited, AwaitedCommand, Health};
 use crate::time::Time;
 
@@ -152,6 +153,8 @@ impl Ledger {
             Event::Stored { through } => {
                 while self.stores.pop_front_if(|(id, ..)| *id <= through).is_some() {}
             }
+            Event::WrittenAhead(id) => drop(remove_sorted(&mut self.writes, id, |it| it.0)),
+            Event::StoredAhead(id) => drop(remove_sorted(&mut self.stores, id, |it| it.0)),
             Event::StoreSynced { group, through } => {
                 let done = (group, StoreId::ZERO)..=(group, through);
                 self.syncs.extract_if(done, |_, _| true).for_each(drop);

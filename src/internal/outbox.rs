@@ -169,6 +169,16 @@ impl Outbox {
         next_through(&mut self.storing, through)
     }
 
+    /// Completes one log write, and returns its group if it was pending.
+    pub(crate) fn take_write(&mut self, id: WriteId) -> Option<GroupId> {
+        remove_sorted(&mut self.writing, id, |it| it.0).map(|(_, group)| group)
+    }
+
+    /// Completes one store write, and returns its group if it was pending.
+    pub(crate) fn take_store(&mut self, id: StoreId) -> Option<GroupId> {
+        remove_sorted(&mut self.storing, id, |it| it.0).map(|(_, group)| group)
+    }
+
     /// Requests a change to a group's log.
     pub fn write(&mut self, group: GroupId, change: LogChange) -> WriteId {
         let id = self.last_write.next();
@@ -283,6 +293,15 @@ impl Outbox {
         self.loads.insert(self.last_load, group);
         self.last_load
     }
+}
+
+/// Removes an item from a queue whose ids ascend.
+pub(crate) fn remove_sorted<T, Id: Ord>(
+    queue: &mut VecDeque<T>,
+    id: Id,
+    id_of: fn(&T) -> Id,
+) -> Option<T> {
+    queue.remove(queue.binary_search_by_key(&id, id_of).ok()?)
 }
 
 /// Removes the leading run of one group's ids up to `through`, and returns that group.

@@ -41,11 +41,11 @@ impl Node {
             Event::Assigned { group, .. }
             | Event::ConfigurationLogged { group }
             | Event::SelfManaged { group } => self.check_not_opened(group, Misuse::AfterOpened),
-            Event::Written { through } => self.check_write(through),
+            Event::Written { through } | Event::WrittenAhead(through) => self.check_write(through),
             Event::WriteFailed { group, write, .. } => {
                 self.known(group).and(self.check_write(write))
             }
-            Event::Stored { through } => self.check_store(through),
+            Event::Stored { through } | Event::StoredAhead(through) => self.check_store(through),
             Event::StoreSynced { group, through } => {
                 self.opened_group(group).and(self.check_store(through))
             }
@@ -84,6 +84,7 @@ impl Node {
         if let Err(misuse) = self.check_event(event) {
             self.groups.out.push(Command::Report { group: None, report: Report::Misuse(misuse) });
             match (misuse, &mut *event) {
+                (_, Event::WrittenAhead(_)) => return false,
                 // Otherwise later writes would count as durable from the moment they are issued.
                 (Misuse::WriteNotIssued { issued, .. }, Event::Written { through }) => {
                     *through = issued;

@@ -93,12 +93,20 @@ fn an_unfit_server_hands_over_all_groups_and_gets_no_new_one() {
 }
 
 #[test]
-fn a_single_server_notices_its_hung_disk() {
-    let mut servers = Servers::serving_with(1, |_, _| {});
-    configure(&mut servers, "CREATE", "BUSY", 1);
-    afflict(&mut servers, 0, Unfit::HungDisk);
-    keep_busy(&mut servers, 6);
-    assert_eq!(servers.node(0).unfit(), Some(Unfit::HungDisk));
+fn a_server_notices_its_hung_disk_and_goes_on_serving_from_memory() {
+    for count in [1, 3] {
+        let mut servers = Servers::serving_with(count, |_, _| {});
+        configure(&mut servers, "CREATE", "BUSY", count);
+        servers.js_create(json!({"name": "M", "storage": "memory", "num_replicas": 1}));
+        let (host, group) = servers.await_stream_leader("M");
+        servers.writes_ahead = Some((host, group));
+        afflict(&mut servers, host, Unfit::HungDisk);
+        for sequence in 1..5 {
+            keep_busy(&mut servers, 6);
+            assert_eq!(ok(servers.js_publish("M", "x"))["seq"], sequence);
+            assert_eq!(servers.node(host).unfit(), Some(Unfit::HungDisk));
+        }
+    }
 }
 
 #[test]

@@ -45,6 +45,8 @@ pub(crate) struct Rig {
     pub(crate) island: BTreeSet<usize>,
     /// The time that a server's log writes take.
     pub(crate) write_times: BTreeMap<usize, Duration>,
+    /// A replica whose log writes do not wait for those of other groups.
+    pub(crate) writes_ahead: Option<(usize, GroupId)>,
     /// Servers that act as the release before `Event::WatchFitness`, from their next start on.
     pub(crate) without_fitness: BTreeSet<usize>,
     /// The number of elections that each server has won.
@@ -116,6 +118,9 @@ impl Hooks for Rig {
                 let lost = LostMessages { first, last: first, count: Some(1), damage };
                 servers.queue(at, Event::MessagesLost { load: id, lost });
                 return None;
+            }
+            &Command::Write { id, group, .. } if servers.writes_ahead == Some((at, group)) => {
+                servers.queue(at, Event::WrittenAhead(id));
             }
             Command::Store { change: StoreChange::Mend(_), .. } => {
                 _ = servers.corrupt.take_if(|it| *it == at)

@@ -38,6 +38,7 @@ pub mod fuzzing;
 mod gaps;
 mod index;
 mod keys;
+mod memory_lane;
 mod outage;
 mod pages;
 mod parity;
@@ -67,6 +68,7 @@ use std::time::Duration;
 use jetwake::command::{Command, PageOperation, StoreChange};
 use jetwake::event::{Event, Failure, Opened};
 use jetwake::ids::{GroupId, GroupName};
+use jetwake::memory::MemoryDisk;
 use tokio::time::Instant;
 
 use self::data_dir::DataDir;
@@ -76,6 +78,7 @@ use self::failure::damage;
 pub use self::files::{Usage, create_private, usage};
 use self::keys::DataKey;
 pub use self::keys::{Encryption, KeySources};
+use self::memory_lane::MemoryLane;
 use self::reader::Job;
 use self::volume::{Directory, Volume};
 use self::worker::{Queue, Worker};
@@ -205,6 +208,8 @@ pub struct Disk {
     /// Dropped before `reader`, to which it passes jobs.
     writer: Worker<Command>,
     reader: Worker<Job>,
+    /// See [`separate_memory`](Self::separate_memory).
+    memory: Option<MemoryThread>,
     report: Report,
     log_fsyncs: FsyncHook,
     store_fsyncs: FsyncHook,
@@ -213,6 +218,12 @@ pub struct Disk {
     is_urgent: bool,
     /// The threads share it, so that it stays locked while they run.
     _dir: Arc<DataDir>,
+}
+
+struct MemoryThread {
+    lane: MemoryLane,
+    worker: Worker<Command>,
+    is_urgent: bool,
 }
 
 impl std::fmt::Debug for Disk {
@@ -331,6 +342,7 @@ impl Disk {
         let disk = Self {
             writer,
             reader,
+            memory: None,
             report,
             log_fsyncs,
             store_fsyncs,
@@ -352,6 +364,24 @@ impl Disk {
         self.store_fsyncs.get_or_init(|| Box::new(store));
     }
 
+    /// Gives the groups in memory that [`perform_in_turn`](Self::perform_in_turn) opens from now on a
+    /// thread of their own. It reports [`Event::WrittenAhead`] and [`Event::StoredAhead`].
+    #[doc(hidden)]
+    pub fn separate_memory(&mut self) -> Result<(), DiskError> {
+        let (mut memory, report) = (MemoryDisk::new(), self.report.clone());
+        let worker = Worker::start("disk-memory", channel(), move |queue| {
+            loop {
+                match queue.next(Instant::now() + Duration::from_secs(3600)) {
+                    Ok(it) => memory_lane::perform(&mut memory, it).into_iter().for_each(&*report),
+                    Err(RecvTimeoutError::Timeout) => {}
+                    Err(RecvTimeoutError::Disconnected) => break,
+                }
+            }
+        })?;
+        self.memory = Some(MemoryThread { lane: MemoryLane::default(), worker, is_urgent: false });
+        Ok(())
+    }
+
     /// Queues a disk command without blocking. Its result arrives through `report`.
     ///
     /// Besides the log and store commands, these are `OpenGroup`, `CloseGroup`, `EraseGroup`,
@@ -364,7 +394,14 @@ impl Disk {
 
     /// Like [`perform`](Self::perform), but the commands of one turn share a wake-up of the thread.
     #[doc(hidden)]
-    pub fn perform_in_turn(&mut self, command: Command) -> Option<Command> {
+    pub fn perform_in_turn(&mut self, mut command: Command) -> Option<Command> {
+        if let Some(memory) = &mut self.memory {
+            command = memory.lane.divert(command, |command| {
+                memory.is_urgent |= is_urgent(&command);
+                // `has_ended` reports a thread that has panicked.
+                memory.worker.submit(command);
+            })?;
+        }
         if !self.has_turns {
             return self.perform(command);
         }
@@ -376,6 +413,11 @@ impl Disk {
     #[doc(hidden)]
     pub fn end_turn(&mut self) {
         self.has_turns = true;
+        if let Some(memory) = &mut self.memory
+            && std::mem::take(&mut memory.is_urgent)
+        {
+            memory.worker.wake();
+        }
         if std::mem::take(&mut self.is_urgent) {
             self.writer.wake();
         }
@@ -429,7 +471,9 @@ impl Disk {
 
     /// Whether a disk thread has panicked. The commands in its queue will never complete.
     pub fn has_ended(&self) -> bool {
-        self.writer.has_ended() || self.reader.has_ended()
+        self.writer.has_ended()
+            || self.reader.has_ended()
+            || self.memory.as_ref().is_some_and(|it| it.worker.has_ended())
     }
 
     /// Takes no more commands, and returns whether the queued ones completed in time. If not, the
@@ -525,6 +569,32 @@ mod tests {
         drop(disk);
         assert!(matches!(Disk::open(dir.path(), &[], drop), Err(DiskError::InUse { .. })));
         gate.wait();
+    }
+
+    #[test]
+    fn a_group_in_memory_is_written_while_the_disk_hangs() {
+        use jetwake::ids::WriteId;
+        use jetwake::wire::StorageType::{File, Memory};
+
+        let (dir, gate) = (tempfile::tempdir().unwrap(), Arc::new(std::sync::Barrier::new(2)));
+        let (hangs, (sender, events)) = (gate.clone(), channel());
+        let report = move |event| match event {
+            Event::Opened { group: GroupId(0), .. } => drop(hangs.wait()),
+            Event::WrittenAhead(id) => sender.send(id).unwrap(),
+            _ => {}
+        };
+        let (mut disk, _) = Disk::open(dir.path(), &[], report).unwrap();
+        disk.separate_memory().unwrap();
+        for (number, storage) in [(0, File), (1, Memory)] {
+            let (group, name) = (GroupId(number), GroupName::new(format!("g{number}")).unwrap());
+            let id = WriteId::new(1 + u64::from(number));
+            let change = jetwake::command::LogChange::DropSnapshotParts;
+            disk.perform_in_turn(Command::OpenGroup { group, name, storage });
+            disk.perform_in_turn(Command::Write { id, group, change });
+        }
+        let written = events.recv_timeout(Duration::from_secs(30));
+        gate.wait();
+        assert_eq!(written, Ok(WriteId::new(2)));
     }
 
     #[cfg(not(feature = "format-2"))]

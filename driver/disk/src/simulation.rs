@@ -7,11 +7,13 @@ use std::sync::mpsc::{Receiver, channel};
 use jetwake::command::Command;
 use jetwake::event::{Event, Opened};
 use jetwake::ids::{GroupId, GroupName};
+use jetwake::memory::MemoryDisk;
 use jetwake::random::Random;
 use rustix::io::Errno;
 
 use crate::DiskError;
 use crate::engine::{Engine, Outputs, Sizes};
+use crate::memory_lane::{self, MemoryLane};
 use crate::reader::{Job, Reader};
 use crate::simulated::{Files, Simulated};
 use crate::volume::PAGE;
@@ -21,6 +23,9 @@ pub struct SimulatedDisk {
     volume: Simulated,
     engine: Engine,
     reader: Reader,
+    lane: MemoryLane,
+    memory: MemoryDisk,
+    from_memory: Vec<Event>,
     jobs: Receiver<Job>,
     events: Receiver<Event>,
 }
@@ -53,12 +58,28 @@ impl SimulatedDisk {
         let mut engine = Engine::start(Arc::new(volume.clone()), sizes, groups, out)?;
         let open = |(id, name)| engine.open_group(GroupId(id), name, false);
         let opened = (0..).zip(groups).map(open).collect();
-        Ok((Self { volume, reader: engine.new_reader(), engine, jobs, events }, opened))
+        let (lane, memory, from_memory) = Default::default();
+        Ok((
+            Self {
+                volume,
+                reader: engine.new_reader(),
+                engine,
+                lane,
+                memory,
+                from_memory,
+                jobs,
+                events,
+            },
+            opened,
+        ))
     }
 
-    /// Performs a disk command. Writes wait for [`commit`](Self::commit).
+    /// Performs a disk command. Writes to files wait for [`commit`](Self::commit).
     pub fn execute(&mut self, command: Command) {
-        self.engine.execute(command);
+        let take = |it| self.from_memory.extend(memory_lane::perform(&mut self.memory, it));
+        if let Some(command) = self.lane.divert(command, take) {
+            self.engine.execute(command);
+        }
     }
 
     /// Ends one iteration of the write thread. Returns whether background work remains.
@@ -75,10 +96,10 @@ impl SimulatedDisk {
         self.engine.verify();
     }
 
-    /// Does the work of the read thread, and returns the events of both threads.
+    /// Does the work of the read thread, and returns the events of all threads.
     pub fn events(&mut self) -> Vec<Event> {
         let read = self.jobs.try_iter().filter_map(|job| self.reader.perform(job));
-        self.events.try_iter().chain(read).collect()
+        self.from_memory.drain(..).chain(self.events.try_iter()).chain(read).collect()
     }
 
     /// Limits the volume to its present contents and this many bytes, or lifts the limit.

@@ -245,11 +245,12 @@ impl Server {
             (Backend::Memory(disk, events), opened)
         } else {
             // Sending fails only after the loop has ended, when events no longer matter.
-            let (disk, opened) =
+            let (mut disk, opened) =
                 open_disk(settings, server.encryption.clone(), names, move |event| {
                     drop(events.send(event))
                 })
                 .await?;
+            disk.separate_memory()?;
             if let Some(monitor) = &monitor {
                 let Fsyncs { log, store } = monitor.fsyncs().clone();
                 disk.observe_fsyncs(

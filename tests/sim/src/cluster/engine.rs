@@ -26,6 +26,7 @@ use crate::setup::Setup;
 const RECOVERS: &str = "the engine recovers what it reported as durable";
 const STARTS: &str = "the engine starts on its files";
 const TICK: Duration = Duration::from_millis(250);
+const MEMORY_WRITE: Duration = Duration::from_micros(50);
 /// The number of damages that one fault draws, until all groups can survive one.
 const ATTEMPTS: usize = 8;
 
@@ -69,7 +70,7 @@ impl fmt::Debug for Volume {
 pub(super) enum Step {
     Commit,
     Tick,
-    /// A read completes.
+    /// A read, or a write to memory, completes.
     Report,
 }
 
@@ -143,7 +144,16 @@ impl Cluster {
             return;
         };
         let (volume, disk) = (&mut volumes[machine.0], &mut self.disks[machine.0]);
+        let is_in_memory =
+            |group| volume.assigned.get(group).is_some_and(|it| it.1 == StorageType::Memory);
         let (step, after) = match command {
+            Command::Write { group, .. }
+            | Command::Store { group, .. }
+            | Command::SyncStore { group, .. }
+                if is_in_memory(group) =>
+            {
+                (Step::Report, MEMORY_WRITE)
+            }
             Command::Write { .. } | Command::SyncStore { .. } => {
                 (Step::Commit, disk.takes(|conditions| &conditions.sync))
             }

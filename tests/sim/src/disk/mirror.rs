@@ -143,7 +143,8 @@ impl Disk {
     /// Follows an event of the engine, and returns the log changes that it reports as durable.
     pub(crate) fn follow(&mut self, event: &Event) -> Vec<(GroupId, LogChange)> {
         match event {
-            Event::Written { through } => return self.written(*through),
+            Event::Written { through } => return self.written(WriteId::ZERO, *through),
+            Event::WrittenAhead(id) => return self.written(*id, *id),
             Event::WriteFailed { group, .. } => {
                 self.groups.get_mut(group).into_iter().for_each(|disk| disk.limbo = 1);
             }
@@ -158,9 +159,11 @@ impl Disk {
         Vec::new()
     }
 
-    fn written(&mut self, through: WriteId) -> Vec<(GroupId, LogChange)> {
+    fn written(&mut self, first: WriteId, through: WriteId) -> Vec<(GroupId, LogChange)> {
         let mut durable = Vec::new();
-        while let Some(write) = self.waiting.pop_front_if(|write| write.id <= through) {
+        let start = self.waiting.partition_point(|write| write.id < first);
+        let end = self.waiting.partition_point(|write| write.id <= through);
+        for write in self.waiting.drain(start..end).collect::<Vec<_>>() {
             if !self.is_erased(&write)
                 && let Some(disk) = self.groups.get_mut(&write.group).filter(|it| it.limbo == 0)
             {
