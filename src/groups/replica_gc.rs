@@ -13,6 +13,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::Groups;
+use super::group::Group;
 use super::recovery::Superseded;
 use crate::command::Command;
 use crate::ids::{GroupId, GroupName, PeerId};
@@ -59,7 +60,10 @@ impl Groups {
     pub(super) fn erase_removed_replicas(&mut self) {
         let removed = self.assigned.removed.open.iter();
         let needed = |id: GroupId, at: Position| {
-            self.group_at(id).is_some_and(|group| group.raft.may_be_needed(at))
+            // The records that a replica has lost may have added it back.
+            self.group_at(id).is_some_and(|Group { raft, .. }| {
+                raft.may_be_needed(at) || !raft.is_intact() && !self.knows_assignments()
+            })
         };
         let idle: Vec<_> =
             removed.filter(|(id, at)| !needed(**id, **at)).map(|(id, at)| (*id, *at)).collect();

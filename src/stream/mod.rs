@@ -442,6 +442,10 @@ impl Stream {
         if self.leader != leader {
             self.leader = leader;
             self.catchup_leader_changed(context);
+            // It cannot apply the record with which its leadership would begin.
+            if leader == Some(self.me) && matches!(self.phase, Phase::Restoring(_)) {
+                self.notices.push_back(Notice::StepDown("the stream is reading its store".into()));
+            }
         }
     }
 

@@ -15,14 +15,14 @@ use bytes::Bytes;
 use crate::command::{Command, RepairRange, StoreChange};
 use crate::context::Context;
 use crate::event::{StoreMark, StoredMessage, StoredSummary};
-use crate::ids::{LoadId, PeerId, Sequence};
+use crate::ids::{LoadId, Sequence};
 use crate::limits::Limits;
 use crate::subject;
 use crate::wire::{CatchupState, StreamMessageView, StreamState, SummaryReader};
 
 use super::index::StreamIndex;
 use super::publish::header::Fields;
-use super::repair::fetch::Repair;
+use super::repair::fetch::{Repair, Supplier};
 use super::repair::incomplete::{self, PersistedCatchup};
 use super::repair::rescan::SuspectRanges;
 use super::{Notice, Phase, Stream};
@@ -49,7 +49,7 @@ pub(super) struct Restore {
     /// Whether lost messages were left out of the index, because no other replica has them.
     pub(super) passed_over: bool,
     /// The member that supplied the last lost range.
-    pub(super) supplier: Option<PeerId>,
+    pub(super) supplier: Option<Supplier>,
     /// Whether any range was suspect.
     replaces: bool,
     /// The stream's state at the mark, if the store has been read before.

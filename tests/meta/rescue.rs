@@ -1,8 +1,8 @@
 //! Groups that have lost replicas: those that go on by themselves, and those that need a rescue.
 
 use jetwake::command::{Command, LogChange};
-use jetwake::event::{Event, Request};
-use jetwake::ids::{ByteCount, GroupId, GroupName, PeerId, WriteId};
+use jetwake::event::{Event, Impairment, Loss, RecoveryStatus, Request};
+use jetwake::ids::{ByteCount, GroupId, GroupName, Index, PeerId, WriteId};
 use jetwake::options::Options;
 use jetwake::status::Health;
 use jetwake::time::Duration;
@@ -216,6 +216,38 @@ fn the_current_replicas_and_not_the_founders_decide_who_recovers_alone() {
         assert!(if replicas == 1 { next > SKIPPED } else { next == 12 }, "{next}");
         await_replicas(&mut servers, replicas, 12);
     }
+}
+
+#[test]
+fn a_member_that_has_lost_its_log_keeps_its_messages_despite_an_outdated_removal() {
+    let mut servers = cluster(3, 3, "file");
+    let at = (servers.await_stream_leader("S").0 + 1) % 3;
+    let [removed, _] = [1, 3].map(|replicas| {
+        servers.js_configure("UPDATE", &json!({ "name": "S", "num_replicas": replicas }));
+        servers.wait(Duration::from_secs(30));
+        servers.call((at, META), Request::Snapshot);
+        servers.disk(at).clone()
+    });
+    let name = GroupName::new(servers.assigned(at, "S").unwrap().group.name).unwrap();
+    servers.stop(at);
+    let (disk, group) = (&mut servers.servers[at].disk, GroupId(99));
+    let meta = GroupName::new("_meta_").unwrap();
+    let old = removed.log(&meta).unwrap().snapshot.clone().unwrap();
+    let lost = Impairment { lost: Loss::Records { promised: old.term }, found: Vec::new() };
+    for (name, change) in [
+        (&name, LogChange::Standing(RecoveryStatus::Impaired(lost.clone()))),
+        (&name, LogChange::Reset { last: Index::ZERO }),
+        (&meta, LogChange::Standing(RecoveryStatus::Impaired(lost))),
+        (&meta, LogChange::Snapshot { index: old.index, term: old.term, file: old.file }),
+        (&meta, LogChange::Reset { last: old.index }),
+    ] {
+        disk.open(group, name);
+        disk.perform(Command::Write { id: WriteId::ZERO, group, change });
+    }
+    let erased = servers.erased(at);
+    servers.start(at);
+    await_replicas(&mut servers, 3, 10);
+    assert_eq!(servers.erased(at), erased);
 }
 
 #[test]

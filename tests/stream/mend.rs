@@ -60,6 +60,30 @@ fn a_range_beyond_the_servers_window_is_requested_in_pieces() {
     is_mended(&pair);
 }
 
+#[test]
+fn the_next_range_is_requested_in_the_pieces_that_the_server_took() {
+    let mut pair = with_lost_messages();
+    pair.serve();
+    pair.one.sent.truncate(3);
+    pair.carry();
+    pair.two.wait();
+    pair.two.store.lost_next = Some((61, 70));
+    for _ in 0..7 {
+        pair.serve();
+        assert!(pair.one.sent.len() <= 4, "three messages and the end");
+        pair.deliver();
+    }
+    is_mended(&pair);
+}
+
+#[test]
+fn a_replica_that_is_elected_during_its_repair_steps_down() {
+    let Pair { mut two, .. } = with_lost_messages();
+    let me = two.me;
+    two.with_stream(|stream, context| stream.set_leader(context, Some(me)));
+    assert!(matches!(two.notices.last(), Some(Notice::StepDown(_))), "{:?}", two.notices);
+}
+
 /// Fails if another sender can stop the transfer.
 #[test]
 fn only_the_requested_server_is_accepted() {

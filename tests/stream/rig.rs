@@ -29,6 +29,8 @@ pub(crate) struct Store {
     data: memory::Store,
     /// The first and last of the messages that cannot be read.
     pub(crate) lost: Option<(u64, u64)>,
+    /// The range that is found lost once that one is repaired.
+    pub(crate) lost_next: Option<(u64, u64)>,
     /// Their number, if known.
     pub(crate) lost_count: Option<u64>,
 }
@@ -51,7 +53,9 @@ impl Store {
     fn change(&mut self, change: StoreChange, mark: StoreMark) {
         assert_eq!(self.check(&change, &mark), Ok(()));
         self.apply(&change, &mark);
-        self.lost.take_if(|_| matches!(change, StoreChange::Mend(_)));
+        if matches!(change, StoreChange::Mend(_)) {
+            self.lost = self.lost_next.take();
+        }
     }
 
     fn is_lost(&self, sequence: Sequence) -> bool {

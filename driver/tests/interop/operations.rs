@@ -134,16 +134,20 @@ fn each_command_of_the_manual_cures_its_symptom() {
         let health = it.shell(0, "curl -sS $HTTP/healthz").printed();
         ensure(health.contains("jetwake rescue") && it.log(0).contains("jetwake rescue"), health)
     });
+    it.shell(0, "jetwake rescue ORDRES --confirm")
+        .fails(1, "no running server has a replica of ORDRES");
     let list = it.shell(1, "jetwake rescue --server $NATS_URL");
     list.fails(1, "nothing was changed");
-    for part in
-        ["stream ORDERS: the best survivor is n1", "2 messages up to sequence 3", "n3: unreachable"]
-    {
+    for part in [
+        "meta .meta",
+        "stream ORDERS: the best survivor is n1",
+        "2 messages up to sequence 3",
+        "n3: unreachable",
+    ] {
         assert_contains(list.printed(), part);
     }
     it.shell(1, "jetwake rescue --server $NATS_URL --confirm").succeeds();
     assert!(it.publish(1, "d") > 1 << 32);
-    it.shell(0, "jetwake rescue ORDRES").fails(1, "no running server has a replica of ORDRES");
     it.shell(0, "nats stream edit ORDERS --replicas 2 --force").succeeds();
     it.shell(0, "nats consumer add ORDERS C --pull --defaults").succeeds();
     it.start(2);

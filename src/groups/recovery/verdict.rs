@@ -108,7 +108,13 @@ impl View<'_> {
             let tie = (it.stream.map(|it| it.count), Incarnation::of(it.term));
             (stored, end, it.is_complete, it.condition == Condition::Intact, tie)
         };
-        let eligible = || self.existing().filter(|(_, it)| it.takes_part);
+        // An emptied member that was added at run time is named only in the logs of others.
+        let is_named = |peer: &PeerId, it: &Replica| {
+            it.condition == Condition::Empty
+                && self.target.is_none()
+                && self.existing().any(|(_, other)| other.members.contains(peer))
+        };
+        let eligible = || self.existing().filter(|(peer, it)| it.takes_part || is_named(peer, it));
         // A state without its last records has existed once, unlike one with a gap.
         let is_bettered = |it: &Replica| eligible().any(|(_, other)| other.fills_gap_of(it));
         eligible().filter(|(_, it)| !is_bettered(it)).max_by_key(rank).map(|(peer, _)| peer)
@@ -306,6 +312,13 @@ mod tests {
                 "{other:?}"
             );
         }
+    }
+
+    #[test]
+    fn an_emptied_only_member_is_the_survivor_if_a_removed_replica_names_it() {
+        let removed = Replica { members: pair()[..1].to_vec(), takes_part: false, ..log(1, 6, 6) };
+        let emptied = Replica { condition: Condition::Empty, ..Replica::default() };
+        assert_eq!(judge_pair([emptied, removed]).survivor, pair()[0]);
     }
 
     #[test]

@@ -79,6 +79,14 @@ pub(in crate::stream) struct Repair {
     until: Option<CatchupState>,
 }
 
+/// The member that supplied a range, and the request that it took. The next range starts with both.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::stream) struct Supplier {
+    peer: PeerId,
+    piece: u64,
+    is_behind: bool,
+}
+
 #[derive(Debug)]
 enum Step {
     /// Receiving the response to a request.
@@ -276,6 +284,10 @@ impl Repair {
 
     /// Advances to the next piece and returns its range.
     fn next_piece(&mut self) -> (Sequence, Sequence) {
+        if self.next > self.requested.0 && self.digest == RangeDigest::default() {
+            // The last piece had no message, and billions of skipped sequences may follow.
+            self.piece = self.piece.saturating_mul(2);
+        }
         let last = self.next.plus(self.piece.saturating_sub(1));
         self.requested = (self.next, last.min(self.range.1));
         self.digest = RangeDigest::default();
@@ -396,6 +408,7 @@ impl Stream {
     ) {
         let Phase::Restoring(restore) = &mut self.phase else { return };
         let mut repair = Repair::new(lost, restore.first(), &restore.mark(), context.now);
+        repair.piece = restore.supplier.map_or(repair.piece, |it| it.piece);
         if let Some((position, _)) =
             self.snapshot_waiting.as_deref().filter(|_| self.contents.snapshot_incomplete)
         {
@@ -412,13 +425,17 @@ impl Stream {
         // The local log may end before the leader's addition.
         let stranger = self.leader.filter(|it| *it != self.me && !self.others.contains(it));
         let others: Vec<_> = self.others.iter().copied().chain(stranger).collect();
-        let Some(server) = repair.server(self.leader.or(restore.supplier), &others) else {
+        let supplier = restore.supplier.filter(|_| repair.turns == 0);
+        let Some(server) = repair.server(self.leader.or(supplier.map(|it| it.peer)), &others)
+        else {
             repair.step = Step::Backoff { until: context.now + context.timers.catchup_retry };
             return;
         };
         // Without a leader, no other member may ever apply as much.
         let is_odd_round = (repair.turns / others.len()) % 2 == 1;
-        let asks_any = is_odd_round && self.leader.is_none() && context.pace.options.repair_logs;
+        let asks_any = (is_odd_round || supplier.is_some_and(|it| it.is_behind))
+            && self.leader.is_none()
+            && context.pace.options.repair_logs;
         repair.asks_any = asks_any && repair.lost.count.is_some();
         repair.turns = repair.turns.saturating_add(1);
         self.request_piece(context, server);
@@ -548,7 +565,8 @@ impl Stream {
         let Phase::Restoring(restore) = &mut self.phase else { return };
         let Some(mut repair) = restore.repair.take() else { return };
         repair.stop_listening(context);
-        restore.supplier = Some(server);
+        restore.supplier =
+            Some(Supplier { peer: server, piece: repair.piece, is_behind: repair.asks_any });
         let replaced = restore.replaced_bytes(repair.lost.first).unwrap_or(repair.bytes);
         if repair.bytes > replaced
             && let Err(why) = NoSpace::check(context, repair.bytes - replaced)

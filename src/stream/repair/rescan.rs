@@ -147,7 +147,7 @@ impl Stream {
         contents.discard_messages(context);
         contents.forget_messages();
         contents.skip_to(first.previous());
-        if self.leadership.is_some() {
+        if self.leadership.is_some() || self.leader == Some(self.me) {
             self.leadership_lost(context);
             self.notices.push_back(Notice::StepDown(why.clone()));
         }

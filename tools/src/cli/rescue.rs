@@ -136,15 +136,17 @@ impl Session {
         Ok(List { json, ..list })
     }
 
-    /// Fails if no server knows the named group. A stuck meta group may not have opened it yet.
+    /// Fails if no server knows the named group.
     fn check_name(&self, list: &List) -> anyhow::Result<()> {
-        match self.group.as_deref().filter(|_| list.matched == 0 && !list.has_meta()) {
-            Some(name) => bail!(
-                "no running server has a replica of {}; outside the global account, write ACCOUNT/STREAM",
-                printable(name)
-            ),
-            None => Ok(()),
-        }
+        let Some(name) = self.group.as_deref().filter(|_| list.matched == 0) else { return Ok(()) };
+        let hint = match list.groups.iter().any(|group| group.kind == "meta") {
+            true => "; a recently created one appears after `jetwake rescue .meta --confirm`",
+            false => "",
+        };
+        bail!(
+            "no running server has a replica of {}; outside the global account, write ACCOUNT/STREAM{hint}",
+            printable(name)
+        )
     }
 
     /// Lists the groups until `is_final` holds, or the time is up.
@@ -186,23 +188,8 @@ impl List {
         self.groups.is_empty() && self.undecided == 0
     }
 
-    fn has_meta(&self) -> bool {
-        self.groups.iter().any(|group| group.kind == "meta")
-    }
-
     fn lacks_survivor_of(&self, confirmed: &Self) -> bool {
         confirmed.groups.iter().any(|group| self.unreachable.contains(&group.survivor))
-    }
-
-    /// Whether only groups remain that the meta group's rescue has opened. A restarted survivor does
-    /// not know before that its last meta records are committed.
-    fn follows_from(&self, confirmed: &Self) -> bool {
-        let is_new = |group: &Group| confirmed.groups.iter().all(|it| it.name != group.name);
-        confirmed.has_meta()
-            && self.undecided == 0
-            && !self.groups.is_empty()
-            && self.groups.iter().all(is_new)
-            && self.unreachable.iter().all(|server| confirmed.unreachable.contains(server))
     }
 
     fn print(&self, as_json: bool) -> std::io::Result<()> {
@@ -268,17 +255,10 @@ pub(super) fn run(arguments: RescueArguments) -> Result<(), Failure> {
                 Err(anyhow!(hint).into())
             };
         }
-        let mut confirmed = session.request(true).await?;
+        let confirmed = session.request(true).await?;
         confirmed.print(json)?;
-        let is_over = |list: &List| {
-            list.is_done() || list.follows_from(&confirmed) || list.lacks_survivor_of(&confirmed)
-        };
-        let mut rest = session.list(RESCUE_TIMEOUT, is_over).await?;
-        if rest.follows_from(&confirmed) {
-            confirmed = session.request(true).await?;
-            confirmed.print(json)?;
-            rest = session.list(RESCUE_TIMEOUT, List::is_done).await?;
-        }
+        let is_over = |list: &List| list.is_done() || list.lacks_survivor_of(&confirmed);
+        let rest = session.list(RESCUE_TIMEOUT, is_over).await?;
         if rest.lacks_survivor_of(&confirmed) {
             rest.print(json)?;
             return Err(anyhow!(
@@ -286,7 +266,6 @@ pub(super) fn run(arguments: RescueArguments) -> Result<(), Failure> {
             )
             .into());
         }
-        session.check_name(&rest)?;
         if rest.is_done() {
             print_stderr("rescued: each of these groups has a leader");
             return Ok(());

@@ -119,6 +119,9 @@ impl Survival {
             }
         }
         let Some((block, places)) = records::appended(change) else { return Vec::new() };
+        // A replica in add-only mode follows one that has applied the record. If that has not stored
+        // a message, the record has also removed it.
+        let debt = if mark.only_added { Debt::Nothing } else { debt };
         let mut reused = Vec::new();
         for place in places {
             let Some(bytes) = records::at_place(block, place) else { continue };

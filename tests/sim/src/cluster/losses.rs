@@ -325,7 +325,7 @@ impl Cluster {
         match (command, self.disks[machine.0].log(group)) {
             (Command::Store { change, mark, .. }, Some(log)) => {
                 let reused = losses.survival.store(change, mark, log, debt);
-                if losses.harm == Harm::Lossy {
+                if losses.harm == Harm::Lossy && !self.mirrors_restarted_stream(group) {
                     reused
                         .into_iter()
                         .for_each(|it| self.check_reuse(machine, group, it, touched(mark)));

@@ -411,11 +411,7 @@ impl Cluster {
         let copies = promises
             .copies_of(ORDERS, b"orders.1")
             .filter(|it| exists(it) && !self.may_be_full(*it));
-        // A mirror keeps its sequences, so it cannot follow an origin that uses them again.
-        let has_restarted =
-            self.harm(orders) == Harm::Forgotten || promises.streams[ORDERS].len() > 1;
-        let copies =
-            copies.filter(|it| !has_restarted || self.model(*it).config().mirror.is_none());
+        let copies = copies.filter(|it| !self.mirrors_restarted_stream(*it));
         for group in [orders].into_iter().chain(copies) {
             if !promises.stored[&group].values().rev().any(|it| is_new(publish_number(&it.payload)))
             {
@@ -476,6 +472,16 @@ impl Cluster {
             }
         }
         Ok(())
+    }
+
+    /// Whether a group is a mirror, and so has its origin's sequences, and that origin uses them again.
+    pub(super) fn mirrors_restarted_stream(&self, group: GroupId) -> bool {
+        let GroupKind::Stream(config) = &self.groups[group.0 as usize] else { return false };
+        let origins =
+            || self.jetstream.as_ref()?.promises.streams.get(&config.mirror.as_ref()?.name);
+        origins().is_some_and(|all| {
+            all.len() > 1 || all.iter().any(|it| self.harm(*it) == Harm::Forgotten)
+        })
     }
 
     /// Checks the messages that a mirror or source has ever stored. Other rules account for those
