@@ -88,6 +88,7 @@ impl Cluster {
             Command::Apply { group, index, entries } => {
                 self.applies(machine, group, index);
                 if !entries.is_empty() {
+                    self.reader.changes.insert((group, index.get()));
                     self.log_at(Detail::Messages, Some(machine), Some(group), |_| {
                         let told: Vec<_> =
                             entries.iter().map(|entry| wording::text(entry)).collect();

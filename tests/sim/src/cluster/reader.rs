@@ -1,6 +1,6 @@
 //! Requests with typed outcomes, and a client that checks linearizable reads with them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use jetwake::command::{Outcome, RequestError, Role, Success};
@@ -29,6 +29,8 @@ pub(super) struct Reader {
     /// `None` unless the cluster has a reading client.
     dice: Option<Dice>,
     floors: BTreeMap<GroupId, Floor>,
+    /// The applied records of plain groups that have entries. A snapshot may end with another.
+    pub(super) changes: BTreeSet<(GroupId, u64)>,
     pending: BTreeMap<RequestId, Read>,
     /// Reads of streams with the sequence that each found. They are checked at the client's next
     /// turn, when the model of the stream's limits has caught up with the node that answered.
@@ -154,7 +156,8 @@ impl Cluster {
             Ok(Success::Readable { index }) => {
                 let state = self.processes[machine.0].machines.get(&read.group);
                 let applied = state.map_or(0, |state| state.applied().get());
-                floor.raise(applied, &Bytes::new());
+                let mut seen = self.reader.changes.range((read.group, 0)..=(read.group, applied));
+                floor.raise(seen.next_back().map_or(0, |(_, index)| *index), &Bytes::new());
                 let checked = if applied >= index.get() {
                     read.floor.check_state(applied)
                 } else {
