@@ -17,6 +17,7 @@ use super::inflight::Foresight;
 use super::meta::Meta;
 use super::requests::Decided;
 use crate::ids::PeerId;
+use crate::raft::Members;
 use crate::random::Random;
 use crate::wire::control::Unfit;
 use crate::wire::{ConsumerAssignment, ConsumerChange, RaftGroup, StreamAssignment};
@@ -32,6 +33,8 @@ pub(super) struct RemapQueue {
     streams: BTreeMap<StreamKey, String>,
     /// Consumers whose own assignment changed.
     consumers: BTreeSet<(StreamKey, String)>,
+    /// The servers that have left the meta group, and that streams still name.
+    departed: BTreeSet<PeerId>,
 }
 
 impl RemapQueue {
@@ -75,6 +78,7 @@ fn remap(
     consumer: &ConsumerAssignment,
     stream: &StreamAssignment,
     unfit: &BTreeMap<PeerId, Unfit>,
+    departed: &BTreeSet<PeerId>,
     random: &mut Random,
 ) -> Option<ConsumerAssignment> {
     let mut config = consumer.config.clone();
@@ -82,6 +86,9 @@ fn remap(
     let of_stream = stream.group.staying(stream.config.num_replicas);
     let count = usize::try_from(replicas(&config, &stream.config)).unwrap_or(0);
     let count = count.clamp(1, of_stream.len().max(1));
+    // A stream keeps a departed server until another is free. A smaller consumer need not.
+    let remaining: Vec<_> = of_stream.iter().copied().filter(|it| !departed.contains(it)).collect();
+    let of_stream = if remaining.len() >= count { &remaining } else { of_stream };
     let wanted = wanted_peers(consumer, &stream.config);
     let in_place = wanted.len() == count && wanted.iter().all(|peer| of_stream.contains(peer));
     if in_place && config == consumer.config {
@@ -115,6 +122,18 @@ impl Meta {
         self.waiting.len() - self.client_requests < MAX_INFLIGHT_REMAPS
     }
 
+    /// Sets the streams with a replica on a server that is not among the meta group's `members`.
+    pub(crate) fn set_stranded(&mut self, streams: &[StreamKey], members: &Members) {
+        let Some(queue) = &mut self.remap_queue else { return };
+        let assigned = streams.iter().filter_map(|key| self.assignments.stream(key));
+        let servers = assigned.flat_map(|stream| &stream.assignment.group.peers);
+        let departed = servers.copied().filter(|it| !members.contains(it)).collect();
+        if queue.departed != departed {
+            queue.departed = departed;
+            streams.iter().for_each(|key| queue.stream(key.clone()));
+        }
+    }
+
     /// The next consumer remap to propose; `None` if none is needed or too many are in flight.
     pub fn next_to_follow(&mut self, random: &mut Random) -> Option<Decided> {
         if !self.may_remap() {
@@ -126,7 +145,8 @@ impl Meta {
             let runs = self.assignments.stream(&key).is_some_and(|one| one.offline().is_none());
             let stream = foresight.stream(&key).filter(|_| runs);
             let next = stream.and_then(|stream| {
-                remap(foresight.consumer(&key, &name)?, stream, &self.unfit, random)
+                let departed = &self.remap_queue.as_ref()?.departed;
+                remap(foresight.consumer(&key, &name)?, stream, &self.unfit, departed, random)
             });
             if let Some(next) = next {
                 return Some(Decided::Consumer(ConsumerChange::Assign, next.into()));

@@ -10,7 +10,7 @@ use super::assignments::StreamKey;
 use crate::ids::{Index, PeerId};
 use crate::subject::collide;
 use crate::time::Duration;
-use crate::wire::StreamAssignment;
+use crate::wire::{StorageType, StreamAssignment};
 
 /// Maximum entries. One for any stream then replaces them.
 const MAX_PENDING: usize = 1024;
@@ -19,6 +19,8 @@ const MAX_PENDING: usize = 1024;
 pub(crate) struct Deletions {
     /// The last record, applied in this run or possibly in an earlier one, that may delete a stream.
     pub(crate) last: Index,
+    /// The same for a stream in memory.
+    pub(crate) last_in_memory: Index,
     pub(crate) pending: Vec<Deletion>,
 }
 
@@ -45,6 +47,9 @@ impl Deletions {
     /// Notes that record `index` deletes a stream, or that a snapshot ends there.
     pub(super) fn note(&mut self, index: Index, mut stream: Option<&StreamAssignment>) {
         self.last = self.last.max(index);
+        if stream.is_none_or(|it| it.config.storage == StorageType::Memory) {
+            self.last_in_memory = self.last_in_memory.max(index);
+        }
         if self.pending.len() >= MAX_PENDING {
             (self.pending, stream) = (Vec::new(), None);
         }

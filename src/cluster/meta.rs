@@ -189,7 +189,7 @@ impl Meta {
     pub fn found(&mut self, index: Index, entry: &Bytes, limits: &Limits) {
         self.last_on_disk = index;
         if Op::of(entry) == Ok(Op::RemoveStream) {
-            self.deletions.last = index;
+            (self.deletions.last, self.deletions.last_in_memory) = (index, index);
         }
         // An undecodable entry is reported when it is applied.
         if let Ok(Some(group)) = group_in(entry, limits)

@@ -37,7 +37,9 @@ pub(super) struct Evacuation {
 impl Group {
     /// Proposes new servers for the streams that have a replica on a former member.
     pub(super) fn evacuate(&mut self, context: &mut Context<'_>) {
-        let (StateMachine::Meta(meta), Some(term)) = (&self.machine, self.leading) else { return };
+        let (StateMachine::Meta(meta), Some(term)) = (&mut self.machine, self.leading) else {
+            return;
+        };
         let (current, state) = (self.raft.members(), &mut self.evacuation);
         let same = |(scanned, members): &(Term, Vec<PeerId>)| {
             *scanned == term && current.iter().eq(members.iter().copied())
@@ -45,6 +47,7 @@ impl Group {
         let retry = state.retry_at.take_if(|due| *due <= context.now).is_some();
         if retry || !state.scanned.as_ref().is_some_and(same) {
             if context.now < state.paused_until || self.raft.status().change.is_some() {
+                meta.set_stranded(&[], current);
                 return state.scanned = None;
             }
             let stranded = meta.assignments().streams().filter(|(_, stream)| {
@@ -53,6 +56,7 @@ impl Group {
                 stream.offline().is_none() && (1..peers.len()).contains(&members)
             });
             state.streams = stranded.map(|(key, _)| key.clone()).collect();
+            meta.set_stranded(&state.streams, current);
             state.scanned = Some((term, current.iter().collect()));
         }
         if state.streams.is_empty() {

@@ -73,16 +73,20 @@ impl Lease {
         self.until.is_none_or(|until| now < until)
     }
 
-    /// Whether a peer in contact has a deletion that this server has not applied.
-    pub(super) fn is_behind(&self) -> bool {
+    /// Whether a peer in contact has a deletion that this server has not applied: of a stream
+    /// `in_memory`, or else of any.
+    pub(super) fn is_behind(&self, in_memory: bool) -> bool {
+        let last = |it: &MetaProgress| {
+            if in_memory { it.last_deletion_in_memory } else { it.last_deletion }
+        };
         let mut in_contact = self.peers.values().filter(|peer| peer.request_age < RESPONSE_TIME);
-        in_contact.any(|peer| peer.progress.last_deletion > self.own.applied)
+        in_contact.any(|peer| last(&peer.progress) > self.own.applied)
     }
 
     /// Whether a peer has such a deletion, or has not had time to say so.
-    pub(super) fn is_in_doubt(&self, now: Time) -> bool {
+    pub(super) fn is_in_doubt(&self, now: Time, in_memory: bool) -> bool {
         self.was_paused(now)
-            || self.is_behind()
+            || self.is_behind(in_memory)
             || self.peers.values().any(|it| !it.patience.is_zero())
     }
 
@@ -171,6 +175,7 @@ impl Lease {
             }),
             applied,
             last_deletion: deletions.last,
+            last_deletion_in_memory: deletions.last_in_memory.min(deletions.last),
             expired: expired.map(|(id, _)| *id).take(MAX_EXPIRED).collect(),
         };
         self.may_grant = raft.is_intact() && raft.may_have_forgotten().is_some();

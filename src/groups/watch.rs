@@ -17,11 +17,11 @@ use crate::event::Failure;
 use crate::ids::{GroupId, Index, PeerId};
 use crate::random::Random;
 use crate::time::Duration;
-use crate::wire::StreamConfig;
 use crate::wire::control::{Condition, Control, Pulse, Unfit, Vitals};
+use crate::wire::{StorageType, StreamConfig};
 
 /// An upper limit on the bytes that [`Vitals`] add to a pulse.
-pub(super) const VITALS_BYTES: u64 = 192;
+pub(super) const VITALS_BYTES: u64 = 202;
 
 /// The state behind [`Event::WatchFitness`](crate::event::Event::WatchFitness).
 #[derive(Debug, Default)]
@@ -78,11 +78,11 @@ impl Watch {
     pub(crate) fn is_fenced(groups: &Groups, id: GroupId) -> bool {
         let (lease, now) = (&groups.watch.lease, groups.now);
         !lease.is_valid(now)
-            && groups
-                .assigned
-                .stream_of(id)
-                .and(groups.stream(id))
-                .is_some_and(|stream| stream.config().is_linearizable() || lease.is_in_doubt(now))
+            && groups.assigned.stream_of(id).and(groups.stream(id)).is_some_and(|stream| {
+                let config = stream.config();
+                config.is_linearizable()
+                    || lease.is_in_doubt(now, config.storage == StorageType::Memory)
+            })
     }
 
     /// Keeps a stream that was just opened from serving while a predecessor may.
@@ -193,7 +193,7 @@ impl Watch {
             }
         };
         let has_lapsed =
-            !lease.is_valid(groups.now) && lease.is_behind() && groups.assigned.has_streams();
+            !lease.is_valid(groups.now) && lease.is_behind(false) && groups.assigned.has_streams();
         *lapsed_for = if has_lapsed { *lapsed_for + elapsed } else { Duration::ZERO };
         let is_pending = |index: &Index| deletions.is_some_and(|it| it.is_pending(*index));
         let free = successors.extract_if(.., |_, deleted| !deleted.iter().any(is_pending));

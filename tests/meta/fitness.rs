@@ -101,8 +101,10 @@ fn a_server_notices_its_hung_disk_and_goes_on_serving_from_memory() {
         let (host, group) = servers.await_stream_leader("M");
         servers.writes_ahead = Some((host, group));
         afflict(&mut servers, host, Unfit::HungDisk);
-        for sequence in 1..5 {
+        for sequence in 1..6 {
             keep_busy(&mut servers, 6);
+            servers.client_send("$JS.API.STREAM.DELETE.BUSY", "ignored", "", "");
+            ok(servers.js("STREAM.INFO.M", ""));
             assert_eq!(ok(servers.js_publish("M", "x"))["seq"], sequence);
             assert_eq!(servers.node(host).unfit(), Some(Unfit::HungDisk));
         }

@@ -245,7 +245,10 @@ fn a_member_that_has_lost_its_log_keeps_its_messages_despite_an_outdated_removal
         disk.perform(Command::Write { id: WriteId::ZERO, group, change });
     }
     let erased = servers.erased(at);
+    servers.cut_off(at, true);
     servers.start(at);
+    servers.wait(Duration::from_secs(30));
+    servers.cut_off(at, false);
     await_replicas(&mut servers, 3, 10);
     assert_eq!(servers.erased(at), erased);
 }
@@ -471,6 +474,28 @@ fn the_removal_of_a_dead_server_heals_its_pairs_and_its_only_consumers() {
                 && it.others(dead).into_iter().all(|at| it.healthy(at))
         });
     }
+}
+
+#[test]
+fn an_only_consumer_leaves_a_removed_server_although_its_stream_finds_no_other() {
+    let mut servers = cluster(3, 3, "file");
+    servers.js_consumer("S", "ONE", json!({ "num_replicas": 1 }));
+    let dead = servers.consumer_hosts("S", "ONE")[0];
+    servers.stop(dead);
+    servers.wait(Duration::from_secs(20));
+    ok(servers.js("SERVER.REMOVE", &json!({ "peer": server_name(dead) }).to_string()));
+    servers.await_consumer_leader("S", "ONE");
+}
+
+#[test]
+fn a_stream_in_memory_waits_for_the_servers_that_the_rescue_of_another_group_left_out() {
+    let mut servers = cluster(3, 3, "memory");
+    servers.cut_off(0, true);
+    empty(&mut servers, &[0], "memory");
+    rescue(&mut servers, 0, true, Some(".meta"));
+    assert!(names(&rescue(&mut servers, 0, false, None)).contains(&"S"));
+    servers.cut_off(0, false);
+    await_replicas(&mut servers, 3, 10);
 }
 
 #[test]

@@ -104,6 +104,21 @@ fn a_server_with_a_stale_meta_log_gets_no_lease() {
 }
 
 #[test]
+fn a_server_that_lacks_the_deletion_of_its_stream_in_memory_confirms_nothing() {
+    let mut servers = Servers::serving(3);
+    servers
+        .js_create(json!({"name": "K", "subjects": ["k"], "num_replicas": 1, "storage": "memory"}));
+    let holder = servers.await_stream_leader("K").0;
+    servers.transfer_meta(servers.others(holder)[0]);
+    servers.write_times.insert(holder, SECOND * 3600);
+    servers.writes_ahead = servers.group(holder, "K").map(|group| (holder, group));
+    assert!(confirms(&mut servers, holder));
+    ok(servers.api("STREAM.DELETE.K", ""));
+    servers.wait(SECOND * 11);
+    assert!(!confirms(&mut servers, holder));
+}
+
+#[test]
 fn a_server_that_reconnects_asks_its_peer_first() {
     let (mut servers, holder) = with_stream(3, 1, false);
     servers.cut_off(holder, true);

@@ -180,7 +180,7 @@ impl Walk {
             }
             self.apply(number, Change::Found(found.clone()))?;
         }
-        let what = unclaimed::describe(group);
+        let what = unclaimed::describe(group, self.assignments.account(group));
         let mut line = format!("{what}: {messages} messages, {records} log records");
         if let Some(first) = group.blocks.iter().next().map(Block::first) {
             let (last, size) = (group.blocks.last(), format_size(bytes));

@@ -183,7 +183,7 @@ fn copies(dir: &Path, name: &str) -> [PathBuf; 2] {
 }
 
 /// Durably gives a file and its backup these contents, unless they have them.
-fn write_copies(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
+pub(super) fn write_copies(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
     for path in copies(dir, name) {
         if read(&path)?.as_deref() != Some(bytes) {
             let mut written = replace(&path, bytes);

@@ -195,9 +195,7 @@ impl DataKey {
     pub(crate) fn write(&self, dir: &Path) -> Result<(), DiskError> {
         let mut copy = self.wrapping.seal(MAGIC, &self.key);
         copy.extend(Seed(0).sum(&copy).to_le_bytes());
-        FILES.iter().map(|name| dir.join(name)).try_for_each(|path| {
-            data_dir::replace(&path, &copy).map_err(|error| DiskError::io(&path, error))
-        })
+        data_dir::write_copies(dir, FILES[0], &copy)
     }
 
     pub(crate) fn cipher(&self) -> Cipher {

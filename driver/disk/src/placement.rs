@@ -9,12 +9,13 @@ use jetwake::event::Failure;
 use jetwake::ids::GroupName;
 use jetwake::limits::Limits;
 use jetwake::wire::{
-    AppendEntry, EntryKind, MetaOp, MetaSnapshot, NamedPeer, PeerState, RaftGroup, RaftSnapshot,
+    AppendEntry, ClientInfo, EntryKind, MetaOp, MetaSnapshot, NamedPeer, PeerState, RaftGroup,
+    RaftSnapshot, StreamAssignment,
 };
 
 use crate::reader::{Reader, Source};
 use crate::segment::Extent;
-use crate::state::{Group, State};
+use crate::state::{ASIDE, Group, State};
 
 fn read(reader: &mut Reader, extent: Extent) -> Result<Option<Bytes>, Failure> {
     match reader.read(&Source { extent, staged: None }, &String::new) {
@@ -73,6 +74,8 @@ pub(crate) fn members(reader: &mut Reader, group: &Group) -> Result<Option<usize
 pub(crate) struct Assignments {
     /// The number of servers of each group.
     groups: BTreeMap<String, usize>,
+    /// The account of each stream's group, unless it is the global one.
+    accounts: BTreeMap<String, String>,
     /// Whether there is a meta group, and all its data is readable.
     complete: bool,
 }
@@ -93,7 +96,7 @@ impl Assignments {
             });
             this.complete &= snapshot.is_some();
             for stream in snapshot.into_iter().flat_map(|snapshot| snapshot.streams) {
-                this.add(stream.stream.group);
+                this.add_stream(stream.stream);
                 stream.consumers.into_iter().for_each(|consumer| this.add(consumer.group));
             }
         }
@@ -106,7 +109,7 @@ impl Assignments {
                         MetaOp::AssignStream(it)
                         | MetaOp::UpdateStream(it)
                         | MetaOp::StreamResized(it),
-                    ) => this.add(it.group),
+                    ) => this.add_stream(*it),
                     Ok(MetaOp::AssignConsumer(it) | MetaOp::ConsumerResized(it)) => {
                         this.add(it.group)
                     }
@@ -116,6 +119,19 @@ impl Assignments {
             }
         }
         Ok(this)
+    }
+
+    fn add_stream(&mut self, stream: StreamAssignment) {
+        let account = ClientInfo::account_of(stream.client.as_ref());
+        if account != ClientInfo::GLOBAL_ACCOUNT {
+            self.accounts.insert(stream.group.name.clone(), account.into());
+        }
+        self.add(stream.group);
+    }
+
+    /// The account of a stream, or of a copy that was set aside, unless it is the global one.
+    pub(crate) fn account(&self, group: &Group) -> Option<&str> {
+        self.accounts.get(group.name.split(ASIDE).next()?).map(String::as_str)
     }
 
     fn add(&mut self, group: RaftGroup) {

@@ -113,8 +113,8 @@ pub(crate) struct Reader {
     pages: Pages,
     /// The segments whose read errors have outlasted [`MAX_PAUSES`].
     unreadable: BTreeSet<u32>,
-    /// Receives the segment of each piece of corrupt data.
-    pub(crate) corrupt: Option<Sender<u32>>,
+    /// Receives each piece of corrupt data.
+    pub(crate) corrupt: Option<Sender<Extent>>,
     /// Whether it writes restored sectors again. Only the reader that overwrites erased messages
     /// may, or a restored sector could bring one back.
     pub(crate) rewrites: bool,
@@ -426,7 +426,7 @@ impl Reader {
     fn corrupt(&self, extent: Extent, what: &dyn Fn() -> String, why: &str) -> Failure {
         if let Some(corrupt) = &self.corrupt {
             // This fails only after the engine has stopped.
-            let _ = corrupt.send(extent.segment);
+            let _ = corrupt.send(extent);
         }
         let what = format!("{}: {why}", what());
         Failure::Damaged(damage(&self.path(extent.segment), Some(extent.offset), what))

@@ -13,11 +13,12 @@ use crate::state::{Chunks, Group, State};
 use crate::{LOG, segment};
 
 /// Names a group, and its stream if the store has the configuration.
-pub(crate) fn describe(group: &Group) -> String {
+pub(crate) fn describe(group: &Group, account: Option<&str>) -> String {
     let configured = group.configured.as_ref().and_then(|it| ConfigureStream::split(it).0);
     match configured.and_then(|entry| ConfigureStream::decode(&entry, &Limits::default()).ok()) {
         Some(stream) => {
-            format!("stream {} (group {})", stream.config.name.escape_debug(), group.name)
+            let account = account.map_or(String::new(), |it| format!("{}/", it.escape_debug()));
+            format!("stream {account}{} (group {})", stream.config.name.escape_debug(), group.name)
         }
         None => format!("group {}", group.name),
     }
@@ -28,7 +29,7 @@ pub(crate) fn warn_of_set_aside(dir: &Path, group: &Group) {
     tracing::warn!(
         target: LOG, "{}: {} is set aside with {} of messages, because the group was rescued without this \
          replica; `jetwake check` lists, exports and discards it",
-        dir.display(), describe(group), format_size(group.message_bytes()),
+        dir.display(), describe(group, None), format_size(group.message_bytes()),
     );
 }
 
@@ -44,7 +45,7 @@ pub(crate) fn warn(dir: &Path, state: &State, claimed: &[GroupName]) {
         if group.assigned || claimed.contains(group.name.as_str()) {
             continue;
         }
-        let what = describe(group);
+        let what = describe(group, None);
         let messages = format_size(group.message_bytes());
         let log = format_size(group.log_bytes() + group.chunks(false).map_or(0, Chunks::length));
         tracing::warn!(

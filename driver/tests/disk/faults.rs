@@ -8,6 +8,7 @@ use bytes::Bytes;
 use jetwake::command::LogChange;
 use jetwake::event::{Damage, Damaged, Event, Failure, TermAndVote};
 use jetwake::ids::{Index, Term};
+use jetwake_driver::disk::{Disk, Encryption};
 use rustix::process::Signal;
 
 use crate::rig::{A, B, Rig, names, record};
@@ -243,5 +244,13 @@ fn child_that_fills_its_disk() {
     assert_eq!(rig.opened[0].damage, []);
     let Event::Loaded { records, .. } = rig.load(A, 1, last, u64::MAX) else { panic!() };
     assert!(records.len() as u64 == last && records.iter().all(|record| *record == large));
+    rig.disk.close();
+
+    // A start writes a corrupt key file again, without any free space.
+    let (dir, key) = (dir.with_extension("encrypted"), Encryption::new(&[7; 32]).unwrap());
+    drop(Disk::open_encrypted(&dir, &key, &[], drop).unwrap());
+    fs::write(dir.join("key"), "corrupt").unwrap();
+    fs::write(&ballast, vec![1; 72 << 20]).unwrap_err();
+    Disk::open_encrypted(&dir, &key, &[], drop).unwrap();
     println!("full disk: seen");
 }

@@ -248,3 +248,22 @@ async fn check_lists_exports_and_discards_what_no_node_uses() {
         "{listed}"
     );
 }
+
+#[tokio::test]
+async fn the_deletion_of_a_stream_frees_the_segment_with_its_corrupt_messages() {
+    let mut server = Server::new(false);
+    let client = server.start(PROGRAM).await;
+    client.json("$JS.API.STREAM.CREATE.A", r#"{"name":"A"}"#).await;
+    for _ in 0..4 {
+        client.json("A", noise(&mut Random::new(1), 1_000_000)).await;
+    }
+    server.process.stop(0);
+    let damaged = segments(&server.process.dir(0)).remove(0);
+    overwrite(&damaged, 1_500_000, &[0; 10 * SECTOR]);
+    let client = server.start(PROGRAM).await;
+    client.request("$JS.API.STREAM.MSG.GET.A", r#"{"seq":2}"#).await;
+    server.process.logs(0, "are not served").await;
+    server.process.stop(0);
+    server.start(PROGRAM).await.json("$JS.API.STREAM.DELETE.A", "").await;
+    eventually("free space", async || !damaged.exists()).await;
+}

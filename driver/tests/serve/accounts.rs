@@ -5,7 +5,7 @@ use async_nats::{Client, ConnectOptions};
 use futures_util::StreamExt;
 use serde_json::{Value, json};
 
-use crate::support::eventually;
+use crate::support::{Ended, assert_contains, eventually, jetwake, utf8};
 use crate::{Raw, Servers, create_orders};
 
 const ACCOUNTS: &str = "accounts {
@@ -70,6 +70,10 @@ async fn each_account_of_a_cluster_has_its_own_subjects_streams_and_limits() {
     assert_eq!(api(&operator, "ACCOUNT.PURGE.B", "").await["initiated"], true);
     eventually("the purge", async || api(&b, "STREAM.NAMES", "").await["total"] == 0).await;
     assert_eq!(api(&a, "STREAM.NAMES", "").await["total"], 2);
+
+    servers.stop(0);
+    let listed = Ended::from(jetwake(&["check", utf8(&servers.dir(0))]).output()).succeeds();
+    assert_contains(listed, "stream A/ORDERS (");
 }
 
 #[tokio::test]

@@ -322,6 +322,7 @@ impl Census {
 
     /// Whether an assigned group waits only for servers that have left the cluster, and can do without
     /// them: it loses nothing, is in memory, or is a consumer that the meta group has moved off them.
+    /// The meta group's rescue also ends memberships, but is no consent to a stream's loss.
     fn outlives_removed_servers(&self, group: &Group, context: &Context<'_>) -> bool {
         let (view, cluster) = (self.view(group, &[]), &context.pace.cluster);
         let mut missing = view.electorate();
@@ -331,7 +332,7 @@ impl Census {
             && !target.iter().any(|peer| missing.contains(peer));
         missing.iter().all(|peer| cluster.has_left(*peer))
             && self.replicas.values().all(|it| it.condition != Condition::Halted)
-            && (group.in_memory
+            && (group.in_memory && !may_be_outdated(group, cluster)
                 || is_moved_consumer
                 || knows_target(group, cluster) && view.has_everything(is_unused))
     }

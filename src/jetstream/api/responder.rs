@@ -28,7 +28,8 @@ use crate::ids::{GroupId, Index, PeerId};
 use crate::jetstream::link::{Link, weight};
 use crate::jetstream::parts::Parts;
 use crate::time::{Duration, Time};
-use crate::wire::{ApiError, ResponseType};
+use crate::wire::control::Unfit;
+use crate::wire::{ApiError, ResponseType, StorageType};
 
 /// The time for which a request waits for a leader.
 const LEADER_WAIT: Duration = Duration::from_millis(500);
@@ -280,15 +281,15 @@ fn outside_responder(
     let Some(meta) = meta.filter(|_| !configured) else { return Responder::Other };
     let stream = groups.assignment(&link.stream_key(call.stream));
     let consumer = stream.and_then(|stream| stream.consumer(call.consumer));
-    let (offline, peers, errors) = match (scope, stream, consumer) {
+    let (offline, group, errors) = match (scope, stream, consumer) {
         (Scope::Stream, Some(stream), _) => (
             stream.offline(),
-            &stream.assignment.group.peers,
+            &stream.assignment.group,
             (ApiError::STREAM_OFFLINE_REASON, ApiError::STREAM_OFFLINE),
         ),
         (_, Some(stream), Some(consumer)) => (
             consumer.offline().or(stream.offline()),
-            &consumer.assignment.group.peers,
+            &consumer.assignment.group,
             (ApiError::CONSUMER_OFFLINE_REASON, ApiError::CONSUMER_OFFLINE),
         ),
         _ => {
@@ -307,10 +308,17 @@ fn outside_responder(
             };
         }
     };
+    // Such a server acknowledges no meta record, but still serves from memory.
+    let lacks_disk = |it: &PeerId| {
+        matches!(groups.pace.fitness.of(*it), Some(Unfit::HungDisk | Unfit::FailedDisk))
+    };
     match offline {
         _ if meta.leading.is_none() => Responder::Other,
         Some(why) => Responder::Refusal(errors.0.with(&[("err", &why)])),
-        None if meta.servers(groups.now, &groups.config.timers).all_offline(peers) => {
+        None if group.storage == StorageType::Memory && group.peers.iter().any(lacks_disk) => {
+            Responder::Other
+        }
+        None if meta.servers(groups.now, &groups.config.timers).all_offline(&group.peers) => {
             Responder::Refusal(errors.1)
         }
         None => Responder::Other,

@@ -51,8 +51,8 @@ pub(super) struct Reclaim {
     merged: BTreeSet<u32>,
     /// Segments with a bad sector. They stay until their data is removed or repaired.
     unreadable: BTreeSet<u32>,
-    /// The segments in which reads find corruption, if the server has no peers.
-    pub(super) corrupt: Option<Receiver<u32>>,
+    /// The data in which reads find corruption, if the server has no peers.
+    pub(super) corrupt: Option<Receiver<Extent>>,
     /// The items to move, each with its group's number. They may have changed since the survey.
     queue: VecDeque<(u64, Item)>,
     /// The blocks to measure: the number of each one's group, and its first sequence.
@@ -118,10 +118,17 @@ fn visit_log(group: &Group, mut visit: impl FnMut(Item, Extent)) {
 }
 
 impl Engine {
-    /// Keeps the segments with corrupt data that no peer can replace, even once nothing refers to it.
+    /// Keeps the segments with a corrupt record or snapshot that no peer can replace, even once nothing
+    /// refers to it. Corrupt messages need no such care: they stay until their stream removes them.
     pub(super) fn preserve_corrupt(&mut self) {
         let found = self.reclaim.corrupt.iter().flat_map(Receiver::try_iter);
-        let before = self.state.preserved.len();
+        let mut found: BTreeSet<_> = found.map(|extent| extent.position()).collect();
+        if found.is_empty() {
+            return;
+        }
+        let blocks = self.state.groups.values().flat_map(|group| group.blocks.iter());
+        blocks.flat_map(Block::extents).for_each(|extent| _ = found.remove(&extent.position()));
+        let (before, found) = (self.state.preserved.len(), found.into_iter().map(|at| at.segment));
         self.state.preserved.extend(found.filter(|found| self.writer.segments.contains_key(found)));
         if self.state.preserved.len() > before {
             self.write_index();
@@ -294,7 +301,6 @@ impl Engine {
             let Use { bytes, neighbours, .. } = used.get(&segment).copied().unwrap_or_default();
             live += bytes.min(length);
             if self.reclaim.unreadable.contains(&segment)
-                || self.state.preserved.contains(&segment)
                 || segment < newest && !used.contains_key(&segment)
             {
                 continue;

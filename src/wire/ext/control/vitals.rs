@@ -93,6 +93,8 @@ pub(crate) struct MetaProgress {
     pub(crate) applied: Index,
     /// The last record that may delete a stream. A grant counts once its recipient has applied it.
     pub(crate) last_deletion: Index,
+    /// The last that may delete a stream in memory. Those go on while a disk takes no meta record.
+    pub(crate) last_deletion_in_memory: Index,
     /// Members whose grants from this server have all expired.
     pub(crate) expired: Vec<PeerId>,
 }
