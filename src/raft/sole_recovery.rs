@@ -141,12 +141,15 @@ impl Raft {
         let alone = PeerState { cluster_size: 1, peers: vec![self.me], domain: Default::default() };
         let alone = alone.to_bytes();
         let mut entries = vec![];
-        entries.extend(self.census.is_rescuing.then(|| (EntryKind::PeerState, &alone[..])));
+        // A log that has lost its incarnation's first snapshot must be renumbered again.
+        let renumbers = core::mem::take(&mut self.census.is_rescuing)
+            || Incarnation::of(self.log.last().term) < Incarnation::of(self.term);
+        entries.extend(renumbers.then(|| (EntryKind::PeerState, &alone[..])));
         entries.extend(entry.as_deref().map(|entry| (EntryKind::Normal, entry)));
         if !entries.is_empty() {
             self.append_alone(context, append_entry_of(&entries));
         }
-        if core::mem::take(&mut self.census.is_rescuing) {
+        if renumbers {
             self.membership.append(self.log.last().index, Members::new([self.me]));
             self.members_changed();
         }

@@ -13,8 +13,6 @@
 //! An entry that cannot be decoded, or is meant for another state machine, stops the stream before
 //! any of it is applied. A replica that continued would diverge from those that understand it.
 
-use alloc::boxed::Box;
-use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -23,8 +21,9 @@ use bytes::{Bytes, BytesMut};
 use thiserror::Error;
 
 use super::catchup::cancel::Stopped;
+use super::changes::{Changes, ranges};
 use super::contents::{Applied, Contents};
-use super::index::{Ranges, Sweep};
+use super::index::Sweep;
 use super::publish::counter::value_of;
 use super::publish::header::{self, Fields};
 use super::publish::header_edit;
@@ -33,10 +32,10 @@ use super::resume::Unfinished;
 use super::staging::StagedMessage;
 use super::{Notice, Phase, Stream, check_assigned};
 use crate::canary::inject_bug;
-use crate::command::{Answer, Exchange, Place, Report, StoreChange};
+use crate::command::{Answer, Place, Report, StoreChange};
 use crate::config::ConfigError;
 use crate::context::Context;
-use crate::event::{Damage, StoreMark};
+use crate::event::Damage;
 use crate::ids::{Index, RequestId, Sequence};
 use crate::internal::work::Exhausted;
 use crate::subject_transform::TooLong;
@@ -50,7 +49,7 @@ const ANSWERS: usize = 16 * 1024;
 
 /// The reason why a record cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-enum ApplyError {
+pub(super) enum ApplyError {
     #[error(transparent)]
     Wire(#[from] WireError),
     #[error("op {0} is not a stream op, or comes from a newer server")]
@@ -87,20 +86,6 @@ pub(super) enum Stage {
     /// The stream had this first sequence and this many messages before the purge. An unfiltered
     /// purge ends before `cut`.
     Purging { first: Sequence, held: u64, cut: Option<Sequence> },
-}
-
-/// A record's changes that have not been passed to the store yet.
-#[derive(Debug, Default)]
-pub(super) struct Changes {
-    places: Vec<Place>,
-    removed: Ranges,
-    /// The block that `places` refers to, if that is not the record itself.
-    copied: BytesMut,
-    /// If they move a position in a source, the store's mark without them.
-    before_sourced: Option<StoreMark>,
-    stage: Stage,
-    /// The rest of the committed batch that is being applied, and its block.
-    batch: Option<(VecDeque<StagedMessage>, Bytes)>,
 }
 
 impl Stream {
@@ -186,6 +171,9 @@ impl Stream {
         // batch.
         let ends_batch = !handed_over;
         inject_bug!(context.limits, LeftBatchGoesOn, ends_batch = false);
+        if entry.entries.is_empty() && self.is_sole(context) {
+            self.contents.lose_batch(entry.term);
+        }
         if ends_batch {
             inject_bug!(context.limits, HalfBatchSurvives, {
                 self.apply_batch(context, changes, record)?
@@ -296,6 +284,9 @@ impl Stream {
         let part = BatchMessage::decode(&data, context.limits)?;
         let inner = data.slice(BatchMessage::inner_offset(&data)?..);
         let commit = part.view().commit;
+        if self.is_sole(context) && self.contents.lacks_start_of(&part) {
+            return Ok(());
+        }
         if !self.contents.stage(context.limits, &part, (inner, record)) || !commit {
             return Ok(());
         }
@@ -710,90 +701,4 @@ impl Stream {
         self.notices.push_back(Notice::Stopped(why.clone()));
         self.phase = Phase::Stopped(Stopped::new(why));
     }
-}
-
-impl Changes {
-    /// The first message that the store has not received.
-    pub(super) fn first_added(&self) -> Option<Sequence> {
-        self.places.first().map(|place| place.sequence)
-    }
-
-    /// The offset and length of a message that is stored unchanged.
-    fn place(&mut self, record: &[u8], data: &[u8]) -> Result<(u32, u32), ApplyError> {
-        if self.copied.is_empty() {
-            return part_of(record, data).ok_or(ApplyError::Apart);
-        }
-        let offset = self.copied.len();
-        self.copied.extend_from_slice(data);
-        self.copied_from(offset)
-    }
-
-    /// Copies a modified message and returns its offset and length in the copy. The record's other
-    /// messages are copied too, because the store receives one block.
-    fn copy(
-        &mut self,
-        record: &[u8],
-        message: &StreamMessageView<'_>,
-    ) -> Result<(u32, u32), ApplyError> {
-        if self.copied.is_empty() {
-            for place in &mut self.places {
-                let (start, length) = (place.offset as usize, place.length as usize);
-                let data = record.get(start..start + length).ok_or(ApplyError::Apart)?;
-                // Fits, because it is at most the offset in the record.
-                place.offset = self.copied.len() as u32;
-                self.copied.extend_from_slice(data);
-            }
-        }
-        let offset = self.copied.len();
-        message.encode_allow_compress(&mut self.copied)?;
-        self.copied_from(offset)
-    }
-
-    fn copied_from(&self, offset: usize) -> Result<(u32, u32), ApplyError> {
-        let length = self.copied.len() - offset;
-        let place = u32::try_from(offset).ok().zip(u32::try_from(length).ok());
-        place.ok_or(ApplyError::TooLarge)
-    }
-
-    /// Takes the accumulated changes as one atomic store change, with its size in bytes.
-    fn take(&mut self, record: &Bytes) -> Option<(StoreChange, u64)> {
-        let mut places = core::mem::take(&mut self.places);
-        let mut removed = core::mem::take(&mut self.removed);
-        removed.sort();
-        // Messages that were added and removed again never reach the store.
-        if let Some(first) = places.first().map(|place| place.sequence) {
-            let new = removed.split_off(first);
-            if !new.is_empty() {
-                places.retain(|place| !new.contains(place.sequence));
-            }
-        }
-        let bytes = places.iter().map(|place| u64::from(place.length)).sum();
-        let block = match self.copied.is_empty() {
-            true => record.clone(),
-            false => core::mem::take(&mut self.copied).freeze(),
-        };
-        let change = match (places.is_empty(), removed.is_empty()) {
-            (true, true) => return None,
-            (true, false) => ranges(removed),
-            (false, true) => StoreChange::Messages { block, places },
-            (false, false) => {
-                let removed = removed.into_vec();
-                let exchange = Exchange { removed, block, places };
-                StoreChange::Exchange(Box::new(exchange))
-            }
-        };
-        Some((change, bytes))
-    }
-}
-
-fn ranges(removed: Ranges) -> StoreChange {
-    StoreChange::Remove(removed.into_vec())
-}
-
-/// The offset and length of `part` in `outer`, if it is a slice of it.
-fn part_of(outer: &[u8], part: &[u8]) -> Option<(u32, u32)> {
-    let offset = (part.as_ptr() as usize).checked_sub(outer.as_ptr() as usize)?;
-    let inside = offset.checked_add(part.len()).is_some_and(|end| end <= outer.len());
-    inside.then_some(())?;
-    Some((u32::try_from(offset).ok()?, u32::try_from(part.len()).ok()?))
 }

@@ -31,6 +31,7 @@ pub mod dedupe;
 pub mod index;
 
 mod apply;
+mod changes;
 mod contents;
 pub(crate) mod duration;
 mod fetch;

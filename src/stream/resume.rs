@@ -9,7 +9,7 @@ use alloc::boxed::Box;
 use bytes::Bytes;
 
 use super::Stream;
-use super::apply::Changes;
+use super::changes::Changes;
 use crate::context::Context;
 use crate::ids::{Index, Sequence};
 use crate::internal::work::{Allowance, Scheduler};

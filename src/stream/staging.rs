@@ -10,6 +10,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::contents::{Applied, Contents};
 use crate::canary::inject_bug;
+use crate::ids::Term;
 use crate::limits::Limits;
 use crate::wire::{BatchMessage, StreamMessage};
 
@@ -93,6 +94,19 @@ impl Contents {
             return false;
         }
         true
+    }
+
+    /// Drops the staged batch if it continues in a lost record, of the leader that proposed it whole.
+    /// It was stored then, so counting it as failed would give its sequences to later messages.
+    pub(super) fn lose_batch(&mut self, term: Term) {
+        self.staged.take_if(|_| term == self.applied.term);
+    }
+
+    /// Whether a message continues a batch from a lost record. It must not count as failed either.
+    pub(super) fn lacks_start_of(&self, part: &BatchMessage) -> bool {
+        self.staged.is_none()
+            && part.view().batch_sequence > 1
+            && part.message().view().sequence > self.index.last().plus(self.failed)
     }
 
     /// Abandons the staged batch. Each of its messages counts as failed.

@@ -1,8 +1,8 @@
 //! Groups that have lost replicas: those that go on by themselves, and those that need a rescue.
 
 use jetwake::command::{Command, LogChange};
-use jetwake::event::{Event, Impairment, Loss, RecoveryStatus, Request};
-use jetwake::ids::{ByteCount, GroupId, GroupName, Index, PeerId, WriteId};
+use jetwake::event::{Event, Impairment, Loss, RecoveryStatus, Request, TermAndVote};
+use jetwake::ids::{ByteCount, GroupId, GroupName, PeerId, WriteId};
 use jetwake::options::Options;
 use jetwake::status::Health;
 use jetwake::time::Duration;
@@ -219,7 +219,7 @@ fn the_current_replicas_and_not_the_founders_decide_who_recovers_alone() {
 }
 
 #[test]
-fn a_member_that_has_lost_its_log_keeps_its_messages_despite_an_outdated_removal() {
+fn a_member_that_has_lost_its_log_keeps_its_replica_despite_an_outdated_removal() {
     let mut servers = cluster(3, 3, "file");
     let at = (servers.await_stream_leader("S").0 + 1) % 3;
     let [removed, _] = [1, 3].map(|replicas| {
@@ -232,11 +232,16 @@ fn a_member_that_has_lost_its_log_keeps_its_messages_despite_an_outdated_removal
     servers.stop(at);
     let (disk, group) = (&mut servers.servers[at].disk, GroupId(99));
     let meta = GroupName::new("_meta_").unwrap();
+    for name in [&name, &meta] {
+        disk.perform(Command::EraseGroup(name.clone()));
+    }
     let old = removed.log(&meta).unwrap().snapshot.clone().unwrap();
+    let vote = TermAndVote { term: old.term, vote: None };
     let lost = Impairment { lost: Loss::Records { promised: old.term }, found: Vec::new() };
     for (name, change) in [
         (&name, LogChange::Standing(RecoveryStatus::Impaired(lost.clone()))),
-        (&name, LogChange::Reset { last: Index::ZERO }),
+        (&name, LogChange::TermAndVote(vote)),
+        (&meta, LogChange::TermAndVote(vote)),
         (&meta, LogChange::Standing(RecoveryStatus::Impaired(lost))),
         (&meta, LogChange::Snapshot { index: old.index, term: old.term, file: old.file }),
         (&meta, LogChange::Reset { last: old.index }),

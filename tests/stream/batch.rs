@@ -310,6 +310,21 @@ fn a_batch_may_span_records() {
     pair.assert_same();
 }
 
+#[test]
+fn a_batch_with_a_lost_record_does_not_renumber_the_later_messages_of_an_only_replica() {
+    for lost in 0..3 {
+        let mut pair = Pair::new(&atomic());
+        pair.log.split_after = Some(2);
+        pair.batch("uuid", 6);
+        assert_eq!(pair.publish("s.a", "later").commit_alone(), ack(7));
+        pair.two.enable_repairs();
+        pair.two.stream.set_others(&[].into());
+        pair.log.records[lost].1.entries = Default::default();
+        pair.log.feed(&mut pair.two);
+        assert_eq!(pair.two.kept(), [7], "without record {lost}");
+    }
+}
+
 /// nats-server's pull request 7322: a start finds a batch that is applied, and another that is not.
 #[test]
 fn defect_50_a_start_in_the_middle_of_batches_stores_each_once() {

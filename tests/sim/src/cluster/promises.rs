@@ -334,9 +334,14 @@ impl Cluster {
     fn check_final(&self, JetStream { clients, promises, .. }: &JetStream) -> Result<(), Broken> {
         if promises.are_void {
             self.check_flow(promises, clients)?;
+            // Only that stream acknowledges, and the meta group may have lost its assignment.
+            let has_fed = self
+                .groups()
+                .any(|it| promises.streams.get(FED).is_some_and(|all| all.contains(&it)));
             for group in self.groups() {
                 let node = self.leader(group).and_then(|at| self.processes[at.0].node.as_ref());
                 if let Some(consumer) = node.and_then(|node| node.consumer(group))
+                    && (has_fed || consumer.config().durable_name != FEED)
                     && let Some(message) = consumer.state().pending.keys().next()
                 {
                     let name = &consumer.config().durable_name;
