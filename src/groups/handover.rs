@@ -56,12 +56,13 @@ impl Handover {
     fn transfer(&mut self, group: &mut Group, context: &mut Context<'_>) {
         let (raft, fitness, term) = (&group.raft, &context.pace.fitness, group.raft.term());
         let others = raft.others().iter().copied();
-        let mut peers: Vec<_> =
-            others.filter(|it| fitness.is_responsive(*it) && raft.keeps_up(context, *it)).collect();
-        // A vote must reach the disk.
-        if peers.len() + usize::from(fitness.own.unfit < Some(Unfit::HungDisk))
-            < raft.members().quorum()
-        {
+        let mut peers: Vec<_> = others.filter(|it| fitness.is_responsive(*it)).collect();
+        // A vote must reach the disk. A member that lags can vote, and a hung disk cannot catch it up.
+        let can_vote = group.in_memory || fitness.own.unfit < Some(Unfit::HungDisk);
+        let responsive = peers.len();
+        peers.retain(|it| raft.keeps_up(context, *it));
+        let voters = if can_vote { peers.len() + 1 } else { responsive };
+        if voters < raft.members().quorum() {
             return;
         }
         peers.retain(|peer| {

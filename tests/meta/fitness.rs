@@ -112,6 +112,15 @@ fn a_server_notices_its_hung_disk_and_goes_on_serving_from_memory() {
 }
 
 #[test]
+fn a_leader_with_a_hung_disk_hands_over_although_a_voter_lags() {
+    let mut servers = led_by_first();
+    servers.behind.insert(1);
+    afflict(&mut servers, 0, Unfit::HungDisk);
+    keep_busy(&mut servers, 6);
+    assert_eq!(servers.leaderships(0), 0);
+}
+
+#[test]
 fn a_failed_write_of_one_group_makes_a_server_hand_over_all() {
     let mut servers = led_by_first();
     let group = servers.group(0, "BUSY").unwrap();

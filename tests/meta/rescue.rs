@@ -162,6 +162,19 @@ fn a_replica_reads_all_its_messages_before_it_becomes_the_only_copy() {
 }
 
 #[test]
+fn a_stream_grows_back_onto_a_former_server_although_it_has_a_corrupt_message() {
+    let mut servers = compared_every(Duration::from_secs(3600), 2, 2, "file");
+    servers.js_configure("UPDATE", &json!({ "name": "S", "num_replicas": 1 }));
+    servers.wait(Duration::from_secs(30));
+    servers.compact("S");
+    servers.corrupt = servers.stream_leader("S");
+    servers.js_configure("UPDATE", &json!({ "name": "S", "num_replicas": 2 }));
+    servers.wait(Duration::from_secs(60));
+    servers.wait_for("two members", |it| it.members_of_stream("S") == Some(2));
+    ok(servers.js("STREAM.MSG.GET.S", r#"{"seq":2}"#));
+}
+
+#[test]
 fn a_list_counts_the_replicas_whose_survivor_has_just_stopped() {
     let mut servers = cluster(3, 3, "file");
     empty(&mut servers, &[1, 2], "file");

@@ -118,14 +118,17 @@ impl Stream {
 
     /// Starts the requested rescan, if the replica is ready for it. Returns whether it started.
     pub(crate) fn rescan_if_requested(&mut self, context: &mut Context<'_>) -> bool {
-        self.contents.rescan_requested && self.may_rescan() && self.rescan_lost(context)
+        self.contents.rescan_requested && self.may_rescan(context) && self.rescan_lost(context)
     }
 
-    fn may_rescan(&self) -> bool {
+    fn may_rescan(&self, context: &Context<'_>) -> bool {
         let at_boundary = self.contents.staged.is_none() && self.is_between_records();
         // During a restore or catchup the index is incomplete, so the mark would omit messages.
-        // Only current members count, since former ones may never return.
-        self.is_current() && at_boundary && !self.members.is_empty()
+        // Former members may never return, and count only if a census can end the wait for them.
+        self.is_current()
+            && at_boundary
+            && (!self.members.is_empty()
+                || self.sole == Some(false) && context.pace.cluster.recovers)
     }
 
     fn read_again(
@@ -134,7 +137,7 @@ impl Stream {
         suspect: SuspectRanges,
         why: String,
     ) -> bool {
-        if !self.may_rescan() {
+        if !self.may_rescan(context) {
             return false;
         }
         let contents = &mut self.contents;

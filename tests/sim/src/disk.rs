@@ -76,6 +76,8 @@ pub struct Disk {
     /// The groups whose recovery state is `Unknown` until one is written. For the others it is
     /// `Whole`.
     wiped: BTreeSet<GroupId>,
+    /// The groups whose commands complete apart from the others.
+    pub(crate) in_memory: BTreeSet<GroupId>,
     dice: Dice,
     groups: BTreeMap<GroupId, GroupDisk>,
     waiting: VecDeque<LogWrite>,
@@ -131,6 +133,8 @@ pub enum DiskWork {
     SyncStore { group: GroupId, through: StoreId, covers: Option<StoreId> },
     /// A load or read, with the data as of its start.
     Answer(Box<Event>),
+    /// A command of a group in memory, with its result. No fault of the disk affects it.
+    Memory(GroupId, Box<Event>),
 }
 
 /// The result of a completed operation.
@@ -161,6 +165,7 @@ impl Disk {
             full: false,
             fail_next_write: false,
             wiped: BTreeSet::new(),
+            in_memory: BTreeSet::new(),
             dice,
             groups: BTreeMap::new(),
             waiting: VecDeque::new(),
@@ -276,6 +281,9 @@ impl Disk {
             LogChange::Append { .. } | LogChange::Snapshot { .. } | LogChange::SnapshotPart { .. }
         );
         disk.log.write(change);
+        if self.in_memory.contains(&group) {
+            return Ok(Some(from_memory(now, group, Event::WrittenAhead(id))));
+        }
         self.waiting.push_back(LogWrite { id, group, needs_space });
         Ok(self.begin_sync(now))
     }
@@ -320,6 +328,10 @@ impl Disk {
         }
         let adds = matches!(change, StoreChange::Messages { .. } | StoreChange::Exchange(_));
         disk.store.write((change, mark));
+        if self.in_memory.contains(&group) {
+            disk.store.sync(usize::MAX);
+            return Ok(from_memory(now, group, Event::StoredAhead(id)));
+        }
         disk.store_failed |= self.full && adds;
         if !disk.store_failed {
             disk.unsynced.push_back(id);
@@ -340,6 +352,9 @@ impl Disk {
     ) -> Result<(Time, DiskWork), String> {
         if self.asked.store.is_none_or(|last| through > last) && through > StoreId::ZERO {
             return Err(format!("asks to sync store write {through}, which it never asked for"));
+        }
+        if self.in_memory.contains(&group) {
+            return Ok(from_memory(now, group, Event::StoreSynced { group, through }));
         }
         let covers = self.groups.entry(group).or_default().unsynced.back().copied();
         let syncing = self.takes(|conditions| &conditions.sync);
@@ -362,7 +377,7 @@ impl Disk {
         ascending("load", &mut self.asked.load, id)?;
         let log = self.groups.entry(group).or_default().log.current();
         let answer = log.load(id, range, bytes, |index| log.is_readable(index))?;
-        Ok(self.answer(now, id, answer))
+        Ok(self.answer(now, group, id, answer))
     }
 
     /// Starts a load of a part of a snapshot.
@@ -383,7 +398,7 @@ impl Disk {
         if range.1.get() == 0 {
             return Err(format!("load {id} asks for no bytes of a snapshot"));
         }
-        Ok(self.answer(now, id, Event::SnapshotLoaded { load: id, part }))
+        Ok(self.answer(now, group, id, Event::SnapshotLoaded { load: id, part }))
     }
 
     /// Starts a read of messages.
@@ -407,10 +422,19 @@ impl Disk {
                 Event::Read { load: id, messages, next }
             }
         };
-        Ok(self.answer(now, id, answer))
+        Ok(self.answer(now, group, id, answer))
     }
 
-    fn answer(&mut self, now: Time, load: LoadId, answer: Event) -> (Time, DiskWork) {
+    fn answer(
+        &mut self,
+        now: Time,
+        group: GroupId,
+        load: LoadId,
+        answer: Event,
+    ) -> (Time, DiskWork) {
+        if self.in_memory.contains(&group) {
+            return from_memory(now, group, answer);
+        }
         let event = if self.dice.chance(self.conditions.read_failures) {
             let failure = Failure::Io(damage("log", "the simulated disk does not read"));
             Event::LoadFailed { load, failure }
@@ -427,6 +451,16 @@ impl Disk {
             DiskWork::Take { group, id } => self.taken(group, id),
             DiskWork::SyncStore { group, through, covers } => {
                 self.store_synced(group, through, covers)
+            }
+            DiskWork::Memory(group, event) => {
+                let is_write = matches!(*event, Event::WrittenAhead(id) if self.erased.get(&group) < Some(&id));
+                let disk = self.groups.get_mut(&group).filter(|_| is_write);
+                let durable = disk.and_then(|it| Some((group, it.log.sync_one()?)));
+                Done {
+                    events: smallvec![*event],
+                    durable: durable.into_iter().collect(),
+                    next: None,
+                }
             }
             DiskWork::Answer(event) => Done { events: smallvec![*event], ..Done::default() },
         }
@@ -561,6 +595,13 @@ pub(crate) fn opened(log: &Log, store: &Store, whole_snapshots: usize) -> Opened
         opened.snapshot = Some(SnapshotFound::InParts { length: snapshot.file.len() as u64 });
     }
     opened
+}
+
+/// The time that a command of a group in memory takes.
+pub(crate) const MEMORY_TAKES: Duration = Duration::from_micros(50);
+
+fn from_memory(now: Time, group: GroupId, event: Event) -> (Time, DiskWork) {
+    (now + MEMORY_TAKES, DiskWork::Memory(group, Box::new(event)))
 }
 
 fn ascending<T: Copy + Ord + std::fmt::Display>(

@@ -223,6 +223,9 @@ impl Cluster {
         if self.jetstream.is_some() && self.groups.get(group.0 as usize).is_some_and(is_volatile) {
             self.assigned.volatile.insert(group, (machine, self.incarnations[machine.0]));
         }
+        if storage == StorageType::Memory && self.recovers_groups() && !self.has_engines() {
+            self.disks[machine.0].in_memory.insert(group);
+        }
         self.disks[machine.0].begin(group);
         self.assigned.opening.push(group);
     }

@@ -14,7 +14,7 @@ use jetwake::wire::StorageType;
 
 use super::{Cluster, Due};
 use crate::dice::Dice;
-use crate::disk::{Recovered, Wreck};
+use crate::disk::{MEMORY_TAKES, Recovered, Wreck};
 use crate::engine::{BAD_SECTOR, Engine, Files, StartEngine, damage};
 use crate::faults::{Fault, Relief};
 use crate::log::Log;
@@ -26,7 +26,6 @@ use crate::setup::Setup;
 const RECOVERS: &str = "the engine recovers what it reported as durable";
 const STARTS: &str = "the engine starts on its files";
 const TICK: Duration = Duration::from_millis(250);
-const MEMORY_WRITE: Duration = Duration::from_micros(50);
 /// The number of damages that one fault draws, until all groups can survive one.
 const ATTEMPTS: usize = 8;
 
@@ -52,6 +51,7 @@ struct Volume {
     erased: BTreeSet<GroupId>,
     /// The events that the node has not received yet.
     events: Vec<Event>,
+    from_memory: Vec<Event>,
     commit_is_due: bool,
     /// See [`Engine::leave_free`].
     free: Option<u64>,
@@ -70,8 +70,10 @@ impl fmt::Debug for Volume {
 pub(super) enum Step {
     Commit,
     Tick,
-    /// A read, or a write to memory, completes.
+    /// A read completes.
     Report,
+    /// A command of a group in memory completes, even if the disk hangs.
+    Memory,
 }
 
 impl Engines {
@@ -150,9 +152,13 @@ impl Cluster {
             Command::Write { group, .. }
             | Command::Store { group, .. }
             | Command::SyncStore { group, .. }
+            | Command::Load { group, .. }
+            | Command::LoadSnapshot { group, .. }
+            | Command::Read { group, .. }
+            | Command::ReadSummaries { group, .. }
                 if is_in_memory(group) =>
             {
-                (Step::Report, MEMORY_WRITE)
+                (Step::Memory, MEMORY_TAKES)
             }
             Command::Write { .. } | Command::SyncStore { .. } => {
                 (Step::Commit, disk.takes(|conditions| &conditions.sync))
@@ -189,10 +195,11 @@ impl Cluster {
                 {
                     disk.set_opened(group, opened)
                 }
+                event if matches!(step, Step::Memory) => volume.from_memory.push(event),
                 event => volume.events.push(event),
             }
         }
-        if matches!(step, Step::Report) || !std::mem::replace(&mut volume.commit_is_due, true) {
+        if !matches!(step, Step::Commit) || !std::mem::replace(&mut volume.commit_is_due, true) {
             self.schedule_engine(machine, after, step);
         }
     }
@@ -208,10 +215,12 @@ impl Cluster {
                 engine.tick();
                 has_work = engine.commit();
             }
-            Step::Report => {}
+            Step::Report | Step::Memory => {}
         }
-        let mut events = std::mem::take(&mut volume.events);
-        events.extend(engine.events());
+        let mut events = std::mem::take(&mut volume.from_memory);
+        if !matches!(step, Step::Memory) {
+            events.extend(volume.events.drain(..).chain(engine.events()));
+        }
         if has_work && !std::mem::replace(&mut volume.commit_is_due, true) {
             let after = self.disks[machine.0].takes(|conditions| &conditions.sync);
             self.schedule_engine(machine, after, Step::Commit);
@@ -266,7 +275,7 @@ impl Cluster {
         let mut may_differ = std::mem::take(&mut volume.erased);
         let in_memory = volume.assigned.iter().filter(|(_, it)| it.1 == StorageType::Memory);
         may_differ.extend(in_memory.map(|(group, _)| *group));
-        volume.events.clear();
+        (volume.events, volume.from_memory) = Default::default();
         (volume.seed, volume.commit_is_due, volume.failing) = (dice.bits(), false, false);
         let groups = self.recover(machine, &files).unwrap_or_else(|what| {
             self.violate(RECOVERS, format!("{machine}: {what}"));

@@ -43,6 +43,9 @@ impl Cluster {
                 // A disk is judged only by the commands that it gets, and a new term is a write.
                 self.hang_disk(victim);
                 self.step_down(group, None);
+                if let Some(meta) = self.assigned.meta.filter(|_| self.is_in_memory(group)) {
+                    self.step_down(meta, None);
+                }
             }
         }
         self.note(Some(victim), "unfit leaders");

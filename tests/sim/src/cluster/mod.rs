@@ -423,6 +423,12 @@ impl Cluster {
             | Due::Engine { machine, incarnation, .. }
             | Due::Reopen { machine, incarnation, .. }
                 if self.incarnations[machine.0] != incarnation => {}
+            Due::Disk { machine, work: work @ DiskWork::Memory(..), .. } => {
+                self.disk_done(machine, work)
+            }
+            Due::Engine { machine, step: step @ engine::Step::Memory, .. } => {
+                self.step_engine(machine, step)
+            }
             Due::Disk { machine, .. }
             | Due::Engine { machine, .. }
             | Due::Reopen { machine, .. }
