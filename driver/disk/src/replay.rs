@@ -103,17 +103,34 @@ pub(crate) fn replay_after_gap(
     mut next: Position,
     evidence: Evidence,
 ) -> Result<BTreeSet<u64>, DiskError> {
-    let mut after_gap = AfterGap::default();
+    let (mut after_gap, mut unstored) = (AfterGap::default(), BTreeSet::new());
     for (&number, &length) in segments.range(next.segment..) {
         let segment = Segment::open(volume, number, length, state.seed)?;
         let failed = |error| DiskError::io(&segment.path, error);
         let start = next.max(Position { segment: number, offset: 0 });
-        for (at, _) in segment.headers(start).map_err(failed)? {
+        let headers = segment.headers(start).map_err(failed)?;
+        let is_newest = segments.range(number..).skip(1).all(|(_, length)| *length == 0);
+        let synced = headers.iter().map(|(_, header)| header.synced).max().unwrap_or(0);
+        let mut is_torn = false;
+        for (at, _) in headers {
             if at < next {
                 continue;
             }
             let Some(batch) = segment.batch(at).map_err(failed)? else { continue };
-            let Some(changes) = batch.decode(segment.cipher.as_ref()) else { continue };
+            let Some(mut changes) = batch.decode(segment.cipher.as_ref()) else { continue };
+            let may_be_torn = is_newest
+                && batch.end() > synced
+                && !matches!(evidence, Evidence::Synced(mark) if mark > at);
+            is_torn |= may_be_torn && segment.complete(&batch, &changes).map_err(failed)?.is_none();
+            // The log still has those messages, and would not be applied past the store's mark.
+            changes.retain(|(group, change)| match change {
+                Change::Store { .. } if is_torn => {
+                    unstored.insert(*group);
+                    false
+                }
+                Change::MoveMessages { .. } => !unstored.contains(group),
+                _ => true,
+            });
             if at != next {
                 after_gap = AfterGap::default();
             }
@@ -291,11 +308,10 @@ impl<'a> Segment<'a> {
         Ok(memchr::memmem::find_iter(&rest, MAGIC).filter_map(header).collect())
     }
 
-    /// Checks the data of a batch that may be torn. If it is complete, this writes it again: after
-    /// a failed fsync it may exist only in the page cache, where no later fsync would find it.
-    fn adopt(&self, batch: &Batch, changes: &[(u64, Change)]) -> io::Result<bool> {
-        let Some(mut bytes) = self.read(batch.at.offset, batch.header.length())? else {
-            return Ok(false);
+    /// Reads a batch that may be torn. Returns `None` unless all its data is intact.
+    fn complete(&self, batch: &Batch, changes: &[(u64, Change)]) -> io::Result<Option<Vec<u8>>> {
+        let Some(bytes) = self.read(batch.at.offset, batch.header.length())? else {
+            return Ok(None);
         };
         let extents = changes.iter().flat_map(|(_, change)| change.extents());
         for extent in extents.filter(|extent| extent.position() >= batch.at) {
@@ -304,9 +320,16 @@ impl<'a> Segment<'a> {
             let decode =
                 |data: &[u8]| codec::decode(self.cipher.as_ref(), extent, data.to_vec().into());
             if !data.and_then(decode).is_some_and(|data| extent.holds(&data, self.seed)) {
-                return Ok(false);
+                return Ok(None);
             }
         }
+        Ok(Some(bytes))
+    }
+
+    /// Writes such a batch again if it is complete: after a failed fsync it may exist only in the page
+    /// cache, where no later fsync would find it.
+    fn adopt(&self, batch: &Batch, changes: &[(u64, Change)]) -> io::Result<bool> {
+        let Some(mut bytes) = self.complete(batch, changes)? else { return Ok(false) };
         // One copy of the header or of the changes may be torn.
         bytes.truncate((DATA + batch.header.data) as usize);
         let header = batch.header.encode(batch.at, self.seed);

@@ -124,13 +124,38 @@ fn a_server_without_peers_keeps_what_follows_lost_changes_and_names_the_rest() {
 }
 
 #[test]
-fn a_segment_with_unreadable_bytes_outlives_its_groups() {
-    let (mut workload, rig) = killed(30);
+fn a_torn_store_write_hides_no_logged_message_although_the_watermark_is_lost() {
+    let (mut workload, mut rig) = killed(4);
+    let (before, steps) = (workload.store(0), workload.steps.len());
+    workload.publish(0, (2, 60), false, Vec::new());
+    workload.append(0, "a later record".into());
+    run(&mut rig, &workload, steps);
+    let (whole, name) =
+        (without(&unprotected(&rig.volume.files()), &[watermark::NAME]), segment::name(1));
+    let (mut bytes, message) =
+        (file(&whole, &name), workload.store(0).messages.pop_last().unwrap().1);
+    let at = memchr::memmem::rfind(&bytes, &message).unwrap();
+    bytes[at] ^= 1;
+    let found = Rig::alone(with(&whole, &name, bytes)).unwrap().contents().remove(0);
+    assert_eq!(
+        (found.opened.store, found.opened.log),
+        (before.mark, workload.result()[0].opened.log)
+    );
+}
+
+#[test]
+fn a_segment_with_unreadable_changes_or_records_outlives_its_groups() {
+    let (mut workload, mut rig) = (Workload::new(1), Rig::start(Files::default()));
+    workload.append(0, "a record without messages".into());
+    for round in 0..30 {
+        workload.publish(round % GROUPS, (2, 60), true, Vec::new());
+        workload.push(Step::Commit);
+    }
+    run(&mut rig, &workload, 0);
     let (whole, name) = (unprotected(&rig.volume.files()), segment::name(1));
     let (mut zeroed, mut flipped) = (file(&whole, &name), file(&whole, &name));
     zeroed[1000..1512].fill(0);
-    let message = workload.store(0).messages.pop_first().unwrap().1;
-    let at = memchr::memmem::find(&flipped, &message).unwrap();
+    let at = memchr::memmem::find(&flipped, b"without messages").unwrap();
     flipped[at] ^= 1;
     let before = workload.steps.len();
     (0..GROUPS).for_each(|group| workload.erase(group));
