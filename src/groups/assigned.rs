@@ -80,7 +80,7 @@ impl Assigned {
     }
 
     /// The consumers of a stream that run here.
-    fn consumers_of(&self, key: &StreamKey) -> impl Iterator<Item = &str> {
+    pub(super) fn consumers_of(&self, key: &StreamKey) -> impl Iterator<Item = &str> {
         let running = self.consumers.range((key.clone(), String::new())..);
         running.map_while(move |((stream, name), _)| (stream == key).then_some(name.as_str()))
     }

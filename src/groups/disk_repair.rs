@@ -105,7 +105,9 @@ impl Group {
                 match is_rescue && raft.census.is_lossless {
                     // Any entry ends an incomplete batch, in which no snapshot can be taken.
                     true => has_batches.then(|| DeleteRange::new(Sequence::new(1), 1).to_bytes()),
-                    false => (is_file || last > Index::ZERO).then(skip).flatten(),
+                    false => (is_file || last > Index::ZERO || raft.census.is_outlived)
+                        .then(skip)
+                        .flatten(),
                 }
             }
             StateMachine::Plain(plain) if is_rescue && plain.recovered > last => {

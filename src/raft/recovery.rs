@@ -223,6 +223,7 @@ impl Raft {
             gap: self.tail.as_ref().map(|_| self.log.last().index.next()),
             members: self.members().iter().collect(),
             previous_members: self.membership.before_pending(self.commit).iter().collect(),
+            is_outlived: self.census.is_outlived,
             has_leader: self.leader().is_some(),
             is_complete: self.may_lead && self.tail.is_none(),
             ..Replica::default()

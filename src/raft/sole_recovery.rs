@@ -34,6 +34,8 @@ pub(crate) struct CensusLink {
     pub(crate) is_rescuing: bool,
     /// Whether that rescue is known to keep every committed record.
     pub(crate) is_lossless: bool,
+    /// Whether a consumer remembers sequences of this empty stream, which must then not start again.
+    pub(crate) is_outlived: bool,
     /// The end by which this member votes while it is impaired: that of a log with every committed
     /// record, or of its own before it discarded corrupt records.
     pub(super) voting_end: Option<Position>,

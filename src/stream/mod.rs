@@ -643,7 +643,7 @@ impl Stream {
         log: Index,
     ) {
         let Some(inbox) = reply else { return };
-        let request = match SyncRequest::decode(payload, context.limits) {
+        let mut request = match SyncRequest::decode(payload, context.limits) {
             Ok(request) => request,
             Err(error) => {
                 let why = format!("{}: {error}", self.sync);
@@ -664,6 +664,13 @@ impl Stream {
             }
             if let (true, Some(peer)) = (request.state, request.peer) {
                 self.completeness.note_jetwake_peer(peer, context.limits);
+            }
+            // A leader asks whether it may erase other replicas, and waits until this one is exact.
+            if let Some(until) = &self.contents.until
+                && request.peer.is_some_and(|peer| Some(peer) == self.leader)
+                && request.last == Sequence::new(1)
+            {
+                request.min_applied = request.min_applied.max(until.applied);
             }
             let reach = Reach { log, ..self.reach() };
             let verdict = self.server.start(context, from, &request, inbox, reach);

@@ -101,6 +101,18 @@ fn a_group_goes_on_by_itself_where_no_operator_could_do_better() {
 }
 
 #[test]
+fn an_emptied_stream_in_memory_goes_on_past_a_consumer_that_has_outlived_it() {
+    let mut servers = cluster(3, 3, "memory");
+    servers.request("$JS.API.CONSUMER.MSG.NEXT.S.C", "", "1").expect("a delivery");
+    servers.wait(Duration::from_secs(3));
+    let name = GroupName::new(servers.assigned(0, "S").unwrap().group.name).unwrap();
+    servers.stop_each(0..3);
+    (0..3).for_each(|at| _ = servers.servers[at].disk.perform(Command::EraseGroup(name.clone())));
+    servers.start_each(0..3);
+    assert!(publish(&mut servers) > SKIPPED);
+}
+
+#[test]
 fn an_only_replica_skips_sequences_although_its_emptied_server_has_recovered_the_meta_group() {
     let mut servers = cluster(3, 1, "file");
     let host = servers.hosts("S")[0];

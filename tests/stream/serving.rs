@@ -341,7 +341,7 @@ fn a_peer_that_needs_longer_than_a_heartbeat_proves_that_it_has_every_message() 
 
 /// Fails if a replica that only adds is credited with messages that it still awaits.
 #[test]
-fn a_replica_that_only_adds_is_not_credited_beyond_the_request() {
+fn a_replica_that_only_adds_is_not_credited_until_it_is_exact() {
     let mut pair = Pair::plain();
     pair.publish("s.a", "x");
     pair.publish("s.a", "x").commit_alone();
@@ -351,6 +351,11 @@ fn a_replica_that_only_adds_is_not_credited_beyond_the_request() {
     pair.carry();
     assert_eq!((pair.two.stream.applied(), pair.two.stream.is_catching_up()), (index, true));
     let peer = pair.two.me;
+    pair.one.with_stream(|stream, cx| stream.ask_for_all(cx, &[(peer, index)]));
+    pair.carry();
+    assert!(!pair.one.stream.has_all(peer, index));
+    pair.log.feed(&mut pair.two);
+    pair.one.with_stream(|stream, cx| stream.stop_asking(cx, peer));
     pair.one.with_stream(|stream, cx| stream.ask_for_all(cx, &[(peer, index)]));
     pair.carry();
     let has_all = |index| pair.one.stream.has_all(peer, index);

@@ -399,6 +399,7 @@ impl Census {
         group.raft.census.is_lossless = recorded <= highest
             && knows_target(group, &context.pace.cluster)
             && self.view(group, &[]).has_everything(|it| is_replacement && is_unused(it));
+        group.raft.census.is_outlived |= self.replicas.values().any(|it| it.is_outlived);
         group.raft.fence(context, Damage { file, offset: None, what });
         group.raft.begin_rescue(context, incarnation);
         // Damage that no read has found yet must show before the other copies are set aside.

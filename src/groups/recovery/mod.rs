@@ -262,7 +262,21 @@ fn named<'a>(groups: &'a Groups, name: &str) -> Option<&'a Group> {
     groups.group_at(*groups.names.get(&GroupName::new(String::from(name)).ok()?)?)
 }
 
+/// Notes whether an empty stream in memory has a consumer with deliveries. This server may have
+/// copied that from the last one with the messages, just before it stopped too.
+fn review_consumers(groups: &mut Groups, id: GroupId) -> Option<()> {
+    groups.slots.get(id).filter(|it| it.in_memory && it.raft.last_index() == Index::ZERO)?;
+    let key = groups.assigned.stream_of(id)?;
+    let consumer = |name| groups.group_at(groups.assigned_consumer(key, name)?);
+    let is_outlived = groups.assigned.consumers_of(key).filter_map(consumer).any(|group| {
+        matches!(&group.machine, StateMachine::Consumer(it) if it.state().delivered.consumer.get() > 0)
+    });
+    groups.slots.get_mut(id)?.raft.census.is_outlived |= is_outlived;
+    Some(())
+}
+
 fn answer_poll(groups: &mut Groups, sender: PeerId, poll: Poll) {
+    find(groups, &poll.group).and_then(|id| review_consumers(groups, id));
     let awaits_meta = poll.assigned && groups.meta.is_some() && !groups.knows_assignments();
     let replica = match named(groups, &poll.group) {
         Some(group) if !(awaits_meta && group.raft.is_opening()) => describe(group),

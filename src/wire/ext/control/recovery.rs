@@ -85,6 +85,8 @@ pub(crate) struct Replica {
     pub(crate) previous_members: Vec<PeerId>,
     /// Whether it is a member or is assigned, as opposed to a learner or a removed replica.
     pub(crate) takes_part: bool,
+    /// Whether a consumer on this server remembers sequences of this empty stream.
+    pub(crate) is_outlived: bool,
     pub(crate) has_leader: bool,
     /// Whether its log and its state machine are readable and complete.
     pub(crate) is_complete: bool,
