@@ -665,6 +665,13 @@ impl Stream {
             if let (true, Some(peer)) = (request.state, request.peer) {
                 self.completeness.note_jetwake_peer(peer, context.limits);
             }
+            // Without a leader, the rest of a record may never come. A repair that takes messages
+            // from any replica needs no state.
+            request.state &= self.is_between_records()
+                || self.is_applying()
+                || !self.is_current()
+                || self.leader.is_some()
+                || request.min_applied > Index::ZERO;
             // A leader asks whether it may erase other replicas, and waits until this one is exact.
             if let Some(until) = &self.contents.until
                 && request.peer.is_some_and(|peer| Some(peer) == self.leader)

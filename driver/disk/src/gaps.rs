@@ -53,15 +53,16 @@ impl AfterGap {
             {
                 return;
             }
-            Change::Store { added, mark, .. } if self.stored.insert(number) => {
+            Change::Store { added, mark, .. } => {
                 let known = group.mark.map_or(0, |mark| mark.last.get());
                 let next = added.iter().map(Block::first).find(|first| *first > known);
                 let first = known.saturating_add(1).max(mark.first.get());
                 let last = next.map_or(mark.last.get(), |next| next - 1);
-                if first <= last {
+                if self.stored.insert(number) && first <= last {
                     let run = (first, last);
                     implied.push(Change::MoveMessages { run, blocks: vec![lost_block(run)] });
                 }
+                // The lost changes may have removed messages that the front reaches only now.
                 if !mark.only_added {
                     let run = (0, mark.first.previous().get());
                     implied.push(Change::MoveMessages { run, blocks: Vec::new() });

@@ -19,6 +19,9 @@ const MAX_FOR_AGE: u64 = 1 << 52;
 /// The most that the time since the last message adds. These skips accumulate.
 const MAX_FOR_SILENCE: u64 = 1 << 44;
 
+/// A time before the creation of any stream: the start of 2025.
+const EPOCH: i64 = 1_735_689_600_000_000_000;
+
 /// What is left of a stream. Times are in nanoseconds since the epoch.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Remains {
@@ -46,6 +49,10 @@ impl Remains {
 
     /// A sequence above all that the stream can have assigned until `now`.
     pub(super) fn next(&self, now: i64) -> Sequence {
+        if self.created.is_none() && self.last == Sequence::ZERO {
+            // Only the clock can show that this skip comes after those that the stream has forgotten.
+            return Self { created: Some(EPOCH), ..*self }.next(now);
+        }
         let since = self.last_time.or(self.created).unwrap_or(now);
         let silence = sequences_between(since, now);
         let is_below =
@@ -83,6 +90,12 @@ mod tests {
                 assert!(empty.next((seconds + 1) * SECOND) > next.plus(1_000_000), "{seconds}");
             }
         }
+    }
+
+    #[test]
+    fn a_configured_stream_that_is_emptied_twice_skips_further_the_second_time() {
+        let [first, second] = [1, 2].map(|it| Remains::default().next(EPOCH + it * SECOND));
+        assert!(second > first.plus(1_000_000));
     }
 
     #[test]

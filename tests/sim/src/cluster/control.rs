@@ -263,6 +263,7 @@ impl Cluster {
         for _ in 0..count {
             let Some(envelope) = self.network.old_message(dice).cloned() else { return };
             let at = self.now + dice.duration(&(Duration::ZERO..within));
+            self.last_replay = self.last_replay.max(at);
             self.coverage.count("old messages that come once more");
             self.agenda.put(at, Due::Arrival(envelope));
         }

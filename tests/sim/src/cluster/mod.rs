@@ -102,6 +102,8 @@ pub struct Cluster {
     operator: rescue::Operator,
     /// The machines whose disks hang, each with the steps that wait for it.
     hung: BTreeMap<Machine, Vec<Due>>,
+    /// The time at which the last replayed message arrives.
+    last_replay: Time,
     /// The rejected publishes that are not checked yet.
     refusals: Vec<Refusal>,
     requests: BTreeMap<RequestId, Pending>,
@@ -254,6 +256,7 @@ impl Cluster {
             losses: setup.groups.iter().map(|_| losses::Losses::default()).collect(),
             operator: rescue::Operator::default(),
             hung: BTreeMap::new(),
+            last_replay: Time::ZERO,
             refusals: Vec::new(),
             requests: BTreeMap::new(),
             answers: BTreeMap::new(),

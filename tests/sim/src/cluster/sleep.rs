@@ -17,6 +17,8 @@ impl Cluster {
     /// Checks that the groups of a settled cluster fall asleep, and that faults wake them.
     pub(crate) fn disturb_sleeping_groups(&mut self) {
         let Some(silence) = self.common_silence() else { return };
+        // A replayed pulse is a sign of life, even from a machine that has crashed.
+        self.advance(self.now.max(self.last_replay));
         for _ in 0..ROUNDS {
             let sleeps = |cluster: &Self, group| {
                 let mut members = cluster.members_of(group).into_iter();
