@@ -57,7 +57,8 @@ impl Handover {
         let (raft, fitness, term) = (&group.raft, &context.pace.fitness, group.raft.term());
         let others = raft.others().iter().copied();
         let mut peers: Vec<_> = others.filter(|it| fitness.is_responsive(*it)).collect();
-        // A vote must reach the disk. A member that lags can vote, and a hung disk cannot catch it up.
+        // A leader with a hung disk can neither vote nor catch a follower up, so it counts on the
+        // votes of lagging followers too.
         let can_vote = group.in_memory || fitness.own.unfit < Some(Unfit::HungDisk);
         let responsive = peers.len();
         peers.retain(|it| raft.keeps_up(context, *it));

@@ -443,7 +443,7 @@ impl Stream {
         if self.leader != leader {
             self.leader = leader;
             self.catchup_leader_changed(context);
-            // It cannot apply the record with which its leadership would begin.
+            // A leader that is reading its store cannot apply its term's first record.
             if leader == Some(self.me) && matches!(self.phase, Phase::Restoring(_)) {
                 self.notices.push_back(Notice::StepDown("the stream is reading its store".into()));
             }
@@ -667,12 +667,15 @@ impl Stream {
             }
             // Without a leader, the rest of a record may never come. A repair that takes messages
             // from any replica needs no state.
-            request.state &= self.is_between_records()
-                || self.is_applying()
-                || !self.is_current()
-                || self.leader.is_some()
-                || request.min_applied > Index::ZERO;
-            // A leader asks whether it may erase other replicas, and waits until this one is exact.
+            let is_stuck_in_record = self.is_current()
+                && !self.is_between_records()
+                && !self.is_applying()
+                && self.leader.is_none();
+            if is_stuck_in_record && request.min_applied == Index::ZERO {
+                request.state = false;
+            }
+            // The leader requests message 1 to learn whether this replica is complete (`ask_for_all`).
+            // The response waits until add-only mode has ended.
             if let Some(until) = &self.contents.until
                 && request.peer.is_some_and(|peer| Some(peer) == self.leader)
                 && request.last == Sequence::new(1)

@@ -201,7 +201,7 @@ pub struct Owner<'a> {
     pub alone: bool,
 }
 
-/// A node's open data directory and its two I/O threads.
+/// A node's open data directory and its I/O threads.
 ///
 /// Dropping it blocks until all queued commands are complete.
 pub struct Disk {

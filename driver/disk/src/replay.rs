@@ -122,7 +122,8 @@ pub(crate) fn replay_after_gap(
                 && batch.end() > synced
                 && !matches!(evidence, Evidence::Synced(mark) if mark > at);
             is_torn |= may_be_torn && segment.complete(&batch, &changes).map_err(failed)?.is_none();
-            // The log still has those messages, and would not be applied past the store's mark.
+            // A torn store write would mark its records as applied. Without it, the node applies
+            // them again from the log.
             changes.retain(|(group, change)| match change {
                 Change::Store { .. } if is_torn => {
                     unstored.insert(*group);

@@ -262,8 +262,8 @@ fn named<'a>(groups: &'a Groups, name: &str) -> Option<&'a Group> {
     groups.group_at(*groups.names.get(&GroupName::new(String::from(name)).ok()?)?)
 }
 
-/// Notes whether an empty stream in memory has a consumer with deliveries. This server may have
-/// copied that from the last one with the messages, just before it stopped too.
+/// Notes whether an empty stream in memory has a consumer with deliveries. That happens if the
+/// last server with the messages stops after this one has copied the consumer, but not the stream.
 fn review_consumers(groups: &mut Groups, id: GroupId) -> Option<()> {
     groups.slots.get(id).filter(|it| it.in_memory && it.raft.last_index() == Index::ZERO)?;
     let key = groups.assigned.stream_of(id)?;

@@ -1,7 +1,7 @@
 //! Lists the cluster's stuck groups for an operator, and passes the consent to their rescue on.
 //!
 //! Invariant: a consent covers only the groups and survivors that were listed for it. It names that
-//! list by a random ticket, so a late or repeated message rescues nothing else. It also covers
+//! list by a random ticket, so a late or repeated message rescues nothing else. The only exception is
 //! the groups that the meta group's survivor opens in its rescue: after a restart it does not know that
 //! its last records are committed, and so cannot list the groups that they assign.
 

@@ -308,7 +308,7 @@ fn outside_responder(
             };
         }
     };
-    // Such a server acknowledges no meta record, but still serves from memory.
+    // A server without a working disk acknowledges no meta record, but still serves from memory.
     let lacks_disk = |it: &PeerId| {
         matches!(groups.pace.fitness.of(*it), Some(Unfit::HungDisk | Unfit::FailedDisk))
     };
