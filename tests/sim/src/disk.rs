@@ -133,8 +133,6 @@ pub enum DiskWork {
     SyncStore { group: GroupId, through: StoreId, covers: Option<StoreId> },
     /// A load or read, with the data as of its start.
     Answer(Box<Event>),
-    /// A command of a group in memory, with its result. No fault of the disk affects it.
-    Memory(GroupId, Box<Event>),
 }
 
 /// The result of a completed operation.
@@ -282,7 +280,7 @@ impl Disk {
         );
         disk.log.write(change);
         if self.in_memory.contains(&group) {
-            return Ok(Some(from_memory(now, group, Event::WrittenAhead(id))));
+            return Ok(Some(from_memory(now, Event::WrittenAhead(id))));
         }
         self.waiting.push_back(LogWrite { id, group, needs_space });
         Ok(self.begin_sync(now))
@@ -330,7 +328,7 @@ impl Disk {
         disk.store.write((change, mark));
         if self.in_memory.contains(&group) {
             disk.store.sync(usize::MAX);
-            return Ok(from_memory(now, group, Event::StoredAhead(id)));
+            return Ok(from_memory(now, Event::StoredAhead(id)));
         }
         disk.store_failed |= self.full && adds;
         if !disk.store_failed {
@@ -354,7 +352,7 @@ impl Disk {
             return Err(format!("asks to sync store write {through}, which it never asked for"));
         }
         if self.in_memory.contains(&group) {
-            return Ok(from_memory(now, group, Event::StoreSynced { group, through }));
+            return Ok(from_memory(now, Event::StoreSynced { group, through }));
         }
         let covers = self.groups.entry(group).or_default().unsynced.back().copied();
         let syncing = self.takes(|conditions| &conditions.sync);
@@ -433,7 +431,7 @@ impl Disk {
         answer: Event,
     ) -> (Time, DiskWork) {
         if self.in_memory.contains(&group) {
-            return from_memory(now, group, answer);
+            return from_memory(now, answer);
         }
         let event = if self.dice.chance(self.conditions.read_failures) {
             let failure = Failure::Io(damage("log", "the simulated disk does not read"));
@@ -452,18 +450,20 @@ impl Disk {
             DiskWork::SyncStore { group, through, covers } => {
                 self.store_synced(group, through, covers)
             }
-            DiskWork::Memory(group, event) => {
-                let is_write = matches!(*event, Event::WrittenAhead(id) if self.erased.get(&group) < Some(&id));
-                let disk = self.groups.get_mut(&group).filter(|_| is_write);
-                let durable = disk.and_then(|it| Some((group, it.log.sync_one()?)));
-                Done {
-                    events: smallvec![*event],
-                    durable: durable.into_iter().collect(),
-                    next: None,
-                }
-            }
             DiskWork::Answer(event) => Done { events: smallvec![*event], ..Done::default() },
         }
+    }
+
+    /// Completes an operation of a group in memory.
+    pub(crate) fn done_in_memory(&mut self, now: Time, group: GroupId, work: DiskWork) -> Done {
+        let mut done = self.done(now, work);
+        if let [Event::WrittenAhead(id)] = &done.events[..]
+            && self.erased.get(&group) < Some(id)
+        {
+            let change = self.groups.get_mut(&group).and_then(|it| it.log.sync_one());
+            done.durable.extend(change.map(|change| (group, change)));
+        }
+        done
     }
 
     fn synced(&mut self, now: Time) -> Done {
@@ -600,8 +600,8 @@ pub(crate) fn opened(log: &Log, store: &Store, whole_snapshots: usize) -> Opened
 /// The time that a command of a group in memory takes.
 pub(crate) const MEMORY_TAKES: Duration = Duration::from_micros(50);
 
-fn from_memory(now: Time, group: GroupId, event: Event) -> (Time, DiskWork) {
-    (now + MEMORY_TAKES, DiskWork::Memory(group, Box::new(event)))
+fn from_memory(now: Time, event: Event) -> (Time, DiskWork) {
+    (now + MEMORY_TAKES, DiskWork::Answer(Box::new(event)))
 }
 
 fn ascending<T: Copy + Ord + std::fmt::Display>(

@@ -44,7 +44,7 @@ use crate::client::{Client, Task, Told};
 use crate::clock::Clock;
 use crate::coverage::Coverage;
 use crate::dice::Dice;
-use crate::disk::{Disk, DiskWork};
+use crate::disk::{Disk, DiskWork, Done};
 use crate::faults::Relief;
 use crate::history::History;
 use crate::ledger::Ledger;
@@ -139,6 +139,8 @@ enum Due {
         machine: Machine,
         incarnation: u32,
         work: DiskWork,
+        /// The group, if it is in memory. No fault of the disk then affects the work.
+        in_memory: Option<GroupId>,
     },
     Event {
         machine: Machine,
@@ -426,8 +428,9 @@ impl Cluster {
             | Due::Engine { machine, incarnation, .. }
             | Due::Reopen { machine, incarnation, .. }
                 if self.incarnations[machine.0] != incarnation => {}
-            Due::Disk { machine, work: work @ DiskWork::Memory(..), .. } => {
-                self.disk_done(machine, work)
+            Due::Disk { machine, work, in_memory: Some(group), .. } => {
+                let done = self.disks[machine.0].done_in_memory(self.now, group, work);
+                self.disk_done(machine, done);
             }
             Due::Engine { machine, step: step @ engine::Step::Memory, .. } => {
                 self.step_engine(machine, step)
@@ -441,7 +444,10 @@ impl Cluster {
             }
             Due::Reopen { machine, group, .. } => self.reopen(machine, group),
             Due::OperatorActs => self.operator_acts(),
-            Due::Disk { machine, work, .. } => self.disk_done(machine, work),
+            Due::Disk { machine, work, .. } => {
+                let done = self.disks[machine.0].done(self.now, work);
+                self.disk_done(machine, done);
+            }
             Due::Event { machine, event, .. } => self.deliver(machine, *event),
             Due::Applied { machine, group, .. } => self.report_applied(machine, group),
             Due::Request { machine, id, group, request } => {
@@ -500,14 +506,13 @@ impl Cluster {
         }
     }
 
-    fn disk_done(&mut self, machine: Machine, work: DiskWork) {
+    fn disk_done(&mut self, machine: Machine, done: Done) {
         let incarnation = self.incarnations[machine.0];
-        let done = self.disks[machine.0].done(self.now, work);
         for (group, change) in &done.durable {
             self.became_durable(machine, *group, change);
         }
         if let Some((at, work)) = done.next {
-            self.agenda.put(at, Due::Disk { machine, incarnation, work });
+            self.agenda.put(at, Due::Disk { machine, incarnation, work, in_memory: None });
         }
         for event in done.events {
             // An earlier event may have crashed the process.

@@ -47,12 +47,12 @@ impl Cluster {
                 }
                 let work = self.disks[machine.0].write(now, id, group, change);
                 if let Some(Some(work)) = self.keep_contract(machine, work) {
-                    self.disk_works(machine, work);
+                    self.disk_works(machine, group, work);
                 }
             }
             Command::Load { id, group, first, last, bytes } => {
                 let work = self.disks[machine.0].load(now, id, group, (first, last), bytes);
-                self.try_disk(machine, work);
+                self.try_disk(machine, group, work);
             }
             Command::Store { id, group, change, mark } => {
                 self.applies(machine, group, touched(&mark));
@@ -70,17 +70,17 @@ impl Cluster {
                     });
                 }
                 let work = self.disks[machine.0].take(now, id, group, change, mark);
-                self.try_disk(machine, work);
+                self.try_disk(machine, group, work);
             }
             Command::SyncStore { group, through } => {
                 let work = self.disks[machine.0].sync_store(now, group, through);
-                self.try_disk(machine, work);
+                self.try_disk(machine, group, work);
             }
             Command::Read { id, group, first, last, messages, bytes }
             | Command::ReadSummaries { id, group, first, last, messages, bytes } => {
                 let most = (messages, bytes);
                 let work = self.disks[machine.0].read(now, id, group, (first, last), most);
-                self.try_disk(machine, work);
+                self.try_disk(machine, group, work);
             }
             Command::Page { .. } => self.perform_page(machine, command),
             Command::Answer { id, answer } => self.answer(machine, id, answer),
@@ -125,7 +125,7 @@ impl Cluster {
             Command::LoadSnapshot { id, group, file, offset, bytes } => {
                 let range = (offset, bytes);
                 let work = self.disks[machine.0].load_snapshot(now, id, group, file, range);
-                self.try_disk(machine, work);
+                self.try_disk(machine, group, work);
             }
             Command::Checkpoint { group, news } => self.update_checkpoint(machine, group, news),
             Command::Report { group, report } => self.report(machine, group, report),
@@ -142,18 +142,24 @@ impl Cluster {
         done.map_err(|what| self.violate(CONTRACT, format!("{machine} {what}"))).ok()
     }
 
-    fn try_disk(&mut self, machine: Machine, work: Result<(Time, DiskWork), String>) {
+    fn try_disk(
+        &mut self,
+        machine: Machine,
+        group: GroupId,
+        work: Result<(Time, DiskWork), String>,
+    ) {
         if let Some(work) = self.keep_contract(machine, work) {
-            self.disk_works(machine, work);
+            self.disk_works(machine, group, work);
         }
     }
 
-    fn disk_works(&mut self, machine: Machine, (at, work): (Time, DiskWork)) {
+    fn disk_works(&mut self, machine: Machine, group: GroupId, (at, work): (Time, DiskWork)) {
         if self.has_engines() {
             return;
         }
         let incarnation = self.incarnations[machine.0];
-        self.agenda.put(at, Due::Disk { machine, incarnation, work });
+        let in_memory = self.disks[machine.0].in_memory.get(&group).copied();
+        self.agenda.put(at, Due::Disk { machine, incarnation, work, in_memory });
     }
 
     fn send(&mut self, to: &Destination, mut envelope: Envelope) {
