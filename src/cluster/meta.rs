@@ -60,6 +60,8 @@ pub struct Meta {
     pub(super) config: MetaConfig,
     pub(super) assignments: Assignments,
     pub(super) replay: Option<StartupReplay>,
+    /// Whether a rescue has skipped a corrupt record, which may have deleted or resized a group.
+    pub(crate) has_gap: bool,
     was_current: bool,
     /// This server's groups according to the log and snapshot on disk, kept until it is known which
     /// of them were removed. The previous run may have left data for any of them.
@@ -131,6 +133,7 @@ impl Meta {
             config,
             assignments: Assignments::default(),
             replay: None,
+            has_gap: false,
             was_current: false,
             groups_on_disk: BTreeSet::new(),
             new_groups: NewGroups::default(),
@@ -400,7 +403,7 @@ impl Meta {
                 let before = self.consumer_group(&key, &consumer.name);
                 let (name, after) = (consumer.name.clone(), consumer.group.clone());
                 let change = self.assignments.assign_consumer(*consumer);
-                if before.is_some_and(|before| !keeps_all_peers(&before, &after)) {
+                if !self.has_gap && before.is_some_and(|before| !keeps_all_peers(&before, &after)) {
                     let why =
                         format!("stopped - the servers of {name:?} can not be replaced at once");
                     self.assignments.stop_stream(&key, why);
@@ -522,7 +525,7 @@ impl Meta {
         let why = match (check_assigned(config), old.and_then(|old| fixed(&old.config, config))) {
             (Err(error), _) => format!("stopped - {error}"),
             (Ok(()), Some(field)) => format!("stopped - {field}: can not be changed yet"),
-            (Ok(()), None) if replaced.is_some() => {
+            (Ok(()), None) if replaced.is_some() && !self.has_gap => {
                 "stopped - its servers can not be replaced at once".to_string()
             }
             (Ok(()), None) => return,

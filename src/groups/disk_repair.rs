@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use super::group::{Group, StateMachine};
-use super::recovery::Census;
+use super::recovery::{Census, may_have_grown};
 use crate::canary::inject_bug;
 use crate::context::Context;
 use crate::event::{Damage, Damaged, Impairment};
@@ -24,11 +24,14 @@ impl Group {
 
     /// Tells Raft and the stream whether this is the only replica.
     pub(super) fn review_sole(&mut self, context: &Context<'_>) {
+        let may_have_grown = may_have_grown(self, &context.pace.cluster);
         let (raft, cluster) = (&mut self.raft, &context.pace.cluster);
         let assigned = self.wanted.as_ref().map(|wanted| &wanted.assigned[..]);
         let is_named_alone = match assigned {
             // An assignment drops a server only after its removal is committed.
-            Some(assigned) => assigned == [raft.me()] && cluster.knows_assignments,
+            Some(assigned) => {
+                assigned == [raft.me()] && cluster.knows_assignments && !may_have_grown
+            }
             // Another server may have been added since the configuration was written.
             None => {
                 let is_current = !raft.census.enabled || cluster.servers.is_empty();
@@ -37,6 +40,11 @@ impl Group {
         };
         let survives = raft.is_survivor();
         let is_counted_alone = self.census.as_deref().is_some_and(Census::is_alone);
+        raft.census.may_exist_elsewhere = raft.census.enabled
+            && !raft.is_intact()
+            && assigned.is_none()
+            && !is_counted_alone
+            && cluster.servers.iter().any(|it| !raft.members().contains(it));
         raft.census.is_sole = (is_named_alone || survives || is_counted_alone && raft.is_alone())
             && !raft.is_leaving_incarnation();
         let StateMachine::Stream(stream) = &mut self.machine else { return };
@@ -75,6 +83,9 @@ impl Group {
         // the meta group, a stream might lose a consumer, and then the messages that it kept for it.
         let may_skip = matches!(self.machine, StateMachine::Stream(_) | StateMachine::Consumer(_));
         if (may_skip || raft.is_survivor()) && raft.skip_corrupt_record(context) {
+            if let StateMachine::Meta(meta) = &mut self.machine {
+                meta.has_gap = true;
+            }
             return true;
         }
         if !raft.recovers_alone() {

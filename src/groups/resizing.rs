@@ -71,6 +71,11 @@ impl ResizeTarget {
         Incarnation::of(self.not_needed.term)
     }
 
+    /// Whether the group has had replicas on other servers than the assigned ones.
+    pub(super) fn was_replicated(&self) -> bool {
+        self.not_needed != Position::default()
+    }
+
     /// The next change. Missing members are added first, in turn. Surplus members are then removed:
     /// lagging ones first, the leader last. Does not allocate, because it runs after every event.
     fn next_change(

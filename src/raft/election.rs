@@ -148,8 +148,8 @@ impl Raft {
                 self.member_announced(context, candidate);
             }
             let is_recovering = reply.is_some() && self.census.enabled;
-            if is_recovering && self.others.contains(&candidate) && self.recovery.note_probe() {
-                self.probe_terms(context);
+            if is_recovering && self.others.contains(&candidate) {
+                self.note_prober(context, candidate);
             }
             self.refuse_vote(context, candidate, reply);
             if is_recovering {

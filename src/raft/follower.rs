@@ -159,7 +159,8 @@ impl Raft {
             return Ok(());
         }
         let would_discard = self.tail.is_some() || self.lacks_snapshot();
-        if would_discard && self.census.leaderless.contains(&leader) {
+        let is_early = self.census.enabled && context.now < self.census.doubts_until;
+        if would_discard && (is_early || self.census.leaderless.contains(&leader)) {
             // A delayed message of a former leader must not cost records that no one else may have.
             self.census.saw_newer = true;
             return Ok(());

@@ -105,6 +105,8 @@ pub(super) struct Progress {
     pub(super) last_session: (Index, u64),
     /// Whether the follower's last ack said that its disk is nearly full.
     pub(super) disk_full: bool,
+    /// Whether the follower has asked for terms since its last acknowledgement.
+    pub(super) has_lost_votes: bool,
 }
 
 /// The reason why a proposal was rejected. A rejected proposal has no effect.
@@ -559,6 +561,7 @@ impl Raft {
             }
         });
         if response.success {
+            progress.has_lost_votes = false;
             progress.disk_full = super::room::is_marked(reply.as_ref());
         }
         if let (false, Some(inbox)) = (response.success, reply) {

@@ -401,7 +401,12 @@ impl Raft {
         entry: &AppendEntry,
         limits: &Limits,
     ) -> Result<(), WireError> {
-        if let Some(members) = self.membership.after(entry, limits)? {
+        let changed = match self.membership.after(entry, limits) {
+            // The change may depend on members that only the lost snapshot named.
+            Err(_) if self.lacks_snapshot() => None,
+            changed => changed?,
+        };
+        if let Some(members) = changed {
             inject_bug!(limits, ReplayedAddShrinks, members = self.shrink_on_add(entry, members));
             self.membership.append(index, members);
             self.members_changed();

@@ -105,7 +105,7 @@ impl RecoveryState {
 
     /// Notes another member's probe. Returns whether this member should repeat its own at once,
     /// so that the other learns of both losses before it has all responses.
-    pub(super) fn note_probe(&mut self) -> bool {
+    fn note_probe(&mut self) -> bool {
         self.probe_mut().is_some_and(|probe| !core::mem::replace(&mut probe.is_mutual, true))
     }
 
@@ -368,6 +368,25 @@ impl Raft {
         });
     }
 
+    /// Notes that another member has lost its votes.
+    pub(super) fn note_prober(&mut self, context: &mut Context<'_>, peer: PeerId) {
+        if !self.is_intact() {
+            self.census.probers.insert(peer);
+        }
+        if self.recovery.note_probe() {
+            self.probe_terms(context);
+        }
+        let quorum = self.members().quorum();
+        if let (true, State::Leader(leader)) = (self.census.in_memory, &mut self.state) {
+            leader.peers.entry(peer).or_default().has_lost_votes = true;
+            let followers = self.others.iter().filter_map(|it| leader.peers.get(it));
+            if followers.filter(|it| it.has_lost_votes).count() >= quorum {
+                // They may have had another leader, whose sequences the census will skip.
+                self.become_follower(context, None);
+            }
+        }
+    }
+
     /// Handles another member's report of its term and of whether its log is empty.
     pub(super) fn handle_probe_response(
         &mut self,
@@ -407,6 +426,9 @@ impl Raft {
     /// majority of the members.
     fn finish_probe(&mut self, context: &mut Context<'_>, by_majority: bool) {
         let Some(probe) = self.recovery.probe() else { return };
+        if self.census.may_exist_elsewhere && matches!(self.recovery, RecoveryState::Blank(_)) {
+            return;
+        }
         let highest = probe.responses.values().copied().max().unwrap_or_default();
         // The probed peers are the members according to the local records, which may be stale. So
         // also include any term that this member has learned from a leader or another peer.
@@ -534,12 +556,16 @@ impl Raft {
         if matches!(self.recovery, RecoveryState::Impaired(..)) && !self.others.is_empty() {
             let last = self.log.durable();
             context.out.report(self.group, Report::Repaired { last });
+            let has_forgotten = |it: &PeerId| *it == self.me || self.census.probers.contains(it);
+            self.census.has_forgetful_quorum |= self.census.enabled
+                && self.members().iter().filter(has_forgotten).count() >= self.members().quorum();
         }
         self.become_intact(context);
     }
 
     pub(super) fn become_intact(&mut self, context: &mut Context<'_>) {
         (self.recovery, self.census.voting_end) = (RecoveryState::Intact, None);
+        self.census.probers.clear();
         self.intact_since = Some(IntactSince::Repair(self.log.durable()));
         self.mark_intact(context.out);
         self.campaign_if_alone();

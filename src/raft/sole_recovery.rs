@@ -20,6 +20,7 @@ use super::{Context, Incarnation, Members, Position, Raft, State};
 use crate::command::Report;
 use crate::event::Damage;
 use crate::ids::{Index, PeerId, Term};
+use crate::time::Time;
 use crate::wire::{AppendEntryBuilder, EntryKind, PeerState};
 
 /// What a member and its group's census tell each other.
@@ -27,6 +28,10 @@ use crate::wire::{AppendEntryBuilder, EntryKind, PeerState};
 pub(crate) struct CensusLink {
     /// Whether the group takes a census when it has no leader.
     pub(crate) enabled: bool,
+    /// Whether the group goes on without consent after a loss.
+    pub(crate) in_memory: bool,
+    /// Whether a server besides the configured members may have records of a group that looks new.
+    pub(crate) may_exist_elsewhere: bool,
     /// Whether something besides the log shows that the group has no other member. The log alone
     /// proves nothing, because its lost records may have added members.
     pub(crate) is_sole: bool,
@@ -47,6 +52,12 @@ pub(crate) struct CensusLink {
     pub(crate) leaderless: BTreeSet<PeerId>,
     /// Whether several members have lost their votes, and no leader has made contact since.
     pub(super) skips_terms: bool,
+    /// The members that have asked for terms while this one was impaired.
+    pub(super) probers: BTreeSet<PeerId>,
+    /// Whether a quorum has lost its votes, so that even the current leader may have been deposed.
+    pub(super) has_forgetful_quorum: bool,
+    /// The time until which a leader's message may be older than this member's start.
+    pub(super) doubts_until: Time,
     /// Whether a server has connected that may not be a member.
     pub(crate) has_met_server: bool,
     /// The sender of a message from an older incarnation.
@@ -100,6 +111,10 @@ impl Raft {
         if position.term > self.term {
             self.adopt_term(context, position.term);
         }
+        if let RecoveryState::Impaired(_, Repair::Fetching { promised, .. }) = &mut self.recovery {
+            // The snapshot must not pass for a newer leader's, which would end the recovery.
+            *promised = position.term.max(*promised);
+        }
         let peers = self.peer_state_at(self.log.last().index);
         self.take_members(&peers);
         self.write_snapshot(context, (position, peers.to_bytes(), data), Origin::Leader);
@@ -117,6 +132,13 @@ impl Raft {
     pub(crate) fn commit_alone(&mut self) -> bool {
         let last = self.log.last().index;
         self.log.durable() == last && core::mem::replace(&mut self.commit, last) < last
+    }
+
+    /// The end of an impaired member's log, if no other member could have replaced its records.
+    pub(crate) fn committed_alone(&self) -> Option<Position> {
+        let is_known = !self.lacks_snapshot() && self.membership.pending(self.commit).is_none();
+        (is_known && self.is_alone() && !self.is_intact() && !self.is_survivor())
+            .then(|| self.log.last())
     }
 
     /// Appends a record without a leader.

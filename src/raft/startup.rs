@@ -527,6 +527,7 @@ impl Raft {
         let report = Report::Opened { covered, last: self.log.last().index };
         context.out.report(self.group, report);
         self.leader_seen = context.now;
+        self.census.doubts_until = context.now + context.timers.heartbeat / 4;
         self.subjects.subscribe(self.group, context.out);
         self.become_follower(context, None);
         if self.is_intact() {

@@ -30,7 +30,9 @@ impl Raft {
     pub(super) fn skip_forgotten_terms(&mut self, candidate: Term) {
         let term = self.hard_state.term.plus(FORGOTTEN_TERMS);
         let has_skipped = candidate.since(self.hard_state.term) > FORGOTTEN_TERMS / 2;
-        if core::mem::take(&mut self.census.skips_terms) && !has_skipped && term > self.term {
+        let skips = core::mem::take(&mut self.census.skips_terms)
+            | core::mem::take(&mut self.census.has_forgetful_quorum);
+        if skips && !has_skipped && term > self.term {
             self.enter_term(term);
         }
     }

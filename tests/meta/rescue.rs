@@ -101,6 +101,35 @@ fn a_group_goes_on_by_itself_where_no_operator_could_do_better() {
 }
 
 #[test]
+fn a_deposed_leader_repeats_no_sequence_although_the_others_have_forgotten_its_successor() {
+    let mut servers = cluster(3, 3, "memory");
+    let deposed = servers.await_stream_leader("S").0;
+    let others = servers.others(deposed);
+    servers.cut_off(deposed, true);
+    servers.disconnect(deposed);
+    servers.wait(Duration::from_secs(3));
+    assert_eq!(ok(servers.js_publish("S", "x"))["seq"], 11);
+    servers.stop_each(others.clone());
+    others.iter().for_each(|at| servers.keep_meta_alone(*at));
+    servers.cut_off(deposed, false);
+    servers.connect(deposed);
+    servers.start_each(others);
+    servers.wait(Duration::from_secs(20));
+    assert!(publish(&mut servers) > SKIPPED);
+}
+
+#[test]
+fn emptied_founders_do_not_found_a_group_again_that_a_later_member_still_has() {
+    let mut servers = cluster(3, 3, "file");
+    for at in [0, 1] {
+        servers.servers[at].config.groups[0].members.remove(2);
+    }
+    empty(&mut servers, &[0, 1], "file");
+    assert!(names(&rescue(&mut servers, 2, true, None)).contains(&".meta"));
+    await_replicas(&mut servers, 3, 10);
+}
+
+#[test]
 fn an_emptied_stream_in_memory_goes_on_past_a_consumer_that_has_outlived_it() {
     let mut servers = cluster(3, 3, "memory");
     servers.request("$JS.API.CONSUMER.MSG.NEXT.S.C", "", "1").expect("a delivery");
@@ -466,6 +495,17 @@ fn outlive_meta(change: impl FnOnce(&mut Servers)) -> Servers {
         servers.restart_as_they_are();
     }
     servers
+}
+
+#[test]
+fn a_damaged_only_replica_starts_an_incarnation_if_the_meta_group_may_have_lost_its_growth() {
+    let mut servers = outlive_meta(|it| _ = it.js_configure("UPDATE", &json!({ "name": "S" })));
+    let host = servers.await_stream_leader("S").0;
+    corrupt_snapshot(&mut servers, host);
+    assert!(publish(&mut servers) > SKIPPED);
+    let (host, group) = servers.await_stream_leader("S");
+    assert!(servers.node(host).status(group).expect("a replica").term.get() > 1 << 40);
+    assert!(servers.is_replicated("S", 1, 12));
 }
 
 #[test]

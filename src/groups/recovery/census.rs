@@ -351,11 +351,13 @@ impl Census {
         }
     }
 
-    /// Decides whether a group that is configured with this server alone, whose disk is empty, is new
-    /// or has grown since. Servers that do not respond cannot keep a new group from starting.
+    /// Decides whether a configured group is new, or has grown beyond its emptied founders.
+    /// Servers that do not respond cannot keep a new group from starting.
     fn settle_empty_founder(&mut self, group: &mut Group, context: &mut Context<'_>) {
         let own = self.replicas.get(&group.raft.me());
-        if !group.raft.is_alone() || own.is_none_or(|own| own.condition != Condition::New) {
+        if !group.raft.census.may_exist_elsewhere
+            || own.is_none_or(|own| own.condition != Condition::New)
+        {
             return;
         }
         if let Some((peer, _)) = self.replicas.iter().find(|(_, it)| it.has_records()) {

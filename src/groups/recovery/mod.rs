@@ -109,7 +109,18 @@ fn is_overtaken(group: &Group) -> bool {
         && group.wanted.as_ref().is_some_and(|it| it.assigned == [raft.me()])
         && raft.is_alone()
         && raft.last_index() > Index::ZERO
-        && describe(group).exists()
+}
+
+/// Whether both this replica's log and the meta group's may have lost the addition of other members.
+/// It needs a new incarnation, or their records would mix with its own once they are assigned again.
+pub(super) fn may_have_grown(group: &Group, cluster: &ClusterFacts) -> bool {
+    let raft = &group.raft;
+    !raft.is_intact()
+        && !raft.is_survivor()
+        && !cluster.servers.is_empty()
+        && may_be_outdated(group, cluster)
+        && group.wanted.as_ref().is_some_and(|it| it.assigned == [raft.me()])
+        && describe(group).has_records()
 }
 
 /// Starts, advances or ends a group's census. Returns whether the group must settle again.
@@ -117,7 +128,11 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
     if !group.raft.census.enabled {
         return false;
     }
-    if context.pace.cluster.knows_assignments && is_overtaken(group) {
+    let cluster = &context.pace.cluster;
+    if cluster.knows_assignments
+        && (is_overtaken(group) || may_have_grown(group, cluster))
+        && describe(group).exists()
+    {
         Census::new(context).rescue_alone(group, context);
         return true;
     }
@@ -329,7 +344,8 @@ fn take_state(groups: &mut Groups, id: GroupId, sender: PeerId, nonce: u64, repl
     };
     if !is_newer {
         // The other replica may need the messages in those records.
-        if can_apply && !has_leader {
+        let committed = raft.committed_alone().or(can_apply.then_some(committed));
+        if let Some(committed) = committed.filter(|_| !has_leader) {
             groups.with(id, |group, _| group.raft.learn_committed(committed));
         }
         return;

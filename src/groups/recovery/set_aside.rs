@@ -141,7 +141,7 @@ impl Superseded {
         let rejoins = matches!(&disk.standing, RecoveryStatus::Impaired(impairment)
             if impairment.found.iter().any(|damage| damage.what == FORMER_MEMBER));
         groups.with(id, |group, context| {
-            group.raft.census.enabled = enabled;
+            (group.raft.census.enabled, group.raft.census.in_memory) = (enabled, group.in_memory);
             if enabled && rejoins && group.wanted.is_none() {
                 census(group, context).rejoins = true;
             }
@@ -160,7 +160,7 @@ fn has_lost_replica(groups: &Groups, group: &Group, disk: &Opened) -> bool {
     };
     let is_replicated = wanted.assigned.len() > 1;
     if group.in_memory {
-        return is_replicated;
+        return is_replicated || wanted.was_replicated();
     }
     let started = groups.started.map(|started| groups.pace.wall.at(started).as_timestamp());
     // An emptied server may have stopped just after it recovered the meta group's log. Only another

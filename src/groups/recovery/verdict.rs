@@ -110,7 +110,7 @@ impl View<'_> {
         };
         // An emptied member that was added at run time is named only in the logs of others.
         let is_named = |peer: &PeerId, it: &Replica| {
-            it.condition == Condition::Empty
+            matches!(it.condition, Condition::Empty | Condition::Impaired)
                 && self.target.is_none()
                 && self.existing().any(|(_, other)| other.members.contains(peer))
         };
@@ -142,10 +142,13 @@ impl View<'_> {
             is_witness(peer) && self.target.is_some_and(|target| !target.contains(peer))
         };
         let (size, lost_now) = (members.len(), lost(members));
+        let may_have_changed = self.existing().any(may_be_added)
+            && lost_now + 1 >= quorum(size + 1)
+            || members.iter().any(may_be_removed) && lost_now >= quorum(size - 1);
         let is_unsafe = lost_now >= quorum(size)
             || lost(previous) >= quorum(previous.len())
-            || self.existing().any(may_be_added) && lost_now + 1 >= quorum(size + 1)
-            || members.iter().any(may_be_removed) && lost_now >= quorum(size - 1)
+            // A leader commits a record before it changes the members.
+            || may_have_changed && self.existing().any(|(_, it)| it.has_records())
             || self.existing().any(|(_, it)| it.commit > best.last_index)
             || self.existing().any(|(_, it)| Incarnation::of(it.term) > Incarnation::of(best.term));
         let (peer, it) = self
@@ -317,8 +320,10 @@ mod tests {
     #[test]
     fn an_emptied_only_member_is_the_survivor_if_a_removed_replica_names_it() {
         let removed = Replica { members: pair()[..1].to_vec(), takes_part: false, ..log(1, 6, 6) };
-        let emptied = Replica { condition: Condition::Empty, ..Replica::default() };
-        assert_eq!(judge_pair([emptied, removed]).survivor, pair()[0]);
+        for condition in [Condition::Empty, Condition::Impaired] {
+            let emptied = Replica { condition, ..Replica::default() };
+            assert_eq!(judge_pair([emptied, removed.clone()]).survivor, pair()[0]);
+        }
     }
 
     #[test]
@@ -351,6 +356,7 @@ mod tests {
             ("eee", 3, 3, "continue", "continue"),
             // The second server may have added the third, or removed the first.
             ("5ee", 2, 3, "stuck", "continue"),
+            ("0ee", 2, 3, "elect", "elect"),
             ("5e", 2, 1, "stuck", "continue"),
             ("e5", 2, 1, "elect", "elect"),
         ] {

@@ -284,11 +284,9 @@ impl Repair {
 
     /// Advances to the next piece and returns its range.
     fn next_piece(&mut self) -> (Sequence, Sequence) {
-        if self.next > self.requested.0 && self.digest == RangeDigest::default() {
-            // The last piece had no message, and billions of skipped sequences may follow.
-            self.piece = self.piece.saturating_mul(2);
-        }
-        let last = self.next.plus(self.piece.saturating_sub(1));
+        // Billions of skipped sequences may follow. A piece with too many messages costs a timeout.
+        let gap = self.next.since(self.places.last().map_or(self.range.0, |it| it.sequence));
+        let last = self.next.plus(self.piece.saturating_sub(1)).plus(gap / 8);
         self.requested = (self.next, last.min(self.range.1));
         self.digest = RangeDigest::default();
         self.requested
@@ -543,7 +541,7 @@ impl Stream {
         let all = repair.next > repair.range.1;
         match repair.received() {
             received if received > 0 && !all => {
-                repair.piece = received;
+                repair.piece = repair.piece.min(received);
                 self.request_piece(context, server);
             }
             _ if !all && !repair.donors.is_empty() && repair.next > repair.range.0 => {

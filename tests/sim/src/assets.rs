@@ -40,6 +40,20 @@ pub struct News {
     pub let_go: Vec<GroupName>,
 }
 
+fn operations(record: &AppendEntry) -> impl Iterator<Item = MetaOp> {
+    let normal = record.entries.iter().filter(|(kind, _)| *kind == 0);
+    normal.filter_map(|(_, data)| MetaOp::decode(data, &Limits::default()).ok())
+}
+
+/// The groups of the streams that a record deletes.
+pub(crate) fn deleted_streams(record: &AppendEntry) -> Vec<GroupName> {
+    let deleted = |op| match op {
+        MetaOp::RemoveStream(stream) => name_of(&stream.group),
+        _ => None,
+    };
+    operations(record).filter_map(deleted).collect()
+}
+
 impl Assets {
     pub const fn applied(&self) -> Index {
         self.applied
@@ -49,8 +63,7 @@ impl Assets {
     pub fn apply(&mut self, record: &AppendEntry) -> News {
         let mut news = News::default();
         self.applied = self.applied.next();
-        let normal = record.entries.iter().filter(|(kind, _)| *kind == 0);
-        for op in normal.filter_map(|(_, data)| MetaOp::decode(data, &Limits::default()).ok()) {
+        for op in operations(record) {
             news.let_go.extend(self.assign(op.clone()));
             self.apply_op(op, &mut news);
         }

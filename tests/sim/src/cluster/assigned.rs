@@ -135,7 +135,15 @@ impl Cluster {
             .remove(&machine)
             .filter(|it| it.applied < applied)
             .unwrap_or_default();
-        for deleted in before.groups.difference(&groups) {
+        // A node that replays its log shows no assignments until the end.
+        let log = self.disks[machine.0].log(meta);
+        let first = log.map_or(applied, |log| log.base().max(before.applied));
+        let records = (first.get()..applied.get())
+            .map_while(|it| ledger::read(log?.record(Index::new(it + 1))?));
+        let names = records.flat_map(|(_, record)| assets::deleted_streams(&record));
+        let known: BTreeSet<_> =
+            names.filter_map(|name| self.numbers.find(&name)).chain(before.groups).collect();
+        for deleted in known.difference(&groups) {
             self.assigned.orphans.remove(deleted);
             self.end_asset(&self.numbers.name(*deleted));
         }
@@ -225,6 +233,14 @@ impl Cluster {
         }
         if storage == StorageType::Memory && self.recovers_groups() && !self.has_engines() {
             self.disks[machine.0].in_memory.insert(group);
+        }
+        let Assigned { meta, gone, orphans, .. } = &self.assigned;
+        if meta.is_some_and(|meta| self.is_lossy(meta))
+            && gone.contains(&group)
+            && !orphans.contains(&group)
+        {
+            // The meta group may have lost the deletion, after which replicas were erased.
+            self.worsen(group, Harm::Forgotten);
         }
         self.disks[machine.0].begin(group);
         self.assigned.opening.push(group);

@@ -30,7 +30,7 @@ pub struct Making {
     left: Bytes,
     /// The bytes that were passed to the node, and how many of them are on disk.
     handed: u64,
-    written: u64,
+    pub(super) written: u64,
     /// The size of one write, and the limit on unwritten bytes.
     step: usize,
     most: u64,

@@ -44,6 +44,8 @@ pub(super) struct Losses {
     pub(super) in_memory: bool,
     survival: Survival,
     leaders: BTreeMap<Term, Machine>,
+    /// The sequences of the messages that no member could read at some time.
+    destroyed: Vec<Sequence>,
     /// The members that were set aside after the faults.
     rejoining: Vec<Machine>,
 }
@@ -274,8 +276,10 @@ impl Cluster {
         let left: Vec<_> = exposed.members.iter().chain([&machine]).filter_map(copies).collect();
         let mut lost = 0;
         for place in &exposed.held {
-            let item = &mut self.losses[group.0 as usize].survival.items[*place];
+            let losses = &mut self.losses[group.0 as usize];
+            let item = &mut losses.survival.items[*place];
             if !left.iter().any(|copies| copies.has(item)) {
+                losses.destroyed.extend(item.sequence);
                 (item.debt, lost) = (Debt::Nothing, lost + 1);
             }
         }
@@ -283,6 +287,16 @@ impl Cluster {
             self.coverage.add("messages whose last copy was destroyed", lost);
             self.worsen(group, Harm::Lossy);
         }
+    }
+
+    /// Leaves out the messages that a former member has brought back. Meanwhile the stream could not
+    /// know their ids.
+    pub(super) fn without_destroyed(&self, group: GroupId, contents: &Contents) -> Contents {
+        let mut contents = contents.clone();
+        for sequence in &self.losses[group.0 as usize].destroyed {
+            contents.remove(sequence);
+        }
+        contents
     }
 
     /// Notes that a fault has damaged or destroyed a replica.
@@ -414,7 +428,12 @@ impl Cluster {
         let absent = &self.operator.absent;
         self.coverage.add("rescues while members were down", u64::from(!absent.is_empty()));
         // A corrupt replica cannot supply a part of a run of messages, or the records after its damage.
-        let mut donors = members;
+        let mut donors = members.clone();
+        // A rescued meta group may not know of a member, which then keeps its replica closed.
+        donors.retain(|at| {
+            !self.assigned.meta.is_some_and(|meta| self.is_lossy(meta))
+                || !self.is_leaving(*at, group, Some(node))
+        });
         donors.retain(|at| !absent.contains(at) && !self.disks[at.0].is_corrupt(group));
         donors.push(survivor);
         self.owe_only_copies(

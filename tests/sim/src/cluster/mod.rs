@@ -27,7 +27,7 @@ mod settle;
 mod sleep;
 mod steer;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use jetwake::command::{Answer, Command, LogChange};
@@ -102,8 +102,10 @@ pub struct Cluster {
     operator: rescue::Operator,
     /// The machines whose disks hang, each with the steps that wait for it.
     hung: BTreeMap<Machine, Vec<Due>>,
-    /// The time at which the last replayed message arrives.
+    /// The time at which the last replayed or delayed message arrives.
     last_replay: Time,
+    /// The processes that have reported a failed disk, each with its incarnation.
+    failed_disks: BTreeSet<(Machine, u32)>,
     /// The rejected publishes that are not checked yet.
     refusals: Vec<Refusal>,
     requests: BTreeMap<RequestId, Pending>,
@@ -258,6 +260,7 @@ impl Cluster {
             losses: setup.groups.iter().map(|_| losses::Losses::default()).collect(),
             operator: rescue::Operator::default(),
             hung: BTreeMap::new(),
+            failed_disks: BTreeSet::new(),
             last_replay: Time::ZERO,
             refusals: Vec::new(),
             requests: BTreeMap::new(),
@@ -676,7 +679,13 @@ impl Cluster {
         };
         let is_lossy = seen.group(&self.inboxes).is_some_and(|group| self.is_lossy(group));
         for (rule, what) in self.checkers.see_some(machine, seen, &scene, is_lossy) {
-            if !(self.recovers_groups() && checkers::is_impaired_vote(rule, seen, &self.inboxes)) {
+            // A halt is the right response to a leader from before the group was founded again.
+            let is_refounded =
+                |group| self.harm(group) == losses::Harm::Forgotten && !self.is_in_memory(group);
+            let is_justified = what.contains("a leader contradicts")
+                && seen.group(&self.inboxes).is_some_and(is_refounded)
+                || self.recovers_groups() && checkers::is_impaired_vote(rule, seen, &self.inboxes);
+            if !is_justified {
                 self.violate(rule, what);
             }
         }

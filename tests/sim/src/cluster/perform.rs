@@ -8,6 +8,7 @@ use jetwake::event::{Event, StateMachineEvent};
 use jetwake::ids::{GroupId, Index, PeerId, RequestId, Term};
 use jetwake::time::Time;
 use jetwake::wire::SnapshotTransfer;
+use jetwake::wire::control::Unfit;
 
 use super::bounded::Refusal;
 use super::{Cluster, Due, Requester};
@@ -367,6 +368,10 @@ impl Cluster {
             },
             Report::Snapshot { installed: true, .. } => "snapshots installed",
             Report::Snapshot { installed: false, .. } => "snapshots taken",
+            Report::Fitness(Some(Unfit::FailedDisk)) => {
+                self.failed_disks.insert((machine, self.incarnations[machine.0]));
+                "other reports"
+            }
             Report::StoodAside(_) => {
                 self.processes[machine.0].told_aside = true;
                 "groups halted"

@@ -76,6 +76,8 @@ impl Cluster {
         }
         self.healed = true;
         self.heals += 1;
+        let delayed = self.agenda.last_at(|due| matches!(due, Due::Arrival(_)));
+        self.last_replay = self.last_replay.max(delayed.unwrap_or(self.now));
         // A pending `Relief::Weather` restores the setup's conditions, so those must be fault-free
         // too.
         self.setup.network = NetworkConditions {
@@ -105,7 +107,8 @@ impl Cluster {
             self.resume(machine);
             self.stop_lame_duck(machine, Duration::ZERO);
             // A halted group runs again after an operator restarts its node.
-            if self.disks[machine.0].has_failed() || self.stands_aside(machine) {
+            let has_failed = self.failed_disks.contains(&(machine, self.incarnations[machine.0]));
+            if has_failed || self.disks[machine.0].has_failed() || self.stands_aside(machine) {
                 self.crash(machine);
             }
             if !self.is_up(machine) {
@@ -259,7 +262,8 @@ impl Cluster {
         holds: impl Fn(&Self) -> bool,
     ) {
         let (from, at_most) = (self.now, self.now + patience * MAX_EXTENSIONS);
-        let mut until = self.now + patience;
+        // A fault lasts until the messages that it has delayed have arrived.
+        let mut until = self.now.max(self.last_replay) + patience;
         // Measuring the progress costs more than most conditions, so it is done less often.
         let (mut slowest_progress, mut seen) = (self.slowest_progress(), self.now);
         let mut restarted = BTreeSet::new();
@@ -273,7 +277,7 @@ impl Cluster {
             let behind = self.slowest_progress();
             if behind != slowest_progress {
                 // The progress happened after the previous measurement.
-                until = at_most.min(seen + patience);
+                until = until.max(at_most.min(seen + patience));
                 slowest_progress = behind;
             }
             seen = self.now;
@@ -341,6 +345,10 @@ impl Cluster {
     fn snapshot_bytes_received(&self, at: Machine, group: GroupId) -> u64 {
         match self.status(at, group).map(|status| status.catchup) {
             Some(Catchup::Parts { bytes, .. }) => bytes,
+            // The survivor of a rescue leads only once it has a snapshot.
+            _ if self.leader(group).is_none() => {
+                self.processes[at.0].makings.get(&group).map_or(0, |it| it.written)
+            }
             _ => 0,
         }
     }
@@ -507,7 +515,9 @@ impl Cluster {
                 acked_kept::check(replica.machine, &replica.contents, history)
                     .map_err(|what| (KEPT, what))?;
             }
-            no_duplicates::check(replica.machine, &replica.contents)
+            let contents = self.without_destroyed(group, &replica.contents);
+            let may_be_lossy = self.groups().any(|other| other != group && self.is_lossy(other));
+            no_duplicates::check_sourced(replica.machine, &contents, may_be_lossy)
                 .map_err(|what| ("no message is held twice", what))?;
             check_batches(replica, history).map_err(|what| ("batches are whole", what))?;
         }

@@ -17,7 +17,9 @@ impl Cluster {
     /// Checks that the groups of a settled cluster fall asleep, and that faults wake them.
     pub(crate) fn disturb_sleeping_groups(&mut self) {
         let Some(silence) = self.common_silence() else { return };
-        // A replayed pulse is a sign of life, even from a machine that has crashed.
+        // A group that was created late has a client that still runs.
+        self.stop_clients();
+        // A delayed pulse is a sign of life, even from a machine that has crashed.
         self.advance(self.now.max(self.last_replay));
         for _ in 0..ROUNDS {
             let sleeps = |cluster: &Self, group| {
