@@ -39,6 +39,8 @@ pub(super) struct UnreadTail {
     pub(super) is_term_assumed: bool,
     /// The last record that the store or the log's last record shows to be committed.
     pub(super) commit: Index,
+    /// The first corrupt record that the store has not applied, if it has applied the first of all.
+    pub(super) needed: Index,
     /// The progress of the state machine's own store.
     machine: StoreMark,
     /// The position that identifies the corrupt records up to it.
@@ -108,6 +110,7 @@ impl Raft {
             machine,
             is_term_assumed: machine.applied != last,
             commit: machine.begun(),
+            needed: Index::ZERO,
             anchor: None,
             replaced: 0,
             step: Step::Loading,
@@ -117,6 +120,17 @@ impl Raft {
         let load = context.out.load(self.group, last, last, context.limits.load);
         self.loads.insert(load, Load::TailEnd);
         self.read_tail(context);
+        if self.census.enabled && machine.applied > self.log.last().index {
+            self.check_tail(context, machine.applied.next());
+        }
+    }
+
+    /// Looks for a corrupt record from `first` on, because a census must know what a rescue would lose.
+    pub(super) fn check_tail(&mut self, context: &mut Context<'_>, first: Index) {
+        if let Some(tail) = self.tail.as_ref().filter(|tail| first <= tail.end.index) {
+            let load = context.out.load(self.group, first, tail.end.index, context.limits.load);
+            self.loads.insert(load, Load::TailCheck(first));
+        }
     }
 
     /// Loads the records after the log's last, or ends the repair if there are none.
@@ -148,7 +162,8 @@ impl Raft {
     fn close_tail(&mut self, context: &mut Context<'_>) -> Option<Damage> {
         let tail = self.tail.take()?;
         context.out.unsubscribe(&tail.inbox);
-        self.loads.retain(|_, load| !matches!(load, Load::Tail(_) | Load::TailEnd));
+        self.loads
+            .retain(|_, load| !matches!(load, Load::Tail(_) | Load::TailEnd | Load::TailCheck(_)));
         Some(tail.damage)
     }
 
@@ -208,6 +223,10 @@ impl Raft {
         let index = match self.loads.get(&load) {
             Some(Load::Tail(index)) => Some(*index),
             Some(Load::TailEnd) => None,
+            Some(Load::TailCheck(index)) => {
+                self.tail.iter_mut().for_each(|tail| tail.needed = *index);
+                None
+            }
             _ => return false,
         };
         self.loads.remove(&load);

@@ -220,7 +220,7 @@ impl Raft {
             is_term_assumed: self.tail.as_ref().is_some_and(|tail| tail.is_term_assumed),
             last_index: end.index,
             commit: self.tail.as_ref().map_or(self.commit, |tail| tail.commit.max(self.commit)),
-            gap: self.tail.as_ref().map(|_| self.log.last().index.next()),
+            gap: self.tail.as_ref().map(|tail| self.log.last().index.next().max(tail.needed)),
             members: self.members().iter().collect(),
             previous_members: self.membership.before_pending(self.commit).iter().collect(),
             is_outlived: self.census.is_outlived,

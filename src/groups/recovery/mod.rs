@@ -58,6 +58,7 @@ fn describe(group: &Group) -> Replica {
             }
             let applied = stream.position();
             replica.gap.take_if(|gap| *gap <= applied.index);
+            replica.commit = replica.commit.max(applied.index);
             if applied.index > replica.last_index {
                 (replica.last_term, replica.last_index) = (applied.term, applied.index);
             }

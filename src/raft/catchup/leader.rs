@@ -40,6 +40,8 @@ pub(in crate::raft) enum Load {
     Tail(Index),
     /// The last of those records.
     TailEnd,
+    /// Those of them from this one on, which the state machine's store has not applied.
+    TailCheck(Index),
     /// Records from which a checkpoint is built.
     Checkpoint {
         /// The checkpoint.
@@ -460,6 +462,9 @@ impl Raft {
             }
             Some(Load::Record(peer)) => self.send_loaded_record(context, peer, records),
             Some(Load::Tail(first)) => self.tail_loaded(context, first, records),
+            Some(Load::TailCheck(first)) => {
+                self.check_tail(context, first.plus(records.len().max(1) as u64))
+            }
             Some(Load::TailEnd) => self.tail_end_loaded(records),
             _ => {}
         }

@@ -115,6 +115,10 @@ impl Servers {
             // The program does the same.
             if self.has_meta_group(at) {
                 self.queue(at, Event::SelfManaged { group: META });
+                self.queue(
+                    at,
+                    Event::ServersNamed((0..self.count()).map(super::server_name).collect()),
+                );
                 self.queue(at, Event::RecoverGroups);
             }
             let further = self.nats().further.clone();

@@ -441,6 +441,22 @@ impl Cluster {
             &donors,
             if self.is_in_memory(group) { Debt::Nothing } else { Debt::Kept },
         );
+        // Nothing can show a donor that its unapplied record is one that the survivor has compacted.
+        let compacted = self.disks[survivor.0].log(group).map_or(Index::ZERO, Log::base);
+        let stores: Vec<_> = donors.iter().filter_map(|at| self.disks[at.0].store(group)).collect();
+        let copies: Vec<_> =
+            donors.iter().filter_map(|at| Copies::on(&self.disks[at.0], group)).collect();
+        for item in &mut self.losses[group.0 as usize].survival.items {
+            let is_stored =
+                |at| stores.iter().any(|it| it.messages().contains_key(&at) && !it.is_lost(at));
+            if item.debt == Debt::Served
+                && item.index <= compacted
+                && !item.sequence.is_none_or(is_stored)
+                && copies.iter().any(|it| it.has(item))
+            {
+                item.debt = Debt::Kept;
+            }
+        }
         self.worsen(group, Harm::Lossy);
     }
 
