@@ -583,3 +583,16 @@ pub fn collide(one: &[u8], other: &[u8]) -> bool {
         }
     }
 }
+
+/// Whether a JetStream request concerns servers or whole accounts.
+#[doc(hidden)]
+pub fn needs_operator(subject: &[u8]) -> bool {
+    let kinds: [&[u8]; 3] = [b"SERVER.", b"META.", b"ACCOUNT."];
+    subject
+        .strip_prefix(b"$JS.API.")
+        .is_some_and(|it| kinds.iter().any(|kind| it.starts_with(kind)))
+}
+
+/// The beginning of the subjects on which a node's own listener takes its messages.
+#[doc(hidden)]
+pub const TICKET: &[u8] = b"_SYS_.";

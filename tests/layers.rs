@@ -55,8 +55,18 @@ const LAYERS: &[&str] = &[
 ];
 
 /// The parts of `src/jetstream/`, lowest first.
-const PARTS: &[&str] =
-    &["link", "get", "backup", "delivery", "sourcing", "retention", "parts", "api", "accounts"];
+const PARTS: &[&str] = &[
+    "agenda",
+    "link",
+    "get",
+    "backup",
+    "delivery",
+    "sourcing",
+    "retention",
+    "parts",
+    "api",
+    "accounts",
+];
 
 /// `Node` has the contract and the queries. All other behaviour belongs to a lower layer.
 const MAX_NODE_METHODS: usize = 60;

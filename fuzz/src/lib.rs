@@ -4,6 +4,7 @@
 //! them first. [`documents`] helps the fuzzer to inputs that are JSON.
 
 pub mod checks;
+pub mod conf;
 pub mod documents;
 pub mod frames;
 pub mod nats;

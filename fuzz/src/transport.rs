@@ -1,5 +1,4 @@
-//! The files of the driver that read what a connection carries, without its hundred dependencies:
-//! those take minutes to instrument, and have no part in it.
+//! The files of the driver that read what a connection carries, with their private items.
 #![allow(dead_code, unreachable_pub, reason = "the driver uses and exports more of them")]
 
 #[path = "../../driver/net/src/transport/body.rs"]

@@ -56,6 +56,10 @@ pub struct Wanted<'a> {
     pub ignored: &'a [PeerId],
 }
 
+/// The tags of a server whose capacity for a storage type is zero, and not only reserved.
+pub(crate) const NO_MEMORY: &str = "!memory";
+pub(crate) const NO_FILES: &str = "!files";
+
 /// The reasons why placement failed. Displays as nats-server's error text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NoPlace {
@@ -179,11 +183,13 @@ fn candidates(
         if !allows(server, tags, why) {
             continue;
         }
-        let available = match wanted.config.storage {
-            StorageType::Memory => resources.memory.get(),
-            StorageType::File => resources.disk.get(),
+        let (available, lack) = match wanted.config.storage {
+            StorageType::Memory => (resources.memory.get(), NO_MEMORY),
+            StorageType::File => (resources.disk.get(), NO_FILES),
         };
-        if u64::try_from(wanted.config.max_bytes).is_ok_and(|max| max > available) {
+        if u64::try_from(wanted.config.max_bytes).is_ok_and(|max| max > available)
+            || server.tags.iter().any(|tag| tag == lack)
+        {
             why.no_storage = true;
             continue;
         }

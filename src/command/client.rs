@@ -45,4 +45,7 @@ pub enum ClientCommand {
     /// A command for the connection of the account with this number. See
     /// [`ServeAccounts`](crate::event::ClientEvent::ServeAccounts).
     ForAccount(u32, Box<ClientCommand>),
+    /// Publish an advisory about the servers in the system account. See
+    /// [`SystemAccount`](crate::event::ClientEvent::SystemAccount).
+    PublishToSystem(ClientMessage),
 }

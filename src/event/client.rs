@@ -7,7 +7,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::ClientMessage;
-use crate::options::AccountOptions;
+use crate::ids::ByteCount;
+use crate::options::{AccountOptions, ServerOptions};
 
 /// An event from the connection to the NATS server that JetStream clients use. A node ignores these
 /// events unless [`Options::clients`](crate::options::Options::clients) is set.
@@ -52,11 +53,30 @@ pub enum ClientEvent {
     /// All ack and flow control subjects are to name the domain and the account, as with
     /// nats-server's feature flag `js_ack_fc_v2`. Send it after the options, before any group opens.
     UseLongAckSubjects,
-    /// The node is to serve these accounts too, which are numbered from 1. Send it once, after the
-    /// options and before any group opens. It needs a meta group and a leaf connection, and is
+    /// The node is to serve these accounts too, which are numbered from 1. Send it after the
+    /// options, and again to change limits or to append accounts. It needs a meta group and a leaf connection, and is
     /// otherwise ignored with a report, as it is if a name is invalid or repeated.
     ServeAccounts(Vec<AccountOptions>),
     /// An event of the connection of the account with this number. All other events are of the
     /// global account's connection.
     OfAccount(u32, Box<ClientEvent>),
+    /// All subscribers of an [`Interest`](Self::Interest) have too much unsent output, or no longer
+    /// do. Deliveries and gets pause for the inboxes that have no other subscriber.
+    InterestCongested {
+        /// The subject of the interest.
+        subject: Bytes,
+        /// Its queue group, or empty.
+        queue: Bytes,
+        /// Whether the subscribers are congested now.
+        congested: bool,
+    },
+    /// Whether the driver has a system account. It then passes on requests about servers and accounts
+    /// only for operators, and takes
+    /// [`PublishToSystem`](crate::command::ClientCommand::PublishToSystem).
+    SystemAccount(bool),
+    /// The server's limit on a client's message has changed. It replaces `Limits::message`, up to what
+    /// the other limits allow.
+    MaxMessage(ByteCount),
+    /// The server's tags or capacity have changed.
+    Capacity(Box<ServerOptions>),
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the journal is empty whenever the node returns to its driver.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use crate::ids::{GroupId, Sequence};
@@ -33,8 +33,8 @@ pub(crate) struct Bookmark(u64);
 pub(crate) struct Journal {
     /// Each entry, with the number of the only account that it concerns.
     entries: Vec<(Entry, Option<usize>)>,
-    /// The further accounts that the node serves, from number 1 on.
-    pub(crate) accounts: Vec<AccountNumber>,
+    /// The numbers of the further accounts that the node serves.
+    pub(crate) accounts: BTreeMap<AccountNumber, usize>,
     /// The number of the account whose entries [`read`](Self::read) returns.
     pub(crate) selected: usize,
     /// The number of entries that were cleared.
@@ -48,8 +48,12 @@ impl Journal {
 
     /// Adds an entry that only the readers of one account see.
     pub(super) fn push_for(&mut self, account: AccountNumber, entry: Entry) {
-        let position = self.accounts.iter().position(|other| *other == account);
-        self.entries.push((entry, Some(position.map_or(0, |position| position + 1))));
+        self.entries.push((entry, Some(self.accounts.get(&account).copied().unwrap_or(0))));
+    }
+
+    /// The account that each entry concerns, or `None` for all.
+    pub(crate) fn readers(&self) -> impl Iterator<Item = Option<usize>> {
+        self.entries.iter().map(|(_, account)| *account)
     }
 
     pub(crate) const fn is_empty(&self) -> bool {

@@ -8,6 +8,7 @@
 
 use super::Groups;
 use super::group::StateMachine;
+use crate::cluster::placement::{NO_FILES, NO_MEMORY};
 use crate::command::Destination;
 use crate::event::{Resources, Server};
 use crate::ids::{ByteCount, Index, PeerId};
@@ -49,11 +50,21 @@ impl Groups {
         }
         let (free, applied) =
             recent.unwrap_or_else(|| ((self.free_resources(own), self.now), applied));
+        let marks = [
+            Some(CURRENT),
+            (own.memory.get() == 0).then_some(NO_MEMORY),
+            (own.disk.get() == 0).then_some(NO_FILES),
+        ];
         let server = Server {
             name: self.config.name.clone(),
             cluster: self.cluster.clone(),
             offline: false,
-            tags: own.tags.iter().cloned().chain([CURRENT.into()]).collect(),
+            tags: own
+                .tags
+                .iter()
+                .cloned()
+                .chain(marks.into_iter().flatten().map(Into::into))
+                .collect(),
             resources: Some(free.0),
         };
         let others = others.clone();

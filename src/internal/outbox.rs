@@ -5,7 +5,8 @@
 
 mod clients;
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::{Bytes, BytesMut};
@@ -46,6 +47,14 @@ pub struct Outbox {
     pub(crate) clients: ClientLink,
     /// Those of all accounts by their numbers, if there are several. The selected one's is a blank.
     parked: Vec<ClientLink>,
+    /// The numbers of the further accounts.
+    accounts: BTreeMap<String, usize>,
+    /// The accounts that have got answers while another was selected.
+    pub(crate) answered: Vec<usize>,
+    /// The streams that serve direct gets, in any account.
+    pub(crate) direct_gets: BTreeSet<GroupId>,
+    /// See [`SystemAccount`](crate::event::ClientEvent::SystemAccount).
+    pub(crate) has_system_account: bool,
     /// The injected bug, for code that has no access to `Limits`.
     #[cfg(feature = "canaries")]
     pub(crate) canary: Option<crate::canary::Canary>,

@@ -14,7 +14,7 @@ pub struct Stored {
 }
 
 /// A handle for an account that has had a stream on the node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AccountNumber(usize);
 
 /// The message bytes per account. An account is never removed once it has had a stream here.

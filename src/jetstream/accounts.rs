@@ -8,6 +8,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::JetStream;
+use super::agenda::Agenda;
 use super::api::subscribe_to_api;
 use super::link::{Link, account_of};
 use crate::cluster::assignments::Change;
@@ -27,8 +28,11 @@ pub(crate) struct Accounts {
     global: JetStream,
     /// The accounts from number 1 on.
     further: Vec<JetStream>,
-    /// The number of the account that ran last.
-    turn: usize,
+    agenda: Agenda,
+    /// The further accounts that were selected since their last [`follow`](Self::follow).
+    unfollowed: Vec<usize>,
+    /// Whether the global account ran last.
+    has_global_run: bool,
 }
 
 fn select(groups: &mut Groups, number: usize) {
@@ -43,11 +47,26 @@ fn number_of(groups: &Groups, id: GroupId) -> usize {
 
 impl Accounts {
     pub(crate) fn new() -> Self {
-        Self { global: JetStream::new(ClientInfo::GLOBAL_ACCOUNT, 0), further: Vec::new(), turn: 0 }
+        Self {
+            global: JetStream::new(ClientInfo::GLOBAL_ACCOUNT, 0),
+            further: Vec::new(),
+            agenda: Agenda::default(),
+            unfollowed: Vec::new(),
+            has_global_run: false,
+        }
     }
 
     fn all(&self) -> impl Iterator<Item = &JetStream> {
         core::iter::once(&self.global).chain(&self.further)
+    }
+
+    fn get(&self, number: usize) -> Option<&JetStream> {
+        number.checked_sub(1).map_or(Some(&self.global), |position| self.further.get(position))
+    }
+
+    /// The accounts whose work and timers the agenda does not know.
+    fn active(&self) -> impl Iterator<Item = &JetStream> {
+        core::iter::once(&self.global).chain(self.agenda.active().filter_map(|it| self.get(it)))
     }
 
     /// Selects an account for one call. Returns `None` if there is none with this number.
@@ -61,6 +80,8 @@ impl Accounts {
             return Some(act(&mut self.global, groups));
         };
         let account = self.further.get_mut(position)?;
+        self.agenda.activate(number);
+        self.unfollowed.push(number);
         select(groups, number);
         let result = act(account, groups);
         select(groups, 0);
@@ -75,7 +96,7 @@ impl Accounts {
 
     /// The link of the account with this number.
     pub(crate) fn link(&self, number: usize) -> Option<&Link> {
-        self.all().nth(number).map(JetStream::link)
+        self.get(number).map(JetStream::link)
     }
 
     /// Starts to serve the global account if the options ask for it, unless it has started already.
@@ -92,33 +113,50 @@ impl Accounts {
             AccountOptions::is_valid_name(&one.name)
                 && accounts.iter().take(position).all(|other| other.name != one.name)
         };
+        let served = self.further.iter().map(|account| &account.link().account);
+        let kept = accounts.iter().take(self.further.len()).map(|account| &account.name);
         if groups.meta.is_none() || !groups.out.clients.leaf {
             return Err("further accounts need a meta group and a leaf connection");
-        } else if !self.further.is_empty() || accounts.len() > AccountOptions::MAX_COUNT {
-            return Err("the accounts are set already, or too many");
+        } else if accounts.len() > AccountOptions::MAX_COUNT || !served.eq(kept) {
+            return Err("the accounts are too many, or do not begin with those that are served");
         } else if !accounts.iter().enumerate().all(is_usable) {
             return Err("an account's name is invalid or repeated");
         }
         for (number, AccountOptions { name, max_bytes, .. }) in (1..).zip(&accounts) {
-            groups.out.add_account(name, &groups.config.domain);
             let (usage, limit) = (groups.usage.account(name), groups.config.limits.account_bytes);
-            groups.journal.accounts.push(usage);
-            if *max_bytes > 0 {
-                groups.usage.withhold(usage, limit.get().saturating_sub(*max_bytes));
+            let withheld = if *max_bytes > 0 { limit.get().saturating_sub(*max_bytes) } else { 0 };
+            groups.usage.withhold(usage, withheld);
+            if number > self.further.len() {
+                groups.journal.accounts.insert(usage, number);
+                self.add(groups, name, number);
             }
-            let (mut account, global) = (JetStream::new(name, number), self.global.link());
-            let link = &mut account.parts.link;
-            (link.options, link.long_ack_subjects) =
-                (global.options.clone(), global.long_ack_subjects);
-            link.options.configured_streams.clear();
-            self.further.push(account);
-            self.with(groups, number, |account, groups| {
-                subscribe_to_api(groups, account.link());
-                account.api.schedule_hand_over(groups);
-            });
         }
         groups.with_meta(|meta| meta.serve_accounts(accounts.clone()));
         Ok(())
+    }
+
+    /// Starts an account's parts. They take over its groups, which the global account has run so far.
+    fn add(&mut self, groups: &mut Groups, name: &str, number: usize) {
+        groups.out.add_account(name, &groups.config.domain);
+        let (mut account, global) = (JetStream::new(name, number), self.global.link());
+        let link = &mut account.parts.link;
+        (link.options, link.long_ack_subjects) = (global.options.clone(), global.long_ack_subjects);
+        link.options.configured_streams.clear();
+        self.further.push(account);
+        let ids = groups.slots.iter().map(|group| group.id);
+        let own: Vec<_> = ids.filter(|id| account_of(groups, *id) == Some(name)).collect();
+        for id in &own {
+            self.global.retention.forget(*id);
+            self.global.parts.sourcing.forget(groups, *id);
+        }
+        let streams = groups.assignments().into_iter().flat_map(|all| all.of_account(name));
+        let changes: Vec<_> = streams.map(|(key, _)| Change::StreamAssigned(key.clone())).collect();
+        self.with(groups, number, |account, groups| {
+            subscribe_to_api(groups, account.link());
+            account.api.schedule_hand_over(groups);
+            changes.iter().for_each(|change| account.follow_change(groups, change));
+        });
+        own.into_iter().for_each(|id| groups.with(id, |_, _| {}));
     }
 
     /// Passes a request of the driver to a group.
@@ -210,7 +248,23 @@ impl Accounts {
 
     /// Lets every part note the changes to groups, and those that lower parts have made.
     pub(crate) fn follow(&mut self, groups: &mut Groups) {
-        self.with_each(groups, JetStream::follow);
+        self.global.follow(groups);
+        if !self.further.is_empty() {
+            let numbers = &mut self.unfollowed;
+            numbers.append(&mut groups.out.answered);
+            match groups.journal.readers().any(|reader| reader.is_none()) {
+                true => numbers.extend(1..=self.further.len()),
+                false => numbers.extend(groups.journal.readers().flatten()),
+            }
+            numbers.sort_unstable();
+            numbers.dedup();
+            for position in 0..numbers.len() {
+                if let Some(&number @ 1..) = self.unfollowed.get(position) {
+                    self.with(groups, number, JetStream::follow);
+                }
+            }
+            self.unfollowed.clear();
+        }
         groups.journal.clear();
     }
 
@@ -228,7 +282,7 @@ impl Accounts {
 
     /// Whether [`run`](Self::run) has work.
     pub(crate) fn is_due(&self, groups: &Groups) -> bool {
-        self.all().any(|account| account.is_due(groups))
+        self.active().any(|account| account.is_due(groups)) || !groups.out.answered.is_empty()
     }
 
     /// Runs one part that is due, of each account in turn. Returns whether there was one.
@@ -236,27 +290,43 @@ impl Accounts {
         if self.further.is_empty() {
             return self.global.run(groups);
         }
-        let (count, turn) = (self.further.len() + 1, self.turn);
-        let due = self.all().enumerate().filter(|(_, account)| account.is_due(groups));
-        let next =
-            due.map(|(number, _)| number).min_by_key(|number| (number + count - turn - 1) % count);
-        let Some(number) = next else { return false };
-        self.turn = number;
-        self.with(groups, number, JetStream::run) == Some(true)
+        groups.out.answered.drain(..).for_each(|number| self.agenda.activate(number));
+        self.has_global_run = !self.has_global_run && self.global.run(groups);
+        self.has_global_run || self.run_further(groups) || self.global.run(groups)
+    }
+
+    fn run_further(&mut self, groups: &mut Groups) -> bool {
+        loop {
+            let Some(number) = self.agenda.active().next() else { return false };
+            let account = self.get(number).filter(|_| number > 0);
+            if account.is_some_and(|account| account.is_due(groups)) {
+                self.agenda.rotate();
+                return self.with(groups, number, JetStream::run) == Some(true);
+            }
+            self.agenda.rest(account.and_then(JetStream::deadline));
+        }
     }
 
     /// The earliest timer of any part.
     pub(crate) fn deadline(&self) -> Option<(Time, Wake)> {
-        self.all().filter_map(JetStream::deadline).min()
+        self.active().filter_map(JetStream::deadline).chain(self.agenda.deadline()).min()
     }
 
     /// Handles the expired timers of all parts.
     pub(crate) fn deadline_reached(&mut self, groups: &mut Groups) {
-        self.with_each(groups, JetStream::deadline_reached);
+        self.global.deadline_reached(groups);
+        self.agenda.expire(groups.now);
+        for number in self.agenda.active().collect::<Vec<_>>() {
+            self.with(groups, number, JetStream::deadline_reached);
+        }
     }
 
     /// Checks the counters and indexes of the parts.
     pub(crate) fn check_invariants(&self, groups: &Groups) -> Result<(), String> {
+        let misses_work = !self.is_due(groups) && self.all().any(|account| account.is_due(groups));
+        if misses_work || self.deadline() != self.all().filter_map(JetStream::deadline).min() {
+            return Err("the agenda misses an account's work or timer".into());
+        }
         self.all().try_for_each(|account| account.check_invariants(groups))
     }
 }

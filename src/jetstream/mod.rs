@@ -9,6 +9,7 @@
 //! groups flush their proposals, so a batch of events shares log records.
 
 mod accounts;
+mod agenda;
 mod api;
 mod backup;
 mod delivery;
@@ -90,6 +91,9 @@ impl JetStream {
             ClientEvent::Interest { subject, queue, present } => {
                 self.parts.link.interest.set(&subject, queue, present);
                 self.parts.delivery.interest_changed(&subject);
+                if present && self.parts.link.interest.has_congestion() {
+                    self.resume_output(groups);
+                }
                 self.parts.transfers.wake();
             }
             ClientEvent::Discarded { subject, reply } => refuse_discarded(groups, &subject, &reply),
@@ -99,12 +103,32 @@ impl JetStream {
             ClientEvent::Congested(congested) => {
                 self.parts.link.congested = congested;
                 if !congested {
-                    self.parts.delivery.resume();
+                    self.resume_output(groups);
                 }
-                self.parts.gets.start_reads(groups, &mut self.parts.link);
-                self.parts.transfers.wake();
+            }
+            ClientEvent::InterestCongested { subject, queue, congested } => {
+                self.parts.link.interest.set_congested(&subject, queue, congested);
+                if !congested {
+                    self.resume_output(groups);
+                }
+            }
+            ClientEvent::SystemAccount(exists) => groups.out.has_system_account = exists,
+            ClientEvent::MaxMessage(bytes) => {
+                let limits = &mut groups.config.limits;
+                let most = limits.message_ceilings().map(|(_, ceiling)| ceiling);
+                limits.message = most.into_iter().fold(bytes, Ord::min);
+            }
+            ClientEvent::Capacity(server) => {
+                groups.pace.options.server.iter_mut().for_each(|own| own.clone_from(&server));
             }
         }
+    }
+
+    /// Goes on with the deliveries, gets and backups that congestion has paused.
+    fn resume_output(&mut self, groups: &mut Groups) {
+        self.parts.delivery.resume();
+        self.parts.gets.resume(groups, &mut self.parts.link);
+        self.parts.transfers.wake();
     }
 
     fn set_connection(&mut self, groups: &mut Groups, max_payload: Option<u64>) {
@@ -113,7 +137,7 @@ impl JetStream {
         link.interest.clear();
         link.congested = false;
         delivery.connection_changed(groups);
-        gets.start_reads(groups, link);
+        gets.resume(groups, link);
         transfers.interrupt_backups();
         self.api.schedule_hand_over(groups);
     }

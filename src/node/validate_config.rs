@@ -102,14 +102,20 @@ fn check_nonzero(limits: &Limits) -> Result<(), ConfigError> {
     Ok(())
 }
 
+impl Limits {
+    /// The other limits on a message, each with the highest `message` that it allows.
+    pub(crate) fn message_ceilings(&self) -> [(&'static str, ByteCount); 2] {
+        // The subject is sent with the message.
+        let overhead = u64::from(u16::MAX) + APPEND_ENTRY_OVERHEAD;
+        [("peer_message", self.peer_message), ("decompressed", self.decompressed)]
+            .map(|(name, limit)| (name, ByteCount::new(limit.get().saturating_sub(overhead))))
+    }
+}
+
 /// Checks that every message that a stream accepts can be sent to its replicas and decompressed.
 fn check_message(limits: &Limits) -> Result<(), ConfigError> {
-    // The subject is sent with the message.
-    let overhead = u64::from(u16::MAX) + APPEND_ENTRY_OVERHEAD;
-    for (name, limit) in
-        [("peer_message", limits.peer_message), ("decompressed", limits.decompressed)]
-    {
-        let (found, max) = (limits.message, ByteCount::new(limit.get().saturating_sub(overhead)));
+    let found = limits.message;
+    for (name, max) in limits.message_ceilings() {
         if found > max {
             let why = format!("found {found}, expected at most {max}, by limits.{name}");
             return Err(ConfigError { field: "limits.message".into(), why });

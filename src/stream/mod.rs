@@ -95,7 +95,9 @@ pub(crate) use from_backup::RESTORE_MARK;
 pub(crate) use origins::{Progress, source_field, source_key};
 pub use publish::Proposal;
 pub(crate) use publish::copy::NotCopied;
-pub(crate) use publish::header::{Trace, field as header_field};
+pub(crate) use publish::header::Trace;
+#[doc(hidden)]
+pub use publish::header::field as header_field;
 pub(crate) use publish::{without_api_level, without_source};
 pub(crate) use reconfigure::check_described;
 pub(crate) use repair::sole_replica::Donor;

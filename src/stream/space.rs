@@ -48,14 +48,22 @@ impl NoSpace {
 
     /// Checks that the node's streams of one storage type do not exceed what the server offers.
     /// This applies to publishes too. As in nats-server, the last message may cross the limit.
-    pub(super) fn check_capacity(context: &Context<'_>, storage: StorageType) -> Result<(), Self> {
+    pub(super) fn check_capacity(
+        context: &Context<'_>,
+        storage: StorageType,
+        staged: u64,
+    ) -> Result<(), Self> {
         let Some(server) = &context.pace.options.server else { return Ok(()) };
         let [memory, files] = context.pace.stored;
         let (stored, setting, limit) = match storage {
             StorageType::Memory => (memory, "max_memory_store", server.memory.get()),
             StorageType::File => (files, "max_file_store", server.disk.get()),
         };
-        if stored > limit { Err(Self::OverCapacity { stored, setting, limit }) } else { Ok(()) }
+        if stored.saturating_add(staged) > limit {
+            Err(Self::OverCapacity { stored, setting, limit })
+        } else {
+            Ok(())
+        }
     }
 
     /// How long the replica waits before it tries again.

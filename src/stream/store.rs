@@ -6,7 +6,6 @@ use alloc::vec::Vec;
 use crate::command::{Command, StoreChange};
 use crate::event::StoreMark;
 use crate::ids::{ByteCount, GroupId, LoadId, Sequence, StoreId};
-use crate::internal::client_link::Route;
 use crate::outbox::Outbox;
 
 /// The pending changes of one store.
@@ -49,8 +48,7 @@ impl StoreQueue {
         mark: StoreMark,
         bytes: u64,
     ) {
-        let is_read =
-            self.is_read || out.links().any(|link| link.serves(Route::DirectGet(self.group)));
+        let is_read = self.is_read || out.direct_gets.contains(&self.group);
         out.clients.recent.follow(self.group, &change, is_read);
         self.last = out.store(self.group, change, mark);
         self.waiting.push_back((self.last, bytes));

@@ -521,3 +521,24 @@ fn a_restore_does_not_apply_the_rollups_that_an_archive_only_stored() {
     assert_eq!(restore(&mut servers, &config, &archive)["error"], Value::Null);
     assert_eq!(sequences(&backup(&mut servers).1), [1, 2]);
 }
+
+#[test]
+fn a_restore_checks_dead_letter_subjects_against_the_users_rules() {
+    let consumer = json!({"durable_name": "C", "ack_policy": "explicit", "metadata": {"jetwake.dead_letter": "v.a"}});
+    let payload = Bytes::from(archive_with(consumer, json!({}), (1, 8)));
+    for (rules, is_denied) in [("Deny: x v.>", true), ("Allow: x", true), ("Allow: x v.*", false)] {
+        let mut servers = Servers::serving(1);
+        let subject = begin_restore(&mut servers, &config(json!({"num_replicas": 1}))).into();
+        let header = format!("NATS/1.0\r\nJetwake-{rules}\r\n\r\n").into();
+        servers.listen("_CHUNK", "");
+        let chunk =
+            ClientMessage { subject, reply: "_CHUNK".into(), header, payload: payload.clone() };
+        servers.client_event(0, ClientEvent::Message(chunk));
+        servers.wait(SECOND);
+        assert_eq!(
+            text(&servers.received("_CHUNK")[0].payload).contains("Permissions"),
+            is_denied,
+            "{rules}"
+        );
+    }
+}

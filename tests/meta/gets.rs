@@ -166,6 +166,27 @@ fn gets_wait_for_a_congested_connection_within_the_backlog() {
 }
 
 #[test]
+fn a_slow_reader_pauses_beside_an_observer_and_leaves_room_for_publishes() {
+    let mut servers = Servers::serving_with(1, |_, options| {
+        options.clients.as_mut().expect("clients are served").backlog = ByteCount::new(6000);
+    });
+    create(&mut servers, "");
+    servers.js_publish("s.a", "x");
+    ["_GET", ">"].into_iter().for_each(|subject| servers.listen(subject, ""));
+    let slow = |congested| ClientEvent::InterestCongested {
+        subject: "_GET".into(),
+        queue: "".into(),
+        congested,
+    };
+    servers.client_event(0, slow(true));
+    let early = [(); 20].map(|()| get(&mut servers, ".s.a", ""));
+    assert_eq!(early[..3], ["", "", "429 Too Many Requests"]);
+    servers.js_publish("s.a", "y");
+    servers.client_event(0, slow(false));
+    assert_eq!(responses(&mut servers), "2, 2");
+}
+
+#[test]
 fn a_get_finds_a_key_that_is_replaced_while_it_reads() {
     let mut servers = without_cache(3);
     create(&mut servers, r#","num_replicas":3,"max_msgs_per_subject":1"#);

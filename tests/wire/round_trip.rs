@@ -322,13 +322,19 @@ proptest! {
     }
 }
 
-/// The values that the fuzzer makes, of random bytes.
+/// The values that the fuzzer makes, of its corpora and of random bytes.
 #[test]
 #[cfg(feature = "arbitrary")]
 fn values_of_every_format() {
     for (name, check) in crate::structured::CHECKS {
         // The last name printed is the failing one.
         println!("{name}");
+        let target = if *name == "interface" { "node_events" } else { name };
+        let corpus = format!("{}/fuzz/corpus/{target}", env!("CARGO_MANIFEST_DIR"));
+        for file in std::fs::read_dir(corpus).into_iter().flatten() {
+            // An error only says that the input is too short.
+            let _ = check(&std::fs::read(file.unwrap().path()).unwrap());
+        }
         let made = std::cell::Cell::new(0);
         let input = prop::collection::vec(any::<u8>(), 0..2000);
         proptest!(ProptestConfig::with_cases(64), |(input in input)| {

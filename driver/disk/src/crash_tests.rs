@@ -556,6 +556,10 @@ fn writes_wait_for_room_while_reads_go_on() {
 /// `UPDATE_CORPORA=1` writes those inputs to its corpus.
 #[test]
 fn files_with_valid_checksums_and_wrong_contents_cause_no_panic() {
+    let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/../../fuzz/corpus/segments");
+    for file in std::fs::read_dir(corpus).unwrap() {
+        read_files(&std::fs::read(file.unwrap().path()).unwrap());
+    }
     for seed in seeds() {
         let (mut rig, mut random) = (Rig::start(Files::default()), Random::new(seed));
         run(&mut rig, &Workload::mixed(seed, 80), 0);
@@ -576,7 +580,6 @@ fn files_with_valid_checksums_and_wrong_contents_cause_no_panic() {
         }
         let segment = [&[0], rig.volume.files().contents().next().unwrap().1].concat();
         if std::env::var_os("UPDATE_CORPORA").is_some() {
-            let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/../../fuzz/corpus/segments");
             for (name, input) in [("segment", &segment), ("changes", &changes), ("index", &state)] {
                 std::fs::write(format!("{corpus}/{name}"), input).unwrap();
             }

@@ -24,7 +24,8 @@ const KEY_BYTES: (usize, usize) = (32, 4096);
 #[derive(Clone, PartialEq, Eq)]
 pub struct Encryption {
     key: [u8; 32],
-    previous: Option<[u8; 32]>,
+    /// The other keys that open a directory: the previous one, and further readings of both.
+    others: Vec<[u8; 32]>,
 }
 
 impl fmt::Debug for Encryption {
@@ -39,7 +40,7 @@ impl Encryption {
     /// # Errors
     /// [`DiskError::Key`] if the key has another length.
     pub fn new(key: &[u8]) -> Result<Self, DiskError> {
-        Ok(Self { key: derive("the key", key)?, previous: None })
+        Ok(Self { key: derive("the key", key)?, others: Vec::new() })
     }
 
     /// Also opens a directory that has this older key, and changes its key to the new one.
@@ -47,7 +48,10 @@ impl Encryption {
     /// # Errors
     /// As [`new`](Self::new).
     pub fn replacing(self, previous: &[u8]) -> Result<Self, DiskError> {
-        Ok(Self { previous: Some(derive("the previous key", previous)?), ..self })
+        Ok(Self {
+            others: [self.others, vec![derive("the previous key", previous)?]].concat(),
+            ..self
+        })
     }
 }
 
@@ -89,18 +93,20 @@ impl KeySources {
             origin: "encryption".into(),
             why: "expected key_file or key_env".into(),
         };
-        Ok(Encryption { key: key.ok_or_else(missing)?, previous })
+        let (key, readings) = key.split_first().ok_or_else(missing)?;
+        Ok(Encryption { key: *key, others: [readings, &previous].concat() })
     }
 }
 
+/// Reads a key as it is, and then with and without the byte order mark that an editor may add or remove.
 fn read_key(
     field: &str,
     file: &Option<PathBuf>,
     variable: &Option<String>,
-) -> Result<Option<[u8; 32]>, DiskError> {
+) -> Result<Vec<[u8; 32]>, DiskError> {
     use io::Read;
     let (origin, key) = match (file, variable) {
-        (None, None) => return Ok(None),
+        (None, None) => return Ok(Vec::new()),
         (Some(_), Some(_)) => {
             ("encryption".into(), Err(format!("expected {field}_file or {field}_env, not both")))
         }
@@ -118,7 +124,12 @@ fn read_key(
         }
     };
     match key {
-        Ok(key) => derive(&origin, &key).map(Some),
+        Ok(key) => {
+            let mark = "\u{feff}".as_bytes();
+            let other =
+                key.strip_prefix(mark).map_or_else(|| [mark, &key].concat(), <[u8]>::to_vec);
+            Ok([derive(&origin, &key)?].into_iter().chain(derive(&origin, &other)).collect())
+        }
         Err(why) => Err(DiskError::Key { origin, why }),
     }
 }
@@ -166,7 +177,7 @@ impl DataKey {
             intact.iter().filter_map(|copy| cipher.open(MAGIC, copy)?.try_into().ok()).collect()
         };
         let current = open(&wrapping);
-        let previous = encryption.previous.iter().flat_map(|key| open(&Cipher::new(key)));
+        let previous = encryption.others.iter().flat_map(|key| open(&Cipher::new(key)));
         let keys: Vec<_> = current.iter().copied().chain(previous).collect();
         match key_of_index(dir, &keys)? {
             Some(key) => Ok(Some(Self { key, wrapping, stored: current == [key; FILES.len()] })),

@@ -1,38 +1,32 @@
 //! The operations of NATS clients. Upstream: `client.go`, whose error texts libraries compare.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use jetwake::Time;
-use jetwake::subject::{is_valid_filter, is_valid_publish};
+use jetwake::subject::is_valid_filter;
 use jetwake::wire::API_LEVEL;
 use serde_json::json;
 
 use crate::access::{Role, User};
+use crate::accounts::Space;
 use crate::connection::{ConnectionId, Peer};
-use crate::forward::Origin;
-use crate::frame::{Audience, Frame, Routed};
-use crate::operator::{TICKET, needs_operator};
-use crate::protocol::{
-    AUTHORIZATION, Connect, MALFORMED, Message, Operation, Parsed, Violation, parse,
-};
-use crate::table::{Key, Space, Subscription};
+use crate::policy::{Policy, Responses};
+use crate::protocol::{AUTHORIZATION, Connect, MALFORMED, Operation, Parsed, Violation, parse};
+use crate::router::Orphan;
+use crate::table::{Key, Subscription};
 use crate::{Identity, Limits, NATS_VERSION, Router};
 
 /// The queue group of JetStream's own subscriptions, which clients may not join.
 const SYSTEM_QUEUE: &[u8] = b"_sys_";
-/// A reply subject with one of these prefixes could make a responder send a privileged request.
-const RESERVED_REPLIES: [&[u8]; 5] = [b"$JS.", b"$SYS.REQ.", b"_R_.", b"_GR_.", TICKET];
-/// The response to an API request in an account without JetStream.
-const NO_JETSTREAM: &[u8] = br#"{"type":"io.nats.jetstream.api.v1.account_info_response","error":{"code":503,"err_code":10039,"description":"JetStream not enabled for account"}}"#;
 const TOO_MANY_CLIENTS: Violation = "maximum connections exceeded";
-const MONITORING: &[u8] = b"$SYS.REQ.SERVER.";
-/// Maximum reply subjects that a client with `allow_responses` may have open. The oldest expires.
-const MAX_RESPONSES: usize = 4096;
-/// The memory that each token of a subscription's subject can take in the filter tree.
-const TOKEN_BYTES: usize = 512;
+/// Maximum denials that wait for the driver.
+const MAX_DENIALS: usize = 16;
+/// The memory of a subscription in the router and the node, and that of each token of its subject.
+const SUBSCRIPTION_BYTES: usize = 512;
+const TOKEN_BYTES: usize = 256;
 
 /// The state of a client's connection.
 #[derive(Debug)]
@@ -43,16 +37,15 @@ pub struct Client {
     pub nonce: String,
     /// The client's options and credentials.
     pub connect: Connect,
-    user: Option<Arc<User>>,
-    space: Space,
+    pub(crate) policy: Option<Arc<Policy>>,
+    pub(crate) space: Space,
     login: Login,
     /// Whether the client has had its first `PONG`, and may get further `INFO`s.
     is_established: bool,
     unanswered_pings: u32,
     pub(crate) subscriptions: BTreeMap<Bytes, usize>,
-    /// The reply subjects that the client may publish to, with their expiry and remaining uses.
-    responses: VecDeque<(Box<[u8]>, Time, u64)>,
-    /// The memory of the subscriptions and responses.
+    pub(crate) responses: Responses,
+    /// The memory of the subscriptions.
     pub(crate) held: usize,
 }
 
@@ -69,47 +62,24 @@ enum Login {
 impl Client {
     /// The user, once the client has logged in.
     pub fn user(&self) -> Option<&User> {
-        self.user.as_deref()
+        self.policy.as_ref().map(|policy| &*policy.user)
     }
 
     pub(crate) const fn is_waiting(&self) -> bool {
         matches!(self.login, Login::Due | Login::Checking)
     }
-
-    pub(crate) fn allow_response(&mut self, now: Time, reply: &[u8]) {
-        let Some((uses, time)) = self.user().and_then(|user| user.permissions.responses) else {
-            return;
-        };
-        if !reply.is_empty() {
-            self.held += reply.len();
-            self.responses.push_back((reply.into(), now + time, uses));
-        }
-        while let Some((reply, until, uses)) = self.responses.front()
-            && (*until <= now || *uses == 0 || self.responses.len() > MAX_RESPONSES)
-        {
-            self.held -= reply.len();
-            self.responses.pop_front();
-        }
-    }
-
-    fn may_publish(&mut self, now: Time, subject: &[u8]) -> bool {
-        let Some(user) = &self.user else { return false };
-        user.permissions.publish.allows_publish(subject)
-            || user.permissions.responses.is_some()
-                && (self.responses.iter_mut())
-                    .find(|(reply, until, uses)| **reply == *subject && now < *until && *uses > 0)
-                    .map(|(.., uses)| *uses -= 1)
-                    .is_some()
-    }
 }
 
 fn memory(key: &Key, sid: &[u8]) -> usize {
     let tokens = key.subject.split(|byte| *byte == b'.').take(33).count();
-    tokens * TOKEN_BYTES + 2 * (key.subject.len() + key.queue.len()) + sid.len()
+    SUBSCRIPTION_BYTES
+        + tokens * TOKEN_BYTES
+        + 2 * (key.subject.len() + key.queue.len())
+        + sid.len()
 }
 
 /// Quotes a client's text for an error message.
-fn quoted(text: &[u8]) -> String {
+pub(crate) fn quoted(text: &[u8]) -> String {
     format!("{:?}", String::from_utf8_lossy(text))
 }
 
@@ -127,22 +97,24 @@ impl Router {
         address: Option<SocketAddr>,
         nonce: String,
     ) -> ConnectionId {
-        let anyone = || Arc::new(User { role: Role::Unrestricted, ..User::default() });
+        let anyone = || {
+            Arc::new(Policy::new(Arc::new(User { role: Role::Unrestricted, ..User::default() })))
+        };
         let client = Client {
             address,
             nonce,
             connect: Connect::default(),
-            user: (!self.identity.checks_logins).then(anyone),
+            policy: (!self.identity.checks_logins).then(anyone),
             space: Space::GLOBAL,
             login: Login::Expected,
             is_established: false,
             unanswered_pings: 0,
             subscriptions: BTreeMap::new(),
-            responses: VecDeque::new(),
+            responses: Responses::default(),
             held: 0,
         };
         let Limits { auth_timeout, ping_interval, .. } = self.limits;
-        let wait = if client.user.is_some() { ping_interval } else { auth_timeout };
+        let wait = if client.policy.is_some() { ping_interval } else { auth_timeout };
         let id = self.add(now, Peer::Client(Box::new(client)));
         self.counters.clients += 1;
         self.counters.total_clients += 1;
@@ -178,19 +150,27 @@ impl Router {
         let space = user.as_ref().and_then(|user| match user.role {
             Role::System => Some(Space::System),
             _ if user.account.is_empty() => Some(Space::GLOBAL),
-            _ => Space::named(&self.accounts, user.account.as_bytes()),
+            _ => self.accounts.configured(&user.account),
         });
         let Some((user, space)) = user.zip(space).filter(|_| old.is_none() || old == space) else {
             self.fail(id, AUTHORIZATION);
             return self.sweep();
         };
-        (client.login, client.user, client.space) = (Login::Done, Some(Arc::clone(&user)), space);
-        for (sid, subscription) in client.subscriptions.clone() {
+        let has_changed = client.user().is_some_and(|old| old.permissions != user.permissions);
+        let policy = self.policies.of(user);
+        (client.login, client.policy, client.space) =
+            (Login::Done, Some(Arc::clone(&policy)), space);
+        if has_changed {
+            client.responses = Responses::default();
+        }
+        for (sid, subscription) in
+            if has_changed { client.subscriptions.clone() } else { BTreeMap::new() }
+        {
             let entry = self.table.subscriptions[subscription].entry;
             let Key { subject, queue, .. } = &self.table.entries[entry].key;
-            if !user.permissions.subscribe.allows_subscription(subject, queue) {
+            if !policy.allows_subscription(subject, queue) {
                 let text = subscription_violation(subject, queue);
-                self.write_error(id, &format!("{text} (sid {})", quoted(&sid)));
+                self.deny(id, &format!("{text} (sid {})", quoted(&sid)));
                 self.unsubscribe(subscription);
             }
         }
@@ -205,15 +185,23 @@ impl Router {
 
     /// Applies new settings, and has the credentials of every client checked again.
     pub fn reconfigure(&mut self, identity: Identity, limits: Limits) {
+        let is_news = (&identity.advertise, limits.max_payload)
+            != (&self.identity.advertise, self.limits.max_payload);
         (self.identity, self.limits) = (identity, limits);
+        if is_news {
+            self.advertise();
+        }
+        self.configure_accounts();
         for (position, id) in self.client_ids().into_iter().enumerate() {
             let client = self.client_mut(id);
-            if client.login != Login::Expected || client.user.is_some() {
+            if client.login != Login::Expected || client.policy.is_some() {
                 client.login = Login::Due;
                 self.wake(id);
             }
             if position >= self.limits.max_connections {
                 self.fail(id, TOO_MANY_CLIENTS);
+            } else if self.connections[id.0].subscriptions() > self.limits.max_subscriptions {
+                self.fail(id, "maximum subscriptions exceeded");
             }
         }
         self.sweep();
@@ -224,7 +212,7 @@ impl Router {
         open.filter(|(_, it)| it.client().is_some()).map(|(id, _)| id).collect()
     }
 
-    fn client_mut(&mut self, id: ConnectionId) -> &mut Client {
+    pub(crate) fn client_mut(&mut self, id: ConnectionId) -> &mut Client {
         self.connections[id.0].client_mut().expect("the caller has checked the kind of connection")
     }
 
@@ -263,7 +251,7 @@ impl Router {
         self.write(id, |out| out.extend(format!("-ERR '{text}'\r\n").bytes()));
     }
 
-    fn write_ok(&mut self, id: ConnectionId) {
+    pub(crate) fn write_ok(&mut self, id: ConnectionId) {
         if self.client_mut(id).connect.verbose {
             self.write(id, |out| out.extend(b"+OK\r\n"));
         }
@@ -275,9 +263,10 @@ impl Router {
         let (now, due) = (self.now, connection.last_input + ping_interval);
         let is_unread = !connection.wants_input();
         let client = self.client_mut(id);
-        if client.user.is_none() && client.login == Login::Expected {
+        if client.policy.is_none() && client.login == Login::Expected {
             return self.fail(id, "Authentication Timeout");
         }
+        client.responses.expire(now);
         if due > now {
             client.unanswered_pings = 0;
             return self.set_timer(id, Some(due));
@@ -297,7 +286,7 @@ impl Router {
         id: ConnectionId,
         input: &[u8],
     ) -> Result<Parsed<()>, Violation> {
-        let is_admitted = self.client_mut(id).user.is_some();
+        let is_admitted = self.client_mut(id).policy.is_some();
         let (operation, length) = match parse(input, &self.limits, is_admitted)? {
             Parsed::Complete(operation, length) => (operation, length),
             Parsed::Needs(length) => return Ok(Parsed::Needs(length)),
@@ -331,7 +320,7 @@ impl Router {
     }
 
     fn handle_connect(&mut self, id: ConnectionId, json: &[u8]) -> Result<(), Violation> {
-        let connect: Connect = serde_json::from_slice(json).map_err(|_| MALFORMED)?;
+        let connect = Connect::parse(json).ok_or(MALFORMED)?;
         if !(0..=1).contains(&connect.protocol) {
             return Err("invalid client protocol");
         }
@@ -345,7 +334,7 @@ impl Router {
             return Err(AUTHORIZATION);
         }
         client.connect = connect;
-        if checks_logins || client.user.is_none() {
+        if checks_logins || client.policy.is_none() {
             client.login = Login::Due;
             self.wake(id);
         } else {
@@ -356,15 +345,16 @@ impl Router {
     }
 
     fn subscribe(&mut self, id: ConnectionId, subject: &[u8], queue: &[u8], sid: &[u8]) {
+        // Their memory is no longer counted, so they must go faster than new ones come.
+        self.remove_orphans(2);
         let most = self.limits.max_subscriptions;
         let client = self.client_mut(id);
-        let Some(user) = client.user() else { return };
+        let Some(policy) = &client.policy else { return };
         if !is_valid_filter(subject) {
             return self.write_error(id, "Invalid Subject");
         }
-        if queue == SYSTEM_QUEUE || !user.permissions.subscribe.allows_subscription(subject, queue)
-        {
-            return self.write_error(id, &subscription_violation(subject, queue));
+        if queue == SYSTEM_QUEUE || !policy.allows_subscription(subject, queue) {
+            return self.deny(id, &subscription_violation(subject, queue));
         }
         if client.subscriptions.contains_key(sid) {
             return self.write_ok(id);
@@ -397,108 +387,43 @@ impl Router {
             self.table.subscriptions[last].position = position;
         }
         self.change_entry(entry, |entry| _ = entry.clients.swap_remove(position));
-        let client = self.client_mut(connection);
-        client.subscriptions.remove(&sid);
-        client.held -= freed;
-        self.charge(connection);
+        if connection != ConnectionId::GONE {
+            let client = self.client_mut(connection);
+            client.subscriptions.remove(&sid);
+            client.held -= freed;
+            self.charge(connection);
+        }
     }
 
     pub(crate) fn forget_client(&mut self, id: ConnectionId) {
-        while let Some((_, subscription)) = self.client_mut(id).subscriptions.pop_last() {
-            self.unsubscribe(subscription);
+        for subscription in std::mem::take(&mut self.client_mut(id).subscriptions).into_values() {
+            self.table.subscriptions[subscription].connection = ConnectionId::GONE;
+            self.orphans.push(Orphan::Subscription(subscription));
         }
         self.counters.clients -= 1;
     }
 
-    /// Removes this server's JetStream domain from a subject.
-    pub(crate) fn without_domain(&self, subject: &[u8]) -> Option<Vec<u8>> {
-        let domain = Some(self.identity.domain.as_bytes()).filter(|domain| !domain.is_empty())?;
-        let rest = subject.strip_prefix(b"$JS.")?.strip_prefix(domain)?.strip_prefix(b".API.")?;
-        let is_bucket = rest.starts_with(b"$KV.") || rest.starts_with(b"$OBJ.");
-        Some([if is_bucket { &b""[..] } else { b"$JS.API." }, rest].concat())
+    /// Refuses an operation for which a client has no permission.
+    pub(crate) fn deny(&mut self, id: ConnectionId, text: &str) {
+        self.write_error(id, text);
+        self.note_denial(id, || text.into());
     }
 
-    fn handle_publish(&mut self, id: ConnectionId, message: Message<'_>) -> Result<(), Violation> {
-        let (now, mapped) = (self.now, self.without_domain(message.subject));
-        let message = Message { subject: mapped.as_deref().unwrap_or(message.subject), ..message };
-        let Message { subject, reply, .. } = message;
-        self.count_received(id, message.size());
-        let client = self.client_mut(id);
-        let Connect { pedantic, echo, headers, no_responders, .. } = client.connect;
-        let (space, role) =
-            (client.space, client.user().map_or(Role::Application, |user| user.role));
-        if !message.header.is_empty() && !headers {
-            return Err("message headers not supported");
+    pub(crate) fn note_denial(&mut self, id: ConnectionId, text: impl FnOnce() -> String) {
+        self.counters.denials += 1;
+        let connection = &self.connections[id.0];
+        if let Some(client) = connection.client().filter(|_| self.denials.len() < MAX_DENIALS) {
+            let (user, account) =
+                (client.user().map_or("", |it| &it.name), self.accounts.name(client.space));
+            let cid = connection.number;
+            self.denials
+                .push(format!("{} by user {user:?} of account {account:?}, cid {cid}", text()));
         }
-        let refusal = if !client.may_publish(now, subject) {
-            Some(format!("to {}", quoted(subject)))
-        } else {
-            let is_reserved = RESERVED_REPLIES.iter().any(|prefix| reply.starts_with(prefix));
-            is_reserved.then(|| format!("with Reply of {}", quoted(reply)))
-        };
-        if let Some(refusal) = refusal {
-            self.write_error(id, &format!("Permissions Violation for Publish {refusal}"));
-            return Ok(());
-        }
-        if pedantic && !is_valid_publish(subject) {
-            self.write_error(id, "Invalid Publish Subject");
-        }
-        self.write_ok(id);
-        let origin = Origin::Client((!echo).then_some(id));
-        if self.publish(origin, space, role, message) || reply.is_empty() {
-            return Ok(());
-        }
-        let is_disabled = self.identity.jetstream && self.node_queue(space).is_none();
-        if is_disabled && subject.starts_with(b"$JS.API.") {
-            self.answer(
-                id,
-                space,
-                Message { subject: reply, payload: NO_JETSTREAM, ..Message::default() },
-            );
-        } else if no_responders {
-            let header = &[b"NATS/1.0 503\r\nNats-Subject: ", subject, b"\r\n\r\n"].concat();
-            self.answer(id, space, Message { subject: reply, header, ..Message::default() });
-        }
-        Ok(())
     }
 
-    /// Forwards a client's message as far as its role allows. Returns whether it has a receiver.
-    fn publish(
-        &mut self,
-        origin: Origin<'_>,
-        space: Space,
-        role: Role,
-        message: Message<'_>,
-    ) -> bool {
-        let to = message.subject;
-        if to.split(|byte| *byte == b'.').any(<[u8]>::is_empty) {
-            return false;
-        }
-        if role != Role::Application && to.starts_with(MONITORING) && !message.reply.is_empty() {
-            self.queue_request(space, &message);
-            self.broadcast(&Frame::Request(space, message));
-            return true;
-        }
-        let audience = match role {
-            _ if !needs_operator(to) => Audience::All,
-            Role::System if !message.reply.is_empty() => {
-                return self.send_operator_request(origin, message);
-            }
-            Role::Unrestricted => Audience::All,
-            _ => Audience::Clients,
-        };
-        self.forward(origin, &Routed { space, to, audience, message })
-    }
-
-    /// Delivers the router's own response to the client that has sent the request.
-    fn answer(&mut self, id: ConnectionId, space: Space, response: Message<'_>) {
-        let mut matched = Vec::new();
-        self.table.matching(space, response.subject, &mut matched);
-        let mut subscriptions =
-            matched.iter().flat_map(|entry| &self.table.entries[*entry].clients);
-        if let Some(&own) = subscriptions.find(|it| self.table.subscriptions[**it].connection == id)
-        {
-            self.deliver(own, response);
-        }
+    /// Takes the descriptions of the first few denials since the last call, for a log.
+    /// [`Counters::denials`](crate::Counters::denials) counts all.
+    pub fn take_denials(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.denials)
     }
 }

@@ -3,12 +3,19 @@
 use jetwake::Time;
 
 use crate::client::Client;
+use crate::congestion::Wait;
+use crate::output::Output;
 use crate::route::Route;
 
 /// Identifies a connection until [`Router::remove`](crate::Router::remove). IDs are small, and are
 /// reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConnectionId(pub usize);
+
+impl ConnectionId {
+    /// The owner of the subscriptions of a closed connection, until they are removed.
+    pub(crate) const GONE: Self = Self(usize::MAX);
+}
 
 /// Counts of messages, and of the bytes of their headers and payloads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,17 +58,18 @@ pub struct Connection {
     pub(crate) input: Vec<u8>,
     /// The length at which `input` is worth parsing again.
     pub(crate) needs: usize,
-    pub(crate) output: Vec<u8>,
-    /// The bytes that the driver has taken and not yet written.
-    pub(crate) writing: usize,
+    pub(crate) output: Output,
+    /// The pending bytes from JetStream, which do not count against `max_pending`.
+    pub(crate) exempt: usize,
+    pub(crate) is_congested: bool,
     /// The connection's share of the memory of all clients.
     pub(crate) charged: usize,
     pub(crate) timer: Option<Time>,
     pub(crate) closed: Option<&'static str>,
     /// Whether the connection is in the router's list for [`Router::poll`](crate::Router::poll).
     pub(crate) is_ready: bool,
-    /// Whether the last input added to a queue that is full.
-    pub(crate) is_stalled: bool,
+    /// The full queue that the last input has added to.
+    pub(crate) waits_for: Option<Wait>,
 }
 
 impl Connection {
@@ -75,19 +83,20 @@ impl Connection {
             peer,
             input: Vec::new(),
             needs: 0,
-            output: Vec::new(),
-            writing: 0,
+            output: Output::default(),
+            exempt: 0,
+            is_congested: false,
             charged: 0,
             timer: None,
             closed: None,
             is_ready: false,
-            is_stalled: false,
+            waits_for: None,
         }
     }
 
     /// The bytes that wait to be written.
     pub const fn pending(&self) -> usize {
-        self.output.len() + self.writing
+        self.output.pending()
     }
 
     /// The reason why the router has ended the connection, if it has. The driver then writes the
@@ -99,7 +108,9 @@ impl Connection {
     /// Whether the driver may read. If not, [`Router::poll`](crate::Router::poll) returns the
     /// connection when that changes.
     pub fn wants_input(&self) -> bool {
-        self.closed.is_none() && !self.is_stalled && !self.client().is_some_and(Client::is_waiting)
+        self.closed.is_none()
+            && self.waits_for.is_none()
+            && !self.client().is_some_and(Client::is_waiting)
     }
 
     /// The client, unless this is a route.

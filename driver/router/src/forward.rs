@@ -1,55 +1,77 @@
 //! Chooses the receivers of a message. The publisher's node picks the node for each queue group, and
 //! the receiving node the member.
+//!
+//! A node without a member that can take the message returns it. The publisher's node has by then
+//! learned of any member that has left, and picks again.
 
 use std::mem::take;
 
-use jetwake::Time;
+use bytes::Bytes;
 
 use crate::Router;
-use crate::connection::ConnectionId;
-use crate::frame::{Audience, Frame, Routed};
-use crate::protocol::{Message, write_message};
-use crate::table::Space;
+use crate::client::quoted;
+use crate::congestion::Wait;
+use crate::connection::{ConnectionId, Peer};
+use crate::frame::{Audience, Frame, Leg, Order, Routed};
+use crate::output::SHARED_FROM;
+use crate::protocol::{Message, write_head};
 
-/// Maximum monitoring requests that wait for the driver. Further ones get no response.
-const MAX_REQUESTS: usize = 64;
-/// Maximum bytes of a monitoring request's payload.
-const MAX_REQUEST_BYTES: usize = 8192;
+/// The number of times that a message may take one route. A member may leave and join meanwhile.
+const MAX_VISITS: usize = 3;
+/// The random picks of a queue group's member, before all are considered in turn.
+const DRAWS: usize = 4;
+/// Maximum pending bytes from JetStream that do not count against `max_pending`.
+const MAX_EXEMPT: usize = 64 << 20;
 
-/// A request to `$SYS.REQ.SERVER.>`. Every node receives it.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct Request {
-    /// The request's subject.
-    pub subject: String,
-    /// The request's payload.
-    pub payload: Vec<u8>,
-    space: Space,
-    reply: Vec<u8>,
-}
+/// The reasons why a subscriber gets no copy, as a trace shows them.
+const DENIED: &str = "Not delivered because subscription denies this subject";
+const NO_ECHO: &str = "Not delivered because of no echo";
 
 #[derive(Clone, Copy)]
 pub(crate) enum Origin<'a> {
-    /// A local client. It is named if it must not receive its own messages.
-    Client(Option<ConnectionId>),
+    /// A local client, with its connection's number if it must not receive its own messages.
+    Client(u64),
     Node,
-    /// Another node, with the queue groups that it has assigned to this one.
-    Route(&'a [u8]),
+    Route(ConnectionId, Order<'a>),
+}
+
+impl Origin<'_> {
+    const fn leg(&self) -> Option<Leg> {
+        if let Self::Route(_, order) = self { Some(order.leg) } else { None }
+    }
+
+    /// The numbers of the connection that must not get the message, and of the routes that it has taken.
+    fn trail(&self) -> impl Iterator<Item = u64> {
+        let (publisher, trail) = match self {
+            Self::Client(number) => (Some(*number), &[][..]),
+            Self::Route(_, Order { leg: Leg::Back, trail, .. }) => (None, *trail),
+            _ => (Some(0), &[][..]),
+        };
+        publisher.into_iter().chain(trail.as_chunks().0.iter().copied().map(u64::from_le_bytes))
+    }
 }
 
 #[derive(Clone, Copy)]
 enum Receiver {
     Subscription(usize),
     Node,
-    Route(ConnectionId),
+    /// A route, and whether the other node's JetStream gets the message.
+    Route(ConnectionId, bool),
 }
 
-/// The receivers that get one copy however many of their subscriptions match.
-#[derive(Default)]
-struct Shared {
-    node: bool,
+/// A message that is being forwarded.
+struct Transit<'a> {
+    origin: Origin<'a>,
+    routed: &'a Routed<'a>,
+    /// The number of the connection that must not get it.
+    publisher: u64,
+    is_received: bool,
+    /// The node and the routes get one copy however many of their subscriptions match.
+    for_node: bool,
     /// Each route with its queue groups.
     routes: Vec<(ConnectionId, Vec<u8>)>,
+    /// The payload, once clients share it.
+    payload: Option<Bytes>,
 }
 
 impl Router {
@@ -57,159 +79,318 @@ impl Router {
     pub(crate) fn forward(&mut self, origin: Origin<'_>, routed: &Routed<'_>) -> bool {
         let mut matched = take(&mut self.matched);
         self.table.matching(routed.space, routed.to, &mut matched);
-        let (mut shared, mut is_received, mut rest) = (Shared::default(), false, &matched[..]);
-        while let Some(&first) = rest.first() {
-            let queue = &self.table.entries[first].key.queue;
-            let count = rest.iter().take_while(|it| self.table.entries[**it].key.queue == queue);
-            let (group, others) = rest.split_at(count.count());
-            rest = others;
-            if queue.is_empty() {
-                for &entry in group {
-                    is_received |= self.forward_to_all(entry, origin, routed, &mut shared);
-                }
-            } else if let Some(receiver) = self.pick(group, origin, routed) {
-                self.give(receiver, first, routed, &mut shared);
-                is_received = true;
-            }
+        let (is_received, for_node, routes, payload) = Default::default();
+        let publisher = origin.trail().next().unwrap_or(0);
+        let mut transit =
+            Transit { origin, routed, publisher, is_received, for_node, routes, payload };
+        let plain = matched.partition_point(|it| self.table.entries[*it].key.queue.is_empty());
+        if matches!(origin.leg(), None | Some(Leg::First | Leg::DryRun)) {
+            matched[..plain].iter().for_each(|entry| self.give_to_all(*entry, &mut transit));
         }
+        self.give_to_groups(&matched[plain..], &mut transit);
         self.matched = matched;
-        if shared.node
-            && let Some(queue) = self.node_queue(routed.space)
-        {
-            queue.push_message(&routed.message);
-            self.pressure.full_node |= queue.is_full();
+        if transit.for_node {
+            let trace = self.traces.current.as_mut();
+            let header = trace.map(|it| it.add_node(routed.message.header, self.tickets.short()));
+            let header = header.as_deref().unwrap_or(routed.message.header);
+            self.send_to_node(routed.space, |queue| {
+                queue.push_message(&Message { header, ..routed.message })
+            });
         }
         // JetStream can respond on a node that the request did not come to, and so before that node
         // has learned of the inbox.
-        if !is_received && matches!(origin, Origin::Node) && routed.to.starts_with(b"_INBOX.") {
-            shared.routes.extend(self.routes.values().map(|id| (*id, Vec::new())));
+        if !transit.is_received
+            && matches!(origin, Origin::Node)
+            && routed.to.starts_with(b"_INBOX.")
+        {
+            transit.routes.extend(self.routes.values().map(|id| (*id, Vec::new())));
         }
-        for (id, queues) in shared.routes {
-            self.count_sent(id, routed.message.size());
-            self.write_frame(id, &Frame::Message(*routed, &queues));
+        for (id, queues) in &transit.routes {
+            self.send_on_route(*id, queues, &transit);
         }
-        is_received
+        transit.is_received
     }
 
-    fn forward_to_all(
-        &mut self,
-        entry: usize,
-        origin: Origin<'_>,
-        routed: &Routed<'_>,
-        shared: &mut Shared,
-    ) -> bool {
-        let (mut is_received, mut position) = (false, 0);
-        while let Some((receiver, weight)) = self.candidate(entry, position, origin, routed) {
-            if weight > 0 {
-                self.give(receiver, entry, routed, shared);
-                is_received = true;
-            }
-            position += 1;
-        }
-        is_received
-    }
-
-    /// A subscriber of an entry, and the number of members that it stands for. That is zero if it
-    /// must not get this message. The node comes first, then the routes, then the clients.
-    fn candidate(
-        &self,
-        entry: usize,
-        position: usize,
-        origin: Origin<'_>,
-        routed: &Routed<'_>,
-    ) -> Option<(Receiver, u64)> {
-        let entry = &self.table.entries[entry];
-        let (for_nodes, for_clients) =
-            (routed.audience != Audience::Clients, routed.audience != Audience::Nodes);
-        let Some(position) = position.checked_sub(1) else {
-            return Some((Receiver::Node, (entry.node && for_nodes).into()));
-        };
-        if let Some(&(id, members)) = entry.routes.get(position) {
-            let clients = if for_clients { members.clients } else { 0 };
-            let weight = u64::from(clients) + u64::from(members.node && for_nodes);
-            let is_open = self.connections[id.0].closed.is_none();
-            let may_cross = is_open && !matches!(origin, Origin::Route(_));
-            return Some((Receiver::Route(id), if may_cross { weight } else { 0 }));
-        }
-        let subscription = *entry.clients.get(position - entry.routes.len())?;
-        let id = self.table.subscriptions[subscription].connection;
+    fn send_on_route(&mut self, id: ConnectionId, queues: &[u8], transit: &Transit<'_>) {
         let connection = &self.connections[id.0];
-        let rules = &connection.client()?.user()?.permissions.subscribe;
-        let is_excluded = !for_clients
-            || connection.closed.is_some()
-            || matches!(origin, Origin::Client(Some(own)) if own == id)
-            || rules.denies(routed.to, &entry.key.queue);
-        Some((Receiver::Subscription(subscription), (!is_excluded).into()))
+        let trail: &Vec<u8> = &match queues.is_empty() || self.traces.is_dry_run() {
+            true => Vec::new(),
+            false => transit
+                .origin
+                .trail()
+                .chain([connection.number])
+                .flat_map(u64::to_le_bytes)
+                .collect(),
+        };
+        let hop =
+            self.traces.current.as_mut().map(|it| it.add_route(connection)).unwrap_or_default();
+        let leg = match transit.origin.leg() {
+            Some(_) => Leg::Again,
+            None if self.traces.is_dry_run() => Leg::DryRun,
+            None => Leg::First,
+        };
+        self.count_sent(id, transit.routed.message.size());
+        let order = Order { leg, queues, trail, hop: hop.as_bytes() };
+        self.write_frame(id, &Frame::Message(*transit.routed, order));
+    }
+
+    fn give_to_all(&mut self, entry: usize, transit: &mut Transit<'_>) {
+        if self.table.entries[entry].node && transit.routed.audience != Audience::Clients {
+            self.give(Receiver::Node, entry, transit);
+        }
+        for position in 0..self.table.entries[entry].routes.len() {
+            if let (receiver, 1..) = self.route_of(entry, position, transit) {
+                self.give(receiver, entry, transit);
+            }
+        }
+        for position in 0..self.clients_of(entry, transit).len() {
+            let subscription = self.table.entries[entry].clients[position];
+            match self.admits(subscription, transit) {
+                Ok(_) => self.give(Receiver::Subscription(subscription), entry, transit),
+                Err(Some(why)) => self.withhold(subscription, why, transit),
+                Err(None) => {}
+            }
+        }
+    }
+
+    /// Serves the queue groups of these entries, which are ordered by their names.
+    fn give_to_groups(&mut self, mut entries: &[usize], transit: &mut Transit<'_>) {
+        let Origin::Route(from, order) = transit.origin else {
+            while let Some(first) = entries.first() {
+                let queue = |entry: &usize| &self.table.entries[*entry].key.queue;
+                let count = entries.iter().take_while(|it| queue(it) == queue(first)).count();
+                self.give_to_one(&entries[..count], transit);
+                entries = &entries[count..];
+            }
+            return;
+        };
+        let mut unserved = Vec::new();
+        for name in order.queues.split(|byte| *byte == b' ').filter(|name| !name.is_empty()) {
+            let queue = |entry: &usize| &self.table.entries[*entry].key.queue[..];
+            let group = entries.partition_point(|it| queue(it) < name)
+                ..entries.partition_point(|it| queue(it) <= name);
+            if !self.give_to_one(&entries[group], transit) {
+                unserved.extend(name.iter().chain(b" "));
+            }
+        }
+        if !unserved.is_empty() && !order.trail.is_empty() && order.leg != Leg::Back {
+            let order = Order { leg: Leg::Back, queues: &unserved, trail: order.trail, hop: b"" };
+            self.write_frame(from, &Frame::Message(*transit.routed, order));
+        }
+    }
+
+    fn give_to_one(&mut self, group: &[usize], transit: &mut Transit<'_>) -> bool {
+        let picked = self.pick(group, transit);
+        picked.map(|(entry, receiver)| self.give(receiver, entry, transit)).is_some()
+    }
+
+    /// One of an entry's routes, and the number of its subscribers that may get the message.
+    fn route_of(&self, entry: usize, position: usize, transit: &Transit<'_>) -> (Receiver, u64) {
+        let ((id, members), audience) =
+            (self.table.entries[entry].routes[position], transit.routed.audience);
+        let clients = if audience == Audience::Nodes { 0 } else { members.clients };
+        let node = members.node && audience != Audience::Clients;
+        let may_cross = matches!(transit.origin.leg(), None | Some(Leg::Back))
+            && self.connections.get(id.0).is_some_and(|it| it.closed.is_none());
+        (
+            Receiver::Route(id, node),
+            if may_cross { u64::from(clients) + u64::from(node) } else { 0 },
+        )
+    }
+
+    fn clients_of(&self, entry: usize, transit: &Transit<'_>) -> &[usize] {
+        if transit.routed.audience == Audience::Nodes {
+            &[]
+        } else {
+            &self.table.entries[entry].clients
+        }
+    }
+
+    /// Checks that a subscription may get the message, both by its inbox and by the subject that the
+    /// client sees. Returns whether the client is congested. A subscription that has ended has no reason.
+    fn admits(&self, id: usize, transit: &Transit<'_>) -> Result<bool, Option<&'static str>> {
+        let subscription = &self.table.subscriptions[id];
+        let connection = self.connections.get(subscription.connection.0);
+        let connection =
+            connection.filter(|it| it.closed.is_none() && !subscription.is_spent()).ok_or(None)?;
+        let policy = connection.client().and_then(|client| client.policy.as_ref()).ok_or(None)?;
+        let (Routed { to, message, .. }, queue) =
+            (transit.routed, &self.table.entries[subscription.entry].key.queue);
+        if connection.number == transit.publisher {
+            Err(Some(NO_ECHO))
+        } else if policy.hides(message.subject, queue)
+            || !std::ptr::eq(*to, message.subject) && policy.hides(to, queue)
+        {
+            Err(Some(DENIED))
+        } else {
+            Ok(connection.is_congested)
+        }
+    }
+
+    fn withhold(&mut self, subscription: usize, why: &str, Transit { routed, .. }: &Transit<'_>) {
+        self.trace_subscriber(subscription, why);
+        // A consumer would otherwise repeat its message without any sign of the cause.
+        if why == DENIED && routed.to != routed.message.subject {
+            let text = || {
+                format!("Permissions Violation for Delivery of {}", quoted(routed.message.subject))
+            };
+            self.note_denial(self.table.subscriptions[subscription].connection, text);
+        }
+    }
+
+    fn trace_subscriber(&mut self, id: usize, error: &str) {
+        if let Some(trace) = &mut self.traces.current {
+            let subscription = &self.table.subscriptions[id];
+            let key = &self.table.entries[subscription.entry].key;
+            trace.add_subscriber(&self.connections[subscription.connection.0], key, error);
+        }
+    }
+
+    /// The member at a position among all that these entries have in the cluster: its entry, and the
+    /// positions that its receiver has from there on. Past the last, returns the number of members.
+    fn member(
+        &self,
+        group: &[usize],
+        position: u64,
+        transit: &Transit<'_>,
+    ) -> Result<(usize, Receiver, u64), u64> {
+        let mut end = 0;
+        for &entry in group {
+            for route in 0..self.table.entries[entry].routes.len() {
+                let (receiver, members) = self.route_of(entry, route, transit);
+                end += members;
+                if position < end {
+                    return Ok((entry, receiver, end - position));
+                }
+            }
+            let clients = self.clients_of(entry, transit);
+            if position - end < clients.len() as u64 {
+                return Ok((entry, Receiver::Subscription(clients[(position - end) as usize]), 1));
+            }
+            end += clients.len() as u64;
+        }
+        Err(end)
+    }
+
+    /// How much speaks against a member: a congestion, and earlier returns. `None` rules it out.
+    fn drawback(&self, entry: usize, receiver: Receiver, transit: &Transit<'_>) -> Option<usize> {
+        match receiver {
+            Receiver::Subscription(id) => self.admits(id, transit).ok().map(usize::from),
+            Receiver::Node => Some(0),
+            Receiver::Route(id, _) => {
+                let (route, mut members) =
+                    (&self.connections[id.0], self.table.entries[entry].routes.iter());
+                let is_congested =
+                    route.is_congested || members.any(|(of, it)| *of == id && it.are_congested);
+                let visits = transit.origin.trail().filter(|it| *it == route.number).count();
+                (visits < MAX_VISITS).then_some(2 * visits + usize::from(is_congested))
+            }
+        }
     }
 
     /// Picks a random member of the queue group that these entries make up. The local JetStream is
     /// preferred, so that a direct get stays on a node that has a replica.
-    fn pick(
-        &mut self,
-        group: &[usize],
-        origin: Origin<'_>,
-        routed: &Routed<'_>,
-    ) -> Option<Receiver> {
-        let entries = || group.iter().map(|entry| &self.table.entries[*entry]);
-        let queue = &entries().next()?.key.queue;
-        if let Origin::Route(queues) = origin
-            && !queues.split(|byte| *byte == b' ').any(|named| named == queue)
-        {
-            return None;
+    fn pick(&mut self, group: &[usize], transit: &Transit<'_>) -> Option<(usize, Receiver)> {
+        let node = group.iter().find(|entry| self.table.entries[**entry].node);
+        if let Some(entry) = node.filter(|_| transit.routed.audience != Audience::Clients) {
+            return Some((*entry, Receiver::Node));
         }
-        if routed.audience != Audience::Clients && entries().any(|entry| entry.node) {
-            return Some(Receiver::Node);
+        let count = self.member(group, u64::MAX, transit).err().filter(|count| *count > 0)?;
+        let (mut best, mut least, mut start, mut seen) = (None, usize::MAX, 0, 0);
+        for attempt in 0.. {
+            if attempt < DRAWS {
+                (start, seen) = (self.random.bits() % count, 0);
+            }
+            let (entry, receiver, positions) =
+                self.member(group, (start + seen) % count, transit).ok()?;
+            if let Some(drawback) = self.drawback(entry, receiver, transit).filter(|it| *it < least)
+            {
+                (best, least) = (Some((entry, receiver)), drawback);
+            }
+            seen += positions;
+            if least == 0 || seen >= count {
+                break;
+            }
         }
-        let bits = self.random.bits();
-        let members = || {
-            group.iter().flat_map(|&entry| {
-                let this = &*self;
-                (0..).map_while(move |position| this.candidate(entry, position, origin, routed))
-            })
-        };
-        let mut chosen = bits.checked_rem(members().map(|(_, weight)| weight).sum())?;
-        members().find_map(|(receiver, weight)| {
-            let is_chosen = chosen < weight;
-            chosen = chosen.saturating_sub(weight);
-            is_chosen.then_some(receiver)
-        })
+        best
     }
 
-    fn give(&mut self, receiver: Receiver, entry: usize, routed: &Routed<'_>, shared: &mut Shared) {
-        match receiver {
-            Receiver::Subscription(subscription) => self.deliver(subscription, routed.message),
-            Receiver::Node => shared.node = true,
-            Receiver::Route(id) => {
-                let known = shared.routes.iter().position(|(route, _)| *route == id);
+    fn give(&mut self, receiver: Receiver, entry: usize, transit: &mut Transit<'_>) {
+        let Routed { space, audience, message, .. } = *transit.routed;
+        let is_from_jetstream = audience == Audience::Clients && self.accounts.has_jetstream(space);
+        transit.is_received = true;
+        let id = match receiver {
+            Receiver::Node => return transit.for_node = true,
+            Receiver::Subscription(subscription) => {
+                self.trace_subscriber(subscription, "");
+                if self.traces.is_dry_run() {
+                    return;
+                }
+                let id = self.table.subscriptions[subscription].connection;
+                if is_from_jetstream {
+                    let (exempt, line) = (
+                        &mut self.connections[id.0].exempt,
+                        message.subject.len() + message.reply.len() + 32,
+                    );
+                    *exempt = MAX_EXEMPT.min(*exempt + line + message.size());
+                }
+                if message.payload.len() >= SHARED_FROM && transit.payload.is_none() {
+                    transit.payload = Some(Bytes::copy_from_slice(message.payload));
+                }
+                self.deliver(subscription, message, transit.payload.as_ref());
+                id
+            }
+            Receiver::Route(id, for_node) => {
+                let known = transit.routes.iter().position(|(route, _)| *route == id);
                 let position = known.unwrap_or_else(|| {
-                    shared.routes.push((id, Vec::new()));
-                    shared.routes.len() - 1
+                    transit.routes.push((id, Vec::new()));
+                    transit.routes.len() - 1
                 });
                 let queue = &self.table.entries[entry].key.queue;
                 if !queue.is_empty() {
-                    shared.routes[position].1.extend(queue.iter().chain(b" "));
+                    transit.routes[position].1.extend(queue.iter().chain(b" "));
                 }
+                let is_full = matches!(&self.connections[id.0].peer, Peer::Route(it) if it.full.contains(&space));
+                if for_node && is_full && self.congestion.pressure.client.is_some() {
+                    self.congestion.pressure.wait = Some(Wait::Peer(id, space));
+                }
+                id
             }
+        };
+        if is_from_jetstream
+            && self.connections[id.0].is_congested
+            && !self.table.entries[entry].is_congested
+        {
+            self.review_congestion(entry);
         }
     }
 
-    /// Writes a message to a local client.
-    pub(crate) fn deliver(&mut self, id: usize, mut message: Message<'_>) {
+    /// Writes a message to a local client. `shared` is its payload, if that is not to be copied.
+    pub(crate) fn deliver(&mut self, id: usize, mut message: Message<'_>, shared: Option<&Bytes>) {
         let subscription = &mut self.table.subscriptions[id];
+        let (to, connection) =
+            (subscription.connection, &mut self.connections[subscription.connection.0]);
+        let (Peer::Client(client), None) = (&mut connection.peer, connection.closed) else {
+            return;
+        };
         subscription.delivered += 1;
         if subscription.delivered == subscription.max {
             self.spent.push(id);
         }
-        let (connection, sid) = (subscription.connection, take(&mut subscription.sid));
-        if let Some(client) = self.connections[connection.0].client_mut() {
-            client.allow_response(self.now, message.reply);
-            if !client.connect.headers {
-                message.header = b"";
-            }
+        if let Some(policy) = &client.policy {
+            client.responses.allow(policy, self.now, message.reply);
         }
-        self.count_sent(connection, message.size());
-        self.write(connection, |out| write_message(out, &sid, &message));
-        self.table.subscriptions[id].sid = sid;
+        if !client.connect.headers {
+            message.header = b"";
+        }
+        let output = &mut connection.output;
+        write_head(output.buffer(), &subscription.sid, &message);
+        match shared {
+            Some(payload) => output.share(&mut self.payloads, payload),
+            None => output.buffer().extend_from_slice(message.payload),
+        }
+        self.count_sent(to, message.size());
+        self.write(to, |out| out.extend_from_slice(b"\r\n"));
     }
 
     pub(crate) fn count_received(&mut self, id: ConnectionId, bytes: usize) {
@@ -220,34 +401,5 @@ impl Router {
     fn count_sent(&mut self, id: ConnectionId, bytes: usize) {
         self.connections[id.0].sent.add(bytes);
         self.counters.sent.add(bytes);
-    }
-
-    pub(crate) fn queue_request(&mut self, space: Space, message: &Message<'_>) {
-        if self.requests.len() < MAX_REQUESTS && message.payload.len() <= MAX_REQUEST_BYTES {
-            let subject = String::from_utf8_lossy(message.subject).into();
-            let (payload, reply) = (message.payload.into(), message.reply.into());
-            self.requests.push_back(Request { subject, payload, space, reply });
-        }
-    }
-
-    /// Whether [`request`](Self::request) has a request.
-    pub fn has_requests(&self) -> bool {
-        !self.requests.is_empty()
-    }
-
-    /// Takes the next monitoring request. The driver may [`respond`](Self::respond) to it.
-    pub fn request(&mut self) -> Option<Request> {
-        self.requests.pop_front()
-    }
-
-    /// Responds to a monitoring request.
-    pub fn respond(&mut self, now: Time, Request { space, reply, .. }: &Request, payload: &[u8]) {
-        self.now = now;
-        let message = Message { subject: reply, payload, ..Message::default() };
-        self.forward(
-            Origin::Node,
-            &Routed { space: *space, to: reply, audience: Audience::Clients, message },
-        );
-        self.sweep();
     }
 }

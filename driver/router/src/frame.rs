@@ -3,10 +3,11 @@
 //! A frame is its length in four bytes, a kind, a byte of flags, and fields that each begin with
 //! their length in four bytes. Numbers are little-endian. A receiver skips unknown kinds and further
 //! fields, so that a later version can add both. The frames of a named account have kinds of their
-//! own and begin with the name, so that a receiver without that account skips them.
+//! own and begin with the name.
 
+use crate::accounts::{Accounts, Space};
 use crate::protocol::{Message, Parsed, Violation};
-use crate::table::{Members, Space};
+use crate::table::Members;
 
 /// Maximum size of a frame: a message of the highest `max_payload`, with its subjects and groups.
 const MAX_FRAME: usize = 80 << 20;
@@ -33,6 +34,32 @@ pub(crate) enum Audience {
     Nodes,
 }
 
+/// The part of a message's way that a frame covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Leg {
+    /// From the publisher's node, for all subscribers.
+    First = 3,
+    /// Back to that node, for the queue groups that had no member to take it.
+    Back = 7,
+    /// From that node again, for those groups only.
+    Again = 8,
+    /// Like `First`, for the dry run of a trace. A node of 0.2.0, which would deliver it, skips this kind.
+    DryRun = 9,
+}
+
+/// What the receiver of a message is to do with it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Order<'a> {
+    pub(crate) leg: Leg,
+    /// The queue groups that the receiver serves, each followed by a space.
+    pub(crate) queues: &'a [u8],
+    /// Numbers of connections on the publisher's node, in eight bytes each: the client that must not
+    /// get the message, and the routes that it has taken. If it is empty, the message is not returned.
+    pub(crate) trail: &'a [u8],
+    /// The receiver's place in the message's trace; empty if it is not traced.
+    pub(crate) hop: &'a [u8],
+}
+
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Frame<'a> {
     Ping,
@@ -45,19 +72,30 @@ pub(crate) enum Frame<'a> {
         queue: &'a [u8],
         members: Members,
     },
-    /// A message, and the queue groups that the receiver serves, each followed by a space.
-    Message(Routed<'a>, &'a [u8]),
+    Message(Routed<'a>, Order<'a>),
     /// A monitoring request.
     Request(Space, Message<'a>),
     /// JetStream's response to an operator's request.
     Response(Message<'a>),
+    /// Whether the sender's JetStream has too many waiting messages of an account.
+    Full(Space, bool),
 }
 
 impl<'a> Frame<'a> {
-    /// Encodes the frame. `accounts` has the names from number 1 on.
-    pub(crate) fn write(&self, accounts: &[String], out: &mut Vec<u8>) {
+    /// The account whose clients have caused the frame.
+    pub(crate) const fn space(&self) -> Space {
+        match *self {
+            Self::Interest { space, .. }
+            | Self::Message(Routed { space, .. }, _)
+            | Self::Request(space, _) => space,
+            _ => Space::System,
+        }
+    }
+
+    pub(crate) fn write(&self, accounts: &Accounts, out: &mut Vec<u8>) {
         let mut write = |kind: u8, space: Space, flags: u8, fields: &[&[u8]]| {
-            let name = space.name(accounts).map(str::as_bytes);
+            let name =
+                matches!(space, Space::Account(1..)).then(|| accounts.name(space).as_bytes());
             let fields = || name.iter().chain(fields);
             let length = 2 + fields().map(|field| 4 + field.len()).sum::<usize>();
             out.reserve(4 + length);
@@ -78,11 +116,14 @@ impl<'a> Frame<'a> {
                 write(
                     2,
                     space,
-                    members.node.into(),
+                    u8::from(members.node) | u8::from(members.are_congested) << 1,
                     &[subject, queue, &members.clients.to_le_bytes()],
                 );
             }
-            Self::Message(Routed { space, to, audience, message }, queues) => {
+            Self::Message(
+                Routed { space, to, audience, message },
+                Order { leg, queues, trail, hop },
+            ) => {
                 let Message { subject, reply, header, payload } = message;
                 let to = if to == subject { &[] } else { to };
                 let flags = match audience {
@@ -90,18 +131,24 @@ impl<'a> Frame<'a> {
                     Audience::All => 1,
                     Audience::Nodes => 3,
                 };
-                write(3, space, flags, &[subject, reply, header, payload, to, queues]);
+                let fields = [subject, reply, header, payload, to, queues, trail, hop];
+                let count = if trail.is_empty() && hop.is_empty() { 6 } else { 8 };
+                write(leg as u8, space, flags, &fields[..count]);
             }
             Self::Request(space, Message { subject, reply, header, payload }) => {
                 write(4, space, 0, &[subject, reply, header, payload]);
             }
+            Self::Full(space, is_full) => write(6, space, is_full.into(), &[]),
             Self::Response(Message { subject, reply, header, payload }) => {
                 write(5, Space::System, 0, &[subject, reply, header, payload]);
             }
         }
     }
 
-    pub(crate) fn parse(accounts: &[String], input: &'a [u8]) -> Result<Parsed<Self>, Violation> {
+    pub(crate) fn parse(
+        accounts: &mut Accounts,
+        input: &'a [u8],
+    ) -> Result<Parsed<Self>, Violation> {
         let Some((length, rest)) = input.split_first_chunk() else { return Ok(Parsed::Needs(4)) };
         let length = u32::from_le_bytes(*length) as usize;
         if length > MAX_FRAME {
@@ -111,7 +158,7 @@ impl<'a> Frame<'a> {
         Ok(Parsed::Complete(Self::from_body(accounts, body).ok_or(MALFORMED)?, 4 + length))
     }
 
-    fn from_body(accounts: &[String], body: &'a [u8]) -> Option<Self> {
+    fn from_body(accounts: &mut Accounts, body: &'a [u8]) -> Option<Self> {
         let (&[kind, flags], mut rest) = body.split_first_chunk()?;
         let mut next = || {
             let (length, after) = rest.split_first_chunk()?;
@@ -120,7 +167,7 @@ impl<'a> Frame<'a> {
             Some(field)
         };
         let space = if kind & NAMED != 0 {
-            let Some(space) = Space::named(accounts, next()?) else { return Some(Self::Ping) };
+            let Some(space) = accounts.learn(next()?) else { return Some(Self::Ping) };
             space
         } else if flags & 1 == 0 {
             Space::GLOBAL
@@ -133,9 +180,19 @@ impl<'a> Frame<'a> {
             2 => {
                 let (subject, queue) = (next()?, next()?);
                 let clients = u32::from_le_bytes(next()?.try_into().ok()?);
-                Self::Interest { space, subject, queue, members: Members { clients, node } }
+                Self::Interest {
+                    space,
+                    subject,
+                    queue,
+                    members: Members {
+                        clients,
+                        node,
+                        are_congested: flags & 4 != 0 && clients > 0,
+                    },
+                }
             }
-            3..=5 => {
+            6 => Self::Full(space, node),
+            3..=9 => {
                 let message =
                     Message { subject: next()?, reply: next()?, header: next()?, payload: next()? };
                 let audience = match kind {
@@ -146,7 +203,15 @@ impl<'a> Frame<'a> {
                     _ => Audience::Nodes,
                 };
                 let to = Some(next()?).filter(|to| !to.is_empty()).unwrap_or(message.subject);
-                Self::Message(Routed { space, to, audience, message }, next()?)
+                let leg = [Leg::First, Leg::Back, Leg::Again, Leg::DryRun]
+                    .into_iter()
+                    .find(|it| *it as u8 == kind)?;
+                let (queues, trail, hop) =
+                    (next()?, next().unwrap_or_default(), next().unwrap_or_default());
+                Self::Message(
+                    Routed { space, to, audience, message },
+                    Order { leg, queues, trail, hop },
+                )
             }
             _ => Self::Ping,
         })

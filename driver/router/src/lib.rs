@@ -5,8 +5,9 @@
 //! *routes*), and its own node's JetStream. A driver passes it the bytes that arrive and the node's
 //! commands, and takes the bytes to write and the node's events.
 //!
-//! * A message crosses at most one route, and the messages of one publisher stay in order.
 //! * Each subscription gets one copy, and each queue group one in the whole cluster.
+//! * The messages of one publisher stay in order, except one that a node returns because it has no
+//!   member of the queue group for it.
 //! * A message from a node's JetStream reaches only clients.
 //! * A message stays in its account, except for an operator's request and the response to it.
 //! * All connections together hold a limited amount of memory; see [`Limits`].
@@ -23,25 +24,31 @@
 //! ```
 
 mod access;
+mod accounts;
 mod client;
+mod congestion;
 mod connection;
 mod forward;
 mod frame;
 mod node;
 mod operator;
+mod output;
+mod policy;
 mod protocol;
+mod publish;
 mod route;
 mod router;
 mod table;
 #[cfg(test)]
 mod tests;
+mod trace;
 
 use std::time::Duration;
 
 pub use access::{Permissions, Role, Rules, User};
 pub use client::Client;
 pub use connection::{Connection, ConnectionId, Traffic};
-pub use forward::Request;
+pub use operator::Request;
 pub use protocol::Connect;
 pub use router::{Counters, Router};
 
@@ -70,9 +77,9 @@ pub struct Identity {
     /// Whether the server has a JetStream.
     pub jetstream: bool,
     /// The accounts that the node serves beside the global one, in the order of their numbers, which
-    /// start at 1. They cannot change while the router runs.
+    /// start at 1. [`Router::reconfigure`] can only append to them.
     pub accounts: Vec<String>,
-    /// The accounts that have only core NATS. They cannot change either.
+    /// The accounts that have only core NATS. This overrides `accounts`.
     pub accounts_without_jetstream: Vec<String>,
     /// Whether clients must wait for [`Router::admit`].
     pub checks_logins: bool,
@@ -96,7 +103,8 @@ pub struct Limits {
     pub max_connections: usize,
     /// Maximum subscriptions of one client. Further subscriptions get an error.
     pub max_subscriptions: usize,
-    /// Maximum unwritten bytes for one client. Past it, the connection is closed.
+    /// Maximum unwritten bytes for one client. Past it, the connection is closed. Up to 64 MiB from
+    /// JetStream do not count, because that pauses by itself.
     pub max_pending: usize,
     /// Maximum bytes that all clients hold together, in unwritten output, incomplete input and
     /// subscriptions. Past it, the connection that holds most is closed.

@@ -1,6 +1,7 @@
 //! The router's interface to its own node's JetStream, for which it stands in for a leaf connection.
 
 use std::collections::VecDeque;
+use std::mem::{replace, take};
 
 use bytes::{Bytes, BytesMut};
 use jetwake::Time;
@@ -8,15 +9,16 @@ use jetwake::command::ClientCommand;
 use jetwake::event::{ClientEvent, ClientMessage};
 
 use crate::Router;
+use crate::accounts::Space;
+use crate::congestion::{HIGH_MARK, Wait};
 use crate::forward::Origin;
 use crate::frame::{Audience, Frame, Routed};
 use crate::operator::is_ticket;
 use crate::protocol::{Message, is_one_argument};
-use crate::route::ROUTE_HIGH_MARK;
-use crate::table::{Entry, Key, Members, Space};
+use crate::table::{Entry, Key, Members};
 
-/// The size of the queue at which the connections that add to it stall.
-const HIGH_MARK: usize = 8 << 20;
+/// The size of a queue at which a route that adds to it stalls, because its node has not slowed down.
+const ROUTE_MARK: usize = 96 << 20;
 /// The bytes that an event counts beyond its contents.
 const EVENT_OVERHEAD: usize = 160;
 /// The size of a buffer that small messages share.
@@ -27,18 +29,27 @@ const SHARED_BYTES: usize = 32 << 10;
 pub(crate) struct NodeQueue {
     events: VecDeque<(ClientEvent, usize)>,
     bytes: usize,
+    /// The events about congestion, which pass the others.
+    alerts: VecDeque<ClientEvent>,
+    /// Whether the other nodes know the queue as full.
+    is_announced: bool,
     /// The unused rest of the last shared buffer.
     shared: BytesMut,
 }
 
 impl NodeQueue {
-    pub(crate) const fn is_full(&self) -> bool {
-        self.bytes >= HIGH_MARK
+    fn is_empty(&self) -> bool {
+        self.events.is_empty() && self.alerts.is_empty()
     }
 
     fn push(&mut self, event: ClientEvent, bytes: usize) {
         self.bytes += bytes + EVENT_OVERHEAD;
         self.events.push_back((event, bytes + EVENT_OVERHEAD));
+    }
+
+    fn push_interest(&mut self, Key { subject, queue, .. }: Key, present: bool) {
+        let bytes = subject.len() + queue.len();
+        self.push(ClientEvent::Interest { subject, queue, present }, bytes);
     }
 
     pub(crate) fn push_message(&mut self, message: &Message<'_>) {
@@ -66,13 +77,61 @@ impl NodeQueue {
 impl Router {
     /// Whether [`node_event`](Self::node_event) has an event.
     pub fn has_node_events(&self, account: u32) -> bool {
-        self.node.get(account as usize).is_some_and(|queue| !queue.events.is_empty())
+        self.busy_accounts.contains(&account)
     }
 
-    /// The queue of an account, if it has JetStream.
-    pub(crate) fn node_queue(&mut self, space: Space) -> Option<&mut NodeQueue> {
-        let Space::Account(number) = space else { return None };
-        self.node.get_mut(number as usize)
+    /// The numbers of the accounts that have events.
+    pub fn busy_accounts(&self) -> impl Iterator<Item = u32> {
+        self.busy_accounts.iter().copied()
+    }
+
+    /// Whether an account's next event is about congestion. The node should take that even while it
+    /// has no room for messages.
+    pub fn has_node_alert(&self, account: u32) -> bool {
+        self.node.get(account as usize).is_some_and(|queue| !queue.alerts.is_empty())
+    }
+
+    /// Follows the accounts of the identity. One that gains JetStream may have subscribers already.
+    pub(crate) fn configure_accounts(&mut self) {
+        for space in self.accounts.configure(&self.identity) {
+            self.node.push(NodeQueue::default());
+            let entries = self
+                .table
+                .entries
+                .iter()
+                .filter(|(_, it)| it.key.space == space && it.has_clients());
+            for key in entries.map(|(_, entry)| entry.key.clone()).collect::<Vec<_>>() {
+                self.send_to_node(space, |queue| queue.push_interest(key, true));
+            }
+        }
+    }
+
+    pub(crate) fn alert_node(&mut self, space: Space, event: ClientEvent) {
+        self.send_to_node(space, |queue| queue.alerts.push_back(event));
+    }
+
+    /// Adds to the queue of an account, if the node serves it.
+    pub(crate) fn send_to_node(&mut self, space: Space, push: impl FnOnce(&mut NodeQueue)) {
+        let Some(number) = self.accounts.served_as(space).filter(|_| self.has_node) else { return };
+        let (queue, pressure) = (&mut self.node[number as usize], &mut self.congestion.pressure);
+        if queue.is_empty() {
+            self.busy_accounts.insert(number);
+        }
+        push(queue);
+        if queue.bytes >= if pressure.client.is_some() { HIGH_MARK } else { ROUTE_MARK } {
+            pressure.wait = Some(Wait::Node(number));
+        }
+        if queue.bytes >= HIGH_MARK
+            && pressure.client.is_none()
+            && !replace(&mut queue.is_announced, true)
+        {
+            self.broadcast(&Frame::Full(space, true));
+        }
+    }
+
+    /// Declares that no node will take events, so that the router keeps none.
+    pub const fn run_without_node(&mut self) {
+        self.has_node = false;
     }
 
     /// Takes the next event of the account with this number, which is 0 for the global one. The node
@@ -80,7 +139,8 @@ impl Router {
     /// connections that send to that account's JetStream stall.
     pub fn node_event(&mut self, account: u32) -> Option<ClientEvent> {
         let queue = self.node.get_mut(account as usize)?;
-        let (mut event, bytes) = queue.events.pop_front()?;
+        let (mut event, bytes) =
+            queue.alerts.pop_front().map(|it| (it, 0)).or_else(|| queue.events.pop_front())?;
         // The router's subjects have no domain, but a node in a domain expects it in API requests.
         if let ClientEvent::Message(ClientMessage { subject, .. }) = &mut event
             && !self.identity.domain.is_empty()
@@ -89,30 +149,35 @@ impl Router {
             *subject =
                 [&b"$JS."[..], self.identity.domain.as_bytes(), b".API.", rest].concat().into();
         }
-        let was_full = queue.is_full();
+        if queue.is_empty() {
+            self.busy_accounts.remove(&account);
+        }
         queue.bytes -= bytes;
-        if was_full && !queue.is_full() {
-            self.resume();
+        if queue.bytes < HIGH_MARK / 2 && queue.bytes + bytes >= HIGH_MARK / 2 {
+            if take(&mut queue.is_announced)
+                && let Some(space) = self.accounts.served(account)
+            {
+                self.broadcast(&Frame::Full(space, false));
+            }
+            self.resume(Wait::Node(account));
+            self.sweep();
         }
         Some(event)
     }
 
-    /// Whether a route has so much unwritten output that the node should pause its deliveries. A
-    /// slow client never causes this.
+    /// Whether any route has much unwritten output. The node's events say which deliveries must pause.
     pub fn is_congested(&self) -> bool {
-        self.routes.values().any(|id| self.connections[id.0].pending() >= ROUTE_HIGH_MARK)
+        self.routes.values().any(|id| self.connections[id.0].pending() >= HIGH_MARK)
     }
 
     /// Performs a command of the node.
     pub fn perform(&mut self, now: Time, command: &ClientCommand) {
         self.now = now;
-        let (space, command) = match command {
-            ClientCommand::ForAccount(number, command) => (Space::Account(*number), &**command),
-            command => (Space::GLOBAL, command),
+        let (number, command) = match command {
+            ClientCommand::ForAccount(number, command) => (*number, &**command),
+            command => (0, command),
         };
-        if self.node_queue(space).is_none() {
-            return;
-        }
+        let Some(space) = self.accounts.served(number) else { return };
         match command {
             ClientCommand::Subscribe { subject, queue }
             | ClientCommand::Unsubscribe { subject, queue } => {
@@ -126,11 +191,14 @@ impl Router {
                 if is_ticket(subject) =>
             {
                 let response = Message { subject, reply: b"", header, payload };
-                if !self.redeem_ticket(response) {
+                if !self.complete_trace(space, &response) && !self.redeem_ticket(response) {
                     self.broadcast(&Frame::Response(response));
                 }
             }
             ClientCommand::Publish(message) => self.send_for_node(space, &message.subject, message),
+            ClientCommand::PublishToSystem(message) => {
+                self.send_for_node(Space::System, &message.subject, message)
+            }
             // Every queue group that matches gets a copy, so the named one needs no special case.
             ClientCommand::Deliver { to, message, .. } => self.send_for_node(space, to, message),
             _ => {}
@@ -153,17 +221,20 @@ impl Router {
         let entry = &mut self.table.entries[id];
         let before: (Members, bool) = (entry.local(), entry.has_clients());
         change(entry);
+        if entry.is_congested_here
+            || entry.is_congested
+            || entry.routes.iter().any(|(_, it)| it.are_congested)
+        {
+            self.review_congestion(id);
+        }
+        let entry = &self.table.entries[id];
         let (members, present, key) = (entry.local(), entry.has_clients(), entry.key.clone());
         self.table.prune(id);
         if members != before.0 {
             self.announce(&key, members);
         }
-        if present != before.1
-            && let Some(node) = self.node_queue(key.space)
-        {
-            let bytes = key.subject.len() + key.queue.len();
-            let Key { subject, queue, .. } = key;
-            node.push(ClientEvent::Interest { subject, queue, present }, bytes);
+        if present != before.1 {
+            self.send_to_node(key.space, |queue| queue.push_interest(key, present));
         }
     }
 }

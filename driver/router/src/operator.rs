@@ -1,25 +1,39 @@
-//! Carries the requests of the system account's users to JetStream, and the responses back.
+//! Carries the requests of the system account's users to JetStream or to the driver, and the responses back.
 //!
-//! Invariant: a message enters the system account only as the one response to such a request. An
-//! application can make JetStream publish to any subject, for example with `republish`. So the reply
+//! Invariant: a message enters the system account only as an advisory about the servers, or as the one
+//! response to such a request. An application can make JetStream publish to any subject, for example with `republish`. So the reply
 //! subject is replaced with a random ticket, which no client sees and only this router can redeem.
 
 use std::collections::VecDeque;
 
+use jetwake::Time;
 use jetwake::random::Random;
+use jetwake::subject::TICKET;
 
-use crate::Router;
+use crate::accounts::Space;
 use crate::forward::Origin;
 use crate::frame::{Audience, Routed};
 use crate::protocol::Message;
-use crate::table::Space;
+use crate::{Identity, Router};
 
-/// The beginning of a ticket. 32 hexadecimal digits follow.
-pub(crate) const TICKET: &[u8] = b"_SYS_.";
 /// Maximum requests without a response. The oldest is forgotten.
 const MAX_TICKETS: usize = 1024;
-/// The JetStream requests that change the cluster, and need a privileged role.
-const OPERATOR_API: [&[u8]; 3] = [b"$JS.API.SERVER.", b"$JS.API.META.", b"$JS.API.ACCOUNT."];
+/// Maximum monitoring requests that wait for the driver. Further ones get no response.
+const MAX_REQUESTS: usize = 64;
+/// Maximum bytes of a monitoring request's payload.
+const MAX_REQUEST_BYTES: usize = 8192;
+
+/// A request to `$SYS.REQ.SERVER.>`. Every node receives it.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Request {
+    /// The request's subject.
+    pub subject: String,
+    /// The request's payload.
+    pub payload: Vec<u8>,
+    space: Space,
+    reply: Vec<u8>,
+}
 
 /// The requests that wait for a response.
 #[derive(Debug)]
@@ -28,11 +42,27 @@ pub(crate) struct Tickets {
     random: Random,
     /// Each ticket with the operator's reply subject.
     open: VecDeque<(Vec<u8>, Vec<u8>)>,
+    /// The number of subjects made without the generator.
+    made: u64,
 }
 
 impl Tickets {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { random: Random::new(Random::salt(seed, "tickets")), open: VecDeque::new() }
+        Self { random: Random::new(Random::salt(seed, "tickets")), open: VecDeque::new(), made: 0 }
+    }
+
+    /// A subject for the local node's report of a trace. It is as long as `trace disabled`, which replaces it
+    /// in the stored message, so a stream's size limit applies to what it stores.
+    pub(crate) fn short(&mut self) -> Vec<u8> {
+        self.made += 1;
+        [TICKET, format!("{:08x}", self.made as u32).as_bytes()].concat()
+    }
+
+    /// A subject in the form of a ticket, which is new in the cluster but no secret.
+    pub(crate) fn unique(&mut self, server: &Identity) -> Vec<u8> {
+        self.made += 1;
+        [TICKET, format!("{:016x}{:016x}", Random::salt(0, &server.id), self.made).as_bytes()]
+            .concat()
     }
 
     fn issue(&mut self, reply: &[u8]) -> Vec<u8> {
@@ -49,14 +79,10 @@ impl Tickets {
     }
 }
 
-pub(crate) fn needs_operator(subject: &[u8]) -> bool {
-    OPERATOR_API.iter().any(|prefix| subject.starts_with(prefix))
-}
-
 pub(crate) fn is_ticket(subject: &[u8]) -> bool {
     subject
         .strip_prefix(TICKET)
-        .is_some_and(|it| it.len() == 32 && it.iter().all(u8::is_ascii_hexdigit))
+        .is_some_and(|it| matches!(it.len(), 8 | 32) && it.iter().all(u8::is_ascii_hexdigit))
 }
 
 /// The account that a request about an account names.
@@ -74,7 +100,9 @@ impl Router {
         message: Message<'_>,
     ) -> bool {
         let (to, reply) = (message.subject, &self.tickets.issue(message.reply));
-        let named = named_account(to).and_then(|name| Space::named(&self.identity.accounts, name));
+        let named =
+            named_account(to).and_then(|name| self.accounts.configured(str::from_utf8(name).ok()?));
+        let named = named.filter(|space| self.accounts.served_as(*space).is_some());
         let (space, message) = (named.unwrap_or(Space::GLOBAL), Message { reply, ..message });
         self.forward(origin, &Routed { space, to, audience: Audience::Nodes, message })
     }
@@ -88,5 +116,34 @@ impl Router {
             &Routed { space: Space::System, to, audience: Audience::Clients, message },
         );
         true
+    }
+
+    pub(crate) fn queue_request(&mut self, space: Space, message: &Message<'_>) {
+        if self.requests.len() < MAX_REQUESTS && message.payload.len() <= MAX_REQUEST_BYTES {
+            let subject = String::from_utf8_lossy(message.subject).into();
+            let (payload, reply) = (message.payload.into(), message.reply.into());
+            self.requests.push_back(Request { subject, payload, space, reply });
+        }
+    }
+
+    /// Whether [`request`](Self::request) has a request.
+    pub fn has_requests(&self) -> bool {
+        !self.requests.is_empty()
+    }
+
+    /// Takes the next monitoring request. The driver may [`respond`](Self::respond) to it.
+    pub fn request(&mut self) -> Option<Request> {
+        self.requests.pop_front()
+    }
+
+    /// Responds to a monitoring request.
+    pub fn respond(&mut self, now: Time, Request { space, reply, .. }: &Request, payload: &[u8]) {
+        self.now = now;
+        let message = Message { subject: reply, payload, ..Message::default() };
+        self.forward(
+            Origin::Node,
+            &Routed { space: *space, to: reply, audience: Audience::Clients, message },
+        );
+        self.sweep();
     }
 }

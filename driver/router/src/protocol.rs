@@ -3,6 +3,7 @@
 use std::fmt;
 
 use serde::Deserialize;
+use serde_json::{Map, Value};
 
 use crate::Limits;
 
@@ -49,6 +50,8 @@ pub(crate) const UNKNOWN_OPERATION: Violation = "Unknown Protocol Operation";
 const CONTROL_LINE: Violation = "maximum control line exceeded";
 const PAYLOAD: Violation = "Maximum Payload Violation";
 pub(crate) const MALFORMED: Violation = "Parser Error";
+
+const VERSION: &[u8] = b"NATS/1.0\r\n";
 
 /// The longest verb, with a space and a line end. The limit on a line counts only its arguments.
 const LINE_OVERHEAD: usize = "CONNECT \r\n".len();
@@ -174,10 +177,29 @@ pub(crate) fn is_one_argument(subject: &[u8]) -> bool {
     !subject.iter().any(|byte| is_space(*byte) || *byte == b'\n')
 }
 
-/// Appends `MSG`, or `HMSG` if the message has a header.
-pub(crate) fn write_message(out: &mut Vec<u8>, sid: &[u8], message: &Message<'_>) {
-    let Message { subject, reply, header, payload } = *message;
-    out.reserve(subject.len() + sid.len() + reply.len() + message.size() + 32);
+/// A header whose first field is this one, without any other of that name.
+pub(crate) fn with_field(header: &[u8], name: &str, value: &[u8]) -> Vec<u8> {
+    let (mut lines, mut start) = (Vec::new(), 0);
+    for end in memchr::memmem::find_iter(header, b"\r\n") {
+        lines.push(&header[start..end + 2]);
+        start = end + 2;
+    }
+    let (version, others): (&&[u8], _) = lines.split_first().unwrap_or((&VERSION, &[b"\r\n"]));
+    let is_same =
+        |line: &[u8]| line.strip_prefix(name.as_bytes()).is_some_and(|it| it.starts_with(b":"));
+    let first = [version, name.as_bytes(), b": ", value, b"\r\n"];
+    first
+        .iter()
+        .chain(others.iter().filter(|line| !is_same(line)))
+        .flat_map(|it| *it)
+        .copied()
+        .collect()
+}
+
+/// Appends `MSG`, or `HMSG` if the message has a header, up to the payload.
+pub(crate) fn write_head(out: &mut Vec<u8>, sid: &[u8], message: &Message<'_>) {
+    let Message { subject, reply, header, .. } = *message;
+    out.reserve(subject.len() + sid.len() + reply.len() + header.len() + 32);
     out.extend_from_slice(if header.is_empty() { b"MSG " } else { b"HMSG " });
     for argument in [subject, sid, reply] {
         if !argument.is_empty() {
@@ -192,8 +214,6 @@ pub(crate) fn write_message(out: &mut Vec<u8>, sid: &[u8], message: &Message<'_>
     write_number(out, message.size());
     out.extend_from_slice(b"\r\n");
     out.extend_from_slice(header);
-    out.extend_from_slice(payload);
-    out.extend_from_slice(b"\r\n");
 }
 
 fn write_number(out: &mut Vec<u8>, number: usize) {
@@ -232,6 +252,34 @@ pub struct Connect {
     pub sig: Option<String>,
     /// A user's JWT.
     pub jwt: Option<String>,
+}
+
+impl Connect {
+    /// Reads the options as Go does: keys in any case, `null` for a default, and broken characters replaced.
+    pub(crate) fn parse(json: &[u8]) -> Option<Self> {
+        let json = without_lone_surrogates(&String::from_utf8_lossy(json));
+        let fields: Map<String, Value> = serde_json::from_str(&json).ok()?;
+        let fields = fields.into_iter().filter(|(_, value)| !value.is_null());
+        serde_json::from_value(fields.map(|(key, value)| (key.to_lowercase(), value)).collect())
+            .ok()
+    }
+}
+
+fn without_lone_surrogates(mut json: &str) -> String {
+    let unit = |text: &str| u16::from_str_radix(text.strip_prefix("\\u")?.get(..4)?, 16).ok();
+    let mut out = String::new();
+    while let Some(start) = json.find('\\') {
+        out += &json[..start];
+        json = &json[start..];
+        let (length, is_lone) = match (unit(json), json.get(6..).and_then(unit)) {
+            (Some(0xd800..0xdc00), Some(0xdc00..0xe000)) => (12, false),
+            (Some(0xd800..0xe000), _) => (6, true),
+            _ => (1 + usize::from(json.starts_with(r"\\")), false),
+        };
+        out += if is_lone { "\u{fffd}" } else { &json[..length] };
+        json = &json[length..];
+    }
+    out + json
 }
 
 impl Default for Connect {

@@ -5,34 +5,38 @@
 
 use std::collections::BTreeSet;
 use std::mem::take;
-use std::sync::Arc;
 use std::time::Duration;
 
 use jetwake::Time;
 use jetwake::subject::is_valid_filter;
 
 use crate::Router;
+use crate::accounts::Space;
+use crate::congestion::{Excess, Wait};
 use crate::connection::{ConnectionId, Peer};
 use crate::forward::Origin;
 use crate::frame::Frame;
 use crate::protocol::{Parsed, Violation};
+use crate::router::Orphan;
 use crate::table::{Key, Members};
+use crate::trace::Wish;
 
-/// The unwritten bytes of a route at which its publishers stall.
-pub(crate) const ROUTE_HIGH_MARK: usize = 8 << 20;
 /// The unwritten bytes at which a route is closed.
 pub(crate) const MAX_ROUTE_PENDING: usize = 256 << 20;
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// The time without input after which a route is closed.
 const SILENCE: Duration = Duration::from_secs(8);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Route {
     pub(crate) name: String,
     /// The other node's address for clients, or empty.
     address: String,
     /// The entries in which the other node has subscribers.
     pub(crate) entries: BTreeSet<usize>,
+    /// The accounts of which the other node's JetStream takes no more for now.
+    pub(crate) full: BTreeSet<Space>,
+    pub(crate) excess: Excess,
 }
 
 impl Router {
@@ -41,7 +45,7 @@ impl Router {
         if let Some(&old) = self.routes.get(name) {
             self.close(old, "Duplicate Route");
         }
-        let route = Route { name: name.into(), address: String::new(), entries: BTreeSet::new() };
+        let route = Route { name: name.into(), ..Route::default() };
         let id = self.add(now, Peer::Route(route));
         self.routes.insert(name.into(), id);
         let mut frames = Vec::new();
@@ -62,9 +66,15 @@ impl Router {
     /// Tells the clients that this server will stop, and the other nodes to stop advertising it.
     pub fn enter_lame_duck(&mut self) {
         self.is_lame_duck = true;
-        self.broadcast(&Frame::Address(b""));
-        self.update_clients();
+        self.advertise();
         self.sweep();
+    }
+
+    /// Tells the other nodes this one's address, and the clients its `INFO`.
+    pub(crate) fn advertise(&mut self) {
+        let address = self.own_address().to_owned();
+        self.broadcast(&Frame::Address(address.as_bytes()));
+        self.update_clients();
     }
 
     fn own_address(&self) -> &str {
@@ -88,8 +98,16 @@ impl Router {
     }
 
     pub(crate) fn write_frame(&mut self, id: ConnectionId, frame: &Frame<'_>) {
-        let accounts = Arc::clone(&self.accounts);
-        self.write(id, |out| frame.write(&accounts, out));
+        let connection = &mut self.connections[id.0];
+        if connection.closed.is_none() {
+            let before = connection.pending();
+            frame.write(&self.accounts, connection.output.buffer());
+            let bytes = connection.pending() - before;
+            if connection.is_congested {
+                self.add_excess(id, frame.space(), bytes);
+            }
+            self.wrote(id);
+        }
     }
 
     pub(crate) fn announce(&mut self, Key { space, subject, queue }: &Key, members: Members) {
@@ -108,7 +126,7 @@ impl Router {
         id: ConnectionId,
         input: &[u8],
     ) -> Result<Parsed<()>, Violation> {
-        let (frame, length) = match Frame::parse(&self.accounts, input)? {
+        let (frame, length) = match Frame::parse(&mut self.accounts, input)? {
             Parsed::Complete(frame, length) => (frame, length),
             Parsed::Needs(length) => return Ok(Parsed::Needs(length)),
         };
@@ -123,9 +141,23 @@ impl Router {
                 let entry = self.table.entry(Key::new(space, subject, queue));
                 self.set_members(id, entry, members);
             }
-            Frame::Message(routed, queues) => {
+            Frame::Message(routed, order) => {
                 self.count_received(id, routed.message.size());
-                self.forward(Origin::Route(queues), &routed);
+                if !order.hop.is_empty() {
+                    self.begin_trace(id, routed.space, &routed.message, order.hop);
+                }
+                // A node of 0.2.0 sends a dry run like any message, and has not checked its destination.
+                if !order.hop.is_empty()
+                    || !Wish::of(routed.message.header).is_some_and(|it| it.is_dry_run)
+                {
+                    self.forward(Origin::Route(id, order), &routed);
+                }
+                self.end_trace();
+            }
+            Frame::Full(space, true) => _ = self.route_mut(id).full.insert(space),
+            Frame::Full(space, false) => {
+                self.route_mut(id).full.remove(&space);
+                self.resume(Wait::Peer(id, space));
             }
             Frame::Request(space, message) => self.queue_request(space, &message),
             Frame::Response(message) => _ = self.redeem_ticket(message),
@@ -145,7 +177,7 @@ impl Router {
 
     pub(crate) fn route_timer(&mut self, id: ConnectionId) {
         let connection = &self.connections[id.0];
-        if !connection.is_stalled && self.now.since(connection.last_input) >= SILENCE {
+        if connection.waits_for.is_none() && self.now.since(connection.last_input) >= SILENCE {
             return self.doom(id, "Stale Connection");
         }
         self.write_frame(id, &Frame::Ping);
@@ -155,9 +187,15 @@ impl Router {
     pub(crate) fn forget_route(&mut self, id: ConnectionId) {
         self.routes.retain(|_, route| *route != id);
         for entry in take(&mut self.route_mut(id).entries) {
-            self.set_members(id, entry, Members::default());
+            let routes = self.table.entries[entry].routes.iter_mut();
+            routes
+                .filter(|(route, _)| *route == id)
+                .for_each(|(route, _)| *route = ConnectionId::GONE);
+            self.orphans.push(Orphan::Interest(entry));
         }
         self.update_clients();
-        self.resume();
+        for space in take(&mut self.route_mut(id).full) {
+            self.resume(Wait::Peer(id, space));
+        }
     }
 }

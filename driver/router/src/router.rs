@@ -1,27 +1,36 @@
 //! The router's connections: their input, output, timers and memory.
 //!
 //! A connection that must close while a message is being forwarded is only marked. `sweep` removes
-//! its subscriptions afterwards, so the table never changes during a lookup.
+//! its subscriptions afterwards, so the table never changes during a lookup. It removes a large
+//! number in steps.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
-use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use jetwake::Time;
 use jetwake::random::Random;
 use slab::Slab;
 
+use crate::accounts::Accounts;
+use crate::congestion::{Congestion, HIGH_MARK, Pressure};
 use crate::connection::{Connection, ConnectionId, Peer, Traffic};
-use crate::forward::Request;
 use crate::node::NodeQueue;
-use crate::operator::Tickets;
-use crate::protocol::Parsed;
-use crate::route::{MAX_ROUTE_PENDING, ROUTE_HIGH_MARK};
+use crate::operator::{Request, Tickets};
+use crate::output::{Output, Payloads};
+use crate::policy::Policies;
+use crate::protocol::{AUTHORIZATION, Parsed};
+use crate::route::MAX_ROUTE_PENDING;
 use crate::table::Table;
+use crate::trace::Traces;
 use crate::{Identity, Limits};
 
 pub(crate) const SLOW_CONSUMER: &str = "Slow Consumer (Pending Bytes)";
 const OUT_OF_MEMORY: &str = "Slow Consumer (max_client_memory)";
+/// The subscriptions of closed connections that one step removes, and the pause before the next.
+const ORPHANS_PER_STEP: usize = 1024;
+const ORPHAN_PAUSE: Duration = Duration::from_millis(1);
 
 /// The router's statistics since its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,19 +44,22 @@ pub struct Counters {
     pub received: Traffic,
     /// The messages to clients and routes.
     pub sent: Traffic,
-    /// The connections that were closed because they held too much memory.
+    /// The connections that were closed because they held too much memory, or took no output.
     pub slow_consumers: u64,
     /// The bytes that count against [`Limits::max_client_memory`] now.
     pub client_memory: usize,
+    /// The publishes, subscriptions and deliveries of consumers that permissions have denied.
+    pub denials: u64,
+    /// The connections that were closed for their credentials or their TLS handshake.
+    pub failed_logins: u64,
 }
 
-/// The queues that the current input has added to.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Pressure {
-    /// A client has more than three quarters of `max_pending` unwritten.
-    pub(crate) slow_client: bool,
-    pub(crate) full_route: bool,
-    pub(crate) full_node: bool,
+/// Something that a closed connection has left in the table.
+#[derive(Debug)]
+pub(crate) enum Orphan {
+    Subscription(usize),
+    /// A route's members in this entry.
+    Interest(usize),
 }
 
 /// The NATS server of one node. See the [crate's documentation](crate).
@@ -62,14 +74,25 @@ pub struct Router {
     pub(crate) connections: Slab<Connection>,
     /// The open route to each other node.
     pub(crate) routes: BTreeMap<String, ConnectionId>,
-    /// The names of the accounts from number 1 on. Those with JetStream come first.
-    pub(crate) accounts: Arc<[String]>,
+    pub(crate) accounts: Accounts,
+    pub(crate) has_node: bool,
     /// The queue of each account that has JetStream, by its number.
     pub(crate) node: Vec<NodeQueue>,
+    /// The numbers of those that are not empty.
+    pub(crate) busy_accounts: BTreeSet<u32>,
+    pub(crate) policies: Policies,
+    pub(crate) denials: Vec<String>,
+    pub(crate) payloads: Payloads,
+    /// The memory of all clients, without the shared payloads.
+    charged: usize,
+    pub(crate) traces: Traces,
+    pub(crate) orphans: Vec<Orphan>,
+    /// The time of the next step that removes orphans.
+    sweep_at: Time,
     pub(crate) tickets: Tickets,
     pub(crate) requests: VecDeque<Request>,
     pub(crate) is_lame_duck: bool,
-    pub(crate) pressure: Pressure,
+    pub(crate) congestion: Congestion,
     /// The subscriptions that have delivered their last message.
     pub(crate) spent: Vec<usize>,
     /// Reused for the entries that match a message.
@@ -77,7 +100,6 @@ pub struct Router {
     /// The closed connections that still have subscriptions.
     doomed: Vec<ConnectionId>,
     ready: VecDeque<ConnectionId>,
-    stalled: BTreeSet<ConnectionId>,
     timers: BTreeSet<(Time, ConnectionId)>,
     last_number: u64,
 }
@@ -86,11 +108,18 @@ impl Router {
     /// Creates a router without connections. The seed drives the choice of queue group members, and
     /// must be secret if the system account has users.
     pub fn new(identity: Identity, limits: Limits, seed: u64) -> Self {
-        Self {
-            accounts: [&identity.accounts[..], &identity.accounts_without_jetstream]
-                .concat()
-                .into(),
-            node: (0..=identity.accounts.len()).map(|_| NodeQueue::default()).collect(),
+        let mut router = Self {
+            accounts: Accounts::new(),
+            has_node: true,
+            node: vec![NodeQueue::default()],
+            busy_accounts: BTreeSet::new(),
+            policies: Policies::default(),
+            denials: Vec::new(),
+            payloads: Payloads::default(),
+            charged: 0,
+            traces: Traces::default(),
+            orphans: Vec::new(),
+            sweep_at: Time::ZERO,
             tickets: Tickets::new(seed),
             identity,
             limits,
@@ -102,15 +131,16 @@ impl Router {
             routes: BTreeMap::new(),
             requests: VecDeque::new(),
             is_lame_duck: false,
-            pressure: Pressure::default(),
+            congestion: Congestion::default(),
             spent: Vec::new(),
             matched: Vec::new(),
             doomed: Vec::new(),
             ready: VecDeque::new(),
-            stalled: BTreeSet::new(),
             timers: BTreeSet::new(),
             last_number: 0,
-        }
+        };
+        router.configure_accounts();
+        router
     }
 
     /// The server's description.
@@ -156,7 +186,9 @@ impl Router {
         else {
             return false;
         };
-        (self.now, self.pressure, connection.last_input) = (now, Pressure::default(), now);
+        (self.now, connection.last_input) = (now, now);
+        self.congestion.pressure =
+            Pressure { client: connection.client().map(|_| id), ..Pressure::default() };
         let mut input = take(&mut connection.input);
         if input.is_empty() {
             let used = self.handle_input(id, bytes);
@@ -168,19 +200,19 @@ impl Router {
                 input = input[self.handle_input(id, &input)..].to_vec();
             }
         }
+        let Pressure { client, wait, slow_client } = take(&mut self.congestion.pressure);
+        let wait = wait.filter(|wait| self.is_full(*wait));
         let connection = &mut self.connections[id.0];
         if connection.closed.is_none() {
             connection.input = input;
-            let is_client = connection.client().is_some();
-            // A route that waited for another route could deadlock.
-            if self.pressure.full_node || is_client && self.pressure.full_route {
-                connection.is_stalled = true;
-                self.stalled.insert(id);
+            if let (None, Some(wait)) = (connection.waits_for, wait) {
+                connection.waits_for = Some(wait);
+                self.congestion.stalled.insert((wait, id));
             }
             self.charge(id);
         }
         self.sweep();
-        self.pressure.slow_client && self.connections[id.0].client().is_some()
+        slow_client && client.is_some()
     }
 
     /// Handles complete operations, and returns their length.
@@ -210,20 +242,25 @@ impl Router {
     /// Takes the bytes to write to a connection. They count as pending until
     /// [`written`](Self::written).
     pub fn take_output(&mut self, id: ConnectionId) -> Vec<u8> {
-        let Some(connection) = self.connections.get_mut(id.0) else { return Vec::new() };
-        connection.writing += connection.output.len();
-        take(&mut connection.output)
+        self.connections.get_mut(id.0).map(|it| it.output.take_all()).unwrap_or_default()
+    }
+
+    /// Like [`take_output`](Self::take_output), but copies no shared payload, and takes only about
+    /// 1 MiB. Call it again once that is written.
+    pub fn take_chunks(&mut self, id: ConnectionId) -> VecDeque<Bytes> {
+        self.connections.get_mut(id.0).map(|it| it.output.take_chunks()).unwrap_or_default()
     }
 
     /// Reports that so many of the taken bytes have been written.
     pub fn written(&mut self, id: ConnectionId, bytes: usize) {
         let Some(connection) = self.connections.get_mut(id.0) else { return };
-        let was_full = connection.pending() >= ROUTE_HIGH_MARK;
-        connection.writing = connection.writing.saturating_sub(bytes);
-        if was_full && connection.pending() < ROUTE_HIGH_MARK && connection.route().is_some() {
-            self.resume();
+        connection.output.written(&mut self.payloads, bytes);
+        connection.exempt = connection.exempt.min(connection.pending());
+        if connection.pending() <= high_mark(connection, &self.limits) / 2 {
+            self.relieve(id);
         }
         self.charge(id);
+        self.sweep();
     }
 
     /// Ends a connection without an error message, so that a client's library reconnects.
@@ -242,12 +279,22 @@ impl Router {
 
     /// The time at which [`expire`](Self::expire) is due.
     pub fn deadline(&self) -> Option<Time> {
-        self.timers.first().map(|(when, _)| *when)
+        let sweep = (!self.orphans.is_empty()).then_some(self.sweep_at);
+        [self.timers.first().map(|(when, _)| *when), sweep, self.traces.deadline()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
-    /// Sends pings, and closes the connections that have not answered or logged in.
+    /// Sends pings, closes the connections that have not answered or logged in, and goes on removing the
+    /// subscriptions of closed ones.
     pub fn expire(&mut self, now: Time) {
         self.now = now;
+        self.expire_traces();
+        if self.sweep_at <= now {
+            self.sweep_at = now + ORPHAN_PAUSE;
+            self.remove_orphans(ORPHANS_PER_STEP);
+        }
         while let Some(&(_, id)) = self.timers.first().filter(|(when, _)| *when <= now) {
             self.set_timer(id, None);
             match self.connections[id.0].peer {
@@ -275,17 +322,22 @@ impl Router {
     /// Appends to the output of an open connection, and enforces the limits on it.
     pub(crate) fn write(&mut self, id: ConnectionId, write: impl FnOnce(&mut Vec<u8>)) {
         let connection = &mut self.connections[id.0];
-        if connection.closed.is_some() {
-            return;
+        if connection.closed.is_none() {
+            write(connection.output.buffer());
+            self.wrote(id);
         }
-        write(&mut connection.output);
-        let (pending, is_route) = (connection.pending(), connection.route().is_some());
+    }
+
+    pub(crate) fn wrote(&mut self, id: ConnectionId) {
+        let connection = &mut self.connections[id.0];
+        let (pending, is_route) =
+            (connection.pending().saturating_sub(connection.exempt), connection.route().is_some());
         let limit = if is_route { MAX_ROUTE_PENDING } else { self.limits.max_pending };
         if pending > limit {
             return self.evict(id, SLOW_CONSUMER);
         }
-        self.pressure.full_route |= is_route && pending >= ROUTE_HIGH_MARK;
-        self.pressure.slow_client |= !is_route && pending > limit / 4 * 3;
+        connection.is_congested |= connection.pending() >= high_mark(connection, &self.limits);
+        self.congestion.pressure.slow_client |= !is_route && pending > limit / 4 * 3;
         self.wake(id);
         self.charge(id);
     }
@@ -296,15 +348,6 @@ impl Router {
         }
     }
 
-    /// Lets the stalled connections read once more. Each stalls again if its queue is still full.
-    pub(crate) fn resume(&mut self) {
-        for id in take(&mut self.stalled) {
-            let connection = &mut self.connections[id.0];
-            (connection.is_stalled, connection.last_input) = (false, self.now);
-            self.wake(id);
-        }
-    }
-
     /// Updates a client's share of the memory, and closes the largest clients while the sum is over
     /// the limit.
     pub(crate) fn charge(&mut self, id: ConnectionId) {
@@ -312,20 +355,27 @@ impl Router {
         let Some(client) = connection.client().filter(|_| connection.closed.is_none()) else {
             return;
         };
-        let held = connection.pending() + connection.input.len() + client.held;
-        self.counters.client_memory += held;
-        self.counters.client_memory -= std::mem::replace(&mut connection.charged, held);
+        let held =
+            connection.output.own() + connection.input.len() + client.held + client.responses.bytes;
+        self.charged = self.charged + held - std::mem::replace(&mut connection.charged, held);
+        self.count_memory();
+        let is_open_client =
+            |(_, it): &(_, &Connection)| it.closed.is_none() && it.client().is_some();
+        let size = |(_, it): &(_, &Connection)| it.charged + it.pending() - it.output.own();
         while self.counters.client_memory > self.limits.max_client_memory
-            && let Some((largest, _)) = self.connections().max_by_key(|(_, it)| it.charged)
+            && let Some((largest, _)) = self.connections().filter(is_open_client).max_by_key(size)
         {
             self.evict(largest, OUT_OF_MEMORY);
         }
     }
 
+    const fn count_memory(&mut self) {
+        self.counters.client_memory = self.charged + self.payloads.bytes;
+    }
+
     fn evict(&mut self, id: ConnectionId, reason: &'static str) {
-        self.counters.slow_consumers += 1;
-        self.connections[id.0].output = Vec::new();
         self.doom(id, reason);
+        self.connections[id.0].output = Output::default();
     }
 
     /// Closes a connection, after an `-ERR` if it is a client's.
@@ -340,8 +390,15 @@ impl Router {
         let connection = &mut self.connections[id.0];
         if connection.closed.is_none() {
             (connection.closed, connection.input) = (Some(reason), Vec::new());
-            self.counters.client_memory -= take(&mut connection.charged);
-            self.stalled.remove(&id);
+            self.charged -= take(&mut connection.charged);
+            connection.output.release(&mut self.payloads);
+            if let Some(wait) = connection.waits_for {
+                self.congestion.stalled.remove(&(wait, id));
+            }
+            self.counters.slow_consumers += u64::from(reason.starts_with("Slow Consumer"));
+            self.counters.failed_logins +=
+                u64::from(reason == AUTHORIZATION || reason.starts_with("TLS"));
+            self.count_memory();
             self.set_timer(id, None);
             self.doomed.push(id);
             self.wake(id);
@@ -354,10 +411,38 @@ impl Router {
             self.unsubscribe(subscription);
         }
         while let Some(id) = self.doomed.pop() {
+            let before = self.orphans.len();
             match self.connections[id.0].peer {
                 Peer::Client(_) => self.forget_client(id),
                 Peer::Route(_) => self.forget_route(id),
             }
+            self.relieve(id);
+            self.remove_orphans(ORPHANS_PER_STEP.min(self.orphans.len() - before));
         }
     }
+
+    pub(crate) fn remove_orphans(&mut self, most: usize) {
+        // The client whose input is being handled has not caused these events.
+        let pressure = take(&mut self.congestion.pressure);
+        for _ in 0..most {
+            match self.orphans.pop() {
+                Some(Orphan::Subscription(id)) => self.unsubscribe(id),
+                Some(Orphan::Interest(id)) => self.change_entry(id, |entry| {
+                    let position =
+                        entry.routes.iter().position(|(it, _)| *it == ConnectionId::GONE);
+                    position.map(|position| entry.routes.remove(position));
+                }),
+                None => {
+                    self.orphans.shrink_to(ORPHANS_PER_STEP);
+                    break;
+                }
+            }
+        }
+        self.congestion.pressure = pressure;
+    }
+}
+
+/// The unwritten bytes from which a connection is congested.
+fn high_mark(connection: &Connection, limits: &Limits) -> usize {
+    if connection.route().is_some() { HIGH_MARK } else { HIGH_MARK.min(limits.max_pending / 2) }
 }

@@ -7,30 +7,7 @@ use jetwake::FilterTree;
 use slab::Slab;
 
 use crate::ConnectionId;
-
-/// The subjects of one account.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Space {
-    /// An application's account. Its number means nothing on another node.
-    Account(u32),
-    System,
-}
-
-impl Space {
-    pub(crate) const GLOBAL: Self = Self::Account(0);
-
-    /// Finds an account among the names of those from number 1 on.
-    pub(crate) fn named(accounts: &[String], name: &[u8]) -> Option<Self> {
-        let mut numbered = (1..).zip(accounts);
-        numbered.find(|(_, it)| it.as_bytes() == name).map(|(number, _)| Self::Account(number))
-    }
-
-    /// The name, unless this is the global or the system account.
-    pub(crate) fn name(self, accounts: &[String]) -> Option<&str> {
-        let Self::Account(number) = self else { return None };
-        Some(accounts.get(number.checked_sub(1)? as usize)?)
-    }
-}
+use crate::accounts::Space;
 
 /// The subscribers that one node has for a subject and queue group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,6 +16,8 @@ pub(crate) struct Members {
     pub(crate) clients: u32,
     /// Whether the node's JetStream subscribes.
     pub(crate) node: bool,
+    /// Whether all the clients have too much unwritten output.
+    pub(crate) are_congested: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,12 +42,19 @@ pub(crate) struct Entry {
     pub(crate) clients: Vec<usize>,
     pub(crate) node: bool,
     pub(crate) routes: Vec<(ConnectionId, Members)>,
+    /// Whether the local clients are all congested, and those of the whole cluster.
+    pub(crate) is_congested_here: bool,
+    pub(crate) is_congested: bool,
 }
 
 impl Entry {
     pub(crate) fn local(&self) -> Members {
         let most = if self.key.queue.is_empty() { 1 } else { u32::MAX as usize };
-        Members { clients: self.clients.len().min(most) as u32, node: self.node }
+        Members {
+            clients: self.clients.len().min(most) as u32,
+            node: self.node,
+            are_congested: self.is_congested_here,
+        }
     }
 
     /// Whether a client of any node subscribes.
@@ -90,14 +76,31 @@ pub(crate) struct Subscription {
     pub(crate) max: u64,
 }
 
+impl Subscription {
+    /// Whether it has delivered its last message.
+    pub(crate) const fn is_spent(&self) -> bool {
+        self.max > 0 && self.delivered >= self.max
+    }
+
+    pub(crate) fn is_open_at(&self, id: ConnectionId) -> bool {
+        self.connection == id && !self.is_spent()
+    }
+}
+
+/// The entries of one filter. Most filters have no queue group, and then allocate nothing.
+#[derive(Debug, Default)]
+struct Queues {
+    plain: Option<usize>,
+    groups: BTreeMap<Bytes, usize>,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     pub(crate) entries: Slab<Entry>,
     pub(crate) subscriptions: Slab<Subscription>,
     /// The filters of each space. The value of a filter indexes `queues`.
     filters: BTreeMap<Space, FilterTree<usize>>,
-    /// The entries of one filter, by queue group.
-    queues: Slab<BTreeMap<Bytes, usize>>,
+    queues: Slab<Queues>,
 }
 
 impl Table {
@@ -105,13 +108,27 @@ impl Table {
     pub(crate) fn entry(&mut self, key: Key) -> usize {
         let filters = self.filters.entry(key.space).or_default();
         let queues = filters.get(&key.subject).copied().unwrap_or_else(|| {
-            let queues = self.queues.insert(BTreeMap::new());
+            let queues = self.queues.insert(Queues::default());
             filters.insert(&key.subject, queues);
             queues
         });
-        *self.queues[queues].entry(key.queue.clone()).or_insert_with(|| {
-            self.entries.insert(Entry { key, clients: Vec::new(), node: false, routes: Vec::new() })
-        })
+        let (Queues { plain, groups }, queue) = (&mut self.queues[queues], key.queue.clone());
+        let add = || {
+            let (clients, node, routes, is_congested_here, is_congested) = Default::default();
+            self.entries.insert(Entry {
+                key,
+                clients,
+                node,
+                routes,
+                is_congested_here,
+                is_congested,
+            })
+        };
+        if queue.is_empty() {
+            *plain.get_or_insert_with(add)
+        } else {
+            *groups.entry(queue).or_insert_with(add)
+        }
     }
 
     /// Removes an entry if it has no subscriber.
@@ -123,8 +140,9 @@ impl Table {
         let Key { space, subject, queue } = self.entries.remove(id).key;
         let filters = self.filters.entry(space).or_default();
         let Some(&queues) = filters.get(&subject) else { return };
-        self.queues[queues].remove(&queue);
-        if self.queues[queues].is_empty() {
+        let Queues { plain, groups } = &mut self.queues[queues];
+        let _ = if queue.is_empty() { plain.take() } else { groups.remove(&queue) };
+        if plain.is_none() && groups.is_empty() {
             self.queues.remove(queues);
             filters.remove(&subject);
         }
@@ -133,7 +151,10 @@ impl Table {
     /// Replaces `found` with the entries that match a subject, ordered by queue group.
     pub(crate) fn matching(&self, space: Space, subject: &[u8], found: &mut Vec<usize>) {
         found.clear();
-        let visit = &mut |queues: &usize| found.extend(self.queues[*queues].values());
+        let visit = &mut |queues: &usize| {
+            let Queues { plain, groups } = &self.queues[*queues];
+            found.extend(plain.iter().chain(groups.values()));
+        };
         if let Some(filters) = self.filters.get(&space) {
             filters.matching(subject, visit);
         }

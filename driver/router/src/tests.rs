@@ -1,5 +1,8 @@
 //! Conversations with one router, and with three that are connected by routes.
 
+mod isolation;
+mod trust;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,9 +63,14 @@ impl Mesh {
     }
 
     fn settle(&mut self) {
-        for (from, to) in self.routes.clone().into_iter().flat_map(|[a, b]| [(a, b), (b, a)]) {
-            for chunk in self.take(from).chunks(7) {
-                self.routers[to.0].receive(NOW, to.1, chunk);
+        let mut is_busy = true;
+        while std::mem::take(&mut is_busy) {
+            for (from, to) in self.routes.clone().into_iter().flat_map(|[a, b]| [(a, b), (b, a)]) {
+                let output = self.take(from);
+                for chunk in output.chunks(7 + output.len() / 100) {
+                    self.routers[to.0].receive(NOW, to.1, chunk);
+                    is_busy = true;
+                }
             }
         }
     }

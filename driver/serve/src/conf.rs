@@ -63,18 +63,21 @@ fn path(setting: &Setting<'_>) -> Result<PathBuf> {
         .map_err(|why| setting.value.error(why))
 }
 
-fn port(setting: &Setting<'_>) -> Result<u16> {
-    setting
-        .number()
-        .map(Option::unwrap_or_default)
-        .map_err(|_| setting.error("expected a port, or -1"))
+/// A port: `None` for zero, which selects the default, and zero for -1, which selects a free one.
+fn port(setting: &Setting<'_>) -> Result<Option<u16>> {
+    let port = setting.number().map_err(|_| setting.error("expected a port, or -1"))?;
+    Ok((port != Some(0)).then(|| port.unwrap_or(0)))
 }
 
-/// `HOST:PORT`, `:PORT` or `PORT`. The host is empty if there is none.
-fn address(setting: &Setting<'_>) -> Result<(String, u16)> {
+/// `HOST:PORT`, `:PORT` or `PORT`, with the result of [`port`]. The host is empty if there is none.
+fn address(setting: &Setting<'_>) -> Result<(String, Option<u16>)> {
     let text = setting.text()?;
     let (host, port) = text.rsplit_once(':').unwrap_or(("", &text));
-    let port = if port == "-1" { Ok(0) } else { port.parse() };
+    let port = if port == "-1" {
+        Ok(Some(0))
+    } else {
+        port.parse().map(|it| Some(it).filter(|it| *it > 0))
+    };
     let port = port.map_err(|_| setting.error("expected HOST:PORT, or a port"))?;
     Ok((host.trim_matches(['[', ']']).into(), port))
 }
@@ -82,13 +85,14 @@ fn address(setting: &Setting<'_>) -> Result<(String, u16)> {
 /// Reads `listen`, `host` and `port`, and leaves what the block does not set.
 fn listen(block: &mut Block<'_>, host: &mut String, number: &mut u16) -> Result<()> {
     if let Some((named, port)) = block.get("listen", address)? {
-        *number = port;
+        *number = port.unwrap_or(*number);
         if !named.is_empty() {
             *host = named;
         }
     }
     block.set("host net", host, Setting::text)?;
-    block.set("port", number, port)
+    *number = block.get("port", port)?.flatten().unwrap_or(*number);
+    Ok(())
 }
 
 fn addresses(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
@@ -96,8 +100,10 @@ fn addresses(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
     listen(top, &mut config.host, &mut config.port)?;
     top.set("client_advertise", &mut config.client_advertise, Setting::text)?;
     top.set("insecure_no_auth", &mut config.insecure_no_auth, Setting::boolean)?;
-    if let Some((host, port)) = top.get("http http_port monitor_port", address)? {
-        config.http = Some(host_and_port(if host.is_empty() { &config.host } else { &host }, port));
+    match top.get("http http_port monitor_port", address)? {
+        Some((host, Some(port))) if host.is_empty() => config.set_http_port(port),
+        Some((host, port)) => config.http = port.map(|port| host_and_port(&host, port)),
+        None => {}
     }
     Ok(())
 }
@@ -107,7 +113,6 @@ fn limits(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
     let numbers = [
         ("max_payload", &mut limits.max_payload),
         ("max_control_line", &mut limits.max_control_line),
-        ("max_connections max_conn", &mut limits.max_connections),
         ("max_subscriptions max_subs", &mut limits.max_subscriptions),
         ("max_pending", &mut limits.max_pending),
         ("max_client_memory", &mut limits.max_client_memory),
@@ -115,7 +120,12 @@ fn limits(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
     for (names, target) in numbers {
         *target = top.get(names, Setting::limit)?.flatten().unwrap_or(*target);
     }
-    limits.ping_max = top.get("ping_max", Setting::number)?.flatten().unwrap_or(limits.ping_max);
+    // Zero or less admits no client.
+    top.set("max_connections max_conn", &mut limits.max_connections, |it| {
+        Ok(it.limit()?.unwrap_or(0))
+    })?;
+    let pings = top.get("ping_max", Setting::number)?.flatten().filter(|most| *most > 0);
+    limits.ping_max = pings.unwrap_or(limits.ping_max);
     top.set("ping_interval", &mut limits.ping_interval, Setting::duration)?;
     top.set("write_deadline", &mut config.write_deadline, Setting::duration)?;
     top.set("lame_duck_duration", &mut config.lame_duck_duration, Setting::duration)?;

@@ -82,6 +82,10 @@ pub struct Config {
     pub log_file: Option<PathBuf>,
     /// For the program: whether it logs at the debug level.
     pub debug: bool,
+    /// The port for monitoring, if that is on the host for clients.
+    pub(crate) http_port: Option<u16>,
+    /// The place at which a file has listed users.
+    pub(crate) users_listed: Option<String>,
 }
 
 /// A server's place in a cluster. Without peers, the server runs alone and opens no port for them.
@@ -272,6 +276,8 @@ impl Config {
             ports_file_dir: None,
             log_file: None,
             debug: false,
+            http_port: None,
+            users_listed: None,
         }
     }
 
@@ -282,7 +288,44 @@ impl Config {
 
     /// Serves monitoring on this port of the host for clients.
     pub fn set_http_port(&mut self, port: u16) {
-        self.http = Some(host_and_port(&self.host, port));
+        (self.http, self.http_port) = (Some(host_and_port(&self.host, port)), Some(port));
+    }
+
+    /// Sets the host for clients, and for monitoring unless that has its own.
+    pub fn set_host(&mut self, host: &str) {
+        let follows =
+            self.http_port.filter(|port| self.http == Some(host_and_port(&self.host, *port)));
+        self.host = host.into();
+        follows.into_iter().for_each(|port| self.set_http_port(port));
+    }
+
+    /// Sets the only login, as a flag does. It keeps the permissions of the one that it replaces.
+    ///
+    /// # Errors
+    /// A file lists users, or has another kind of login. nats-server would ignore one of the two.
+    pub fn set_login(&mut self, credentials: Credentials) -> Result<(), ServeError> {
+        let kind = std::mem::discriminant(&credentials);
+        match (&mut self.logins[..], &self.users_listed) {
+            ([], None) => self.logins.push(credentials.into()),
+            ([only], None) if std::mem::discriminant(&only.credentials) == kind => {
+                only.credentials = credentials
+            }
+            (_, place) => {
+                let place =
+                    place.as_deref().unwrap_or("authorization: found another kind of login");
+                return Err(ServeError::setting(
+                    "--user or --auth",
+                    format!("{place}: remove that or the flag"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether clients need no credentials, although no `no_auth_user` says so.
+    pub(crate) fn is_open(&self) -> bool {
+        self.logins.is_empty()
+            || self.open_application_account && self.logins.iter().all(|it| it.role == Role::System)
     }
 
     /// Whether the server has peers.
@@ -357,11 +400,8 @@ impl Config {
             };
             return Err(ServeError::setting("authorization", why));
         }
-        let is_open = self.logins.is_empty()
-            || self.open_application_account
-                && self.logins.iter().all(|it| it.role == Role::System);
         let verifies = self.tls.as_ref().is_some_and(|tls| tls.verify);
-        if is_open && !verifies && !self.insecure_no_auth && !is_loopback((&*self.host, 0)) {
+        if self.is_open() && !verifies && !self.insecure_no_auth && !is_loopback((&*self.host, 0)) {
             let why = format!(
                 "{:?} is not a loopback address, and clients need no credentials: configure users, or \
                  pass --insecure-no-auth",

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use jetwake_net::text::printable;
 use jetwake_tokio::runtime::RuntimeError;
 use jetwake_tokio::server::StartError;
 use jetwake_tokio::settings::SettingsError;
@@ -20,7 +21,7 @@ pub enum ServeError {
         why: String,
     },
     /// A configuration file is invalid.
-    #[error("{}:{line}: {why}", .path.display())]
+    #[error("{}:{line}: {}", .path.display(), printable(.why))]
     File {
         /// The file.
         path: PathBuf,

@@ -24,9 +24,12 @@ mod error;
 mod link;
 mod login;
 mod monitoring;
+mod refusals;
+mod reload;
 mod server;
 mod shared;
 mod socket;
+mod tls;
 
 pub use config::{ClientTls, Cluster, Config, Credentials, Login};
 pub use error::ServeError;

@@ -1,6 +1,7 @@
 //! The end of the router that the node's event loop uses.
 
-use std::mem::replace;
+use std::collections::BTreeMap;
+use std::mem::{replace, take};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -32,63 +33,52 @@ pub(crate) struct Link {
     options: ClientOptions,
     /// The names of the accounts from number 1 on.
     names: Vec<String>,
-    /// The state of each account, by its number.
-    accounts: Vec<Account>,
+    /// The number of accounts, from 0 on, that have had `ClientEvent::Connected`.
+    connected: u32,
+    pauses: Pauses,
+    /// Whether this turn has had the events of the global account, and those of the others.
+    has_taken: [bool; 2],
     commands: Vec<ClientCommand>,
 }
 
-/// The state of one account, as the node knows it.
+/// The accounts with a large backlog, each with the end of its pause.
 #[derive(Debug, Default)]
-struct Account {
-    is_connected: bool,
-    is_congested: bool,
-    /// Whether this turn has had its events.
-    has_taken: bool,
-    pause: Option<Pin<Box<Sleep>>>,
-}
+struct Pauses(BTreeMap<u32, Pin<Box<Sleep>>>);
 
-impl Account {
-    /// The end of the pause that the backlog causes now, if any.
-    fn pause(&mut self, backlog: u64) -> Option<&mut Pin<Box<Sleep>>> {
+impl Pauses {
+    /// Takes an account's events of this turn.
+    fn take(
+        &mut self,
+        router: &mut Router,
+        number: u32,
+        backlog: u64,
+    ) -> impl Iterator<Item = ClientEvent> {
+        let is_paused = backlog >= MAX_BACKLOG
+            && Instant::now()
+                < self.0.entry(number).or_insert_with(|| Box::pin(sleep(MAX_PAUSE))).deadline();
         if backlog < MAX_BACKLOG {
-            self.pause = None;
-            return None;
+            self.0.remove(&number);
         }
-        let pause = self.pause.get_or_insert_with(|| Box::pin(sleep(MAX_PAUSE)));
-        Some(pause).filter(|pause| Instant::now() < pause.deadline())
-    }
-
-    /// Takes the events of this turn.
-    fn take(&mut self, router: &mut Router, number: u32, backlog: u64) -> Vec<ClientEvent> {
-        self.has_taken = true;
-        if !replace(&mut self.is_connected, true) {
-            return vec![ClientEvent::Connected { max_payload: MAX_NODE_PAYLOAD }];
-        }
-        let most = if self.pause(backlog).is_some() { 0 } else { MAX_EVENTS };
-        let is_congested = router.is_congested();
-        let change = (replace(&mut self.is_congested, is_congested) != is_congested)
-            .then_some(ClientEvent::Congested(is_congested));
-        change
-            .into_iter()
-            .chain(std::iter::from_fn(|| router.node_event(number)).take(most))
-            .collect()
+        let next = move || {
+            (!is_paused || router.has_node_alert(number)).then(|| router.node_event(number))?
+        };
+        std::iter::from_fn(next).take(MAX_EVENTS)
     }
 }
 
 /// The node's event loop while it waits.
 pub(crate) struct Waiting {
     pub(crate) waker: Waker,
-    is_congested: bool,
-    /// The accounts whose events it does not take now, in ascending order.
+    /// The accounts whose messages it does not take now, in ascending order.
     paused: Vec<u32>,
 }
 
 impl Waiting {
     /// Whether the router has an event that the node would take.
     pub(crate) fn is_over(&self, router: &Router) -> bool {
-        let mut accounts = 0..=router.identity().accounts.len() as u32;
-        accounts.any(|it| router.has_node_events(it) && self.paused.binary_search(&it).is_err())
-            || router.is_congested() != self.is_congested
+        router
+            .busy_accounts()
+            .any(|it| self.paused.binary_search(&it).is_err() || router.has_node_alert(it))
     }
 }
 
@@ -97,9 +87,13 @@ impl Link {
         let mut options = ClientOptions::default();
         options.cluster = cluster.into();
         let names = shared.with(|state| state.router.identity().accounts.clone());
-        let accounts = (0..=names.len()).map(|_| Account::default()).collect();
-        Self { shared, options, names, accounts, commands: Vec::new() }
+        let (connected, pauses, has_taken, commands) = Default::default();
+        Self { shared, options, names, connected, pauses, has_taken, commands }
     }
+}
+
+fn of_account(number: u32, event: ClientEvent) -> ClientEvent {
+    if number == 0 { event } else { ClientEvent::OfAccount(number, event.into()) }
 }
 
 impl LocalClients for Link {
@@ -112,18 +106,14 @@ impl LocalClients for Link {
     }
 
     fn poll_ready(&mut self, context: &mut Context<'_>, backlogs: &[u64]) -> Poll<()> {
-        let (is_congested, mut paused) = (self.accounts[0].is_congested, Vec::new());
-        for ((number, account), backlog) in (0..).zip(&mut self.accounts).zip(backlogs) {
-            if !account.is_connected || account.is_congested != is_congested {
-                return Poll::Ready(());
-            }
-            if account.pause(*backlog).is_some_and(|end| end.as_mut().poll(context).is_pending()) {
-                paused.push(number);
-            }
-        }
-        let waiting = Waiting { waker: context.waker().clone(), is_congested, paused };
+        let pauses = &mut self.pauses.0;
+        pauses.retain(|number, _| backlogs.get(*number as usize) >= Some(&MAX_BACKLOG));
+        let paused = pauses
+            .iter_mut()
+            .filter_map(|(number, end)| end.as_mut().poll(context).is_pending().then_some(*number));
+        let waiting = Waiting { paused: paused.collect(), waker: context.waker().clone() };
         self.shared.with(|state| {
-            if waiting.is_over(&state.router) {
+            if waiting.is_over(&state.router) || !state.settings.is_empty() {
                 return Poll::Ready(());
             }
             state.node = Some(waiting);
@@ -132,21 +122,35 @@ impl LocalClients for Link {
     }
 
     fn take(&mut self, backlog: u64) -> Option<Vec<ClientEvent>> {
-        let global = self.accounts.first_mut().filter(|it| !it.has_taken)?;
-        let events = self.shared.with(|state| {
+        if replace(&mut self.has_taken[0], true) {
+            return None;
+        }
+        self.shared.with(|state| {
             state.node = None;
-            global.take(&mut state.router, 0, backlog)
-        });
-        Some(events).filter(|events| !events.is_empty())
+            let mut events = take(&mut state.settings);
+            if !events.is_empty() {
+                self.names.clone_from(&state.router.identity().accounts);
+                let count = self.names.len() as u32 + 1;
+                let connected = |number| {
+                    of_account(number, ClientEvent::Connected { max_payload: MAX_NODE_PAYLOAD })
+                };
+                events.extend((replace(&mut self.connected, count)..count).map(connected));
+            }
+            events.extend(self.pauses.take(&mut state.router, 0, backlog));
+            Some(events).filter(|events| !events.is_empty())
+        })
     }
 
     fn take_further(&mut self, backlog: &dyn Fn(u32) -> u64) -> Option<Vec<ClientEvent>> {
-        self.accounts.get(1).filter(|it| !it.has_taken)?;
+        if self.names.is_empty() || replace(&mut self.has_taken[1], true) {
+            return None;
+        }
         let mut events = Vec::new();
         self.shared.with(|state| {
-            for (number, account) in (0..).zip(&mut self.accounts).skip(1) {
-                let own = account.take(&mut state.router, number, backlog(number));
-                events.extend(own.into_iter().map(|it| ClientEvent::OfAccount(number, it.into())));
+            let busy = state.router.busy_accounts().filter(|it| (1..self.connected).contains(it));
+            for number in busy.collect::<Vec<_>>() {
+                let own = self.pauses.take(&mut state.router, number, backlog(number));
+                events.extend(own.map(|event| of_account(number, event)));
             }
         });
         Some(events).filter(|events| !events.is_empty())
@@ -157,7 +161,7 @@ impl LocalClients for Link {
     }
 
     fn flush(&mut self) {
-        self.accounts.iter_mut().for_each(|account| account.has_taken = false);
+        self.has_taken = [false; 2];
         if !self.commands.is_empty() {
             let now = self.shared.now();
             self.shared

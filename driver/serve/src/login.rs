@@ -1,6 +1,7 @@
-//! Checks a client's credentials, and loads the certificates for its TLS. Upstream: `auth.go`.
+//! Checks a client's credentials. Upstream: `auth.go`.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
@@ -8,19 +9,16 @@ use crc::{CRC_16_XMODEM, Crc};
 use data_encoding::BASE32_NOPAD;
 use jetwake::Time;
 use jetwake_net::randomness;
-use jetwake_net::transport::pem;
 use jetwake_router::{Connect, Role, User};
 use ring::digest::{SHA256, digest};
 use ring::signature::{ED25519, UnparsedPublicKey};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{RootCertStore, ServerConfig, crypto};
 
-use crate::config::{ClientTls, Config, Credentials, Login};
+use crate::config::{Config, Credentials, Login};
 use crate::error::ServeError;
 use crate::shared::wall_clock;
+use crate::tls::Tls;
 
 /// Maximum bcrypt checks at once in this process. Each occupies a processor.
 static HASHING: Semaphore = Semaphore::const_new(2);
@@ -35,15 +33,15 @@ pub(crate) struct Gate {
     logins: Vec<(Credentials, Arc<User>)>,
     /// The user of clients without credentials, if they are admitted.
     anonymous: Option<Arc<User>>,
-    /// The acceptor, whether the handshake precedes `INFO`, and its timeout.
-    pub(crate) tls: Option<(TlsAcceptor, bool, Duration)>,
+    pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) write_deadline: Duration,
     pub(crate) loaded: Time,
 }
 
-/// The bcrypt hash that a connection's secret has matched, so that a reload need not compute it.
+/// The digests of the secrets that have matched a bcrypt hash, each taken together with that hash.
+/// Further logins and reloads then need not compute it.
 #[derive(Default)]
-pub(crate) struct Verified(String);
+pub(crate) struct Verified(Mutex<BTreeSet<Vec<u8>>>);
 
 impl Gate {
     pub(crate) fn new(config: &Config) -> Result<Self, ServeError> {
@@ -67,8 +65,7 @@ impl Gate {
         } else {
             None
         };
-        let tls = |tls: &ClientTls| acceptor(tls).map(|it| (it, tls.handshake_first, tls.timeout));
-        let tls = config.tls.as_ref().map(tls).transpose()?;
+        let tls = config.tls.as_ref().map(Tls::load).transpose()?.map(Arc::new);
         Ok(Self {
             logins,
             anonymous,
@@ -101,7 +98,7 @@ impl Gate {
         &self,
         connect: &Connect,
         nonce: &str,
-        verified: &mut Verified,
+        verified: &Verified,
     ) -> Result<Option<Arc<User>>, &'static str> {
         let Connect { auth_token, user, pass, nkey, sig, jwt, .. } = connect;
         let [token, name, password, key, signature, jwt] =
@@ -111,8 +108,18 @@ impl Gate {
         {
             return Ok(self.anonymous.clone());
         }
+        // As in nats-server, a client that names a user cannot fall back on other credentials.
+        let has_keys = self.logins.iter().any(|(it, _)| matches!(it, Credentials::Nkey(_)));
+        let has_users =
+            self.logins.iter().any(|(it, _)| matches!(it, Credentials::Password { .. }));
         for (credentials, user) in &self.logins {
             let is_proven = match credentials {
+                Credentials::Password { .. } | Credentials::Token(_)
+                    if has_keys && !key.is_empty() =>
+                {
+                    false
+                }
+                Credentials::Token(_) if has_users && !name.is_empty() => false,
                 Credentials::Nkey(public) if public == key => is_signed(public, nonce, signature),
                 Credentials::Password { user, password: secret } if user == name => {
                     matches_secret(secret, password, verified).await?
@@ -130,25 +137,33 @@ impl Gate {
     }
 }
 
+pub(crate) fn is_bcrypt(secret: &str) -> bool {
+    ["$2a$", "$2b$", "$2x$", "$2y$"].iter().any(|prefix| secret.starts_with(prefix))
+}
+
 async fn matches_secret(
     secret: &str,
     given: &str,
-    verified: &mut Verified,
+    verified: &Verified,
 ) -> Result<bool, &'static str> {
-    if !["$2a$", "$2b$", "$2x$", "$2y$"].iter().any(|prefix| secret.starts_with(prefix)) {
+    if !is_bcrypt(secret) {
         // The time that a comparison of digests takes reveals nothing about the secret.
         let [secret, given] = [secret, given].map(|text| digest(&SHA256, text.as_bytes()));
         return Ok(secret.as_ref() == given.as_ref());
     }
-    if verified.0 != secret {
-        let turn = timeout(HASHING_WAIT, HASHING.acquire()).await.map_err(|_| "Too Many Logins")?;
-        let (hash, given) = (secret.to_owned(), given.to_owned());
-        let check = tokio::task::spawn_blocking(move || (bcrypt::verify(given, &hash), turn).0);
-        if matches!(check.await, Ok(Ok(true))) {
-            verified.0 = secret.into();
-        }
+    // bcrypt ignores the rest, so that each hash has only a few digests.
+    let given = given.as_bytes()[..given.len().min(72)].to_vec();
+    let pair = digest(&SHA256, &[secret.as_bytes(), b" ", &given].concat()).as_ref().to_vec();
+    let known = || verified.0.lock().unwrap_or_else(PoisonError::into_inner);
+    if known().contains(&pair) {
+        return Ok(true);
     }
-    Ok(verified.0 == secret)
+    let _turn = timeout(HASHING_WAIT, HASHING.acquire()).await.map_err(|_| "Too Many Logins")?;
+    let (is_known, hash) = (known().contains(&pair), secret.to_owned());
+    let check = || tokio::task::spawn_blocking(move || bcrypt::verify(given, &hash));
+    let matches = is_known || matches!(check().await, Ok(Ok(true)));
+    known().extend(matches.then_some(pair));
+    Ok(matches)
 }
 
 /// Decodes a user's public nkey. Upstream: `strkey.go` in `nats-io/nkeys`.
@@ -166,31 +181,4 @@ fn is_signed(nkey: &str, nonce: &str, signature: &str) -> bool {
     // A signature of an empty nonce could be replayed.
     !nonce.is_empty()
         && UnparsedPublicKey::new(&ED25519, key).verify(nonce.as_bytes(), &signature).is_ok()
-}
-
-fn acceptor(tls: &ClientTls) -> Result<TlsAcceptor, ServeError> {
-    let invalid = |why: &dyn std::fmt::Display| ServeError::setting("tls", why);
-    let provider = Arc::new(crypto::ring::default_provider());
-    let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
-    let builder = builder.with_safe_default_protocol_versions().map_err(|why| invalid(&why))?;
-    let builder = match (&tls.ca_file, tls.verify) {
-        (_, false) => builder.with_no_client_auth(),
-        (None, true) => return Err(invalid(&"verify needs a ca_file")),
-        (Some(file), true) => {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(pem::certificates(file).map_err(|why| invalid(&why))?);
-            let verifier =
-                WebPkiClientVerifier::builder_with_provider(roots.into(), provider).build();
-            let file = file.display();
-            builder.with_client_cert_verifier(
-                verifier.map_err(|why| invalid(&format!("{file}: {why}")))?,
-            )
-        }
-    };
-    let chain = pem::certificates(&tls.cert_file).map_err(|why| invalid(&why))?;
-    let key = pem::key(&tls.key_file).map_err(|why| invalid(&why))?;
-    let config = builder.with_single_cert(chain, key).map_err(|why| {
-        invalid(&format!("{} and {}: {why}", tls.cert_file.display(), tls.key_file.display()))
-    })?;
-    Ok(Arc::new(config).into())
 }

@@ -140,7 +140,8 @@ fn varz(router: &Router, write_deadline: Duration) -> Value {
         "in_msgs": counters.received.messages, "in_bytes": counters.received.bytes,
         "out_msgs": counters.sent.messages, "out_bytes": counters.sent.bytes,
         "slow_consumers": counters.slow_consumers, "subscriptions": subscriptions(router),
-        "client_memory": counters.client_memory,
+        "client_memory": counters.client_memory, "permission_denials": counters.denials,
+        "failed_logins": counters.failed_logins,
     })
 }
 
@@ -168,9 +169,11 @@ fn connz(router: &Router, options: &Value, now: Time) -> Value {
         number("cid").filter(|cid| *cid > 0),
         options["user"].as_str().filter(|it| !it.is_empty()),
     );
+    let account = options["acc"].as_str().filter(|it| !it.is_empty());
     let is_shown = |it: &&Connection| {
         it.client().is_some_and(|client| {
             user.is_none_or(|name| client.user().is_some_and(|user| user.name == name))
+                && account.is_none_or(|name| client.user().map(account_name) == Some(name))
         }) && it.closed().is_none()
             && cid.is_none_or(|cid| cid == it.number)
     };

@@ -1,14 +1,14 @@
 //! Assembles a server: the router, a thread for the node, and a thread for the connections.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use data_encoding::BASE32_NOPAD;
 use jetwake_net::randomness;
 use jetwake_net::transport::Transport;
 use jetwake_net::transport::routes::Routes;
-use jetwake_router::{ConnectionId, Identity, Limits, Router};
+use jetwake_router::{ConnectionId, Identity, Router};
 use jetwake_tokio::monitor::{Inspector, Monitor};
 use jetwake_tokio::server::{Extension, Reloader};
 use jetwake_tokio::settings::ServerConfig;
@@ -22,6 +22,7 @@ use crate::error::ServeError;
 use crate::link::Link;
 use crate::login::Gate;
 use crate::monitoring::Monitoring;
+use crate::reload::{check_stays_closed, describe, needing_restart, node_events};
 use crate::shared::Shared;
 use crate::socket::{serve_client, serve_route};
 
@@ -39,6 +40,8 @@ pub struct Server {
     shared: Arc<Shared>,
     address: SocketAddr,
     started: Config,
+    /// The configuration of the last reload.
+    current: Mutex<Config>,
     node: Option<(Reloader, Inspector)>,
     http: Option<SocketAddr>,
     /// Dropping the sender stops the server.
@@ -77,20 +80,8 @@ fn bind(config: &Config) -> std::io::Result<(std::net::TcpListener, SocketAddr)>
     Ok((listener, address))
 }
 
-/// The router's view of a configuration.
-fn describe(config: &Config, gate: &Gate, mut identity: Identity) -> (Identity, Limits) {
-    identity.checks_logins = !config.logins.is_empty();
-    identity.auth_required = !gate.admits_anonymous();
-    identity.tls_required = config.tls.is_some();
-    identity.tls_verify = config.tls.as_ref().is_some_and(|tls| tls.verify);
-    let mut limits = config.limits.clone();
-    limits.auth_timeout += config.tls.as_ref().map_or(Duration::ZERO, |tls| tls.timeout);
-    limits.max_connections = limits.max_connections.min(most_sockets() / 8 * 7);
-    (identity, limits)
-}
-
 /// Maximum sockets of clients, including those that are being refused or closed.
-fn most_sockets() -> usize {
+pub(crate) fn most_sockets() -> usize {
     let allowed = jetwake_tokio::open_files::raise_limit();
     allowed - RESERVED_FILES.min(allowed / 2)
 }
@@ -116,11 +107,13 @@ impl Server {
         } else {
             String::new()
         };
-        identity.advertise = config.advertised(address.ip(), address.port());
         identity.jetstream = node.is_some();
-        (identity.accounts, identity.accounts_without_jetstream) = config.account_names();
-        let (identity, limits) = describe(&config, &gate, identity);
-        let shared = Arc::new(Shared::new(Router::new(identity, limits, randomness::draw()), gate));
+        let (identity, limits) = describe(&config, &gate, address, identity)?;
+        let mut router = Router::new(identity, limits, randomness::draw());
+        if node.is_none() {
+            router.run_without_node();
+        }
+        let shared = Arc::new(Shared::new(router, gate));
 
         let (monitor, monitoring) = Monitoring::start(&shared, &config)?;
         let (inspector, http) = (monitor.inspector(), monitor.address());
@@ -162,7 +155,8 @@ impl Server {
         spawn("clients", (failed, idle_monitor), move || {
             clients.run(listener, routes, has_node.then_some(node_ended))
         })?;
-        Ok(Self { shared, address, started: config, node: handles, http, accepts, ended })
+        let current = Mutex::new(config.clone());
+        Ok(Self { shared, address, current, started: config, node: handles, http, accepts, ended })
     }
 
     /// The address that the server listens on for clients.
@@ -188,44 +182,47 @@ impl Server {
         format!("{}://{address}", if self.shared.gate().tls.is_some() { "tls" } else { "nats" })
     }
 
-    /// Applies new users, permissions, certificates, limits and peers. Clients that may no longer log
+    /// The names of the settings that differ from those at the start, and that
+    /// [`reload`](Self::reload) cannot apply.
+    ///
+    /// # Errors
+    /// [`ServeError`] names an invalid setting.
+    pub fn needing_restart(&self, config: &Config) -> Result<Vec<String>, ServeError> {
+        needing_restart(&self.started, config)
+    }
+
+    /// Applies new accounts, users, permissions, certificates, limits and peers. Clients that may no longer log
     /// in are disconnected, and subscriptions that are no longer allowed end. Blocks while it reads
     /// the certificates.
     ///
     /// Returns the names of the other settings that have changed, which need a restart.
     ///
     /// # Errors
-    /// [`ServeError`] names the setting or file. Nothing has changed.
+    /// [`ServeError`] names the setting or file. Nothing has changed. A server that requires credentials
+    /// stops doing so only if the same reload turns [`Config::insecure_no_auth`] on.
     pub fn reload(&self, config: &Config) -> Result<Vec<String>, ServeError> {
         let old = &self.started;
         // The check for an open server must see the address that is in use.
         Config { host: old.host.clone(), ..config.clone() }.check_clients()?;
-        let gate = Gate::new(config)?;
-        let mut pending = match (&self.node, config.node_config()?) {
-            (Some((reloader, _)), Some(node)) if old.is_clustered() == config.is_clustered() => {
-                reloader.reload(&node)?
+        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        check_stays_closed(&current, config)?;
+        let (gate, pending) = (Gate::new(config)?, self.needing_restart(config)?);
+        let identity = self.shared.with(|state| state.router.identity().clone());
+        let (identity, limits) = describe(config, &gate, self.address, identity)?;
+        // The streams of a removed account still run, so it keeps its limits.
+        let accounts =
+            current.accounts.clone().into_iter().chain(config.accounts.clone()).collect();
+        let next = Config { accounts, ..config.clone() };
+        let mut events = Vec::new();
+        if let (Some((reloader, _)), Some(node)) = (&self.node, config.node_config()?) {
+            if old.is_clustered() == config.is_clustered() {
+                reloader.reload(&node)?;
             }
-            (None, None) => Vec::new(),
-            _ => vec!["jetstream or cluster".into()],
-        };
-        let differences = [
-            ("accounts", old.account_names() != config.account_names()),
-            ("host", old.host != config.host),
-            ("port", old.port != config.port),
-            ("http", old.http != config.http),
-            ("domain", old.domain != config.domain),
-            ("client_advertise", old.client_advertise != config.client_advertise),
-            ("no_advertise", old.cluster.no_advertise != config.cluster.no_advertise),
-            ("lame_duck_duration", old.lame_duck_duration != config.lame_duck_duration),
-            ("lame_duck_grace_period", old.lame_duck_grace_period != config.lame_duck_grace_period),
-            ("log_file", old.log_file != config.log_file),
-            ("debug", old.debug != config.debug),
-        ];
-        pending.extend(
-            differences.iter().filter(|(_, differs)| *differs).map(|(name, _)| (*name).into()),
-        );
+            events = node_events(&current, &next, &node, &identity);
+        }
+        *current = next;
         self.shared.with(|state| {
-            let (identity, limits) = describe(config, &gate, state.router.identity().clone());
+            state.settings.extend(events);
             self.shared.gate.send_replace(Arc::new(gate));
             state.router.reconfigure(identity, limits);
         });
@@ -241,7 +238,7 @@ impl Server {
         }
         self.shared.with(|state| state.router.enter_lame_duck());
         let Config { lame_duck_grace_period: grace, lame_duck_duration: duration, .. } =
-            self.started;
+            *self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let disconnect = async {
             sleep(grace.min(duration)).await;
             let clients = client_ids(&self.shared);

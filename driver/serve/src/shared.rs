@@ -7,12 +7,14 @@ use std::task::Waker;
 use std::time::Duration;
 
 use jetwake::Time;
+use jetwake::event::ClientEvent;
 use jetwake_router::{ConnectionId, Router};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
 use crate::link::Waiting;
-use crate::login::Gate;
+use crate::login::{Gate, Verified};
+use crate::refusals::Refusals;
 
 pub(crate) fn wall_clock() -> Time {
     Time::ZERO + std::time::UNIX_EPOCH.elapsed().unwrap_or_default()
@@ -23,6 +25,8 @@ pub(crate) struct State {
     /// The task of each connection, by ID.
     tasks: Vec<Option<Waker>>,
     pub(crate) node: Option<Waiting>,
+    /// The changes of settings that the node has yet to take.
+    pub(crate) settings: Vec<ClientEvent>,
     /// The time for which the timer task is set.
     armed: Option<Time>,
 }
@@ -50,6 +54,10 @@ pub(crate) struct Shared {
     pub(crate) requested: Notify,
     /// Signals that the last client has left.
     pub(crate) emptied: Notify,
+    pub(crate) verified: Verified,
+    denials: Refusals,
+    pub(crate) failed_logins: Refusals,
+    pub(crate) disconnections: Refusals,
     rearm: Notify,
     pub(crate) started: Time,
     origin: Instant,
@@ -63,8 +71,19 @@ impl std::fmt::Debug for Shared {
 
 impl Shared {
     pub(crate) fn new(router: Router, gate: Gate) -> Self {
+        let settings = vec![ClientEvent::SystemAccount(router.identity().checks_logins)];
         Self {
-            state: Mutex::new(State { router, tasks: Vec::new(), node: None, armed: None }),
+            verified: Verified::default(),
+            denials: Refusals::default(),
+            failed_logins: Refusals::default(),
+            disconnections: Refusals::default(),
+            state: Mutex::new(State {
+                router,
+                settings,
+                tasks: Vec::new(),
+                node: None,
+                armed: None,
+            }),
             gate: watch::Sender::new(Arc::new(gate)),
             requested: Notify::new(),
             emptied: Notify::new(),
@@ -86,12 +105,13 @@ impl Shared {
     pub(crate) fn with<T>(&self, act: impl FnOnce(&mut State) -> T) -> T {
         let mut guard = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let result = act(&mut guard);
-        let State { router, tasks, node, armed } = &mut *guard;
+        let State { router, tasks, node, settings, armed } = &mut *guard;
         let mut woken = Vec::new();
         while let Some(ConnectionId(id)) = router.poll() {
             woken.extend(tasks.get(id).cloned().flatten());
         }
-        let node = node.take_if(|waiting| waiting.is_over(router));
+        let node = node.take_if(|waiting| waiting.is_over(router) || !settings.is_empty());
+        let denials = router.take_denials();
         if let Some(due) = router.deadline().filter(|due| armed.is_none_or(|armed| *due < armed)) {
             *armed = Some(due);
             self.rearm.notify_one();
@@ -102,6 +122,7 @@ impl Shared {
         // A task on another thread would otherwise wake only to wait for the lock.
         drop(guard);
         node.map(|waiting| waiting.waker).into_iter().chain(woken).for_each(Waker::wake);
+        denials.into_iter().for_each(|text| self.denials.log(text));
         result
     }
 

@@ -4,24 +4,25 @@
 //! router allocates output as it needs it.
 
 use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::io;
+use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::{Buf, Bytes};
 use jetwake_net::transport::routes::Route;
 use jetwake_router::{Connect, ConnectionId};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep, timeout};
-use tokio_rustls::TlsAcceptor;
 
 use crate::LOG;
-use crate::login::Verified;
 use crate::shared::Shared;
+use crate::tls::{Proof, Tls};
 
 const READ_BYTES: usize = 64 * 1024;
 /// The pause of a publisher after input that went to a slow client, as in nats-server.
@@ -38,6 +39,8 @@ thread_local! {
 struct Registered {
     shared: Arc<Shared>,
     id: ConnectionId,
+    /// The details of a failed handshake, for the log.
+    cause: String,
 }
 
 impl Registered {
@@ -64,14 +67,22 @@ impl Drop for Registered {
         }
         let Some(connection) = ended else { return };
         let (cid, reason) = (connection.number, connection.closed().unwrap_or_default());
-        let address =
-            connection.client().and_then(|client| client.address).map(tracing::field::display);
-        match connection.route() {
-            Some(peer) => tracing::info!(target: LOG, peer, "route closed: {reason}"),
-            None if matches!(reason, "Client Closed" | "Server Shutdown") => {
-                tracing::debug!(target: LOG, cid, address, "client disconnected: {reason}");
+        let Some(client) = connection.client() else {
+            return tracing::info!(target: LOG, peer = connection.route(), "route closed: {reason}");
+        };
+        let claimed = [&client.connect.user, &client.connect.nkey].into_iter().flatten().next();
+        let user = client.user().map(|user| &user.name).or(claimed).map_or("", |name| name);
+        let (address, cause) =
+            (client.address.map(|it| it.to_string()).unwrap_or_default(), &self.cause);
+        let text = format_args!(
+            "client disconnected: {reason}{cause} cid={cid} address={address} user={user:?}"
+        );
+        match reason {
+            "Client Closed" | "Server Shutdown" => tracing::debug!(target: LOG, "{text}"),
+            _ if client.user().is_none() || !cause.is_empty() => {
+                self.shared.failed_logins.log(text)
             }
-            None => tracing::warn!(target: LOG, cid, address, "client disconnected: {reason}"),
+            _ => self.shared.disconnections.log(text),
         }
     }
 }
@@ -84,30 +95,25 @@ pub(crate) async fn serve_client(shared: Arc<Shared>, stream: TcpStream, address
         let gate = shared.gate();
         (state.router.accept(shared.now(), Some(address), gate.nonce()), gate.tls.clone())
     });
-    let connection = Registered { shared, id };
+    let mut connection = Registered { shared, id, cause: String::new() };
     match tls {
-        None => Pump::new(&connection, stream).run().await,
+        None => Pump::new(&connection, stream).run(None).await,
         // Boxed, so that a plain connection's task has no room for it.
-        Some(tls) => Box::pin(serve_tls(&connection, stream, tls)).await,
+        Some(tls) => Box::pin(serve_tls(&mut connection, stream, &tls)).await,
     }
 }
 
-async fn serve_tls(
-    connection: &Registered,
-    mut stream: TcpStream,
-    tls: (TlsAcceptor, bool, Duration),
-) {
-    let (acceptor, is_first, limit) = tls;
+async fn serve_tls(connection: &mut Registered, mut stream: TcpStream, tls: &Tls) {
     let handshake = async {
-        if !is_first {
-            stream.write_all(&connection.take_output()).await?;
+        if !tls.is_first {
+            stream.write_all(&connection.take_output()).await.map_err(|why| why.to_string())?;
         }
-        acceptor.accept(stream).await
+        tls.accept(stream).await
     };
-    match timeout(limit, handshake).await.unwrap_or_else(|error| Err(error.into())) {
-        Ok(stream) => Pump::new(connection, stream).run().await,
-        Err(error) => {
-            tracing::debug!(target: LOG, "TLS handshake error: {error}");
+    match timeout(tls.timeout, handshake).await.unwrap_or_else(|why| Err(why.to_string())) {
+        Ok((stream, proof)) => Pump::new(connection, stream).run(proof.as_ref()).await,
+        Err(why) => {
+            connection.cause = format!(": {why}");
             connection.close("TLS Handshake Failure");
         }
     }
@@ -122,7 +128,7 @@ pub(crate) async fn serve_route(shared: Arc<Shared>, Route { name, stream, input
         id
     });
     drop(input);
-    Pump::new(&Registered { shared, id }, stream).run().await;
+    Pump::new(&Registered { shared, id, cause: String::new() }, stream).run(None).await;
 }
 
 /// The reason why a [`Pump`] stops polling.
@@ -136,8 +142,8 @@ enum Interruption {
 struct Pump<'a, S> {
     connection: &'a Registered,
     stream: S,
-    /// The output that is being written, and the length of its written part.
-    output: Vec<u8>,
+    /// The output that is being written, and the bytes that were written before it.
+    output: VecDeque<Bytes>,
     written: usize,
     needs_flush: bool,
     /// Runs while the socket takes no output.
@@ -150,7 +156,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Pump<'a, S> {
         Self {
             connection,
             stream,
-            output: Vec::new(),
+            output: VecDeque::new(),
             written: 0,
             needs_flush: false,
             write_deadline: None,
@@ -158,12 +164,18 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Pump<'a, S> {
         }
     }
 
-    async fn run(&mut self) {
-        let (Registered { shared, id }, mut verified) = (self.connection, Verified::default());
+    async fn run(&mut self, proof: Option<&Proof>) {
+        let Registered { shared, id, .. } = self.connection;
+        let is_revoked =
+            || shared.gate().tls.as_ref().zip(proof).is_some_and(|(tls, proof)| tls.revokes(proof));
         loop {
             match poll_fn(|context| self.poll(context)).await {
+                Ok(Interruption::Login(_)) if is_revoked() => {
+                    self.connection.close("TLS Certificate Revoked")
+                }
                 Ok(Interruption::Login(login)) => {
-                    match Box::pin(shared.gate().check(&login.0, &login.1, &mut verified)).await {
+                    match Box::pin(shared.gate().check(&login.0, &login.1, &shared.verified)).await
+                    {
                         Ok(user) => {
                             shared.with(|state| state.router.admit(shared.now(), *id, user))
                         }
@@ -184,24 +196,28 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Pump<'a, S> {
     /// Writes the last output, and waits for the other side to close.
     async fn finish(&mut self) -> io::Result<()> {
         // The router no longer counts this connection's memory, so a backlog is not kept.
-        let rest = self.connection.take_output();
-        if self.output.len() - self.written + rest.len() > 16 * READ_BYTES {
+        let Registered { shared, id, .. } = self.connection;
+        let pending =
+            shared.with(|state| state.router.connection(*id).map_or(0, |it| it.pending()));
+        if pending.saturating_sub(self.written) > 16 * READ_BYTES {
             return Ok(());
         }
-        self.stream.write_all(&self.output[self.written..]).await?;
-        self.stream.write_all(&rest).await?;
+        self.output.push_back(self.connection.take_output().into());
+        for chunk in &self.output {
+            self.stream.write_all(chunk).await?;
+        }
         self.stream.shutdown().await?;
         tokio::io::copy(&mut self.stream, &mut tokio::io::sink()).await.map(drop)
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Interruption>> {
-        let Registered { shared, id } = self.connection;
+        let Registered { shared, id, .. } = self.connection;
         loop {
             let (interruption, wants_input) = shared.with(|state| {
                 state.register(*id, context.waker());
                 let router = &mut state.router;
-                if self.output.is_empty() {
-                    self.output = router.take_output(*id);
+                if self.output.is_empty() && self.written == 0 {
+                    self.output = router.take_chunks(*id);
                 }
                 let connection = router.connection(*id).filter(|it| it.closed().is_none());
                 let Some(wants_input) = connection.map(|it| it.wants_input()) else {
@@ -228,14 +244,17 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Pump<'a, S> {
 
     /// Writes the current output. Returns whether there was any.
     fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<bool>> {
-        let Registered { shared, id } = self.connection;
-        let has_output = !self.output.is_empty();
-        while self.written < self.output.len() || self.needs_flush {
-            let (stream, rest) = (Pin::new(&mut self.stream), &self.output[self.written..]);
-            let polled = if rest.is_empty() {
-                stream.poll_flush(context).map_ok(|()| 0)
-            } else {
-                stream.poll_write(context, rest)
+        let Registered { shared, id, .. } = self.connection;
+        let has_output = !self.output.is_empty() || self.written > 0;
+        while !self.output.is_empty() || self.needs_flush {
+            let (stream, rest) = (Pin::new(&mut self.stream), &self.output);
+            let polled = match rest.len() {
+                0 => stream.poll_flush(context).map_ok(|()| 0),
+                1 => stream.poll_write(context, &rest[0]),
+                _ => stream.poll_write_vectored(
+                    context,
+                    &Vec::from_iter(rest.iter().map(|it| IoSlice::new(it))),
+                ),
             };
             let Poll::Ready(length) = polled? else {
                 let start = || Box::pin(sleep(shared.gate().write_deadline));
@@ -247,11 +266,16 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Pump<'a, S> {
             }
             (self.needs_flush, self.write_deadline) = (length > 0, None);
             self.written += length;
+            let mut left = length;
+            while let Some(chunk) = self.output.pop_front_if(|chunk| chunk.len() <= left) {
+                left -= chunk.len();
+            }
+            self.output.front_mut().into_iter().for_each(|chunk| chunk.advance(left));
         }
         if has_output {
             // The buffer's memory is free only now.
             shared.with(|state| state.router.written(*id, self.written));
-            (self.output, self.written) = (Vec::new(), 0);
+            (self.output, self.written) = (VecDeque::new(), 0);
         }
         Poll::Ready(Ok(has_output))
     }
@@ -268,7 +292,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Pump<'a, S> {
             if buffer.filled().is_empty() {
                 return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
-            let Registered { shared, id } = self.connection;
+            let Registered { shared, id, .. } = self.connection;
             if shared.with(|state| state.router.receive(shared.now(), *id, buffer.filled())) {
                 self.read_pause = Some(Box::pin(sleep(SLOW_PAUSE)));
             }

@@ -43,6 +43,7 @@ mod gate;
 mod hostile;
 mod lead;
 mod leaf;
+mod listener;
 mod member;
 mod migration;
 mod mixed;

@@ -130,12 +130,16 @@ fn selected() -> Vec<(String, Script)> {
         };
         return std::env::split_paths(&paths).map(read).collect();
     }
-    let seeds = std::env::var("JETWAKE_DIFFERENTIAL_SEEDS").map_or(SEEDS, |text| {
+    seeds(SEEDS).map(|seed| (format!("seed {seed}"), draw::script(seed))).collect()
+}
+
+/// The seeds that the environment selects.
+pub(crate) fn seeds(default: std::ops::Range<u64>) -> std::ops::Range<u64> {
+    std::env::var("JETWAKE_DIFFERENTIAL_SEEDS").map_or(default, |text| {
         let (first, end) = text.split_once("..").unwrap_or(("0", &text));
         let number = |text: &str| text.parse().expect("JETWAKE_DIFFERENTIAL_SEEDS is N or M..N");
         number(first)..number(end)
-    });
-    seeds.map(|seed| (format!("seed {seed}"), draw::script(seed))).collect()
+    })
 }
 
 #[tokio::test]

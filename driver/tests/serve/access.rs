@@ -3,7 +3,7 @@
 use async_nats::ConnectOptions;
 use rustix::process::Signal;
 
-use crate::support::{certify, utf8};
+use crate::support::{assert_contains, certify, eventually, utf8};
 use crate::{Raw, Servers};
 
 const REFUSED: &str = "-ERR 'Authorization Violation'";
@@ -44,6 +44,10 @@ async fn logins_are_checked_at_the_connect_and_again_after_a_reload() {
     servers.configure(0, "authorization { users: [");
     servers.process(0).signal(Signal::HUP);
     servers.logs(0, "nothing changed").await;
+    servers.configure(0, "");
+    servers.process(0).signal(Signal::HUP);
+    servers.logs(0, "would no longer need credentials").await;
+    assert_eq!(Raw::connect(&address, "", "PING|").await.line().await, REFUSED);
     servers.configure(
         0,
         &format!("authorization {{ permissions {{ publish: x }}, users: [{hashed}] }}"),
@@ -52,6 +56,32 @@ async fn logins_are_checked_at_the_connect_and_again_after_a_reload() {
     assert_eq!([admitted[0].line().await, admitted[2].line().await], [REFUSED; 2]);
     admitted[1].send("PUB y 0||").await;
     assert_eq!(admitted[1].line().await, "-ERR 'Permissions Violation for Publish to \"y\"'");
+    servers.logs(0, "Publish to \"y\"").await;
+    let counters = servers.get(0, "/varz").await.1;
+    assert!(counters["permission_denials"] == 1 && counters["failed_logins"].as_u64() >= Some(8));
+}
+
+#[tokio::test]
+async fn a_reload_adds_an_account_and_changes_its_limits() {
+    let mut servers = Servers::new();
+    let accounts =
+        |more: &str| format!("accounts {{ A {{ jetstream: on, users: [{{user: a}}] }}\n{more} }}");
+    servers.start(0, &accounts(""), &[]).await;
+    for most in 1..=2 {
+        let new = format!(
+            "B {{ jetstream {{ max_streams: {most} }}, users: [{{user: b, password: p}}] }}"
+        );
+        servers.configure(0, &accounts(&new));
+        servers.process(0).signal(Signal::HUP);
+        eventually("the reload", async || {
+            servers.log(0).matches("Reloaded server").count() == most
+        })
+        .await;
+        let login = ConnectOptions::with_user_and_password("b".into(), "p".into());
+        let context = async_nats::jetstream::new(login.connect(servers.address(0)).await.unwrap());
+        eventually("a stream", async || context.create_stream(&*format!("S{most}")).await).await;
+        assert_contains(context.create_stream("EXCESS").await.unwrap_err(), "10027");
+    }
 }
 
 #[tokio::test]

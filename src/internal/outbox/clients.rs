@@ -18,6 +18,7 @@ impl Outbox {
         let mut link = ClientLink::default();
         (link.number, link.name) = (self.parked.len(), name.into());
         link.enable(true, domain);
+        self.accounts.insert(name.into(), link.number);
         self.parked.push(link);
     }
 
@@ -45,13 +46,14 @@ impl Outbox {
 
     /// The number of an account; zero also for one without a connection.
     pub(crate) fn account_number(&self, name: &str) -> usize {
-        self.links().position(|link| link.name == name).unwrap_or(0)
+        self.accounts.get(name).copied().unwrap_or(0)
     }
 
     /// Queues the response to a request that the node made for a NATS client.
     pub(super) fn answer_client(&mut self, id: RequestId, answer: Answer) {
         let number = ((id.get() - FIRST_CLIENT_REQUEST) >> REQUEST_BITS) as usize;
         let parked = self.parked.get_mut(number).filter(|_| number != self.clients.number);
+        self.answered.extend(parked.as_ref().filter(|it| it.answers.is_empty()).map(|_| number));
         parked.unwrap_or(&mut self.clients).answers.push_back((id, answer));
     }
 
@@ -81,6 +83,11 @@ impl Outbox {
         }
         for subscription in before.into_iter().filter(|one| wanted.binary_search(one).is_err()) {
             self.change_subscription(route, subscription, false);
+        }
+        match route {
+            Route::DirectGet(group) if wanted.is_empty() => _ = self.direct_gets.remove(&group),
+            Route::DirectGet(group) => _ = self.direct_gets.insert(group),
+            _ => {}
         }
         if !wanted.is_empty() {
             self.clients.subscriptions.insert(route, wanted);

@@ -203,6 +203,8 @@ fn refusal_here(groups: &Groups, parts: &Parts, call: Call<'_>) -> Option<ApiErr
     let lists = matches!(kind, T::ConsumerNames | T::ConsumerList);
     Some(match groups.meta {
         _ if kind == T::System && !call.of_consumers => ApiError::BAD_REQUEST,
+        // An operator may purge an account that is no longer configured.
+        Some(_) if kind == T::AccountPurge && groups.out.has_system_account => return None,
         _ if !call.account.is_empty() && call.account != parts.link.account => ApiError::NO_ACCOUNT,
         _ if of_servers && parts.link.number > 0 => {
             bad_request("only the clients of the global account may administer the servers")

@@ -28,7 +28,7 @@ impl Servers {
         let was_full = core::mem::replace(&mut self.disk_full, groups.pace.disk_full);
         if self.disk_full && !was_full {
             let fields = describe(groups, groups.me, &groups.config.name);
-            link.advise(groups, "SERVER.OUT_OF_STORAGE", "server_out_of_space", fields);
+            link.advise_operators(groups, "SERVER.OUT_OF_STORAGE", "server_out_of_space", fields);
         }
     }
 
@@ -44,7 +44,7 @@ impl Servers {
             let cluster = groups.inspect(id, |group, cx, names| group.cluster_info(cx, names));
             let replicas = cluster.map(|cluster| cluster.replicas).unwrap_or_default();
             let fields = json!({ "leader": groups.config.name, "replicas": replicas, "cluster": groups.cluster });
-            link.advise(groups, "DOMAIN.LEADER_ELECTED", "domain_leader_elected", fields);
+            link.advise_operators(groups, "DOMAIN.LEADER_ELECTED", "domain_leader_elected", fields);
         }
         let Some(meta) = groups.group_at(id) else { return };
         for (peer, name) in groups.peers.iter().filter(|(peer, _)| meta.has(**peer)) {
@@ -57,7 +57,7 @@ impl Servers {
             && (meta.leading.is_some() || meta.raft.leader().is_none() && peer == groups.me)
         {
             let fields = describe(groups, peer, &name);
-            link.advise(groups, "SERVER.REMOVED", "server_removed", fields);
+            link.advise_operators(groups, "SERVER.REMOVED", "server_removed", fields);
         }
     }
 }

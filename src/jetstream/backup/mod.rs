@@ -105,7 +105,7 @@ impl Transfers {
         if let Some(backup) = self.backups.get_mut(id) {
             backup.acknowledged(groups.now);
         } else if let Some(restore) = self.restores.get_mut(id) {
-            restore.received(groups.now, message.reply, &message.payload);
+            restore.received(groups.now, message);
         }
         self.wake();
     }

@@ -23,7 +23,8 @@ use crate::groups::Groups;
 use crate::groups::group::StateMachine;
 use crate::ids::{GroupId, Index, Sequence, Term};
 use crate::jetstream::link::{Asset, Link, NEEDS_LEAF};
-use crate::stream::{NotCopied, Stream};
+use crate::stream::{NotCopied, Stream, header_field};
+use crate::subject::matches;
 use crate::time::{Duration, Time};
 use crate::wire::control::Transfer;
 use crate::wire::go_json::{self, Framing};
@@ -56,6 +57,8 @@ pub(super) struct Restore {
     term: Option<Term>,
     phase: Phase,
     reader: BackupReader,
+    /// The last chunk's header, in which the node's own listener states the user's rules for publishes.
+    rules: Bytes,
     /// Whether the reader needs more input.
     starved: bool,
     /// The reply subjects of the chunks that are not acknowledged.
@@ -109,7 +112,8 @@ fn failure(why: impl ToString) -> ApiError {
 
 impl Restore {
     /// Takes a chunk from the client.
-    pub(super) fn received(&mut self, now: Time, reply: Bytes, chunk: &[u8]) {
+    pub(super) fn received(&mut self, now: Time, message: ClientMessage) {
+        let ClientMessage { reply, header, payload: chunk, .. } = message;
         let is_full = self.reader.buffered() > MAX_INPUT || self.unanswered.len() >= MAX_UNANSWERED;
         if self.closing.is_some() {
             return;
@@ -123,7 +127,10 @@ impl Restore {
             self.unanswered.push_back(reply);
         }
         if matches!(self.phase, Phase::Loading) {
-            self.reader.push(chunk);
+            if !chunk.is_empty() {
+                self.rules = header;
+            }
+            self.reader.push(&chunk);
             (self.bytes, self.active, self.starved) = (self.bytes + chunk.len() as u64, now, false);
         }
     }
@@ -346,6 +353,14 @@ impl Restore {
         }
     }
 
+    fn may_publish(&self, subject: &str) -> bool {
+        let covers = |name| {
+            let mut filters = header_field(&self.rules, name)?.split(|byte| *byte == b' ');
+            Some(filters.any(|filter| matches(filter, subject.as_bytes())))
+        };
+        covers("Jetwake-Allow") != Some(false) && covers("Jetwake-Deny") != Some(true)
+    }
+
     fn add_consumer(
         &mut self,
         groups: &Groups,
@@ -363,6 +378,10 @@ impl Restore {
             || stream.is_some_and(|stream| stream.consumer(&name).is_some())
         {
             return Err(refused(&"the backup has it twice"));
+        } else if let Some(subject) =
+            config.requested_dead_letter_subject().filter(|it| !self.may_publish(it))
+        {
+            return Err(refused(&format!("Permissions Violation for Publish to {subject:?}")));
         }
         let json = go_json::to_bytes(Framing::Bare, &config);
         if json.len() as u64 > groups.config.limits.json.get() / 2 {
@@ -456,6 +475,7 @@ impl Transfers {
             starved: true,
             unanswered: VecDeque::new(),
             closing: None,
+            rules: Bytes::new(),
             consumers: BTreeMap::new(),
             ready: VecDeque::new(),
             uncommitted: VecDeque::new(),

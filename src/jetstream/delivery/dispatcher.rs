@@ -32,6 +32,7 @@ use crate::consumer::LiveInfo;
 use crate::event::ClientMessage;
 use crate::ids::{GroupId, Index, Sequence, Term};
 use crate::internal::work::Exhausted;
+use crate::jetstream::link::Link;
 use crate::stream::index::StreamIndex;
 use crate::time::{Duration, Time};
 use crate::wake::Wake;
@@ -382,6 +383,22 @@ impl Dispatcher {
         }
     }
 
+    /// Whether all clients that ask for messages have too much unsent output.
+    fn is_congested(&self, link: &Link) -> bool {
+        link.congested
+            || match &self.push {
+                Some(push) => link.interest.is_congested(&push.subject),
+                None => self.pulls.inboxes().all(|inbox| link.interest.is_congested(inbox)),
+            }
+    }
+
+    /// Whether it must run again when a congestion ends.
+    pub(super) fn awaits_room(&self, link: &Link) -> bool {
+        let mut inboxes = self.push.iter().map(|push| &push.subject).chain(self.pulls.inboxes());
+        link.congested
+            || link.interest.has_congestion() && inboxes.any(|it| link.interest.is_congested(it))
+    }
+
     fn deliver_next(&mut self, turn: &mut Turn<'_>, index: &StreamIndex) -> Result<(), Stop> {
         let (now, limits) = (turn.context.now, turn.context.limits);
         if !self.push.as_ref().map_or(self.pulls.len() > 0, Push::is_open) {
@@ -391,7 +408,7 @@ impl Dispatcher {
         if turn.consumer.steps_in_flight() > limits.consumer_steps / 2
             || !turn.has_room()
             || self.outgoing.is_full()
-            || turn.link.congested
+            || self.is_congested(turn.link)
         {
             return Err(Stop::Busy);
         }

@@ -290,7 +290,7 @@ impl Delivery {
         if let Some(watch) = dispatcher.stream.and_then(|stream| watches.get_mut(&stream)) {
             watch.set(id, dispatcher.awaits);
         }
-        if link.congested {
+        if dispatcher.awaits_room(link) {
             stalled.insert(id);
         }
     }

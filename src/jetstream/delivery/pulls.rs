@@ -298,7 +298,10 @@ impl Pulls {
             let PullRequest { id, max_bytes, .. } = &pull.request;
             if pins && id != pin && !id.is_empty() {
                 pull.end(outgoing, "423 Nats-Wrong-Pin-Id");
-            } else if pins && id != pin || pull.is_below_threshold(backlog) {
+            } else if pins && id != pin
+                || pull.is_below_threshold(backlog)
+                || turn.link.interest.is_congested(&pull.inbox)
+            {
                 at += 1;
                 continue;
             } else if *max_bytes > 0 && size as u64 > max_bytes.unsigned_abs() {

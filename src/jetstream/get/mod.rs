@@ -55,6 +55,9 @@ pub(super) struct Gets {
     behind: BTreeMap<GroupId, VecDeque<(Index, Get)>>,
     /// Requests that wait for their turn to read.
     ready: VecDeque<Get>,
+    /// The gets whose inboxes are congested, in order.
+    paused: VecDeque<Get>,
+    paused_bytes: u64,
     /// Requests that wait for the store, each with the bytes that it reads.
     reading: BTreeMap<(GroupId, LoadId), (u64, Get)>,
     reading_bytes: u64,
@@ -86,6 +89,10 @@ enum End {
 impl Get {
     fn failure(&self, status: &str, error: ApiError) -> End {
         if self.direct { End::Status(response::status(status)) } else { End::Json(Err(error)) }
+    }
+
+    fn too_many(&self) -> End {
+        self.failure("429 Too Many Requests", ApiError::INSUFFICIENT_RESOURCES)
     }
 
     fn unavailable(&self) -> End {
@@ -261,7 +268,7 @@ impl Gets {
             weight,
         };
         if !admitted {
-            let end = get.failure("429 Too Many Requests", ApiError::INSUFFICIENT_RESOURCES);
+            let end = get.too_many();
             return end_get(groups, link, get.reply, end);
         }
         link.get_bytes += weight;
@@ -353,12 +360,37 @@ impl Gets {
         self.start_reads(groups, link);
     }
 
+    /// Holds a get whose inbox is congested. Slow readers leave half of the backlog to the other
+    /// clients, and a quarter to the batches that have begun.
+    fn pause(&mut self, groups: &mut Groups, link: &mut Link, get: Get) {
+        let room = link.options.backlog.get() / if get.batch.is_some() { 2 } else { 4 };
+        if self.paused_bytes + get.weight > room {
+            groups.out.clients.counters.over_backlog += 1;
+            let end = get.too_many();
+            return finish(groups, link, get, end);
+        }
+        self.paused_bytes += get.weight;
+        self.paused.push_back(get);
+    }
+
+    /// Goes on after a congestion.
+    pub(super) fn resume(&mut self, groups: &mut Groups, link: &mut Link) {
+        self.paused_bytes = 0;
+        self.paused.append(&mut self.ready);
+        core::mem::swap(&mut self.paused, &mut self.ready);
+        self.start_reads(groups, link);
+    }
+
     /// Starts the reads that the budget and the connection allow.
     pub(super) fn start_reads(&mut self, groups: &mut Groups, link: &mut Link) {
         while !link.congested
             && self.reading_bytes < MAX_READING
             && let Some(mut get) = self.ready.pop_front()
         {
+            if link.interest.is_congested(&get.reply) {
+                self.pause(groups, link, get);
+                continue;
+            }
             let group = groups.slots.get(get.group).filter(|group| !group.is_outside());
             if group.is_some_and(Group::is_applying) {
                 self.behind.entry(get.group).or_default().push_front((Index::ZERO, get));
@@ -405,7 +437,10 @@ impl Gets {
         )?;
         let behind = self.behind.values().flatten().map(|(_, get)| get);
         let behind = behind.chain(self.unconfirmed.values().flatten().map(|(_, get)| get));
-        let all = behind.chain(&self.ready).chain(self.reading.values().map(|(_, get)| get));
+        let all = behind
+            .chain(&self.ready)
+            .chain(&self.paused)
+            .chain(self.reading.values().map(|(_, get)| get));
         check_sum("bytes of gets", link.get_bytes, all.map(|get| get.weight))
     }
 }

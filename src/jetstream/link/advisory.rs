@@ -11,6 +11,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::{Link, send_notice};
+use crate::command::{ClientCommand, Command};
 use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::ids::GroupId;
@@ -31,12 +32,33 @@ pub(crate) struct Asset {
     pub(crate) consumer: Option<String>,
 }
 
+fn advisory_names(subject: &str, kind: &str) -> (String, String) {
+    (format!("$JS.EVENT.ADVISORY.{subject}"), format!("io.nats.jetstream.advisory.v1.{kind}"))
+}
+
 impl Link {
     /// Publishes an advisory on a subject below `$JS.EVENT.ADVISORY.`. `kind` is the last part of
     /// its type, and `fields` an object.
     pub(crate) fn advise(&mut self, groups: &mut Groups, subject: &str, kind: &str, fields: Value) {
-        let kind = format!("io.nats.jetstream.advisory.v1.{kind}");
-        self.publish_event(groups, format!("$JS.EVENT.ADVISORY.{subject}"), kind, fields);
+        let (subject, kind) = advisory_names(subject, kind);
+        self.publish_event(groups, subject, kind, fields);
+    }
+
+    /// Like [`advise`](Self::advise), for the system account if there is one.
+    pub(crate) fn advise_operators(
+        &mut self,
+        groups: &mut Groups,
+        subject: &str,
+        kind: &str,
+        fields: Value,
+    ) {
+        if !groups.out.has_system_account {
+            return self.advise(groups, subject, kind, fields);
+        }
+        let (subject, kind) = advisory_names(subject, kind);
+        if let Some(message) = self.event(groups, subject, kind, fields) {
+            groups.out.push(Command::Client(ClientCommand::PublishToSystem(message)));
+        }
     }
 
     /// Publishes an object with the fields that every event has.
@@ -45,13 +67,23 @@ impl Link {
         groups: &mut Groups,
         subject: String,
         kind: String,
-        mut fields: Value,
+        fields: Value,
     ) {
+        if let Some(message) = self.event(groups, subject, kind, fields) {
+            self.publish_everywhere(groups, message);
+        }
+    }
+
+    fn event(
+        &self,
+        groups: &mut Groups,
+        subject: String,
+        kind: String,
+        mut fields: Value,
+    ) -> Option<ClientMessage> {
         // A user that was set up for the first release may have no permission to publish events.
         let publishes = self.options.api && !self.takes_whole_api(groups);
-        let Some(object) = fields.as_object_mut().filter(|_| publishes) else {
-            return;
-        };
+        let object = fields.as_object_mut().filter(|_| publishes)?;
         let digits = [(); 3].map(|()| groups.random.inbox_token());
         let id: String = digits.iter().flatten().take(ID_LENGTH).copied().map(char::from).collect();
         let now = GoTime::from_time(groups.wall_time());
@@ -61,10 +93,7 @@ impl Link {
             object.insert("domain".into(), json!(groups.config.domain));
         }
         let (subject, payload) = (subject.into(), go_json::to_bytes(Framing::Bare, &fields));
-        self.publish_everywhere(
-            groups,
-            ClientMessage { subject, payload, ..ClientMessage::default() },
-        );
+        Some(ClientMessage { subject, payload, ..ClientMessage::default() })
     }
 
     /// Publishes an advisory about a stream or consumer, given the last token before their names in

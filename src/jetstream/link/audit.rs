@@ -15,6 +15,7 @@ use super::{Link, weight};
 use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::stream::header_field;
+use crate::subject::needs_operator;
 use crate::time::{Duration, Time};
 
 const SUBJECT: &[u8] = b"$JS.EVENT.ADVISORY.API";
@@ -23,13 +24,28 @@ const MAX_BYTES: u64 = 4 << 20;
 /// The minimum time between two advisories of dropped requests.
 const DROP_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The time after which a request counts as answered by another node, if its reply subject is used again.
+const REUSE_AFTER: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+struct Request {
+    /// Its position among all that have arrived.
+    number: u64,
+    arrived: Time,
+    is_operators: bool,
+    /// The fields of its advisory.
+    fields: Value,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Audit {
-    /// The fields of each request's advisory, by its reply subject.
-    requests: BTreeMap<Bytes, Value>,
+    /// The requests by their reply subjects. A client must not hide one behind another.
+    requests: BTreeMap<Bytes, VecDeque<Request>>,
     /// The reply subjects in the order of arrival, each with the size of its request.
     order: VecDeque<(Bytes, u64)>,
     bytes: u64,
+    /// The number of requests that have left `order`.
+    expired: u64,
     /// The requests that were dropped since the last advisory of that, and the time of the next.
     dropped: u64,
     report_drops_at: Time,
@@ -38,7 +54,9 @@ pub(super) struct Audit {
 impl Link {
     /// Keeps a request that has arrived, if a client or a stream takes its advisory.
     pub(crate) fn note_api_request(&mut self, groups: &Groups, message: &ClientMessage) {
-        let is_heard = self.interest.hears(SUBJECT) || self.is_captured(groups, SUBJECT);
+        let is_operators = groups.out.has_system_account && needs_operator(&message.subject);
+        let is_heard =
+            is_operators || self.interest.hears(SUBJECT) || self.is_captured(groups, SUBJECT);
         if !is_heard || message.reply.is_empty() {
             return;
         }
@@ -54,21 +72,34 @@ impl Link {
         }
         let (audit, reply) = (&mut self.audit, Bytes::copy_from_slice(&message.reply));
         audit.bytes += weight(message);
+        let number = audit.expired + audit.order.len() as u64;
         audit.order.push_back((reply.clone(), weight(message)));
-        audit.requests.insert(reply, fields);
+        let same = audit.requests.entry(reply).or_default();
+        while same.pop_front_if(|it| groups.now.since(it.arrived) >= REUSE_AFTER).is_some() {}
+        same.push_back(Request { number, arrived: groups.now, is_operators, fields });
         while audit.bytes > MAX_BYTES
             && let Some((reply, bytes)) = audit.order.pop_front()
         {
             audit.bytes -= bytes;
-            audit.requests.remove(&reply);
+            if let Some(same) = audit.requests.get_mut(&reply) {
+                same.pop_front_if(|it| it.number == audit.expired);
+                if same.is_empty() {
+                    audit.requests.remove(&reply);
+                }
+            }
+            audit.expired += 1;
         }
     }
 
     /// Publishes the advisory of a response that was sent.
     pub(super) fn audit_response(&mut self, groups: &mut Groups, reply: &Bytes, json: &[u8]) {
-        if let Some(mut fields) = self.audit.requests.remove(reply) {
+        let requests = self.audit.requests.remove(reply).unwrap_or_default();
+        // The response may be to any of several requests.
+        let json = if requests.len() == 1 { json } else { b"" };
+        for Request { mut fields, is_operators, .. } in requests {
             fields["response"] = String::from_utf8_lossy(json).into();
-            self.advise(groups, "API", "api_audit", fields);
+            let advise = if is_operators { Self::advise_operators } else { Self::advise };
+            advise(self, groups, "API", "api_audit", fields);
         }
     }
 
@@ -79,7 +110,7 @@ impl Link {
             self.audit.report_drops_at = groups.now + DROP_INTERVAL;
             let dropped = core::mem::take(&mut self.audit.dropped);
             let fields = json!({ "server": groups.config.name, "dropped": dropped });
-            self.advise(groups, "API.LIMIT_REACHED", "api_limit_reached", fields);
+            self.advise_operators(groups, "API.LIMIT_REACHED", "api_limit_reached", fields);
         }
     }
 }

@@ -54,29 +54,84 @@ impl Captured {
     }
 }
 
-/// The queue groups of each subject. An empty name stands for plain subscriptions.
+/// The subscriptions to one subject. Most subjects have no queue group, and then allocate nothing.
+#[derive(Debug, Default)]
+struct Queues {
+    has_plain: bool,
+    /// Whether the subject ends with `>`.
+    is_wide: bool,
+    names: BTreeSet<Bytes>,
+}
+
+/// A set of subjects with queue groups. An empty name stands for plain subscriptions.
+#[derive(Debug, Default)]
+struct Subscriptions {
+    subjects: FilterTree<Queues>,
+    count: usize,
+}
+
+impl Subscriptions {
+    /// Returns false if there is no room for the subscription.
+    fn set(&mut self, subject: &[u8], queue: Bytes, present: bool) -> bool {
+        if present && self.count >= MAX_SUBSCRIPTIONS {
+            return false;
+        }
+        let mut queues = self.subjects.remove(subject).unwrap_or_default();
+        queues.is_wide = subject.ends_with(b">");
+        let was_present = match present {
+            _ if queue.is_empty() => core::mem::replace(&mut queues.has_plain, present),
+            true => !queues.names.insert(queue),
+            false => queues.names.remove(&queue),
+        };
+        self.count = self.count + usize::from(present) - usize::from(was_present);
+        if queues.has_plain || !queues.names.is_empty() {
+            self.subjects.insert(subject, queues);
+        }
+        true
+    }
+
+    /// The numbers of the narrow and the wide ones that receive a subject.
+    fn matching(&self, subject: &[u8]) -> [usize; 2] {
+        let mut found = [0; 2];
+        self.subjects.matching(subject, &mut |it| {
+            found[usize::from(it.is_wide)] += usize::from(it.has_plain) + it.names.len()
+        });
+        found
+    }
+}
+
+/// The subscriptions of an account's clients.
 #[derive(Debug, Default)]
 pub(crate) struct Interest {
-    subjects: FilterTree<BTreeSet<Bytes>>,
-    count: usize,
+    all: Subscriptions,
+    /// Those whose subscribers have too much unsent output.
+    congested: Subscriptions,
     incomplete: bool,
     version: u64,
 }
 
 impl Interest {
     pub(crate) fn set(&mut self, subject: &[u8], queue: Bytes, present: bool) {
-        let mut queues = self.subjects.remove(subject).unwrap_or_default();
-        if !present {
-            self.count -= usize::from(queues.remove(&queue));
-        } else if self.count < MAX_SUBSCRIPTIONS {
-            self.count += usize::from(queues.insert(queue));
-        } else {
-            self.incomplete = true;
-        }
-        if !queues.is_empty() {
-            self.subjects.insert(subject, queues);
-        }
+        self.incomplete |= !self.all.set(subject, queue, present);
         self.version += 1;
+    }
+
+    pub(crate) fn set_congested(&mut self, subject: &[u8], queue: Bytes, congested: bool) {
+        self.congested.set(subject, queue, congested);
+    }
+
+    pub(crate) const fn has_congestion(&self) -> bool {
+        self.congested.count > 0
+    }
+
+    /// Whether every subscriber of a subject is congested. One slow subscriber must not pause the others.
+    /// Beside a narrow subscription, a wide one is an observer, and does not count.
+    pub(crate) fn is_congested(&self, subject: &[u8]) -> bool {
+        self.has_congestion() && {
+            let all = self.all.matching(subject);
+            let kind = usize::from(all[0] == 0);
+            self.congested.matching(subject)[kind] >= all[kind].max(1)
+        }
     }
 
     pub(crate) fn clear(&mut self) {
@@ -94,16 +149,14 @@ impl Interest {
         // subscriptions. It prefixes their reply subjects with `_GR_.<cluster>.<server>.`.
         let routed = subject.strip_prefix(b"_GR_.");
         let inbox = routed.and_then(|rest| rest.splitn(3, |byte| *byte == b'.').nth(2));
-        let subject = inbox.unwrap_or(subject);
-        let mut found = self.incomplete;
-        self.subjects.matching(subject, &mut |_| found = true);
-        found
+        self.incomplete || self.all.matching(inbox.unwrap_or(subject)) != [0; 2]
     }
 
     /// Whether there is a subscription to exactly this subject in this queue group. As in
     /// nats-server, a wildcard subscription does not start a push consumer.
     pub(crate) fn has(&self, subject: &[u8], queue: &[u8]) -> bool {
-        self.incomplete || self.subjects.get(subject).is_some_and(|queues| queues.contains(queue))
+        let has = |it: &Queues| it.has_plain && queue.is_empty() || it.names.contains(queue);
+        self.incomplete || self.all.subjects.get(subject).is_some_and(has)
     }
 }
 

@@ -16,7 +16,7 @@ use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::ids::GroupId;
 use crate::stream::header_field;
-use crate::subject::is_valid_publish;
+use crate::subject::{TICKET, is_valid_publish};
 use crate::wire::go_json::{self, Framing};
 use crate::wire::{ApiError, GoTime};
 
@@ -44,9 +44,11 @@ impl Hop {
         stream: Option<GroupId>,
     ) -> Option<Box<Self>> {
         let field = |name| header_field(&message.header, name).map(<[u8]>::trim_ascii_end);
-        let number = field(HOP).filter(|_| groups.out.clients.leaf)?;
         // The value that disables the trace of a stored message is no valid subject.
         let destination = field("Nats-Trace-Dest").filter(|to| is_valid_publish(to))?;
+        // The node's own listener merges the event into its own.
+        let is_merged = destination.starts_with(TICKET);
+        let number = field(HOP).or(is_merged.then_some(b"")).filter(|_| groups.out.clients.leaf)?;
         let stream = stream.and_then(|id| groups.group_at(id));
         Some(Box::new(Self {
             destination: message.header.slice_ref(destination),

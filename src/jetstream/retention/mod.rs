@@ -464,6 +464,11 @@ impl Retention {
         }
     }
 
+    /// Leaves a group to the parts of another account.
+    pub(super) fn forget(&mut self, id: GroupId) {
+        self.closed(id, &BTreeSet::new());
+    }
+
     /// Notes that a group had an event, or that its links need fewer messages.
     pub(super) fn note(&mut self, groups: &Groups, id: GroupId) {
         let Retention { streams, consumers, due, barriers, .. } = self;

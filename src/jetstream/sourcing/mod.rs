@@ -172,6 +172,15 @@ impl Sourcing {
         }
     }
 
+    /// Leaves a stream to the parts of another account.
+    pub(super) fn forget(&mut self, groups: &mut Groups, id: GroupId) {
+        self.copiers.remove(&id);
+        self.sessions.remove(&id);
+        self.due.remove(&id);
+        self.timers.set(id, None);
+        groups.out.set_client_subscriptions(Route::Source(id), Vec::new());
+    }
+
     /// Follows a change of assignments. The node starts to take exchanges when the first stream with
     /// an origin is assigned, wherever it runs.
     pub(super) fn follow_change(&mut self, groups: &mut Groups, change: &Change) {

@@ -153,15 +153,58 @@ impl Stream {
     /// Checks that the node and the account have room for a message.
     #[inline]
     pub(super) fn check_space(&self, context: &Context<'_>, length: u64) -> Result<(), ApiError> {
+        self.check_space_after(context, Staged::NONE, length)
+    }
+
+    /// An estimate of the most that the stream holds once its limits have evicted old messages for
+    /// those in flight, those staged and one more, which have `added` bytes.
+    fn bytes_after_evictions(&self, staged: &Staged, added: u64) -> u64 {
+        let (index, limits) = (&self.contents.index, RetentionLimits::of(&self.config));
+        let (messages, subjects) =
+            self.leadership.as_ref().map_or((0, 0), |it| (it.messages(), it.subject_count()));
+        let (new, subjects) = (
+            messages + staged.messages + 1,
+            index.subjects() + subjects + staged.subjects.len() + 1,
+        );
+        let of_subjects = limits.per_subject.map(|each| each.saturating_mul(subjects as u64));
+        let kept = limits.messages.into_iter().chain(of_subjects).min().unwrap_or(u64::MAX);
+        let share = |bytes: u64, count: u64, kept: u64| {
+            bytes.div_ceil(count.max(1)).saturating_mul(kept).min(bytes)
+        };
+        let bytes = share(added, new, kept).saturating_add(share(
+            index.bytes(),
+            index.messages(),
+            kept.saturating_sub(new),
+        ));
+        bytes.min(limits.bytes.unwrap_or(u64::MAX))
+    }
+
+    #[inline]
+    fn check_space_after(
+        &self,
+        context: &Context<'_>,
+        staged: &Staged,
+        length: u64,
+    ) -> Result<(), ApiError> {
         let in_flight = self.leadership.as_ref().map_or(0, |leadership| leadership.bytes());
+        let growth = |added| {
+            self.bytes_after_evictions(staged, added).saturating_sub(self.contents.index.bytes())
+        };
+        let batch = if staged.bytes > 0 { growth(staged.bytes) } else { 0 };
         let disk_full = self.contents.quorum_lacks_room
             || context.pace.disk_full && self.config.storage == crate::wire::StorageType::File;
-        let over_capacity = NoSpace::check_capacity(context, self.config.storage).is_err();
-        if disk_full || over_capacity || context.stored.node >= context.limits.stored_bytes.get() {
+        let over_capacity = NoSpace::check_capacity(context, self.config.storage, batch).is_err();
+        if disk_full
+            || over_capacity
+            || context.stored.node.saturating_add(batch) >= context.limits.stored_bytes.get()
+        {
             return Err(ApiError::INSUFFICIENT_RESOURCES);
         }
-        let held = context.stored.account.saturating_add(in_flight);
-        if held.saturating_add(length) > context.limits.account_bytes.get() {
+        let added = (in_flight + staged.bytes).saturating_add(length);
+        let exceeds = |bytes| {
+            context.stored.account.saturating_add(bytes) > context.limits.account_bytes.get()
+        };
+        if exceeds(added) && exceeds(growth(added)) {
             return Err(ApiError::ACCOUNT_RESOURCES_EXCEEDED);
         }
         Ok(())
@@ -258,6 +301,9 @@ impl Stream {
         let rollup = fields.rollup.is_some();
         let parts = (&subject[..], &new_header[..], &payload[..]);
         let flight = self.check_capacity(staged, parts, expected, rollup)?;
+        if staged.messages > 0 {
+            self.check_space_after(context, staged, flight.bytes)?;
+        }
         Ok(Checked { stored, header: new_header, payload, id, flight, expected, sum })
     }
 

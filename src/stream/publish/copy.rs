@@ -243,7 +243,14 @@ impl Stream {
         if header.len() > field {
             return Err(ApiError::STREAM_HEADER_EXCEEDS_MAXIMUM);
         }
-        if length > context.limits.message.get().saturating_add((field - subject.len()) as u64) {
+        // The origin may have accepted the message under a higher `limits.message`.
+        let spare = (field - subject.len()) as u64;
+        if context
+            .limits
+            .message_ceilings()
+            .iter()
+            .any(|(_, max)| length > max.get().saturating_add(spare))
+        {
             return Err(ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM);
         }
         self.check_space(context, length)

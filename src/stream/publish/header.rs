@@ -163,7 +163,7 @@ impl<'a> Fields<'a> {
 }
 
 /// The value of a field, or `None` if it is absent or empty.
-pub(crate) fn field<'a>(header: &'a [u8], key: &str) -> Option<&'a [u8]> {
+pub fn field<'a>(header: &'a [u8], key: &str) -> Option<&'a [u8]> {
     let key = key.as_bytes();
     let mut rest = header;
     loop {

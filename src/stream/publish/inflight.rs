@@ -273,6 +273,11 @@ impl Leadership {
         found.map_or(0, |found| u64::from(found.messages))
     }
 
+    /// The subjects of the messages in flight.
+    pub(in crate::stream) fn subject_count(&self) -> usize {
+        self.subjects.len()
+    }
+
     /// Messages in flight.
     pub(in crate::stream) const fn messages(&self) -> u64 {
         self.messages

@@ -61,7 +61,12 @@ impl ConsumerConfig {
 
     /// The subject of the consumer's dead letters, if it has one.
     pub(crate) fn dead_letter_subject(&self) -> Option<&str> {
-        self.metadata.get(DEAD_LETTER).filter(|_| self.allows_extensions()).map(String::as_str)
+        self.requested_dead_letter_subject().filter(|_| self.allows_extensions())
+    }
+
+    /// The same subject, also before the meta leader has given the configuration its API level.
+    pub(crate) fn requested_dead_letter_subject(&self) -> Option<&str> {
+        self.metadata.get(DEAD_LETTER).map(String::as_str)
     }
 
     fn parse_key_order(&self) -> Result<Option<KeyOrder>, String> {

@@ -119,3 +119,17 @@ fn an_interest_stream_or_work_queue_keeps_what_is_not_copied_yet() {
         assert_eq!(listing(&mut servers, "O"), "", "{retention}");
     }
 }
+
+#[test]
+fn a_mirror_copies_a_message_from_before_the_size_limit_was_lowered() {
+    let mut servers = Servers::serving(1);
+    servers.js_create(json!({"name": "A"}));
+    servers.js_publish("A", &"x".repeat(200_000));
+    servers.client_event(
+        0,
+        jetwake::event::ClientEvent::MaxMessage(jetwake::ids::ByteCount::new(1000)),
+    );
+    servers.js_create(json!({"name": "M", "mirror": {"name": "A"}}));
+    servers.wait(jetwake::time::Duration::from_secs(5));
+    assert_eq!(servers.js("STREAM.INFO.M", "")["state"]["messages"], 1);
+}

@@ -3,8 +3,8 @@
 use std::fmt::Debug;
 use std::fs::File;
 use std::io::{Write, stderr};
-use std::path::Path;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use crate::decode::JsonEscaper;
 use crate::text::printable;
@@ -15,11 +15,61 @@ use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::{Writer, debug_fn};
 use tracing_subscriber::prelude::*;
+use tracing_subscriber::{Registry, reload};
 
 use super::{Failure, flag_or_variable, uses_colours};
 
 /// Libraries that use the `log` crate and report routine work at the info level.
 const VERBOSE_LIBRARIES: [&str; 3] = ["fjall", "lsm_tree", "sfa"];
+
+/// The file that receives the lines instead of stderr.
+static FILE: Mutex<Option<LogFile>> = Mutex::new(None);
+/// Changes the level, unless a flag or a variable has set it.
+static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
+
+pub(super) struct LogFile {
+    path: PathBuf,
+    file: Arc<File>,
+}
+
+impl LogFile {
+    pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
+        let file = File::options().create(true).append(true).open(path);
+        let file = file.with_context(|| format!("log file {}", path.display()))?;
+        Ok(Self { path: path.into(), file: file.into() })
+    }
+}
+
+fn log_file() -> MutexGuard<'static, Option<LogFile>> {
+    FILE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Opens the log file again, after a rotation has moved it.
+pub(super) fn reopen() {
+    let path = log_file().as_ref().map(|it| it.path.clone());
+    match path.as_deref().map(LogFile::open).transpose() {
+        Ok(file) => *log_file() = file,
+        Err(why) => tracing::error!("cannot reopen the {why:#}"),
+    }
+}
+
+/// Applies a server's reloaded settings.
+pub(super) fn reconfigure(file: Option<LogFile>, debug: bool) {
+    *log_file() = file;
+    let level = if debug { LevelFilter::DEBUG } else { LevelFilter::INFO };
+    let _ = FILTER.get().map(|handle| handle.reload(filter(level)));
+}
+
+fn filter(level: LevelFilter) -> Targets {
+    let library_level = match level {
+        LevelFilter::INFO => LevelFilter::WARN,
+        LevelFilter::DEBUG => LevelFilter::INFO,
+        level => level,
+    };
+    Targets::new()
+        .with_default(level)
+        .with_targets(VERBOSE_LIBRARIES.map(|name| (name, library_level)))
+}
 
 #[derive(Args)]
 pub(super) struct LogArguments {
@@ -48,30 +98,24 @@ impl LogArguments {
         default: LevelFilter,
         file: Option<&Path>,
     ) -> Result<LogFormat, Failure> {
-        let open = |path: &Path| {
-            let file = File::options().create(true).append(true).open(path);
-            file.map(Arc::new).with_context(|| format!("log file {}", path.display()))
-        };
-        let file = file.map(open).transpose()?;
+        *log_file() = file.map(LogFile::open).transpose()?;
         let colours = file.is_none() && uses_colours(&stderr());
-        let output = move || -> Box<dyn Write> {
-            match &file {
-                Some(file) => Box::new(Arc::clone(file)),
+        let output = || -> Box<dyn Write> {
+            let file = log_file().as_ref().map(|it| Arc::clone(&it.file));
+            match file {
+                Some(file) => Box::new(file),
                 None => Box::new(stderr().lock()),
             }
         };
-        let level = flag_or_variable(self.log, "JETWAKE_LOG", str::parse)?.unwrap_or(default);
+        let level = flag_or_variable(self.log, "JETWAKE_LOG", str::parse)?;
         let format = flag_or_variable(self.log_format, "JETWAKE_LOG_FORMAT", |text| {
             LogFormat::from_str(text, true).map_err(|_| "expected text or json")
         })?;
         let format = format.unwrap_or(LogFormat::Text);
-        let library_level = match level {
-            LevelFilter::INFO => LevelFilter::WARN,
-            LevelFilter::DEBUG => LevelFilter::INFO,
-            level => level,
-        };
-        let libraries = VERBOSE_LIBRARIES.map(|name| (name, library_level));
-        let filter = Targets::new().with_default(level).with_targets(libraries);
+        let (filter, handle) = reload::Layer::new(filter(level.unwrap_or(default)));
+        if level.is_none() {
+            let _ = FILTER.set(handle);
+        }
         let lines = tracing_subscriber::fmt::layer().with_target(false);
         let lines = match format {
             LogFormat::Text => lines
@@ -83,7 +127,7 @@ impl LogArguments {
                 lines.json().flatten_event(true).with_writer(move || JsonEscaper(output())).boxed()
             }
         };
-        tracing_subscriber::registry().with(lines).with(filter).init();
+        tracing_subscriber::registry().with(filter).with(lines).init();
         Ok(format)
     }
 }

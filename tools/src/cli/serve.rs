@@ -12,6 +12,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::access::TlsArguments;
 use super::keys::KeyArguments;
+use super::log::{self, LogFile};
 use super::node::{flag_path, limit, stop_signal, timer};
 use super::{Failure, block_on};
 use crate::settings::Span;
@@ -25,7 +26,7 @@ const GO_FLAGS: &str = "js jetstream sd store_dir port addr net name server_name
 ///
 /// Without arguments it listens on 127.0.0.1:4222, and NATS clients and the `nats` tool work at
 /// once. A flag overrides the configuration file. It stops on SIGINT and SIGTERM, reloads users,
-/// limits and certificates on SIGHUP, and enters lame duck mode on SIGUSR2.
+/// limits and certificates on SIGHUP, reopens its log on SIGUSR1, and enters lame duck mode on SIGUSR2.
 #[derive(Args)]
 #[command(after_help = EXAMPLE)]
 pub(super) struct ServeArguments {
@@ -47,11 +48,11 @@ pub(super) struct ServeArguments {
 
     /// The port for clients; -1 selects a free one [default: 4222]
     #[arg(short, long, allow_negative_numbers = true, value_parser = port)]
-    port: Option<u16>,
+    port: Option<Port>,
 
-    /// The port for monitoring over HTTP, on the same host.
+    /// The port for monitoring over HTTP, on the same host; -1 selects a free one, and 0 none.
     #[arg(short = 'm', long, alias = "http_port", value_name = "PORT", allow_negative_numbers = true, value_parser = port)]
-    http_port: Option<u16>,
+    http_port: Option<Port>,
 
     /// The data directory [default: ~/.local/share/jetwake/NAME]
     #[arg(long, aliases = ["sd", "store_dir"], value_name = "DIR")]
@@ -140,7 +141,7 @@ pub(super) struct ServeArguments {
     #[arg(short = 'P', long, value_name = "FILE")]
     pid: Option<PathBuf>,
 
-    /// Signal a running server and exit: quit, term, stop, reload or ldm, and its PID or PID file.
+    /// Signal a running server and exit: quit, term, stop, reload, reopen or ldm, and its PID or PID file.
     #[arg(long, alias = "sl", value_name = "SIGNAL=PID")]
     signal: Option<String>,
 
@@ -176,8 +177,26 @@ Three servers on one machine:
 
 The flags under \"Security\" are for the connections between the servers.";
 
-fn port(text: &str) -> Result<u16, String> {
-    if text == "-1" { Ok(0) } else { text.parse().map_err(|_| "expected a port, or -1".into()) }
+const DEFAULT_PORT: u16 = 4222;
+
+#[derive(Clone, Copy)]
+enum Port {
+    Free,
+    Number(u16),
+}
+
+impl Port {
+    const fn to_bind(self) -> u16 {
+        if let Self::Number(number) = self { number } else { 0 }
+    }
+}
+
+fn port(text: &str) -> Result<Port, String> {
+    if text == "-1" {
+        Ok(Port::Free)
+    } else {
+        text.parse().map(Port::Number).map_err(|_| "expected a port, or -1".into())
+    }
 }
 
 /// Rewrites a command line in nats-server's style for the parser. Others stay as they are.
@@ -216,19 +235,24 @@ impl ServeArguments {
     /// Combines the configuration file with the flags.
     pub(super) fn load(&self) -> Result<Config, Failure> {
         let mut config = Config::in_memory();
-        config.port = 4222;
+        config.port = DEFAULT_PORT;
         if self.as_nats_server {
             config.jetstream = None;
         }
-        config.host = self.addr.clone().unwrap_or(config.host);
         if let Some(file) = &self.config {
             config.read(&flag_path("config", file)?)?;
         }
-        config.host = self.addr.clone().unwrap_or(config.host);
-        config.port = self.port.unwrap_or(config.port);
+        self.addr.iter().for_each(|host| config.set_host(host));
+        config.port = match self.port {
+            Some(Port::Number(0)) if self.as_nats_server => DEFAULT_PORT,
+            Some(port) => port.to_bind(),
+            None => config.port,
+        };
         config.server_name = self.name.clone().unwrap_or(config.server_name);
-        if let Some(port) = self.http_port {
-            config.set_http_port(port);
+        match self.http_port {
+            Some(Port::Number(0)) => config.http = None,
+            Some(port) => config.set_http_port(port.to_bind()),
+            None => {}
         }
         self.add_cluster(&mut config)?;
         self.add_security(&mut config)?;
@@ -277,7 +301,7 @@ impl ServeArguments {
         let user = self.user.clone().zip(self.pass.clone());
         let user = user.map(|(user, password)| Credentials::Password { user, password });
         if let Some(credentials) = user.or_else(|| self.auth.clone().map(Credentials::Token)) {
-            (config.logins, config.no_auth_user) = (vec![credentials.into()], None);
+            config.set_login(credentials)?;
         }
         config.insecure_no_auth |= self.insecure_no_auth;
         if let Some((certificate, key)) = self.tlscert.clone().zip(self.tlskey.clone()) {
@@ -328,11 +352,11 @@ fn send_signal(text: &str) -> Result<(), Failure> {
         "term" => Some(Signal::TERM),
         "stop" => Some(Signal::KILL),
         "reload" => Some(Signal::HUP),
+        "reopen" => Some(Signal::USR1),
         "ldm" => Some(Signal::USR2),
         _ => None,
     };
-    let expected =
-        "--signal: expected quit, term, stop, reload or ldm, then = and a PID or a PID file";
+    let expected = "--signal: expected quit, term, stop, reload, reopen or ldm, then = and a PID or a PID file";
     let signal = signal.ok_or_else(|| Failure::Usage(expected.into()))?;
     let pid = match target.parse::<u32>() {
         Ok(pid) => Some(pid),
@@ -389,17 +413,25 @@ fn announce(
     Ok(files)
 }
 
+/// Applies the whole configuration, or nothing of it.
+fn try_reload(server: &Server, arguments: &ServeArguments) -> Result<(), Failure> {
+    let config = arguments.load()?;
+    let fixed = server.needing_restart(&config)?;
+    if !fixed.is_empty() {
+        return Err(Failure::Usage(format!(
+            "these changed settings need a restart: {}",
+            fixed.join(", ")
+        )));
+    }
+    let file = config.log_file.as_deref().map(LogFile::open).transpose()?;
+    server.reload(&config)?;
+    log::reconfigure(file, config.debug);
+    Ok(())
+}
+
 fn reload(server: &Server, arguments: &ServeArguments) {
-    match arguments.load().and_then(|config| Ok(server.reload(&config)?)) {
-        Ok(pending) => {
-            if !pending.is_empty() {
-                tracing::warn!(
-                    "SIGHUP: these changed settings need a restart: {}",
-                    pending.join(", ")
-                );
-            }
-            tracing::info!("Reloaded server configuration");
-        }
+    match try_reload(server, arguments) {
+        Ok(()) => tracing::info!("Reloaded server configuration"),
         Err(Failure::Usage(why)) => {
             tracing::error!("SIGHUP: reload failed, nothing changed: {why}")
         }
@@ -414,8 +446,7 @@ pub(super) fn run(arguments: &ServeArguments, config: &Config) -> Result<(), Fai
         let mut stop = std::pin::pin!(stop_signal(arguments.until_stdin_closes)?);
         let (mut hangup, mut lame_duck) =
             (signal(SignalKind::hangup())?, signal(SignalKind::user_defined2())?);
-        // nats-server reopens its log on this signal, which would otherwise end the process.
-        let _reopen = signal(SignalKind::user_defined1())?;
+        let mut reopen = signal(SignalKind::user_defined1())?;
         let mut server = tokio::select! {
             server = Server::start(config.clone()) => server?,
             () = &mut stop => return Ok(()),
@@ -430,6 +461,7 @@ pub(super) fn run(arguments: &ServeArguments, config: &Config) -> Result<(), Fai
                 () = &mut stop => break None,
                 failure = server.failure() => break Some(failure),
                 _ = hangup.recv() => reload(&server, arguments),
+                _ = reopen.recv() => log::reopen(),
                 _ = lame_duck.recv() => {
                     tracing::info!("Entering lame duck mode, stop accepting new clients");
                     // Kubernetes sends SIGTERM right after the hook that began the lame duck.

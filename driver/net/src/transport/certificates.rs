@@ -1,6 +1,5 @@
 //! A private certificate authority (CA) that issues server and client certificates.
 
-mod issuer;
 mod revocation;
 
 use std::io::Write;
@@ -17,12 +16,11 @@ use time::{Duration, OffsetDateTime};
 use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 
 use super::expiry::{WARNING, not_after};
-use super::identity::{AUTHORITY_NAME, Identity};
+use super::identity::{AUTHORITY_NAME, Identity, common_name, parse};
 use super::pem;
 use super::rights::Rights;
 use super::tls::{TlsError, TlsFiles, can_be_certified};
 use super::trust::REVOCATIONS;
-use super::x509::Certificate;
 use crate::LOG;
 
 /// Minimum validity of a new CA, so that it outlasts short-lived certificates.
@@ -102,8 +100,8 @@ pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     /// The certificates in `ca.pem`. During a rotation there are several.
     authorities: Vec<CertificateDer<'static>>,
-    /// The one that belongs to `ca.key`.
-    own: Certificate,
+    /// The index of the one that belongs to `ca.key`.
+    own: usize,
     /// The revocation lists in `ca.pem`.
     lists: Vec<CertificateRevocationListDer<'static>>,
     now: OffsetDateTime,
@@ -127,26 +125,25 @@ impl Authority {
             // Verifiers find a CA and its revocation list by name, so each CA gets its own.
             let name = format!("{AUTHORITY_NAME} {:016x}", crate::randomness::draw());
             let certificate = self_signed(&name, &pair, date, days).map_err(failed)?;
-            write(&key, &pem::encode("PRIVATE KEY", pair.serialized_der()), PRIVATE)?;
+            write(&key, &pair.serialize_pem(), PRIVATE)?;
             write(&ca, &pem::encode("CERTIFICATE", &certificate), PUBLIC)?;
         }
         let mut authorities = pem::certificates(&ca)?;
         let lists = pem::sections(&ca, REVOCATIONS)?;
         let pair = KeyPair::try_from(&pem::key(&key)?).map_err(|why| rcgen_error(&key, why))?;
         let own = authorities.iter().enumerate().find_map(|(index, der)| {
-            let found = Certificate::parse(der).ok()?;
-            let name = found.subject.common_name().to_owned();
+            let found = parse(der).ok()?;
+            let name = common_name(found.subject()).to_owned();
             let due = name.starts_with(AUTHORITY_NAME) && not_after(&found).since(now) <= WARNING;
-            (found.public_key == pair.public_key_raw()).then_some((index, due.then_some(name)))
+            (*found.public_key().subject_public_key.data == *pair.public_key_raw())
+                .then_some((index, due.then_some(name)))
         });
         let missing = || TlsError::file(&ca, "the certificate of ca.key", "there is none");
         let (own, to_renew) = own.ok_or_else(missing)?;
         if let Some(name) = &to_renew {
             authorities[own] = self_signed(name, &pair, date, days).map_err(failed)?;
         }
-        let invalid = || failed(rcgen::Error::CouldNotParseCertificate);
-        let own = Certificate::parse(&authorities[own]).map_err(|_| invalid())?;
-        let issuer = Issuer::new(issuer::parameters(&own).ok_or_else(invalid)?, pair);
+        let issuer = Issuer::from_ca_cert_der(&authorities[own], pair).map_err(failed)?;
         let dir = dir.to_owned();
         let authority = Self { dir, issuer, authorities, own, lists, now: date, days };
         if to_renew.is_some() {
@@ -247,8 +244,8 @@ impl Authority {
             key: self.dir.join(format!("{name}.key")),
         };
         self.record(name, signed.der())?;
-        write(&files.certificate, &pem::encode("CERTIFICATE", signed.der()), PUBLIC)?;
-        write(&files.key, &pem::encode("PRIVATE KEY", pair.serialized_der()), PRIVATE)?;
+        write(&files.certificate, &signed.pem(), PUBLIC)?;
+        write(&files.key, &pair.serialize_pem(), PRIVATE)?;
         Ok(files)
     }
 

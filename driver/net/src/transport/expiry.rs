@@ -5,9 +5,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use jetwake::time::Time;
 use tokio_rustls::rustls::pki_types::CertificateDer;
+use x509_parser::prelude::X509Certificate;
 
+use super::identity::parse;
 use super::tls::{TlsError, TlsFiles};
-use super::x509::Certificate;
 use crate::LOG;
 
 /// The period before its expiry in which a certificate causes warnings.
@@ -30,7 +31,7 @@ impl Expiry {
         let chain = parse_all(&files.certificate, chain)?;
         let mut authorities = parse_all(&files.ca, authorities)?;
         // During a rotation the file also holds CAs that this chain does not depend on.
-        let signed = |ca: &Certificate| chain.iter().any(|it| it.issuer == ca.subject);
+        let signed = |ca: &X509Certificate<'_>| chain.iter().any(|it| it.issuer() == ca.subject());
         if authorities.iter().any(signed) {
             authorities.retain(signed);
         }
@@ -70,15 +71,15 @@ impl Expiry {
 }
 
 /// The end of a certificate's validity, limited to the range of [`Time`].
-pub(super) fn not_after(certificate: &Certificate) -> Time {
-    let seconds = u64::try_from(certificate.not_after.unix_timestamp()).unwrap_or(0);
+pub(super) fn not_after(certificate: &X509Certificate<'_>) -> Time {
+    let seconds = u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0);
     Time::from_nanos(seconds.saturating_mul(1_000_000_000))
 }
 
-fn parse_all(
+fn parse_all<'a>(
     path: &Path,
-    certificates: &[CertificateDer<'_>],
-) -> Result<Vec<Certificate>, TlsError> {
-    let parsed: Result<_, _> = certificates.iter().map(|der| Certificate::parse(der)).collect();
+    certificates: &'a [CertificateDer<'_>],
+) -> Result<Vec<X509Certificate<'a>>, TlsError> {
+    let parsed: Result<_, _> = certificates.iter().map(|der| parse(der)).collect();
     parsed.map_err(|why| TlsError::file(path, "X.509 certificates", why))
 }

@@ -1,9 +1,8 @@
 //! The holder of a certificate: which server it is, or which rights it has as a client.
 
-use yasna::ASN1Result;
+use x509_parser::prelude::{GeneralName, X509Certificate, X509Name, parse_x509_certificate};
 
 use super::rights::Rights;
-use super::x509::Certificate;
 
 /// The start of the common name of a CA that `jetwake certify` created.
 pub(super) const AUTHORITY_NAME: &str = "jetwake authority";
@@ -19,22 +18,40 @@ pub(super) struct Identity {
     from_certify: bool,
 }
 
+/// Parses a certificate without verifying it.
+pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, String> {
+    parse_x509_certificate(der).map(|(_, parsed)| parsed).map_err(|why| why.to_string())
+}
+
+/// The first common name in a distinguished name; empty if there is none.
+pub(super) fn common_name<'a>(name: &'a X509Name<'_>) -> &'a str {
+    name.iter_common_name().find_map(|name| name.as_str().ok()).unwrap_or_default()
+}
+
 impl Identity {
     /// Reads the identity from a certificate without verifying it.
-    pub(super) fn of(der: &[u8]) -> ASN1Result<Self> {
-        let certificate = Certificate::parse(der)?;
-        let dns_names = certificate.dns_names()?;
+    pub(super) fn of(der: &[u8]) -> Result<Self, String> {
+        let certificate = parse(der)?;
+        let names = certificate.subject_alternative_name().map_err(|why| why.to_string())?;
+        let dns_names: Vec<String> = (names.iter().flat_map(|names| &names.value.general_names))
+            .filter_map(|name| match name {
+                GeneralName::DNSName(name) => Some((*name).to_owned()),
+                _ => None,
+            })
+            .collect();
         let marked = |rights: &Rights| {
             let marker = rights.marker().unwrap_or_default();
             dns_names.iter().any(|name| name.eq_ignore_ascii_case(marker))
         };
         let rights = [Rights::ReadOnly, Rights::Publisher].into_iter().find(marked);
+        let usage = certificate.extended_key_usage().map_err(|why| why.to_string())?;
         Ok(Self {
-            common_name: certificate.subject.common_name().to_owned(),
+            common_name: common_name(certificate.subject()).to_owned(),
             rights: rights.unwrap_or(Rights::Full),
-            is_server: certificate.is_for_servers()? && rights.is_none(),
+            // A certificate without the extension is valid for any purpose (RFC 5280, 4.2.1.12).
+            is_server: rights.is_none() && usage.is_none_or(|usage| usage.value.server_auth),
             dns_names,
-            from_certify: certificate.issuer.common_name().starts_with(AUTHORITY_NAME),
+            from_certify: common_name(certificate.issuer()).starts_with(AUTHORITY_NAME),
         })
     }
 

@@ -7,6 +7,8 @@
 //! [`Transport::client_events`].
 
 mod accounts;
+#[doc(hidden)]
+pub mod authorities;
 mod backpressure;
 pub mod body;
 pub mod certificates;
@@ -34,7 +36,6 @@ mod serving;
 mod thread;
 pub mod tls;
 mod trust;
-mod x509;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

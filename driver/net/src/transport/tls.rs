@@ -22,6 +22,7 @@ use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::{self, CertificateError, ClientConfig, ServerConfig, version};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use super::authorities::{Authorities, Purpose};
 use super::expiry::Expiry;
 use super::identity::Identity;
 use super::pem;
@@ -88,6 +89,7 @@ pub struct Tls {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
     trust: Arc<Trust>,
+    authorities: Arc<Authorities>,
     expiries: [Expiry; 2],
     /// The identity in this side's certificate, and the certificate's path.
     own: Arc<(Identity, PathBuf)>,
@@ -115,11 +117,11 @@ impl Security {
     /// [`TlsError`] names the file. An expired or revoked certificate is an error.
     pub fn load(files: &TlsFiles) -> Result<Self, TlsError> {
         let provider = Arc::new(ring::default_provider());
-        let authorities = pem::certificates(&files.ca)?;
-        let trust = Arc::new(Trust::new(&files.ca, &authorities)?);
+        let authorities = Arc::new(Authorities::load(&files.ca)?);
+        let trust = Arc::new(Trust::new(&files.ca, &authorities.certificates)?);
         let chain = pem::certificates(&files.certificate)?;
         let key = pem::key(&files.key)?;
-        let expiries = Expiry::of(files, &chain, &authorities)?;
+        let expiries = Expiry::of(files, &chain, &authorities.certificates)?;
         let now = wall_clock();
         expiries.iter().try_for_each(|expiry| expiry.check(now))?;
         check_own(files, &trust, &chain)?;
@@ -144,7 +146,7 @@ impl Security {
             .with_client_auth_cert(chain, key)
             .map_err(pair)?;
         let (acceptor, connector) = (Arc::new(server).into(), Arc::new(client).into());
-        let security = Self::Tls(Tls { acceptor, connector, trust, expiries, own });
+        let security = Self::Tls(Tls { acceptor, connector, trust, authorities, expiries, own });
         security.warn_of_expiry();
         Ok(security)
     }
@@ -183,7 +185,7 @@ impl Security {
             Self::Plaintext => Ok((Box::new(stream), None)),
             Self::Tls(tls) => {
                 let stream = tls.acceptor.accept(stream).await?;
-                let proof = Proof::new(stream.get_ref().1.peer_certificates(), None)?;
+                let proof = Proof::new(tls, stream.get_ref().1.peer_certificates(), None)?;
                 Ok((Box::new(stream), Some(proof)))
             }
         }
@@ -201,7 +203,7 @@ impl Security {
                 let name = ServerName::try_from(name.to_owned()).map_err(std::io::Error::other)?;
                 let stream = tls.connector.connect(name.clone(), stream);
                 let stream = stream.await.map_err(in_handshake)?;
-                let proof = Proof::new(stream.get_ref().1.peer_certificates(), Some(name))?;
+                let proof = Proof::new(tls, stream.get_ref().1.peer_certificates(), Some(name))?;
                 Ok((Box::new(stream), Some(proof)))
             }
         }
@@ -276,14 +278,26 @@ pub(super) struct Proof {
 
 impl Proof {
     fn new(
+        tls: &Tls,
         chain: Option<&[CertificateDer<'static>]>,
         dialed: Option<ServerName<'static>>,
     ) -> std::io::Result<Self> {
         let Some([certificate, intermediates @ ..]) = chain else {
             return Err(std::io::Error::other("the other side presented no certificate"));
         };
+        let identity = Identity::of(certificate).map_err(std::io::Error::other)?;
+        let check =
+            |purpose| tls.authorities.check(chain.unwrap_or_default(), purpose, UnixTime::now());
+        let checked = match dialed {
+            Some(_) => check(Purpose::Server),
+            None if identity.rights.marker().is_some() => {
+                check(Purpose::Client).or_else(|_| check(Purpose::Server))
+            }
+            None => check(Purpose::Client),
+        };
+        checked.map_err(std::io::Error::other)?;
         Ok(Self {
-            identity: Identity::of(certificate).map_err(std::io::Error::other)?,
+            identity,
             certificate: certificate.clone(),
             intermediates: intermediates.to_vec(),
             dialed,

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use jetwake_net::text::read_file;
 
 use crate::error::ServeError;
+use crate::login::is_bcrypt;
 
 /// Maximum nesting of blocks, lists and includes.
 const MAX_DEPTH: usize = 32;
@@ -56,7 +57,7 @@ pub(super) fn read(path: &Path) -> Result<Value, ServeError> {
 pub(super) fn parse(path: &Path, text: &str) -> Result<Value, ServeError> {
     let mut shared = Scopes { blocks: vec![Vec::new()], values: 0, includes: 0 };
     let mut parser =
-        Parser { path: path.into(), rest: text, line: 1, depth: 0, scopes: &mut shared };
+        Parser { path: path.into(), rest: text, line: 1, depth: 0, outer: 0, scopes: &mut shared };
     parser.file()?;
     let kind = Kind::Block(shared.blocks.concat().into());
     Ok(Value { kind, path: path.into(), line: 1, size: shared.values })
@@ -75,6 +76,8 @@ struct Parser<'a> {
     rest: &'a str,
     line: usize,
     depth: usize,
+    /// The number of open blocks that belong to another text.
+    outer: usize,
     scopes: &'a mut Scopes,
 }
 
@@ -128,7 +131,11 @@ impl<'a> Parser<'a> {
                 return Err(self.error(format!("expected }} for the block of line {opened}")));
             }
             let line = self.line;
+            let before = self.rest;
             let name = self.text("=:{[")?.ok_or_else(|| self.error("expected a key"))?;
+            if before[..before.len() - self.rest.len()].contains('\\') {
+                return Err(self.error("found a \\ in a key, which has no escapes"));
+            }
             self.take_while(|it| it == ' ' || it == '\t');
             let has_separator = self.eat(&['=', ':']);
             self.take_while(|it| it == ' ' || it == '\t');
@@ -165,14 +172,20 @@ impl<'a> Parser<'a> {
         let path = self.path.parent().unwrap_or(Path::new("")).join(file);
         let text = read_file(&path)
             .map_err(|why| self.error(format!("cannot read {}: {why}", path.display())))?;
+        let outer = self.scopes.blocks.len();
+        self.scopes.blocks.push(Vec::new());
         Parser {
+            outer,
             path: path.into(),
             rest: &text,
             line: 1,
             depth: self.depth + 1,
             scopes: self.scopes,
         }
-        .file()
+        .file()?;
+        let entries = self.scopes.blocks.pop().unwrap_or_default();
+        self.scopes.blocks[outer - 1].extend(entries);
+        Ok(())
     }
 
     fn value(&mut self) -> Result<Value, ServeError> {
@@ -196,37 +209,58 @@ impl<'a> Parser<'a> {
                     return Err(self.error(format!("expected ] for the list of line {line}")));
                 }
                 items.push(self.value()?);
+                let line = self.line;
+                self.skip("");
+                if self.line == line && !self.rest.starts_with([',', ']']) && !self.rest.is_empty()
+                {
+                    return Err(self
+                        .error("expected a comma between items; put text with a space in quotes"));
+                }
                 self.skip(",");
             }
             Kind::List(items.into())
         } else {
-            let is_variable = self.rest.starts_with('$') && !self.rest.starts_with("$2");
+            let before = self.rest;
             let text = self.text("")?.ok_or_else(|| self.error("expected a value"))?;
+            let raw = &before[..before.len() - self.rest.len()];
+            let is_variable = raw.starts_with('$') && !raw.contains('\\') && !is_bcrypt(raw);
             if is_variable { self.variable(&text[1..])? } else { Kind::Text(text.into()) }
         };
         self.depth -= 1;
         Ok(Value { kind, path: Rc::clone(&self.path), line, size: self.scopes.values - before })
     }
 
-    /// The value of an earlier key in an enclosing block, or else of an environment variable.
+    /// The value of an earlier key in an enclosing block, or else of an environment variable. The keys
+    /// of an including file come last, because nats-server does not see them.
     fn variable(&mut self, name: &str) -> Result<Kind, ServeError> {
-        if let Some((key, value)) =
-            self.scopes.blocks.iter().flatten().rfind(|(key, _)| key.name == name)
-        {
+        let text = std::env::var(name).ok();
+        let blocks = &self.scopes.blocks[if text.is_some() { self.outer } else { 0 }..];
+        if let Some((key, value)) = blocks.iter().flatten().rfind(|(key, _)| key.name == name) {
             key.is_variable.set(true);
             self.scopes.values += value.size;
             return Ok(value.kind.clone());
         }
-        let text = std::env::var(name).map_err(|_| {
+        let text = text.ok_or_else(|| {
             self.error(
                 "found a variable that is not defined; put text that begins with $ in quotes",
             )
         })?;
-        if !text.starts_with(['[', '{', '"', '\'']) {
-            return Ok(Kind::Text(text.into()));
-        }
-        let (path, line, depth) = (Rc::clone(&self.path), self.line, self.depth);
-        Ok(Parser { path, rest: &text, line, depth, scopes: self.scopes }.value()?.kind)
+        let (path, line, depth, outer) =
+            (Rc::clone(&self.path), self.line, self.depth, self.scopes.blocks.len());
+        let mut parser =
+            Parser { path, rest: text.trim_ascii(), line, depth, outer, scopes: self.scopes };
+        let kind = if parser.rest.is_empty() {
+            Ok(Kind::Text("".into()))
+        } else {
+            parser.value().map(|it| it.kind)
+        };
+        parser.skip("");
+        let why = match kind {
+            Ok(kind) if parser.rest.is_empty() => return Ok(kind),
+            Err(ServeError::File { why, .. }) => why,
+            _ => "expected one value; put text in quotes, and a list in brackets".into(),
+        };
+        Err(self.error(format!("environment variable {name}: {why}")))
     }
 
     /// Reads a quoted text, or a bare one that also ends at one of `ends`.
@@ -235,9 +269,7 @@ impl<'a> Parser<'a> {
             return Err(self.error("found a typographic quote, expected \" or '"));
         }
         let Some(quote) = self.rest.chars().next().filter(|it| matches!(it, '"' | '\'')) else {
-            let bare = self
-                .take_while(|it| !it.is_whitespace() && !",;]}".contains(it) && !ends.contains(it));
-            return Ok(Some(bare.to_owned()).filter(|bare| !bare.is_empty()));
+            return self.bare_text(ends);
         };
         self.eat(&[quote]);
         let mut text = String::new();
@@ -250,18 +282,40 @@ impl<'a> Parser<'a> {
             if !self.eat(&['\\']) {
                 return Err(self.error(format!("expected a closing {quote}")));
             }
-            let hex = || u8::from_str_radix(self.rest.get(1..3)?, 16).ok().filter(u8::is_ascii);
-            let (escaped, length) = match self.rest.chars().next() {
-                Some('n') => (Some('\n'), 1),
-                Some('r') => (Some('\r'), 1),
-                Some('t') => (Some('\t'), 1),
-                Some('x') => (hex().map(char::from), 3),
-                other => (other.filter(|it| matches!(it, '"' | '\\')), 1),
-            };
-            text.push(
-                escaped.ok_or_else(|| self.error(r#"expected n, r, t, x, " or \ after a \"#))?,
-            );
-            self.rest = &self.rest[length..];
+            text.push(self.escape()?);
         }
+    }
+
+    fn bare_text(&mut self, ends: &str) -> Result<Option<String>, ServeError> {
+        let is_plain =
+            |it: char| !it.is_whitespace() && !",;]}'\\".contains(it) && !ends.contains(it);
+        let mut text = self.take_while(is_plain).to_owned();
+        while self.eat(&['\\']) {
+            text.push(self.escape()?);
+            text += self.take_while(is_plain);
+        }
+        // To nats-server, these begin a block of text, end a text, and are part of one.
+        let is_special = |it: char| it == '\'' || it.is_whitespace() && !" \t\r\n".contains(it);
+        if text.starts_with('(') || self.rest.starts_with(is_special) {
+            return Err(self.error("found (, ' or an unusual space outside of quotes"));
+        }
+        Ok(Some(text).filter(|text| !text.is_empty()))
+    }
+
+    /// Reads what follows a backslash.
+    fn escape(&mut self) -> Result<char, ServeError> {
+        let digits = self.rest.get(1..3).filter(|it| !it.starts_with('+'));
+        let hex = || u8::from_str_radix(digits?, 16).ok().filter(u8::is_ascii);
+        let (escaped, length) = match self.rest.chars().next() {
+            Some('n') => (Some('\n'), 1),
+            Some('r') => (Some('\r'), 1),
+            Some('t') => (Some('\t'), 1),
+            Some('x') => (hex().map(char::from), 3),
+            other => (other.filter(|it| matches!(it, '"' | '\\')), 1),
+        };
+        let escaped =
+            escaped.ok_or_else(|| self.error(r#"expected n, r, t, x, " or \ after a \"#))?;
+        self.rest = &self.rest[length..];
+        Ok(escaped)
     }
 }

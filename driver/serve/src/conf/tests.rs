@@ -105,6 +105,23 @@ fn errors_name_the_line_and_the_key_but_no_secret() {
 }
 
 #[test]
+fn a_zero_selects_the_default() {
+    let zeros = read("max_payload: 0\nping_max: 0\nhttp_port: 0").unwrap();
+    assert_eq!((zeros.limits, zeros.http), (read("").unwrap().limits, None));
+}
+
+#[test]
+fn a_login_flag_keeps_the_permissions_or_is_refused() {
+    let flag = || Credentials::Password { user: "b".into(), password: "q".into() };
+    let mut single = read("authorization { user: a, permissions { publish: x } }").unwrap();
+    single.set_login(flag()).unwrap();
+    assert_eq!(single.logins[0].permissions.publish.allow, Some(vec!["x".into()]));
+    let error =
+        read("authorization {\nusers: [{user: b}] }").unwrap().set_login(flag()).unwrap_err();
+    assert!(error.to_string().contains("nats.conf:2: authorization.users"), "{error}");
+}
+
+#[test]
 fn includes_start_at_their_file_and_cannot_loop() {
     let dir = tempfile::tempdir().unwrap();
     for (name, text) in [("a", "include b\nport: $P"), ("b", "P: 7"), ("loop", "include loop")] {

@@ -30,7 +30,8 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
             ..credentials.into()
         };
         config.logins.extend(single.into_iter().map(login));
-        config.logins.extend(users(&mut block, Role::Application, &permissions)?);
+        let listed = users(&mut block, Role::Application, &permissions, config)?;
+        config.logins.extend(listed);
         block.finish()?;
     }
     let system = top.take("system_account system")?;
@@ -72,7 +73,7 @@ fn account(name: &str, role: Role, setting: &Setting<'_>, config: &mut Config) -
     }
     let permissions = block.get(DEFAULT_PERMISSIONS, permissions)?.unwrap_or_default();
     let account = if is_named { name } else { "" };
-    let logins = users(&mut block, role, &permissions)?.into_iter();
+    let logins = users(&mut block, role, &permissions, config)?.into_iter();
     config.logins.extend(logins.map(|login| Login { account: account.into(), ..login }));
     block.finish()
 }
@@ -111,7 +112,12 @@ fn credentials(setting: &Setting<'_>, block: &mut Block<'_>) -> Result<Option<Cr
     }
 }
 
-fn users(block: &mut Block<'_>, role: Role, default: &Permissions) -> Result<Vec<Login>> {
+fn users(
+    block: &mut Block<'_>,
+    role: Role,
+    default: &Permissions,
+    config: &mut Config,
+) -> Result<Vec<Login>> {
     let read = |setting: &Setting<'_>| {
         let mut user = setting.block()?;
         let nkey = user.get("nkey", Setting::text)?.map(Credentials::Nkey);
@@ -126,7 +132,11 @@ fn users(block: &mut Block<'_>, role: Role, default: &Permissions) -> Result<Vec
             ..credentials.into()
         })
     };
-    block.take("users")?.iter().flat_map(Setting::items).map(|user| read(&user)).collect()
+    let listed = block.take("users")?;
+    if let Some(setting) = &listed {
+        config.users_listed = Some(setting.error("found a list of users").to_string());
+    }
+    listed.iter().flat_map(Setting::items).map(|user| read(&user)).collect()
 }
 
 fn permissions(setting: &Setting<'_>) -> Result<Permissions> {

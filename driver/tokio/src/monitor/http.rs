@@ -171,7 +171,9 @@ impl Server {
         // The other metrics matter most when the disk hangs.
         let disk = timeout(PROBE_TIMEOUT, walk).await.ok().flatten();
         let (fsyncs, http_dropped) = (self.fsyncs.clone(), self.dropped.get());
-        let body = Scrape { sample, disk, fsyncs, http_dropped }.into_text();
+        let listener =
+            self.inspector.about.pages.as_ref().and_then(|pages| pages("varz", &Value::Null));
+        let body = Scrape { sample, listener, disk, fsyncs, http_dropped }.into_text();
         Ok(Response { status: OK, content_type: OPEN_METRICS, body })
     }
 }
@@ -180,7 +182,12 @@ impl Server {
 fn options(target: &str) -> Value {
     let query = target.split_once('?').map_or("", |(_, query)| query);
     let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
-    pairs.map(|(key, value)| (key, value.replace("%24", "$"))).collect()
+    let decode = |text: &str| {
+        percent_encoding::percent_decode_str(&text.replace('+', " "))
+            .decode_utf8_lossy()
+            .into_owned()
+    };
+    pairs.map(|(key, value)| (key, decode(value))).collect()
 }
 
 /// The path of a request's target. A proxy sends a whole URL.

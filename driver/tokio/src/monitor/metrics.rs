@@ -14,6 +14,8 @@ use crate::transport::Counters;
 #[derive(Debug)]
 pub(super) struct Scrape {
     pub(super) sample: Sample,
+    /// The `/varz` of the process's own listener for NATS clients, if it has one.
+    pub(super) listener: Option<Value>,
     /// None if the directory walk timed out.
     pub(super) disk: Option<Usage>,
     pub(super) fsyncs: Fsyncs,
@@ -70,6 +72,12 @@ const ROLES: [(&str, Option<Role>); 5] = [
     ("none", None),
 ];
 
+const LISTENER_COUNTERS: [(&str, &str); 3] = [
+    ("permission_denials", "Operations that a user's permissions denied."),
+    ("failed_logins", "Clients refused for their credentials or TLS handshake."),
+    ("slow_consumers", "Connections closed because they did not keep up."),
+];
+
 impl Scrape {
     pub(super) fn into_text(self) -> String {
         let mut out = Families(String::new());
@@ -80,6 +88,11 @@ impl Scrape {
         self.disk(&mut out);
         self.nats_clients(&mut out);
         self.transport(&mut out);
+        for (name, help) in LISTENER_COUNTERS {
+            if let Some(count) = self.listener.as_ref().and_then(|varz| varz[name].as_u64()) {
+                out.counter(name, help, [([], count)]);
+            }
+        }
         out.0 + "# EOF\n"
     }
 
@@ -313,6 +326,9 @@ impl Families {
     fn row(&mut self, name: &str, suffix: &str, labels: &[(&str, &str)], value: &dyn Display) {
         self.0.extend(["jetwake_", name, suffix]);
         for (index, (key, text)) in labels.iter().enumerate() {
+            // The format has no escape for other control characters, which a terminal would act on.
+            let text =
+                text.split('\n').map(jetwake_net::text::printable).collect::<Vec<_>>().join("\n");
             let text = text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
             self.0.extend([if index == 0 { "{" } else { "," }, key, "=\"", &text, "\""]);
         }

@@ -24,6 +24,17 @@ pub struct Account {
     pub max_bytes: Option<u64>,
 }
 
+impl Account {
+    /// The account as the core knows it.
+    #[doc(hidden)]
+    pub fn options(&self, name: &str) -> AccountOptions {
+        let mut options = AccountOptions::new(name.into());
+        (options.max_streams, options.max_consumers) = (self.max_streams, self.max_consumers);
+        options.max_bytes = self.max_bytes.unwrap_or(0);
+        options
+    }
+}
+
 impl ServerConfig {
     fn accounts(&self) -> impl Iterator<Item = (&String, &Account)> {
         self.jetstream.iter().flat_map(|jetstream| &jetstream.accounts)
@@ -81,14 +92,7 @@ impl ServerConfig {
 
     /// The event that makes the node serve the accounts, if there are any.
     pub(super) fn accounts_event(&self) -> Option<Event> {
-        let all = self.accounts().map(|(name, account)| {
-            let mut options = AccountOptions::new(name.clone());
-            (options.max_streams, options.max_consumers) =
-                (account.max_streams, account.max_consumers);
-            options.max_bytes = account.max_bytes.unwrap_or(0);
-            options
-        });
-        let all: Vec<_> = all.collect();
+        let all: Vec<_> = self.accounts().map(|(name, account)| account.options(name)).collect();
         (!all.is_empty()).then_some(Event::Client(ClientEvent::ServeAccounts(all)))
     }
 }

@@ -10,7 +10,8 @@ const DEFAULT_MEMORY: u64 = 256 << 20;
 
 impl JetStream {
     /// This server's tags and total capacity. The data directory must exist.
-    pub(crate) fn server(&self, settings: &Settings) -> ServerOptions {
+    #[doc(hidden)]
+    pub fn server(&self, settings: &Settings) -> ServerOptions {
         let memory = self.max_memory_store.or_else(|| system_memory().map(share));
         let disk = self.max_file_store.or_else(|| {
             let usage = crate::disk::usage(&settings.dir);

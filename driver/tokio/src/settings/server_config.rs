@@ -134,7 +134,8 @@ impl ServerConfig {
     }
 
     /// Names the settings that differ in `new` and that a running server cannot change.
-    pub(crate) fn needing_restart(&self, new: &Self) -> Vec<String> {
+    #[doc(hidden)]
+    pub fn needing_restart(&self, new: &Self) -> Vec<String> {
         let (old_server, new_server) = (self, new);
         let (old, new) = (&self.settings, &new.settings);
         let same_way = std::mem::discriminant(&old.way) == std::mem::discriminant(&new.way);

@@ -72,6 +72,10 @@ impl Stream {
         }
         if let Phase::CatchingUp(follower) = &mut self.phase {
             if position.index <= follower.position.index {
+                // Otherwise the records between the two could give their messages other sequences.
+                let is_replayable =
+                    state.failed == follower.state.failed && configured == follower.settings;
+                follower.log_base = is_replayable.then_some((position, state));
                 return;
             }
             follower.abort(context, &mut self.contents, "a newer snapshot has come");
@@ -86,13 +90,14 @@ impl Stream {
         let settings = configured.as_deref().map(|entry| (entry, &ended_schedules[..]));
         self.contents.persist_snapshot(context, position.term, settings, &snapshot);
         self.contents.schedules.end_all(&ended_schedules);
-        if let Some(configured) = configured {
+        if let Some(configured) = configured.clone() {
             self.origins.install(&snapshot.state.sources);
             self.contents.persist_configuration(context.out, *configured, &self.origins);
         }
         let state = snapshot.state;
         self.contents.removal.deletions.clear();
         let mut follower = Follower::new(position, state, context.now);
+        follower.settings = configured;
         follower.send_request(context, &mut self.contents, self.me, self.leader);
         self.report(context, follower.describe(&self.contents));
         self.phase = Phase::CatchingUp(Box::new(follower));

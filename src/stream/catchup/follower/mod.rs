@@ -16,6 +16,7 @@
 mod install;
 mod probe;
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -41,8 +42,8 @@ use crate::stream::space::NoSpace;
 use crate::subject::{self, Subject};
 use crate::time::{Duration, Time};
 use crate::wire::{
-    CatchupNote, CatchupState, DeleteRange, Op, RangeDigest, StreamMessageView, StreamState,
-    SyncRequest, WireError,
+    CatchupNote, CatchupState, ConfigureStream, DeleteRange, Op, RangeDigest, StreamMessageView,
+    StreamState, SyncRequest, WireError,
 };
 
 /// The number of attempts before a longer backoff.
@@ -65,6 +66,10 @@ pub(in crate::stream) struct Follower {
     position: Applied,
     /// The snapshot's state.
     state: StreamState,
+    /// The snapshot's settings.
+    settings: Option<Box<ConfigureStream>>,
+    /// The older snapshot after which the log now begins, if the log was lost and sent again.
+    log_base: Option<(Applied, StreamState)>,
     step: Step,
     /// The digest of the messages received for the current request, and its first sequence.
     digest: RangeDigest,
@@ -209,6 +214,8 @@ impl Follower {
         Self {
             position,
             state,
+            settings: None,
+            log_base: None,
             step: Step::AwaitingLeader { until: now },
             digest: RangeDigest::default(),
             requested_from: Sequence::ZERO,
@@ -474,7 +481,7 @@ impl Follower {
         let last =
             sequence == self.state.last && context.stored.node < context.limits.stored_bytes.get();
         NoSpace::check(context, if last { 1 } else { size.into() })?;
-        Ok(NoSpace::check_capacity(context, contents.retention.storage)?)
+        Ok(NoSpace::check_capacity(context, contents.retention.storage, 0)?)
     }
 
     const fn count(&mut self, sequences: u64, payload: &Bytes) {
@@ -552,6 +559,10 @@ impl Follower {
             return None;
         }
         self.abort(context, contents, "the replica goes on alone");
+        // The log supplies the later messages.
+        if let Some(base) = self.log_base.take() {
+            (self.position, self.state) = base;
+        }
         let (first, last) = (contents.index.last().next(), self.state.last);
         contents.skip_to(last);
         self.finish(context, contents, None);

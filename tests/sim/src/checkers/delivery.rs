@@ -184,7 +184,11 @@ impl Deliveries {
     pub(crate) fn has_released(&self, message: Sequence) -> bool {
         match self.config.ack_policy {
             AckPolicy::None => message <= self.last,
-            _ => self.acked.range(self.covering(message)).any(|ack| self.answered.contains(ack)),
+            // A cumulative ack takes a step for each exhausted message, and a crash may lose the last steps.
+            _ => self
+                .acked
+                .range(self.covering(message))
+                .any(|step| self.answered.range(self.covering(*step)).next().is_some()),
         }
     }
 

@@ -131,6 +131,16 @@ impl Cluster {
             .is_some_and(|status| status.role.is_some() && status.standing == RecoveryStatus::Whole)
     }
 
+    /// Whether no member has corrupt messages. A disk finds them in the background, and reads of them
+    /// fail until the repair.
+    fn is_repaired(&self, group: GroupId) -> bool {
+        let members = self.members_of(group).into_iter();
+        let mut stores = members.filter_map(|at| self.disks[at.0].store(group));
+        self.driver.is_none()
+            || self.is_lossy(group)
+            || stores.all(|store| store.first_lost().is_none())
+    }
+
     /// Every group that has not been removed.
     pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
         let gone = self.assigned.gone.clone();
@@ -154,15 +164,8 @@ impl Cluster {
             patience,
             Self::have_rejoined,
         );
-        // A disk finds corrupt messages in the background, and reads of them fail until the repair.
         self.wait_for("corrupt messages are repaired", patience, |cluster| {
-            cluster.groups().all(|group| {
-                let members = cluster.members_of(group).into_iter();
-                let mut stores = members.filter_map(|at| cluster.disks[at.0].store(group));
-                cluster.driver.is_none()
-                    || cluster.is_lossy(group)
-                    || stores.all(|store| store.first_lost().is_none())
-            })
+            cluster.groups().all(|group| cluster.is_repaired(group))
         });
         self.wait_for("every member is intact", patience, |cluster| {
             cluster.groups().all(|group| {
@@ -190,6 +193,7 @@ impl Cluster {
                     let leader = cluster.leader(group).filter(|_| cluster.is_lossy(group));
                     leader.and_then(|at| cluster.status(at, group)?.joining).is_none()
                         && cluster.is_healthy(group)
+                        && cluster.is_repaired(group)
                         && cluster.all_is_committed(group)
                         && cluster.replicas_agree(group)
                 };

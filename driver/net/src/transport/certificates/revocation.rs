@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::OpenOptions;
 use std::io::{ErrorKind, Write};
 
-use num_bigint::BigUint;
-use rcgen::{CertificateRevocationListParams, RevokedCertParams, SerialNumber};
+use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
 use time::{Duration, OffsetDateTime};
+use x509_parser::num_bigint::BigUint;
+use x509_parser::prelude::{CertificateRevocationList, ParsedExtension, parse_x509_crl};
 
 use super::{Authority, CertificateError, file_error, rcgen_error};
+use crate::transport::identity::parse;
 use crate::transport::pem;
-use crate::transport::x509::{Certificate, RevocationList};
 
 /// The file with one line for each issued certificate: its name and its serial number in hex.
 /// It finds the certificates whose files were replaced or moved away.
@@ -32,7 +33,8 @@ impl Authority {
         for serial in serials {
             revoked.entry(serial).or_insert(self.now);
         }
-        let previous = self.lists.iter().filter_map(|der| self.own_list(der)?.number);
+        let previous =
+            self.lists.iter().filter_map(|der| self.own_list(der)?.crl_number().cloned());
         let number = previous.max().unwrap_or_default() + 1_u8;
         let entry = |(serial, revocation_time): (BigUint, _)| RevokedCertParams {
             serial_number: SerialNumber::from(serial.to_bytes_be()),
@@ -46,7 +48,7 @@ impl Authority {
             crl_number: SerialNumber::from(number.to_bytes_be()),
             issuing_distribution_point: None,
             revoked_certs: revoked.into_iter().map(entry).collect(),
-            key_identifier_method: super::issuer::key_identifier(&self.own),
+            key_identifier_method: self.key_identifier(),
         };
         let list =
             params.signed_by(&self.issuer).map_err(|why| rcgen_error(&self.ca_file(), why))?;
@@ -97,16 +99,38 @@ impl Authority {
 
     /// The serial number of a certificate, if this CA issued it.
     fn serial(&self, certificate: &[u8]) -> Option<BigUint> {
-        let Certificate { issuer, serial, .. } = Certificate::parse(certificate).ok()?;
-        (issuer == self.own.subject).then_some(serial)
+        let certificate = parse(certificate).ok()?;
+        self.is_subject(certificate.issuer().as_raw()).then(|| certificate.serial.clone())
     }
 
     /// The serial numbers that this CA has revoked, each with the time of its revocation.
     fn revoked(&self) -> BTreeMap<BigUint, OffsetDateTime> {
-        self.lists.iter().filter_map(|der| self.own_list(der)).flat_map(|it| it.revoked).collect()
+        let mut revoked = BTreeMap::new();
+        for list in self.lists.iter().filter_map(|der| self.own_list(der)) {
+            for entry in list.iter_revoked_certificates() {
+                revoked.insert(entry.serial().clone(), entry.revocation_date.to_datetime());
+            }
+        }
+        revoked
     }
 
-    fn own_list(&self, der: &[u8]) -> Option<RevocationList> {
-        RevocationList::parse(der).ok().filter(|list| list.issuer == self.own.subject)
+    fn own_list<'a>(&self, der: &'a [u8]) -> Option<CertificateRevocationList<'a>> {
+        let (_, list) = parse_x509_crl(der).ok()?;
+        self.is_subject(list.issuer().as_raw()).then_some(list)
+    }
+
+    fn is_subject(&self, name: &[u8]) -> bool {
+        parse(&self.authorities[self.own]).is_ok_and(|own| own.subject().as_raw() == name)
+    }
+
+    /// The identifier by which other tools find the CA of a revocation list.
+    fn key_identifier(&self) -> KeyIdMethod {
+        let own = parse(&self.authorities[self.own]).ok();
+        let mut extensions = own.iter().flat_map(|own| own.extensions());
+        let found = extensions.find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
+            _ => None,
+        });
+        found.map_or(KeyIdMethod::Sha256, KeyIdMethod::PreSpecified)
     }
 }

@@ -1,0 +1,175 @@
+//! Slows down exactly those who fill a queue.
+//!
+//! * A client *stalls*, and is not read, once it has added much to a congested route, or anything to
+//!   its account's full queue for a node. Another node asks for the latter with a frame, so that its
+//!   route keeps carrying the other accounts.
+//! * JetStream pauses for the subscriptions whose subscribers are all congested, on any node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::{replace, take};
+
+use jetwake::event::ClientEvent;
+
+use crate::Router;
+use crate::accounts::Space;
+use crate::connection::{ConnectionId, Peer};
+use crate::route::MAX_ROUTE_PENDING;
+use crate::table::Key;
+
+/// The unwritten bytes from which a connection is congested, until half of them are written.
+pub(crate) const HIGH_MARK: usize = 8 << 20;
+/// The bytes that one client may add to a congested route, and the clients of one account.
+const CLIENT_EXCESS: usize = 1 << 20;
+const ACCOUNT_EXCESS: usize = 32 << 20;
+/// The bytes of one account's deliveries on a congested route at which a subscription there pauses
+/// them, even if it also has a subscriber that keeps up.
+const SUBSCRIPTION_EXCESS: usize = 32 << 20;
+/// The bytes at which all its deliveries pause. That takes another filter whose subscriber keeps up.
+const DELIVERY_EXCESS: usize = 96 << 20;
+
+/// The queue that a stalled connection waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Wait {
+    Route(ConnectionId),
+    /// That of an account for the node behind a route.
+    Peer(ConnectionId, Space),
+    /// That of the account with this number for the local node.
+    Node(u32),
+}
+
+/// The bytes that were added to a route since it became congested.
+#[derive(Debug, Default)]
+pub(crate) struct Excess {
+    clients: BTreeMap<ConnectionId, usize>,
+    accounts: BTreeMap<Space, usize>,
+    deliveries: BTreeMap<Space, usize>,
+}
+
+/// The effects of the current input.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Pressure {
+    /// Its sender, if that is a client.
+    pub(crate) client: Option<ConnectionId>,
+    pub(crate) wait: Option<Wait>,
+    /// Whether it went to a client with more than three quarters of `max_pending` unwritten.
+    pub(crate) slow_client: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Congestion {
+    pub(crate) pressure: Pressure,
+    pub(crate) stalled: BTreeSet<(Wait, ConnectionId)>,
+    /// The entries that the node or the routes know as congested.
+    entries: BTreeSet<usize>,
+    /// The accounts whose deliveries are all paused.
+    accounts: BTreeSet<Space>,
+}
+
+impl Router {
+    /// Counts the bytes that an account has added to a congested route.
+    pub(crate) fn add_excess(&mut self, id: ConnectionId, space: Space, bytes: usize) {
+        let connection = &mut self.connections[id.0];
+        let (pending, pressure) = (connection.pending(), &mut self.congestion.pressure);
+        let Peer::Route(route) = &mut connection.peer else { return };
+        let Excess { clients, accounts, deliveries } = &mut route.excess;
+        let account =
+            if pressure.client.is_some() { accounts } else { deliveries }.entry(space).or_default();
+        *account += bytes;
+        // A route that waited for another route could deadlock.
+        if let Some(client) = pressure.client {
+            let own = clients.entry(client).or_default();
+            *own += bytes;
+            if *own >= CLIENT_EXCESS
+                || *account >= ACCOUNT_EXCESS
+                || pending >= MAX_ROUTE_PENDING / 2
+            {
+                pressure.wait = Some(Wait::Route(id));
+            }
+        } else if *account >= DELIVERY_EXCESS && self.congestion.accounts.insert(space) {
+            self.alert_node(space, ClientEvent::Congested(true));
+        }
+    }
+
+    /// Whether a queue that an input has filled still exists. The same input may have closed a route.
+    pub(crate) fn is_full(&self, wait: Wait) -> bool {
+        match wait {
+            Wait::Route(id) | Wait::Peer(id, _) => self.connections[id.0].closed.is_none(),
+            Wait::Node(_) => true,
+        }
+    }
+
+    /// Lets the connections that wait for a queue read again.
+    pub(crate) fn resume(&mut self, wait: Wait) {
+        let all = (wait, ConnectionId(0))..=(wait, ConnectionId::GONE);
+        for (_, id) in self.congestion.stalled.extract_if(all, |_| true).collect::<Vec<_>>() {
+            let connection = &mut self.connections[id.0];
+            (connection.waits_for, connection.last_input) = (None, self.now);
+            self.wake(id);
+        }
+    }
+
+    /// Ends a connection's congestion.
+    pub(crate) fn relieve(&mut self, id: ConnectionId) {
+        let connection = &mut self.connections[id.0];
+        if !take(&mut connection.is_congested) {
+            return;
+        }
+        if let Peer::Route(route) = &mut connection.peer {
+            for space in take(&mut route.excess).deliveries.into_keys() {
+                if self.congestion.accounts.remove(&space) {
+                    self.alert_node(space, ClientEvent::Congested(false));
+                }
+            }
+            self.resume(Wait::Route(id));
+        }
+        for entry in self.congestion.entries.clone() {
+            self.review_congestion(entry);
+        }
+    }
+
+    /// Tells the routes and the node if all subscribers of an entry have become congested, or no longer are.
+    pub(crate) fn review_congestion(&mut self, id: usize) {
+        let is_congested =
+            |it: ConnectionId| self.connections.get(it.0).is_some_and(|it| it.is_congested);
+        let entry = &mut self.table.entries[id];
+        let mut clients = entry.clients.iter().map(|it| self.table.subscriptions[*it].connection);
+        let here = clients.all(is_congested);
+        let everywhere = here
+            && entry.has_clients()
+            && entry
+                .routes
+                .iter()
+                .all(|(route, it)| it.clients == 0 || it.are_congested || is_congested(*route));
+        let is_overfull = |id: ConnectionId| {
+            let Some(Peer::Route(route)) = self.connections.get(id.0).map(|it| &it.peer) else {
+                return false;
+            };
+            route.excess.deliveries.get(&entry.key.space) >= Some(&SUBSCRIPTION_EXCESS)
+        };
+        // A queue group's messages go to its other members.
+        let everywhere = everywhere
+            || entry.key.queue.is_empty()
+                && entry.routes.iter().any(|(id, it)| it.clients > 0 && is_overfull(*id));
+        let here = here && !entry.clients.is_empty();
+        let before = (
+            replace(&mut entry.is_congested_here, here),
+            replace(&mut entry.is_congested, everywhere),
+        );
+        if before == (here, everywhere) {
+            return;
+        }
+        let (key, members, known) =
+            (entry.key.clone(), entry.local(), &mut self.congestion.entries);
+        let _ = if here || everywhere { known.insert(id) } else { known.remove(&id) };
+        if before.0 != here {
+            self.announce(&key, members);
+        }
+        if before.1 != everywhere {
+            let Key { space, subject, queue } = key;
+            self.alert_node(
+                space,
+                ClientEvent::InterestCongested { subject, queue, congested: everywhere },
+            );
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! The bytes that wait for a connection. The receivers of a large message share its payload.
+//!
+//! Invariant: a shared payload counts once, until the last connection has written or dropped it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::mem::take;
+
+use bytes::Bytes;
+
+/// The size from which a payload is shared instead of copied.
+pub(crate) const SHARED_FROM: usize = 4096;
+/// The size at which a buffer stops growing, and the amount that a driver takes at once.
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// The shared payloads, each with the number of connections that hold it.
+#[derive(Debug, Default)]
+pub(crate) struct Payloads {
+    /// By the address of their bytes, which each entry keeps in use.
+    all: BTreeMap<usize, (Bytes, usize)>,
+    pub(crate) bytes: usize,
+}
+
+impl Payloads {
+    fn hold(&mut self, payload: &Bytes) -> usize {
+        let id = payload.as_ptr().addr();
+        let add = || {
+            self.bytes += payload.len();
+            (payload.clone(), 0)
+        };
+        self.all.entry(id).or_insert_with(add).1 += 1;
+        id
+    }
+
+    /// Returns the payload's length.
+    fn release(&mut self, id: usize) -> usize {
+        let Some((payload, holders)) = self.all.get_mut(&id) else { return 0 };
+        let length = payload.len();
+        *holders -= 1;
+        if *holders == 0 {
+            self.all.remove(&id);
+            self.bytes -= length;
+        }
+        length
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Output {
+    chunks: VecDeque<Bytes>,
+    /// The bytes after the last chunk.
+    tail: Vec<u8>,
+    /// The totals of the bytes that have left `tail`, and that the driver has written.
+    sealed: usize,
+    written: usize,
+    /// The unwritten shared payloads, each with the value of `sealed` at its end.
+    shared: VecDeque<(usize, usize)>,
+    shared_bytes: usize,
+}
+
+impl Output {
+    pub(crate) const fn pending(&self) -> usize {
+        self.sealed - self.written + self.tail.len()
+    }
+
+    /// The pending bytes that no other connection shares.
+    pub(crate) const fn own(&self) -> usize {
+        self.pending().saturating_sub(self.shared_bytes)
+    }
+
+    /// The buffer to append to.
+    pub(crate) fn buffer(&mut self) -> &mut Vec<u8> {
+        if self.tail.len() >= CHUNK_BYTES {
+            self.seal();
+        }
+        &mut self.tail
+    }
+
+    fn seal(&mut self) {
+        if !self.tail.is_empty() {
+            self.sealed += self.tail.len();
+            self.chunks.push_back(take(&mut self.tail).into());
+        }
+    }
+
+    pub(crate) fn share(&mut self, payloads: &mut Payloads, payload: &Bytes) {
+        self.seal();
+        let id = payloads.hold(payload);
+        self.sealed += payload.len();
+        self.shared_bytes += payload.len();
+        self.shared.push_back((id, self.sealed));
+        self.chunks.push_back(payload.clone());
+    }
+
+    pub(crate) fn take_all(&mut self) -> Vec<u8> {
+        self.seal();
+        Vec::from(take(&mut self.chunks)).concat()
+    }
+
+    pub(crate) fn take_chunks(&mut self) -> VecDeque<Bytes> {
+        if self.chunks.is_empty() || self.pending() <= 4 * CHUNK_BYTES {
+            self.seal();
+            return take(&mut self.chunks);
+        }
+        let mut bytes = 0;
+        let fits = |chunk: &&Bytes| {
+            bytes += chunk.len();
+            bytes <= 4 * CHUNK_BYTES
+        };
+        let count = self.chunks.iter().take_while(fits).count();
+        self.chunks.drain(..count.max(1)).collect()
+    }
+
+    pub(crate) fn written(&mut self, payloads: &mut Payloads, bytes: usize) {
+        self.written = self.written.saturating_add(bytes).min(self.sealed);
+        while let Some((id, _)) = self.shared.pop_front_if(|(_, end)| *end <= self.written) {
+            self.shared_bytes -= payloads.release(id);
+        }
+        if self.pending() == 0 {
+            *self = Self::default();
+        }
+    }
+
+    /// Stops counting the shared payloads, because the connection is closed.
+    pub(crate) fn release(&mut self, payloads: &mut Payloads) {
+        take(&mut self.shared).into_iter().for_each(|(id, _)| _ = payloads.release(id));
+    }
+}

@@ -1,0 +1,168 @@
+//! Decides what a user may do. A denial always wins, and no check grows with the number of rules.
+//!
+//! Upstream: `canSubscribe`, `checkDenySub` and `pubAllowed` in `client.go`.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use jetwake::subject::{is_subset, matches};
+use jetwake::{FilterTree, Time};
+
+use crate::access::User;
+
+/// The memory of a permitted response, besides its subject.
+const RESPONSE_BYTES: usize = 96;
+
+/// The rules for one subject filter.
+#[derive(Debug, Default)]
+struct Rule {
+    filter: Box<[u8]>,
+    /// Whether a rule names no queue group.
+    is_plain: bool,
+    /// The filters for queue groups.
+    queues: Vec<Box<[u8]>>,
+}
+
+#[derive(Debug)]
+struct RuleSet(FilterTree<Rule>);
+
+impl RuleSet {
+    fn new(rules: &[String]) -> Self {
+        let mut tree = FilterTree::<Rule>::default();
+        for text in rules {
+            let mut words = text.split_ascii_whitespace().map(str::as_bytes);
+            let filter = words.next().unwrap_or_default();
+            let mut rule =
+                Rule { filter: filter.into(), ..tree.remove(filter).unwrap_or_default() };
+            match words.next() {
+                Some(queue) => rule.queues.push(queue.into()),
+                None => rule.is_plain = true,
+            }
+            tree.insert(filter, rule);
+        }
+        Self(tree)
+    }
+
+    /// Whether a matching rule `holds`. A wildcard in the subject is an ordinary token.
+    fn any(&self, subject: &[u8], holds: impl Fn(&Rule) -> bool) -> bool {
+        let mut found = false;
+        if !self.0.is_empty() {
+            self.0.matching(subject, &mut |rule| found |= holds(rule));
+        }
+        found
+    }
+}
+
+/// A user with indexed permissions. All its connections share it.
+#[derive(Debug)]
+pub(crate) struct Policy {
+    pub(crate) user: Arc<User>,
+    may_publish: Option<RuleSet>,
+    may_not_publish: RuleSet,
+    may_subscribe: Option<RuleSet>,
+    may_not_subscribe: RuleSet,
+}
+
+impl Policy {
+    pub(crate) fn new(user: Arc<User>) -> Self {
+        let (publish, subscribe) = (&user.permissions.publish, &user.permissions.subscribe);
+        Self {
+            may_publish: publish.allow.as_deref().map(RuleSet::new),
+            may_not_publish: RuleSet::new(&publish.deny),
+            may_subscribe: subscribe.allow.as_deref().map(RuleSet::new),
+            may_not_subscribe: RuleSet::new(&subscribe.deny),
+            user,
+        }
+    }
+
+    pub(crate) fn allows_publish(&self, subject: &[u8]) -> bool {
+        self.may_publish.as_ref().is_none_or(|rules| rules.any(subject, |rule| rule.is_plain))
+            && !self.may_not_publish.any(subject, |_| true)
+    }
+
+    /// Whether a subscriber in this queue group must not get a subject.
+    pub(crate) fn hides(&self, subject: &[u8], queue: &[u8]) -> bool {
+        self.may_not_subscribe.any(subject, |rule| {
+            rule.is_plain || !queue.is_empty() && rule.queues.iter().any(|it| matches(it, queue))
+        })
+    }
+
+    /// A filter that is denied only in part is allowed, and each delivery is checked.
+    pub(crate) fn allows_subscription(&self, filter: &[u8], queue: &[u8]) -> bool {
+        let is_allowed = self.may_subscribe.as_ref().is_none_or(|rules| {
+            // Rules that name queue groups limit a queue subscription, even beside a plain rule.
+            let by_queue = !queue.is_empty() && rules.any(filter, |rule| !rule.queues.is_empty());
+            rules.any(filter, |rule| {
+                let names = || rule.queues.iter().any(|it| is_subset(queue, it));
+                is_subset(filter, &rule.filter) && if by_queue { names() } else { rule.is_plain }
+            })
+        });
+        is_allowed && !self.hides(filter, queue)
+    }
+}
+
+/// The policies of the connected users, by the address of the driver's [`User`]. A policy keeps
+/// that address in use.
+#[derive(Debug, Default)]
+pub(crate) struct Policies {
+    known: BTreeMap<usize, Weak<Policy>>,
+    prune_at: usize,
+}
+
+impl Policies {
+    pub(crate) fn of(&mut self, user: Arc<User>) -> Arc<Policy> {
+        if self.known.len() >= self.prune_at {
+            self.known.retain(|_, policy| policy.strong_count() > 0);
+            self.prune_at = 2 * self.known.len() + 64;
+        }
+        let known = self.known.entry(Arc::as_ptr(&user).addr()).or_default();
+        let policy = known.upgrade().unwrap_or_else(|| Arc::new(Policy::new(user)));
+        *known = Arc::downgrade(&policy);
+        policy
+    }
+}
+
+/// The reply subjects to which a client with `allow_responses` may publish.
+#[derive(Debug, Default)]
+pub(crate) struct Responses {
+    /// The expiry and the remaining uses of each.
+    open: BTreeMap<Box<[u8]>, (Time, u64)>,
+    prune_at: usize,
+    pub(crate) bytes: usize,
+}
+
+impl Responses {
+    /// Notes the reply subject of a message that the client receives.
+    pub(crate) fn allow(&mut self, policy: &Policy, now: Time, reply: &[u8]) {
+        let Some((uses @ 1.., time)) = policy.user.permissions.responses else { return };
+        if reply.is_empty() || policy.allows_publish(reply) {
+            return;
+        }
+        if self.open.len() >= self.prune_at {
+            self.expire(now);
+        }
+        if self.open.insert(reply.into(), (now + time, uses)).is_none() {
+            self.bytes += reply.len() + RESPONSE_BYTES;
+        }
+    }
+
+    pub(crate) fn expire(&mut self, now: Time) {
+        for (reply, _) in self.open.extract_if(.., |_, (until, _)| *until <= now) {
+            self.bytes -= reply.len() + RESPONSE_BYTES;
+        }
+        self.prune_at = 2 * self.open.len() + 64;
+    }
+
+    /// Uses up one response. Returns whether there was one.
+    pub(crate) fn take(&mut self, now: Time, subject: &[u8]) -> bool {
+        let Some((_, uses)) = self.open.get_mut(subject).filter(|(until, _)| now < *until) else {
+            return false;
+        };
+        *uses -= 1;
+        if *uses == 0 {
+            self.open.remove(subject);
+            self.bytes -= subject.len() + RESPONSE_BYTES;
+        }
+        true
+    }
+}

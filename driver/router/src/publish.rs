@@ -1,0 +1,252 @@
+//! Authorizes a client's message, and everything that it asks JetStream to publish in its name.
+//!
+//! Invariant: JetStream gets an API request only with this router's description of its client.
+
+use jetwake::subject::{TICKET, is_valid_publish, needs_operator};
+use serde_json::json;
+
+use crate::Router;
+use crate::access::{Role, Rules};
+use crate::accounts::Space;
+use crate::client::quoted;
+use crate::connection::ConnectionId;
+use crate::forward::Origin;
+use crate::frame::{Audience, Frame, Routed};
+use crate::protocol::{Connect, Message, Violation, with_field};
+use crate::trace::Wish;
+
+/// A reply subject with one of these prefixes could make a responder send a privileged request.
+const RESERVED_REPLIES: [&[u8]; 5] = [b"$JS.", b"$SYS.REQ.", b"_R_.", b"_GR_.", TICKET];
+/// The response to an API request in an account without JetStream.
+const NO_JETSTREAM: &[u8] = br#"{"type":"io.nats.jetstream.api.v1.account_info_response","error":{"code":503,"err_code":10039,"description":"JetStream not enabled for account"}}"#;
+const MONITORING: &[u8] = b"$SYS.REQ.SERVER.";
+const API: &[u8] = b"$JS.API.";
+const RESTORE: &[u8] = b"$JS.SNAPSHOT.RESTORE.";
+const DEAD_LETTER: &str = "jetwake.dead_letter";
+
+fn is_below(subject: &[u8], calls: [&[u8]; 2]) -> bool {
+    subject.strip_prefix(API).is_some_and(|it| calls.iter().any(|call| it.starts_with(call)))
+}
+
+/// The strings that follow the key for dead letters anywhere in a request. It looks at no structure, so
+/// that no repeated key or letter case can make JetStream find one that this function has missed.
+fn dead_letter_subjects(json: &[u8]) -> Vec<Option<String>> {
+    let (mut found, mut follows_key, mut rest) = (Vec::new(), false, json);
+    while let Some(start) = memchr::memchr(b'"', rest) {
+        let mut end = start + 1;
+        while let Some(byte) = rest.get(end).filter(|byte| **byte != b'"') {
+            end += 1 + usize::from(*byte == b'\\');
+        }
+        let Some(literal) = rest.get(start..=end) else { break };
+        let text = serde_json::from_slice::<String>(literal).ok();
+        let is_value = follows_key && rest[..start].trim_ascii() == b":";
+        follows_key = text.as_deref() == Some(DEAD_LETTER);
+        found.extend(is_value.then_some(text));
+        rest = &rest[end + 1..];
+    }
+    found
+}
+
+impl Router {
+    /// Removes this server's JetStream domain from a subject.
+    pub(crate) fn without_domain(&self, subject: &[u8]) -> Option<Vec<u8>> {
+        let domain = Some(self.identity.domain.as_bytes()).filter(|domain| !domain.is_empty())?;
+        let rest = subject.strip_prefix(b"$JS.")?.strip_prefix(domain)?.strip_prefix(b".API.")?;
+        let is_bucket = rest.starts_with(b"$KV.") || rest.starts_with(b"$OBJ.");
+        Some([if is_bucket { b"" } else { API }, rest].concat())
+    }
+
+    pub(crate) fn handle_publish(
+        &mut self,
+        id: ConnectionId,
+        message: Message<'_>,
+    ) -> Result<(), Violation> {
+        let mapped = self.without_domain(message.subject);
+        let message = Message { subject: mapped.as_deref().unwrap_or(message.subject), ..message };
+        self.count_received(id, message.size());
+        let client = self.client_mut(id);
+        let space = client.space;
+        if !message.header.is_empty() && !client.connect.headers {
+            return Err("message headers not supported");
+        }
+        match Wish::of(message.header) {
+            Some(wish) if !is_valid_publish(wish.destination) && wish.is_dry_run => return Ok(()),
+            Some(wish) if is_valid_publish(wish.destination) => {
+                if !self.may_name(id, wish.destination) {
+                    self.deny_publish(id, "to", wish.destination);
+                    return Ok(());
+                }
+                self.begin_trace(id, space, &message, b"");
+            }
+            _ => {}
+        }
+        if self.authorize(id, &message) {
+            self.publish(id, message);
+        }
+        self.end_trace();
+        Ok(())
+    }
+
+    /// Whether a client may have the server publish to a subject. A permitted response does not count.
+    fn may_name(&mut self, id: ConnectionId, subject: &[u8]) -> bool {
+        let mapped = self.without_domain(subject);
+        let subjects = [subject, mapped.as_deref().unwrap_or(subject)];
+        let policy = self.client_mut(id).policy.as_ref();
+        policy.is_some_and(|policy| subjects.iter().all(|it| policy.allows_publish(it)))
+    }
+
+    fn deny_publish(&mut self, id: ConnectionId, how: &str, subject: &[u8]) {
+        let text = format!("Permissions Violation for Publish {how} {}", quoted(subject));
+        self.traces.current.iter_mut().for_each(|trace| trace.refuse(&text));
+        self.deny(id, &text);
+    }
+
+    /// Returns whether a client may send a message. If not, it tells the client.
+    fn authorize(&mut self, id: ConnectionId, message: &Message<'_>) -> bool {
+        let (now, Message { subject, reply, payload, .. }) = (self.now, *message);
+        let client = self.client_mut(id);
+        let Some(policy) = &client.policy else { return false };
+        if !policy.allows_publish(subject) && !client.responses.take(now, subject) {
+            self.deny_publish(id, "to", subject);
+            return false;
+        }
+        if RESERVED_REPLIES.iter().any(|prefix| reply.starts_with(prefix)) {
+            self.deny_publish(id, "with Reply of", reply);
+            return false;
+        }
+        if !is_below(subject, [b"CONSUMER.CREATE.", b"CONSUMER.DURABLE."]) {
+            return true;
+        }
+        let is_denied =
+            |to: &Option<String>| to.as_ref().is_none_or(|to| !self.may_name(id, to.as_bytes()));
+        let Some(denied) = dead_letter_subjects(payload).into_iter().find(is_denied) else {
+            return true;
+        };
+        let denied = quoted(denied.unwrap_or_default().as_bytes());
+        let description = format!("{DEAD_LETTER}: Permissions Violation for Publish to {denied}");
+        self.note_denial(id, || description.clone());
+        let response = json!({
+            "type": "io.nats.jetstream.api.v1.consumer_create_response",
+            "error": { "code": 403, "err_code": 10012, "description": description },
+        });
+        self.write_ok(id);
+        self.answer(id, reply, b"", response.to_string().as_bytes());
+        false
+    }
+
+    fn publish(&mut self, id: ConnectionId, message: Message<'_>) {
+        let (Message { subject, reply, .. }, client) = (message, self.client_mut(id));
+        let (Connect { pedantic, no_responders, .. }, space) = (&client.connect, client.space);
+        let no_responders = *no_responders;
+        if *pedantic && !is_valid_publish(subject) {
+            self.write_error(id, "Invalid Publish Subject");
+        }
+        self.write_ok(id);
+        let is_received = self.send_for_client(id, message);
+        if reply.is_empty() {
+            return;
+        }
+        let is_operators = space == Space::System && is_received && needs_operator(subject);
+        let is_disabled = self.identity.jetstream && !self.accounts.has_jetstream(space);
+        if is_disabled && subject.starts_with(API) && !is_operators {
+            self.answer(id, reply, b"", NO_JETSTREAM);
+        } else if no_responders && !is_received {
+            let header = &[b"NATS/1.0 503\r\nNats-Subject: ", subject, b"\r\n\r\n"].concat();
+            self.answer(id, reply, header, b"");
+        }
+    }
+
+    /// Forwards a client's message as far as its role allows. Returns whether it has a receiver.
+    fn send_for_client(&mut self, id: ConnectionId, message: Message<'_>) -> bool {
+        let (to, number) = (message.subject, self.connections[id.0].number);
+        let client = self.client_mut(id);
+        let (space, role) = (client.space, client.user().map_or(Role::Application, |it| it.role));
+        let origin = Origin::Client(if client.connect.echo { 0 } else { number });
+        if to.split(|byte| *byte == b'.').any(<[u8]>::is_empty) {
+            return false;
+        }
+        if role != Role::Application && to.starts_with(MONITORING) && !message.reply.is_empty() {
+            if !self.traces.is_dry_run() {
+                self.queue_request(space, &message);
+                self.broadcast(&Frame::Request(space, message));
+            }
+            return true;
+        }
+        let has_jetstream = self.accounts.has_jetstream(space);
+        let for_clients = Routed { space, to, audience: Audience::Clients, message };
+        if has_jetstream
+            && to.starts_with(RESTORE)
+            && let Some(user) = self.client_mut(id).user()
+        {
+            // Only JetStream can read the dead-letter subjects in a backup, so it gets the user's rules.
+            let Rules { allow, deny } = &user.permissions.publish;
+            let allow = allow.as_ref().map_or(">".into(), |it| it.join(" "));
+            let header = with_field(message.header, "Jetwake-Allow", allow.as_bytes());
+            let header = &with_field(&header, "Jetwake-Deny", deny.join(" ").as_bytes());
+            let chunk = Routed {
+                space,
+                to,
+                audience: Audience::Nodes,
+                message: Message { header, ..message },
+            };
+            return self.forward(origin, &for_clients) | self.forward(origin, &chunk);
+        }
+        if !to.starts_with(API) || is_below(to, [b"CONSUMER.MSG.NEXT.", b"DIRECT.GET."]) {
+            let audience = if has_jetstream { Audience::All } else { Audience::Clients };
+            return self.forward(origin, &Routed { audience, ..for_clients });
+        }
+        let header =
+            &with_field(message.header, "Nats-Request-Info", self.describe_client(id).as_bytes());
+        let request = Message { header, ..message };
+        if role == Role::System && needs_operator(to) && !message.reply.is_empty() {
+            return self.send_operator_request(origin, request);
+        }
+        let is_received = self.forward(origin, &for_clients);
+        if !has_jetstream || needs_operator(to) && role != Role::Unrestricted {
+            return is_received;
+        }
+        // JetStream audits a request when it responds.
+        let unheard = message.reply.is_empty().then(|| self.tickets.unique(&self.identity));
+        let message = Message { reply: unheard.as_deref().unwrap_or(message.reply), ..request };
+        self.forward(origin, &Routed { space, to, audience: Audience::Nodes, message })
+            || is_received
+    }
+
+    /// The `client` of an audit advisory. Upstream: `ClientInfo` in `events.go`.
+    fn describe_client(&self, id: ConnectionId) -> String {
+        let connection = &self.connections[id.0];
+        let Some(client) = connection.client() else { return String::new() };
+        let mut info = json!({
+            "id": connection.number, "acc": self.accounts.name(client.space),
+            "host": client.address.map(|address| address.ip().to_canonical().to_string()),
+            "user": client.user().map(|user| &user.name), "name": client.connect.name,
+            "lang": client.connect.lang, "ver": client.connect.version, "server": self.identity.name,
+            "cluster": self.identity.cluster, "kind": "Client", "client_type": "nats",
+        });
+        if let Some(fields) = info.as_object_mut() {
+            fields.retain(|_, value| !value.is_null() && *value != "");
+        }
+        info.to_string()
+    }
+
+    /// Delivers the router's own response to the client that has sent the request.
+    fn answer(&mut self, id: ConnectionId, subject: &[u8], header: &[u8], payload: &[u8]) {
+        let (mut matched, space) = (Vec::new(), self.client_mut(id).space);
+        self.table.matching(space, subject, &mut matched);
+        let policy = self.connections[id.0].client().and_then(|client| client.policy.as_ref());
+        let entries = matched.iter().map(|entry| &self.table.entries[*entry]);
+        let entries =
+            entries.filter(|entry| policy.is_some_and(|it| !it.hides(subject, &entry.key.queue)));
+        let is_own = |it: &&usize| self.table.subscriptions[**it].is_open_at(id);
+        // As in nats-server, only one subscription gets a status.
+        let most = if header.is_empty() { usize::MAX } else { 1 };
+        let own: Vec<_> =
+            entries.flat_map(|entry| &entry.clients).filter(is_own).take(most).copied().collect();
+        for own in own.into_iter().filter(|_| !subject.is_empty()) {
+            // A delivery may close the client.
+            if self.table.subscriptions.get(own).is_some_and(|it| it.is_open_at(id)) {
+                self.deliver(own, Message { subject, reply: b"", header, payload }, None);
+            }
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Compares a new configuration with the running one, and describes it to the router and the node.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use jetwake::event::ClientEvent;
+use jetwake::options::AccountOptions;
+use jetwake_router::{Identity, Limits};
+use jetwake_tokio::settings::{JetStream, ServerConfig};
+
+use crate::config::Config;
+use crate::error::ServeError;
+use crate::login::Gate;
+use crate::server::most_sockets;
+
+/// The router's view of a configuration, given its view so far.
+pub(crate) fn describe(
+    config: &Config,
+    gate: &Gate,
+    address: SocketAddr,
+    mut identity: Identity,
+) -> Result<(Identity, Limits), ServeError> {
+    // The node knows an account by its position, so one that is removed keeps that.
+    let (with, without) = config.account_names();
+    let new: Vec<_> = with.into_iter().filter(|name| !identity.accounts.contains(name)).collect();
+    identity.accounts.extend(new);
+    if identity.accounts.len() > AccountOptions::MAX_COUNT {
+        let why = format!(
+            "expected at most {} with JetStream since the start",
+            AccountOptions::MAX_COUNT
+        );
+        return Err(ServeError::setting("accounts", why));
+    }
+    identity.accounts_without_jetstream = without;
+    identity.advertise = config.advertised(address.ip(), address.port());
+    identity.checks_logins = !config.logins.is_empty();
+    identity.auth_required = !gate.admits_anonymous();
+    identity.tls_required = config.tls.is_some();
+    identity.tls_verify = config.tls.as_ref().is_some_and(|tls| tls.verify);
+    let mut limits = config.limits.clone();
+    limits.auth_timeout += config.tls.as_ref().map_or(Duration::ZERO, |tls| tls.timeout);
+    limits.max_connections = limits.max_connections.min(most_sockets() / 8 * 7);
+    Ok((identity, limits))
+}
+
+/// Refuses a reload that gives clients without credentials more, as a truncated file would.
+pub(crate) fn check_stays_closed(old: &Config, new: &Config) -> Result<(), ServeError> {
+    let verifies = |it: &Config| it.tls.as_ref().is_some_and(|tls| tls.verify);
+    let opens = new.is_open() && (!old.is_open() || verifies(old) && !verifies(new))
+        || new.logins.is_empty() && !old.logins.is_empty();
+    if opens && (old.insecure_no_auth || !new.insecure_no_auth) {
+        let why =
+            "clients would no longer need credentials; if that is intended, restart the server";
+        return Err(ServeError::setting("authorization", why));
+    }
+    Ok(())
+}
+
+/// The names of the changed settings that a running server cannot apply.
+pub(crate) fn needing_restart(old: &Config, new: &Config) -> Result<Vec<String>, ServeError> {
+    let mut names = match (old.node_config()?, new.node_config()?) {
+        (Some(before), Some(after)) if old.is_clustered() == new.is_clustered() => {
+            fixed_part(before).needing_restart(&fixed_part(after))
+        }
+        (None, None) => Vec::new(),
+        _ => vec!["jetstream or cluster".into()],
+    };
+    let differences = [
+        ("server_name", old.server_name != new.server_name),
+        ("host", old.host != new.host),
+        ("port", old.port != new.port),
+        ("http", old.http != new.http),
+        ("domain", old.domain != new.domain),
+        ("cluster.name", old.cluster_name() != new.cluster_name()),
+        ("pid_file", old.pid_file != new.pid_file),
+        ("ports_file_dir", old.ports_file_dir != new.ports_file_dir),
+    ];
+    names
+        .extend(differences.iter().filter(|(_, differs)| *differs).map(|(name, _)| (*name).into()));
+    Ok(names)
+}
+
+/// Clears the settings that [`node_events`] applies.
+fn fixed_part(mut node: ServerConfig) -> ServerConfig {
+    node.settings.limits.message = Default::default();
+    if let Some(JetStream { accounts, tags, max_memory_store, max_file_store, .. }) =
+        &mut node.jetstream
+    {
+        (*accounts, *tags, *max_memory_store, *max_file_store) = Default::default();
+    }
+    node
+}
+
+/// The events that bring a running node up to date.
+pub(crate) fn node_events(
+    old: &Config,
+    new: &Config,
+    node: &ServerConfig,
+    identity: &Identity,
+) -> Vec<ClientEvent> {
+    let options = |name: &String| new.accounts.get(name).cloned().unwrap_or_default().options(name);
+    let mut events = vec![
+        ClientEvent::SystemAccount(identity.checks_logins),
+        ClientEvent::ServeAccounts(identity.accounts.iter().map(options).collect()),
+        ClientEvent::MaxMessage(node.settings.limits.message),
+    ];
+    let changed = new.jetstream.as_ref().filter(|_| old.jetstream != new.jetstream);
+    events.extend(changed.map(|it| ClientEvent::Capacity(it.server(&node.settings).into())));
+    events
+}

@@ -1,0 +1,96 @@
+//! TLS for clients: the server's certificate, and the check of theirs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jetwake_net::transport::authorities::{Authorities, Purpose, REVOKED};
+use jetwake_net::transport::pem;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
+use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::{RootCertStore, ServerConfig, crypto};
+use tokio_rustls::server::TlsStream;
+
+use crate::config::ClientTls;
+use crate::error::ServeError;
+
+const KEYS: &str =
+    "keys must be RSA with 2,048 bits or more, P-256, P-384 or Ed25519, and not P-521";
+/// Parts of the errors of rustls, each with a remedy.
+const REMEDIES: [(&str, &str); 6] = [
+    ("UnsupportedCertVersion", "issue it again as X.509 version 3, by giving it any extension"),
+    ("CaUsedAsEndEntity", "issue it again with CA:FALSE"),
+    ("UnsupportedSignatureAlgorithm", KEYS),
+    ("parse private key", KEYS),
+    ("no certificates", "the client has none, or one with a key of P-521, which it must replace"),
+    ("peer is incompatible", "the client must support TLS 1.3"),
+];
+
+fn explain(error: &dyn std::fmt::Display) -> String {
+    let text = error.to_string();
+    let remedy = REMEDIES.iter().find(|(part, _)| text.contains(part));
+    remedy.map_or_else(|| text.clone(), |(_, remedy)| format!("{text}: {remedy}"))
+}
+
+/// A client's certificates, and the time at which they were accepted.
+pub(crate) struct Proof(Vec<CertificateDer<'static>>, UnixTime);
+
+pub(crate) struct Tls {
+    acceptor: TlsAcceptor,
+    /// The issuers of the clients' certificates, if they need any.
+    authorities: Option<Authorities>,
+    /// Whether the handshake precedes `INFO`.
+    pub(crate) is_first: bool,
+    pub(crate) timeout: Duration,
+}
+
+impl Tls {
+    pub(crate) fn load(tls: &ClientTls) -> Result<Self, ServeError> {
+        let invalid = |why: &dyn std::fmt::Display| ServeError::setting("tls", explain(why));
+        let provider = Arc::new(crypto::ring::default_provider());
+        let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
+        let builder = builder.with_safe_default_protocol_versions().map_err(|why| invalid(&why))?;
+        let (builder, authorities) = match (&tls.ca_file, tls.verify) {
+            (_, false) => (builder.with_no_client_auth(), None),
+            (None, true) => return Err(invalid(&"verify needs a ca_file")),
+            (Some(file), true) => {
+                let authorities = Authorities::load(file).map_err(|why| invalid(&why))?;
+                let mut roots = RootCertStore::empty();
+                roots.add_parsable_certificates(authorities.certificates.clone());
+                let verifier =
+                    WebPkiClientVerifier::builder_with_provider(roots.into(), provider).build();
+                let verifier =
+                    verifier.map_err(|why| invalid(&format!("{}: {why}", file.display())))?;
+                (builder.with_client_cert_verifier(verifier), Some(authorities))
+            }
+        };
+        let chain = pem::certificates(&tls.cert_file).map_err(|why| invalid(&why))?;
+        let key = pem::key(&tls.key_file).map_err(|why| invalid(&why))?;
+        let config = builder.with_single_cert(chain, key).map_err(|why| {
+            invalid(&format!("{} and {}: {why}", tls.cert_file.display(), tls.key_file.display()))
+        })?;
+        let acceptor = Arc::new(config).into();
+        Ok(Self { acceptor, authorities, is_first: tls.handshake_first, timeout: tls.timeout })
+    }
+
+    /// Performs a handshake. An error is the cause of the refusal.
+    pub(crate) async fn accept(
+        &self,
+        stream: TcpStream,
+    ) -> Result<(TlsStream<TcpStream>, Option<Proof>), String> {
+        let stream = self.acceptor.accept(stream).await.map_err(|why| explain(&why))?;
+        let Some(authorities) = &self.authorities else { return Ok((stream, None)) };
+        let proof = Proof(
+            stream.get_ref().1.peer_certificates().unwrap_or_default().into(),
+            UnixTime::now(),
+        );
+        authorities.check(&proof.0, Purpose::Client, proof.1)?;
+        Ok((stream, Some(proof)))
+    }
+
+    pub(crate) fn revokes(&self, Proof(chain, time): &Proof) -> bool {
+        let check = |it: &Authorities| it.check(chain, Purpose::Client, *time);
+        self.authorities.as_ref().is_some_and(|it| check(it).is_err_and(|why| why == REVOKED))
+    }
+}

@@ -1,0 +1,148 @@
+//! Random differential tests of `jetwake serve` and nats-server. See `docs/differential.md`.
+
+mod configurations;
+mod routing;
+
+use std::fmt::Debug;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use jetwake::random::Random;
+use tokio::time::Instant;
+
+use crate::bed;
+use crate::support::{PATIENCE, Ports, Processes, deref_to_processes, jetwake, utf8};
+
+#[derive(Clone, Copy, PartialEq)]
+enum System {
+    Nats,
+    Jetwake,
+}
+
+struct Servers {
+    system: System,
+    processes: Processes,
+    ports: Ports,
+}
+
+deref_to_processes!(Servers, processes);
+
+impl Servers {
+    fn new(system: System) -> Self {
+        Self { system, processes: Processes::new(|at| format!("n{at}")), ports: Ports::claim() }
+    }
+
+    fn configure(&self, at: usize, text: &str) {
+        let text = format!("server_name: n{at}\nlisten: {}\n{text}", self.ports.address(at));
+        std::fs::write(self.file(at, "conf"), text).unwrap();
+    }
+
+    /// Returns whether the server accepts its configuration.
+    fn start(&mut self, at: usize, flags: &[&str], variables: &[(&str, &str)]) -> bool {
+        static NATS: OnceLock<PathBuf> = OnceLock::new();
+        let build = || bed::build("bed", "go.mod", "github.com/nats-io/nats-server/v2", "upstream");
+        let mut command = match self.system {
+            System::Nats => Command::new(NATS.get_or_init(build)),
+            System::Jetwake => {
+                jetwake(&["serve", "--dir", utf8(&self.dir(at)), "--until-stdin-closes"])
+            }
+        };
+        command.arg("-c").arg(self.file(at, "conf")).args(flags).envs(variables.iter().copied());
+        self.launch(at, &mut command);
+        self.succeeds(at, "Server is ready")
+    }
+
+    /// Waits until a server logs its success, refuses a reload, or exits.
+    fn succeeds(&mut self, at: usize, success: &str) -> bool {
+        let start = Instant::now();
+        loop {
+            let has_exited = self.process_mut(at).child.try_wait().unwrap().is_some();
+            let log = self.log(at);
+            assert!(start.elapsed() < PATIENCE && !log.contains("panicked"), "expected {success}");
+            if has_exited
+                || [success, "Failed to reload", "reload failed"].iter().any(|it| log.contains(it))
+            {
+                return log.contains(success);
+            }
+            std::thread::sleep(Duration::from_millis(2));
+        }
+    }
+
+    /// `None` if the server refuses these fields of `CONNECT`.
+    fn connect(&self, at: usize, fields: &str) -> Option<Client> {
+        let stream = TcpStream::connect(self.ports.address(at)).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).and(stream.set_nodelay(true)).unwrap();
+        let mut client = Client { stream: BufReader::new(stream), received: Vec::new() };
+        client.may(&format!("CONNECT {{{fields}\"verbose\":false}}|")).then_some(client)
+    }
+}
+
+struct Client {
+    stream: BufReader<TcpStream>,
+    /// The subscription id and the payload of each message.
+    received: Vec<(String, String)>,
+}
+
+impl Client {
+    /// Sends a text with `|` for a line end. The next read notices a closed connection.
+    fn send(&mut self, text: &str) {
+        let _ = self.stream.get_mut().write_all(text.replace('|', "\r\n").as_bytes());
+    }
+
+    /// Reads one operation; `None` if the server has closed the connection.
+    fn read(&mut self) -> Option<String> {
+        let line = match self.stream.by_ref().lines().next()? {
+            Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => return None,
+            line => line.unwrap(),
+        };
+        match line.split(' ').collect::<Vec<_>>()[..] {
+            ["PING"] => self.send("PONG|"),
+            ["MSG", _, sid, ..] => {
+                let payload = self.read()?;
+                self.received.push((sid.into(), payload));
+            }
+            _ => {}
+        }
+        Some(line)
+    }
+
+    /// Sends operations, and returns whether the server has processed them without an error.
+    fn may(&mut self, text: &str) -> bool {
+        self.send(&format!("{text}PING|"));
+        let mut is_allowed = true;
+        while let Some(line) = self.read() {
+            if line == "PONG" {
+                return is_allowed;
+            }
+            is_allowed &= !line.starts_with("-ERR");
+        }
+        false
+    }
+}
+
+fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
+    choices[random.below(choices.len())]
+}
+
+/// Compares the script of each seed. It shrinks the first that differs, and fails with it.
+fn run<Step: Clone + Debug>(
+    draw: impl Fn(&mut Random) -> Vec<Step>,
+    mut compare: impl FnMut(&[Step]) -> Result<(), String>,
+) {
+    for seed in crate::random::seeds(0..20) {
+        let mut script = draw(&mut Random::new(seed));
+        let Err(mut difference) = compare(&script) else { continue };
+        for at in (0..script.len()).rev() {
+            let shorter = [&script[..at], &script[at + 1..]].concat();
+            if let Err(found) = compare(&shorter) {
+                (script, difference) = (shorter, found);
+            }
+        }
+        let steps: Vec<_> = script.iter().map(|step| format!("{step:?}")).collect();
+        panic!("seed {seed}: {difference}\n{}", steps.join("\n"));
+    }
+}
