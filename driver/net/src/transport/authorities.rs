@@ -44,12 +44,13 @@ impl Authorities {
     /// # Errors
     /// [`TlsError`] names the file.
     pub fn load(path: &Path) -> Result<Self, TlsError> {
+        let certificates = pem::certificates(path)?;
         let lists: Vec<CertificateRevocationListDer<'_>> = pem::sections(path, REVOCATIONS)?;
         let lists = lists.iter().map(|der| OwnedCertRevocationList::from_der(der).map(Into::into));
         let lists = lists
             .collect::<Result<_, _>>()
             .map_err(|why| TlsError::file(path, REVOCATIONS, why))?;
-        Ok(Self { certificates: pem::certificates(path)?, lists })
+        Ok(Self { certificates, lists })
     }
 
     /// Checks a certificate, which its intermediates follow.
