@@ -1,7 +1,7 @@
 //! Draws subscriptions, queue groups, drains and publishes of restricted users on three servers.
 //!
-//! Errors and plain subscriptions must agree. nats-server can lose a queue message whose member
-//! has left or may not have it, so jetwake's queue groups are also checked against the rules.
+//! Errors and plain subscriptions must agree. A queue message may reach any one member that the
+//! rules allow.
 
 use std::collections::{BTreeMap, BTreeSet};
 
