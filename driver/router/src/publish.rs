@@ -13,7 +13,7 @@ use crate::connection::ConnectionId;
 use crate::forward::Origin;
 use crate::frame::{Audience, Frame, Routed};
 use crate::protocol::{Connect, Message, Violation, with_field};
-use crate::trace::Wish;
+use crate::trace::TraceOptions;
 
 /// A reply subject with one of these prefixes could make a responder send a privileged request.
 const RESERVED_REPLIES: [&[u8]; 5] = [b"$JS.", b"$SYS.REQ.", b"_R_.", b"_GR_.", TICKET];
@@ -69,11 +69,13 @@ impl Router {
         if !message.header.is_empty() && !client.connect.headers {
             return Err("message headers not supported");
         }
-        match Wish::of(message.header) {
-            Some(wish) if !is_valid_publish(wish.destination) && wish.is_dry_run => return Ok(()),
-            Some(wish) if is_valid_publish(wish.destination) => {
-                if !self.may_name(id, wish.destination) {
-                    self.deny_publish(id, "to", wish.destination);
+        match TraceOptions::of(message.header) {
+            Some(options) if !is_valid_publish(options.destination) && options.is_dry_run => {
+                return Ok(());
+            }
+            Some(options) if is_valid_publish(options.destination) => {
+                if !self.may_name(id, options.destination) {
+                    self.deny_publish(id, "to", options.destination);
                     return Ok(());
                 }
                 self.begin_trace(id, space, &message, b"");

@@ -19,7 +19,7 @@ use crate::frame::Frame;
 use crate::protocol::{Parsed, Violation};
 use crate::router::Orphan;
 use crate::table::{Key, Members};
-use crate::trace::Wish;
+use crate::trace::TraceOptions;
 
 /// The unwritten bytes at which a route is closed.
 pub(crate) const MAX_ROUTE_PENDING: usize = 256 << 20;
@@ -148,7 +148,7 @@ impl Router {
                 }
                 // A node of 0.2.0 sends a dry run like any message, and has not checked its destination.
                 if !order.hop.is_empty()
-                    || !Wish::of(routed.message.header).is_some_and(|it| it.is_dry_run)
+                    || !TraceOptions::of(routed.message.header).is_some_and(|it| it.is_dry_run)
                 {
                     self.forward(Origin::Route(id, order), &routed);
                 }

@@ -30,13 +30,13 @@ const MAX_SUBSCRIBERS: usize = 1024;
 const MAX_HEADER: usize = 8192;
 
 /// The tracing that a header asks for.
-pub(crate) struct Wish<'a> {
+pub(crate) struct TraceOptions<'a> {
     pub(crate) destination: &'a [u8],
     /// Whether the message must have no effect.
     pub(crate) is_dry_run: bool,
 }
 
-impl<'a> Wish<'a> {
+impl<'a> TraceOptions<'a> {
     pub(crate) fn of(header: &'a [u8]) -> Option<Self> {
         let field = |name| header_field(header, name).map(<[u8]>::trim_ascii);
         let destination = field(DESTINATION).filter(|it| *it != b"trace disabled")?;
@@ -131,8 +131,9 @@ impl Router {
         message: &Message<'_>,
         hop: &[u8],
     ) {
-        let wish = Wish::of(message.header).filter(|wish| is_valid_publish(wish.destination));
-        let Some(Wish { destination, is_dry_run }) = wish else { return };
+        let options = TraceOptions::of(message.header)
+            .filter(|options| is_valid_publish(options.destination));
+        let Some(TraceOptions { destination, is_dry_run }) = options else { return };
         let (lines, hop, mut header) =
             (text(message.header), text(hop), BTreeMap::<_, Vec<_>>::new());
         for (name, value) in lines.lines().skip(1).filter_map(|line| line.split_once(':')) {
