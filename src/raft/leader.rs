@@ -5,7 +5,6 @@
 //! sent when fewer than `Limits::append_entries_in_flight` are uncommitted, so batches grow under
 //! load. Only entries of the leader's own term count towards a commit (Raft paper, section 5.4.2).
 
-use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -14,10 +13,10 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use thiserror::Error;
 
-use super::catchup::leader::CatchupSession;
 use super::invariants::holds;
 use super::log::Log;
 use super::membership::{Joining, Leaving};
+use super::progress::Progress;
 use super::quorum::Members;
 use super::replica_reads::Question;
 use super::{Context, DropReason, PeerStatus, Position, Raft, State};
@@ -29,7 +28,7 @@ use crate::subject::Subject;
 use crate::time::{Duration, Time};
 use crate::wake::Wake;
 use crate::wire::{
-    AppendEntryBuilder, AppendResponse, EntryKind, NamedPeer, SnapshotRequest, SnapshotTransfer,
+    AppendEntryBuilder, AppendResponse, EntryKind, SnapshotRequest, SnapshotTransfer,
 };
 
 /// The state of a leader.
@@ -85,30 +84,6 @@ struct Waiting {
     continues: bool,
 }
 
-/// The leader's view of one follower.
-#[derive(Debug, Default)]
-pub(super) struct Progress {
-    /// The last record of the leader's term that is durable on the follower.
-    matched: Index,
-    /// The record with which this leader began to add the follower, if it did. Acks count only from
-    /// that record on: until it has the record, the follower may erase its replica at any time.
-    pub(super) counts_from: Index,
-    /// The index of the last snapshot sent to the follower.
-    pub(super) snapshot: Index,
-    /// The last record, of any term, that the follower reported.
-    known: Index,
-    /// The last round of linearizable reads that the follower acknowledged in this leadership.
-    pub(super) round: u64,
-    pub(super) last_contact: Option<Time>,
-    pub(super) session: Option<Box<CatchupSession>>,
-    /// The last record sent in a catchup, and the size of the window in bytes at that time.
-    pub(super) last_session: (Index, u64),
-    /// Whether the follower's last ack said that its disk is nearly full.
-    pub(super) disk_full: bool,
-    /// Whether the follower has asked for terms since its last acknowledgement.
-    pub(super) has_lost_votes: bool,
-}
-
 /// The reason why a proposal was rejected. A rejected proposal has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
@@ -123,35 +98,6 @@ pub enum ProposeError {
     /// would accept it.
     #[error("the entry exceeds the maximum size of a peer message")]
     TooLarge,
-}
-
-impl Progress {
-    /// The match index that counts towards a quorum.
-    fn counted(&self) -> Index {
-        if self.matched < self.counts_from { Index::ZERO } else { self.matched }
-    }
-
-    /// Whether the follower is missing at most the `near` newest records, which are in flight.
-    pub(super) fn is_within(&self, near: u64, last: Index) -> bool {
-        self.counted() > Index::ZERO && last.since(self.matched) <= near
-    }
-
-    /// Whether the last contact was less than three heartbeats ago.
-    fn is_reachable(&self, now: Time, heartbeat: Duration) -> bool {
-        self.last_contact.is_some_and(|at| now.since(at) < heartbeat * 3)
-    }
-
-    /// The time of the last contact, if the follower has acknowledged the log up to `last` and has
-    /// room for more.
-    pub(super) fn idle_since(&self, last: Index) -> Option<Time> {
-        let idle = self.matched == last && self.known == last && self.session.is_none();
-        self.last_contact.filter(|_| idle && !self.disk_full)
-    }
-
-    /// The time of the last contact during this leadership.
-    pub(super) const fn last_contact(&self) -> Option<Time> {
-        self.last_contact
-    }
 }
 
 impl Leader {
@@ -435,7 +381,7 @@ impl Raft {
         self.send_append(context, builder);
     }
 
-    fn send_append(&mut self, context: &mut Context<'_>, builder: AppendEntryBuilder) {
+    pub(super) fn send_append(&mut self, context: &mut Context<'_>, builder: AppendEntryBuilder) {
         let last = self.log.last();
         let record =
             builder.finish(self.me, self.term, self.commit, last.term, last.index, Term::ZERO);
@@ -646,110 +592,6 @@ impl Raft {
         if own_term {
             self.commit = agreed;
         }
-    }
-
-    /// Steps down and transfers leadership to `to`, if that member is reachable and is missing only
-    /// records in flight; otherwise to the most up-to-date such member, fit ones first. If none, the
-    /// target is a reachable member that lags (`to`, or else the most up-to-date), which may need
-    /// more than one election. If no member is reachable, there is no transfer.
-    ///
-    /// Queued proposals are dropped, and their clients are notified.
-    ///
-    /// # Errors
-    /// [`ProposeError::NotLeader`] if this member is not the leader.
-    pub fn step_down(
-        &mut self,
-        context: &mut Context<'_>,
-        to: Option<PeerId>,
-    ) -> Result<(), ProposeError> {
-        if !matches!(self.state, State::Leader(_)) {
-            return Err(ProposeError::NotLeader);
-        }
-        self.transfer(context, self.transfer_target(context, to));
-        Ok(())
-    }
-
-    /// Ends this member's leadership, and makes `target` campaign.
-    pub(crate) fn transfer(&mut self, context: &mut Context<'_>, target: Option<PeerId>) {
-        if let Some(target) = target {
-            let transfer =
-                append_entry_of(&[(EntryKind::LeaderTransfer, &NamedPeer(target).to_bytes())]);
-            self.send_append(context, transfer);
-        }
-        inject_bug!(context.limits, TransferClearsVote, { self.hard_state.vote = None });
-        self.become_follower(context, None);
-    }
-
-    /// Whether a peer is reachable and is missing only records in flight. True for the leader
-    /// itself, and always false on other members.
-    pub fn keeps_up(&self, context: &Context<'_>, peer: PeerId) -> bool {
-        let State::Leader(leader) = &self.state else { return false };
-        let near = context.limits.append_entries_in_flight as u64;
-        let caught_up = |progress: &Progress| {
-            progress.is_within(near, self.log.last().index)
-                && progress.is_reachable(context.now, context.timers.heartbeat)
-        };
-        peer == self.me || leader.peers.get(&peer).is_some_and(caught_up)
-    }
-
-    /// Whether a peer was in contact recently. Always false unless this member is the leader.
-    pub(super) fn is_peer_reachable(&self, context: &Context<'_>, peer: PeerId) -> bool {
-        let State::Leader(leader) = &self.state else { return false };
-        let reachable =
-            |progress: &Progress| progress.is_reachable(context.now, context.timers.heartbeat);
-        leader.peers.get(&peer).is_some_and(reachable)
-    }
-
-    /// Whether a member blocks the addition of others: it has been silent for the lost-quorum
-    /// timeout, and a peer is waiting to join. Always false unless this member is the leader.
-    pub fn keeps_others_out(&self, context: &Context<'_>, peer: PeerId) -> bool {
-        let State::Leader(leader) = &self.state else { return false };
-        let last_contact =
-            leader.peers.get(&peer).and_then(Progress::last_contact).unwrap_or(leader.since);
-        let silent = context.now.since(last_contact) >= context.timers.lost_quorum;
-        let joining = leader.joining.and_then(|joining| leader.peers.get(&joining.peer));
-        let waits = leader.join_blocked || joining.and_then(Progress::last_contact).is_some();
-        waits && peer != self.me && silent
-    }
-
-    /// Whether a peer has the record of the last membership change, and therefore everything that
-    /// removed members acknowledged. Always false unless this member is the leader.
-    pub fn has_last_change(&self, peer: PeerId) -> bool {
-        let State::Leader(leader) = &self.state else { return false };
-        let change = self.membership.last_change();
-        peer == self.me || leader.peers.get(&peer).is_some_and(|peer| peer.matched >= change)
-    }
-
-    /// The index of the last snapshot that this leader sent to a peer. It sent all later records.
-    pub fn snapshot_sent(&self, peer: PeerId) -> Index {
-        let State::Leader(leader) = &self.state else { return Index::ZERO };
-        leader.peers.get(&peer).map_or(Index::ZERO, |progress| progress.snapshot)
-    }
-
-    /// Returns the peer and the last record that may have reached it only through a snapshot, so
-    /// that it may be missing that record's data.
-    pub fn lacked_by(&self, peer: PeerId) -> (PeerId, Index) {
-        (peer, self.log.first().previous().max(self.snapshot_sent(peer)))
-    }
-
-    pub(super) fn transfer_target(
-        &self,
-        context: &Context<'_>,
-        to: Option<PeerId>,
-    ) -> Option<PeerId> {
-        let State::Leader(leader) = &self.state else { return None };
-        let (last, near) = (self.log.last().index, context.limits.append_entries_in_flight as u64);
-        let reachable = leader.peers.iter().filter(|(peer, progress)| {
-            self.others.contains(peer)
-                && progress.is_reachable(context.now, context.timers.heartbeat)
-        });
-        // Prefer a member that has caught up, the fittest, the requested one, the most up-to-date.
-        let rank = |peer: PeerId, progress: &Progress| {
-            let fitness = &context.pace.fitness;
-            let is_ready = fitness.is_responsive(peer) && progress.is_within(near, last);
-            (is_ready, core::cmp::Reverse(fitness.of(peer)), to == Some(peer), progress.matched)
-        };
-        reachable.max_by_key(|(peer, progress)| rank(**peer, progress)).map(|(peer, _)| *peer)
     }
 
     /// Recomputes the recipients of append entries.

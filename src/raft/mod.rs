@@ -39,6 +39,7 @@ mod learners;
 mod log;
 mod log_repair;
 mod membership;
+mod progress;
 mod quorum;
 mod read_index;
 mod recovery;
