@@ -47,9 +47,12 @@ pub fn hunt_on(
         options.groups = if moves { Groups::Meta } else { Groups::Stream };
     }
     let needs_damage = matches!(canary, Canary::VotesByReadableLog | Canary::SequencesReused);
-    if needs_damage {
-        options.faults.retain(|fault| *fault == Fault::Rot);
-    }
+    // Among all faults, too few runs reach these bugs.
+    options.faults.retain(|fault| match canary {
+        Canary::SkipOutOfOrder => matches!(fault, Fault::LeftBehind | Fault::Weather),
+        Canary::SnapshotForgotten => *fault == Fault::LeftBehind,
+        _ => !needs_damage || *fault == Fault::Rot,
+    });
     let attempt = |seed, options: &Options, detail| {
         if needs_damage {
             attempt_on(seed, options, detail, engine)
