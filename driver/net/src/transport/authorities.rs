@@ -6,17 +6,17 @@
 use std::cell::Cell;
 use std::path::Path;
 
+use jetwake::time::Time;
 use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
-use webpki::{
-    CertRevocationList, EndEntityCert, KeyUsage, OwnedCertRevocationList, RevocationOptionsBuilder,
-    UnknownStatusPolicy, VerifiedPath, anchor_from_trusted_cert,
-};
+use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
+use webpki::{EndEntityCert, KeyUsage, VerifiedPath, anchor_from_trusted_cert};
 use x509_parser::prelude::{X509Certificate, X509Version, parse_x509_certificate};
 
+use super::expiry::{Expiry, not_after};
+use super::identity::parse;
 use super::pem;
+use super::revocations::Revocations;
 use super::tls::TlsError;
-use super::trust::REVOCATIONS;
 
 /// The cause for a certificate that its CA has revoked.
 pub const REVOKED: &str = "the certificate is revoked";
@@ -35,7 +35,7 @@ pub enum Purpose {
 pub struct Authorities {
     /// The trusted certificates.
     pub certificates: Vec<CertificateDer<'static>>,
-    lists: Vec<CertRevocationList<'static>>,
+    revoked: Revocations,
 }
 
 impl Authorities {
@@ -45,12 +45,7 @@ impl Authorities {
     /// [`TlsError`] names the file.
     pub fn load(path: &Path) -> Result<Self, TlsError> {
         let certificates = pem::certificates(path)?;
-        let lists: Vec<CertificateRevocationListDer<'_>> = pem::sections(path, REVOCATIONS)?;
-        let lists = lists.iter().map(|der| OwnedCertRevocationList::from_der(der).map(Into::into));
-        let lists = lists
-            .collect::<Result<_, _>>()
-            .map_err(|why| TlsError::file(path, REVOCATIONS, why))?;
-        Ok(Self { certificates, lists })
+        Ok(Self { revoked: Revocations::load(path, &certificates)?, certificates })
     }
 
     /// Checks a certificate, which its intermediates follow.
@@ -74,19 +69,17 @@ impl Authorities {
             let below = path.intermediate_certificates().count();
             let mut roots =
                 roots.iter().zip(&anchors).filter(|(_, anchor)| *anchor == path.anchor());
-            let issues = |der: &[u8], below| {
-                check_issuer(der, below, purpose, now).map_err(|why| cause.set(Some(why))).is_ok()
-            };
-            // A certificate that is itself in the file needs no issuer.
-            let holds = path.intermediate_certificates().all(|it| issues(&it.der(), 0))
+            let note =
+                |result: Result<(), String>| result.map_err(|why| cause.set(Some(why))).is_ok();
+            let stands = |der: &[u8]| !self.revoked.contains(der) || note(Err(REVOKED.into()));
+            let issues =
+                |der: &[u8], below| stands(der) && note(check_issuer(der, below, purpose, now));
+            // A self-signed certificate that is itself in the file need not be a CA.
+            let holds = stands(own)
+                && path.intermediate_certificates().all(|it| issues(&it.der(), 0))
                 && roots.any(|(root, _)| *root == own || issues(root, below));
             holds.then_some(()).ok_or(webpki::Error::UnknownIssuer)
         };
-        let lists: Vec<_> = self.lists.iter().collect();
-        // A CA without a list has revoked nothing.
-        let revocations = RevocationOptionsBuilder::new(&lists).ok();
-        let revocations =
-            revocations.map(|it| it.with_status_policy(UnknownStatusPolicy::Allow).build());
         let usage = if purpose == Purpose::Client {
             KeyUsage::client_auth()
         } else {
@@ -100,18 +93,33 @@ impl Authorities {
                 intermediates,
                 now,
                 usage,
-                revocations,
+                None,
                 Some(&check_path),
             )
             .map(drop)
         });
         verified.map_err(|error| match error {
-            webpki::Error::CertRevoked => REVOKED.into(),
             webpki::Error::CertExpired { .. } => "the certificate has expired".into(),
             _ => {
                 cause.take().unwrap_or_else(|| format!("the certificate is not accepted: {error}"))
             }
         })
+    }
+}
+
+/// Names the first certificates of a chain, with their expiry, for the log.
+pub fn describe(chain: &[&CertificateDer<'_>]) -> String {
+    let names = chain.iter().take(4).filter_map(|der| parse(der).ok()).map(|it| {
+        let name: String = it.subject().to_string().chars().take(100).collect();
+        format!("{name:?} until {}", it.validity().not_after)
+    });
+    names.collect::<Vec<_>>().join(", ")
+}
+
+/// Logs each certificate of a file that has expired, or will within 30 days.
+pub fn warn_of_expiry(path: &Path, certificates: &[CertificateDer<'_>], now: Time) {
+    for certificate in certificates.iter().filter_map(|der| parse(der).ok()) {
+        Expiry { path: path.into(), at: not_after(&certificate) }.warn(now);
     }
 }
 
@@ -159,8 +167,9 @@ fn fault(
 #[cfg(test)]
 mod tests {
     use rcgen::{
-        BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose,
-        IsCa, KeyPair, KeyUsagePurpose, date_time_ymd,
+        BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer,
+        DnType, ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose,
+        RevokedCertParams, date_time_ymd,
     };
 
     use super::*;
@@ -183,8 +192,61 @@ mod tests {
         let root = CertifiedIssuer::self_signed(root, key()).unwrap();
         let middle = CertifiedIssuer::signed_by(middle, key(), &root).unwrap();
         let chain = [own.signed_by(&key(), &middle).unwrap().der().clone(), middle.der().clone()];
-        let authorities = Authorities { certificates: vec![root.der().clone()], lists: Vec::new() };
+        let authorities =
+            Authorities { certificates: vec![root.der().clone()], revoked: Revocations::default() };
         authorities.check(&chain, Purpose::Client, UnixTime::now())
+    }
+
+    #[test]
+    fn every_list_of_a_ca_applies_to_all_that_it_has_issued_and_to_nothing_else() {
+        let params = |level: u64| {
+            let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::CommonName, level.to_string());
+            params.serial_number = Some(level.into());
+            params.is_ca =
+                if level < 4 { IsCa::Ca(BasicConstraints::Unconstrained) } else { IsCa::NoCa };
+            params
+        };
+        let key = || KeyPair::generate().unwrap();
+        let [root, namesake] =
+            [1, 1].map(|it| CertifiedIssuer::self_signed(params(it), key()).unwrap());
+        let upper = CertifiedIssuer::signed_by(params(2), key(), &root).unwrap();
+        let lower = CertifiedIssuer::signed_by(params(3), key(), &upper).unwrap();
+        let own = params(4).signed_by(&key(), &lower).unwrap();
+        let chain = [own.der(), lower.der(), upper.der()].map(Clone::clone);
+        let list = |issuer: &CertifiedIssuer<'_, KeyPair>, serial: u64| {
+            let time = date_time_ymd(2020, 1, 1);
+            let params = CertificateRevocationListParams {
+                this_update: time,
+                next_update: date_time_ymd(4000, 1, 1),
+                crl_number: 1.into(),
+                issuing_distribution_point: None,
+                revoked_certs: vec![RevokedCertParams {
+                    serial_number: serial.into(),
+                    revocation_time: time,
+                    reason_code: None,
+                    invalidity_date: None,
+                }],
+                key_identifier_method: KeyIdMethod::Sha256,
+            };
+            params.signed_by(issuer).unwrap().pem().unwrap()
+        };
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let results = [
+            list(&lower, 9) + &list(&lower, 4),
+            upper.pem() + &list(&root, 2),
+            upper.pem() + &lower.pem() + &list(&root, 2),
+            namesake.pem() + &list(&namesake, 2),
+            list(&root, 4),
+        ]
+        .map(|rest| {
+            std::fs::write(&file, root.pem() + &rest).unwrap();
+            Authorities::load(file.path()).unwrap().check(&chain, Purpose::Client, UnixTime::now())
+        });
+        assert_eq!(
+            results,
+            [0, 1, 2, 3, 4].map(|it| if it < 3 { Err(REVOKED.into()) } else { Ok(()) })
+        );
     }
 
     #[test]

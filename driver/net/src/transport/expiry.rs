@@ -17,7 +17,7 @@ pub(super) const WARNING: Duration = Duration::from_hours(30 * 24);
 /// The time at which the certificate in a file expires.
 #[derive(Clone, Debug)]
 pub(super) struct Expiry {
-    path: PathBuf,
+    pub(super) path: PathBuf,
     pub(super) at: Time,
 }
 

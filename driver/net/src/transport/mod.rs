@@ -29,6 +29,7 @@ mod redact;
 mod reload;
 mod requester;
 mod responder;
+mod revocations;
 mod rights;
 #[doc(hidden)]
 pub mod routes;

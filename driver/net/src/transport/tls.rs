@@ -212,7 +212,7 @@ impl Security {
     /// Verifies the certificate of an open connection again, as of the time of its handshake: a
     /// peer that has renewed its certificate since then keeps its connections.
     pub(super) fn recheck(&self, proof: Option<&Proof>) -> Result<(), String> {
-        let Self::Tls(Tls { trust, .. }) = self else { return Ok(()) };
+        let Self::Tls(Tls { trust, authorities, .. }) = self else { return Ok(()) };
         let Some(Proof { certificate, intermediates, dialed, verified, .. }) = proof else {
             return Err("this node now requires TLS".into());
         };
@@ -223,7 +223,12 @@ impl Security {
                 .verify_server_cert(certificate, intermediates, name, &[], *verified)
                 .err(),
         };
-        error.map_or(Ok(()), |error| Err(explain(&error).unwrap_or_else(|| error.to_string())))
+        if let Some(error) = error {
+            return Err(explain(&error).unwrap_or_else(|| error.to_string()));
+        }
+        let chain = [std::slice::from_ref(certificate), intermediates].concat();
+        let check = |purpose| authorities.check(&chain, purpose, *verified);
+        check(Purpose::Client).or_else(|why| check(Purpose::Server).map_err(|_| why))
     }
 }
 
