@@ -1,6 +1,7 @@
 //! Events from the NATS connection on which a node serves clients.
 
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -61,7 +62,8 @@ pub enum ClientEvent {
     /// global account's connection.
     OfAccount(u32, Box<ClientEvent>),
     /// All subscribers of an [`Interest`](Self::Interest) have too much unsent output, or no longer
-    /// do. Deliveries and gets pause for the inboxes that have no other subscriber.
+    /// do. Deliveries and gets pause for an inbox if that holds for each of the interests that match it
+    /// with the most literal tokens.
     InterestCongested {
         /// The subject of the interest.
         subject: Bytes,
@@ -79,4 +81,17 @@ pub enum ClientEvent {
     MaxMessage(ByteCount),
     /// The server's tags or capacity have changed.
     Capacity(Box<ServerOptions>),
+    /// The way to a subscriber of an [`Interest`](Self::Interest) can take no more, or can again.
+    /// Deliveries and gets pause for all inboxes that it matches.
+    InterestBlocked {
+        /// The subject of the interest.
+        subject: Bytes,
+        /// Its queue group, or empty.
+        queue: Bytes,
+        /// Whether it is blocked now.
+        blocked: bool,
+    },
+    /// The names of all accounts that have JetStream, the global one included. The streams of any other
+    /// account stay, but this node runs none of their mirrors, sources and schedules.
+    EnabledAccounts(Vec<String>),
 }

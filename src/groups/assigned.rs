@@ -139,10 +139,13 @@ impl Groups {
     }
 
     /// Whether this server has caught up with a meta leader, and its disk holds those assignments.
+    /// After a rescue, only the renumbered log shows which of them may be outdated.
     pub(super) fn knows_assignments(&self) -> bool {
         let group = self.meta_group();
         group.is_some_and(|group| {
-            group.meta().is_some_and(Meta::was_current) && !group.raft.receiving_snapshot()
+            group.meta().is_some_and(Meta::was_current)
+                && !group.raft.receiving_snapshot()
+                && group.raft.renumbers_to().is_none()
         })
     }
 

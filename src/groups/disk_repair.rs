@@ -83,8 +83,10 @@ impl Group {
         // the meta group, a stream might lose a consumer, and then the messages that it kept for it.
         let may_skip = matches!(self.machine, StateMachine::Stream(_) | StateMachine::Consumer(_));
         if (may_skip || raft.is_survivor()) && raft.skip_corrupt_record(context) {
-            if let StateMachine::Meta(meta) = &mut self.machine {
-                meta.has_gap = true;
+            match &mut self.machine {
+                StateMachine::Meta(meta) => meta.has_gap = true,
+                StateMachine::Stream(stream) => stream.gaps_through = raft.stored_end().index,
+                StateMachine::Consumer(_) | StateMachine::Plain(_) => {}
             }
             return true;
         }

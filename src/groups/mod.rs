@@ -211,7 +211,10 @@ impl Groups {
         let mut group = Group::new(id, new, me, &mut self.context());
         group.account = account;
         match &mut group.machine {
-            StateMachine::Stream(stream) => stream.set_domain(&self.config.domain),
+            StateMachine::Stream(stream) => {
+                stream.set_domain(&self.config.domain);
+                stream.is_suspended = self.usage.is_disabled(account);
+            }
             StateMachine::Meta(meta) => meta.name_servers(self.peers.clone()),
             StateMachine::Plain(_) | StateMachine::Consumer(_) => {}
         }

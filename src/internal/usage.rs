@@ -1,6 +1,6 @@
 //! Storage accounting: the message bytes on a node, in total and per account.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -24,6 +24,8 @@ pub struct Usage {
     accounts: Vec<(String, u64)>,
     /// By account, the part of `Limits::account_bytes` that it may not use.
     withheld: BTreeMap<usize, u64>,
+    /// The accounts that have JetStream, if the driver has named them.
+    enabled: Option<BTreeSet<AccountNumber>>,
 }
 
 impl Usage {
@@ -39,6 +41,15 @@ impl Usage {
     /// Lowers an account's limit by counting so many bytes as used.
     pub(crate) fn withhold(&mut self, account: AccountNumber, bytes: u64) {
         self.withheld.insert(account.0, bytes);
+    }
+
+    /// Disables all accounts but these.
+    pub(crate) fn enable_only(&mut self, names: &[String]) {
+        self.enabled = Some(names.iter().map(|name| self.account(name)).collect());
+    }
+
+    pub(crate) fn is_disabled(&self, account: AccountNumber) -> bool {
+        self.enabled.as_ref().is_some_and(|enabled| !enabled.contains(&account))
     }
 
     /// The bytes stored on the node and by one account.

@@ -45,6 +45,19 @@ fn number_of(groups: &Groups, id: GroupId) -> usize {
     account_of(groups, id).map_or(0, |name| groups.out.account_number(name))
 }
 
+/// Suspends the streams of all other accounts, and resumes those of these.
+fn enable_only(groups: &mut Groups, names: &[String]) {
+    groups.usage.enable_only(names);
+    let changed = groups.slots.iter().filter(|group| {
+        group.stream().is_some_and(|it| it.is_suspended != groups.usage.is_disabled(group.account))
+    });
+    for id in changed.map(|group| group.id).collect::<Vec<_>>() {
+        groups.with(id, |group, _| {
+            group.stream_mut().into_iter().for_each(|it| it.is_suspended = !it.is_suspended);
+        });
+    }
+}
+
 impl Accounts {
     pub(crate) fn new() -> Self {
         Self {
@@ -189,6 +202,7 @@ impl Accounts {
                     groups.out.push(Command::Report { group: None, report });
                 }
             }
+            ClientEvent::EnabledAccounts(names) => enable_only(groups, &names),
             ClientEvent::OfAccount(number, event) => {
                 self.with(groups, number as usize, |account, groups| {
                     account.handle(groups, *event)

@@ -91,14 +91,16 @@ impl JetStream {
             ClientEvent::Interest { subject, queue, present } => {
                 self.parts.link.interest.set(&subject, queue, present);
                 self.parts.delivery.interest_changed(&subject);
-                if present && self.parts.link.interest.has_congestion() {
+                if self.parts.link.interest.has_congestion() {
                     self.resume_output(groups);
                 }
                 self.parts.transfers.wake();
             }
             ClientEvent::Discarded { subject, reply } => refuse_discarded(groups, &subject, &reply),
             ClientEvent::UseLongAckSubjects => self.parts.link.long_ack_subjects = true,
-            ClientEvent::ServeAccounts(_) | ClientEvent::OfAccount(..) => {}
+            ClientEvent::ServeAccounts(_)
+            | ClientEvent::EnabledAccounts(_)
+            | ClientEvent::OfAccount(..) => {}
             ClientEvent::Stopping => self.parts.delivery.stop(groups, &mut self.parts.link),
             ClientEvent::Congested(congested) => {
                 self.parts.link.congested = congested;
@@ -109,6 +111,12 @@ impl JetStream {
             ClientEvent::InterestCongested { subject, queue, congested } => {
                 self.parts.link.interest.set_congested(&subject, queue, congested);
                 if !congested {
+                    self.resume_output(groups);
+                }
+            }
+            ClientEvent::InterestBlocked { subject, queue, blocked } => {
+                self.parts.link.interest.set_blocked(&subject, queue, blocked);
+                if !blocked {
                     self.resume_output(groups);
                 }
             }

@@ -167,7 +167,7 @@ impl Raft {
         self.census.voting_end.unwrap_or_else(|| self.stored_end())
     }
 
-    pub(super) fn stored_end(&self) -> Position {
+    pub(crate) fn stored_end(&self) -> Position {
         self.tail.as_ref().map_or(self.log.last(), |tail| tail.end())
     }
 

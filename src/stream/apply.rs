@@ -171,7 +171,7 @@ impl Stream {
         // batch.
         let ends_batch = !handed_over;
         inject_bug!(context.limits, LeftBatchGoesOn, ends_batch = false);
-        if entry.entries.is_empty() && self.is_sole(context) {
+        if entry.entries.is_empty() && self.may_follow_gap(context) {
             self.contents.lose_batch(entry.term);
         }
         if ends_batch {
@@ -284,7 +284,7 @@ impl Stream {
         let part = BatchMessage::decode(&data, context.limits)?;
         let inner = data.slice(BatchMessage::inner_offset(&data)?..);
         let commit = part.view().commit;
-        if self.is_sole(context) && self.contents.lacks_start_of(&part) {
+        if self.may_follow_gap(context) && self.contents.lacks_start_of(&part) {
             return Ok(());
         }
         if !self.contents.stage(context.limits, &part, (inner, record)) || !commit {
@@ -344,7 +344,7 @@ impl Stream {
             return Ok(false);
         }
         if proposed > expected {
-            if !self.is_sole(context) {
+            if !self.may_follow_gap(context) {
                 let (expected, found) = (expected.get(), proposed.get());
                 return Err(ApplyError::Sequence { expected, found });
             }
@@ -561,7 +561,7 @@ impl Stream {
         let Some(last) = range.last() else { return Ok(()) };
         let end = self.contents.index.last();
         // An only replica may have skipped the records before this one.
-        if range.first > end.next() && !self.is_sole(context) {
+        if range.first > end.next() && !self.may_follow_gap(context) {
             let (expected, found) = (end.get(), range.first.previous().get());
             return Err(ApplyError::Sequence { expected, found });
         }

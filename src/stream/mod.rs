@@ -136,6 +136,10 @@ pub struct Stream {
     members: Arc<[PeerId]>,
     /// Whether no other replica can supply what this one cannot read; `None` outside a node.
     pub(crate) sole: Option<bool>,
+    /// The end of the log when this replica last gave up a corrupt record.
+    pub(crate) gaps_through: Index,
+    /// Whether the stream's account has no JetStream, so that it neither copies nor fires schedules.
+    pub(crate) is_suspended: bool,
     /// Servers that announced that they cannot read binary snapshots.
     legacy: BTreeSet<PeerId>,
     /// A counter that grows whenever `config` changes.
@@ -338,6 +342,8 @@ impl Stream {
             others: Arc::from([]),
             members: Arc::from([]),
             sole: None,
+            gaps_through: Index::ZERO,
+            is_suspended: false,
             legacy: BTreeSet::new(),
             revision: 0,
             leadership: None,

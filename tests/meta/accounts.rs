@@ -1,5 +1,6 @@
 //! Several accounts in one cluster, each with a connection of its own.
 
+use jetwake::event::ClientEvent;
 use jetwake::options::AccountOptions;
 use jetwake::time::Duration;
 use serde_json::{Value, json};
@@ -107,4 +108,43 @@ fn the_streams_of_an_account_that_is_no_longer_served_stay_hidden_and_intact() {
     servers.wait(SETTLE);
     let acknowledgement = servers.account(1).request("S", "", "").expect("a leader");
     assert_eq!(json(&acknowledgement)["seq"], 2);
+}
+
+#[test]
+fn the_mirrors_and_schedules_of_a_disabled_account_wait_for_its_return() {
+    let mut servers = servers();
+    let enable = |servers: &mut Servers, names: &[&str]| {
+        let event = ClientEvent::EnabledAccounts(names.iter().map(|it| (*it).into()).collect());
+        (0..3).for_each(|at| servers.account(0).client_event(at, event.clone()));
+    };
+    let header = "NATS/1.0\r\nNats-Schedule: @every 15s\r\nNats-Schedule-Target: t\r\n\r\n";
+    for number in [0, 2] {
+        let config = json!({ "name": "S", "subjects": ["s", "t"], "allow_msg_schedules": true });
+        servers.account(number).js_create(config);
+        ok(json(&servers.request("s", header, "").expect("a leader")));
+    }
+    enable(&mut servers, &NAMES[..2]);
+    for number in [0, 2] {
+        servers.account(number).js_create(json!({ "name": "M", "mirror": { "name": "S" } }));
+    }
+    servers.wait(SETTLE);
+    let counts = |servers: &mut Servers| ["S", "M"].map(|it| messages(servers, it));
+    assert_eq!([0, 2].map(|it| counts(servers.account(it))), [[2, 2], [1, 0]]);
+    enable(&mut servers, &NAMES);
+    servers.wait(Duration::from_secs(3));
+    assert_eq!(counts(servers.account(2)), [2, 2]);
+}
+
+#[test]
+fn a_quota_counts_the_bytes_that_a_batch_has_staged_and_not_those_that_a_publish_evicts() {
+    let mut servers = servers();
+    servers.account(1).js_create(json!({ "name": "S", "allow_atomic": true }));
+    let payload = "x".repeat(600);
+    let part =
+        |rest| format!("NATS/1.0\r\nNats-Batch-Id: b\r\nNats-Batch-Sequence: {rest}\r\n\r\n");
+    servers.request("S", &part("1"), &payload);
+    let response = servers.request("S", &part("2\r\nNats-Batch-Commit: 1"), &payload);
+    assert_eq!(code(&json(&response.expect("a leader"))), Some(10002));
+    servers.js_create(json!({ "name": "T", "max_msgs": 1 }));
+    (0..3).for_each(|_| _ = ok(servers.js_publish("T", &payload)));
 }

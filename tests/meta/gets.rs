@@ -187,6 +187,32 @@ fn a_slow_reader_pauses_beside_an_observer_and_leaves_room_for_publishes() {
 }
 
 #[test]
+fn a_get_waits_for_its_most_specific_subscribers_and_for_any_that_is_blocked() {
+    for (reader, slow, is_blocked, waits) in [
+        ("_GET.a.>", "_GET.*.*", false, false),
+        ("_GET.a.>", "_GET.a.*", false, false),
+        ("_GET.*.*", "_GET.a.>", false, true),
+        ("_GET.a.b", "_GET.>", false, false),
+        ("_GET.a.b", "_GET.>", true, true),
+        ("_GET.a.b", "_GET.c.>", true, false),
+    ] {
+        let mut servers = Servers::serving(1);
+        create(&mut servers, "");
+        servers.js_publish("s.a", "x");
+        [reader, slow].into_iter().for_each(|subject| servers.listen(subject, ""));
+        let event = |on| match (is_blocked, slow.into(), "".into()) {
+            (true, subject, queue) => ClientEvent::InterestBlocked { subject, queue, blocked: on },
+            (_, subject, queue) => ClientEvent::InterestCongested { subject, queue, congested: on },
+        };
+        servers.client_event(0, event(true));
+        servers.client_send(&format!("{DIRECT}.s.a"), "_GET.a.b", "", "");
+        assert_eq!(servers.received("_GET.a.b").is_empty(), waits, "{reader} beside {slow}");
+        servers.client_event(0, event(false));
+        assert_eq!(servers.received("_GET.a.b").is_empty(), !waits, "{reader} beside {slow}");
+    }
+}
+
+#[test]
 fn a_get_finds_a_key_that_is_replaced_while_it_reads() {
     let mut servers = without_cache(3);
     create(&mut servers, r#","num_replicas":3,"max_msgs_per_subject":1"#);

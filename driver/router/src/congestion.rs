@@ -3,7 +3,8 @@
 //! * A client *stalls*, and is not read, once it has added much to a congested route, or anything to
 //!   its account's full queue for a node. Another node asks for the latter with a frame, so that its
 //!   route keeps carrying the other accounts.
-//! * JetStream pauses for the subscriptions whose subscribers are all congested, on any node.
+//! * JetStream pauses for the subscriptions whose subscribers are all congested, on any node, and for
+//!   those behind a route that its deliveries have filled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::{replace, take};
@@ -21,11 +22,12 @@ pub(crate) const HIGH_MARK: usize = 8 << 20;
 /// The bytes that one client may add to a congested route, and the clients of one account.
 const CLIENT_EXCESS: usize = 1 << 20;
 const ACCOUNT_EXCESS: usize = 32 << 20;
-/// The bytes of one account's deliveries on a congested route at which a subscription there pauses
-/// them, even if it also has a subscriber that keeps up.
-const SUBSCRIPTION_EXCESS: usize = 32 << 20;
-/// The bytes at which all its deliveries pause. That takes another filter whose subscriber keeps up.
-const DELIVERY_EXCESS: usize = 96 << 20;
+/// The bytes of one account's deliveries on a congested route at which a subscription there blocks
+/// them, even if they also have a subscriber that keeps up.
+const DELIVERY_EXCESS: usize = 32 << 20;
+/// The bytes at which JetStream gets no further input from that account. Only output that cannot
+/// pause, such as republished messages, comes this far.
+const OUTPUT_EXCESS: usize = MAX_ROUTE_PENDING / 2;
 
 /// The queue that a stalled connection waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,6 +47,16 @@ pub(crate) struct Excess {
     deliveries: BTreeMap<Space, usize>,
 }
 
+/// The congestion of an entry's subscribers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Strain {
+    /// Whether the local clients are all congested, and those of the whole cluster.
+    pub(crate) here: bool,
+    pub(crate) everywhere: bool,
+    /// Whether deliveries would go to an overfull route.
+    pub(crate) blocked: bool,
+}
+
 /// The effects of the current input.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Pressure {
@@ -61,8 +73,6 @@ pub(crate) struct Congestion {
     pub(crate) stalled: BTreeSet<(Wait, ConnectionId)>,
     /// The entries that the node or the routes know as congested.
     entries: BTreeSet<usize>,
-    /// The accounts whose deliveries are all paused.
-    accounts: BTreeSet<Space>,
 }
 
 impl Router {
@@ -85,9 +95,17 @@ impl Router {
             {
                 pressure.wait = Some(Wait::Route(id));
             }
-        } else if *account >= DELIVERY_EXCESS && self.congestion.accounts.insert(space) {
-            self.alert_node(space, ClientEvent::Congested(true));
+        } else if *account >= OUTPUT_EXCESS {
+            self.send_to_node(space, |queue| _ = queue.held_by.insert(id));
         }
+    }
+
+    /// Whether a connection is a route that can take no more of an account's deliveries.
+    pub(crate) fn is_overfull(&self, id: ConnectionId, space: Space) -> bool {
+        let Some(Peer::Route(route)) = self.connections.get(id.0).map(|it| &it.peer) else {
+            return false;
+        };
+        route.excess.deliveries.get(&space) >= Some(&DELIVERY_EXCESS)
     }
 
     /// Whether a queue that an input has filled still exists. The same input may have closed a route.
@@ -116,9 +134,7 @@ impl Router {
         }
         if let Peer::Route(route) = &mut connection.peer {
             for space in take(&mut route.excess).deliveries.into_keys() {
-                if self.congestion.accounts.remove(&space) {
-                    self.alert_node(space, ClientEvent::Congested(false));
-                }
+                self.send_to_node(space, |queue| _ = queue.held_by.remove(&id));
             }
             self.resume(Wait::Route(id));
         }
@@ -131,7 +147,7 @@ impl Router {
     pub(crate) fn review_congestion(&mut self, id: usize) {
         let is_congested =
             |it: ConnectionId| self.connections.get(it.0).is_some_and(|it| it.is_congested);
-        let entry = &mut self.table.entries[id];
+        let entry = &self.table.entries[id];
         let mut clients = entry.clients.iter().map(|it| self.table.subscriptions[*it].connection);
         let here = clients.all(is_congested);
         let everywhere = here
@@ -140,36 +156,34 @@ impl Router {
                 .routes
                 .iter()
                 .all(|(route, it)| it.clients == 0 || it.are_congested || is_congested(*route));
-        let is_overfull = |id: ConnectionId| {
-            let Some(Peer::Route(route)) = self.connections.get(id.0).map(|it| &it.peer) else {
-                return false;
-            };
-            route.excess.deliveries.get(&entry.key.space) >= Some(&SUBSCRIPTION_EXCESS)
-        };
         // A queue group's messages go to its other members.
-        let everywhere = everywhere
-            || entry.key.queue.is_empty()
-                && entry.routes.iter().any(|(id, it)| it.clients > 0 && is_overfull(*id));
-        let here = here && !entry.clients.is_empty();
-        let before = (
-            replace(&mut entry.is_congested_here, here),
-            replace(&mut entry.is_congested, everywhere),
-        );
-        if before == (here, everywhere) {
+        let blocked = (everywhere || entry.key.queue.is_empty())
+            && entry
+                .routes
+                .iter()
+                .any(|(id, it)| it.clients > 0 && self.is_overfull(*id, entry.key.space));
+        let now = Strain { here: here && !entry.clients.is_empty(), everywhere, blocked };
+        let entry = &mut self.table.entries[id];
+        let before = replace(&mut entry.strain, now);
+        if before == now {
             return;
         }
         let (key, members, known) =
             (entry.key.clone(), entry.local(), &mut self.congestion.entries);
-        let _ = if here || everywhere { known.insert(id) } else { known.remove(&id) };
-        if before.0 != here {
+        let _ = if now == Strain::default() { known.remove(&id) } else { known.insert(id) };
+        if before.here != now.here {
             self.announce(&key, members);
         }
-        if before.1 != everywhere {
-            let Key { space, subject, queue } = key;
+        if before.everywhere != everywhere {
+            let Key { space, subject, queue } = key.clone();
             self.alert_node(
                 space,
                 ClientEvent::InterestCongested { subject, queue, congested: everywhere },
             );
+        }
+        if before.blocked != blocked {
+            let Key { space, subject, queue } = key;
+            self.alert_node(space, ClientEvent::InterestBlocked { subject, queue, blocked });
         }
     }
 }

@@ -103,7 +103,8 @@ impl Router {
             && matches!(origin, Origin::Node)
             && routed.to.starts_with(b"_INBOX.")
         {
-            transit.routes.extend(self.routes.values().map(|id| (*id, Vec::new())));
+            let open = self.routes.values().filter(|id| !self.is_overfull(**id, routed.space));
+            transit.routes.extend(open.map(|id| (*id, Vec::new())));
         }
         for (id, queues) in &transit.routes {
             self.send_on_route(*id, queues, &transit);
@@ -357,11 +358,11 @@ impl Router {
                 id
             }
         };
-        if is_from_jetstream
-            && self.connections[id.0].is_congested
-            && !self.table.entries[entry].is_congested
-        {
-            self.review_congestion(entry);
+        if is_from_jetstream && self.connections[id.0].is_congested {
+            let strain = self.table.entries[entry].strain;
+            if !strain.everywhere || !strain.blocked && self.is_overfull(id, space) {
+                self.review_congestion(entry);
+            }
         }
     }
 

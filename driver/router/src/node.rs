@@ -1,6 +1,6 @@
 //! The router's interface to its own node's JetStream, for which it stands in for a leaf connection.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::mem::{replace, take};
 
 use bytes::{Bytes, BytesMut};
@@ -10,7 +10,8 @@ use jetwake::event::{ClientEvent, ClientMessage};
 
 use crate::Router;
 use crate::accounts::Space;
-use crate::congestion::{HIGH_MARK, Wait};
+use crate::congestion::{HIGH_MARK, Strain, Wait};
+use crate::connection::ConnectionId;
 use crate::forward::Origin;
 use crate::frame::{Audience, Frame, Routed};
 use crate::operator::is_ticket;
@@ -31,6 +32,8 @@ pub(crate) struct NodeQueue {
     bytes: usize,
     /// The events about congestion, which pass the others.
     alerts: VecDeque<ClientEvent>,
+    /// The routes that must drain before the node gets more than alerts.
+    pub(crate) held_by: BTreeSet<ConnectionId>,
     /// Whether the other nodes know the queue as full.
     is_announced: bool,
     /// The unused rest of the last shared buffer.
@@ -38,8 +41,8 @@ pub(crate) struct NodeQueue {
 }
 
 impl NodeQueue {
-    fn is_empty(&self) -> bool {
-        self.events.is_empty() && self.alerts.is_empty()
+    fn is_idle(&self) -> bool {
+        (self.events.is_empty() || !self.held_by.is_empty()) && self.alerts.is_empty()
     }
 
     fn push(&mut self, event: ClientEvent, bytes: usize) {
@@ -114,10 +117,13 @@ impl Router {
     pub(crate) fn send_to_node(&mut self, space: Space, push: impl FnOnce(&mut NodeQueue)) {
         let Some(number) = self.accounts.served_as(space).filter(|_| self.has_node) else { return };
         let (queue, pressure) = (&mut self.node[number as usize], &mut self.congestion.pressure);
-        if queue.is_empty() {
-            self.busy_accounts.insert(number);
-        }
+        let was_idle = queue.is_idle();
         push(queue);
+        match (was_idle, queue.is_idle()) {
+            (true, false) => _ = self.busy_accounts.insert(number),
+            (false, true) => _ = self.busy_accounts.remove(&number),
+            _ => {}
+        }
         if queue.bytes >= if pressure.client.is_some() { HIGH_MARK } else { ROUTE_MARK } {
             pressure.wait = Some(Wait::Node(number));
         }
@@ -138,7 +144,7 @@ impl Router {
     /// has had `ClientEvent::Connected` for it from the driver. While the node takes none, the
     /// connections that send to that account's JetStream stall.
     pub fn node_event(&mut self, account: u32) -> Option<ClientEvent> {
-        let queue = self.node.get_mut(account as usize)?;
+        let queue = self.node.get_mut(account as usize).filter(|it| !it.is_idle())?;
         let (mut event, bytes) =
             queue.alerts.pop_front().map(|it| (it, 0)).or_else(|| queue.events.pop_front())?;
         // The router's subjects have no domain, but a node in a domain expects it in API requests.
@@ -149,7 +155,7 @@ impl Router {
             *subject =
                 [&b"$JS."[..], self.identity.domain.as_bytes(), b".API.", rest].concat().into();
         }
-        if queue.is_empty() {
+        if queue.is_idle() {
             self.busy_accounts.remove(&account);
         }
         queue.bytes -= bytes;
@@ -221,9 +227,7 @@ impl Router {
         let entry = &mut self.table.entries[id];
         let before: (Members, bool) = (entry.local(), entry.has_clients());
         change(entry);
-        if entry.is_congested_here
-            || entry.is_congested
-            || entry.routes.iter().any(|(_, it)| it.are_congested)
+        if entry.strain != Strain::default() || entry.routes.iter().any(|(_, it)| it.are_congested)
         {
             self.review_congestion(id);
         }

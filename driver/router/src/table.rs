@@ -8,6 +8,7 @@ use slab::Slab;
 
 use crate::ConnectionId;
 use crate::accounts::Space;
+use crate::congestion::Strain;
 
 /// The subscribers that one node has for a subject and queue group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,9 +43,7 @@ pub(crate) struct Entry {
     pub(crate) clients: Vec<usize>,
     pub(crate) node: bool,
     pub(crate) routes: Vec<(ConnectionId, Members)>,
-    /// Whether the local clients are all congested, and those of the whole cluster.
-    pub(crate) is_congested_here: bool,
-    pub(crate) is_congested: bool,
+    pub(crate) strain: Strain,
 }
 
 impl Entry {
@@ -53,7 +52,7 @@ impl Entry {
         Members {
             clients: self.clients.len().min(most) as u32,
             node: self.node,
-            are_congested: self.is_congested_here,
+            are_congested: self.strain.here,
         }
     }
 
@@ -114,15 +113,8 @@ impl Table {
         });
         let (Queues { plain, groups }, queue) = (&mut self.queues[queues], key.queue.clone());
         let add = || {
-            let (clients, node, routes, is_congested_here, is_congested) = Default::default();
-            self.entries.insert(Entry {
-                key,
-                clients,
-                node,
-                routes,
-                is_congested_here,
-                is_congested,
-            })
+            let (clients, node, routes, strain) = Default::default();
+            self.entries.insert(Entry { key, clients, node, routes, strain })
         };
         if queue.is_empty() {
             *plain.get_or_insert_with(add)

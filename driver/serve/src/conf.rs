@@ -96,7 +96,9 @@ fn listen(block: &mut Block<'_>, host: &mut String, number: &mut u16) -> Result<
 }
 
 fn addresses(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
-    top.set("server_name", &mut config.server_name, Setting::text)?;
+    if let Some(name) = top.get("server_name", Setting::text)?.filter(|it| !it.is_empty()) {
+        config.server_name = name;
+    }
     listen(top, &mut config.host, &mut config.port)?;
     top.set("client_advertise", &mut config.client_advertise, Setting::text)?;
     top.set("insecure_no_auth", &mut config.insecure_no_auth, Setting::boolean)?;
@@ -118,7 +120,10 @@ fn limits(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
         ("max_client_memory", &mut limits.max_client_memory),
     ];
     for (names, target) in numbers {
-        *target = top.get(names, Setting::limit)?.flatten().unwrap_or(*target);
+        *target = top
+            .get(names, |it| it.note(&mut config.places, names).limit())?
+            .flatten()
+            .unwrap_or(*target);
     }
     // Zero or less admits no client.
     top.set("max_connections max_conn", &mut limits.max_connections, |it| {
@@ -171,7 +176,7 @@ fn jetstream(setting: &Setting<'_>, config: &mut Config) -> Result<()> {
         Setting::number::<u64>,
     )?;
     block.set("max_file_store max_file", &mut jetstream.max_file_store, Setting::number::<u64>)?;
-    block.set("domain", &mut config.domain, Setting::text)?;
+    block.set("domain", &mut config.domain, |it| it.note(&mut config.places, "domain").text())?;
     block.set("unique_tag", &mut jetstream.unique_tag, Setting::text)?;
     if let Some(key) = block.take("key ek encryption_key")? {
         return Err(key.error("pass --encryption-key-file or --encryption-key-env instead"));

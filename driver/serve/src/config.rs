@@ -86,6 +86,9 @@ pub struct Config {
     pub(crate) http_port: Option<u16>,
     /// The place at which a file has listed users.
     pub(crate) users_listed: Option<String>,
+    /// The file, line and full key of the settings that [`check`](Self::check) may refuse. A login is
+    /// under its position.
+    pub(crate) places: BTreeMap<String, String>,
 }
 
 /// A server's place in a cluster. Without peers, the server runs alone and opens no port for them.
@@ -278,6 +281,7 @@ impl Config {
             debug: false,
             http_port: None,
             users_listed: None,
+            places: BTreeMap::new(),
         }
     }
 
@@ -304,6 +308,7 @@ impl Config {
     /// # Errors
     /// A file lists users, or has another kind of login. nats-server would ignore one of the two.
     pub fn set_login(&mut self, credentials: Credentials) -> Result<(), ServeError> {
+        self.places.remove("0");
         let kind = std::mem::discriminant(&credentials);
         match (&mut self.logins[..], &self.users_listed) {
             ([], None) => self.logins.push(credentials.into()),
@@ -357,23 +362,32 @@ impl Config {
         self.node_config().map(drop)
     }
 
+    /// An error about a setting, with its place if it comes from a file.
+    pub(crate) fn refuse(&self, name: &str, why: String) -> ServeError {
+        ServeError::setting(self.places.get(name).map_or(name, String::as_str), why)
+    }
+
     pub(crate) fn check_clients(&self) -> Result<(), ServeError> {
         let Limits { max_payload, max_control_line, max_pending, .. } = self.limits;
         let ranges = [
-            ("max_payload", max_payload, MAX_PAYLOAD.min(max_pending)),
+            ("max_payload", max_payload, MAX_PAYLOAD),
             ("max_control_line", max_control_line, MAX_CONTROL_LINE),
         ];
         if let Some((name, found, most)) =
             ranges.iter().find(|(_, it, most)| !(1..=*most).contains(it))
         {
-            return Err(ServeError::setting(name, format!("found {found}, expected 1 to {most}")));
+            return Err(self.refuse(name, format!("found {found}, expected 1 to {most}")));
+        }
+        if max_pending < max_payload {
+            let why = format!("found {max_pending}, expected at least max_payload, {max_payload}");
+            return Err(self.refuse("max_pending", why));
         }
         if self
             .domain
             .contains(|it: char| it.is_whitespace() || it.is_control() || ".*>".contains(it))
         {
             let why = format!("found {:?}, expected one token of a subject", self.domain);
-            return Err(ServeError::setting("domain", why));
+            return Err(self.refuse("domain", why));
         }
         if let Some(name) = self.accounts.keys().find(|it| !AccountOptions::is_valid_name(it)) {
             let why = format!("found {name:?}, {ACCOUNT_NAME}");
@@ -384,7 +398,7 @@ impl Config {
             return Err(ServeError::setting("accounts", why));
         }
         let mut names = BTreeSet::new();
-        for Login { credentials, .. } in &self.logins {
+        for (position, Login { credentials, .. }) in self.logins.iter().enumerate() {
             let why = match credentials {
                 Credentials::Token(token) if token.is_empty() => "found an empty token".into(),
                 Credentials::Password { user, .. } if user.is_empty() => {
@@ -398,7 +412,8 @@ impl Config {
                 }
                 _ => continue,
             };
-            return Err(ServeError::setting("authorization", why));
+            let place = self.places.get(&position.to_string());
+            return Err(ServeError::setting(place.map_or("authorization", String::as_str), why));
         }
         let verifies = self.tls.as_ref().is_some_and(|tls| tls.verify);
         if self.is_open() && !verifies && !self.insecure_no_auth && !is_loopback((&*self.host, 0)) {

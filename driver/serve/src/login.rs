@@ -13,6 +13,7 @@ use jetwake_router::{Connect, Role, User};
 use ring::digest::{SHA256, digest};
 use ring::signature::{ED25519, UnparsedPublicKey};
 use tokio::sync::Semaphore;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::config::{Config, Credentials, Login};
@@ -54,8 +55,7 @@ impl Gate {
         let logins: Vec<_> = config.logins.iter().map(user).collect();
         let anonymous = if let Some(name) = &config.no_auth_user {
             let named = logins.iter().find(|(_, user)| user.name == *name && !name.is_empty());
-            let unknown =
-                || ServeError::setting("no_auth_user", format!("there is no user {name:?}"));
+            let unknown = || config.refuse("no_auth_user", format!("there is no user {name:?}"));
             Some(Arc::clone(&named.ok_or_else(unknown)?.1))
         } else if logins.iter().all(|(_, user)| user.role == Role::System) {
             // As in nats-server, a system account alone does not close the global one.
@@ -73,6 +73,16 @@ impl Gate {
             write_deadline: config.write_deadline,
             loaded: wall_clock(),
         })
+    }
+
+    /// Logs the certificates that expire soon: now, after each reload, and daily.
+    pub(crate) async fn watch_expiry(mut gates: watch::Receiver<Arc<Self>>) {
+        loop {
+            gates.borrow_and_update().tls.iter().for_each(|tls| tls.warn_of_expiry(wall_clock()));
+            if let Ok(Err(_)) = timeout(Duration::from_hours(24), gates.changed()).await {
+                return;
+            }
+        }
     }
 
     pub(crate) const fn admits_anonymous(&self) -> bool {

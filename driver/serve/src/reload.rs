@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use jetwake::event::ClientEvent;
 use jetwake::options::AccountOptions;
+use jetwake::wire::ClientInfo;
 use jetwake_router::{Identity, Limits};
 use jetwake_tokio::settings::{JetStream, ServerConfig};
 
@@ -89,6 +90,12 @@ fn fixed_part(mut node: ServerConfig) -> ServerConfig {
         (*accounts, *tags, *max_memory_store, *max_file_store) = Default::default();
     }
     node
+}
+
+/// The event that suspends the streams of all accounts but these and the global one.
+pub(crate) fn enabled(mut accounts: Vec<String>) -> ClientEvent {
+    accounts.push(ClientInfo::GLOBAL_ACCOUNT.into());
+    ClientEvent::EnabledAccounts(accounts)
 }
 
 /// The events that bring a running node up to date.

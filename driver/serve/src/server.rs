@@ -22,7 +22,7 @@ use crate::error::ServeError;
 use crate::link::Link;
 use crate::login::Gate;
 use crate::monitoring::Monitoring;
-use crate::reload::{check_stays_closed, describe, needing_restart, node_events};
+use crate::reload::{check_stays_closed, describe, enabled, needing_restart, node_events};
 use crate::shared::Shared;
 use crate::socket::{serve_client, serve_route};
 
@@ -209,7 +209,7 @@ impl Server {
         let (gate, pending) = (Gate::new(config)?, self.needing_restart(config)?);
         let identity = self.shared.with(|state| state.router.identity().clone());
         let (identity, limits) = describe(config, &gate, self.address, identity)?;
-        // The streams of a removed account still run, so it keeps its limits.
+        // Other servers may still publish to a removed account, so it keeps its limits.
         let accounts =
             current.accounts.clone().into_iter().chain(config.accounts.clone()).collect();
         let next = Config { accounts, ..config.clone() };
@@ -219,6 +219,10 @@ impl Server {
                 reloader.reload(&node)?;
             }
             events = node_events(&current, &next, &node, &identity);
+            events.push(enabled(config.account_names().0));
+        }
+        for name in next.accounts.keys().filter(|it| !config.accounts.contains_key(*it)) {
+            tracing::warn!(target: LOG, "account {name} has no JetStream any more: the mirrors, sources and schedules that this server leads for it wait");
         }
         *current = next;
         self.shared.with(|state| {
@@ -370,6 +374,7 @@ impl Clients {
         if node.is_some() {
             tokio::spawn(monitoring.check_global_account());
         }
+        tokio::spawn(Gate::watch_expiry(shared.gate.subscribe()));
         tokio::spawn(monitoring.answer_requests());
         if let Some(routes) = routes {
             tokio::spawn(routes.run(move |route| serve_route(Arc::clone(&for_routes), route)));

@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use jetwake::Time;
 use jetwake::event::ClientEvent;
-use jetwake_router::{ConnectionId, Router};
+use jetwake_router::{ConnectionId, Identity, Router};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
 use crate::link::Waiting;
 use crate::login::{Gate, Verified};
 use crate::refusals::Refusals;
+use crate::reload::enabled;
 
 pub(crate) fn wall_clock() -> Time {
     Time::ZERO + std::time::UNIX_EPOCH.elapsed().unwrap_or_default()
@@ -71,7 +72,8 @@ impl std::fmt::Debug for Shared {
 
 impl Shared {
     pub(crate) fn new(router: Router, gate: Gate) -> Self {
-        let settings = vec![ClientEvent::SystemAccount(router.identity().checks_logins)];
+        let Identity { checks_logins, accounts, .. } = router.identity();
+        let settings = vec![ClientEvent::SystemAccount(*checks_logins), enabled(accounts.clone())];
         Self {
             verified: Verified::default(),
             denials: Refusals::default(),

@@ -68,7 +68,12 @@ impl Drop for Registered {
         let Some(connection) = ended else { return };
         let (cid, reason) = (connection.number, connection.closed().unwrap_or_default());
         let Some(client) = connection.client() else {
-            return tracing::info!(target: LOG, peer = connection.route(), "route closed: {reason}");
+            let peer = connection.route();
+            return if reason.starts_with("Slow Consumer") {
+                tracing::warn!(target: LOG, peer, "route closed: {reason}")
+            } else {
+                tracing::info!(target: LOG, peer, "route closed: {reason}")
+            };
         };
         let claimed = [&client.connect.user, &client.connect.nkey].into_iter().flatten().next();
         let user = client.user().map(|user| &user.name).or(claimed).map_or("", |name| name);

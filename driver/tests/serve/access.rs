@@ -103,7 +103,8 @@ async fn a_reload_that_lowers_max_connections_closes_the_excess() {
 #[tokio::test]
 async fn tls_admits_only_clients_with_a_certificate() {
     let mut servers = Servers::new();
-    certify(&servers.path("certs"), "localhost --client me").succeeds();
+    certify(&servers.path("certs"), "localhost --client me --days 10").succeeds();
+    certify(&servers.path("other"), "localhost --client stranger").succeeds();
     let [ca, certificate, key, own, own_key] =
         ["ca.pem", "localhost.pem", "localhost.key", "me.pem", "me.key"]
             .map(|it| servers.path("certs").join(it));
@@ -123,6 +124,11 @@ async fn tls_admits_only_clients_with_a_certificate() {
             if is_first { options.tls_first() } else { options }
         };
         assert!(options().connect(&url).await.is_err());
+        let [other, other_key] =
+            ["pem", "key"].map(|it| servers.path("other").join(format!("stranger.{it}")));
+        assert!(options().add_client_certificate(other, other_key).connect(&url).await.is_err());
+        servers.logs(0, "CN=stranger").await;
+        servers.logs(0, "localhost.pem expires within").await;
         let client = options()
             .add_client_certificate(own.clone(), own_key.clone())
             .connect(&url)

@@ -1,8 +1,9 @@
 //! Several accounts on one listener.
 
 use async_nats::jetstream::{self, consumer::pull, stream};
-use async_nats::{Client, ConnectOptions};
+use async_nats::{Client, ConnectOptions, HeaderMap};
 use futures_util::StreamExt;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::support::{Ended, assert_contains, eventually, jetwake, utf8};
@@ -116,4 +117,45 @@ async fn streams_from_before_the_first_account_are_reported_and_reached_as_the_g
     let orders: stream::Stream =
         jetstream::new(login(&servers, 0, "a").await).get_stream("ORDERS").await.unwrap();
     assert_eq!(orders.cached_info().config.subjects, ["orders.>"]);
+}
+
+#[tokio::test]
+async fn the_schedules_of_a_removed_account_wait_for_its_return() {
+    let without = ACCOUNTS.replace(" A {", " OTHER {");
+    for restarts in [false, true] {
+        let mut servers = Servers::new();
+        servers.start(0, ACCOUNTS, &[]).await;
+        for user in ["a", "b"] {
+            let client = login(&servers, 0, user).await;
+            let config = r#"{"name":"S","subjects":["s","t"],"allow_msg_schedules":true}"#;
+            api(&client, "STREAM.CREATE.S", config).await;
+            let mut headers = HeaderMap::new();
+            headers.insert("Nats-Schedule", "@every 1s");
+            headers.insert("Nats-Schedule-Target", "t");
+            client.request_with_headers("s", headers, "".into()).await.unwrap();
+        }
+        let reload = async |servers: &mut Servers, text| {
+            let count = |servers: &Servers| servers.log(0).matches("Reloaded server").count();
+            let before = count(servers);
+            servers.configure(0, text);
+            servers.process(0).signal(Signal::HUP);
+            eventually("the reload", async || count(servers) > before).await;
+        };
+        let fired = async |servers: &Servers, user| {
+            let info = api(&login(servers, 0, user).await, "STREAM.INFO.S", "").await;
+            info["state"]["last_seq"].as_u64().unwrap()
+        };
+        if restarts {
+            servers.stop(0);
+            servers.start(0, &without, &[]).await;
+        } else {
+            reload(&mut servers, &without).await;
+        }
+        let before = fired(&servers, "b").await;
+        eventually("firings", async || fired(&servers, "b").await >= before + 5).await;
+        reload(&mut servers, ACCOUNTS).await;
+        let missed = fired(&servers, "a").await;
+        assert!(missed + 2 <= fired(&servers, "b").await, "{missed}");
+        eventually("a firing", async || fired(&servers, "a").await > missed).await;
+    }
 }

@@ -58,8 +58,8 @@ impl Captured {
 #[derive(Debug, Default)]
 struct Queues {
     has_plain: bool,
-    /// Whether the subject ends with `>`.
-    is_wide: bool,
+    /// The number of the subject's tokens that are no wildcards.
+    literals: u32,
     names: BTreeSet<Bytes>,
 }
 
@@ -77,7 +77,8 @@ impl Subscriptions {
             return false;
         }
         let mut queues = self.subjects.remove(subject).unwrap_or_default();
-        queues.is_wide = subject.ends_with(b">");
+        let tokens = subject.split(|byte| *byte == b'.');
+        queues.literals = tokens.filter(|it| !matches!(*it, b"*" | b">")).count() as u32;
         let was_present = match present {
             _ if queue.is_empty() => core::mem::replace(&mut queues.has_plain, present),
             true => !queues.names.insert(queue),
@@ -90,11 +91,14 @@ impl Subscriptions {
         true
     }
 
-    /// The numbers of the narrow and the wide ones that receive a subject.
-    fn matching(&self, subject: &[u8]) -> [usize; 2] {
-        let mut found = [0; 2];
+    /// Among those that receive a subject, the most literal tokens, and how many have that number.
+    fn closest(&self, subject: &[u8]) -> Option<(u32, usize)> {
+        let mut found = None;
         self.subjects.matching(subject, &mut |it| {
-            found[usize::from(it.is_wide)] += usize::from(it.has_plain) + it.names.len()
+            let equal =
+                found.filter(|(most, _)| *most == it.literals).map_or(0, |(_, count)| count);
+            found =
+                found.max(Some((it.literals, equal + usize::from(it.has_plain) + it.names.len())));
         });
         found
     }
@@ -106,6 +110,8 @@ pub(crate) struct Interest {
     all: Subscriptions,
     /// Those whose subscribers have too much unsent output.
     congested: Subscriptions,
+    /// Those with a subscriber to which nothing more can be sent.
+    blocked: Subscriptions,
     incomplete: bool,
     version: u64,
 }
@@ -120,18 +126,21 @@ impl Interest {
         self.congested.set(subject, queue, congested);
     }
 
-    pub(crate) const fn has_congestion(&self) -> bool {
-        self.congested.count > 0
+    pub(crate) fn set_blocked(&mut self, subject: &[u8], queue: Bytes, blocked: bool) {
+        self.blocked.set(subject, queue, blocked);
     }
 
-    /// Whether every subscriber of a subject is congested. One slow subscriber must not pause the others.
-    /// Beside a narrow subscription, a wide one is an observer, and does not count.
+    pub(crate) const fn has_congestion(&self) -> bool {
+        self.congested.count + self.blocked.count > 0
+    }
+
+    /// Whether a subscription to a subject is blocked, or all its readers are congested. The readers
+    /// are the most specific subscriptions. An observer neither pauses them nor makes them overflow.
     pub(crate) fn is_congested(&self, subject: &[u8]) -> bool {
-        self.has_congestion() && {
-            let all = self.all.matching(subject);
-            let kind = usize::from(all[0] == 0);
-            self.congested.matching(subject)[kind] >= all[kind].max(1)
-        }
+        let are_all = |slow| Some(slow) >= self.all.closest(subject);
+        self.has_congestion()
+            && (self.blocked.closest(subject).is_some()
+                || self.congested.closest(subject).is_some_and(are_all))
     }
 
     pub(crate) fn clear(&mut self) {
@@ -149,7 +158,7 @@ impl Interest {
         // subscriptions. It prefixes their reply subjects with `_GR_.<cluster>.<server>.`.
         let routed = subject.strip_prefix(b"_GR_.");
         let inbox = routed.and_then(|rest| rest.splitn(3, |byte| *byte == b'.').nth(2));
-        self.incomplete || self.all.matching(inbox.unwrap_or(subject)) != [0; 2]
+        self.incomplete || self.all.closest(inbox.unwrap_or(subject)).is_some()
     }
 
     /// Whether there is a subscription to exactly this subject in this queue group. As in

@@ -308,7 +308,8 @@ impl Sourcing {
         let (now, old) = (groups.now, self.copiers.remove(&id));
         let group = groups.group_at(id)?;
         let (stream, key) = (group.stream()?, groups.assigned.stream_of(id)?);
-        let term = group.leading.filter(|_| stream.config().has_origins() && stream.is_current());
+        let copies = stream.config().has_origins() && stream.is_current() && !stream.is_suspended;
+        let term = group.leading.filter(|_| copies);
         if old.as_ref().is_some_and(|old| Some(old.term) != term) {
             self.stop_copier(groups, id);
             return self.step_copier(groups, clients, id);

@@ -42,6 +42,12 @@ impl Stream {
         context.pace.options.repair_logs && self.sole.unwrap_or(self.others.is_empty())
     }
 
+    /// Whether the next record may follow one that was given up. That stays so if the replica
+    /// stops counting as the only one before it has applied the rest.
+    pub(in crate::stream) fn may_follow_gap(&self, context: &Context<'_>) -> bool {
+        self.is_sole(context) || self.contents.applied.index < self.gaps_through
+    }
+
     /// Completes a read as if the lost messages were deleted, and reports them, if this is the only
     /// replica and it has read its store. Returns whether it did.
     pub(in crate::stream) fn pass_over_lost(

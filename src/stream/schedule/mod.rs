@@ -324,7 +324,7 @@ impl Firings {
 impl Stream {
     /// The time at which the next schedule fires.
     pub(super) fn schedule_deadline(&self) -> Option<Time> {
-        let firings = &self.leadership.as_ref()?.firings;
+        let firings = &self.leadership.as_ref().filter(|_| !self.is_suspended)?.firings;
         let schedules = &self.contents.schedules;
         let idle = |(_, subject): &&(i64, Bytes)| !firings.busy.contains(subject);
         let (next, _) = schedules.by_time.iter().take(firings.busy.len() + 1).find(idle)?;

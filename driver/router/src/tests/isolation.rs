@@ -47,16 +47,50 @@ fn a_large_response_of_jetstream_makes_no_slow_consumer() {
 
 #[test]
 fn deliveries_to_a_hung_server_pause_their_subscription_and_no_client() {
-    let mut mesh = Mesh::open(2);
-    let [reader, _] = [0, 1].map(|at| mesh.client(at, "SUB d 1|"));
-    mesh.routes.clear();
-    let large = ClientMessage { payload: vec![0; 1 << 20].into(), ..message(b"d") };
-    for _ in 0..45 {
-        mesh.perform(0, &ClientCommand::Publish(large.clone()));
-        mesh.take(reader);
+    for hung in ["SUB d 1|", "SUB * 1|", "SUB d q 1|"] {
+        let mut mesh = Mesh::open(2);
+        let [reader, _] = [(0, "SUB d 1|"), (1, hung)].map(|(at, text)| mesh.client(at, text));
+        let [_, route] = mesh.routes.remove(0);
+        // A response without a known subscriber would go to every server.
+        for (subject, count) in [(&b"d"[..], 45), (b"_INBOX.gone", 300)] {
+            let large = ClientMessage { payload: vec![0; 1 << 20].into(), ..message(subject) };
+            for _ in 0..count {
+                mesh.perform(0, &ClientCommand::Publish(large.clone()));
+                mesh.take(reader);
+            }
+        }
+        let other = mesh.client(0, "SUB inbox 1|");
+        assert!(mesh.routers[0].connection(other.1).unwrap().wants_input());
+        for expected in [true, false] {
+            let events = std::iter::from_fn(|| mesh.routers[0].node_event(0));
+            let changes = events.filter_map(|event| match event {
+                ClientEvent::InterestBlocked { blocked, .. } => Some(blocked),
+                ClientEvent::Congested(_) => panic!("the whole account pauses"),
+                _ => None,
+            });
+            assert_eq!(changes.collect::<Vec<_>>(), [expected], "{hung}");
+            assert_eq!(mesh.closed(route), None);
+            mesh.take(route);
+        }
     }
-    let other = mesh.client(0, "SUB inbox 1|");
-    assert!(mesh.routers[0].connection(other.1).unwrap().wants_input());
-    let mut events = std::iter::from_fn(|| mesh.routers[0].node_event(0));
-    assert!(events.any(|it| matches!(it, ClientEvent::InterestCongested { congested: true, .. })));
+}
+
+#[test]
+fn an_account_that_republishes_a_flood_to_a_hung_server_waits_before_the_route_overflows() {
+    let mut mesh = Mesh::open(2);
+    mesh.node_subscribes(0, "s", "");
+    let [publisher, _] = [(0, ""), (1, "SUB d 1|")].map(|(at, text)| mesh.client(at, text));
+    let [_, route] = mesh.routes.remove(0);
+    let large = ClientMessage { payload: vec![0; 1 << 20].into(), ..message(b"d") };
+    let mut stored = 0;
+    for _ in 0..300 {
+        mesh.say(publisher, "PUB s 0||");
+        for _ in mesh.node_messages(0) {
+            mesh.perform(0, &ClientCommand::Publish(large.clone()));
+            stored += 1;
+        }
+    }
+    assert_eq!((mesh.closed(route), mesh.routers[0].has_node_events(0)), (None, false));
+    mesh.take(route);
+    assert_eq!(stored + mesh.node_messages(0).len(), 300);
 }

@@ -3,6 +3,8 @@
 use serde_json::Value;
 
 use super::*;
+use crate::frame::{Audience, Frame, Leg, Order, Routed};
+use crate::protocol::Message;
 
 fn restricted() -> User {
     let mut user = User { name: "app".into(), ..User::default() };
@@ -66,6 +68,34 @@ fn each_server_reports_a_trace_and_a_dry_run_delivers_nothing() {
         assert_eq!((reports.len(), &reports[0]["hops"]), (3, &2.into()), "{output}");
         assert_eq!(subscribers.map(|it| mesh.read(it).is_empty()), [is_dry_run; 3]);
     }
+}
+
+#[test]
+fn a_dry_run_from_a_server_of_the_previous_release_delivers_nothing() {
+    let mut mesh = Mesh::open(2);
+    let (subscriber, [_, route]) = (mesh.client(0, "SUB a 1|"), mesh.routes[0]);
+    for is_dry_run in [false, true] {
+        let header =
+            format!("NATS/1.0\r\nNats-Trace-Dest: t\r\nNats-Trace-Only: {is_dry_run}\r\n\r\n");
+        let message =
+            Message { subject: b"a", reply: b"", header: header.as_bytes(), payload: b"" };
+        let (router, mut frame) = (&mut mesh.routers[0], Vec::new());
+        let space = router.accounts.served(0).unwrap();
+        let routed = Routed { space, to: b"a", audience: Audience::Clients, message };
+        let order = Order { leg: Leg::First, queues: b"", trail: b"", hop: b"" };
+        Frame::Message(routed, order).write(&router.accounts, &mut frame);
+        router.receive(NOW, route.1, &frame);
+        assert_eq!(mesh.read(subscriber).is_empty(), is_dry_run);
+    }
+}
+
+#[test]
+fn a_traced_message_reaches_jetstream_in_the_size_that_a_stream_stores() {
+    let mut mesh = Mesh::open(1);
+    mesh.node_subscribes(0, "a", "");
+    mesh.client(0, &with_headers("a", "Nats-Trace-Dest: t"));
+    let stored = "NATS/1.0\r\nNats-Trace-Dest: trace disabled\r\n\r\n";
+    assert_eq!(mesh.node_messages(0)[0].header.len(), stored.len());
 }
 
 #[test]

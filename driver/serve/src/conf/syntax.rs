@@ -43,6 +43,10 @@ pub(super) struct Value {
 }
 
 impl Value {
+    pub(super) fn place(&self) -> String {
+        format!("{}:{}", self.path.display(), self.line)
+    }
+
     pub(super) fn error(&self, why: impl ToString) -> ServeError {
         ServeError::File { path: self.path.to_path_buf(), line: self.line, why: why.to_string() }
     }
@@ -235,8 +239,14 @@ impl<'a> Parser<'a> {
     fn variable(&mut self, name: &str) -> Result<Kind, ServeError> {
         let text = std::env::var(name).ok();
         let blocks = &self.scopes.blocks[if text.is_some() { self.outer } else { 0 }..];
-        if let Some((key, value)) = blocks.iter().flatten().rfind(|(key, _)| key.name == name) {
-            key.is_variable.set(true);
+        let found = blocks.iter().rev().find_map(|block| {
+            let named = block.iter().filter(|(key, _)| key.name == name);
+            named.fold(None, |_, (key, value)| {
+                key.is_variable.set(true);
+                Some(value)
+            })
+        });
+        if let Some(value) = found {
             self.scopes.values += value.size;
             return Ok(value.kind.clone());
         }

@@ -29,7 +29,10 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
             permissions: permissions.clone(),
             ..credentials.into()
         };
-        config.logins.extend(single.into_iter().map(login));
+        for credentials in single {
+            setting.note(&mut config.places, config.logins.len());
+            config.logins.push(login(credentials));
+        }
         let listed = users(&mut block, Role::Application, &permissions, config)?;
         config.logins.extend(listed);
         block.finish()?;
@@ -51,7 +54,9 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
     }
     config.open_application_account =
         names.len() == usize::from(has_system) && authorization.is_none();
-    top.set("no_auth_user", &mut config.no_auth_user, Setting::text)
+    top.set("no_auth_user", &mut config.no_auth_user, |it| {
+        it.note(&mut config.places, "no_auth_user").text()
+    })
 }
 
 fn account(name: &str, role: Role, setting: &Setting<'_>, config: &mut Config) -> Result<()> {
@@ -136,7 +141,8 @@ fn users(
     if let Some(setting) = &listed {
         config.users_listed = Some(setting.error("found a list of users").to_string());
     }
-    listed.iter().flat_map(Setting::items).map(|user| read(&user)).collect()
+    let users = listed.iter().flat_map(Setting::items).zip(config.logins.len()..);
+    users.map(|(user, position)| read(user.note(&mut config.places, position))).collect()
 }
 
 fn permissions(setting: &Setting<'_>) -> Result<Permissions> {

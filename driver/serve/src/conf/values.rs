@@ -1,6 +1,9 @@
 //! Reads the blocks of a configuration. A key that no code takes is an error.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+use jetwake_net::text::printable;
 
 use super::syntax::{Key, Kind, Value};
 use crate::error::ServeError;
@@ -23,6 +26,13 @@ pub(super) struct Block<'a> {
 impl<'a> Setting<'a> {
     pub(super) fn error(&self, why: impl std::fmt::Display) -> ServeError {
         self.value.error(format!("{}: {why}", self.name))
+    }
+
+    /// Records where the setting is, for an error that only the whole configuration shows.
+    pub(super) fn note(&self, places: &mut BTreeMap<String, String>, key: impl ToString) -> &Self {
+        places
+            .insert(key.to_string(), format!("{}: {}", self.value.place(), printable(&self.name)));
+        self
     }
 
     pub(super) const fn is_block(&self) -> bool {
@@ -85,7 +95,9 @@ impl<'a> Setting<'a> {
         let text = self.text()?;
         let seconds =
             text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-        let duration = seconds.or_else(|| humantime::parse_duration(&text).ok());
+        // humantime would read `1M` as a month.
+        let duration = seconds
+            .or_else(|| humantime::parse_duration(&text).ok().filter(|_| !text.contains('M')));
         let duration = duration.filter(|it| !it.is_zero() && *it <= Duration::from_hours(365 * 24));
         duration.ok_or_else(|| {
             self.error("expected a duration such as \"10s\", above zero and up to a year")

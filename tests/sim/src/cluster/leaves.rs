@@ -2,8 +2,10 @@
 
 use jetwake::command::ClientCommand;
 use jetwake::event::{ClientEvent, ClientMessage, Event};
-use jetwake::ids::GroupId;
+use jetwake::ids::{ByteCount, GroupId};
+use jetwake::options::ServerOptions;
 use jetwake::time::{Duration, Time};
+use jetwake::wire::ClientInfo;
 
 use super::driver::Driver;
 use super::perform::CONTRACT;
@@ -275,16 +277,44 @@ impl Cluster {
                 server.clog(machine, until);
                 server.routers.iter_mut().for_each(|routers| routers.clog(machine, until));
                 for (at, congested) in [(now + lasts / 2, true), (until, false)] {
-                    let frame = Frame::ToNode(ClientEvent::Congested(congested));
+                    // A run sends too little for a router to report this itself.
+                    let (subject, queue) = (">".into(), "".into());
+                    let frame = Frame::ToNode(match server.routers {
+                        Some(_) => {
+                            ClientEvent::InterestBlocked { subject, queue, blocked: congested }
+                        }
+                        None => ClientEvent::Congested(congested),
+                    });
                     server.sent.push((at, server.connection(machine), frame));
                 }
                 self.note(Some(machine), "leaf connections clogged");
+            }
+            Fault::Weather | Fault::Replay if server.routers.is_some() && dice.chance(500_000) => {
+                let events = draw_reload(self.setup.limits.message, dice);
+                for (at, event) in [now, until].into_iter().zip(events) {
+                    server.sent.push((at, server.connection(machine), Frame::ToNode(event)));
+                }
+                self.note(Some(machine), "configurations reloaded");
             }
             Fault::Weather | Fault::Replay => clients.disconnect_worker(now, until, server),
             _ => {}
         }
         self.flush_jetstream();
         fault == Fault::Members
+    }
+}
+
+/// The event of a reload in `jetwake serve`, and that of the reload that undoes it.
+fn draw_reload(max_message: ByteCount, dice: &mut Dice) -> [ClientEvent; 2] {
+    match dice.below(4) {
+        0 => [true, false].map(ClientEvent::SystemAccount),
+        1 => [ByteCount::new(16 << dice.below(8)), max_message].map(ClientEvent::MaxMessage),
+        2 => [vec![], vec![ClientInfo::GLOBAL_ACCOUNT.into()]].map(ClientEvent::EnabledAccounts),
+        _ => {
+            let mut small = ServerOptions::default();
+            [small.memory, small.disk] = [ByteCount::new(256 << dice.below(10)); 2];
+            [small, ServerOptions::default()].map(|it| ClientEvent::Capacity(it.into()))
+        }
     }
 }
 
