@@ -44,6 +44,8 @@ pub(super) struct Follower {
     pub(super) has_yielded: bool,
     /// The last record that a live append entry of this term showed to match the leader's log.
     matched: Index,
+    /// The highest commit index that the leader of this term has announced.
+    leader_commit: Index,
     /// The destination of acks, cached: a list with only the leader.
     acks_to: Option<Arc<[PeerId]>>,
     /// The leader's inbox for acks. `owes_ack` is set while an ack is due.
@@ -95,6 +97,7 @@ impl Follower {
             suspected_since: None,
             has_yielded: false,
             matched: Index::ZERO,
+            leader_commit: Index::ZERO,
             acks_to: None,
             reply: None,
             owes_ack: false,
@@ -107,7 +110,7 @@ impl Follower {
     pub(super) fn forget_leader(&mut self) {
         (self.leader, self.transfer) = (None, false);
         (self.reply, self.owes_ack) = (None, false);
-        (self.matched, self.acknowledged) = (Index::ZERO, Index::ZERO);
+        (self.matched, self.acknowledged, self.leader_commit) = Default::default();
     }
 
     /// The time of the last contact, if the log up to `last` is the leader's and is acknowledged.
@@ -118,6 +121,11 @@ impl Follower {
 
     pub(super) const fn catching_up(&self) -> bool {
         self.catchup.is_some()
+    }
+
+    /// Whether a log that ends at `last` lacks records of the leader, also before its catchup begins.
+    pub(super) fn is_behind(&self, last: Index) -> bool {
+        self.catching_up() || last < self.leader_commit
     }
 
     pub(super) fn deadline(&self) -> (Time, Wake) {
@@ -180,6 +188,9 @@ impl Raft {
         let one_way = reply.is_none() && entry.entries.is_empty();
         self.note_leader_contact(context, leader, reply);
         self.room.leader_commit = self.room.leader_commit.max(entry.commit);
+        if let State::Follower(follower) = &mut self.state {
+            follower.leader_commit = follower.leader_commit.max(entry.commit);
+        }
         self.take_live(context, entry, payload.clone());
         self.request_leader_end(context);
         self.end_catchup_if_joined(context);

@@ -522,7 +522,7 @@ impl Raft {
     /// Whether a leader is known, no catchup or snapshot is pending, and every record in the log
     /// has been dispatched to the state machine.
     pub fn is_current(&self) -> bool {
-        let gap = matches!(&self.state, State::Follower(follower) if follower.catching_up());
+        let gap = matches!(&self.state, State::Follower(it) if it.is_behind(self.log.last().index));
         let waits = self.restore_pending() || self.receiving_snapshot();
         self.leader().is_some() && !gap && !waits && self.dispatched >= self.log.last().index
     }

@@ -130,6 +130,23 @@ fn emptied_founders_do_not_found_a_group_again_that_a_later_member_still_has() {
 }
 
 #[test]
+fn an_emptied_founder_does_not_lead_by_an_assignment_from_before_its_group_grew() {
+    let mut servers = cluster(3, 1, "memory");
+    let host = servers.hosts("S")[0];
+    let before = servers.disk(host).clone();
+    let config = json!({ "name": "S", "num_replicas": 3, "storage": "memory" });
+    servers.js_configure("UPDATE", &config);
+    await_replicas(&mut servers, 3, 10);
+    servers.stop_each(0..3);
+    servers.restore_meta(host, before);
+    servers.start(host);
+    servers.wait(Duration::from_secs(30));
+    assert_eq!(servers.stream_leader("S"), None);
+    servers.start_each(servers.others(host));
+    await_replicas(&mut servers, 3, 10);
+}
+
+#[test]
 fn an_emptied_stream_in_memory_goes_on_past_a_consumer_that_has_outlived_it() {
     let mut servers = cluster(3, 3, "memory");
     servers.request("$JS.API.CONSUMER.MSG.NEXT.S.C", "", "1").expect("a delivery");

@@ -366,8 +366,10 @@ impl Census {
             return group.raft.fence(context, damage);
         }
         let have_responded = self.responses.len() >= context.pace.cluster.servers.len();
+        // A server that has just connected has time to respond.
+        let until = self.verify_until.max(self.led_at + context.timers.heartbeat * 2);
         self.is_alone = self.replicas.values().all(|it| it.condition != Condition::Busy)
-            && (have_responded || context.now.since(self.led_at) >= context.timers.heartbeat * 2);
+            && (have_responded || context.now >= until);
     }
 
     /// Starts a new incarnation from this replica.
