@@ -345,10 +345,7 @@ impl Raft {
             && !self.was_member
             && self.is_new()
             && self.leader().is_some();
-        // An assignment from the local log may be older than the growth of its group.
-        let is_assigned_blank = self.assigned
-            && context.pace.cluster.knows_assignments
-            && matches!(self.recovery, RecoveryState::Blank(_));
+        let is_assigned_blank = self.assigned && matches!(self.recovery, RecoveryState::Blank(_));
         let is_unproven = self.census.enabled && !self.census.is_sole && !is_assigned_blank;
         if self.others.is_empty() && is_unproven || self.census.is_rescuing {
             // The lost records may have added members.

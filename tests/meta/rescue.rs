@@ -5,7 +5,9 @@ use jetwake::event::{Event, Impairment, Loss, RecoveryStatus, Request, TermAndVo
 use jetwake::ids::{ByteCount, GroupId, GroupName, PeerId, WriteId};
 use jetwake::options::Options;
 use jetwake::status::Health;
+use jetwake::subject::append_entry;
 use jetwake::time::Duration;
+use jetwake::wire::AppendEntryBuilder;
 use serde_json::{Value, json};
 
 use crate::rig::{META, Servers, code, ok, server_name};
@@ -137,9 +139,19 @@ fn an_emptied_founder_does_not_lead_by_an_assignment_from_before_its_group_grew(
     let config = json!({ "name": "S", "num_replicas": 3, "storage": "memory" });
     servers.js_configure("UPDATE", &config);
     await_replicas(&mut servers, 3, 10);
+    let meta = servers.node(host).status(META).expect("a replica");
     servers.stop_each(0..3);
     servers.restore_meta(host, before);
     servers.start(host);
+    servers.wait(Duration::from_millis(100));
+    // This heartbeat commits the whole local log and more, but starts no catchup.
+    let leader = PeerId::from_name(&server_name(servers.others(host)[0]));
+    let subject = append_entry(&servers.servers[host].config.groups[0].name);
+    let own = servers.node(host).status(META).expect("a replica").last;
+    let term = meta.term.next();
+    let payload =
+        AppendEntryBuilder::new().finish(leader, term, meta.commit, own.term, own.index, term);
+    servers.queue(host, Event::Received { from: Some(leader), subject, reply: None, payload });
     servers.wait(Duration::from_secs(30));
     assert_eq!(servers.stream_leader("S"), None);
     servers.start_each(servers.others(host));
