@@ -32,6 +32,7 @@ pub mod levels;
 pub mod meta;
 mod moves;
 mod origin_check;
+pub(crate) mod own_settings;
 pub mod placement;
 pub mod recovery;
 pub mod requests;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::api::ApiRequest;
 use super::assignments::StreamKey;
-use super::consumer_request::{self, ConsumerRequest};
+use super::consumer_request::{self, Action, ConsumerRequest};
 use super::inflight::Foresight;
 use super::levels::note_consumer_level;
 use super::meta::Meta;
@@ -148,6 +148,11 @@ impl Meta {
         let kind = request.response_type();
         let foresight = self.foresight();
         let account = ClientInfo::account_of(context.client.as_ref());
+        // A restore has no subject. Its backup may be from an earlier release.
+        let is_of_client = !context.subject.is_empty();
+        if is_of_client {
+            super::own_settings::check(&request, account, foresight)?;
+        }
         let key = |name: &str| StreamKey { account: account.into(), name: name.into() };
         let waiting = |stream: StreamKey, consumer: Option<String>| Waiting {
             request: context.request,
@@ -238,6 +243,16 @@ impl Meta {
             ApiRequest::CreateConsumer { stream, config, action, pedantic } => {
                 let stream = key(&stream);
                 self.check_online(&stream)?;
+                // A single nats-server has set the default threshold, so the same request differs.
+                let is_default = config.durable_name.is_empty() && config.inactive_threshold == 0;
+                if is_of_client
+                    && is_default
+                    && action == Action::Create
+                    && context.members.len() == 1
+                    && foresight.consumer(&stream, &config.name).is_some()
+                {
+                    return Err(ApiError::CONSUMER_ALREADY_EXISTS);
+                }
                 let request = ConsumerRequest {
                     stream: stream.clone(),
                     config: *config,

@@ -6,7 +6,9 @@ use alloc::vec::Vec;
 use super::Consumer;
 use crate::ids::Sequence;
 use crate::time::Time;
-use crate::wire::{ConsumerInfo, GoTime, PriorityGroupState, SequenceActivity, SequencePair};
+use crate::wire::{
+    ConsumerInfo, ConsumerOp, GoTime, PriorityGroupState, SequenceActivity, SequencePair,
+};
 
 /// The state of delivery when it was last asked for. Times are on the wall clock.
 #[derive(Clone, Debug, Default)]
@@ -15,6 +17,8 @@ pub(crate) struct LiveInfo {
     pub(crate) undelivered: u64,
     /// The stream has removed all messages through this one.
     pub(crate) removed: Sequence,
+    /// Deferred messages that the filters no longer match.
+    pub(crate) excluded: usize,
     /// Waiting pull requests.
     pub(crate) waiting: usize,
     /// Whether a client is subscribed to the deliver subject.
@@ -23,6 +27,29 @@ pub(crate) struct LiveInfo {
     pub(crate) last_ack: Option<Time>,
     /// The pinned client's id, and the time at which it was pinned.
     pub(crate) pin: Option<(String, Time)>,
+}
+
+/// The wall-clock times with which the next leader starts. Snapshots omit them, as in nats-server.
+#[derive(Debug, Default)]
+pub(crate) struct Activity {
+    pub(crate) delivery: Option<Time>,
+    pub(crate) ack: Option<Time>,
+    /// The time at which steps are being applied; `None` while an only replica replays its log.
+    pub(crate) now: Option<Time>,
+}
+
+impl Activity {
+    /// Notes a committed step that follows the delivery `last`.
+    pub(super) fn note(&mut self, step: &ConsumerOp, last: SequencePair) {
+        match *step {
+            ConsumerOp::Delivered { consumer, timestamp, .. } if consumer > last.consumer => {
+                self.delivery = u64::try_from(timestamp).ok().map(Time::from_nanos);
+            }
+            ConsumerOp::Acks { .. } => self.ack = self.now.or(self.ack),
+            ConsumerOp::ResetSequence { .. } => (self.delivery, self.ack) = (None, None),
+            _ => {}
+        }
+    }
 }
 
 impl Consumer {
@@ -60,7 +87,8 @@ impl Consumer {
         info.ack_floor = at(state.ack_floor, live.last_ack);
         info.num_ack_pending = count(state.pending.len());
         info.num_waiting = count(live.waiting);
-        (info.num_pending, info.push_bound) = (live.undelivered + deferred as u64, live.bound);
+        (info.num_pending, info.push_bound) =
+            (live.undelivered + deferred.saturating_sub(live.excluded) as u64, live.bound);
         let pin = live.pin.as_ref();
         let group = self.config.priority_groups.first().map(|group| PriorityGroupState {
             group: group.clone(),

@@ -28,6 +28,7 @@ use crate::wire::{ConsumerConfig, ConsumerOp, ConsumerState, WireError};
 
 use extensions::Extensions;
 use leadership::Leadership;
+use live::Activity;
 use released::Released;
 
 #[doc(hidden)]
@@ -59,6 +60,7 @@ pub struct Consumer {
     inboxes: BTreeSet<Bytes>,
     /// Set while this replica delivers to clients.
     pub(crate) live: Option<LiveInfo>,
+    pub(crate) activity: Activity,
     pub(crate) released: Released,
     pub(crate) extensions: Extensions,
 }
@@ -101,6 +103,7 @@ impl Consumer {
             revision: 0,
             inboxes: BTreeSet::new(),
             live: None,
+            activity: Activity::default(),
             released: Released::default(),
             extensions: Extensions::default(),
         }
@@ -167,6 +170,7 @@ impl Consumer {
             return Err(ConsumerError::Unknown(op.as_u8()));
         }
         self.note_released(&step);
+        self.activity.note(&step, self.state.delivered);
         self.extensions.note(&self.state, &step);
         let state = (&mut self.state, &mut self.extensions.reordered);
         extensions::apply(state, &self.rules, &step, self.released.keeps_exhausted())?;

@@ -64,6 +64,8 @@ impl Group {
     pub(super) fn apply_steps(&mut self, context: &mut Context<'_>, committed: &Committed) {
         let own = self.leading == Some(committed.entry.term);
         let StateMachine::Consumer(consumer) = &mut self.machine else { return };
+        consumer.activity.now =
+            (own || !self.raft.others().is_empty()).then(|| context.wall_time());
         for (kind, entry) in committed.entry.entries.views() {
             if kind != EntryKind::Normal {
                 continue;

@@ -268,6 +268,7 @@ impl Group {
                 let only_adds = disk.only_adds.clone();
                 let applied = Stream::known_mark(mark, only_adds.as_ref(), context.limits);
                 stream.remember_schedules(disk.schedules.as_ref());
+                stream.expect_log(applied);
                 let configured = disk.configured.clone();
                 self.raft.open(context, disk, applied);
                 stream.remember_configuration(context.limits, configured.as_ref());

@@ -124,7 +124,11 @@ impl Group {
                 StreamInfoResponse::info(ResponseType::StreamInfo, info).to_bytes()
             }
             StateMachine::Consumer(consumer) => {
-                let info = consumer_info(consumer, &self.raft, context, names);
+                let mut info = consumer_info(consumer, &self.raft, context, names);
+                if let Topic { stream, consumer: Some(name), created, .. } = self.info.topic.clone()
+                {
+                    info = ConsumerInfo { stream, name, created, ..info };
+                }
                 ConsumerInfoResponse::info(ResponseType::ConsumerInfo, info).to_bytes()
             }
             StateMachine::Plain(_) | StateMachine::Meta(_) => {

@@ -9,6 +9,7 @@ use super::group::{Group, StateMachine};
 use super::plain::index_answer;
 use super::{error_answer, refusal};
 use crate::canary::inject_bug;
+use crate::cluster::own_settings::LINEARIZABLE;
 use crate::command::{Answer, Success};
 use crate::context::Context;
 use crate::event::{Query, Request};
@@ -31,7 +32,7 @@ enum Waiting {
 impl StreamConfig {
     /// Whether the stream's direct gets are linearizable.
     pub(crate) fn is_linearizable(&self) -> bool {
-        self.metadata.get("jetwake.linearizable").is_some_and(|value| value != "false")
+        self.metadata.get(LINEARIZABLE).is_some_and(|value| value != "false")
     }
 }
 

@@ -213,7 +213,7 @@ impl Group {
     }
 
     /// Passes loaded records to Raft. At startup, the meta state machine also scans them for the
-    /// groups that the previous run had open.
+    /// groups that the previous run had open, and a stream for the firings of its schedules.
     pub(super) fn handle_loaded(
         &mut self,
         context: &mut Context<'_>,
@@ -229,6 +229,11 @@ impl Group {
                 let index = entry.previous_index.next();
                 normal.for_each(|part| meta.found(index, &part.data, context.limits));
             }
+        }
+        if let StateMachine::Stream(stream) = &mut self.machine
+            && self.raft.is_opening()
+        {
+            stream.recall_firings(records, context.limits);
         }
         self.raft.handle_loaded(context, load, records);
     }

@@ -7,13 +7,14 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 
-use super::{Stream, source_field};
+use super::{NotCopied, Stream, source_field};
 use crate::command::Message;
 use crate::context::Context;
 use crate::event::ClientMessage;
 use crate::ids::Sequence;
 use crate::raft::Raft;
 use crate::time::Time;
+use crate::wire::ApiError;
 
 /// Starts the origin of a dead letter. No stream's name contains a dot.
 pub(super) const ORIGIN: &str = "$DEAD.";
@@ -33,21 +34,22 @@ impl Stream {
     }
 
     /// Proposes the letters that are neither committed nor proposed, up to the first that must wait.
-    /// Returns the number of the last that is one of the two.
+    /// Returns the number of the last that is one of the two, and the error if the next is refused.
     pub(crate) fn store_letters(
         &mut self,
         (context, raft): (&mut Context<'_>, &mut Raft),
         names: &str,
         letters: &[(u64, ClientMessage)],
-    ) -> u64 {
+    ) -> (u64, Option<ApiError>) {
         let (key, committed) = (key(names), self.last_letter(names));
         // A stream without a logged configuration keeps no positions.
         let keeps_position = self.contents.configured.is_some();
         let Some(leadership) = self.leadership.as_mut().filter(|_| keeps_position) else {
-            return committed;
+            return (committed, None);
         };
         leadership.letters.retain(|key, last| *last > self.origins.position(key).0.get());
         let mut last = leadership.letters.get(&key).copied().unwrap_or(committed);
+        let mut refusal = None;
         for (number, ClientMessage { subject, header, payload, .. }) in letters {
             if *number <= last {
                 continue;
@@ -56,9 +58,11 @@ impl Stream {
             let sequence = Sequence::new(*number);
             let field = source_field(&key, sequence, &subject, "");
             let message = Message { sequence, time: Time::ZERO, subject, header, payload };
-            if !self.has_room_for_copies(context.limits)
-                || self.copy_sourced(context, raft, &message, &field, 0).is_err()
-            {
+            if !self.has_room_for_copies(context.limits) {
+                break;
+            }
+            if let Err(why) = self.copy_sourced(context, raft, &message, &field, 0) {
+                refusal = if let NotCopied::Refused(error) = why { Some(error) } else { None };
                 break;
             }
             last = *number;
@@ -66,6 +70,6 @@ impl Stream {
         if let Some(leadership) = self.leadership.as_mut().filter(|_| last > committed) {
             leadership.letters.insert(key, last);
         }
-        last
+        (last, refusal)
     }
 }

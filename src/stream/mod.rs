@@ -535,6 +535,7 @@ impl Stream {
             return false;
         }
         let Some(data) = self.state_snapshot(context) else { return false };
+        self.contents.persist_schedules_now(context.out, context.now);
         self.contents.write_mark(context.out);
         let through = self.contents.store.sync(context.out);
         self.snapshot = Some(PendingSnapshot { index, term, data, through });

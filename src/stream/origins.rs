@@ -162,6 +162,7 @@ impl Origins {
         let mut entry = BytesMut::new();
         contents.configuration_entry()?.encode_with_erasure(
             [].into_iter(),
+            &[],
             contents.erased_at,
             u64::MAX,
             &mut entry,

@@ -394,7 +394,7 @@ impl Stream {
 
     fn ready(&mut self, context: &mut Context<'_>) {
         self.phase = Phase::Current;
-        self.contents.schedules.keep_time(self.contents.last_time);
+        self.contents.schedules.restored(self.contents.last_time);
         self.notices.push_back(Notice::Ready);
         if let Some((position, snapshot)) = self.snapshot_waiting.take().map(|waiting| *waiting) {
             self.process_snapshot(context, position, snapshot);

@@ -165,6 +165,7 @@ impl Stream {
         let ended = self.contents.schedules.ended(&self.contents.index);
         configured.encode_with_erasure(
             ended,
+            &self.contents.schedules.next_firings(&self.contents.index),
             self.contents.erased_at,
             longest_json(context.limits),
             &mut snapshot,

@@ -481,3 +481,25 @@ fn each_policy_has_the_start_that_it_needs() {
     };
     assert!(cluster.make(filtered).is_ok());
 }
+
+#[test]
+fn only_a_cluster_accepts_a_repeated_creation_of_an_ephemeral_consumer() {
+    for (count, expected) in [(1, Some(10148)), (3, None)] {
+        let mut servers = crate::rig::Servers::serving(count);
+        servers.js_create(serde_json::json!({ "name": "S" }));
+        let request = r#"{"stream_name":"S","action":"create","config":{"name":"C"}}"#;
+        let codes = [(); 2].map(|()| crate::rig::code(&servers.js("CONSUMER.CREATE.S.C", request)));
+        assert_eq!(codes, [None, expected]);
+    }
+}
+
+#[test]
+fn a_replica_reports_the_name_that_the_server_gave_its_consumer() {
+    let mut servers = crate::rig::Servers::serving(1);
+    servers.js_create(serde_json::json!({ "name": "S" }));
+    let created = servers.js("CONSUMER.CREATE.S", r#"{"stream_name":"S","config":{}}"#);
+    let info = servers.consumer_info("S", created["name"].as_str().expect("a name"));
+    for field in ["name", "stream_name", "created"] {
+        assert_eq!(info[field], created[field]);
+    }
+}

@@ -36,6 +36,7 @@ mod sourcing;
 mod stalls;
 mod stream_configs;
 mod successors;
+mod time;
 mod told;
 mod tracing;
 mod upgrades;

@@ -129,6 +129,8 @@ impl Acks {
 
     /// Brings the order by key up to date. Returns false if the replica must catch up first.
     pub(super) fn follow_keys(&mut self, turn: &mut Turn<'_>) -> bool {
+        self.has_checked_keys = self.has_checked_keys
+            || self.keys.as_mut().is_some_and(|keys| keys.keep(turn, &mut self.due));
         if !self.has_checked_keys {
             let source = turn.source.filter(|_| turn.consumer.has_keys());
             self.keys = source.and_then(|source| Keys::new(turn, source.index, &mut self.due));
@@ -251,6 +253,15 @@ impl Acks {
         self.time_out_after(turn.context.now, delay);
     }
 
+    /// Queues all pending messages that have a delivery left.
+    pub(super) fn redeliver_all(&mut self, consumer: &Consumer) {
+        for sequence in consumer.projected().pending.keys().copied() {
+            if !consumer.exceeds(deliveries(consumer, sequence).saturating_add(1)) {
+                self.due.push(sequence);
+            }
+        }
+    }
+
     /// Queues a pending message for redelivery, or gives it up if it has had its last delivery.
     pub(super) fn time_out(&mut self, turn: &mut Turn<'_>, sequence: Sequence) {
         let count = deliveries(turn.consumer, sequence);
@@ -337,6 +348,10 @@ impl Acks {
             if turn.consumer.config().ack_policy != AckPolicy::Explicit && !is_first {
                 propose_exhausted(turn, sequence);
             }
+        } else if turn.consumer.extensions.has_letter(sequence)
+            && turn.consumer.projected().redelivered.contains_key(&sequence)
+        {
+            turn.advise(Advisory::LetterDropped, json!({ "stream_seq": sequence }));
         }
         propose_ack(turn, sequence);
     }

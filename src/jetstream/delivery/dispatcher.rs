@@ -13,18 +13,19 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use serde_json::json;
 
 use super::acks::{Acks, deliveries};
 use super::held::Held;
 use super::inboxes::Inboxes;
-use super::keys::{Admission, Keys};
+use super::keys::{Admission, Keys, MAX_STEPS};
 use super::letters::Letters;
 use super::outgoing::{Outgoing, with_field};
 use super::pacing::Pacing;
 use super::pulls::{Backlog, Pulls, REPLICA_WAIT};
 use super::push::Push;
 use super::reader::{MAX_READ, Reader};
-use super::turn::{Source, Task, Turn, positive};
+use super::turn::{Advisory, Source, Task, Turn, positive};
 use super::watch::Await;
 use crate::canary::inject_bug;
 use crate::cluster::assignments::StreamKey;
@@ -64,7 +65,7 @@ enum Stop {
     Reading,
     /// A commit or the connection must make room first.
     Busy,
-    /// The stream's replica is not current, or lacks a message to redeliver.
+    /// The stream's replica is not current, lacks a message to redeliver, or must remove an expired one.
     Behind,
     /// Counting or finding messages takes another step.
     Searching,
@@ -118,6 +119,10 @@ pub(super) struct Dispatcher {
     pub(super) ack_prefix: Bytes,
     /// Whether a mirror or source has taken the consumer over, so that it restarts at its ack floor.
     pub(super) has_new_link: bool,
+    /// Whether the deliver subject has changed, so that the pending messages are due again.
+    pub(super) has_new_subscriber: bool,
+    /// The wall-clock end of the current pause.
+    paused_until: Option<Time>,
     serving: bool,
     /// The stream's record that a new consumer waits for, and the end of that wait.
     start_after: Option<(Index, Time)>,
@@ -156,6 +161,8 @@ impl Dispatcher {
             last_delivery: None,
             last_ack: None,
             has_new_link: false,
+            has_new_subscriber: false,
+            paused_until: None,
             serving: false,
             start_after: None,
             unable_since: None,
@@ -226,6 +233,7 @@ impl Dispatcher {
             self.inboxes.as_ref().filter(|_| turn.is_connected()).and_then(|it| it.sweep_at),
             self.check_activity(turn),
             self.check_ability(turn),
+            self.check_pause(turn),
         ];
         // A deadline that has passed belongs to work that must wait for something else.
         let later = |time: Time| if time > now { time } else { now + Duration::from_millis(10) };
@@ -240,7 +248,7 @@ impl Dispatcher {
             return Ok(());
         }
         (self.reader, self.delivered, turn.drained) = (None, delivered, false);
-        let Some(Source { index, applied, required, is_applying: false }) = turn.source else {
+        let Some(Source { index, applied, required, is_applying: false, .. }) = turn.source else {
             return Ok(());
         };
         let now = turn.context.now;
@@ -270,6 +278,8 @@ impl Dispatcher {
         (self.acks, self.held) = Default::default();
         self.acks.review(now);
         if !core::mem::replace(&mut self.serving, true) {
+            self.last_delivery = turn.consumer.activity.delivery;
+            self.last_ack = self.last_ack.or(turn.consumer.activity.ack);
             if turn.consumer.config().replay_policy == ReplayPolicy::Original {
                 self.pacing.replay_through = index.last();
             }
@@ -317,6 +327,10 @@ impl Dispatcher {
             inboxes.sweep(turn, &self.pulls);
             self.pulls.run_timers(turn, &mut self.outgoing, self.delivered);
         }
+        if self.reader.is_some() && core::mem::take(&mut self.has_new_subscriber) {
+            self.apply_held(turn);
+            self.acks.redeliver_all(turn.consumer);
+        }
         self.acks.run_timers(turn);
         if let Some(reader) = &mut self.reader {
             reader.run_timers(now);
@@ -362,7 +376,7 @@ impl Dispatcher {
         if stop == Stop::Drained {
             self.skip_ahead(turn, index);
         } else if let Some(reader) = &mut self.reader
-            && (stop == Stop::Reading || self.delivered != before)
+            && (stop == Stop::Reading || self.delivered.consumer != before.consumer)
             && reader.read(turn, &self.acks.due, demand).is_err()
             && stop == Stop::Reading
         {
@@ -440,7 +454,23 @@ impl Dispatcher {
         if undelivered == 0 && first_due.is_none() {
             return Err(Stop::Drained);
         }
-        let (message, again) = reader.peek(index, &self.acks.due).ok_or(Stop::Reading)?;
+        let mut again = first_due.is_some();
+        if let Some(keys) = self.acks.keys.as_mut().filter(|_| undelivered > 0) {
+            again &= !keys.is_turn_of_new(turn);
+            if !again && let Some(last) = keys.defer_unread(turn, reader, index)? {
+                self.delivered.stream = last;
+                return if turn.consumer.steps_in_flight() < MAX_STEPS {
+                    Ok(())
+                } else {
+                    Err(Stop::Busy)
+                };
+            }
+        }
+        let message = reader.peek(index, &self.acks.due, again).ok_or(Stop::Reading)?;
+        if turn.source.is_some_and(|it| it.stream.is_overdue(message, turn.context.wall_time())) {
+            // Only the stream's leader decides that, so this node's clock skips no message.
+            return Err(Stop::Behind);
+        }
         let sequence = message.sequence;
         let deferred = again && turn.consumer.projected().is_deferred(sequence);
         let is_first = deferred || !again;
@@ -501,8 +531,11 @@ impl Dispatcher {
         }
 
         let message = reader.take(now, index, again).ok_or(Stop::Reading)?;
-        if is_first && let Some(keys) = &mut self.acks.keys {
-            keys.delivered(sequence, &message.subject);
+        if let Some(keys) = &mut self.acks.keys {
+            keys.count_turn(again);
+            if is_first {
+                keys.delivered(sequence, &message.subject);
+            }
         }
         let config = turn.consumer.config();
         self.pacing.sent(now, &message, size, config.rate_limit_bps);
@@ -555,6 +588,20 @@ impl Dispatcher {
         Some(self.delete_at)
     }
 
+    /// Announces a pause that has run out. Returns the end of the current one.
+    fn check_pause(&mut self, turn: &mut Turn<'_>) -> Option<Time> {
+        let until = turn.consumer.paused_until(turn.context.wall_time());
+        // A request that ends a pause changes the time, and has an advisory of its own.
+        if let (Some(before), None) = (core::mem::replace(&mut self.paused_until, until), until)
+            && turn.consumer.paused_until(Time::ZERO) == Some(before)
+        {
+            let fields =
+                json!({ "paused": false, "pause_until": turn.consumer.config().pause_until });
+            turn.advise(Advisory::Pause, fields);
+        }
+        until.map(|until| turn.context.pace.wall.reaches(until.as_timestamp()))
+    }
+
     /// Steps down if the stream's replica has not been current for long. Returns the time of the next
     /// check.
     fn check_ability(&mut self, turn: &mut Turn<'_>) -> Option<Time> {
@@ -590,6 +637,7 @@ impl Dispatcher {
                 reader.undelivered_now(source.index)
             }),
             removed: source.map_or(before.removed, |source| source.index.first().previous()),
+            excluded: self.acks.keys.as_ref().map_or(0, Keys::excluded),
             waiting: self.pulls.len(),
             bound: self.push.as_ref().is_some_and(|push| push.bound),
             last_delivery: self.last_delivery,

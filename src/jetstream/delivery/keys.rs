@@ -6,15 +6,23 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
-use super::acks::Redeliveries;
+use super::acks::{Redeliveries, propose_ack};
+use super::reader::Reader;
 use super::turn::Turn;
 use crate::canary::inject_bug;
+use crate::cluster::consumer_check::filters;
 use crate::ids::Sequence;
+use crate::internal::work::Exhausted;
 use crate::stream::index::StreamIndex;
-use crate::wire::KeyOrder;
+use crate::subject::matches;
+use crate::wire::{ConsumerOp, KeyOrder, RetentionPolicy};
 
 /// Maximum deferred messages of a consumer. At the limit, it passes no further message.
 const MAX_DEFERRED: usize = 1_000_000;
+/// The deliveries of passed messages in a row after which a new one has a turn.
+const MAX_STREAK: u8 = 3;
+/// The uncommitted steps up to which deferring goes on, which bounds the work of one run.
+pub(super) const MAX_STEPS: usize = 8192;
 
 #[derive(Debug)]
 pub(super) struct Keys {
@@ -29,6 +37,11 @@ pub(super) struct Keys {
     ready: BTreeSet<Sequence>,
     /// Those that are queued with the redeliveries.
     offered: BTreeSet<Sequence>,
+    /// Those that the filters no longer match. They stay deferred in a work queue, where an
+    /// acknowledgement would take them from the consumer that matches them now.
+    excluded: BTreeSet<Sequence>,
+    /// The deliveries since that of the last new message.
+    streak: u8,
 }
 
 /// The fate of a message that the consumer reaches for the first time.
@@ -56,8 +69,8 @@ impl Keys {
         }
         index.require_each(state.pending.keys().copied().chain(state.deferred())).ok()?;
         let order = turn.consumer.config().key_order().unwrap_or(KeyOrder::NONE);
-        let (key_of, active, waiting, ready, offered) = Default::default();
-        let mut keys = Self { order, key_of, active, waiting, ready, offered };
+        let (key_of, active, waiting, ready, offered, excluded) = Default::default();
+        let mut keys = Self { order, key_of, active, waiting, ready, offered, excluded, streak: 0 };
         for sequence in state.pending.keys().copied() {
             inject_bug!(turn.context.limits, KeysForgotten, { break });
             if let Some((subject, _)) = index.subject_of(sequence) {
@@ -68,9 +81,65 @@ impl Keys {
             due.remove(sequence);
             // A removed message is released when its turn comes, under any key.
             let subject = index.subject_of(sequence).map_or(&[][..], |(subject, _)| subject);
-            keys.deferred(sequence, subject);
+            let mut filters = filters(turn.consumer.config()).peekable();
+            if subject.is_empty()
+                || filters.peek().is_none()
+                || filters.any(|it| matches(it.as_bytes(), subject))
+            {
+                keys.deferred(sequence, subject);
+            } else {
+                keys.excluded.insert(sequence);
+            }
         }
         Some(keys)
+    }
+
+    /// Follows an update of the consumer. Returns false if its order has changed, which needs a new state.
+    pub(super) fn keep(&mut self, turn: &Turn<'_>, due: &mut Redeliveries) -> bool {
+        // `max_ack_pending` may be lower.
+        while let Some(sequence) = self.offered.pop_first() {
+            due.remove(sequence);
+            self.ready.insert(sequence);
+        }
+        turn.consumer.config().key_order().unwrap_or(KeyOrder::NONE) == self.order
+    }
+
+    pub(super) fn excluded(&self) -> usize {
+        self.excluded.len()
+    }
+
+    /// Counts a delivery, which is `again` unless its message is new.
+    pub(super) const fn count_turn(&mut self, again: bool) {
+        self.streak = if again { self.streak.saturating_add(1) } else { 0 };
+    }
+
+    /// Whether a new message goes before those that are due, so that no key takes every delivery.
+    pub(super) fn is_turn_of_new(&self, turn: &Turn<'_>) -> bool {
+        let active = turn.consumer.projected().pending.len() + self.offered.len();
+        self.streak >= MAX_STREAK
+            && self.order != KeyOrder::NONE
+            && self.len() < MAX_DEFERRED
+            && active < turn.consumer.max_ack_pending(turn.context.limits)
+    }
+
+    /// Defers the next messages by their subjects in the index, without reading them. Returns the last.
+    pub(super) fn defer_unread(
+        &mut self,
+        turn: &mut Turn<'_>,
+        reader: &mut Reader,
+        index: &StreamIndex,
+    ) -> Result<Option<Sequence>, Exhausted> {
+        let mut last = None;
+        for sequence in reader.unread(turn, index)? {
+            let found = index.require(sequence).ok().and_then(|()| index.subject_of(sequence));
+            let found =
+                found.filter(|(it, _)| self.admit(it) == Admission::Defer && turn.has_room());
+            let Some((subject, _)) = found else { break };
+            self.deferred(sequence, subject);
+            turn.propose(&ConsumerOp::Defer { stream: sequence });
+            last = Some(sequence);
+        }
+        Ok(last.inspect(|last| reader.pass(index, *last)))
     }
 
     /// The number of deferred messages.
@@ -126,7 +195,17 @@ impl Keys {
 
     /// Frees the keys of settled messages, and queues the messages that may now be delivered.
     pub(super) fn follow(&mut self, turn: &mut Turn<'_>, due: &mut Redeliveries) {
+        while turn
+            .source
+            .is_some_and(|it| it.stream.config().retention != RetentionPolicy::WorkQueue)
+            && turn.consumer.steps_in_flight() < MAX_STEPS
+            && turn.has_room()
+            && let Some(sequence) = self.excluded.pop_first()
+        {
+            propose_ack(turn, sequence);
+        }
         for sequence in turn.consumer.take_settled() {
+            self.excluded.remove(&sequence);
             let Some(key) = self.key_of.remove(&sequence) else { continue };
             if self.waiting.remove(&(key, sequence)) {
                 continue;

@@ -24,7 +24,7 @@ use crate::wire::{ApiError, GoTime};
 
 /// The limits of one batch, which has at least one letter.
 const MAX_LETTERS: usize = 256;
-pub(super) const MAX_BYTES: u64 = 256 << 10;
+const MAX_BYTES: u64 = 256 << 10;
 /// The first and the longest pause before a batch is sent again.
 const RETRY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
 
@@ -78,14 +78,26 @@ impl Dispatcher {
             }
             // After a reset that is not committed yet, the message may be pending again.
             if !turn.consumer.projected().pending.contains_key(&sequence) {
-                propose_ack(turn, sequence);
+                if number > stored {
+                    self.acks.release(turn, sequence);
+                } else {
+                    propose_ack(turn, sequence);
+                }
             }
             own.released = number;
         }
         if own.retry_at.is_none_or(|at| at <= now) {
             let count = if core::mem::take(&mut own.alone) { 1 } else { MAX_LETTERS };
             let letters = turn.consumer.next_letters(own.released).take(count);
-            let mut sequences: Vec<_> = letters.map(|(_, letter)| letter.sequence).collect();
+            // A read goes by sequence, so a limit there would leave out the wrong letters.
+            let mut bytes = 0;
+            let fits = |sequence: &Sequence| {
+                let before = bytes;
+                bytes += source.index.max_size_of(*sequence).map_or(0, u64::from);
+                before == 0 || bytes <= MAX_BYTES
+            };
+            let mut sequences: Vec<_> =
+                letters.map(|(_, letter)| letter.sequence).take_while(fits).collect();
             sequences.sort_unstable();
             turn.shared.tasks.push(Task::ReadLetters(sequences));
             own.pause = (own.pause * 2).clamp(RETRY.0, RETRY.1);

@@ -125,7 +125,7 @@ impl Group {
         let required = if self.leading.is_some() { self.applied() } else { self.raft.last_index() };
         let is_applying = stream.is_applying();
         let applied = if is_applying { stream.applied() } else { self.applied() };
-        let source = Source { index: stream.index(), applied, required, is_applying };
+        let source = Source { stream, index: stream.index(), applied, required, is_applying };
         (stream.is_current() && !self.is_outside()).then_some(source)
     }
 }
@@ -348,7 +348,7 @@ impl Delivery {
         }
         if (stream, &filters) != (dispatcher.stream, &dispatcher.filters) {
             self.shared.buffered -= dispatcher.reader.take().map_or(0, |old| old.bytes());
-            dispatcher.starting = None;
+            (dispatcher.starting, dispatcher.acks.keys) = (None, None);
         }
         if let Some(stream) = stream {
             self.watches.entry(stream).or_default().insert(id, filters.clone());
@@ -356,6 +356,7 @@ impl Delivery {
         let moved =
             dispatcher.push.as_ref().is_some_and(|old| old.subject != config.deliver_subject);
         dispatcher.has_new_link |= moved && config.sourcing();
+        dispatcher.has_new_subscriber |= moved && !config.sourcing();
         let (domain, long) = (&groups.config.domain, link.long_ack_subjects);
         let names = if long { dispatcher.long_names(domain) } else { dispatcher.names.clone() };
         dispatcher.push = Push::new(&config, &names)

@@ -157,14 +157,29 @@ impl Reader {
         }
     }
 
-    /// The next message to send, and whether it is a redelivery; `None` if it is not read yet.
-    /// Redeliveries go first.
+    /// The next new messages, if none is read yet. [`pass`](Self::pass) moves past them.
+    pub(super) fn unread(
+        &mut self,
+        turn: &mut Turn<'_>,
+        index: &StreamIndex,
+    ) -> Result<Vec<Sequence>, Exhausted> {
+        if !self.ahead.is_empty() || self.reading.as_ref().is_some_and(|it| !it.redeliveries) {
+            return Ok(Vec::new());
+        }
+        turn.search(|allowance| self.cursor.peek(index, (Sequence::ZERO, MIN_READ), allowance))
+    }
+
+    pub(super) fn pass(&mut self, index: &StreamIndex, last: Sequence) {
+        self.cursor.advance(index, last);
+    }
+
+    /// The next message of `due` if `again`, or else the next new one; `None` if it is not read yet.
     pub(super) fn peek(
         &mut self,
         index: &StreamIndex,
         due: &Redeliveries,
-    ) -> Option<(&Message, bool)> {
-        let again = due.len() > 0;
+        again: bool,
+    ) -> Option<&Message> {
         let queue = if again { &mut self.again } else { &mut self.ahead };
         let is_stale = |message: &mut Message| {
             !index.contains(message.sequence) || again && due.ticket(message.sequence).is_none()
@@ -172,7 +187,7 @@ impl Reader {
         while let Some(stale) = queue.pop_front_if(is_stale) {
             self.bytes -= size(&stale);
         }
-        queue.front().map(|message| (message, again))
+        queue.front()
     }
 
     /// Takes the message that [`peek`](Self::peek) returned.

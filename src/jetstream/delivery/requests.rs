@@ -63,7 +63,7 @@ impl Dispatcher {
         let mut subjects = Vec::from([NEXT, RESET, UNPIN].map(|prefix| format!("{prefix}{names}")));
         let prefix = if !always_long && (domain.is_empty() || config.direct) {
             subjects.push(format!("$JS.ACK.{names}.*.*.*.*.*"));
-            if domain.is_empty() && config.ack_policy != AckPolicy::None {
+            if domain.is_empty() {
                 subjects.push(format!("$JS.ACK._.*.{names}.*.*.*.*.>"));
             }
             format!("$JS.ACK.{names}")
@@ -77,6 +77,7 @@ impl Dispatcher {
             format!("$JS.ACK.{}", self.long_names(domain))
         };
         self.ack_prefix = prefix.into();
+        subjects.retain(|it| config.ack_policy != AckPolicy::None || !it.starts_with("$JS.ACK."));
         if config.flow_control {
             let names = if always_long { &self.long_names(domain) } else { names };
             subjects.push(format!("$JS.FC.{names}.*"));

@@ -5,11 +5,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::Delivery;
 use super::dispatcher::Dispatcher;
-use super::letters::MAX_BYTES;
 use super::requests::with_reset_seq;
 use super::turn::{Advisory, Task};
 use crate::event::ClientMessage;
@@ -36,7 +35,7 @@ impl Delivery {
         match task {
             Task::Read(sequences, bytes) => self.read_for(groups, id, &sequences, bytes),
             Task::ReadLetters(sequences) => {
-                let read = |it| groups.fetch(it, Reader::Consumer(id), &sequences, MAX_BYTES);
+                let read = |it| groups.fetch(it, Reader::Consumer(id), &sequences, u64::MAX);
                 let load = dispatcher.stream.and_then(read);
                 self.dispatchers.get_mut(&id).into_iter().for_each(|it| it.letters.load = load);
             }
@@ -98,7 +97,7 @@ impl Delivery {
     pub(crate) fn store_letters(
         &mut self,
         groups: &mut Groups,
-        link: &Link,
+        link: &mut Link,
         names: &str,
         letters: &[(u64, ClientMessage)],
     ) -> bool {
@@ -116,7 +115,24 @@ impl Delivery {
                 last = Some(stream.store_letters((cx, &mut group.raft), names, letters));
             }
         });
-        let Some(last) = last else { return false };
+        let Some((last, refusal)) = last else { return false };
+        let mut tokens = names.split('.');
+        if let (Some(error), Some(stream), Some(name)) = (refusal, tokens.next(), tokens.next())
+            && groups
+                .assignment(&link.stream_key(stream))
+                .is_some_and(|it| it.consumer(name).is_some())
+        {
+            let target = groups.stream(id).map(|it| &it.config().name);
+            let fields =
+                json!({ "stream": stream, "consumer": name, "target": target, "error": error });
+            advise_of_delivery(
+                groups,
+                link,
+                Advisory::LetterRefused,
+                format!("{stream}.{name}"),
+                fields,
+            );
+        }
         self.letters.entry(id).or_default().insert(names.into(), last);
         self.confirm_letters(groups, link, id);
         true
@@ -200,6 +216,13 @@ fn advise_of_delivery(
         Advisory::Nak => ("ADVISORY.CONSUMER.MSG_NAKED", "advisory.v1.nak"),
         Advisory::Pinned => ("ADVISORY.CONSUMER.PINNED", "advisory.v1.consumer_group_pinned"),
         Advisory::Unpinned => ("ADVISORY.CONSUMER.UNPINNED", "advisory.v1.consumer_group_unpinned"),
+        Advisory::Pause => ("ADVISORY.CONSUMER.PAUSE", "advisory.v1.consumer_pause"),
+        Advisory::LetterRefused => {
+            ("ADVISORY.CONSUMER.LETTER_REFUSED", "advisory.v1.letter_refused")
+        }
+        Advisory::LetterDropped => {
+            ("ADVISORY.CONSUMER.LETTER_DROPPED", "advisory.v1.letter_dropped")
+        }
         Advisory::AckSample => ("METRIC.CONSUMER.ACK", "metric.v1.consumer_ack"),
     };
     let subject = format!("$JS.EVENT.{subject}.{names}");

@@ -12,6 +12,7 @@ use crate::ids::{Index, Sequence};
 use crate::internal::work::Allowance;
 use crate::jetstream::link::Link;
 use crate::raft::Raft;
+use crate::stream::Stream;
 use crate::stream::index::StreamIndex;
 use crate::time::Duration;
 use crate::wire::{ConsumerOp, EntryKind};
@@ -60,11 +61,15 @@ pub(crate) enum Advisory {
     Pinned,
     Unpinned,
     AckSample,
+    Pause,
+    LetterRefused,
+    LetterDropped,
 }
 
 /// The local replica of a consumer's stream, while it is current.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Source<'a> {
+    pub(super) stream: &'a Stream,
     pub(super) index: &'a StreamIndex,
     /// The last record that it has applied.
     pub(super) applied: Index,

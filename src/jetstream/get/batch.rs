@@ -29,6 +29,8 @@ pub(super) struct Batch {
     bytes_left: i64,
     /// The last message that was sent, or zero.
     last: Sequence,
+    /// Whether a message was sent or left out.
+    has_moved: bool,
 }
 
 #[derive(Debug)]
@@ -64,17 +66,23 @@ impl Batch {
             (newest(request, index)?, if batch > 0 { batch } else { u64::MAX })
         };
         let bytes_left = if request.max_bytes == 0 { DEFAULT_MAX_BYTES } else { request.max_bytes };
-        Ok(Self { source, messages_left, bytes_left: bytes_left.max(1), last: Sequence::ZERO })
+        Ok(Self {
+            source,
+            messages_left,
+            bytes_left: bytes_left.max(1),
+            last: Sequence::ZERO,
+            has_moved: false,
+        })
     }
 
     /// Whether a message was sent.
-    pub(super) fn has_begun(&self) -> bool {
+    fn has_begun(&self) -> bool {
         self.last > Sequence::ZERO
     }
 
     /// Whether another read needs a new batch, because a message was removed before the first was sent.
-    pub(super) fn is_selected_again(&self) -> bool {
-        matches!(self.source, Source::Newest { .. }) && !self.has_begun()
+    pub(super) const fn is_selected_again(&self) -> bool {
+        matches!(self.source, Source::Newest { .. }) && !self.has_moved
     }
 
     /// Whether the batch has reached one of its limits.
@@ -107,12 +115,18 @@ impl Batch {
         sequences.partition_point(|sequence| *sequence <= through) == messages.len()
     }
 
-    /// Counts a message as sent, and returns its header fields.
-    pub(super) fn take(&mut self, index: &StreamIndex, message: &Message) -> String {
+    /// Moves past the next message.
+    pub(super) fn pass(&mut self, index: &StreamIndex, message: &Message) {
+        self.has_moved = true;
         match &mut self.source {
             Source::Range(cursor) => cursor.advance(index, message.sequence),
             Source::Newest { sequences, .. } => drop(sequences.pop_front()),
         }
+    }
+
+    /// Counts a message as sent, and returns its header fields.
+    pub(super) fn take(&mut self, index: &StreamIndex, message: &Message) -> String {
+        self.pass(index, message);
         self.messages_left -= 1;
         let bytes = message.subject.len() + message.header.len() + message.payload.len();
         self.bytes_left -= bytes as i64;

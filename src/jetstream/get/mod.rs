@@ -35,6 +35,7 @@ use crate::internal::work::Allowance;
 use crate::raft::ReadIndex;
 use crate::stream::index::{Filters, StreamIndex};
 use crate::stream::{Fetched, Reader, Stream};
+use crate::time::Time;
 use crate::wire::{ApiError, ResponseType, StreamConfig};
 
 /// No further read starts while the node's gets are reading this many bytes.
@@ -146,12 +147,26 @@ impl Get {
 
     /// Sends the result of a read. Returns `None` if the request must read again: a batch goes on,
     /// or the selected message was removed before the store read it.
-    fn send(&mut self, stream: &Stream, fetched: Fetched, out: &mut Outbox) -> Option<End> {
+    fn send(
+        &mut self,
+        stream: &Stream,
+        fetched: Fetched,
+        now: Time,
+        out: &mut Outbox,
+    ) -> Option<End> {
         let messages = match fetched.messages {
             Ok(messages) => messages,
             Err(_) if !stream.is_current() => return Some(self.unavailable()),
             Err(error) => return Some(self.failure("500 Message Could Not Be Read", error)),
         };
+        if let Some(expired) =
+            messages.first().filter(|it| self.batch.is_none() && stream.is_overdue(it, now))
+        {
+            self.searched = expired.sequence.next();
+            let searches =
+                self.request.last_by_subj.is_empty() && !self.request.next_by_subj.is_empty();
+            return (!searches).then(|| self.failure(NOT_FOUND, ApiError::NO_MESSAGE_FOUND));
+        }
         if !self.direct {
             return Some(End::Json(Ok(response::json(messages.first()?, !self.request.no_hdr))));
         }
@@ -174,11 +189,15 @@ impl Get {
             return publish(messages.into_iter().next()?, "").or(Some(End::Done));
         };
         if !batch.is_complete(&messages, fetched.through) {
-            return batch.has_begun().then(|| End::Status(response::status(NOT_FOUND)));
+            return (!batch.is_selected_again()).then(|| End::Status(response::status(NOT_FOUND)));
         }
         for message in messages {
             if batch.is_full() {
                 break;
+            }
+            if stream.is_overdue(&message, now) {
+                batch.pass(index, &message);
+                continue;
             }
             let position = batch.take(index, &message);
             if let Some(end) = publish(message, &position) {
@@ -345,7 +364,7 @@ impl Gets {
             && let Some((bytes, mut get)) = self.reading.remove(&(id, fetched.id))
         {
             self.reading_bytes -= bytes;
-            match get.send(stream, fetched, &mut groups.out) {
+            match get.send(stream, fetched, groups.pace.wall.at(groups.now), &mut groups.out) {
                 Some(end) => finish(groups, link, get, end),
                 None => self.ready.push_back(get),
             }

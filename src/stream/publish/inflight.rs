@@ -104,6 +104,8 @@ pub(in crate::stream) struct Leadership {
     pub(in crate::stream) ended: VecDeque<Ended>,
     /// The earliest time for the next expiry proposal.
     pub(in crate::stream) expire_after: Time,
+    /// The index's count of removals at the last expiry step that left more to do.
+    pub(in crate::stream) removals_at_expiry: Option<u64>,
     /// The subject transform that will apply to messages proposed now.
     pub(in crate::stream) transform: Option<SubjectTransform>,
     /// Set while the configuration has yet to be proposed: the earliest time to propose it. All
@@ -132,6 +134,7 @@ impl Leadership {
             deferred: Deferred::default(),
             letters: BTreeMap::new(),
             firings: Firings::default(),
+            removals_at_expiry: None,
             traces: BTreeMap::new(),
             expiring: 0,
             ended: VecDeque::new(),

@@ -4,6 +4,7 @@
 //! nats-server does this only for streams with subject delete markers, with one delete per message.
 //! jetwake uses one purge for a run at the front. nats-server replicas understand both operations.
 
+use crate::command::Message;
 use crate::context::Context;
 use crate::ids::Sequence;
 use crate::stream::Stream;
@@ -14,10 +15,20 @@ use crate::wire::{MessageDelete, PurgeRequest, StreamPurge};
 
 /// Maximum messages examined in one step.
 const MAX_EXPIRED_PER_STEP: usize = 4096;
-/// The pause between two steps. A message that arrives meanwhile makes the next step unnecessary.
+/// The pause after a step that left nothing. A message that arrives meanwhile makes the next unnecessary.
 const STEP_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The time that a leader has to remove an expired message, before replicas stop serving it. Without
+/// that, a consumer at the front of a busy stream would always wait for the next removal.
+const GRACE: i64 = 2 * STEP_INTERVAL.as_nanos() as i64;
+
 impl Stream {
+    /// Whether a stored message has expired by this wall-clock time, and its removal is late.
+    pub(crate) fn is_overdue(&self, message: &Message, now: Time) -> bool {
+        let time = now.as_timestamp().saturating_sub(GRACE);
+        self.contents.lifetimes.has_ended(&self.contents.index, message, time)
+    }
+
     /// Adopts the node's new wall-clock offset.
     pub(crate) fn wall_clock_changed(&mut self, context: &Context<'_>) {
         self.wall = context.pace.wall;
@@ -51,6 +62,14 @@ impl Stream {
         match marked {
             true => self.end_with_markers(&ended.single),
             false => ended.single.into_iter().for_each(|sequence| self.propose_end(sequence)),
+        }
+        // A leader whose proposals are rejected keeps its pause.
+        let removals = Some(self.contents.index.removals());
+        if let Some(leadership) = self.leadership.as_mut().filter(|_| ended.has_more)
+            && core::mem::replace(&mut leadership.removals_at_expiry, removals) != removals
+        {
+            leadership.expire_after =
+                leadership.expire_after.min(self.contents.index.resume_at(context.now));
         }
     }
 

@@ -13,6 +13,7 @@ use core::mem::take;
 use core::ops::Bound;
 
 use super::markers::Markers;
+use crate::command::Message;
 use crate::ids::Sequence;
 use crate::internal::work::Garbage;
 use crate::stream::duration;
@@ -129,6 +130,25 @@ impl Lifetimes {
         self.next <= now
     }
 
+    /// Whether a stored message is to be removed by `now`. By age, it waits for those before it.
+    pub(in crate::stream) fn has_ended(
+        &self,
+        index: &StreamIndex,
+        message: &Message,
+        now: i64,
+    ) -> bool {
+        if self.next > now || self.is_exempt(message.sequence) {
+            return false;
+        }
+        let stored = message.time.as_timestamp();
+        let oldest = index.at_or_after(self.cursor).and_then(|it| index.times_of(it));
+        let aging_since = oldest.map_or(stored, |(time, _)| time.max(stored));
+        let ttl = header::field(&message.header, header::TTL).filter(|_| self.allow_ttl);
+        self.age.is_some_and(|age| aging_since.saturating_add(age) <= now)
+            || matches!(ttl.map(Ttl::parse), Some(Ok(Some(Ttl::Seconds(seconds))))
+                if stored.saturating_add(seconds.saturating_mul(SECOND)) <= now)
+    }
+
     /// Tracks an added message. `ttl` is the value of its TTL header.
     pub(in crate::stream) fn added(
         &mut self,
@@ -204,7 +224,7 @@ impl Lifetimes {
             let aged = |sequence| index.is_older(sequence, young) == Ok(true);
             let spared = self.oldest_aging(index).is_some_and(|(_, oldest)| oldest > index.first());
             let mut next = self.cursor;
-            for _ in 0..max {
+            for examined in 1..=max {
                 let Some(found) = index.at_or_after(next) else { break };
                 next = found.next();
                 if self.is_exempt(found) {
@@ -213,6 +233,7 @@ impl Lifetimes {
                 if !aged(found) {
                     break;
                 }
+                ended.has_more = examined == max;
                 if spared
                     || self.markers.enabled()
                     || self.allow_ttl && self.forever.range(..found).next_back().is_some()
@@ -231,6 +252,7 @@ impl Lifetimes {
         ended.single.extend(due.take(max));
         ended.single.sort_unstable();
         ended.single.dedup();
+        ended.has_more |= ended.single.len() >= max;
         if ended.is_empty() {
             self.look_ahead(index);
         }
@@ -304,6 +326,8 @@ pub(in crate::stream) struct Ended {
     pub(in crate::stream) below: Option<Sequence>,
     /// Further messages, in ascending order.
     pub(in crate::stream) single: Vec<Sequence>,
+    /// Whether the search has stopped at its limit.
+    pub(in crate::stream) has_more: bool,
 }
 
 impl Ended {
@@ -357,7 +381,10 @@ mod tests {
         }
         assert_eq!(lifetimes.next(), Some(120));
         let single = [2].map(Sequence::new).to_vec();
-        assert_eq!(lifetimes.ended(&index, 125, 10), Ended { below: None, single });
+        assert_eq!(
+            lifetimes.ended(&index, 125, 10),
+            Ended { below: None, single, has_more: false }
+        );
         let mut taken = Vec::new();
         while let Some(sequence) = lifetimes.first_aged(&index, 125) {
             index.remove(sequence);
@@ -389,7 +416,10 @@ mod tests {
             lifetimes.added(Sequence::new(number), number as i64 * 10, ttl);
         }
         let below = Some(Sequence::new(3));
-        assert_eq!(lifetimes.ended(&index, 120, 10), Ended { below, single: Vec::new() });
+        assert_eq!(
+            lifetimes.ended(&index, 120, 10),
+            Ended { below, single: Vec::new(), has_more: false }
+        );
         assert_eq!(lifetimes.ended(&index, 50, 10), Ended::default());
         assert_eq!(lifetimes.next(), Some(110));
     }
@@ -406,7 +436,7 @@ mod tests {
         for number in 1..=10 {
             let single = [Sequence::new(number)].to_vec();
             let ended = lifetimes.ended(&index, number as i64 * SECOND, 10);
-            assert_eq!(ended, Ended { below: None, single });
+            assert_eq!((ended.below, ended.single), (None, single));
             assert_eq!(lifetimes.ends.len() as u64, index.messages());
             index.remove(Sequence::new(number));
         }

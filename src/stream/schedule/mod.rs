@@ -3,10 +3,12 @@
 //! Upstream: `MsgScheduling` in `server/scheduler.go`. Every replica derives each schedule's next
 //! firing time from the applied messages. The leader reads the schedules that are due, and proposes
 //! their messages as if a client had published them. Each produced message carries the next firing
-//! time, or marks the schedule as done. A restart begins from the persisted times (see `persist`).
+//! time, or marks the schedule as done. Those messages may be removed, so the times are also
+//! stored (see `persist`), and a replica finds the later ones in its log or a snapshot (see `recall`).
 
 mod cron;
 pub(super) mod persist;
+mod recall;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::ToString;
@@ -16,6 +18,7 @@ use bytes::Bytes;
 
 use self::cron::{Cron, Zone};
 use self::persist::{PersistTimer, PersistedSchedules};
+use self::recall::Recall;
 use super::Stream;
 use super::duration;
 use super::index::StreamIndex;
@@ -27,14 +30,20 @@ use super::retention::ttl::Ttl;
 use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{LoadId, Sequence};
+use crate::internal::work::Scheduler;
 use crate::subject;
 use crate::time::{Duration, Time};
 use crate::wire::{ApiError, GoTime, StreamMessage, StreamMessageView};
 
 const SECOND: i64 = 1_000_000_000;
-/// Maximum schedules fired in one step.
-const MAX_FIRINGS_PER_STEP: usize = 256;
-/// The pause between two steps.
+/// Maximum schedules fired in one step, and the bytes from which it takes no more.
+const MAX_FIRINGS_PER_STEP: usize = 1024;
+const MAX_BYTES_PER_STEP: u64 = 4 << 20;
+/// The next step waits while more firings than this are uncommitted.
+const MAX_BUSY: usize = 16;
+/// The delay up to which a leader makes up for each firing. Earlier ones collapse into one.
+const MAX_DELAY: i64 = 60 * SECOND;
+/// The pause after a step that left nothing due.
 const STEP_INTERVAL: Duration = Duration::from_millis(250);
 /// The delay before a schedule whose message was rejected is retried.
 const RETRY: Duration = Duration::from_secs(5);
@@ -86,6 +95,12 @@ fn parse_pattern(text: &str, zone: Option<Zone>, from: i64, now: i64) -> Option<
     Some(When { next, repeat: Some(repeat) })
 }
 
+/// The subject and the next firing time of the repeating schedule that has produced a message.
+fn next_firing_in<'a>(fields: &Fields<'a>) -> Option<(&'a [u8], i64)> {
+    let next = GoTime::parse(core::str::from_utf8(fields.schedule_next?).ok()?).ok()?;
+    fields.scheduler.zip(next.unix_nanos())
+}
+
 /// The nearest whole second.
 const fn rounded(nanos: i64) -> i64 {
     nanos.saturating_add(SECOND / 2).div_euclid(SECOND).saturating_mul(SECOND)
@@ -95,6 +110,8 @@ const fn rounded(nanos: i64) -> i64 {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Schedule {
     sequence: Sequence,
+    /// The timestamp of its message, if it fires more than once.
+    repeats_since: Option<i64>,
     next: i64,
     /// The rhythm, until a produced message has set the next firing time.
     repeat: Option<Repeat>,
@@ -113,6 +130,7 @@ pub(super) struct Schedules {
     /// The persisted schedules, until the store has been read.
     persisted: Option<PersistedSchedules>,
     pub(super) persist_timer: PersistTimer,
+    pub(super) recall: Recall,
 }
 
 impl Schedules {
@@ -172,15 +190,14 @@ impl Schedules {
         match when {
             Some(Ok(When { next, repeat })) => {
                 let next = persisted.flatten().unwrap_or(next);
-                let schedule = Schedule { sequence, next, repeat, due: next };
+                let repeats_since = repeat.map(|_| message.timestamp);
+                let schedule = Schedule { sequence, repeats_since, next, repeat, due: next };
                 self.set(&subject, schedule);
             }
+            _ if fields.scheduler.is_some() => {}
             _ => self.remove(message.subject),
         }
-        if let (Some(scheduler), Some(next)) = (fields.scheduler, fields.schedule_next)
-            && let Some(next) =
-                core::str::from_utf8(next).ok().and_then(|text| GoTime::parse(text).ok())
-            && let Some(next) = next.unix_nanos()
+        if let Some((scheduler, next)) = next_firing_in(fields)
             && let Some(schedule) = self.by_subject.get(scheduler).cloned()
         {
             let schedule = Schedule { next, due: next, repeat: None, ..schedule };
@@ -194,28 +211,6 @@ impl Schedules {
         self.persist_timer.due = true;
         self.by_time.insert((schedule.due, subject.clone()));
         self.by_subject.insert(subject.clone(), schedule);
-    }
-
-    /// Skips missed firings once all messages are indexed. `last` is the timestamp of the stream's
-    /// last message. A schedule's produced messages, and with them its next time, may have been
-    /// deleted. It then keeps its rhythm instead of firing at once. nats-server also skips ahead if
-    /// its schedule file has no later time.
-    pub(super) fn keep_time(&mut self, last: i64) {
-        self.persisted = None;
-        let past = self.by_time.iter().take_while(|(due, _)| *due <= last);
-        let past: Vec<_> = past.map(|(_, subject)| subject.clone()).collect();
-        for subject in past {
-            let Some(schedule) = self.by_subject.get(&subject).cloned() else { continue };
-            let next = match schedule.repeat {
-                None => continue,
-                Some(Repeat::Cron(cron)) => cron.after(last).unwrap_or(schedule.next),
-                Some(Repeat::Every(every)) => {
-                    let missed = last.saturating_sub(schedule.next) / every + 1;
-                    schedule.next.saturating_add(missed.saturating_mul(every))
-                }
-            };
-            self.set(&subject, Schedule { next, due: next, ..schedule });
-        }
     }
 
     /// Forgets the schedule of a subject.
@@ -302,6 +297,8 @@ pub(super) struct Firings {
     /// The subjects of schedules whose message is being read or is in flight.
     busy: BTreeSet<Bytes>,
     after: Time,
+    /// The wall-clock time of the first step. Firings that were due before it collapse into one.
+    since: Option<i64>,
     /// Produced messages that have yet to be checked and proposed.
     ready: VecDeque<(Bytes, Schedule, Published)>,
 }
@@ -325,6 +322,9 @@ impl Stream {
     /// The time at which the next schedule fires.
     pub(super) fn schedule_deadline(&self) -> Option<Time> {
         let firings = &self.leadership.as_ref().filter(|_| !self.is_suspended)?.firings;
+        if firings.busy.len() > MAX_BUSY {
+            return None;
+        }
         let schedules = &self.contents.schedules;
         let idle = |(_, subject): &&(i64, Bytes)| !firings.busy.contains(subject);
         let (next, _) = schedules.by_time.iter().take(firings.busy.len() + 1).find(idle)?;
@@ -341,9 +341,14 @@ impl Stream {
         let contents = &mut self.contents;
         let all = contents.schedules.by_time.iter().take_while(|(next, _)| *next <= now);
         let idle = all.filter(|(_, subject)| !firings.busy.contains(subject));
-        let due: Vec<_> =
-            idle.take(MAX_FIRINGS_PER_STEP).map(|(_, subject)| subject.clone()).collect();
-        for subject in due {
+        let count = (context.limits.publishes_in_flight / 2).clamp(1, MAX_FIRINGS_PER_STEP);
+        let due: Vec<_> = idle.take(count + 1).map(|(_, subject)| subject.clone()).collect();
+        firings.since.get_or_insert(now);
+        let mut bytes = 0;
+        for (taken, subject) in due.into_iter().enumerate() {
+            if taken == count || bytes >= MAX_BYTES_PER_STEP {
+                return firings.after = Scheduler::after_step(context.now);
+            }
             let Some(schedule) = contents.schedules.by_subject.get(&subject).cloned() else {
                 continue;
             };
@@ -351,6 +356,7 @@ impl Stream {
                 contents.schedules.remove(&subject);
                 continue;
             }
+            bytes += contents.index.max_size_of(schedule.sequence).map_or(0, u64::from);
             firings.busy.insert(subject.clone());
             let range = (schedule.sequence, schedule.sequence);
             let load = contents.store.read(context.out, range, 1, context.limits.load);
@@ -382,6 +388,9 @@ impl Stream {
         };
         let is_source = found.is_some();
         let now = context.wall_time().as_timestamp();
+        let is_made_up =
+            schedule.next >= firings.since.unwrap_or(now).max(now.saturating_sub(MAX_DELAY));
+        let now = if is_made_up { schedule.next } else { now };
         let Some(found) = found.or_else(|| read_schedule(&message, schedule.next, now)) else {
             firings.busy.remove(&subject);
             return self.contents.schedules.end(&subject, &schedule);
@@ -586,7 +595,8 @@ mod tests {
         for number in 1..=5000_u64 {
             let (sequence, subject) = (Sequence::new(number), number.to_string());
             assert!(index.append(sequence, subject.as_bytes(), 10, 0));
-            let schedule = Schedule { sequence, next: SECOND, repeat: None, due: SECOND };
+            let schedule =
+                Schedule { sequence, repeats_since: None, next: SECOND, repeat: None, due: SECOND };
             schedules.set(&Bytes::from(subject), schedule);
         }
         schedules.prune(&index);

@@ -43,9 +43,12 @@ impl KeyOrder {
 }
 
 impl ConsumerConfig {
+    /// The keys of these settings.
+    pub(crate) const EXTENSIONS: [&str; 3] = [ORDER_BY, PER_KEY, DEAD_LETTER];
+
     /// Whether the metadata has one of these settings.
     pub(crate) fn has_extensions(&self) -> bool {
-        [ORDER_BY, PER_KEY, DEAD_LETTER].iter().any(|key| self.metadata.contains_key(*key))
+        Self::EXTENSIONS.iter().any(|key| self.metadata.contains_key(*key))
     }
 
     /// Whether a server that knows these settings has accepted the configuration.

@@ -2,8 +2,9 @@
 //!
 //! The JSON is one line, so that other bytes can follow the entry. If a stream's log has such an
 //! entry, its snapshot starts with the latest one, followed by the stream state. In a snapshot the
-//! entry has two more fields: the schedules that have ended but whose messages are still stored, and
-//! the last record that erased a message. Earlier releases ignore the latter.
+//! entry has three more fields: the schedules that have ended but whose messages are still stored, the
+//! next times of the repeating ones, and the last record that erased a message. Earlier releases
+//! ignore the last two.
 
 use alloc::vec::Vec;
 
@@ -40,6 +41,8 @@ struct BeforeState<'a> {
     updates: u64,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     ended_schedules: &'a [Sequence],
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    next_firings: &'a [(Sequence, i64)],
     #[serde(skip_serializing_if = "go_json::is_zero")]
     erased_at: Index,
 }
@@ -49,6 +52,8 @@ struct BeforeState<'a> {
 struct InSnapshot {
     #[serde(default)]
     ended_schedules: Vec<Sequence>,
+    #[serde(default)]
+    next_firings: Vec<(Sequence, i64)>,
     #[serde(default)]
     erased_at: Index,
 }
@@ -72,13 +77,14 @@ impl ConfigureStream {
         max_bytes: u64,
         buffer: &mut BytesMut,
     ) {
-        self.encode_with_erasure(ended_schedules, Index::ZERO, max_bytes, buffer);
+        self.encode_with_erasure(ended_schedules, &[], Index::ZERO, max_bytes, buffer);
     }
 
-    /// The same, with the last record that erased a message.
+    /// The same, with as many next firings as still fit, and the last record that erased a message.
     pub(crate) fn encode_with_erasure(
         &self,
         ended_schedules: impl Iterator<Item = Sequence>,
+        next_firings: &[(Sequence, i64)],
         erased_at: Index,
         max_bytes: u64,
         buffer: &mut BytesMut,
@@ -95,8 +101,16 @@ impl ConfigureStream {
         let max_count = max_bytes.saturating_sub(self.encoded_len() as u64 + 21) / 21;
         let max_count = usize::try_from(max_count).unwrap_or(usize::MAX);
         let ended_schedules: Vec<_> = ended_schedules.take(max_count).collect();
-        let entry =
-            BeforeState { config, updates: *updates, ended_schedules: &ended_schedules, erased_at };
+        // A firing takes the room of three such numbers at most, the field's name included.
+        let next_firings =
+            next_firings.get(..(max_count - ended_schedules.len()) / 3).unwrap_or(next_firings);
+        let entry = BeforeState {
+            config,
+            updates: *updates,
+            ended_schedules: &ended_schedules,
+            next_firings,
+            erased_at,
+        };
         go_json::encode(FRAMING, &entry, buffer);
     }
 
@@ -116,6 +130,12 @@ impl ConfigureStream {
     pub(crate) fn erased_at(snapshot: &Bytes, limits: &Limits) -> Index {
         let read = |entry| go_json::decode(FORMAT, FRAMING, &entry, limits).ok();
         Self::split(snapshot).0.and_then(read).map_or(Index::ZERO, |it: InSnapshot| it.erased_at)
+    }
+
+    /// The sequence and the next firing time of each repeating schedule that a snapshot lists.
+    pub(crate) fn next_firings(snapshot: &Bytes, limits: &Limits) -> Vec<(Sequence, i64)> {
+        let read = |entry| go_json::decode(FORMAT, FRAMING, &entry, limits).ok();
+        Self::split(snapshot).0.and_then(read).map_or(Vec::new(), |it: InSnapshot| it.next_firings)
     }
 
     /// Splits a snapshot into its leading configuration entry, if any, and the stream state. Makes

@@ -43,7 +43,6 @@ fn each_kind_of_ack_has_its_effect() {
             publish a a
             pull a 9 => a:1 #1 +1, a:2 #2 +0
             info => {"num_ack_pending":0,"ack_floor":{"consumer_seq":2,"stream_seq":2}}
-            ask 2 => a:confirmed
             wait 60000"#,
         ),
         (
@@ -279,4 +278,12 @@ fn the_acks_of_a_large_batch_wait_briefly_to_share_a_record() {
     (9..=302).for_each(|sequence| client.script(&format!("ack {sequence}")));
     let consumer = client.servers.node(leader).consumer(group).expect("it is open");
     assert!(consumer.state().pending.is_empty());
+}
+
+#[test]
+fn nobody_listens_for_acks_without_an_ack_policy() {
+    let mut client = super::Client::new();
+    client.script("consumer {\"ack_policy\":\"none\"} \n publish a \n pull a => a:1 #1 +0");
+    let subject = client.ack_subject(1);
+    assert_eq!(client.servers.client_send(&subject, "in.a", "", ""), 0);
 }

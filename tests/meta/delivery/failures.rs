@@ -2,6 +2,7 @@
 
 use jetwake::event::ClientEvent;
 use jetwake::time::Duration;
+use jetwake::wire::GoTime;
 
 use super::{Client, NEXT};
 use crate::rig::{Servers, consumer_request};
@@ -127,4 +128,30 @@ fn a_client_that_never_acks_is_limited_by_the_node_and_delays_no_other_consumer(
         wait 10000
         info => {{"num_ack_pending":3,"num_pending":2,"num_waiting":1}}"#
     ));
+}
+
+#[test]
+fn the_next_leader_knows_the_times_of_activity() {
+    let mut client = Client::new();
+    client.script("consumer {} \n publish a \n pull a => a:1 #1 +0 \n ack 1 \n wait 2000");
+    let before = client.step("info", "").expect("a response");
+    client.crash_leader();
+    let after = client.step("info", "").expect("a response");
+    assert_eq!(after["delivered"], before["delivered"]);
+    assert!(after["ack_floor"]["last_active"].is_string(), "{after}");
+}
+
+#[test]
+fn the_end_of_a_pause_is_announced_once_also_by_the_next_leader() {
+    let mut client = Client::new();
+    let info = client.step("consumer", "{}").expect("a response");
+    let now = GoTime::parse(info["ts"].as_str().unwrap()).unwrap().unix_nanos().unwrap();
+    let until = GoTime::from_unix_nanos(now + 60_000_000_000);
+    client.script(&format!(r#"api CONSUMER.PAUSE.S.C {{"pause_until":"{until}"}}"#));
+    client.crash_leader();
+    client.script(
+        r#"event ADVISORY.CONSUMER.PAUSE => {"count":1,"paused":true}
+        wait 90000
+        event ADVISORY.CONSUMER.PAUSE => {"count":1,"paused":false}"#,
+    );
 }

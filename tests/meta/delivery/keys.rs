@@ -62,6 +62,45 @@ fn a_key_has_one_message_at_a_time_and_delays_no_other() {
 }
 
 #[test]
+fn a_key_that_always_has_a_message_due_leaves_turns_to_the_others() {
+    for (published, response) in [("a b", "-NAK"), ("a a a a a a a a c b", "+ACK")] {
+        let mut client = Client::new();
+        client.script(r#"consumer {"metadata":{"jetwake.order_by":"subject"}}"#);
+        client.step("publish", published);
+        client.step("pull", if response == "-NAK" { "a 1" } else { "a 2" });
+        for turn in 1..=4 {
+            client.take();
+            client
+                .step("ack", &format!("{} {response}", if response == "-NAK" { 1 } else { turn }));
+            client.step("pull", "a 1");
+        }
+        client.take();
+        assert!(client.deliveries.iter().any(|it| it.subject == "s.b"), "{response}");
+    }
+}
+
+#[test]
+fn a_deferred_message_obeys_a_new_filter_and_a_work_queue_keeps_it() {
+    for (retention, floor, returned) in [("limits", 4, ""), ("workqueue", 1, " => a:2 #3 +1")] {
+        let mut client = Client::new();
+        client.script(&format!(
+            r#"api STREAM.DELETE.S
+            api STREAM.CREATE.S {{"name":"S","subjects":["s.>"],"retention":"{retention}"}}
+            consumer {{"filter_subject":"s.*","metadata":{{"jetwake.order_by":"subject"}}}}
+            publish a a a b
+            pull a 2 => a:1 #1 +3, a:4 #2 +2
+            ack 1
+            ack 4
+            consumer {{"filter_subject":"s.b"}}
+            pull a 1
+            info => {{"num_pending":0,"ack_floor":{{"stream_seq":{floor}}}}}
+            consumer {{"filter_subject":"s.*"}}
+            nothing{returned}"#
+        ));
+    }
+}
+
+#[test]
 fn the_order_survives_a_leader_change_and_a_snapshot() {
     let mut client = Client::new();
     client.script(
@@ -91,6 +130,7 @@ fn invalid_settings_are_refused() {
         ("explicit", "order_by", "0", "jetwake.order_by must be"),
         ("explicit", "order_by", "", "jetwake.order_by must be"),
         ("explicit", "max_ack_pending_per_key", "-1", "must be a positive number"),
+        ("explicit", "orderby", "2", "unknown setting"),
         ("all", "order_by", "subject", "ack policy explicit"),
         ("explicit", "dead_letter", "dead.*", "without wildcards"),
         ("explicit", "dead_letter", "s.dead", "that the consumer reads"),
@@ -101,4 +141,16 @@ fn invalid_settings_are_refused() {
         let error = client.step("consumer", &config).expect("a response")["error"].to_string();
         assert!(error.contains(why), "{config}: {error}");
     }
+    client.script(
+        r#"api STREAM.CREATE.T {"name":"T","metadata":{"jetwake.linearisable":""}} => {"error":{"err_code":10052}}
+        api STREAM.UPDATE.S {"name":"S","metadata":{"jetwake.order_by":"2"}} => {"error":{"err_code":10052}}"#,
+    );
+    let mut stored = client.servers.assigned(0, "S").expect("it is assigned");
+    stored.config.metadata.insert("jetwake.own".into(), "x".into());
+    client.servers.propose(stored.encode_update());
+    let config = client.servers.js("STREAM.INFO.S", "")["config"].take();
+    assert_eq!(
+        client.servers.js_configure("UPDATE", &config)["config"]["metadata"]["jetwake.own"],
+        "x"
+    );
 }

@@ -117,3 +117,34 @@ fn a_letter_is_not_stored_again_after_its_confirmation_was_lost() {
     client.script(r#"info => {"num_redelivered":0}"#);
     assert_eq!(client.count("DEAD"), 1);
 }
+
+#[test]
+fn a_refused_letter_and_a_dropped_one_are_announced() {
+    Client::new().script(&format!(
+        r#"api STREAM.CREATE.DEAD {{"name":"DEAD","subjects":["dead.>"],"max_msg_size":50}}
+        {CONSUMER}
+        publish a
+        pull a => a:1 #1 +0
+        ack 1 +TERM
+        wait 100
+        event ADVISORY.CONSUMER.LETTER_REFUSED => {{"count":1,"target":"DEAD","error":{{"err_code":10054}}}}
+        api STREAM.PURGE.S
+        wait 5000
+        event ADVISORY.CONSUMER.LETTER_DROPPED => {{"count":1,"stream_seq":1}}"#
+    ));
+}
+
+#[test]
+fn letters_travel_in_batches_whatever_the_order_of_their_messages() {
+    let mut client = Client::new();
+    client.script(CONSUMER);
+    (0..100).for_each(|_| _ = client.servers.js_publish("s.a", &"x".repeat(10_000)));
+    client.step("pull", "a 100");
+    client.take();
+    (1..=100).rev().for_each(|sequence| _ = client.step("ack", &format!("{sequence} +TERM")));
+    client.create_target();
+    client.script("wait 5000");
+    let (leader, group) = client.servers.await_stream_leader("DEAD");
+    let records = client.servers.node(leader).status(group).expect("a replica").last.index.get();
+    assert!(client.count("DEAD") == 100 && records < 20, "{records}");
+}

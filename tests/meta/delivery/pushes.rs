@@ -23,7 +23,7 @@ fn a_push_consumer_sends_only_while_a_client_subscribes() {
             wait 3000
             unlisten in.*
             consumer {"deliver_subject":"in.b"}
-            listen in.b => b:2 #2 +0"#,
+            listen in.b => b:1 #2 +1 x2, b:2 #3 +0"#,
         ),
         (
             "a deliver group",
@@ -43,7 +43,7 @@ fn a_push_consumer_sends_only_while_a_client_subscribes() {
             publish a => a:1 #1 +0
             unlisten in.a q
             consumer {}
-            publish a => b:2 #2 +0"#,
+            publish a => b:1 #2 +0 x2, b:2 #3 +0"#,
         ),
         (
             "the response to a create counts the messages before any is sent",

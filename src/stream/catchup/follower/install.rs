@@ -36,6 +36,7 @@ impl Stream {
         self.finish_applying(context);
         let erased_at = ConfigureStream::erased_at(data, context.limits);
         self.contents.erased_at = self.contents.erased_at.max(erased_at);
+        self.contents.schedules.recall.read_snapshot(index, data, context.limits);
         let position = Applied { index, term, entries: 0 };
         match &self.phase {
             Phase::Stopped(_) => {}
@@ -198,7 +199,7 @@ impl Stream {
                 self.contents.last_time = context.wall_time().as_timestamp();
             }
             self.phase = Phase::Current;
-            self.contents.schedules.keep_time(self.contents.last_time);
+            self.contents.schedules.caught_up(self.contents.last_time);
             self.report(context, what);
             if !differing.is_empty()
                 && self.rescan(context, &differing, "they are missing or do not match the server's")

@@ -1,0 +1,57 @@
+//! Refuses a misspelt `jetwake.` key in metadata, without which an application would lack a guarantee.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+
+use super::api::ApiRequest;
+use super::assignments::StreamKey;
+use super::inflight::Foresight;
+use crate::wire::{ApiError, ConsumerConfig};
+
+type Metadata = BTreeMap<String, String>;
+
+/// The key that makes a stream's direct gets linearizable.
+pub(crate) const LINEARIZABLE: &str = "jetwake.linearizable";
+
+/// Checks a client's request. An update may keep a key that an earlier release has stored.
+pub(super) fn check(
+    request: &ApiRequest,
+    account: &str,
+    foresight: Foresight<'_>,
+) -> Result<(), ApiError> {
+    let key = |name: &str| StreamKey { account: account.into(), name: name.into() };
+    match request {
+        ApiRequest::CreateStream { config, .. } | ApiRequest::UpdateStream { config, .. } => {
+            let stored = foresight.stream(&key(&config.name)).map(|it| &it.config.metadata);
+            check_keys(&config.metadata, stored, &[LINEARIZABLE], &ApiError::STREAM_INVALID_CONFIG)
+        }
+        ApiRequest::CreateConsumer { stream, config, .. } => {
+            let name = if config.name.is_empty() { &config.durable_name } else { &config.name };
+            let stored = foresight.consumer(&key(stream), name).map(|it| &it.config.metadata);
+            check_keys(
+                &config.metadata,
+                stored,
+                &ConsumerConfig::EXTENSIONS,
+                &ApiError::CONSUMER_CREATE,
+            )
+        }
+        _ => Ok(()),
+    }
+}
+
+fn check_keys(
+    requested: &Metadata,
+    stored: Option<&Metadata>,
+    known: &[&str],
+    error: &ApiError,
+) -> Result<(), ApiError> {
+    let unknown = requested.keys().find(|key| {
+        key.starts_with("jetwake.")
+            && !known.contains(&key.as_str())
+            && !stored.is_some_and(|it| it.contains_key(*key))
+    });
+    let Some(key) = unknown else { return Ok(()) };
+    let why = format!("metadata has the unknown setting {key:?}, expected {}", known.join(" or "));
+    Err(error.clone().with(&[("err", &why)]))
+}

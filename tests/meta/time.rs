@@ -1,0 +1,141 @@
+//! Expiry and schedules, at scale and across restarts.
+
+use jetwake::event::Request;
+use jetwake::time::Duration;
+use serde_json::{Value, json};
+
+use crate::rig::{Servers, server_name};
+
+fn stream(replicas: usize, mut config: Value) -> Servers {
+    let mut servers = Servers::serving(replicas);
+    (config["name"], config["num_replicas"]) = ("S".into(), replicas.into());
+    config["subjects"] = json!(["s.>"]);
+    for flag in ["allow_msg_schedules", "allow_msg_ttl", "allow_direct"] {
+        config[flag] = true.into();
+    }
+    servers.js_create(config);
+    servers
+}
+
+fn publish(servers: &mut Servers, subjects: std::ops::Range<u64>, fields: &str) {
+    let header = format!("NATS/1.0\r\n{}\r\n\r\n", fields.replace('|', "\r\n"));
+    subjects.for_each(|it| _ = servers.client_queue(&format!("s.{it}"), "", &header, "x"));
+    servers.wait(Duration::from_millis(50));
+}
+
+fn state(servers: &mut Servers, field: &str) -> u64 {
+    servers.js("STREAM.INFO.S", "")["state"][field].as_u64().expect("the stream responds")
+}
+
+#[test]
+fn no_fixed_rate_limits_expiry_or_firing() {
+    for (config, fields, left) in [
+        (json!({ "max_age": 2_000_000_000 }), "Key: value", 0),
+        (json!({}), "Nats-TTL: 2s", 0),
+        (json!({}), "Nats-Schedule: @every 2s|Nats-Schedule-Target: s.out", 60_000),
+    ] {
+        let mut servers = stream(1, config);
+        publish(&mut servers, 0..30_000, fields);
+        assert_eq!(state(&mut servers, "messages"), 30_000);
+        servers.wait(Duration::from_secs(3));
+        assert_eq!(state(&mut servers, "messages"), left, "{fields}");
+    }
+}
+
+#[test]
+fn an_expired_message_is_not_served_while_its_removal_cannot_commit() {
+    for (config, fields) in
+        [(json!({ "max_age": 2_000_000_000 }), "Key: value"), (json!({}), "Nats-TTL: 2s")]
+    {
+        let mut servers = stream(3, config);
+        servers.js_consumer("S", "C", json!({ "num_replicas": 1 }));
+        publish(&mut servers, 1..2, fields);
+        publish(&mut servers, 2..3, "Nats-TTL: never");
+        let others = servers.others(servers.consumer_hosts("S", "C")[0]);
+        servers.stop_each(others.clone());
+        servers.wait(Duration::from_secs(3));
+        for (request, expected) in [
+            (r#"{"seq":1}"#, "404"),
+            (r#"{"last_by_subj":"s.1"}"#, "404"),
+            (r#"{"next_by_subj":"s.*"}"#, "Nats-Sequence: 2"),
+            (r#"{"seq":1,"batch":1}"#, "Nats-Sequence: 2"),
+            (r#"{"multi_last":["s.*"]}"#, "Nats-Sequence: 2"),
+            (r#"{"multi_last":["s.1"]}"#, "204 EOB"),
+        ] {
+            servers.listen("in", "");
+            servers.client_send("$JS.API.DIRECT.GET.S", "in", "", request);
+            let header = String::from_utf8_lossy(&servers.received("in")[0].header).into_owned();
+            assert!(header.contains(expected), "{request}: {header}");
+        }
+        servers.client_send("$JS.API.CONSUMER.MSG.NEXT.S.C", "in", "", "1");
+        servers.start_each(others);
+        servers.wait(Duration::from_secs(20));
+        assert_eq!(servers.received("in")[0].subject, "s.2");
+    }
+}
+
+#[test]
+fn a_schedule_fires_once_although_its_new_leader_has_none_of_the_messages_that_it_sent() {
+    // The schedule has fired, or was refused and is overdue. A later message hides the difference.
+    for is_refused in [false, true] {
+        for way in ["log", "store", "snapshot"] {
+            let mut servers = stream(3, json!({}));
+            let every = "Nats-Schedule: @every 100s|Nats-Schedule-Target: s.out";
+            publish(&mut servers, 1..2, &format!("{every}|Nats-Schedule-TTL: 1s"));
+            servers.wait(Duration::from_secs(90));
+            // The store writes the schedules now, and not again for a minute.
+            publish(&mut servers, 2..3, &every.replace("100s", "100h"));
+            let (next, mut config) =
+                (servers.follower("S"), servers.js("STREAM.INFO.S", "")["config"].take());
+            let mut limit = |servers: &mut Servers, bytes: i64| {
+                config["max_msg_size"] = bytes.into();
+                servers.js_configure("UPDATE", &config);
+            };
+            limit(&mut servers, if is_refused { 50 } else { -1 });
+            if way == "snapshot" {
+                servers.stop(next);
+            }
+            servers.wait(Duration::from_secs(25));
+            publish(&mut servers, 3..4, "Key: value");
+            servers.wait(Duration::from_secs(2));
+            match way {
+                "snapshot" => servers.compact("S"),
+                "store" => {
+                    let group = servers.group(next, "S").expect("a replica");
+                    servers.call((next, group), Request::Snapshot);
+                    servers.stop(next);
+                }
+                _ => servers.stop(next),
+            }
+            servers.start(next);
+            servers.wait_for("the catchup", Servers::all_healthy);
+            servers.wait(Duration::from_secs(3));
+            let placement = json!({ "placement": { "preferred": server_name(next) } });
+            servers.js("STREAM.LEADER.STEPDOWN.S", &placement.to_string());
+            servers.wait_for("the new leader", |it| it.stream_leader("S") == Some(next));
+            limit(&mut servers, -1);
+            servers.wait(Duration::from_secs(10));
+            assert_eq!(state(&mut servers, "last_seq"), 4, "{way}, refused: {is_refused}");
+        }
+    }
+}
+
+#[test]
+fn a_leader_makes_up_for_the_firings_that_a_slow_commit_has_delayed() {
+    let mut servers = stream(1, json!({}));
+    publish(&mut servers, 1..2, "Nats-Schedule: * * * * * *|Nats-Schedule-Target: s.out");
+    servers.wait(Duration::from_secs(2));
+    let before = state(&mut servers, "messages");
+    servers.with_slow_disk(0, |it| it.wait(Duration::from_secs(5)));
+    servers.wait(Duration::from_secs(5));
+    assert_eq!(state(&mut servers, "messages"), before + 10);
+}
+
+#[test]
+fn a_firing_does_not_end_the_schedule_on_its_target() {
+    let mut servers = stream(1, json!({}));
+    publish(&mut servers, 1..2, "Nats-Schedule: @every 10s|Nats-Schedule-Target: s.out");
+    publish(&mut servers, 2..3, "Nats-Schedule: @every 7s|Nats-Schedule-Target: s.1");
+    servers.wait(Duration::from_secs(12));
+    assert_eq!(state(&mut servers, "messages"), 4);
+}
