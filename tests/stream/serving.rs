@@ -1,7 +1,8 @@
 //! The serving side of a catchup: refusals, waiting requests, and the window.
 
 use bytes::Bytes;
-use jetwake::ids::{Index, PeerId, Sequence};
+use jetwake::budget::Charge;
+use jetwake::ids::{Index, PeerId, Sequence, Term};
 use jetwake::limits::Limits;
 use jetwake::stream::Notice;
 use jetwake::subject::{self, Subject};
@@ -360,4 +361,19 @@ fn a_replica_that_only_adds_is_not_credited_until_it_is_exact() {
     pair.carry();
     let has_all = |index| pair.one.stream.has_all(peer, index);
     assert_eq!((has_all(index), has_all(pair.one.stream.applied())), (true, false));
+}
+
+#[test]
+fn a_survivors_request_waits_for_the_budget_however_long_that_takes() {
+    let (mut one, mut others) = (small_window().one, Charge::default());
+    one.budget.add(&mut others, 64 << 20);
+    let (first, last) = (Sequence::new(1), Sequence::new(1));
+    let request = SyncRequest { first, last, term: Term::MAX, ..SyncRequest::default() };
+    ask(&mut one, "n2", &request.to_bytes(), 1);
+    (0..3).for_each(|_| _ = one.wait());
+    assert_eq!(one.sent.iter().filter(|it| it.payload == "queued").count(), 4);
+    one.budget.release_last(&mut others);
+    let (_, token) = one.budget.woken().expect("the request is still queued");
+    one.with_stream(|stream, cx| stream.budget_available(cx, token));
+    assert!(one.sent.iter().any(|it| StreamMessage::decode(&it.payload, &one.limits).is_ok()));
 }

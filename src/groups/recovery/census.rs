@@ -108,8 +108,9 @@ impl Census {
     /// The other replicas that may have messages which this one cannot read, the likeliest first.
     pub(in crate::groups) fn donors(&self) -> Vec<Donor> {
         let donor = |peer: &PeerId| {
-            let stream = self.replicas.get(peer).filter(|it| it.exists())?.stream?;
-            Some(Donor { peer: *peer, last: Sequence::new(stream.last) })
+            let replica = self.replicas.get(peer).filter(|it| it.exists())?;
+            let log = replica.gap.map_or(replica.last_index, |gap| gap.previous());
+            Some(Donor { peer: *peer, last: Sequence::new(replica.stream?.last), log })
         };
         let mut donors: Vec<_> = self.responses.keys().filter_map(donor).collect();
         donors.sort_by_key(|donor| core::cmp::Reverse(donor.last));

@@ -23,6 +23,7 @@ use crate::command::{Command, Destination, Report};
 use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{GroupId, Index, LoadId, PeerId, Sequence};
+use crate::stream::repair::fetch::{QUEUED, SALVAGE};
 use crate::subject::{self, Subject, Token};
 use crate::time::Time;
 use crate::wire::{
@@ -74,6 +75,8 @@ struct Serving {
     next: Sequence,
     last: Sequence,
     delete_ranges: bool,
+    /// Whether the requester gives the messages up if this server is silent.
+    is_salvage: bool,
     /// The digest of the sent messages, if the follower requested the final state.
     served: Option<RangeDigest>,
     phase: Phase,
@@ -151,6 +154,7 @@ impl Server {
             next: request.first,
             last: request.last,
             delete_ranges: request.delete_ranges,
+            is_salvage: request.term == SALVAGE,
             served: request.state.then(RangeDigest::default),
             phase: Phase::Waiting(request.min_applied),
             charge: Charge::of(peer),
@@ -281,7 +285,11 @@ impl Server {
             .map(|(token, _)| *token)
             .collect();
         for token in tokens {
-            self.end(context, token, "timed out");
+            if self.serving.get(&token).is_some_and(Serving::is_queued_salvage) {
+                self.advance(context, token);
+            } else {
+                self.end(context, token, "timed out");
+            }
         }
     }
 
@@ -312,6 +320,9 @@ impl Server {
             serving.phase = Phase::Ending;
             return;
         }
+        if serving.is_queued_salvage() {
+            serving.until = context.now + context.timers.catchup_start;
+        }
         let limits = context.limits;
         let (bytes, in_flight) = (limits.load, serving.charge.bytes());
         let share = limits.stream_catchup_bytes.get();
@@ -319,6 +330,9 @@ impl Server {
         let full = in_flight > 0 && in_flight.saturating_add(bytes.get()) > share
             || serving.messages >= limits.stream_catchup_messages;
         if full || !context.budget.try_add((self.group, token), &mut serving.charge, bytes.get()) {
+            if serving.is_queued_salvage() {
+                serving.push(context, None, Bytes::from_static(QUEUED));
+            }
             return;
         }
         serving.phase = Phase::Reading(bytes.get());
@@ -386,6 +400,11 @@ struct Sending<'a, 'b> {
 }
 
 impl Serving {
+    /// Whether a survivor waits only for this node's other catchups.
+    fn is_queued_salvage(&self) -> bool {
+        self.is_salvage && self.phase == Phase::Paused && self.sent.is_empty()
+    }
+
     /// Sends the messages of one read, and the deletes between them.
     fn send(
         &mut self,

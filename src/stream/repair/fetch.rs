@@ -44,7 +44,9 @@ use crate::wire::{
 const STATE_ROUNDS: usize = 8;
 
 /// The term in the request of a replica that goes on alone. Even a server in a catchup responds.
-const SALVAGE: Term = Term::MAX;
+pub(in crate::stream) const SALVAGE: Term = Term::MAX;
+/// The response to such a request while it waits for the donor's budget.
+pub(in crate::stream) const QUEUED: &[u8] = b"queued";
 
 /// A range of lost messages, and the part received so far.
 #[derive(Debug)]
@@ -351,16 +353,19 @@ impl Stream {
         if !repair.donors.is_empty() && matches!(repair.step, Step::Receiving { .. }) {
             return false;
         }
-        let is_untried =
-            |it: &&Donor| it.last >= repair.range.0 && !repair.donors.contains(&it.peer);
+        let is_untried = |it: &&Donor| {
+            (it.last >= repair.range.0 || it.log >= repair.min_applied)
+                && !repair.donors.contains(&it.peer)
+        };
         if let Some(donor) = donors.iter().find(is_untried) {
             repair.donors.push(donor.peer);
             repair.discard_received();
-            if donor.last < repair.range.1 {
+            // A donor that has them only in its log must be told which record to apply.
+            repair.asks_any = donor.last >= repair.range.0;
+            if repair.asks_any && donor.last < repair.range.1 {
                 // The next read finds the rest.
                 (repair.range.1, repair.lost.last) = (donor.last, donor.last);
             }
-            repair.asks_any = true;
             self.request_piece(context, donor.peer);
             return true;
         }
@@ -491,6 +496,9 @@ impl Stream {
             return;
         }
         *until = context.now + context.timers.catchup_silence;
+        if payload == QUEUED {
+            return;
+        }
         let server = *server;
         match repair.receive(context, self.contents.retention.storage, payload) {
             Ok(true) if repair.next > repair.range.1 => match repair.is_missing_state(&self.others)

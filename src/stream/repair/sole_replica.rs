@@ -23,6 +23,8 @@ use crate::wire::control::recovery::Messages;
 pub(crate) struct Donor {
     pub(crate) peer: PeerId,
     pub(crate) last: Sequence,
+    /// The last record that it can apply once it learns of the commit.
+    pub(crate) log: Index,
 }
 
 /// The notice that lost messages are passed over.
