@@ -153,7 +153,11 @@ impl Keys {
     }
 
     pub(super) fn admit(&self, subject: &[u8]) -> Admission {
-        if self.has_room(self.order.key(subject)) {
+        let key = self.order.key(subject);
+        // An active message may still be waiting for its first delivery.
+        let may_overtake =
+            self.ready.len() + self.offered.len() > 0 && self.active.contains_key(&key);
+        if self.has_room(key) && !may_overtake {
             Admission::Deliver
         } else if self.len() < MAX_DEFERRED {
             Admission::Defer

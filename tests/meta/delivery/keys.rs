@@ -29,6 +29,19 @@ fn a_key_has_one_message_at_a_time_and_delays_no_other() {
             ack 2 => a:3 #4 +0"#,
         ),
         (
+            "a new message that has a turn stays behind a deferred one of its key",
+            r#"consumer {"metadata":{"jetwake.max_ack_pending_per_key":"2"}}
+            publish a a a b
+            pull a 6 => a:1 #1 +3, a:2 #2 +2, a:4 #3 +1
+            ack 4 -NAK => a:4 #4 +1 x2
+            ack 4 -NAK => a:4 #5 +1 x3
+            ack 4 -NAK => a:4 #6 +1 x4
+            ack 1
+            ack 2
+            publish a
+            pull a 2 => a:3 #7 +1, a:5 #8 +0"#,
+        ),
+        (
             "the last delivery, a terminate and a removal free the key",
             r#"consumer {"max_deliver":1,"metadata":{"jetwake.order_by":"subject"}}
             publish a a a a a
