@@ -200,6 +200,11 @@ async fn the_last_node_responds_to_clients_without_a_leader() {
     let (mut nodes, client) = Nodes::start(&bed).await;
     assert_eq!(stored(&jetstream::new(client.clone()), "orders.new", "one").await, 1);
     nodes.kill(0);
+    // The ack does not imply that the last node knows of the commit. A later entry tells it, and
+    // cannot be committed without it.
+    nodes.leader(&client, "ORDERS").await;
+    let purge = api(&client, "STREAM.PURGE.ORDERS", &json!({"filter": "orders.none"})).await;
+    assert_eq!(purge.expect("two nodes commit")["purged"], 0);
     nodes.kill(1);
     let info = within(Duration::from_secs(20), async || {
         let info = api(&client, "STREAM.INFO.ORDERS", &json!({})).await;
