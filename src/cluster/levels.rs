@@ -6,6 +6,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 
 use super::api::ApiRequest;
+use crate::consumer::BACKLOG_PREFIX;
 use crate::stream::RESTORE_MARK;
 use crate::wire::api_level::{API_LEVEL, REQUIRED_LEVEL};
 use crate::wire::{
@@ -96,7 +97,7 @@ pub fn keep_stream_level(config: &mut StreamConfig, before: &StreamConfig) {
 
 /// Removes the keys that a client must not store.
 fn drop_dynamic(metadata: &mut BTreeMap<String, String>) {
-    for key in [VERSION, LEVEL, RESTORE_MARK] {
-        metadata.remove(key);
-    }
+    metadata.retain(|key, _| {
+        ![VERSION, LEVEL, RESTORE_MARK].contains(&key.as_str()) && !key.starts_with(BACKLOG_PREFIX)
+    });
 }

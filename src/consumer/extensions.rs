@@ -16,6 +16,8 @@ use crate::wire::{AckPolicy, ConsumerOp, ConsumerState, Fault, Pending, WireErro
 
 /// The first byte of a snapshot that starts with this state.
 const IN_SNAPSHOT: u8 = 249;
+/// The same if the parked letters and the number of dropped ones follow it.
+const WITH_PARKED: u8 = 248;
 /// The pending messages that one acknowledgement examines on average, to move the floor.
 const SCANNED_PER_ACK: u64 = 32;
 
@@ -40,6 +42,12 @@ pub(crate) struct Extensions {
     pub(crate) letters: BTreeMap<u64, Letter>,
     #[serde(skip)]
     numbers: BTreeMap<Sequence, u64>,
+    /// The letters whose numbers the target has skipped, by message.
+    #[serde(skip)]
+    pub(crate) parked: BTreeMap<Sequence, Letter>,
+    /// The number of letters that were given up.
+    #[serde(skip)]
+    pub(crate) dropped: u64,
 }
 
 impl ConsumerState {
@@ -64,50 +72,78 @@ impl ConsumerState {
 impl Extensions {
     /// Whether a message is among the letters.
     pub(crate) fn has_letter(&self, sequence: Sequence) -> bool {
-        self.numbers.contains_key(&sequence)
+        self.numbers.contains_key(&sequence) || self.parked.contains_key(&sequence)
+    }
+
+    /// The messages of all letters.
+    pub(crate) fn dead(&self) -> impl Iterator<Item = Sequence> {
+        self.numbers.keys().chain(self.parked.keys()).copied()
+    }
+
+    fn take(&mut self, sequence: Sequence) -> Option<Letter> {
+        self.parked
+            .remove(&sequence)
+            .or_else(|| self.letters.remove(&self.numbers.remove(&sequence)?))
     }
 
     /// Updates the letters for a committed step. Call it before the step is applied to `state`.
     pub(super) fn note(&mut self, state: &ConsumerState, step: &ConsumerOp) {
-        match step {
-            ConsumerOp::DeadLetter { stream, timestamp, terminated } => {
-                let deliveries = state.deliveries(*stream);
-                if deliveries > 0 && !self.has_letter(*stream) {
-                    self.last_letter = self.last_letter.saturating_add(1).max(*timestamp);
-                    let terminated = terminated.clone();
-                    let letter = Letter { sequence: *stream, deliveries, terminated };
-                    self.letters.insert(self.last_letter, letter);
-                    self.numbers.insert(*stream, self.last_letter);
+        match *step {
+            ConsumerOp::DeadLetter { stream, timestamp, ref terminated } => {
+                let deliveries = state.deliveries(stream);
+                if deliveries > 0 && !self.numbers.contains_key(&stream) {
+                    self.last_letter = self.last_letter.saturating_add(1).max(timestamp);
+                    let new =
+                        Letter { sequence: stream, deliveries, terminated: terminated.clone() };
+                    self.letters
+                        .insert(self.last_letter, self.parked.remove(&stream).unwrap_or(new));
+                    self.numbers.insert(stream, self.last_letter);
                 }
             }
-            ConsumerOp::Acks { consumer, stream } if *consumer > state.ack_floor.consumer => {
-                if let Some(number) = self.numbers.remove(stream) {
-                    self.letters.remove(&number);
+            ConsumerOp::ParkLetter { stream } => {
+                if let Some(letter) = self.take(stream) {
+                    self.parked.insert(stream, letter);
                 }
             }
-            ConsumerOp::ResetSequence { .. } => (self.letters, self.numbers) = Default::default(),
+            ConsumerOp::DropLetter { stream } => {
+                self.dropped = self.dropped.saturating_add(self.take(stream).is_some().into());
+            }
+            ConsumerOp::Acks { consumer, stream } if consumer > state.ack_floor.consumer => {
+                self.take(stream);
+            }
+            ConsumerOp::ResetSequence { .. } => {
+                (self.letters, self.numbers, self.parked) = Default::default();
+            }
             _ => {}
         }
     }
 
-    /// Puts this state before the rest of a snapshot, unless the consumer has never used it.
+    /// Puts this state before the rest of a snapshot, in the oldest format that can hold it.
     pub(super) fn prepend_to(&self, rest: Bytes) -> Bytes {
-        if !self.reordered && self.last_letter == 0 {
+        let own = if self.dropped > 0 || !self.parked.is_empty() {
+            postcard::to_allocvec(&(WITH_PARKED, self, &self.parked, self.dropped))
+        } else if self.reordered || self.last_letter > 0 {
+            postcard::to_allocvec(&(IN_SNAPSHOT, self))
+        } else {
             return rest;
-        }
-        let own = postcard::to_allocvec(&(IN_SNAPSHOT, self)).expect("maps have a length");
-        [&own[..], &rest[..]].concat().into()
+        };
+        [&own.expect("maps have a length")[..], &rest[..]].concat().into()
     }
 
     /// Splits a snapshot into this state and the rest.
     pub(super) fn split(data: &Bytes) -> Result<(Self, Bytes), WireError> {
-        let Some(own) = data.strip_prefix(&[IN_SNAPSHOT]) else {
+        let [format @ (IN_SNAPSHOT | WITH_PARKED), own @ ..] = &data[..] else {
             return Ok((Self::default(), data.clone()));
         };
-        let (mut this, rest) = postcard::take_from_bytes::<Self>(own).map_err(|_| {
+        let malformed = |_| {
             let fault = Fault::Text("a list of dead letters");
             WireError { format: "consumer_state", field: "extensions", offset: 1, fault }
-        })?;
+        };
+        let (mut this, mut rest) = postcard::take_from_bytes::<Self>(own).map_err(malformed)?;
+        if *format == WITH_PARKED {
+            ((this.parked, this.dropped), rest) =
+                postcard::take_from_bytes(rest).map_err(malformed)?;
+        }
         this.numbers = this.letters.iter().map(|(number, it)| (it.sequence, *number)).collect();
         Ok((this, data.slice_ref(rest)))
     }

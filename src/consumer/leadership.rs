@@ -62,7 +62,7 @@ impl Consumer {
     /// Called when this node loses leadership. Returns the waiting requests, whose clients must be
     /// notified that the outcome is unknown.
     pub fn leadership_lost(&mut self) -> impl Iterator<Item = RequestId> + use<> {
-        self.live = None;
+        (self.live, self.backlog) = Default::default();
         let waiting = self.leadership.take().map(|leadership| leadership.waiting);
         waiting.into_iter().flatten().map(|(_, decided)| decided.request)
     }

@@ -11,6 +11,7 @@
 //! `consumerMemStore` in `server/memstore.go`, `applyConsumerEntries` in
 //! `server/jetstream_cluster.go`, and the proposing code in `server/consumer.go`.
 
+mod backlog;
 mod extensions;
 mod leadership;
 mod live;
@@ -33,6 +34,8 @@ use released::Released;
 
 #[doc(hidden)]
 pub use crate::event::ConsumerAction as Wish;
+pub(crate) use backlog::BACKLOG_PREFIX;
+pub use backlog::Backlog;
 pub(crate) use extensions::Letter;
 pub use leadership::Decided;
 pub(crate) use live::LiveInfo;
@@ -60,6 +63,7 @@ pub struct Consumer {
     inboxes: BTreeSet<Bytes>,
     /// Set while this replica delivers to clients.
     pub(crate) live: Option<LiveInfo>,
+    pub(crate) backlog: Backlog,
     pub(crate) activity: Activity,
     pub(crate) released: Released,
     pub(crate) extensions: Extensions,
@@ -103,6 +107,7 @@ impl Consumer {
             revision: 0,
             inboxes: BTreeSet::new(),
             live: None,
+            backlog: Backlog::default(),
             activity: Activity::default(),
             released: Released::default(),
             extensions: Extensions::default(),
@@ -117,6 +122,11 @@ impl Consumer {
     /// The applied delivery and acknowledgement state.
     pub const fn state(&self) -> &ConsumerState {
         &self.state
+    }
+
+    /// The deferred messages and dead letters. All are zero unless this replica delivers to clients.
+    pub const fn backlog(&self) -> &Backlog {
+        &self.backlog
     }
 
     /// Whether the consumer's starting position is committed.

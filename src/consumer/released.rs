@@ -31,6 +31,10 @@ pub(crate) struct Released {
 }
 
 impl Released {
+    pub(crate) fn is_of_work_queue(&self) -> bool {
+        self.retention == RetentionPolicy::WorkQueue
+    }
+
     fn pass(&mut self, first: Sequence, last: Sequence) {
         if self.retention == RetentionPolicy::Interest && first <= last {
             let (from, to) = self.passed.unwrap_or((first, last));
@@ -102,6 +106,11 @@ impl Consumer {
         sequence > self.state.delivered.stream
             || self.state.pending.contains_key(&sequence)
             || self.state.redelivered.contains_key(&sequence)
+    }
+
+    /// Whether a message is a dead letter, or may become one without another first delivery.
+    pub(crate) fn awaits_outcome(&self, sequence: Sequence) -> bool {
+        self.state.pending.contains_key(&sequence) || self.extensions.has_letter(sequence)
     }
 
     /// Records the messages that a committed step releases. Call it before the step is applied.

@@ -93,6 +93,8 @@ pub(super) fn apply(
         ConsumerOp::AddPendingRequest { .. } | ConsumerOp::RemovePendingRequest { .. } => {}
         // `extensions::apply` has handled these.
         ConsumerOp::Defer { .. } | ConsumerOp::DeadLetter { .. } => {}
+        // They change only the letters.
+        ConsumerOp::ParkLetter { .. } | ConsumerOp::DropLetter { .. } => {}
         // Already rejected after decoding.
         ConsumerOp::Unknown { .. } => {}
     }

@@ -175,6 +175,7 @@ impl Group {
         let mut info = consumer_info(consumer, &self.raft, context, names);
         if let Some(config) = &mut info.config {
             add_version(&mut config.metadata);
+            consumer.backlog.add_to(&mut config.metadata);
             if config.durable_name.is_empty() && config.inactive_threshold == 0 {
                 config.inactive_threshold = EPHEMERAL_THRESHOLD;
             }

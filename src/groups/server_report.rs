@@ -6,13 +6,15 @@
 //!
 //! Upstream: the `STATSZ` events of `server/events.go`.
 
+use alloc::vec::Vec;
+
 use super::Groups;
 use super::group::StateMachine;
 use crate::cluster::placement::{NO_FILES, NO_MEMORY};
 use crate::command::Destination;
 use crate::event::{Resources, Server};
 use crate::ids::{ByteCount, Index, PeerId};
-use crate::internal::outdated::CURRENT;
+use crate::internal::outdated::{CURRENT, SKIPS_LETTERS};
 use crate::options::ServerOptions;
 use crate::time::{Duration, Time};
 use crate::wire::StorageType;
@@ -51,9 +53,10 @@ impl Groups {
         let (free, applied) =
             recent.unwrap_or_else(|| ((self.free_resources(own), self.now), applied));
         let marks = [
-            Some(CURRENT),
             (own.memory.get() == 0).then_some(NO_MEMORY),
             (own.disk.get() == 0).then_some(NO_FILES),
+            Some(SKIPS_LETTERS),
+            Some(CURRENT),
         ];
         let server = Server {
             name: self.config.name.clone(),
@@ -79,11 +82,9 @@ impl Groups {
 
     /// Passes a server's report to the meta group, if the server is a member of it.
     pub(crate) fn handle_server_report(&mut self, peer: PeerId, mut server: Server) {
-        let is_member = |peer| self.meta_group().is_some_and(|meta| meta.has(peer));
-        let removed = self.pace.outdated.peers().find(|peer| !is_member(*peer));
-        if is_member(peer) {
-            removed.into_iter().for_each(|peer| self.pace.outdated.forget(peer));
-            self.pace.outdated.note(peer, &mut server);
+        if let Some(meta) = self.meta_group().filter(|meta| meta.has(peer)) {
+            let members: Vec<_> = meta.raft.members().iter().collect();
+            self.pace.outdated.note(peer, &mut server, &members);
             self.peers.insert(peer, server.name.clone());
             self.with_meta(|meta| meta.told(peer, server));
         }

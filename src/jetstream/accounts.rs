@@ -159,7 +159,7 @@ impl Accounts {
         let ids = groups.slots.iter().map(|group| group.id);
         let own: Vec<_> = ids.filter(|id| account_of(groups, *id) == Some(name)).collect();
         for id in &own {
-            self.global.retention.forget(*id);
+            self.global.parts.retention.forget(*id);
             self.global.parts.sourcing.forget(groups, *id);
         }
         let streams = groups.assignments().into_iter().flat_map(|all| all.of_account(name));

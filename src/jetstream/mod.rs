@@ -26,7 +26,6 @@ pub(crate) use self::accounts::Accounts;
 use self::api::{Api, subscribe_to_api};
 use self::link::{Hop, Link, refuse_discarded, send_notice};
 use self::parts::Parts;
-use self::retention::Retention;
 use crate::cluster::assignments::Change;
 use crate::event::{ClientEvent, ClientMessage};
 use crate::groups::Groups;
@@ -35,13 +34,12 @@ use crate::internal::client_link::Route;
 use crate::stream::Trace;
 use crate::time::Time;
 use crate::wake::Wake;
-use crate::wire::control::{Channel, Control, Notice};
+use crate::wire::control::{Channel, Control, LetterOffer, LetterReceipt, Notice};
 
 /// The state of one account's JetStream on one node.
 #[derive(Debug)]
 struct JetStream {
     api: Api,
-    retention: Retention,
     parts: Parts,
     /// A buffer for the routes of one message.
     routes: Vec<Route>,
@@ -50,7 +48,7 @@ struct JetStream {
 impl JetStream {
     fn new(account: &str, number: usize) -> Self {
         let parts = Parts::new(Link::new(account, number));
-        Self { api: Api::default(), retention: Retention::default(), parts, routes: Vec::new() }
+        Self { api: Api::default(), parts, routes: Vec::new() }
     }
 
     const fn link(&self) -> &Link {
@@ -180,7 +178,7 @@ impl JetStream {
             } else {
                 message.clone()
             };
-            let Parts { link, gets, transfers, delivery, sourcing } = &mut self.parts;
+            let Parts { link, gets, transfers, delivery, sourcing, .. } = &mut self.parts;
             match route {
                 Route::Api => self.api.handle_message(groups, &mut self.parts, message, None),
                 Route::Publish(group) => link.handle_client_publish(groups, group, message),
@@ -207,7 +205,7 @@ impl JetStream {
                 sourcing.handle_exchange(groups, sender, exchange, messages);
             }
             Control::MetaRead(_, _, exchange) => {
-                self.retention.handle_exchange(groups, sender, exchange)
+                self.parts.retention.handle_exchange(groups, sender, exchange)
             }
             Control::Recovery(_, step) => crate::groups::recovery::receive(groups, sender, step),
             Control::Server(server) => groups.handle_server_report(sender, server),
@@ -240,11 +238,20 @@ impl JetStream {
                 }
             }
             Notice::Letters(names, letters) => {
-                _ = delivery.store_letters(groups, link, &names, &letters)
+                _ = delivery.store_letters(groups, link, &names, &LetterOffer::in_order(letters))
             }
-            Notice::LettersStored(names, number) => {
-                delivery.letters_stored(groups, link, &names, number)
+            Notice::LetterOffer(names, offer) => {
+                _ = delivery.store_letters(groups, link, &names, &offer)
             }
+            Notice::LetterReceipt(names, receipt) => {
+                delivery.letters_stored(groups, link, &names, receipt)
+            }
+            Notice::LettersStored(names, last) => delivery.letters_stored(
+                groups,
+                link,
+                &names,
+                LetterReceipt { last, ..Default::default() },
+            ),
             Notice::Credit(subject) => delivery.grant_credit(groups, &subject),
             Notice::FastBatch(stream, id, progress) => {
                 link.note_fast_batch(groups, &stream, &id, progress)
@@ -266,11 +273,11 @@ impl JetStream {
         if !groups.journal.is_empty() {
             self.api.follow(groups);
             self.parts.delivery.follow(groups);
-            self.retention.follow(groups);
+            self.parts.retention.follow(groups);
             self.parts.sourcing.follow(groups);
         }
         while let Some(origin) = self.parts.sourcing.released.pop() {
-            self.retention.note(groups, origin);
+            self.parts.retention.note(groups, origin);
         }
         while let Some(mirror) = self.parts.sourcing.changed.pop() {
             self.api.note(groups, mirror);
@@ -280,7 +287,7 @@ impl JetStream {
     /// Follows a change of assignments, for which the local groups were just opened and closed.
     fn follow_change(&mut self, groups: &mut Groups, change: &Change) {
         self.follow(groups);
-        self.retention.follow_change(groups, change);
+        self.parts.retention.follow_change(groups, change);
         self.parts.sourcing.follow_change(groups, change);
         self.parts.transfers.follow_change(groups, change);
         self.follow(groups);
@@ -291,7 +298,7 @@ impl JetStream {
         self.api.is_due(groups, &self.parts)
             || self.parts.delivery.is_due()
             || !groups.out.link(self.parts.link.number).looped.is_empty()
-            || self.retention.is_due()
+            || self.parts.retention.is_due()
             || self.parts.sourcing.is_due()
     }
 
@@ -302,8 +309,10 @@ impl JetStream {
                 send_notice(groups, Notice::Loop(message.clone()));
                 self.route_looped(groups, message);
             }
-        } else if self.retention.is_due() {
-            self.retention.run(groups, &self.parts.sourcing);
+        } else if self.parts.retention.is_due() {
+            if self.parts.retention.run(groups, &self.parts.sourcing) {
+                self.api.retry_standby(groups, &mut self.parts);
+            }
         } else if self.parts.sourcing.is_due() {
             self.parts.sourcing.run(groups, &mut self.parts.link);
         } else if self.api.is_due(groups, &self.parts) {
@@ -335,7 +344,7 @@ impl JetStream {
         let deadlines = [
             self.api.deadline(&self.parts),
             self.parts.delivery.deadline(),
-            self.retention.deadline(),
+            self.parts.retention.deadline(),
             self.parts.sourcing.deadline(),
         ];
         deadlines.into_iter().flatten().min()
@@ -345,7 +354,7 @@ impl JetStream {
     fn deadline_reached(&mut self, groups: &mut Groups) {
         self.api.deadline_reached(groups, &mut self.parts);
         self.parts.delivery.deadline_reached(groups.now);
-        self.retention.deadline_reached(groups);
+        self.parts.retention.deadline_reached(groups);
         self.parts.sourcing.deadline_reached(groups.now);
     }
 
@@ -354,7 +363,7 @@ impl JetStream {
         self.parts.link.check_invariants()?;
         self.parts.gets.check_invariants(&self.parts.link)?;
         self.parts.delivery.check_invariants()?;
-        self.retention.check_invariants(groups)?;
+        self.parts.retention.check_invariants(groups)?;
         self.api.check_invariants()
     }
 }

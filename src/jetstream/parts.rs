@@ -4,6 +4,7 @@ use super::backup::Transfers;
 use super::delivery::Delivery;
 use super::get::Gets;
 use super::link::Link;
+use super::retention::Retention;
 use super::sourcing::Sourcing;
 
 /// The parts below the API, which it borrows together.
@@ -14,11 +15,12 @@ pub(super) struct Parts {
     pub(super) transfers: Transfers,
     pub(super) delivery: Delivery,
     pub(super) sourcing: Sourcing,
+    pub(super) retention: Retention,
 }
 
 impl Parts {
     pub(super) fn new(link: Link) -> Self {
-        let (gets, transfers, delivery, sourcing) = Default::default();
-        Self { link, gets, transfers, delivery, sourcing }
+        let (gets, transfers, delivery, sourcing, retention) = Default::default();
+        Self { link, gets, transfers, delivery, sourcing, retention }
     }
 }

@@ -89,6 +89,7 @@ use read::Reads;
 use restore::Restore;
 use scrub::ScrubState;
 
+pub(crate) use self::retention::expiry::Age;
 pub use crate::internal::open_batches::OpenBatches;
 pub(crate) use fetch::{Fetched, Reader};
 pub(crate) use from_backup::RESTORE_MARK;

@@ -472,3 +472,27 @@ fn exactly_the_acknowledged_messages_are_removed_while_servers_fail() {
     let seeds = std::env::var("JETWAKE_RETENTION_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
     (0..seeds.unwrap_or(4)).for_each(run_with_faults);
 }
+
+#[test]
+fn stream_info_waits_for_the_removals_that_a_publish_or_an_update_has_made_due() {
+    for is_update in [false, true] {
+        let mut servers = with_stream("interest");
+        servers.js_consumer("S", "C", json!({ "filter_subject": "s.a" }));
+        publish(&mut servers, "a");
+        let leader = servers.await_stream_leader("S").0;
+        let other = servers.others(leader)[0];
+        servers.transfer_meta(other);
+        servers.listen("_INFO", "");
+        // The stream's leader cannot tell which consumers exist.
+        servers.delay_meta(leader);
+        let filter = if is_update { "s.c" } else { "s.a" };
+        let config = json!({ "durable_name": "C", "ack_policy": "explicit", "filter_subject": filter, "description": "new" });
+        let update = json!({ "stream_name": "S", "config": config }).to_string();
+        servers.client_send("$JS.API.CONSUMER.CREATE.S.C", "_PULL", "", &update);
+        publish(&mut servers, if is_update { "" } else { "b" });
+        servers.client_send("$JS.API.STREAM.INFO.S", "_INFO", "", "");
+        servers.let_meta_arrive();
+        servers.wait(Duration::from_millis(10));
+        assert_eq!(json(&servers.received("_INFO")[0])["state"]["messages"], u64::from(!is_update));
+    }
+}

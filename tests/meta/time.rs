@@ -4,7 +4,8 @@ use jetwake::event::Request;
 use jetwake::time::Duration;
 use serde_json::{Value, json};
 
-use crate::rig::{Servers, server_name};
+use crate::rig::nats::json;
+use crate::rig::{Servers, code, server_name};
 
 fn stream(replicas: usize, mut config: Value) -> Servers {
     let mut servers = Servers::serving(replicas);
@@ -138,4 +139,51 @@ fn a_firing_does_not_end_the_schedule_on_its_target() {
     publish(&mut servers, 2..3, "Nats-Schedule: @every 7s|Nats-Schedule-Target: s.1");
     servers.wait(Duration::from_secs(12));
     assert_eq!(state(&mut servers, "messages"), 4);
+}
+
+#[test]
+fn no_reader_gets_a_message_between_its_expiry_and_the_next_removal() {
+    let mut servers = stream(1, json!({ "max_age": 2_000_000_000 }));
+    servers.js_consumer("S", "C", json!({}));
+    // The removal of the first starts a pause, in which the second expires.
+    publish(&mut servers, 1..2, "Key: value");
+    publish(&mut servers, 2..3, "Key: value");
+    publish(&mut servers, 3..4, "Nats-TTL: never");
+    servers.wait(Duration::from_millis(1910));
+    servers.listen("in", "");
+    servers.client_send("$JS.API.CONSUMER.MSG.NEXT.S.C", "in", "", "1");
+    assert_eq!(servers.received("in")[0].subject, "s.3");
+    assert_eq!(code(&servers.js("STREAM.MSG.GET.S", r#"{"seq":2}"#)), Some(10037));
+    servers.js_create(json!({ "name": "M", "mirror": { "name": "S" } }));
+    servers.wait(Duration::from_millis(50));
+    assert_eq!([servers.stored(0, "S"), servers.stored(0, "M")], [Some(2), Some(1)]);
+}
+
+#[test]
+fn a_schedule_that_cannot_fire_is_refused() {
+    let long = format!("s.{}", "x".repeat(100));
+    for (config, subject, field, refusal) in [
+        (json!({}), "s.1", "Nats-TTL: 5s", "before its first time"),
+        (json!({}), "s.1", "Nats-TTL: 15s", ""),
+        (json!({ "max_age": 5_000_000_000_u64 }), "s.1", "A: b", "before its first time"),
+        (json!({ "max_age": 5_000_000_000_u64 }), "s.1", "Nats-TTL: never", ""),
+        (json!({ "max_msg_size": 120 }), &long, "A: b", "size exceeds"),
+        (json!({ "max_msg_size": 120 }), "s.1", "A: b", ""),
+        (json!({ "retention": "interest" }), "s.2", "A: b", "no consumer"),
+        (json!({ "retention": "interest" }), "s.1", "A: b", ""),
+    ] {
+        let mut servers = stream(1, config);
+        servers.js_consumer("S", "C", json!({ "filter_subject": "s.1" }));
+        let header = format!(
+            "NATS/1.0\r\nNats-Schedule: @every 10s\r\nNats-Schedule-Target: s.out\r\n{field}\r\n\r\n"
+        );
+        let response = json(&servers.request(subject, &header, "x").expect("a response"));
+        assert!(response.to_string().contains(refusal), "{field}: {response}");
+        servers.wait(Duration::from_secs(12));
+        assert_eq!(
+            state(&mut servers, "last_seq"),
+            if refusal.is_empty() { 2 } else { 0 },
+            "{response}"
+        );
+    }
 }

@@ -26,8 +26,11 @@ fn try_features(servers: &mut Servers) -> [Value; 4] {
 #[test]
 fn new_features_wait_until_the_last_server_is_upgraded_or_removed() {
     for is_removed in [false, true] {
-        let mut servers =
-            Servers::serving_with(3, |_, options| options.server = Some(ServerOptions::default()));
+        let mut servers = Servers::serving_with(3, |_, options| {
+            // This adds another tag to the reports.
+            options.server.insert(ServerOptions::default()).memory =
+                jetwake::ids::ByteCount::new(0);
+        });
         servers.serve_accounts(vec![AccountOptions::new("A".into())]);
         servers.wait(Duration::from_secs(20));
         let old = servers.meta_follower();

@@ -164,6 +164,9 @@ impl Api {
         // An update is complete once its limits have taken effect.
         let updating = matches!(&group.machine, StateMachine::Stream(stream)
             if serving && stream.logged_config() != Some(stream.config()));
+        if serving && groups.consumer(id).is_some() {
+            parts.delivery.review_consumer(groups, &parts.link, &parts.transfers, id);
+        }
         changes.retain_mut(|change| {
             if serving && !core::mem::replace(&mut change.claimed, true) {
                 self.claim(groups, &change.committed);

@@ -84,6 +84,12 @@ impl Standby {
         self.deadline
     }
 
+    /// Whether it has room to spare for a request that need not wait.
+    pub(super) fn is_light(&self, groups: &Groups, link: &Link) -> bool {
+        self.requests.len() < groups.config.limits.info_requests / 2
+            && self.bytes < link.options.backlog.get() / 16
+    }
+
     /// Takes the requests that `select` chooses.
     fn take(&mut self, select: impl Fn(&Waiting) -> bool) -> Vec<Waiting> {
         let taken: Vec<_> = self.requests.extract_if(.., |one| select(one)).collect();
@@ -145,7 +151,7 @@ impl Api {
     }
 
     /// Decides again on all waiting requests whose record has been applied.
-    pub(super) fn retry_standby(&mut self, groups: &mut Groups, parts: &mut Parts) {
+    pub(crate) fn retry_standby(&mut self, groups: &mut Groups, parts: &mut Parts) {
         let applied = applied_assignments(groups);
         for one in self.standby.take(|one| one.after <= applied) {
             self.handle_message(groups, parts, one.message, Some(one.arrived));

@@ -10,8 +10,8 @@ use super::Api;
 use super::leaders::{serve_server_evacuation, serve_server_removal, serve_step_down};
 use super::responder::{Responder, Scope, responder};
 use super::streams::{
-    list_configured_streams, respond_with_consumer_info, serve_get, serve_message_delete,
-    serve_purge, serve_stream_info,
+    awaits_removals, list_configured_streams, respond_with_consumer_info, serve_get,
+    serve_message_delete, serve_purge, serve_stream_info,
 };
 use crate::cluster::api::is_empty;
 use crate::cluster::call::{Call, Form};
@@ -151,6 +151,17 @@ impl Api {
             {
                 let due = groups.resume_at();
                 return self.stand_by(groups, &mut parts.link, message, arrived, due);
+            }
+            Responder::This(Some(id))
+                if call.kind == ResponseType::StreamInfo
+                    && self.standby.is_light(groups, &parts.link) =>
+            {
+                match awaits_removals(groups, parts, id, arrived) {
+                    Some(due) => {
+                        return self.stand_by(groups, &mut parts.link, message, arrived, due);
+                    }
+                    None => Ok(Some(id)),
+                }
             }
             Responder::This(group) => Ok(group),
             Responder::Refusal(error) => Err(error),

@@ -17,6 +17,7 @@ use crate::groups::group::Group;
 use crate::ids::{GroupId, Sequence};
 use crate::jetstream::link::{Link, bad_request, identity_header};
 use crate::jetstream::parts::Parts;
+use crate::time::{Duration, Time};
 use crate::wire::{
     ApiError, ConsumerInfoResponse, Page, ResponseType, StreamInfoResponse, StreamList, Untold,
     go_json, null_as_default,
@@ -24,6 +25,10 @@ use crate::wire::{
 
 /// Maximum subjects in one response. Upstream: `JSMaxSubjectDetails`.
 const MAX_SUBJECTS: usize = 100_000;
+/// The longest time for which stream info waits for removals.
+const REMOVAL_WAIT: Duration = Duration::from_secs(1);
+/// The interval at which it checks whether the expired messages are gone.
+const EXPIRY_CHECK: Duration = Duration::from_millis(10);
 
 /// Upstream: `JSApiStreamInfoRequest`.
 #[derive(Default, Deserialize)]
@@ -57,6 +62,23 @@ struct Delete {
     seq: Sequence,
     #[serde(deserialize_with = "null_as_default")]
     no_erase: bool,
+}
+
+/// The time at which to decide again on a request for stream info, if removals were due when it arrived.
+pub(super) fn awaits_removals(
+    groups: &Groups,
+    parts: &mut Parts,
+    id: GroupId,
+    arrived: Option<Time>,
+) -> Option<Time> {
+    let stream = groups.group_at(id).filter(|group| group.leading.is_some())?.stream()?;
+    let until = arrived.unwrap_or(groups.now) + REMOVAL_WAIT;
+    let due = match parts.retention.is_settled(groups, id, arrived) {
+        false => until,
+        true if stream.may_be_overdue(groups.wall_time()) => until.min(groups.now + EXPIRY_CHECK),
+        true => return None,
+    };
+    (due > groups.now).then_some(due)
 }
 
 pub(super) fn serve_stream_info(

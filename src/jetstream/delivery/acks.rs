@@ -318,7 +318,8 @@ impl Acks {
         let state = turn.consumer.projected();
         let tracked = state.pending.len() + state.redelivered.len();
         let pause = REMOVAL_CHECK.max(Duration::from_micros(tracked as u64));
-        self.compare_at = (!state.pending.is_empty()).then(|| turn.context.now + pause);
+        let waits = !state.pending.is_empty() || turn.consumer.extensions.dead().next().is_some();
+        self.compare_at = waits.then(|| turn.context.now + pause);
         let Some(index) = turn.source.map(|source| source.index) else { return };
         if self.removals == Some(index.removals()) {
             return;
@@ -351,7 +352,7 @@ impl Acks {
         } else if turn.consumer.extensions.has_letter(sequence)
             && turn.consumer.projected().redelivered.contains_key(&sequence)
         {
-            turn.advise(Advisory::LetterDropped, json!({ "stream_seq": sequence }));
+            drop_letter(turn, sequence);
         }
         propose_ack(turn, sequence);
     }
@@ -371,7 +372,11 @@ pub(super) fn propose_ack(turn: &mut Turn<'_>, stream: Sequence) {
 }
 
 /// Proposes to make a message a dead letter. Returns false if the consumer has none.
-fn propose_letter(turn: &mut Turn<'_>, stream: Sequence, terminated: Option<&[u8]>) -> bool {
+pub(super) fn propose_letter(
+    turn: &mut Turn<'_>,
+    stream: Sequence,
+    terminated: Option<&[u8]>,
+) -> bool {
     if turn.consumer.config().dead_letter_subject().is_none() {
         return false;
     }
@@ -380,6 +385,14 @@ fn propose_letter(turn: &mut Turn<'_>, stream: Sequence, terminated: Option<&[u8
     let timestamp = turn.context.wall_time().as_nanos();
     turn.propose(&ConsumerOp::DeadLetter { stream, timestamp, terminated: terminated.map(keep) });
     true
+}
+
+/// Announces and counts a letter that the next step gives up.
+pub(super) fn drop_letter(turn: &mut Turn<'_>, stream: Sequence) {
+    turn.advise(Advisory::LetterDropped, json!({ "stream_seq": stream }));
+    if turn.context.pace.outdated.all_skip_letters {
+        turn.propose(&ConsumerOp::DropLetter { stream });
+    }
 }
 
 /// Proposes to end the deliveries of a pending message.

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::acks::{Acks, deliveries};
+use super::announcer::Announcer;
 use super::held::Held;
 use super::inboxes::Inboxes;
 use super::keys::{Admission, Keys, MAX_STEPS};
@@ -34,6 +35,7 @@ use crate::event::ClientMessage;
 use crate::ids::{GroupId, Index, Sequence, Term};
 use crate::internal::work::Exhausted;
 use crate::jetstream::link::Link;
+use crate::stream::Age;
 use crate::stream::index::StreamIndex;
 use crate::time::{Duration, Time};
 use crate::wake::Wake;
@@ -101,6 +103,7 @@ pub(super) struct Dispatcher {
     pub(super) acks: Acks,
     pub(super) held: Held,
     pub(super) letters: Letters,
+    announcer: Announcer,
     pub(super) outgoing: Outgoing,
     pub(super) inboxes: Option<Inboxes>,
     /// Responses that precede any further delivery, each with the step that it waits for.
@@ -151,6 +154,7 @@ impl Dispatcher {
             acks: Acks::default(),
             held: Held::default(),
             letters: Letters::default(),
+            announcer: Announcer::default(),
             outgoing: Outgoing::default(),
             inboxes: None,
             responses: VecDeque::new(),
@@ -188,7 +192,7 @@ impl Dispatcher {
         let counted = if self.responses.is_empty() { positioned } else { self.count(turn) };
         let responded = counted.is_ok() && self.respond(turn);
         self.run_timers(turn);
-        let next_letters = self.send_letters(turn);
+        let next_letters = self.letters.run(turn, &mut self.acks);
         self.acks.follow_keys(turn);
         let stop = match (counted, turn.source) {
             (Err(stop), _) => stop,
@@ -222,7 +226,9 @@ impl Dispatcher {
             _ => None,
         };
         self.limit_held(turn);
+        self.count_backlog(turn);
         let deadlines = [
+            self.announcer.run(turn),
             resume,
             next_letters,
             self.held.until,
@@ -239,6 +245,11 @@ impl Dispatcher {
         let later = |time: Time| if time > now { time } else { now + Duration::from_millis(10) };
         let why = if stop == Stop::Searching { Wake::Work } else { Wake::Delivery };
         self.deadline = deadlines.into_iter().flatten().min().map(|time| (later(time), why));
+    }
+
+    fn count_backlog(&mut self, turn: &mut Turn<'_>) {
+        turn.consumer.backlog = self.letters.backlog(turn.consumer);
+        turn.consumer.backlog.deferred = self.acks.keys.as_ref().map_or(0, Keys::len) as u64;
     }
 
     /// Sets up the reader, and proposes the starting position of a new consumer.
@@ -466,14 +477,29 @@ impl Dispatcher {
                 };
             }
         }
-        let message = reader.peek(index, &self.acks.due, again).ok_or(Stop::Reading)?;
-        if turn.source.is_some_and(|it| it.stream.is_overdue(message, turn.context.wall_time())) {
-            // Only the stream's leader decides that, so this node's clock skips no message.
-            return Err(Stop::Behind);
-        }
+        let (message, is_foreign) =
+            reader.peek(index, &self.acks.due, again).ok_or(Stop::Reading)?;
+        let age =
+            turn.source.map_or(Age::Live, |it| it.stream.age_of(message, turn.context.wall_time()));
         let sequence = message.sequence;
         let deferred = again && turn.consumer.projected().is_deferred(sequence);
         let is_first = deferred || !again;
+        if age == Age::Overdue {
+            return Err(Stop::Behind);
+        }
+        if age == Age::Expired || is_foreign && is_first {
+            reader.take(now, index, again);
+            if !again {
+                turn.propose(&ConsumerOp::Skip { stream: sequence.next() });
+                self.delivered.stream = sequence;
+            } else if age == Age::Expired {
+                self.acks.release(turn, sequence);
+            } else {
+                self.acks.due.remove(sequence);
+                self.acks.keys.iter_mut().for_each(|keys| keys.exclude(sequence));
+            }
+            return Ok(());
+        }
         if !is_first && !turn.consumer.projected().pending.contains_key(&sequence) {
             // An application's action has acknowledged it.
             self.acks.due.remove(sequence);
@@ -624,8 +650,12 @@ impl Dispatcher {
             return;
         }
         self.apply_held(turn);
+        // A consumer that serves resumes without a search.
+        _ = self.position(turn);
         self.pulls.drop_unheard(turn);
         self.acks.drop_removed(turn);
+        self.acks.follow_keys(turn);
+        self.count_backlog(turn);
         if let Some(push) = &mut self.push {
             push.check_interest(turn);
         }

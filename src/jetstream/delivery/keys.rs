@@ -197,6 +197,27 @@ impl Keys {
         }
     }
 
+    /// Takes a message out of its key's order.
+    fn free(&mut self, sequence: Sequence) {
+        let Some(key) = self.key_of.remove(&sequence) else { return };
+        if self.waiting.remove(&(key, sequence)) {
+            return;
+        }
+        self.ready.remove(&sequence);
+        self.offered.remove(&sequence);
+        match self.active.get_mut(&key) {
+            Some(active) if *active > 1 => *active -= 1,
+            _ => _ = self.active.remove(&key),
+        }
+        self.promote(key);
+    }
+
+    /// Leaves a deferred message to another consumer.
+    pub(super) fn exclude(&mut self, sequence: Sequence) {
+        self.free(sequence);
+        self.excluded.insert(sequence);
+    }
+
     /// Frees the keys of settled messages, and queues the messages that may now be delivered.
     pub(super) fn follow(&mut self, turn: &mut Turn<'_>, due: &mut Redeliveries) {
         while turn
@@ -210,17 +231,7 @@ impl Keys {
         }
         for sequence in turn.consumer.take_settled() {
             self.excluded.remove(&sequence);
-            let Some(key) = self.key_of.remove(&sequence) else { continue };
-            if self.waiting.remove(&(key, sequence)) {
-                continue;
-            }
-            self.ready.remove(&sequence);
-            self.offered.remove(&sequence);
-            match self.active.get_mut(&key) {
-                Some(active) if *active > 1 => *active -= 1,
-                _ => _ = self.active.remove(&key),
-            }
-            self.promote(key);
+            self.free(sequence);
         }
         let pending = turn.consumer.projected().pending.len();
         while pending + self.offered.len() < turn.consumer.max_ack_pending(turn.context.limits)

@@ -9,6 +9,7 @@
 // those that wait for a commit. `capture` paces deliveries into another stream. `keys` orders
 // messages by key, and `letters` sends dead letters.
 mod acks;
+mod announcer;
 mod capture;
 mod dispatcher;
 mod held;
@@ -45,17 +46,19 @@ use super::backup::Transfers;
 use super::link::{Link, is_foreign};
 use crate::cluster::assignments::Assignments;
 use crate::cluster::consumer_check::filters;
+use crate::command::Message;
 use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
 use crate::groups::invariants::check_sum;
 use crate::groups::journal::Bookmark;
 use crate::groups::timers::Timers;
-use crate::ids::GroupId;
+use crate::ids::{GroupId, Sequence};
 use crate::internal::client_link::Route;
 use crate::stream::Reader;
 use crate::time::Time;
 use crate::wake::Wake;
+use crate::wire::control::LetterReceipt;
 
 /// The dispatchers of a node, and the indexes that find those which an event concerns.
 #[derive(Debug, Default)]
@@ -76,8 +79,11 @@ pub(super) struct Delivery {
     subjects_digest: u64,
     /// The consumers that ran while the connection was congested.
     stalled: BTreeSet<GroupId>,
-    /// For each stream that this node leads, the consumers that wait for the commit of a dead letter.
-    letters: BTreeMap<GroupId, BTreeMap<String, u64>>,
+    /// For each stream that this node leads, the receipts that wait for a commit, by consumer, each with
+    /// whether that consumer's node can read one.
+    letters: BTreeMap<GroupId, BTreeMap<String, (LetterReceipt, bool)>>,
+    /// The local replicas of work queues' consumers that have dead letters.
+    with_letters: BTreeSet<GroupId>,
 }
 
 impl Delivery {
@@ -257,6 +263,11 @@ impl Delivery {
                 let index = group.and_then(Group::source).map(|source| source.index);
                 watch.wake(index, &mut self.due);
             }
+            let consumer = groups.consumer(id).filter(|it| it.released.is_of_work_queue());
+            match consumer.and_then(|it| it.extensions.dead().next()) {
+                Some(_) => self.with_letters.insert(id),
+                None => self.with_letters.remove(&id),
+            };
             self.collect_reads(groups, link, id);
             self.confirm_letters(groups, link, id);
             self.follow(groups);
@@ -301,12 +312,18 @@ impl Delivery {
             && let Some(fetched) = stream.take_fetched(|by| matches!(by, Reader::Consumer(_)))
             && let Reader::Consumer(consumer) = fetched.reader
         {
+            let mut foreign = self.letters_of_others(
+                groups,
+                consumer,
+                fetched.messages.as_deref().unwrap_or_default(),
+            );
             let mut result = Some((fetched.id, fetched.messages));
             self.dispatch(groups, link, consumer, &mut |dispatcher, turn| {
                 let Some(result) = result.take() else { return };
                 if dispatcher.letters.load == Some(result.0) {
                     dispatcher.letters_fetched(turn, result.1);
                 } else if let Some(reader) = &mut dispatcher.reader {
+                    reader.foreign.append(&mut foreign);
                     reader.fetched(turn.context.now, &dispatcher.acks.due, result);
                 }
             });
@@ -314,8 +331,23 @@ impl Delivery {
         }
     }
 
+    /// The messages that another consumer of the same work queue has made dead letters, before an
+    /// update of its filters.
+    fn letters_of_others(
+        &self,
+        groups: &Groups,
+        id: GroupId,
+        messages: &[Message],
+    ) -> BTreeSet<Sequence> {
+        let stream = |id| groups.assigned.consumer_of(id).map(|(stream, _)| stream);
+        let others = self.with_letters.iter().filter(|it| **it != id && stream(**it) == stream(id));
+        let others = others.filter_map(|other| groups.consumer(*other));
+        let sequences = || messages.iter().map(|message| message.sequence);
+        others.flat_map(|other| sequences().filter(|it| other.extensions.has_letter(*it))).collect()
+    }
+
     /// Starts, updates or stops a consumer's dispatcher, to match the state of its group.
-    fn review_consumer(
+    pub(super) fn review_consumer(
         &mut self,
         groups: &mut Groups,
         link: &Link,

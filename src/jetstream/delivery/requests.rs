@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::acks::Acks;
+use super::acks::{Acks, drop_letter};
 use super::dispatcher::Dispatcher;
 use super::outgoing::send_status;
 use super::pulls::NO_MESSAGES;
@@ -263,6 +263,13 @@ impl Dispatcher {
             turn.consumer.decide(turn.context.wall_time(), &action, turn.context.limits)?
         };
         if let Some(step @ ConsumerOp::ResetSequence { stream, .. }) = &step {
+            // The consumer delivers the later ones again.
+            for dead in turn.consumer.extensions.dead().filter(|it| it < stream).collect::<Vec<_>>()
+            {
+                if turn.has_room() {
+                    drop_letter(turn, dead);
+                }
+            }
             turn.propose(step);
             self.restart(turn, index, *stream);
             let response = Task::Reset(reply.clone(), *stream);

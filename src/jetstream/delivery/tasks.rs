@@ -18,7 +18,7 @@ use crate::ids::{GroupId, Sequence};
 use crate::internal::client_link::Route;
 use crate::jetstream::link::{Link, identity_header, send_notice};
 use crate::stream::Reader;
-use crate::wire::control::Notice;
+use crate::wire::control::{LetterOffer, LetterReceipt, Notice};
 use crate::wire::{ConsumerAssignment, ConsumerInfoResponse, ResponseType};
 
 impl Delivery {
@@ -39,11 +39,15 @@ impl Delivery {
                 let load = dispatcher.stream.and_then(read);
                 self.dispatchers.get_mut(&id).into_iter().for_each(|it| it.letters.load = load);
             }
-            Task::SendLetters(letters) => {
+            Task::SendLetters(offer) => {
                 if let Some(names) = sender_of_letters(groups, dispatcher)
-                    && !self.store_letters(groups, link, &names, &letters)
+                    && !self.store_letters(groups, link, &names, &offer)
                 {
-                    send_notice(groups, Notice::Letters(names, letters));
+                    let notice = match offer.floor {
+                        Some(_) => Notice::LetterOffer(names, offer),
+                        None => Notice::Letters(names, offer.letters),
+                    };
+                    send_notice(groups, notice);
                 }
             }
             Task::Serving => {
@@ -99,23 +103,23 @@ impl Delivery {
         groups: &mut Groups,
         link: &mut Link,
         names: &str,
-        letters: &[(u64, ClientMessage)],
+        offer: &LetterOffer,
     ) -> bool {
         let mut routes = Vec::new();
-        if let Some((_, first)) = letters.first() {
+        if let Some((_, first)) = offer.letters.first() {
             groups.out.clients.routes(&first.subject, &mut routes);
         }
         let Some(&Route::Publish(id)) = routes.iter().find(|it| matches!(it, Route::Publish(_)))
         else {
             return false;
         };
-        let mut last = None;
+        let mut outcome = None;
         groups.with(id, |group, cx| {
             if let (StateMachine::Stream(stream), Some(_)) = (&mut group.machine, group.leading) {
-                last = Some(stream.store_letters((cx, &mut group.raft), names, letters));
+                outcome = stream.store_letters((cx, &mut group.raft), names, offer);
             }
         });
-        let Some((last, refusal)) = last else { return false };
+        let Some((receipt, refusal)) = outcome else { return false };
         let mut tokens = names.split('.');
         if let (Some(error), Some(stream), Some(name)) = (refusal, tokens.next(), tokens.next())
             && groups
@@ -133,34 +137,49 @@ impl Delivery {
                 fields,
             );
         }
-        self.letters.entry(id).or_default().insert(names.into(), last);
+        self.letters.entry(id).or_default().insert(names.into(), (receipt, offer.floor.is_some()));
         self.confirm_letters(groups, link, id);
         true
     }
 
     /// Notifies the consumers whose dead letters a stream has committed.
     pub(super) fn confirm_letters(&mut self, groups: &mut Groups, link: &Link, id: GroupId) {
-        for (names, last) in self.letters.remove(&id).unwrap_or_default() {
+        for (names, (mut receipt, is_offer)) in self.letters.remove(&id).unwrap_or_default() {
             let leads = groups.group_at(id).is_some_and(|group| group.leading.is_some());
             let Some(stream) = groups.stream_mut(id).filter(|_| leads) else { return };
-            if stream.last_letter(&names) < last {
-                self.letters.entry(id).or_default().insert(names, last);
-            } else {
-                self.letters_stored(groups, link, &names, last);
-                send_notice(groups, Notice::LettersStored(names, last));
+            let (last, gaps) = stream.last_letter(&names);
+            if last < receipt.last {
+                self.letters.entry(id).or_default().insert(names, (receipt, is_offer));
+                continue;
             }
+            (receipt.last, receipt.gaps) = (last, gaps);
+            self.letters_stored(groups, link, &names, receipt.clone());
+            let notice = match is_offer || !receipt.gaps.is_empty() {
+                true => Notice::LetterReceipt(names, receipt),
+                false => Notice::LettersStored(names, last),
+            };
+            send_notice(groups, notice);
         }
     }
 
-    /// Records that a consumer's dead letters are committed up to a number, if this node leads it.
-    pub(crate) fn letters_stored(&mut self, groups: &Groups, link: &Link, names: &str, last: u64) {
+    /// Passes a receipt to its consumer, if this node leads it.
+    pub(crate) fn letters_stored(
+        &mut self,
+        groups: &Groups,
+        link: &Link,
+        names: &str,
+        receipt: LetterReceipt,
+    ) {
         let mut tokens = names.split('.');
         if let (Some(stream), Some(name)) = (tokens.next(), tokens.next())
             && let Some(id) = groups.assigned_consumer(&link.stream_key(stream), name)
             && let Some(dispatcher) = self.dispatchers.get_mut(&id)
             && sender_of_letters(groups, dispatcher).is_some_and(|own| own == names)
+            // The gaps of a former target say nothing about the current one.
+            && let Some(subject) = groups.consumer(id).and_then(|it| it.config().dead_letter_subject())
+            && (receipt.subject.is_empty() || receipt.subject == subject)
         {
-            dispatcher.letters.confirm(last);
+            dispatcher.letters.confirm(receipt);
             self.due.insert(id);
         }
     }
@@ -223,6 +242,7 @@ fn advise_of_delivery(
         Advisory::LetterDropped => {
             ("ADVISORY.CONSUMER.LETTER_DROPPED", "advisory.v1.letter_dropped")
         }
+        Advisory::Backlog => ("ADVISORY.CONSUMER.BACKLOG", "advisory.v1.consumer_backlog"),
         Advisory::AckSample => ("METRIC.CONSUMER.ACK", "metric.v1.consumer_ack"),
     };
     let subject = format!("$JS.EVENT.{subject}.{names}");

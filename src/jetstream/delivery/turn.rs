@@ -15,6 +15,7 @@ use crate::raft::Raft;
 use crate::stream::Stream;
 use crate::stream::index::StreamIndex;
 use crate::time::Duration;
+use crate::wire::control::LetterOffer;
 use crate::wire::{ConsumerOp, EntryKind};
 
 /// The state that all dispatchers of a node share.
@@ -34,8 +35,8 @@ pub(crate) enum Task {
     Read(Vec<Sequence>, u64),
     /// Read the messages of these dead letters.
     ReadLetters(Vec<Sequence>),
-    /// Pass these dead letters, each with its number, to the stream that captures them.
-    SendLetters(Vec<(u64, ClientMessage)>),
+    /// Pass these dead letters to the stream that captures them.
+    SendLetters(LetterOffer),
     /// The consumer is ready to deliver, and has not done so in this leadership.
     Serving,
     /// Publish an advisory.
@@ -64,6 +65,7 @@ pub(crate) enum Advisory {
     Pause,
     LetterRefused,
     LetterDropped,
+    Backlog,
 }
 
 /// The local replica of a consumer's stream, while it is current.

@@ -34,7 +34,7 @@ use crate::internal::outbox::Outbox;
 use crate::internal::work::Allowance;
 use crate::raft::ReadIndex;
 use crate::stream::index::{Filters, StreamIndex};
-use crate::stream::{Fetched, Reader, Stream};
+use crate::stream::{Age, Fetched, Reader, Stream};
 use crate::time::Time;
 use crate::wire::{ApiError, ResponseType, StreamConfig};
 
@@ -159,8 +159,9 @@ impl Get {
             Err(_) if !stream.is_current() => return Some(self.unavailable()),
             Err(error) => return Some(self.failure("500 Message Could Not Be Read", error)),
         };
-        if let Some(expired) =
-            messages.first().filter(|it| self.batch.is_none() && stream.is_overdue(it, now))
+        if let Some(expired) = messages
+            .first()
+            .filter(|it| self.batch.is_none() && stream.age_of(it, now) != Age::Live)
         {
             self.searched = expired.sequence.next();
             let searches =
@@ -195,7 +196,7 @@ impl Get {
             if batch.is_full() {
                 break;
             }
-            if stream.is_overdue(&message, now) {
+            if stream.age_of(&message, now) != Age::Live {
                 batch.pass(index, &message);
                 continue;
             }

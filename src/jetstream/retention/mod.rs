@@ -10,7 +10,7 @@
 //! * An interest stream removes those that no consumer needs. It checks a message when it is
 //!   stored, when a consumer releases it, when a consumer is deleted or changes its filters, and
 //!   under each new leader.
-//! * Neither removes a message that a mirror or source has yet to copy.
+//! * Neither removes a message that a mirror or source has yet to copy, or whose dead letter waits.
 //!
 //! Unless a batch consists of a work queue's acknowledged messages, the leader passes a
 //! [`barrier`] between finding it and proposing it.
@@ -19,12 +19,14 @@
 //! and `cleanupNoInterestMessages` in `server/consumer.go`.
 
 mod barrier;
+mod inquiry;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use self::barrier::Barriers;
+use self::inquiry::Inquiries;
 use super::sourcing::{Hold, Sourcing};
 use crate::canary::inject_bug;
 use crate::cluster::assignments::Change;
@@ -36,7 +38,7 @@ use crate::groups::group::{Group, StateMachine};
 use crate::groups::journal::{Bookmark, Entry};
 use crate::groups::recovery::may_be_outdated;
 use crate::groups::slots::Slots;
-use crate::ids::{GroupId, Sequence, Term};
+use crate::ids::{GroupId, Index, Sequence, Term};
 use crate::internal::cluster_facts::ClusterFacts;
 use crate::internal::filter_tree::FilterTree;
 use crate::internal::work::Allowance;
@@ -82,6 +84,16 @@ struct Retained {
     consumers: BTreeMap<String, Interest>,
     /// Their names, by filter.
     by_filter: FilterTree<BTreeSet<String>>,
+    /// The names of those with a local replica.
+    by_replica: BTreeMap<GroupId, String>,
+    /// The names of those with filters and dead letters, each with the end of its replica's log until
+    /// that is applied. Before that, it may hold a letter of any message, whatever its filters are now.
+    with_letters: BTreeMap<String, Option<Index>>,
+    /// Whether the stream knows their filters, and has no mirror or source that could add others.
+    is_interest_known: bool,
+    inquiries: Inquiries,
+    /// Whether a round of the inquiries has ended in this step.
+    has_settled: bool,
     /// The local consumers that may have released messages.
     releasing: BTreeSet<GroupId>,
     /// In a work queue, the acknowledged messages of deleted consumers.
@@ -96,6 +108,7 @@ struct Retained {
 struct Interest {
     filters: Filters,
     replica: Option<GroupId>,
+    has_letters: bool,
     /// The number of its acknowledged messages at which a follower next drops the removed ones.
     prune_at: usize,
 }
@@ -223,8 +236,23 @@ impl Leading {
 }
 
 impl Retained {
-    /// Adds a consumer to [`by_filter`](Self::by_filter), or removes it.
+    /// Adds a consumer to the indexes, or removes it.
     fn index_filters(&mut self, name: &str, interest: &Interest, add: bool) {
+        self.is_interest_known = false;
+        if interest.has_letters && !interest.filters.matches_all() {
+            _ = if add {
+                self.with_letters.insert(name.into(), Some(Index::new(u64::MAX)))
+            } else {
+                self.with_letters.remove(name)
+            };
+        }
+        if let Some(id) = interest.replica {
+            _ = if add {
+                self.by_replica.insert(id, name.into())
+            } else {
+                self.by_replica.remove(&id)
+            };
+        }
         for filter in interest.filters.iter() {
             let mut names = self.by_filter.remove(filter).unwrap_or_default();
             _ = if add { names.insert(name.into()) } else { names.remove(name) };
@@ -258,12 +286,11 @@ impl Retained {
 
     /// Keeps a follower's lists of acknowledged messages from growing.
     fn follow(&mut self, index: &StreamIndex, slots: &mut Slots) {
-        self.leading = None;
+        (self.leading, self.inquiries) = Default::default();
         self.orphans.retain(|sequence| !is_removed(index, *sequence));
-        let releasing = core::mem::take(&mut self.releasing);
-        for interest in self.consumers.values_mut().filter(|_| !releasing.is_empty()) {
-            let replica = interest.replica.filter(|id| releasing.contains(id));
-            let Some(consumer) = replica.and_then(|id| slots.consumer_mut(id)) else { continue };
+        for id in core::mem::take(&mut self.releasing) {
+            let interest = self.by_replica.get(&id).and_then(|name| self.consumers.get_mut(name));
+            let Some((interest, consumer)) = interest.zip(slots.consumer_mut(id)) else { continue };
             let acked = &mut consumer.released.acked;
             if !self.is_work_queue {
                 acked.clear();
@@ -304,6 +331,9 @@ impl Retained {
         if own.barrier.is_some_and(|barrier| !barriers.is_passed(barrier)) {
             return Next::WaitForBarrier;
         }
+        if own.barrier.is_some() && self.with_letters.values().any(Option::is_some) {
+            return Next::Wait;
+        }
         own.batch.retain(|sequence| view.index.contains(*sequence));
         if own.barrier.take().is_some() {
             self.keep_unneeded(&mut own.batch, view, slots);
@@ -313,6 +343,7 @@ impl Retained {
         } else if !core::mem::take(&mut own.batch).is_empty() {
             (own.sweep_again, own.resume_at) = (true, view.now + RETRY);
         }
+        self.has_settled |= self.inquiries.applied();
         if view.now < own.resume_at {
             return Next::WaitUntil(own.resume_at);
         }
@@ -330,6 +361,9 @@ impl Retained {
         own.batch.sort_unstable();
         own.batch.dedup();
         self.keep_unneeded(&mut own.batch, view, slots);
+        if !more && !self.is_work_queue {
+            self.inquiries.collected();
+        }
         if !own.batch.is_empty() {
             (own.barrier, own.acked_first) = (Some(barriers.next()), true);
             Next::WaitForBarrier
@@ -339,6 +373,7 @@ impl Retained {
             own.resume_at = own.resume_at.max(view.now + YIELD);
             Next::WaitUntil(own.resume_at)
         } else {
+            self.has_settled |= self.inquiries.applied();
             Next::Finished
         }
     }
@@ -352,6 +387,9 @@ impl Retained {
                 !consumer.released.acked.is_empty()
             })
         });
+        if own.batch.len() < MAX_BATCH {
+            self.inquiries.collected();
+        }
         // Every step passes the held messages again, so pauses bound their share of the processor.
         own.resume_at = view.now + Duration::from_millis(held / 1000);
         own.batch.sort_unstable();
@@ -363,18 +401,18 @@ impl Retained {
     /// whether there are more.
     fn collect_candidates(&mut self, own: &mut Leading, view: View<'_>, slots: &mut Slots) -> bool {
         let index = view.index;
-        let releasing = core::mem::take(&mut self.releasing);
         // An unfiltered consumer needs every message after its position, and releases it later.
-        let mut end = index.last();
-        for Interest { filters, replica, .. } in self.consumers.values() {
-            let consumer = replica.and_then(|id| slots.consumer_mut(id));
-            if filters.matches_all() {
-                end = end.min(
-                    consumer.as_ref().map_or(Sequence::ZERO, |it| it.state().delivered.stream),
-                );
-            }
-            let (Some(consumer), Some(id)) =
-                (consumer, replica.filter(|id| releasing.contains(id)))
+        let (mut end, next) = (index.last(), index.at_or_after(own.swept).unwrap_or(Sequence::MAX));
+        let mut unfiltered = self.consumers.values().filter(|it| it.filters.matches_all());
+        while next <= end
+            && let Some(interest) = unfiltered.next()
+        {
+            let consumer = interest.replica.and_then(|id| slots.consumer(id));
+            end = end.min(consumer.map_or(Sequence::ZERO, |it| it.state().delivered.stream));
+        }
+        for id in core::mem::take(&mut self.releasing) {
+            let interest = self.by_replica.get(&id).and_then(|name| self.consumers.get(name));
+            let Some((Interest { filters, .. }, consumer)) = interest.zip(slots.consumer_mut(id))
             else {
                 continue;
             };
@@ -438,7 +476,11 @@ impl Retained {
             } else {
                 !needed && Some(sequence) > self.kept_through
             };
-            unneeded && !view.is_held(sequence)
+            let mut others = self
+                .with_letters
+                .keys()
+                .filter_map(|name| replica(self.consumers.get(name)?.replica?));
+            unneeded && !view.is_held(sequence) && !others.any(|it| it.awaits_outcome(sequence))
         });
     }
 }
@@ -511,7 +553,8 @@ impl Retention {
             let name = consumer.assignment.name.clone();
             let filters = Filters::new(filters(&consumer.assignment.config));
             let replica = groups.assigned_consumer(key, &name);
-            (name, Interest { filters, replica, prune_at: 0 })
+            let has_letters = consumer.assignment.config.dead_letter_subject().is_some();
+            (name, Interest { filters, replica, has_letters, prune_at: 0 })
         });
         let changed: BTreeMap<_, _> = changed.collect();
         for replica in changed.values().filter_map(|interest| interest.replica) {
@@ -533,8 +576,11 @@ impl Retention {
             Some(name) => retained.consumers.remove_entry(name).into_iter().collect(),
             None => core::mem::take(&mut retained.consumers),
         };
-        let narrowed = (replaced.iter())
-            .any(|(name, old)| changed.get(name).is_none_or(|new| new.filters != old.filters));
+        let narrowed = (replaced.iter()).any(|(name, old)| {
+            changed
+                .get(name)
+                .is_none_or(|new| new.filters != old.filters || new.has_letters != old.has_letters)
+        });
         if let Some(own) = &mut retained.leading {
             own.sweep_again |= narrowed;
         }
@@ -569,15 +615,67 @@ impl Retention {
     }
 
     /// Runs a step for each stream that is due. It runs when the driver polls, so the
-    /// acknowledgements of a batch of events share one log record.
-    pub(super) fn run(&mut self, groups: &mut Groups, sourcing: &Sourcing) {
+    /// acknowledgements of a batch of events share one log record. Returns whether some request for
+    /// stream info has [settled](Self::is_settled).
+    pub(super) fn run(&mut self, groups: &mut Groups, sourcing: &Sourcing) -> bool {
+        let mut has_settled = false;
         for id in core::mem::take(&mut self.due) {
             if groups.meta != Some(id) {
+                self.review_inquiries(groups, id);
                 self.step(groups, sourcing, id);
+                if self.streams.get_mut(&id).is_some_and(|it| core::mem::take(&mut it.has_settled))
+                {
+                    // Later requests may need a round of their own.
+                    self.due.insert(id);
+                    has_settled = true;
+                }
             } else if self.advance_barriers(groups, id) {
                 let Retention { due, confirming, .. } = self;
                 due.append(confirming);
             }
+        }
+        has_settled
+    }
+
+    /// Whether a stream that this node leads has applied the removals that were due when a request
+    /// arrived. A request that arrives now begins to wait for that.
+    pub(super) fn is_settled(
+        &mut self,
+        groups: &Groups,
+        id: GroupId,
+        arrived: Option<Time>,
+    ) -> bool {
+        let Some(retained) = self.streams.get_mut(&id) else { return true };
+        let has_meta_leader = groups.meta_group().is_some_and(|meta| meta.raft.leader().is_some());
+        if !has_meta_leader || groups.stream(id).is_none_or(|it| it.index().messages() == 0) {
+            return true;
+        }
+        let is_settled = arrived.is_some_and(|time| retained.inquiries.is_settled(time));
+        if !is_settled && (arrived.is_none() || retained.inquiries.is_idle()) {
+            retained.inquiries.arrive(groups.now);
+            self.due.insert(id);
+        }
+        is_settled
+    }
+
+    fn review_inquiries(&mut self, groups: &Groups, id: GroupId) {
+        let Some(Retained { inquiries, by_replica, is_work_queue, .. }) = self.streams.get_mut(&id)
+        else {
+            return;
+        };
+        let is_unapplied = |(id, index): &(GroupId, Index)| {
+            let group = groups.group_at(*id).filter(|it| it.raft.leader().is_some());
+            group.is_some_and(|it| it.applied() < it.raft.last_index().min(*index))
+        };
+        inquiries.begin(|| {
+            let last = |id: &GroupId| Some((*id, groups.group_at(*id)?.raft.last_index()));
+            (
+                (!*is_work_queue).then(|| self.barriers.next()),
+                by_replica.keys().filter_map(last).collect(),
+            )
+        });
+        if inquiries.review(&self.barriers, is_unapplied) && self.confirming.insert(id) {
+            self.due.extend(groups.meta);
         }
     }
 
@@ -586,6 +684,16 @@ impl Retention {
         let Some((retained, key)) = streams.get_mut(&id).zip(groups.assigned.stream_of(id)) else {
             return;
         };
+        for (name, end) in retained.with_letters.iter_mut().filter(|(_, end)| end.is_some()) {
+            let replica = retained.consumers.get(name).and_then(|it| groups.group_at(it.replica?));
+            if let Some(group) =
+                replica.filter(|it| it.raft.leader().is_some() && it.applied() > Index::ZERO)
+            {
+                *end = end
+                    .map(|end| end.min(group.raft.last_index()))
+                    .filter(|end| *end > group.applied());
+            }
+        }
         let (mut next, mut decide_at, now) = (Next::Wait, None, groups.now);
         groups.slots.with_consumers(id, |group, consumers| {
             retained.review_rescue(group, &groups.pace.cluster, &mut groups.out);
@@ -623,7 +731,13 @@ impl Retention {
             }
             let interest = retained.consumers.values().map(|it| &it.filters);
             let interest = interest.chain(holds.values().map(|hold| &hold.filters));
-            decide_at = stream.retention_stepped(now, interest, matches!(next, Next::Finished));
+            let may_differ = !core::mem::replace(&mut retained.is_interest_known, holds.is_empty())
+                || !holds.is_empty();
+            decide_at = stream.retention_stepped(
+                now,
+                (interest, may_differ),
+                matches!(next, Next::Finished),
+            );
         });
         match next {
             Next::Finished | Next::Wait | Next::WaitForBarrier => {}

@@ -16,7 +16,7 @@ use crate::ids::{GroupId, GroupName, LoadId, PeerId, Sequence};
 use crate::jetstream::link::identity;
 use crate::raft::Health;
 use crate::stream::index::{Cursor, Filters, StreamIndex};
-use crate::stream::{Fetched, Reader};
+use crate::stream::{Age, Fetched, Reader};
 use crate::time::{Duration, Time};
 use crate::wire::control::{Batch, Control, Exchange, Request};
 
@@ -179,7 +179,13 @@ impl Sourcing {
                 let Some(at) = fetched.iter().position(|one| one.id == load) else { return true };
                 let Fetched { through, messages, .. } = fetched.swap_remove(at);
                 match messages {
-                    Ok(messages) => (session.batch(index, through, now), messages),
+                    Ok(mut messages) => {
+                        let (stream, time) = (groups.stream(id), groups.wall_time());
+                        messages.retain(|it| {
+                            stream.is_some_and(|stream| stream.age_of(it, time) == Age::Live)
+                        });
+                        (session.batch(index, through, now), messages)
+                    }
                     Err(error) => (
                         Exchange::Unavailable(ticket, Some(error.description.to_string())),
                         Vec::new(),
@@ -229,7 +235,7 @@ impl Sourcing {
 
 /// The index of a replica that may serve a node's request. A follower serves only this node,
 /// while it is current and is known to have reached the start, and not if the leader must hear
-/// of the link's progress.
+/// of the link's progress or decide what has expired.
 fn servable<'a>(
     groups: &'a Groups,
     id: GroupId,
@@ -237,7 +243,8 @@ fn servable<'a>(
     request: &Request,
 ) -> Option<&'a StreamIndex> {
     let group = groups.group_at(id)?;
-    let index = group.stream().filter(|stream| stream.is_current())?.index();
+    let stream = group.stream().filter(|stream| stream.is_current())?;
+    let index = stream.index();
     let follows = || {
         let health = group.health(groups.now, groups.timers_of(group));
         matches!(health, Health::Healthy | Health::Applying { .. })
@@ -245,6 +252,7 @@ fn servable<'a>(
             && request.ticket.from <= index.last().next()
             && request.start_time.is_none()
             && !has_holds(groups, id)
+            && !stream.may_be_overdue(groups.wall_time())
     };
     (group.leading.is_some() || to == groups.me && follows()).then_some(index)
 }

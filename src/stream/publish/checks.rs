@@ -277,7 +277,7 @@ impl Stream {
             let sourced = *origin == Origin::Stream;
             let schedule = match sourced {
                 true => None,
-                false => self.check_schedule(context, subject, &new_header, &fields)?,
+                false => self.check_schedule(context, subject, (&new_header, &payload), &fields)?,
             };
             if origin.is_client() {
                 self.check_scheduler(subject, &fields)?;

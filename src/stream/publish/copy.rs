@@ -17,8 +17,8 @@ use crate::context::Context;
 use crate::ids::Sequence;
 use crate::limits::Limits;
 use crate::raft::Raft;
-use crate::stream::Stream;
 use crate::stream::index::message_size;
+use crate::stream::{Stream, letters};
 use crate::wire::{
     ApiError, DeleteRange, DiscardPolicy, EntryKind, RetentionPolicy, StreamMessageView,
 };
@@ -153,7 +153,7 @@ impl Stream {
             message = &stripped;
         }
         let Message { subject, header, payload, .. } = message;
-        self.check_configured(header, payload)?;
+        self.check_configured(header.len() + payload.len())?;
         if self.config.retention == RetentionPolicy::Interest {
             let [subject, header, payload] = [subject, header, payload].map(Bytes::clone);
             let published = Published { subject, header, payload, origin: Origin::Stream };
@@ -184,7 +184,7 @@ impl Stream {
         self.catch_up_with_purges();
         let (subject, payload) = (message.subject.clone(), message.payload.clone());
         let header = with_source(&message.header, source);
-        self.check_configured(&header, &payload)?;
+        self.check_configured(header.len() + payload.len() - letters::bytes_of_gaps(source))?;
         self.check_copy(context, &subject, &header, &payload)?;
         let message = Published { subject, header, payload, origin: Origin::Stream };
         if self.config.allow_msg_counter && self.lacks_sum(context, &message) {
@@ -192,7 +192,7 @@ impl Stream {
         }
         let sequence = self.copied_through().next();
         // A dead letter is stored even without interest, because its consumer waits for that.
-        let is_letter = source.starts_with(crate::stream::letters::ORIGIN.as_bytes());
+        let is_letter = source.starts_with(letters::ORIGIN.as_bytes());
         let skips = !is_letter && self.skips_copy(&message, sequence, barrier)?;
         let checked = self.check_header(context, Staged::NONE, &message);
         if self.config.allow_msg_counter {
@@ -216,11 +216,11 @@ impl Stream {
         Ok(())
     }
 
-    fn check_configured(&self, header: &[u8], payload: &[u8]) -> Result<(), ApiError> {
+    fn check_configured(&self, length: usize) -> Result<(), ApiError> {
         let max = usize::try_from(self.config.max_msg_size).ok().filter(|max| *max > 0);
         if self.config.sealed {
             Err(ApiError::STREAM_SEALED)
-        } else if max.is_some_and(|max| header.len() + payload.len() > max) {
+        } else if max.is_some_and(|max| length > max) {
             Err(ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM)
         } else {
             Ok(())

@@ -21,6 +21,7 @@ use crate::ids::{RequestId, Sequence};
 use crate::stream::Stream;
 use crate::stream::index::{Filters, message_size};
 use crate::stream::retention::limits::RetentionLimits;
+use crate::stream::schedule::cannot_fire;
 use crate::time::{Duration, Time};
 use crate::wire::{ApiError, DiscardPolicy, RetentionPolicy};
 
@@ -36,7 +37,7 @@ enum Reason {
     /// It would evict a message while one without interest takes up room, also in its own batch.
     Removal,
     /// It has no room and no known interest. It only takes a sequence, once a barrier has shown that
-    /// this node knows all consumers.
+    /// this node knows all consumers. A schedule without interest is then refused.
     Barrier,
 }
 
@@ -107,18 +108,25 @@ impl Deferred {
     }
 }
 
+/// Whether a client publishes a schedule.
+fn is_schedule(message: &Published) -> bool {
+    message.origin.is_client() && header::field(&message.header, header::SCHEDULE).is_some()
+}
+
 impl Stream {
     /// The waiting publishes, if this replica leads.
     pub(crate) fn deferred(&mut self) -> Option<&mut Deferred> {
         self.leadership.as_mut().map(|leadership| &mut leadership.deferred)
     }
 
-    /// Records a step of retention: the filters that have an interest, and whether it found nothing
-    /// to remove. Returns the time at which [`next_proposal`](Self::next_proposal) must be called.
+    /// Records a step of retention: the filters that have an interest, whether those may have changed,
+    /// and whether it found nothing to remove.
+    ///
+    /// Returns the time at which [`next_proposal`](Self::next_proposal) must be called.
     pub(crate) fn retention_stepped<'a>(
         &mut self,
         now: Time,
-        interest: impl Iterator<Item = &'a Filters> + Clone,
+        (interest, may_differ): (impl Iterator<Item = &'a Filters> + Clone, bool),
         finished: bool,
     ) -> Option<Time> {
         let leadership = self.leadership.as_mut()?;
@@ -126,7 +134,9 @@ impl Stream {
         // A message in flight may turn out to have no interest.
         let settled = finished && (!by_interest || leadership.messages() == 0);
         let deferred = &mut leadership.deferred;
-        let changed = by_interest && !interest.clone().eq(&deferred.interest);
+        let changed = by_interest
+            && (may_differ || deferred.interest.is_empty())
+            && !interest.clone().eq(&deferred.interest);
         if changed {
             deferred.interest = interest.cloned().collect();
         }
@@ -225,6 +235,13 @@ impl Stream {
                     Err(refusal) if !refusal.is_full() => {
                         self.attempt(context, Waiting::Message(request, message), false)
                     }
+                    _ if is_schedule(&message) => {
+                        let error =
+                            cannot_fire("no consumer of this interest stream would keep it");
+                        let answer = self.refusal_of(&error.into());
+                        self.not_stored(context, (request, Trace::of(&message.header)), answer);
+                        Ok(None)
+                    }
                     _ => Ok(self.skip(request, &message, context.wall_time().as_timestamp())),
                 }
             }
@@ -284,7 +301,9 @@ impl Stream {
             || limits.bytes.is_some_and(|max| index.bytes() + leadership.bytes() + bytes > max);
         let evicts = full && limits.discard == DiscardPolicy::Old;
         if unwanted.is_some() {
-            let reason = if replaces_all || !(evicts || full && may_skip) {
+            let reason = if may_skip && messages.iter().any(is_schedule) {
+                Reason::Barrier
+            } else if replaces_all || !(evicts || full && may_skip) {
                 Reason::Room
             } else if may_skip {
                 Reason::Barrier

@@ -18,15 +18,37 @@ const MAX_EXPIRED_PER_STEP: usize = 4096;
 /// The pause after a step that left nothing. A message that arrives meanwhile makes the next unnecessary.
 const STEP_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The time that a leader has to remove an expired message, before replicas stop serving it. Without
-/// that, a consumer at the front of a busy stream would always wait for the next removal.
+/// The time within which a leader normally removes an expired message.
 const GRACE: i64 = 2 * STEP_INTERVAL.as_nanos() as i64;
 
+/// The state of a stored message on this node's clock. Only a live one is served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Age {
+    Live,
+    /// Its removal is imminent. A reader skips it, or at the front of a busy stream it would always wait.
+    Expired,
+    /// Its removal is late, so this node's clock may be wrong. A reader waits for the leader's decision.
+    Overdue,
+}
+
 impl Stream {
-    /// Whether a stored message has expired by this wall-clock time, and its removal is late.
-    pub(crate) fn is_overdue(&self, message: &Message, now: Time) -> bool {
-        let time = now.as_timestamp().saturating_sub(GRACE);
-        self.contents.lifetimes.has_ended(&self.contents.index, message, time)
+    /// The state of a stored message at this wall-clock time.
+    pub(crate) fn age_of(&self, message: &Message, now: Time) -> Age {
+        let has_ended =
+            |time| self.contents.lifetimes.has_ended(&self.contents.index, message, time);
+        match now.as_timestamp() {
+            now if !has_ended(now) => Age::Live,
+            now if has_ended(now.saturating_sub(GRACE)) => Age::Overdue,
+            _ => Age::Expired,
+        }
+    }
+
+    /// Whether some message may be [overdue](Age::Overdue) at this wall-clock time.
+    pub(crate) fn may_be_overdue(&self, now: Time) -> bool {
+        self.contents
+            .lifetimes
+            .next()
+            .is_some_and(|next| next.saturating_add(GRACE) <= now.as_timestamp())
     }
 
     /// Adopts the node's new wall-clock offset.

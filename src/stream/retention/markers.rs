@@ -33,7 +33,7 @@ pub(in crate::stream) struct Markers {
     /// A marker's TTL in seconds, or `None` if markers are disabled.
     ttl: Option<i64>,
     /// The minimum per-message TTL, in seconds.
-    min_ttl: i64,
+    pub(super) min_ttl: i64,
 }
 
 /// A subject whose last message has expired, and its newest sequence at that time.

@@ -149,6 +149,19 @@ impl Lifetimes {
                 if stored.saturating_add(seconds.saturating_mul(SECOND)) <= now)
     }
 
+    /// The time at which a message with this timestamp and this TTL header would expire.
+    pub(in crate::stream) fn end_of(&self, timestamp: i64, ttl: Option<&[u8]>) -> Option<i64> {
+        let own = match ttl.filter(|_| self.allow_ttl).and_then(|it| Ttl::parse(it).ok().flatten())
+        {
+            Some(Ttl::Never) => return None,
+            Some(Ttl::Seconds(seconds)) => {
+                Some(seconds.max(self.markers.min_ttl).saturating_mul(SECOND))
+            }
+            None => None,
+        };
+        own.into_iter().chain(self.age).min().map(|lifetime| timestamp.saturating_add(lifetime))
+    }
+
     /// Tracks an added message. `ttl` is the value of its TTL header.
     pub(in crate::stream) fn added(
         &mut self,

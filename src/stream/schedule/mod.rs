@@ -386,12 +386,12 @@ impl Stream {
             }
             return;
         };
-        let is_source = found.is_some();
+        let (is_source, header) = (found.is_some(), message.share(message.header()));
         let now = context.wall_time().as_timestamp();
         let is_made_up =
             schedule.next >= firings.since.unwrap_or(now).max(now.saturating_sub(MAX_DELAY));
         let now = if is_made_up { schedule.next } else { now };
-        let Some(found) = found.or_else(|| read_schedule(&message, schedule.next, now)) else {
+        let Some(found) = found.or_else(|| read_schedule(&header, schedule.next, now)) else {
             firings.busy.remove(&subject);
             return self.contents.schedules.end(&subject, &schedule);
         };
@@ -402,7 +402,7 @@ impl Stream {
             firings.reads.insert(load, Firing { subject, schedule, found: Some(found) });
             return;
         }
-        let sent = sent(&subject, &found, &message);
+        let sent = sent(&subject, &found, &header, message.share(message.payload()));
         firings.ready.push_back((subject, schedule, sent));
     }
 
@@ -444,7 +444,7 @@ impl Stream {
         &self,
         context: &Context<'_>,
         subject: &[u8],
-        header: &Bytes,
+        (header, payload): (&Bytes, &Bytes),
         fields: &Fields<'_>,
     ) -> Result<Option<Bytes>, ApiError> {
         if fields.schedule.is_none() {
@@ -454,7 +454,8 @@ impl Stream {
         if !self.config.allow_msg_schedules {
             return Err(ApiError::MESSAGE_SCHEDULES_DISABLED);
         }
-        let is_cron = matches!(parse(fields, now, now)?.repeat, Some(Repeat::Cron(_)));
+        let when = parse(fields, now, now)?;
+        let is_cron = matches!(when.repeat, Some(Repeat::Cron(_)));
         context.pace.outdated.check(|| is_cron || fields.schedule_rollup.is_some())?;
         let ttl = fields.schedule_ttl.map(Ttl::parse).transpose();
         let ttl = ttl.map_err(|_| ApiError::MESSAGE_SCHEDULES_TTL_INVALID)?;
@@ -486,6 +487,18 @@ impl Stream {
         }
         if !fields.schedule_source.is_none_or(captures) {
             return Err(ApiError::MESSAGE_SCHEDULES_SOURCE_INVALID);
+        }
+        if self.contents.lifetimes.end_of(now, fields.ttl).is_some_and(|end| end <= when.next) {
+            return Err(cannot_fire(
+                "max_age or its Nats-TTL would remove it before its first time",
+            ));
+        }
+        if let Some(settings) = read_schedule(header, now, now).filter(|it| it.source.is_none()) {
+            let sent = sent(subject, &settings, header, payload.clone());
+            self.check_size(context, (sent.header.len() + payload.len()) as u64)?;
+            if sent.header.len() as u64 > context.limits.header.get().min(u16::MAX.into()) {
+                return Err(ApiError::STREAM_HEADER_EXCEEDS_MAXIMUM);
+            }
         }
         match fields.rollup {
             None => {
@@ -529,10 +542,16 @@ impl Stream {
     }
 }
 
-/// Reads a stored schedule's settings.
-fn read_schedule(message: &StreamMessage, due: i64, now: i64) -> Option<Settings> {
-    let fields = Fields::of(message.header());
-    let share = |field: Option<&[u8]>| field.map(|field| message.share(field));
+/// The error for a schedule that would never fire.
+pub(super) fn cannot_fire(why: &str) -> ApiError {
+    let description = alloc::format!("message schedule cannot fire: {why}").into();
+    ApiError { description, ..ApiError::MESSAGE_SCHEDULES_PATTERN_INVALID }
+}
+
+/// Reads a schedule's settings.
+fn read_schedule(header: &Bytes, due: i64, now: i64) -> Option<Settings> {
+    let fields = Fields::of(header);
+    let share = |field: Option<&[u8]>| field.map(|field| header.slice_ref(field));
     fields.schedule_ttl.map(Ttl::parse).transpose().ok()?;
     Some(Settings {
         target: share(fields.schedule_target)?,
@@ -543,9 +562,9 @@ fn read_schedule(message: &StreamMessage, due: i64, now: i64) -> Option<Settings
     })
 }
 
-/// Builds the message that a schedule produces: the payload and header of `message`, without the
-/// scheduling fields.
-fn sent(schedule: &Bytes, found: &Settings, message: &StreamMessage) -> Published {
+/// Builds the message that a schedule produces: this payload, and this header without the scheduling
+/// fields.
+fn sent(schedule: &[u8], found: &Settings, header: &Bytes, payload: Bytes) -> Published {
     let gone = |name: &[u8]| {
         // The prefix also matches a source message's `Nats-Scheduler`.
         name.starts_with(header::SCHEDULE.as_bytes())
@@ -554,7 +573,7 @@ fn sent(schedule: &Bytes, found: &Settings, message: &StreamMessage) -> Publishe
                 .iter()
                 .any(|own| name == own.as_bytes())
     };
-    let mut header = header_edit::remove_lines(&message.share(message.header()), gone);
+    let mut header = header_edit::remove_lines(header, gone);
     header = header_edit::append(&header, header::SCHEDULER, schedule);
     let next = match found.when.repeat.is_some() {
         true => GoTime::from_unix_nanos(found.when.next).to_string(),
@@ -566,7 +585,6 @@ fn sent(schedule: &Bytes, found: &Settings, message: &StreamMessage) -> Publishe
             header = header_edit::append(&header, name, value);
         }
     }
-    let payload = message.share(message.payload());
     Published { subject: found.target.clone(), header, payload, origin: Origin::Schedule }
 }
 

@@ -17,6 +17,8 @@ use crate::wire::op::Op;
 /// The ops that nats-server lacks, numbered down from 255 to stay clear of its own.
 const DEFER: u8 = 248;
 const DEAD_LETTER: u8 = 247;
+const PARK_LETTER: u8 = 246;
+const DROP_LETTER: u8 = 245;
 
 /// One replicated change to a consumer's state. Cloning does not allocate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,6 +87,16 @@ pub enum ConsumerOp {
         /// The text of a terminate; `None` if the message has exhausted its deliveries.
         terminated: Option<Bytes>,
     },
+    /// The target has skipped a dead letter's number. The next op 247 gives it a new one (op 246).
+    ParkLetter {
+        /// The stream sequence.
+        stream: Sequence,
+    },
+    /// The consumer gives up a dead letter, and counts that (op 245).
+    DropLetter {
+        /// The stream sequence.
+        stream: Sequence,
+    },
 }
 
 impl ConsumerOp {
@@ -135,6 +147,12 @@ impl ConsumerOp {
             Op::Unknown(DEFER) => {
                 Self::Defer { stream: Sequence::new(reader.uvarint("stream sequence")?) }
             }
+            Op::Unknown(PARK_LETTER) => {
+                Self::ParkLetter { stream: Sequence::new(reader.uvarint("stream sequence")?) }
+            }
+            Op::Unknown(DROP_LETTER) => {
+                Self::DropLetter { stream: Sequence::new(reader.uvarint("stream sequence")?) }
+            }
             Op::Unknown(DEAD_LETTER) => {
                 let stream = Sequence::new(reader.uvarint("stream sequence")?);
                 let timestamp = reader.uvarint("time")?;
@@ -170,6 +188,8 @@ impl ConsumerOp {
             Self::Unknown { op, .. } => *op,
             Self::Defer { .. } => Op::Unknown(DEFER),
             Self::DeadLetter { .. } => Op::Unknown(DEAD_LETTER),
+            Self::ParkLetter { .. } => Op::Unknown(PARK_LETTER),
+            Self::DropLetter { .. } => Op::Unknown(DROP_LETTER),
         }
     }
 
@@ -189,7 +209,9 @@ impl ConsumerOp {
             Self::AddPendingRequest { reply } | Self::RemovePendingRequest { reply } => reply.len(),
             Self::ResetSequence { reply, .. } => 8 + reply.len(),
             Self::Unknown { bytes, .. } => return bytes.len(),
-            Self::Defer { stream } => varint::len(stream.get()),
+            Self::Defer { stream } | Self::ParkLetter { stream } | Self::DropLetter { stream } => {
+                varint::len(stream.get())
+            }
             Self::DeadLetter { stream, timestamp, terminated } => {
                 let reason = terminated.as_ref().map_or(0, |reason| 1 + reason.len());
                 varint::len(stream.get()) + varint::len(*timestamp) + reason
@@ -225,7 +247,9 @@ impl ConsumerOp {
                 buffer.put_u64_le(stream.get());
                 buffer.put_slice(reply);
             }
-            Self::Defer { stream } => varint::put(buffer, stream.get()),
+            Self::Defer { stream } | Self::ParkLetter { stream } | Self::DropLetter { stream } => {
+                varint::put(buffer, stream.get())
+            }
             Self::DeadLetter { stream, timestamp, terminated } => {
                 varint::put(buffer, stream.get());
                 varint::put(buffer, *timestamp);

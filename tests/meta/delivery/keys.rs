@@ -104,7 +104,7 @@ fn a_deferred_message_obeys_a_new_filter_and_a_work_queue_keeps_it() {
             pull a 2 => a:1 #1 +3, a:4 #2 +2
             ack 1
             ack 4
-            consumer {{"filter_subject":"s.b"}}
+            consumer {{"filter_subject":"s.b"}} => {{"num_pending":0}}
             pull a 1
             info => {{"num_pending":0,"ack_floor":{{"stream_seq":{floor}}}}}
             consumer {{"filter_subject":"s.*"}}

@@ -4,10 +4,53 @@ use jetwake::time::Duration;
 use serde_json::json;
 
 use super::{Client, text};
+use crate::rig::Servers;
 
 const CONSUMER: &str = r#"consumer {"max_deliver":2,"metadata":{"jetwake.dead_letter":"dead.s"}}"#;
 
 impl Client {
+    /// The servers report their release to each other, as those of the program do.
+    fn upgraded() -> Self {
+        let mut client =
+            Self::of(Servers::serving_with(3, |_, it| it.server = Some(Default::default())));
+        client.script("wait 5000");
+        client
+    }
+
+    fn limit_target(&mut self, action: &str, limits: &str) {
+        self.script(&format!(
+            r#"api STREAM.{action}.DEAD {{"name":"DEAD","subjects":["dead.>"],"num_replicas":3,"allow_direct":true{limits}}}"#
+        ));
+    }
+
+    /// Publishes a small message for each `s` and a large one for each `L`, and terminates them.
+    fn terminate(&mut self, sizes: &str) {
+        let first = self.count("S") + 1;
+        for size in sizes.chars() {
+            self.servers.client_queue(
+                "s.a",
+                "",
+                "",
+                &"x".repeat(if size == 'L' { 9000 } else { 1 }),
+            );
+        }
+        self.step("pull", &format!("a {}", sizes.len()));
+        self.take();
+        for sequence in (first..).take(sizes.len()) {
+            self.servers.client_queue(&self.ack_subject(sequence), "", "", "+TERM why");
+        }
+        self.script("wait 200");
+    }
+
+    /// The waiting, refused and dropped letters in the consumer's info.
+    fn backlog(&mut self) -> [u64; 3] {
+        let info = self.servers.js("CONSUMER.INFO.S.C", "");
+        ["waiting", "refused", "dropped"].map(|name| {
+            let count = &info["config"]["metadata"][format!("_nats.jetwake.letters_{name}")];
+            count.as_str().map_or(0, |count| count.parse().expect("a number"))
+        })
+    }
+
     fn create_target(&mut self) {
         self.servers.js_create(json!({
             "name": "DEAD", "subjects": ["dead.>"], "num_replicas": 3, "allow_direct": true,
@@ -147,4 +190,94 @@ fn letters_travel_in_batches_whatever_the_order_of_their_messages() {
     let (leader, group) = client.servers.await_stream_leader("DEAD");
     let records = client.servers.node(leader).status(group).expect("a replica").last.index.get();
     assert!(client.count("DEAD") == 100 && records < 20, "{records}");
+}
+
+#[test]
+fn a_refused_letter_blocks_no_other_and_is_stored_once_when_it_fits() {
+    // More gaps than a position has, and more refused letters in a row than a batch.
+    for sizes in ["Ls".into(), "sLsL".into(), "Ls".repeat(40), "L".repeat(70) + "s"] {
+        let [small, large] = ['s', 'L'].map(|size| sizes.matches(size).count() as u64);
+        let mut client = Client::upgraded();
+        client.limit_target("CREATE", r#","max_msg_size":400"#);
+        client.script(CONSUMER);
+        client.terminate(&sizes);
+        assert_eq!((client.count("DEAD"), client.backlog()), (small, [large, large, 0]), "{sizes}");
+        (0..3).for_each(|at| client.servers.snapshot_consumer(at, "S", "C"));
+        client.servers.restart();
+        client.servers.wait(Duration::from_secs(30));
+        client.take();
+        client.terminate("s");
+        assert_eq!(client.count("DEAD"), small + 1, "{sizes}");
+        client.limit_target("UPDATE", "");
+        client.script("wait 3000");
+        assert_eq!(
+            (client.count("DEAD"), client.backlog()),
+            (small + large + 1, [0; 3]),
+            "{sizes}"
+        );
+        assert!(client.letter(small + 2).contains("Detail: why"));
+    }
+}
+
+#[test]
+fn letters_keep_their_order_while_the_target_is_full_or_a_server_may_be_outdated() {
+    for (mut client, limits) in [
+        (Client::upgraded(), r#","max_msgs":1,"discard":"new""#),
+        (Client::new(), r#","max_msg_size":400"#),
+    ] {
+        client.limit_target("CREATE", limits);
+        client.script(CONSUMER);
+        client.terminate("sLs");
+        assert_eq!((client.count("DEAD"), client.backlog()[0]), (1, 2));
+        client.limit_target("UPDATE", "");
+        client.script("wait 3000");
+        assert!(client.letter(2).contains("Dead-Sequence: 2"));
+    }
+}
+
+#[test]
+fn info_and_an_advisory_show_the_backlog_and_an_update_does_not_store_it() {
+    let mut client = Client::upgraded();
+    client.limit_target("CREATE", r#","max_msg_size":400"#);
+    client.script(CONSUMER);
+    client.terminate("LLs");
+    client.script(
+        r#"api STREAM.MSG.DELETE.S {"seq":1}
+        consumer {"metadata":{"jetwake.dead_letter":"dead.s","jetwake.order_by":"subject","_nats.jetwake.deferred":"9"}} => {"config":{"metadata":{"_nats.jetwake.deferred":null}}}
+        publish a a b
+        pull a 2 => a:4 #4 +2, a:6 #5 +1
+        wait 12000
+        info => {"config":{"metadata":{"_nats.jetwake.deferred":"1","_nats.jetwake.letter_error":"message size exceeds maximum allowed"}}}
+        event ADVISORY.CONSUMER.BACKLOG => {"count":1,"deferred":1,"letters_waiting":1,"letters_refused":1,"letters_dropped":1}
+        api CONSUMER.RESET.S.C"#,
+    );
+    (0..3).for_each(|at| client.servers.snapshot_consumer(at, "S", "C"));
+    client.servers.restart();
+    client.servers.wait(Duration::from_secs(30));
+    assert_eq!(client.backlog(), [0, 0, 2]);
+}
+
+#[test]
+fn a_waiting_letter_outlasts_a_new_filter_and_goes_to_no_other_consumer_of_a_work_queue() {
+    for retention in ["interest", "workqueue"] {
+        let mut client = Client::upgraded();
+        client.script(&format!(
+            r#"api STREAM.DELETE.S
+            api STREAM.CREATE.S {{"name":"S","subjects":["s.>"],"num_replicas":3,"retention":"{retention}"}}
+            {CONSUMER}"#
+        ));
+        client.terminate("s");
+        client.script(r#"consumer {"filter_subject":"s.b"}"#);
+        client.servers.restart();
+        client.servers.wait(Duration::from_secs(30));
+        client.take();
+        if retention == "workqueue" {
+            client.servers.js_consumer("S", "D", json!({ "filter_subject": "s.a" }));
+            client
+                .script("publish a \n send $JS.API.CONSUMER.MSG.NEXT.S.D 2 => a:2 #1 +0 \n ack 2");
+        }
+        client.create_target();
+        client.script("wait 5000");
+        assert_eq!((client.count("S"), client.count("DEAD")), (0, 1), "{retention}");
+    }
 }

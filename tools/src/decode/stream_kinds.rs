@@ -176,6 +176,12 @@ pub(super) fn consumer_op(message: &Message) -> Outcome {
         }
         ConsumerOp::Skip { stream } => vec![("step", "skip".into()), ("sseq", sequence(stream))],
         ConsumerOp::Defer { stream } => vec![("step", "defer".into()), ("sseq", sequence(stream))],
+        ConsumerOp::ParkLetter { stream } => {
+            vec![("step", "park_letter".into()), ("sseq", sequence(stream))]
+        }
+        ConsumerOp::DropLetter { stream } => {
+            vec![("step", "drop_letter".into()), ("sseq", sequence(stream))]
+        }
         ConsumerOp::DeadLetter { stream, .. } => {
             vec![("step", "dead_letter".into()), ("sseq", sequence(stream))]
         }

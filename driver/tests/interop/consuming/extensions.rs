@@ -15,7 +15,7 @@ use jetwake::random::Random;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{context, filled, next};
+use super::{context, ensure, eventually, filled, next};
 use crate::support::{PATIENCE, env_number};
 
 fn with_metadata(name: &str, key: &str, value: &str) -> pull::Config {
@@ -65,10 +65,15 @@ async fn parallel_workers_get_each_key_in_order() {
 #[tokio::test]
 async fn a_terminated_message_arrives_as_a_dead_letter() {
     let Some((rig, client, stream)) = filled(1, 8).await else { return };
-    rig.create(&client, json!({ "name": "DEAD", "subjects": ["dead"], "num_replicas": 3 })).await;
     let consumer = stream.create_consumer(with_metadata("C", "jetwake.dead_letter", "dead"));
     let message = next(&mut consumer.await.unwrap().messages().await.unwrap()).await;
     message.ack_with(AckKind::Term).await.unwrap();
+    eventually("the letter waits", async || {
+        let metrics: String = (0..3).map(|node| rig.http_get(node, "/metrics").1).collect();
+        ensure(metrics.contains("jetwake_letters_waiting{consumer=\"S.C\"} 1\n"), metrics)
+    })
+    .await;
+    rig.create(&client, json!({ "name": "DEAD", "subjects": ["dead"], "num_replicas": 3 })).await;
     let dead = context(&client).get_stream("DEAD").await.unwrap();
     let reader = dead.create_consumer(pull::Config::default()).await.unwrap();
     let letter = next(&mut reader.messages().await.unwrap()).await;

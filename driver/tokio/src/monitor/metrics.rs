@@ -84,6 +84,7 @@ impl Scrape {
         let version = [([("version", env!("CARGO_PKG_VERSION"))], 1)];
         out.gauge("build_info", "Always 1.", version);
         self.streams(&mut out);
+        self.consumers(&mut out);
         self.totals(&mut out);
         self.disk(&mut out);
         self.nats_clients(&mut out);
@@ -142,6 +143,16 @@ impl Scrape {
 
         let commits = groups().map(|(group, _)| ([("stream", &*group.name)], &group.commits));
         out.histogram("commit_latency_seconds", "Time from a publish to its ack.", commits);
+    }
+
+    fn consumers(&self, out: &mut Families) {
+        let rows = |value: fn(&jetwake::consumer::Backlog) -> u64| {
+            self.sample.backlogs.iter().map(move |(name, it)| ([("consumer", &**name)], value(it)))
+        };
+        out.gauge("deferred_messages", "Messages that wait for their key.", rows(|it| it.deferred));
+        out.gauge("letters_waiting", "Dead letters not yet stored.", rows(|it| it.letters_waiting));
+        out.gauge("letters_refused", "Waiting letters refused.", rows(|it| it.letters_refused));
+        out.counter("letters_dropped", "Dead letters given up.", rows(|it| it.letters_dropped));
     }
 
     fn totals(&self, out: &mut Families) {

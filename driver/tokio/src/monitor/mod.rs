@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
+use jetwake::consumer::Backlog;
 use jetwake::ids::GroupId;
 use jetwake::node::ClientCounters;
 use jetwake::raft::{Health, Status};
@@ -76,6 +77,8 @@ pub(crate) enum Purpose {
 pub(crate) struct Sample {
     /// The configured groups and some of the assigned ones, by ascending ID.
     pub(crate) groups: Vec<GroupSample>,
+    /// The backlogs that are not empty, by consumer.
+    pub(crate) backlogs: Vec<(String, Backlog)>,
     /// Counts of all groups on the node.
     pub(crate) totals: BTreeMap<Kind, Totals>,
     /// The number of streams that the meta group has assigned to any server.

@@ -215,6 +215,12 @@ impl<S: Storage> Runtime<S> {
             totals.led += u64::from(status.role == Some(Role::Leader));
             totals.unhealthy +=
                 u64::from(!is_healthy && !matches!(health, Health::Applying { .. }));
+            if let Some(backlog) = self.node.consumer(id).map(|consumer| consumer.backlog())
+                && *backlog != Default::default()
+                && sample.backlogs.len() < MAX_ASSIGNED_SAMPLES
+            {
+                sample.backlogs.push((named.name.clone(), backlog.clone()));
+            }
             let has_room = named.kind == Kind::Stream && detailed < MAX_ASSIGNED_SAMPLES;
             let has_metrics = !named.assigned || has_room;
             if has_metrics {

@@ -37,6 +37,47 @@ pub enum Notice {
     /// A fast batch in a stream that the sender leads: the stream's name, the batch's id, and unless
     /// it has ended, the last settled number and the acknowledgement of the last stored message.
     FastBatch(String, Bytes, Option<(u64, Bytes)>),
+    /// Like [`Letters`](Self::Letters), but the stream may skip those that it refuses.
+    LetterOffer(String, LetterOffer),
+    /// The reply to that.
+    LetterReceipt(String, LetterReceipt),
+}
+
+/// A batch of a consumer's dead letters.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LetterOffer {
+    /// The lowest number in the consumer's committed state; `None` if no letter may be skipped.
+    pub floor: Option<u64>,
+    /// The number of the last letter that the batch leaves out, or zero.
+    pub after: u64,
+    /// The letters, each with its number.
+    pub letters: Vec<(u64, ClientMessage)>,
+}
+
+/// What a stream has done with a consumer's dead letters.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LetterReceipt {
+    /// The subject of the letters; empty if it is unknown.
+    pub subject: Bytes,
+    /// The stream has committed the letters up to this number, apart from the gaps.
+    pub last: u64,
+    /// The inclusive ranges of numbers under which it has stored no letter, and never will.
+    pub gaps: Vec<(u64, u64)>,
+    /// The number of the last letter that it has refused and would skip, or zero.
+    pub refused: u64,
+    /// Whether it has refused a letter that it would not skip.
+    pub is_blocked: bool,
+    /// The description of the last refusal.
+    pub error: String,
+}
+
+impl LetterOffer {
+    /// The meaning of [`Notice::Letters`].
+    pub(crate) const fn in_order(letters: Vec<(u64, ClientMessage)>) -> Self {
+        Self { floor: None, after: 0, letters }
+    }
 }
 
 /// One node's share of the account's usage.
