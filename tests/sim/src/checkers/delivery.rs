@@ -9,6 +9,7 @@ use jetwake::wire::{AckPolicy, ConsumerConfig, ConsumerOp};
 
 use super::extensions::Extensions;
 use crate::jetstream::server::Connection;
+use crate::jetstream::updates::OPTIONAL;
 
 pub(crate) const AT_LEAST_ONCE: &str = "a matching message is delivered at least once";
 pub(crate) const CONFIRMED: &str = "a confirmed ack ends a message's deliveries";
@@ -45,6 +46,8 @@ pub(crate) struct Deliveries {
     pub(crate) extensions: Extensions,
     /// Whether it is a single replica in memory, which delivers without waiting for a commit.
     pub(crate) is_volatile: bool,
+    /// Whether a client has asked to remove [`OPTIONAL`] from its filters.
+    pub(crate) was_narrowed: bool,
     /// From the log: the messages that wait for earlier ones of their key.
     deferred: BTreeSet<Sequence>,
     /// From the log: the last message that was delivered.
@@ -172,6 +175,11 @@ impl Deliveries {
     pub(crate) fn selects(&self, subject: &[u8]) -> bool {
         let filters = &self.config.filter_subjects;
         filters.is_empty() || filters.iter().any(|filter| matches(filter.as_bytes(), subject))
+    }
+
+    /// Whether they have done so at all times.
+    pub(crate) fn always_selects(&self, subject: &[u8]) -> bool {
+        self.selects(subject) && !(self.was_narrowed && subject == OPTIONAL.as_bytes())
     }
 
     /// Whether the log has a delivery of the message.

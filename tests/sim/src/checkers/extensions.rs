@@ -50,6 +50,11 @@ impl Extensions {
         }
     }
 
+    /// Whether a message's letter waits.
+    pub(crate) fn holds(&self, message: Sequence) -> bool {
+        self.held.contains(&message)
+    }
+
     /// Follows a committed step.
     pub(crate) fn commit(
         &mut self,

@@ -124,6 +124,14 @@ impl Promises {
                 _ => sequence..=sequence,
             });
         }
+        if message.subject.starts_with(b"$JS.API.CONSUMER.CREATE.")
+            && let Ok(body) = serde_json::from_slice::<Value>(&message.payload)
+            && let Some(name) = body["config"]["durable_name"].as_str()
+            && let Some((.., deliveries)) = self.consumers.get_mut(name)
+        {
+            deliveries.was_narrowed |= body["config"]["filter_subjects"]
+                != serde_json::json!(deliveries.config.filter_subjects);
+        }
         if matches!(&message.payload[..], b"+ACK" | b"+TERM")
             && let Some(ack) = Delivery::parse(&message.subject)
             && let Some((.., deliveries)) = self.consumers.get_mut(ack.consumer)
@@ -166,7 +174,9 @@ impl Promises {
         let number = publish_number(&message.payload);
         let waits = |(name, deliveries): &(&String, &Deliveries)| {
             let follows = clients.created.get(*name).is_some_and(|first| number >= Some(*first));
-            (follows || deliveries.has_begun(*sequence)) && !deliveries.has_released(*sequence)
+            let is_owed = deliveries.always_selects(&message.subject)
+                && (follows || deliveries.has_begun(*sequence));
+            is_owed && !deliveries.has_released(*sequence) || deliveries.extensions.holds(*sequence)
         };
         let consumers = || self.consumers_of(name, &message.subject);
         let readers = Readers {
@@ -205,8 +215,14 @@ impl Cluster {
                 *followed = followed.next();
                 let normal = record.entries.iter().filter(|(kind, _)| *kind == 0);
                 for step in normal.filter_map(|(_, data)| ConsumerOp::decode(data).ok()) {
-                    self.coverage
-                        .add("messages deferred", matches!(step, ConsumerOp::Defer { .. }).into());
+                    match step {
+                        ConsumerOp::Defer { .. } => self.coverage.count("messages deferred"),
+                        ConsumerOp::ParkLetter { .. } => self.coverage.count("dead letters parked"),
+                        ConsumerOp::DropLetter { .. } => {
+                            self.coverage.count("dead letters dropped")
+                        }
+                        _ => {}
+                    }
                     let extended = deliveries.extensions.commit(&step, &streams);
                     let error = deliveries.commit(&step).and(extended).err();
                     broken.extend(error.map(|(rule, what)| (rule, format!("{name}: {what}"))));
@@ -359,6 +375,7 @@ impl Cluster {
         let group = promises.group(ORDERS);
         let orders = self.model(group);
         let retention = orders.config().retention;
+        let released = promises.accounts[&group].owed();
         let is_copied = promises.links.iter().any(|(_, source)| source.name == ORDERS);
         for (name, (.., deliveries)) in &promises.consumers {
             if promises.streams.contains_key(DEAD) {
@@ -372,10 +389,9 @@ impl Cluster {
                     || retention == RetentionPolicy::WorkQueue && !is_copied);
             let first = if has_all { 0 } else { clients.created[name] };
             let owed = promises.stored[&group].iter().filter(|(sequence, message)| {
-                deliveries.selects(&message.subject)
+                deliveries.always_selects(&message.subject)
                     && publish_number(&message.payload) >= Some(first)
-                    && (retention != RetentionPolicy::Limits
-                        || orders.messages().contains_key(sequence))
+                    && (released.contains(sequence) || orders.messages().contains_key(sequence))
             });
             let mut owed = owed.map(|(sequence, _)| *sequence);
             let missing = owed.find(|message| !deliveries.has_delivered(*message));

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::fast_batches::{self, FastBatches};
 use super::plan::{BUCKET, BUFFER, JOBS, ORDERS, Plan, TIMED, feed};
 use super::server::{Server, Subscription};
+use super::updates;
 use crate::checkers::key_history::{KeyHistory, Response};
 use crate::dice::Dice;
 
@@ -63,6 +64,8 @@ pub(crate) struct Clients {
     pub(crate) interval: Duration,
     /// The changes that have not succeeded yet, by subject, each with the time of its next attempt.
     changes: BTreeMap<String, (Value, Time)>,
+    /// Whether a configuration may differ from the planned one.
+    has_updated: bool,
     requests: BTreeMap<u64, Request>,
     numbered: u64,
     /// The last `Nats-Msg-Id` of each stream.
@@ -118,6 +121,7 @@ impl Clients {
             changes: plan.streams.iter().map(create).collect(),
             workers: twice.enumerate().map(worker).collect(),
             requests: BTreeMap::new(),
+            has_updated: false,
             numbered: 0,
             ids: BTreeMap::new(),
             acknowledged: Vec::new(),
@@ -135,8 +139,32 @@ impl Clients {
     }
 
     /// The subject of a change that has not succeeded yet.
-    pub(crate) fn unfinished(&self) -> Option<&String> {
-        self.changes.keys().next()
+    pub(crate) fn unfinished(&self) -> Option<&str> {
+        self.changes
+            .keys()
+            .next()
+            .map(String::as_str)
+            .or(self.has_updated.then_some("the last update"))
+    }
+
+    /// Sends a drawn update now and then, and after the faults the planned configurations.
+    fn update(&mut self) {
+        let requests = if self.draining && std::mem::take(&mut self.has_updated) {
+            updates::planned(&self.plan)
+        } else if self.plan.updates
+            && !self.draining
+            && self.changes.is_empty()
+            && self.dice.chance(150_000)
+        {
+            self.has_updated = true;
+            vec![updates::draw(&self.plan, &mut self.dice)]
+        } else {
+            return;
+        };
+        for (subject, body) in requests {
+            self.requests.retain(|_, it| !matches!(it, Request::Change(same) if *same == subject));
+            self.changes.insert(subject, (body, Time::ZERO));
+        }
     }
 
     /// Asks for another number of replicas for a stream, unless a change is under way.
@@ -167,6 +195,7 @@ impl Clients {
 
     /// Does all that is due, and returns the time until the next turn.
     pub(crate) fn act(&mut self, now: Time, server: &mut Server) -> Duration {
+        self.update();
         let mut due = Vec::new();
         for (subject, (body, next)) in self.changes.iter_mut().filter(|(_, it)| it.1 <= now) {
             *next = now + RETRY;
@@ -253,7 +282,9 @@ impl Clients {
                     Request::Write { key },
                 );
             }
-        } else if self.dice.chance(30_000) && self.plan.streams[0]["retention"] == "limits" {
+        } else if self.dice.chance(30_000)
+            && (self.plan.updates || self.plan.streams[0]["retention"] == "limits")
+        {
             let last = self.acknowledged.iter().rfind(|it| it.0 == ORDERS).map_or(0, |it| it.1);
             let sequence = last.saturating_sub(self.dice.below(5));
             let (verb, body) = if sequence > 1 && self.dice.chance(300_000) {
@@ -285,6 +316,11 @@ impl Clients {
             // It replaces the previous schedule, and its TTL lets the run end.
             let fields = "Nats-Schedule: * * * * * *\r\nNats-Schedule-Target: timed.fired\r\nNats-TTL: 3s\r\n";
             self.publish(TIMED, "timed.schedule".into(), fields);
+        }
+        if self.plan.streams[0]["allow_msg_schedules"] == true && self.dice.chance(40_000) {
+            let fields =
+                "Nats-Schedule: @every 1s\r\nNats-Schedule-Target: orders.0\r\nNats-TTL: 3s\r\n";
+            self.publish(ORDERS, "orders.timer".into(), fields);
         }
         if self.plan.streams[0]["allow_batched"] == true {
             for _ in 0..self.dice.below(4) {
@@ -440,6 +476,9 @@ impl Clients {
     fn changed(&mut self, subject: &str) {
         let Some((body, _)) = self.changes.remove(subject) else { return };
         self.requests.retain(|_, other| !matches!(other, Request::Change(same) if same == subject));
+        if body["action"] == "update" {
+            return self.reached.push("consumers updated");
+        }
         if let Some(name) = body["config"]["durable_name"].as_str() {
             self.created.insert(name.into(), self.numbered);
             return self.reached.push("consumers created");

@@ -8,6 +8,7 @@ pub(crate) mod fast_batches;
 pub(crate) mod plan;
 pub(crate) mod routers;
 pub mod server;
+pub(crate) mod updates;
 
 pub use crate::workload::{attempt_jetstream as attempt, attempt_routed_on};
 
@@ -17,8 +18,11 @@ pub const STATES: &[&str] = &[
     "catchups of logs",
     "catchups of streams",
     "consumers created",
+    "consumers updated",
     "crashes",
     "dead letters",
+    "dead letters dropped",
+    "dead letters parked",
     "dead letters stored",
     "elections won",
     "fast batches acknowledged",

@@ -35,9 +35,11 @@ pub(crate) struct Plan {
     pub(crate) rejections: PerMillion,
     /// Whether clients get keys from the leader, and whether with linearizable direct gets too.
     pub(crate) gets: (bool, bool),
+    /// Whether clients send [updates](super::updates), and delete from a stream of any retention.
+    pub(crate) updates: bool,
 }
 
-fn one_of<T: Copy, const N: usize>(dice: &mut Dice, choices: [T; N]) -> T {
+pub(super) fn one_of<T: Copy, const N: usize>(dice: &mut Dice, choices: [T; N]) -> T {
     choices[dice.place(N)]
 }
 
@@ -102,7 +104,14 @@ impl Plan {
         let rejections =
             if retention == "interest" { one_of(dice, [0, 500_000, 500_000]) } else { 0 };
         let message_ids = dice.chance(400_000);
-        let mut plan = Self { streams, consumers, message_ids, rejections, gets: (false, false) };
+        let mut plan = Self {
+            streams,
+            consumers,
+            message_ids,
+            rejections,
+            gets: (false, false),
+            updates: false,
+        };
         // A generator of its own leaves the other runs as they would be without these features.
         plan.extend(machines, &mut Dice::new(!dice.clone().bits()));
         plan.add_newer_features(machines, &mut Dice::new(dice.clone().bits().rotate_left(32)));
@@ -165,6 +174,13 @@ impl Plan {
             }
             if dice.chance(700_000) {
                 config["metadata"]["jetwake.dead_letter"] = "dead".into();
+            }
+        }
+        self.updates = dice.chance(600_000);
+        let orders = &mut self.streams[0];
+        if self.updates && orders["retention"] == "limits" && dice.chance(500_000) {
+            for flag in ["allow_msg_schedules", "allow_msg_ttl", "allow_rollup_hdrs"] {
+                orders[flag] = true.into();
             }
         }
     }
