@@ -348,6 +348,12 @@ fn with_folded_keys(payload: &Bytes, limits: &Limits) -> Option<Bytes> {
                     if key != "metadata" {
                         fold(&mut value);
                     }
+                    // Go reads a null source as one without a name.
+                    let sources =
+                        value.as_array_mut().filter(|_| key == "sources").into_iter().flatten();
+                    sources
+                        .filter(|it| it.is_null())
+                        .for_each(|it| *it = serde_json::json!({ "name": "" }));
                     fields.insert(key, value);
                 }
             }

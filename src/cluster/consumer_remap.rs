@@ -83,6 +83,9 @@ fn remap(
 ) -> Option<ConsumerAssignment> {
     let mut config = consumer.config.clone();
     config.num_replicas = config.num_replicas.min(stream.config.num_replicas);
+    if config.num_replicas > 0 && (consumer.group.peers.len() as i64) < stream.config.num_replicas {
+        config.num_replicas = replicas(&config, &stream.config);
+    }
     let of_stream = stream.group.staying(stream.config.num_replicas);
     let count = usize::try_from(replicas(&config, &stream.config)).unwrap_or(0);
     let count = count.clamp(1, of_stream.len().max(1));

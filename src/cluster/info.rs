@@ -111,7 +111,7 @@ pub(crate) fn allow_for_writes(info: &mut ClusterInfo, catchups: &CatchupPeers, 
     }
 }
 
-/// Adds the assigned servers that the group has not admitted yet, as replicas that are not current.
+/// Adds the assigned servers that are not members, as replicas that are not current.
 pub(crate) fn add_joining(
     info: &mut ClusterInfo,
     assigned: &[PeerId],

@@ -183,15 +183,18 @@ impl Meta {
             let stream = Box::new(change(existing)?);
             Ok((Decided::Stream(StreamChange::Update, stream), waiting(key, None)))
         };
+        let is_single = is_of_client && context.members.len() == 1;
         match request {
             ApiRequest::CreateStream { config, pedantic } => {
+                let reword = stream_request::placement_error(&config, is_single);
                 let request = to_request(config, pedantic);
                 let waits = waiting(request.key.clone(), None);
-                let stream = stream_request::create(request, grounds, random)?;
+                let stream = stream_request::create(request, grounds, random).map_err(reword)?;
                 self.check_in_account(account, &stream.config)?;
                 Ok((Decided::Stream(StreamChange::Assign, Box::new(stream)), waits))
             }
             ApiRequest::UpdateStream { config, pedantic } => {
+                let reword = stream_request::placement_error(&config, is_single);
                 let request = to_request(config, pedantic);
                 let waits = waiting(request.key.clone(), None);
                 // An update would remove the mark, and expose an incomplete stream.
@@ -200,7 +203,8 @@ impl Meta {
                     return Err(ApiError::STREAM_NOT_FOUND);
                 }
                 let before = foresight.stream(&request.key);
-                let mut stream = stream_request::update(request, grounds, random)?;
+                let mut stream =
+                    stream_request::update(request, grounds, random).map_err(reword)?;
                 if let Some(StreamAssignment { config, group, .. }) = before
                     && stream.config.num_replicas < config.num_replicas
                 {
@@ -245,10 +249,9 @@ impl Meta {
                 self.check_online(&stream)?;
                 // A single nats-server has set the default threshold, so the same request differs.
                 let is_default = config.durable_name.is_empty() && config.inactive_threshold == 0;
-                if is_of_client
+                if is_single
                     && is_default
                     && action == Action::Create
-                    && context.members.len() == 1
                     && foresight.consumer(&stream, &config.name).is_some()
                 {
                     return Err(ApiError::CONSUMER_ALREADY_EXISTS);

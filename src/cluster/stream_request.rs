@@ -21,7 +21,8 @@ use crate::ids::PeerId;
 use crate::random::Random;
 use crate::subject::sync_subject_for_stream;
 use crate::wire::{
-    ApiError, ClientInfo, ConsumerAssignment, GoTime, RaftGroup, StreamAssignment, StreamConfig,
+    ApiError, ClientInfo, ConsumerAssignment, GoTime, RaftGroup, StorageType, StreamAssignment,
+    StreamConfig,
 };
 
 /// A client's request to create or update a stream.
@@ -124,6 +125,21 @@ pub fn create(
         subject: request.subject,
         ..StreamAssignment::default()
     })
+}
+
+/// Replaces the error of a failed placement with that of a nats-server without a cluster, if `is_single`.
+pub(super) fn placement_error(
+    config: &StreamConfig,
+    is_single: bool,
+) -> impl FnOnce(ApiError) -> ApiError + use<> {
+    let (replicas, storage) = (config.num_replicas, config.storage);
+    move |error| match storage {
+        _ if !is_single || !error.is(&ApiError::CLUSTER_NO_PEERS) => error,
+        _ if replicas > 1 => ApiError::STREAM_REPLICAS_NOT_SUPPORTED,
+        _ if !error.description.contains("insufficient storage") => error,
+        StorageType::File => ApiError::STORAGE_RESOURCES_EXCEEDED,
+        StorageType::Memory => ApiError::MEMORY_RESOURCES_EXCEEDED,
+    }
 }
 
 /// Checks that no other stream of the account has overlapping subjects.

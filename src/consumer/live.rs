@@ -15,7 +15,7 @@ use crate::wire::{
 pub(crate) struct LiveInfo {
     /// Messages not yet delivered.
     pub(crate) undelivered: u64,
-    /// The stream has removed all messages through this one.
+    /// The stream has removed all matching messages through this one.
     pub(crate) removed: Sequence,
     /// Deferred messages that the filters no longer match.
     pub(crate) excluded: usize,

@@ -646,6 +646,9 @@ impl Stream {
             let before = before.unwrap_or(Sequence::ZERO);
             let sweep = || Sweep::matching(request.filter.as_bytes(), before, request.keep);
             self.contents.sweep(sweep, &mut changes.removed)?;
+            if request.keep == 0 {
+                self.purges.note(request.filter, before.previous().min(purge.last));
+            }
             Some(core::mem::take(&mut changes.removed)).filter(|it| !it.is_empty()).map(ranges)
         };
         if let Some(change) = change {

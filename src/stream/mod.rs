@@ -42,6 +42,7 @@ mod origins;
 mod pages;
 mod peer_completeness;
 mod publish;
+mod purges;
 mod read;
 mod reconfigure;
 mod removal;
@@ -148,6 +149,7 @@ pub struct Stream {
     leadership: Option<Box<Leadership>>,
     pub(crate) origins: origins::Origins,
     republisher: republish::Republisher,
+    pub(crate) purges: purges::Purges,
     reads: Reads,
     server: Server,
     scrub: ScrubState,
@@ -350,6 +352,7 @@ impl Stream {
             leadership: None,
             origins: origins::Origins::default(),
             republisher: republish::Republisher::default(),
+            purges: purges::Purges::default(),
             reads: Reads::default(),
             server: Server::new(group),
             scrub: ScrubState::default(),

@@ -35,13 +35,24 @@ pub enum TransformError {
     #[error("invalid mapping destination: invalid transform")]
     Space,
     /// A destination token is invalid.
-    #[error("invalid mapping destination: {kind} in {token}")]
+    #[error("invalid mapping destination: {}", describe(*.kind, .token))]
     Token {
         /// The token, followed by the wildcard index if that is out of range.
         token: String,
         /// The cause.
         kind: TokenError,
     },
+}
+
+fn describe(kind: TokenError, token: &str) -> String {
+    match kind {
+        _ if token.is_empty() => alloc::format!("{kind}"),
+        // nats-server has these functions only in the mappings of accounts.
+        TokenError::UnknownFunction if token.contains("account-hash") => {
+            alloc::format!("function is not available in this context in {token}")
+        }
+        _ => alloc::format!("{kind} in {token}"),
+    }
 }
 
 /// The reason a destination token is invalid.

@@ -96,7 +96,12 @@ fn what_cannot_be_applied_is_refused_in_upstreams_words() {
         ("foo.*", "bar.*", "invalid subject"),
         ("foo.*", "bar.$1.>", "invalid subject"),
         ("foo.>", "bar.baz", "invalid subject"),
-        ("foo.*", "bar..$1", "invalid transform in "),
+        ("foo.*", "bar..$1", "invalid transform"),
+        (
+            "foo.*",
+            "{{account-hash()}}",
+            "function is not available in this context in {{account-hash()}}",
+        ),
         ("foo.>", "bar.>.$1", "invalid transform in $1"),
         ("foo.*", "a b", "invalid transform"),
         ("foo.*", "bar.$2", "wildcard index out of range in $2: [2]"),

@@ -542,3 +542,15 @@ fn a_restore_checks_dead_letter_subjects_against_the_users_rules() {
         );
     }
 }
+
+#[test]
+fn endless_padding_is_refused() {
+    let mut reader = BackupReader::default();
+    reader.push(b"\xff\x06\0\0S2sTwO");
+    for _ in 0..9 {
+        reader.push(b"\xfe\0\0\x10");
+        reader.push(&vec![0; 1 << 20]);
+    }
+    let error = reader.next_entry(&Default::default()).expect_err("it has no data");
+    assert!(error.fault.contains("size limit"), "{error}");
+}

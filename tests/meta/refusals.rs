@@ -143,6 +143,7 @@ fn stream_requests_are_refused_with_nats_server_codes() {
         ("STREAM.CREATE.S", r#"{"name":"S","num_replicas":5}"#, Some(10005)),
         ("STREAM.CREATE.S", r#"{"name":"S","max_msgs":-2,"pedantic":true}"#, Some(10157)),
         ("STREAM.CREATE.S", r#"{"name":"S","max_msg_size":-2,"pedantic":true}"#, Some(10157)),
+        ("STREAM.CREATE.S", r#"{"name":"S","sources":[null]}"#, Some(10141)),
         ("STREAM.CREATE.S", r#"{"name":"S","max_age":5}"#, Some(10052)),
         ("STREAM.CREATE.S", r#"{"name":"S","subjects":["a","a"]}"#, Some(10052)),
         ("STREAM.CREATE.S", r#"{"name":"S","subjects":["a.*","a.b"]}"#, Some(10052)),
@@ -337,5 +338,23 @@ proptest! {
         }
         servers.restart();
         prop_assert_eq!(&servers.complaints, &[""; 0]);
+    }
+}
+
+#[test]
+fn a_single_server_names_what_it_lacks_instead_of_a_placement() {
+    let mut servers = Servers::serving_with(1, |_, options| {
+        let server = options.server.insert(Default::default());
+        [server.memory, server.disk] = [jetwake::ids::ByteCount::new(1 << 20); 2];
+    });
+    servers.wait(jetwake::time::Duration::from_secs(5));
+    servers.js("STREAM.CREATE.T", r#"{"name":"T"}"#);
+    for (subject, body, code) in [
+        ("STREAM.CREATE.S", r#"{"name":"S","num_replicas":3}"#, 10074),
+        ("STREAM.UPDATE.T", r#"{"name":"T","num_replicas":3}"#, 10074),
+        ("STREAM.CREATE.S", r#"{"name":"S","max_bytes":2000000}"#, 10047),
+        ("STREAM.CREATE.S", r#"{"name":"S","max_bytes":2000000,"storage":"memory"}"#, 10028),
+    ] {
+        assert_eq!(servers.js(subject, body)["error"]["err_code"], code, "{body}");
     }
 }

@@ -496,3 +496,12 @@ fn stream_info_waits_for_the_removals_that_a_publish_or_an_update_has_made_due()
         assert_eq!(json(&servers.received("_INFO")[0])["state"]["messages"], u64::from(!is_update));
     }
 }
+
+#[test]
+fn a_consumer_that_grows_for_interest_retention_states_its_new_replicas() {
+    let mut servers = with_stream("limits");
+    servers.js_consumer("S", "C", json!({ "num_replicas": 1 }));
+    configure(&mut servers, "UPDATE", "interest", 3);
+    servers.wait(Duration::from_secs(10));
+    assert_eq!(servers.js("CONSUMER.INFO.S.C", "")["config"]["num_replicas"], 3);
+}

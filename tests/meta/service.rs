@@ -308,6 +308,14 @@ fn leaders_step_down_for_the_preferred_server() {
             servers.wait(SECOND);
             assert_eq!(leader(&servers), Some((before + step) % 3), "{subject}");
         }
+        // Without a preference, every server has its turn.
+        let mut leaders = [(); 3].map(|()| {
+            servers.js(subject, "");
+            servers.wait(SECOND);
+            leader(&servers)
+        });
+        leaders.sort();
+        assert_eq!(leaders, [0, 1, 2].map(Some), "{subject}");
     }
 }
 
@@ -549,4 +557,28 @@ fn without_a_meta_group_one_node_lists_the_streams_while_the_first_has_no_leader
     assert_eq!(code(&servers.js("STREAM.PURGE.A", "")), Some(10008));
     assert_eq!(servers.js("STREAM.INFO.A", "")["config"]["name"], "A");
     servers.wait(SECOND * 5);
+}
+
+#[test]
+fn stream_info_shows_a_leaving_server_for_as_long_as_it_is_assigned() {
+    let mut servers = Servers::serving(3);
+    servers.js_create(json!({"name": "S", "num_replicas": 3}));
+    let leader = servers.await_stream_leader("S").0;
+    servers.transfer_meta(servers.others(leader)[0]);
+    servers.delay_meta(leader);
+    servers.client_send(
+        "$JS.API.STREAM.UPDATE.S",
+        "unheard",
+        "",
+        r#"{"name":"S","num_replicas":2}"#,
+    );
+    for _ in 0..50 {
+        if servers.assigned(leader, "S").is_some_and(|it| it.config.num_replicas == 3) {
+            servers.let_one_of_meta_arrive();
+        }
+        servers.wait(SECOND / 20);
+    }
+    assert_eq!(servers.members_of_stream("S"), Some(2));
+    let info = servers.js("STREAM.INFO.S", "");
+    assert_eq!(info["cluster"]["replicas"].as_array().map(Vec::len), Some(2), "{info}");
 }

@@ -40,8 +40,8 @@ pub struct Request {
 pub(crate) struct Tickets {
     /// Separate from the router's generator, whose choices clients can observe.
     random: Random,
-    /// Each ticket with the operator's reply subject.
-    open: VecDeque<(Vec<u8>, Vec<u8>)>,
+    /// Each ticket with the operator's reply subject, and whether every server responds to it.
+    open: VecDeque<(Vec<u8>, Vec<u8>, bool)>,
     /// The number of subjects made without the generator.
     made: u64,
 }
@@ -65,17 +65,24 @@ impl Tickets {
             .concat()
     }
 
-    fn issue(&mut self, reply: &[u8]) -> Vec<u8> {
+    fn issue(&mut self, request: &Message<'_>) -> Vec<u8> {
         let digits = format!("{:016x}{:016x}", self.random.bits(), self.random.bits());
         let ticket = [TICKET, digits.as_bytes()].concat();
         self.open.truncate(MAX_TICKETS - 1);
-        self.open.push_front((ticket.clone(), reply.into()));
+        self.open.push_front((
+            ticket.clone(),
+            request.reply.into(),
+            request.subject == b"$JS.API.META.RESCUE",
+        ));
         ticket
     }
 
     fn redeem(&mut self, ticket: &[u8]) -> Option<Vec<u8>> {
-        let position = self.open.iter().position(|(open, _)| open == ticket)?;
-        self.open.remove(position).map(|(_, reply)| reply)
+        let position = self.open.iter().position(|(open, ..)| open == ticket)?;
+        match &self.open[position] {
+            (_, reply, true) => Some(reply.clone()),
+            _ => self.open.remove(position).map(|(_, reply, _)| reply),
+        }
     }
 }
 
@@ -99,7 +106,7 @@ impl Router {
         origin: Origin<'_>,
         message: Message<'_>,
     ) -> bool {
-        let (to, reply) = (message.subject, &self.tickets.issue(message.reply));
+        let (to, reply) = (message.subject, &self.tickets.issue(&message));
         let named =
             named_account(to).and_then(|name| self.accounts.configured(str::from_utf8(name).ok()?));
         let named = named.filter(|space| self.accounts.served_as(*space).is_some());

@@ -414,6 +414,12 @@ fn only_the_response_to_an_operators_request_enters_the_system_account() {
         mesh.perform(1, &ClientCommand::Publish(message(&ticket)));
     }
     assert_eq!([mesh.read(system), mesh.read(application)], ["MSG r 1 0||", ""]);
+    assert_eq!(mesh.say(system, "PUB $JS.API.META.RESCUE r 0||"), "");
+    let ticket = mesh.node_messages(1).remove(0).reply;
+    for node in 0..2 {
+        mesh.perform(node, &ClientCommand::Publish(message(&ticket)));
+    }
+    assert_eq!(mesh.read(system), "MSG r 1 0||MSG r 1 0||", "every server responds to a rescue");
 }
 
 #[test]

@@ -41,6 +41,11 @@ async fn a_client_of_one_server_survives_its_kill_and_a_lame_duck() {
     for index in 0..3 {
         let urls = async || servers.get(index, "/varz").await.1["connect_urls"][2].is_string();
         eventually("all routes", urls).await;
+        let lists_others = async || {
+            let meta = servers.get(index, "/jsz").await.1["meta_cluster"].take();
+            meta["leader"].is_string() && meta["replicas"].as_array().map(Vec::len) == Some(2)
+        };
+        eventually("the other members in /jsz", lists_others).await;
     }
     let (client, other) = (servers.client(0).await, servers.client(1).await);
     let (mut requests, responder) =

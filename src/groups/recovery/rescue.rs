@@ -237,10 +237,13 @@ impl Rescues {
                 list.undecided = list.undecided.saturating_add(core::mem::take(&mut list.waiting));
             }
             let is_futile = survey.confirm && survey.list.groups.is_empty();
+            let why = match groups.meta_group().and_then(|meta| meta.raft.leader()) {
+                Some(_) => "raft: leader is known, and no group is stuck",
+                None => "no group is stuck",
+            };
             let response = Response {
                 kind: ResponseType::MetaRescue,
-                error: is_futile
-                    .then(|| ApiError::CLUSTER_RESCUE.with(&[("err", &"no group is stuck")])),
+                error: is_futile.then(|| ApiError::CLUSTER_RESCUE.with(&[("err", &why)])),
                 server: &groups.config.name,
                 server_id: groups.me.to_string(),
                 list: &survey.list,

@@ -121,7 +121,12 @@ pub(super) fn serve_step_down(
             let why = format!("no replacement peer is fit: {why}");
             return Err(ApiError::CLUSTER_NO_PEERS.with(&[("err", &why)]));
         }
-        groups.with(id, |group, context| _ = group.raft.step_down(context, to));
+        // Repeated requests pass the leadership round, so that every member has a turn.
+        let to = to.or(others.iter().copied().max_by_key(|peer| (*peer < groups.me, *peer)));
+        groups.with(id, |group, context| {
+            group.raft.flush(context);
+            _ = group.raft.step_down(context, to);
+        });
     }
     link.respond(groups, &message.reply, kind, ApiResponse::success(kind).to_bytes());
     Ok(())

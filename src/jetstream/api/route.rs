@@ -297,6 +297,7 @@ fn serve(
         // The consumer's leader has its own subscriptions for these.
         T::ConsumerReset | T::ConsumerUnpin => Ok(()),
         T::StreamLeaderStepDown | T::ConsumerLeaderStepDown | T::MetaLeaderStepDown => {
+            parts.delivery.prepare_step_down(groups, &mut parts.link, group);
             serve_step_down(groups, &mut parts.link, group, call.kind, message)
         }
         T::MetaServerRemove => serve_server_removal(groups, &mut parts.link, group, message),

@@ -361,7 +361,10 @@ impl Acks {
 /// Proposes the acknowledgement of a message, if it is pending or exhausted.
 pub(super) fn propose_ack(turn: &mut Turn<'_>, stream: Sequence) {
     let state = turn.consumer.projected();
+    let covers_all = turn.consumer.config().ack_policy != AckPolicy::Explicit
+        && state.pending.keys().next_back() == Some(&stream);
     let first = match state.pending.get(&stream) {
+        Some(_) if covers_all => state.delivered.consumer,
         Some(pending) => pending.sequence,
         None if state.redelivered.contains_key(&stream) => Sequence::ZERO,
         None => return,

@@ -113,6 +113,8 @@ pub(super) struct Dispatcher {
     pub(super) delivered: SequencePair,
     /// Whether a client has asked or been served since the consumer last skipped ahead.
     pub(super) may_skip: bool,
+    /// The end of the stream when the consumer last skipped ahead.
+    skipped: Sequence,
     /// The time of the last activity of a client.
     pub(super) active: Time,
     /// The wall-clock times of the last delivery and the last acknowledgement.
@@ -161,6 +163,7 @@ impl Dispatcher {
             pacing: Pacing::default(),
             delivered: SequencePair::default(),
             may_skip: false,
+            skipped: Sequence::ZERO,
             active: now,
             last_delivery: None,
             last_ack: None,
@@ -204,8 +207,9 @@ impl Dispatcher {
         };
         let idle = matches!(stop, Stop::Drained | Stop::Ineligible | Stop::Paused(_));
         let lagging = idle && self.pulls.end_no_wait(turn, &mut self.outgoing);
+        let passed = self.passed();
         if let Some(push) = &mut self.push {
-            push.send_heartbeat(turn, &mut self.outgoing, self.delivered);
+            push.send_heartbeat(turn, &mut self.outgoing, passed);
         }
         self.outgoing.release(turn);
         self.awaits = match stop {
@@ -254,10 +258,14 @@ impl Dispatcher {
 
     /// Sets up the reader, and proposes the starting position of a new consumer.
     fn position(&mut self, turn: &mut Turn<'_>) -> Result<(), Exhausted> {
-        let delivered = turn.consumer.projected().delivered;
-        if self.reader.is_some() && self.delivered == delivered {
+        if self.delivered != turn.consumer.projected().delivered {
+            self.skipped = Sequence::ZERO;
+        } else if self.reader.is_some() {
             return Ok(());
         }
+        // New filters do not apply to the messages that the consumer has passed.
+        self.record_skip(turn);
+        let delivered = turn.consumer.projected().delivered;
         (self.reader, self.delivered, turn.drained) = (None, delivered, false);
         let Some(Source { index, applied, required, is_applying: false, .. }) = turn.source else {
             return Ok(());
@@ -336,7 +344,8 @@ impl Dispatcher {
         if turn.is_connected() {
             let inboxes = self.inboxes.get_or_insert_with(|| Inboxes::inherit(turn));
             inboxes.sweep(turn, &self.pulls);
-            self.pulls.run_timers(turn, &mut self.outgoing, self.delivered);
+            let passed = self.passed();
+            self.pulls.run_timers(turn, &mut self.outgoing, passed);
         }
         if self.reader.is_some() && core::mem::take(&mut self.has_new_subscriber) {
             self.apply_held(turn);
@@ -403,9 +412,25 @@ impl Dispatcher {
             && self.reader.as_mut().is_some_and(|reader| reader.undelivered(turn, index) == Ok(0))
             && turn.has_room()
         {
-            turn.propose(&ConsumerOp::Skip { stream: index.last().next() });
-            self.delivered = turn.consumer.projected().delivered;
+            self.skipped = index.last();
+            // As in nats-server, the info of a single replica stays at its last delivery.
+            if !turn.is_alone() {
+                self.record_skip(turn);
+                self.delivered = turn.consumer.projected().delivered;
+            }
         }
+    }
+
+    fn record_skip(&mut self, turn: &mut Turn<'_>) {
+        let last = core::mem::take(&mut self.skipped);
+        if last > turn.consumer.projected().delivered.stream && turn.has_room() {
+            turn.propose(&ConsumerOp::Skip { stream: last.next() });
+        }
+    }
+
+    /// The position that a heartbeat reports.
+    fn passed(&self) -> SequencePair {
+        SequencePair { stream: self.delivered.stream.max(self.skipped), ..self.delivered }
     }
 
     /// Whether all clients that ask for messages have too much unsent output.
@@ -666,7 +691,9 @@ impl Dispatcher {
             undelivered: reader.map_or(before.undelivered, |(reader, source)| {
                 reader.undelivered_now(source.index)
             }),
-            removed: source.map_or(before.removed, |source| source.index.first().previous()),
+            removed: source.map_or(before.removed, |source| {
+                source.index.first().previous().max(source.stream.purges.through(&self.filters))
+            }),
             excluded: self.acks.keys.as_ref().map_or(0, Keys::excluded),
             waiting: self.pulls.len(),
             bound: self.push.as_ref().is_some_and(|push| push.bound),
@@ -680,7 +707,7 @@ impl Dispatcher {
     pub(super) fn restart(&mut self, turn: &mut Turn<'_>, index: &StreamIndex, from: Sequence) {
         self.reader = Some(Reader::start_at(turn.consumer.config(), index, from));
         (self.delivered, self.acks) = (turn.consumer.projected().delivered, Acks::default());
-        (self.last_delivery, self.last_ack) = (None, None);
+        (self.last_delivery, self.last_ack, self.skipped) = (None, None, Sequence::ZERO);
         self.push.iter_mut().for_each(Push::restart_flow);
     }
 }

@@ -52,12 +52,22 @@ impl Inboxes {
 
     /// Removes the inboxes that no request has used for a whole interval.
     pub(super) fn sweep(&mut self, turn: &mut Turn<'_>, pulls: &Pulls) {
-        if self.sweep_at.is_none_or(|at| at > turn.context.now) {
-            return;
+        if self.sweep_at.is_some_and(|at| at <= turn.context.now) {
+            self.keep(turn, pulls.inboxes(), true);
         }
-        let waiting: BTreeSet<&Bytes> = pulls.inboxes().collect();
+    }
+
+    /// Removes all inboxes but the waiting ones and, with `recent`, those used since the last call.
+    pub(super) fn keep<'a>(
+        &mut self,
+        turn: &mut Turn<'_>,
+        waiting: impl Iterator<Item = &'a Bytes>,
+        recent: bool,
+    ) {
+        let waiting: BTreeSet<&Bytes> = waiting.collect();
         self.recorded.retain(|inbox, used| {
-            let keep = core::mem::take(used) || waiting.contains(inbox) || !turn.has_room();
+            let keep =
+                core::mem::take(used) && recent || waiting.contains(inbox) || !turn.has_room();
             if !keep {
                 turn.propose(&ConsumerOp::RemovePendingRequest { reply: inbox.clone() });
             }

@@ -228,6 +228,20 @@ impl Delivery {
         }
     }
 
+    /// Proposes what a consumer's next leader should know: the held acks, and which pulls have ended.
+    pub(super) fn prepare_step_down(&mut self, groups: &mut Groups, link: &mut Link, id: GroupId) {
+        self.dispatch(groups, link, id, &mut |dispatcher, turn| {
+            dispatcher.apply_held(turn);
+            if let Some(inboxes) = &mut dispatcher.inboxes {
+                inboxes.keep(
+                    turn,
+                    dispatcher.pulls.inboxes().chain(dispatcher.outgoing.inboxes()),
+                    false,
+                );
+            }
+        });
+    }
+
     /// Brings a consumer's live info up to date, if this node delivers its messages.
     pub(super) fn refresh_consumer(&mut self, groups: &mut Groups, link: &mut Link, id: GroupId) {
         if self.dispatch(groups, link, id, &mut Dispatcher::report) {

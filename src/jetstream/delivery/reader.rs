@@ -107,7 +107,8 @@ impl Reader {
         turn: &mut Turn<'_>,
         index: &StreamIndex,
     ) -> Result<Sequence, Exhausted> {
-        if turn.consumer.config().deliver_policy == DeliverPolicy::LastPerSubject
+        if let DeliverPolicy::LastPerSubject | DeliverPolicy::ByStartTime =
+            turn.consumer.config().deliver_policy
             && let [found] = turn.search(|it| self.cursor.peek(index, (Sequence::ZERO, 1), it))?[..]
         {
             self.cursor.advance(index, found.previous());

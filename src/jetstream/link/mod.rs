@@ -229,7 +229,8 @@ impl Link {
         let assigned = groups.assignment(&self.stream_key(&info.config.name));
         if let Some(assigned) = assigned.filter(|_| groups.assigned.stream_of(id).is_some()) {
             info.state.consumer_count = assigned.consumers().len() as i64;
-            let peers = assigned.assignment.group.staying(info.config.num_replicas);
+            // A server that has left counts until the meta group knows, and accepts the next move.
+            let peers = &assigned.assignment.group.peers;
             info.cluster.iter_mut().for_each(|cluster| add_joining(cluster, peers, &groups.peers));
         }
         Ok(info)

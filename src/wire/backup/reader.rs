@@ -26,6 +26,8 @@ const MAX_HEAD: usize = 50;
 const MAX_FIELD: u64 = u16::MAX as u64;
 /// The highest sequence that a consumer's state can refer to.
 const MAX_SEQUENCE: u64 = i64::MAX.unsigned_abs();
+/// Maximum bytes of chunks without data at the start.
+const MAX_PADDING: u64 = 8 << 20;
 /// The first file in the tar archive of a nats-server before 2.15.
 const OLD_FORMAT: &[u8] = b"meta.inf";
 
@@ -169,6 +171,9 @@ impl BackupReader {
     /// Takes the next entry from the decompressed bytes, if all of it is there.
     fn entry(&mut self, limits: &Limits) -> Result<Option<BackupEntry>, String> {
         match (self.place, self.plain.get(..MAGIC.len())) {
+            (Place::Start, None) if self.length - self.input.len() as u64 > MAX_PADDING => {
+                return Err(format!("the padding exceeds the size limit of {MAX_PADDING} bytes"));
+            }
             (Place::Start, None) => return Ok(None),
             (Place::Start, Some(MAGIC)) => {
                 self.plain.advance(MAGIC.len());
@@ -181,7 +186,9 @@ impl BackupReader {
                         .into(),
                 );
             }
-            (Place::Start, _) => return Err("not a stream's backup: expected NATSARC1".into()),
+            (Place::Start, _) => {
+                return Err("not a stream's backup: unexpected start, expected NATSARC1".into());
+            }
             (Place::End, _) if !self.plain.is_empty() => return Err("unexpected data".into()),
             _ => {}
         }

@@ -155,3 +155,15 @@ fn the_end_of_a_pause_is_announced_once_also_by_the_next_leader() {
         event ADVISORY.CONSUMER.PAUSE => {"count":1,"paused":false}"#,
     );
 }
+
+#[test]
+fn a_completed_pull_gets_no_status_when_the_leader_steps_down() {
+    Client::new().script(
+        "consumer {}
+        publish a
+        pull a 1 => a:1 #1 +0
+        pull b 1
+        api CONSUMER.LEADER.STEPDOWN.S.C
+        wait 1000 => b:409 Leadership Change",
+    );
+}

@@ -5,6 +5,7 @@ mod acks;
 mod failures;
 mod keys;
 mod letters;
+mod positions;
 mod pulls;
 mod pushes;
 mod starts;

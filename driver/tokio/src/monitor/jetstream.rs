@@ -31,6 +31,8 @@ pub(crate) struct Replica {
     /// `STREAM` or `STREAM.CONSUMER`, after `ACCOUNT/` outside the global account.
     pub(crate) name: String,
     pub(crate) leads: bool,
+    /// The name of this node.
+    pub(crate) server: String,
     /// The time at which a client created the stream or consumer.
     pub(crate) created: Option<GoTime>,
     pub(crate) members: usize,
@@ -49,6 +51,16 @@ impl Replica {
         let mut info = info.unwrap_or_else(|| json!({}));
         if let Some(created) = self.created {
             info["created"] = json!(created);
+        }
+        if !self.leads && info["cluster"]["leader"].is_string() {
+            // A follower hears only from the leader.
+            let members = info["jetwake"]["members"].as_array().into_iter().flatten();
+            let others = members.filter_map(Value::as_str).filter(|name| *name != self.server);
+            let describe = |name| {
+                let peer = jetwake::ids::PeerId::from_name(name).to_string();
+                json!({ "name": name, "current": info["cluster"]["leader"] == name, "active": 0, "peer": peer })
+            };
+            info["cluster"]["replicas"] = others.map(describe).collect();
         }
         if let Some((stream, _)) =
             self.split_name().1.split_once('.').filter(|_| self.kind == Kind::Consumer)
@@ -105,7 +117,7 @@ impl JetStreamSample {
             .map(|name| jetwake::ids::PeerId::from_name(name).to_string());
         json!({
             "name": about.cluster, "leader": cluster["leader"], "peer": peer,
-            "replicas": if meta.leads { &cluster["replicas"] } else { &Value::Null },
+            "replicas": cluster["replicas"],
             "cluster_size": meta.members, "quorum_needed": meta.members / 2 + 1, "pending": 0,
         })
     }

@@ -295,6 +295,7 @@ impl<S: Storage> Runtime<S> {
                 kind: named.kind,
                 name: named.name.clone(),
                 leads,
+                server: self.node.config().name.clone(),
                 created: self.created(id),
                 members,
                 info,
