@@ -5,6 +5,7 @@
 //! own stream names. No script runs twice to reach a verdict.
 
 mod draw;
+mod leaders;
 mod run;
 mod script;
 mod view;
@@ -75,8 +76,8 @@ impl Systems {
 async fn differences(scripts: &[Script], patience: Duration) -> Vec<Option<Difference>> {
     let mut found = Vec::new();
     for batch in scripts.chunks(BATCH) {
-        let moves = batch.iter().flat_map(|script| &script.0).any(|step| step.verb == "move");
-        let mut systems = Systems::start(1 + usize::from(moves)).expect("Go was found before");
+        let nodes = batch.iter().map(Script::nodes).max().unwrap_or(1);
+        let mut systems = Systems::start(nodes).expect("Go was found before");
         let runs = batch.iter().enumerate().map(|(id, script)| Run::new(id, script, patience));
         let mut runs: Vec<_> = runs.collect();
         loop {
@@ -178,14 +179,14 @@ async fn a_difference_shrinks_to_the_steps_and_options_that_cause_it() {
     if super::bed::server_program().is_none() {
         return;
     }
-    // A standalone server refuses replicas with another error than a cluster that is too small.
+    // A standalone server ignores a placement that it does not satisfy.
     let script = Script::parse(
         r#"stream @A {"subjects":["@A.*"]}
            publish @A {"to":"x"}
-           stream @B {"max_msgs":3,"num_replicas":3}
+           stream @B {"max_msgs":3,"placement":{"tags":["none"]}}
            publish @A {"to":"y"}"#,
     );
     let found = differences(std::slice::from_ref(&script), PATIENCE).await.remove(0);
     let (script, _) = shrink(script, found.expect("a difference")).await;
-    assert_eq!(script.0, Script::parse(r#"stream @B {"num_replicas":3}"#).0);
+    assert_eq!(script.0, Script::parse(r#"stream @B {"placement":{"tags":["none"]}}"#).0);
 }

@@ -55,6 +55,8 @@ pub(super) fn script(seed: u64) -> Script {
     }
     if draw.one_in(3) {
         draw.administration();
+    } else if draw.one_in(2) {
+        draw.elections();
     }
     draw.script
 }
@@ -162,6 +164,17 @@ impl Draw {
                 self.push("publish", "@P", json!({"to": to}));
             }
             next = self.scatter(next);
+        }
+    }
+
+    /// Adds changes of leader, each for the target of the step before it.
+    fn elections(&mut self) {
+        for step in std::mem::take(&mut self.script.0) {
+            let target = step.target.clone();
+            self.script.0.push(step);
+            if !target.is_empty() && self.one_in(4) {
+                self.push("elect", &target, json!({}));
+            }
         }
     }
 

@@ -9,6 +9,7 @@ use futures_util::StreamExt;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::leaders::{elect, move_stream};
 use super::script::{Script, Step};
 use super::view::{View, api, number, request};
 use crate::bed::PATIENCE;
@@ -90,49 +91,12 @@ async fn fast_batch(
     }
 }
 
-/// Moves a stream to jetwake's other node, or cancels that at once, and waits until the stream and
-/// its consumers each have one replica again.
-async fn move_stream(
-    client: &Client,
-    stream: &str,
-    view: &View,
-    cancel: bool,
-) -> Result<(), Value> {
-    const NOT_MOVING: u64 = 10129;
-    let nothing = &json!({});
-    let infos = view.consumers.keys().map(|name| format!("CONSUMER.INFO.{stream}.{name}"));
-    let infos: Vec<_> = infos.chain([format!("STREAM.INFO.{stream}")]).collect();
-    let before = api(client, &format!("STREAM.INFO.{stream}"), nothing).await?;
-    api(client, &format!("ACCOUNT.STREAM.MOVE.$G.{stream}"), nothing).await?;
-    if cancel {
-        let cancelled =
-            api(client, &format!("ACCOUNT.STREAM.CANCEL_MOVE.$G.{stream}"), nothing).await;
-        cancelled.err().filter(|error| error["err_code"] != NOT_MOVING).map_or(Ok(()), Err)?;
-    }
-    let start = Instant::now();
-    while start.elapsed() < PATIENCE {
-        sleep(Duration::from_millis(200)).await;
-        let mut hosts = BTreeSet::new();
-        for subject in &infos {
-            // A request that arrives while the leader changes may get no response.
-            let info = timeout(Duration::from_secs(2), api(client, subject, nothing)).await;
-            let info = info.ok().and_then(Result::ok).unwrap_or_default();
-            let is_alone = info["cluster"]["replicas"].as_array().is_none_or(Vec::is_empty);
-            hosts.insert(info["cluster"]["leader"].as_str().filter(|_| is_alone).map(String::from));
-        }
-        if let [Some(host)] = Vec::from_iter(&hosts)[..]
-            && (cancel || before["cluster"]["leader"] != **host)
-        {
-            return Ok(());
-        }
-    }
-    Err(json!({"err_code": "the move does not end"}))
-}
-
 /// One system, as the script's client knows it.
 #[derive(Default)]
 struct Side {
     is_real: bool,
+    /// Whether its streams have three replicas.
+    is_replicated: bool,
     /// The configurations as the client sent them.
     configs: BTreeMap<String, Value>,
     /// A stream's name sorts after those of its origins.
@@ -176,10 +140,16 @@ impl Side {
                 for (name, value) in options.as_object().into_iter().flatten() {
                     config[name] = value.clone();
                 }
+                if self.is_replicated {
+                    config["num_replicas"] = 3.into();
+                }
                 let action = if verb == "stream" { "CREATE" } else { "UPDATE" };
                 let mut info = api(client, &format!("STREAM.{action}.{stream}"), &config).await?;
                 self.configs.insert(stream.into(), config);
                 self.views.entry(stream.into()).or_default();
+                if self.is_replicated && info["config"]["num_replicas"] == 3 {
+                    info["config"]["num_replicas"] = 1.into();
+                }
                 info["config"]["metadata"].take();
                 Ok(info["config"].take())
             }
@@ -199,7 +169,15 @@ impl Side {
                 let ack = request(client, subject, message).await;
                 ack.get("error").cloned().map_or(Ok(ack), Err)
             }
-            "move" if self.is_real => Ok(true.into()),
+            "move" | "elect" if self.is_real => Ok(true.into()),
+            "elect" => {
+                self.views
+                    .entry(stream.into())
+                    .or_default()
+                    .messages
+                    .retain(|_, _| !consumer.is_empty());
+                elect(client, target).await.map(|()| true.into())
+            }
             "move" => {
                 move_stream(client, stream, &self.views[stream], options["cancel"] == true).await?;
                 self.views.entry(stream.into()).or_default().messages.clear();
@@ -424,7 +402,11 @@ impl Run {
         // Names count towards byte limits, so all have the same length.
         let named = |step: &Step| Step::parse(&step.to_string().replace('@', &format!("S{id:02}")));
         let steps = script.0.iter().map(named).collect();
-        let sides = [true, false].map(|is_real| Side { is_real, ..Side::default() });
+        let sides = [true, false].map(|is_real| Side {
+            is_real,
+            is_replicated: !is_real && script.nodes() == 3,
+            ..Side::default()
+        });
         Self { steps, next: 0, patience, sides, difference: None }
     }
 

@@ -46,6 +46,12 @@ impl Script {
         Self(lines.map(Step::parse).collect())
     }
 
+    /// The number of jetwake's nodes that it needs.
+    pub(super) fn nodes(&self) -> usize {
+        let has = |verb| self.0.iter().any(|step| step.verb == verb);
+        if has("elect") { 3 } else { 1 + usize::from(has("move")) }
+    }
+
     /// Everything that can be removed: the steps, last first, and then their options.
     pub(super) fn parts(&self) -> Vec<Part> {
         let options = self.0.iter().enumerate().flat_map(|(index, step)| {
