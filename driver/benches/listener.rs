@@ -1,68 +1,21 @@
 //! The processor time of a publish with few and many queue members, rules and accounts, and the memory
 //! of 500,000 subscriptions. Linux only. `NATS_SERVER` names a nats-server to measure as well.
 
-use std::io::{BufRead, BufReader, Result, Write};
-use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+mod server;
+
+use std::io::Result;
 use std::time::Duration;
+
+use self::server::Server;
 
 const BATCH: usize = 1_000;
 const BATCHES: usize = 500;
 
-/// A server, and a connection of the user `u0`.
-struct Server {
-    process: Child,
-    client: BufReader<TcpStream>,
-    _dir: tempfile::TempDir,
-}
-
 impl Server {
-    fn start(program: &[&str], accounts: usize, rules: usize) -> Result<Self> {
-        let (dir, address) =
-            (tempfile::tempdir()?, TcpListener::bind("127.0.0.1:0")?.local_addr()?);
-        let rules: String = (0..rules).map(|at| format!("'d.{at}.>', ")).collect();
-        let account = |at| {
-            let user =
-                format!("user: u{at}, password: p, permissions {{ publish: [{rules}'$JS.>'] }}");
-            format!("A{at} {{ jetstream: enabled, users: [{{ {user} }}] }}\n")
-        };
-        let accounts: String = (0..accounts).map(account).collect();
-        let text = format!(
-            "listen: {address}\njetstream {{ store_dir: data }}\naccounts {{\n{accounts}}}\n"
-        );
-        std::fs::write(dir.path().join("conf"), text)?;
-        let mut command = Command::new(program[0]);
-        command.args(&program[1..]).args(["-c", "conf"]).current_dir(&dir);
-        let process = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-        std::thread::sleep(Duration::from_secs(2));
-        let mut server =
-            Self { process, client: BufReader::new(TcpStream::connect(address)?), _dir: dir };
-        server.ask(r#"CONNECT {"user":"u0","pass":"p","verbose":false}|SUB r r|PING|"#, "PONG")?;
-        Ok(server)
-    }
-
-    /// Sends a text with `|` for a line end, and reads up to a line that contains `expected`.
-    fn ask(&mut self, text: &str, expected: &str) -> Result<()> {
-        self.client.get_mut().write_all(text.replace('|', "\r\n").as_bytes())?;
-        let mut line = String::new();
-        while !line.contains(expected) {
-            line.clear();
-            let is_open = self.client.read_line(&mut line)? > 0;
-            assert!(is_open && !line.starts_with("-ERR") && !line.contains("err_code"), "{line}");
-        }
-        Ok(())
-    }
-
     /// The nanoseconds for which the server's threads have run.
     fn processor_time(&self) -> Result<usize> {
         let threads = std::fs::read_dir(format!("/proc/{}/task", self.process.id()))?;
         threads.map(|it| Ok(number(&std::fs::read_to_string(it?.path().join("schedstat"))?))).sum()
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = (self.process.kill(), self.process.wait());
     }
 }
 
@@ -86,7 +39,7 @@ fn cost(program: &[&str], kind: &str, count: usize) -> Result<usize> {
     };
     let batch = format!("PUB d.{}.a 1|x|", of("rules") - 1).repeat(BATCH) + end;
     let before = server.processor_time()?;
-    (0..BATCHES).try_for_each(|_| server.ask(&batch, expected))?;
+    (0..BATCHES).try_for_each(|_| server.ask(&batch, expected).map(drop))?;
     Ok((server.processor_time()? - before) / (BATCH * BATCHES))
 }
 
