@@ -10,6 +10,7 @@ use super::stream_check::is_valid_name;
 pub use crate::config::ConsumerBounds;
 use crate::internal::filter_tree::{FilterTree, any_collide};
 use crate::subject::{is_subset, is_valid_filter, is_valid_publish};
+use crate::subject_transform::Transform;
 use crate::wire::{
     AckPolicy, ApiError, ConsumerConfig, DeliverPolicy, MAX_NAME_LEN, PriorityPolicy,
     RetentionPolicy, StreamConfig,
@@ -338,7 +339,15 @@ fn check_start(config: &ConsumerConfig) -> Result<(), ApiError> {
 fn check_extensions(config: &ConsumerConfig, stream: &StreamConfig) -> Result<(), ApiError> {
     let is_forbidden = |subject: &str| {
         let matches = |filter: &str| is_subset(subject.as_bytes(), filter.as_bytes());
-        let is_wanted = filters(config).next().is_none() || filters(config).any(matches);
+        let transform = stream
+            .subject_transform
+            .as_ref()
+            .and_then(|it| Transform::new(&it.src, &it.dest).ok()?);
+        let stored = transform.and_then(|it| it.apply(subject.as_bytes(), 0).ok()?);
+        let selects = |filter: &str| {
+            is_subset(stored.as_deref().unwrap_or(subject.as_bytes()), filter.as_bytes())
+        };
+        let is_wanted = filters(config).next().is_none() || filters(config).any(selects);
         is_reserved(subject) || is_wanted && stream.subjects.iter().any(|filter| matches(filter))
     };
     let invalid = |why: String| ApiError::CONSUMER_CREATE.with(&[("err", &why)]);

@@ -70,6 +70,11 @@ impl ConsumerState {
 }
 
 impl Extensions {
+    /// Whether the consumer has ever deferred a message or made a letter.
+    pub(crate) const fn is_used(&self) -> bool {
+        self.reordered || self.last_letter > 0
+    }
+
     /// Whether a message is among the letters.
     pub(crate) fn has_letter(&self, sequence: Sequence) -> bool {
         self.numbers.contains_key(&sequence) || self.parked.contains_key(&sequence)
@@ -122,7 +127,7 @@ impl Extensions {
     pub(super) fn prepend_to(&self, rest: Bytes) -> Bytes {
         let own = if self.dropped > 0 || !self.parked.is_empty() {
             postcard::to_allocvec(&(WITH_PARKED, self, &self.parked, self.dropped))
-        } else if self.reordered || self.last_letter > 0 {
+        } else if self.is_used() {
             postcard::to_allocvec(&(IN_SNAPSHOT, self))
         } else {
             return rest;

@@ -161,6 +161,7 @@ fn no_reader_gets_a_message_between_its_expiry_and_the_next_removal() {
 
 #[test]
 fn a_schedule_that_cannot_fire_is_refused() {
+    let batch = "Nats-Batch-Id: b\r\nNats-Batch-Sequence: 1\r\nNats-Batch-Commit: 1";
     let long = format!("s.{}", "x".repeat(100));
     for (config, subject, field, refusal) in [
         (json!({}), "s.1", "Nats-TTL: 5s", "before its first time"),
@@ -170,6 +171,8 @@ fn a_schedule_that_cannot_fire_is_refused() {
         (json!({ "max_msg_size": 120 }), &long, "A: b", "size exceeds"),
         (json!({ "max_msg_size": 120 }), "s.1", "A: b", ""),
         (json!({ "retention": "interest" }), "s.2", "A: b", "no consumer"),
+        (json!({ "retention": "interest", "allow_atomic": true }), "s.2", batch, "no consumer"),
+        (json!({ "max_bytes": 150 }), &long, "A: b", "maximum bytes"),
         (json!({ "retention": "interest" }), "s.1", "A: b", ""),
     ] {
         let mut servers = stream(1, config);
@@ -186,4 +189,38 @@ fn a_schedule_that_cannot_fire_is_refused() {
             "{response}"
         );
     }
+}
+
+#[test]
+fn the_last_live_message_of_a_subject_stands_in_for_an_expired_one() {
+    let mut servers = stream(1, json!({}));
+    publish(&mut servers, 1..2, "Value: live");
+    // The removal of this one starts a pause, in which the next expires.
+    publish(&mut servers, 2..3, "Nats-TTL: 1s");
+    publish(&mut servers, 1..2, "Nats-TTL: 1s");
+    servers.wait(Duration::from_millis(960));
+    servers.listen("in", "");
+    let get = |servers: &mut Servers, request: &str| {
+        servers.client_send("$JS.API.DIRECT.GET.S", "in", "", request);
+        let header = String::from_utf8_lossy(&servers.received("in")[0].header).into_owned();
+        assert!(header.contains("Value: live"), "{request}: {header}");
+    };
+    for request in
+        [r#"{"last_by_subj":"s.1"}"#, r#"{"last_by_subj":"s.*"}"#, r#"{"multi_last":["s.*"]}"#]
+    {
+        get(&mut servers, request);
+    }
+    assert_eq!(servers.stored(0, "S"), Some(2));
+
+    publish(&mut servers, 1..2, "Nats-TTL: 2s");
+    publish(
+        &mut servers,
+        3..4,
+        "Nats-Schedule: @every 30s|Nats-Schedule-Target: s.out|Nats-Schedule-Source: s.1",
+    );
+    servers.stop(0);
+    servers.wait(Duration::from_secs(40));
+    servers.start(0);
+    servers.wait(Duration::from_secs(10));
+    get(&mut servers, r#"{"last_by_subj":"s.out"}"#);
 }

@@ -145,6 +145,18 @@ impl Acks {
         self.has_checked_keys
     }
 
+    /// Defers a message until the consumer that claims it gives it up.
+    pub(super) fn leave_to_other(&mut self, turn: &mut Turn<'_>, stream: Sequence) {
+        if !turn.consumer.projected().is_deferred(stream) {
+            turn.propose(&ConsumerOp::Defer { stream });
+        }
+        self.due.remove(stream);
+        match &mut self.keys {
+            Some(keys) => keys.exclude(stream),
+            None => self.has_checked_keys = false,
+        }
+    }
+
     /// Makes dead letters of the messages that were exhausted before the consumer had those.
     fn check_letters(&mut self, turn: &mut Turn<'_>) {
         if core::mem::replace(&mut self.has_checked_letters, true)
@@ -183,6 +195,7 @@ impl Acks {
             // A client has not seen a deferred message, and is too late for a dead letter.
             if pending(turn, sequence).is_none()
                 && (turn.consumer.projected().is_deferred(sequence)
+                    || turn.consumer.extensions.has_letter(sequence)
                     || turn.consumer.config().dead_letter_subject().is_some())
             {
                 return;

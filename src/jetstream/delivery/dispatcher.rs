@@ -502,8 +502,7 @@ impl Dispatcher {
                 };
             }
         }
-        let (message, is_foreign) =
-            reader.peek(index, &self.acks.due, again).ok_or(Stop::Reading)?;
+        let message = reader.peek(index, &self.acks.due, again).ok_or(Stop::Reading)?;
         let age =
             turn.source.map_or(Age::Live, |it| it.stream.age_of(message, turn.context.wall_time()));
         let sequence = message.sequence;
@@ -512,16 +511,13 @@ impl Dispatcher {
         if age == Age::Overdue {
             return Err(Stop::Behind);
         }
-        if age == Age::Expired || is_foreign && is_first {
+        if age == Age::Expired || is_first && turn.is_claimed(sequence).ok_or(Stop::Behind)? {
             reader.take(now, index, again);
-            if !again {
-                turn.propose(&ConsumerOp::Skip { stream: sequence.next() });
-                self.delivered.stream = sequence;
-            } else if age == Age::Expired {
-                self.acks.release(turn, sequence);
-            } else {
-                self.acks.due.remove(sequence);
-                self.acks.keys.iter_mut().for_each(|keys| keys.exclude(sequence));
+            self.delivered.stream = self.delivered.stream.max(sequence);
+            match age {
+                Age::Live => self.acks.leave_to_other(turn, sequence),
+                _ if again => self.acks.release(turn, sequence),
+                _ => turn.propose(&ConsumerOp::Skip { stream: sequence.next() }),
             }
             return Ok(());
         }

@@ -37,8 +37,8 @@ pub(super) struct Keys {
     ready: BTreeSet<Sequence>,
     /// Those that are queued with the redeliveries.
     offered: BTreeSet<Sequence>,
-    /// Those that the filters no longer match. They stay deferred in a work queue, where an
-    /// acknowledgement would take them from the consumer that matches them now.
+    /// Those that the filters no longer match, or that another consumer claims. They stay deferred in a
+    /// work queue, where an acknowledgement would take them from that consumer.
     excluded: BTreeSet<Sequence>,
     /// The deliveries since that of the last new message.
     streak: u8,

@@ -11,6 +11,7 @@
 mod acks;
 mod announcer;
 mod capture;
+mod claims;
 mod dispatcher;
 mod held;
 mod inboxes;
@@ -46,14 +47,13 @@ use super::backup::Transfers;
 use super::link::{Link, is_foreign};
 use crate::cluster::assignments::Assignments;
 use crate::cluster::consumer_check::filters;
-use crate::command::Message;
 use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
 use crate::groups::invariants::check_sum;
 use crate::groups::journal::Bookmark;
 use crate::groups::timers::Timers;
-use crate::ids::{GroupId, Sequence};
+use crate::ids::GroupId;
 use crate::internal::client_link::Route;
 use crate::stream::Reader;
 use crate::time::Time;
@@ -82,8 +82,6 @@ pub(super) struct Delivery {
     /// For each stream that this node leads, the receipts that wait for a commit, by consumer, each with
     /// whether that consumer's node can read one.
     letters: BTreeMap<GroupId, BTreeMap<String, (LetterReceipt, bool)>>,
-    /// The local replicas of work queues' consumers that have dead letters.
-    with_letters: BTreeSet<GroupId>,
 }
 
 impl Delivery {
@@ -277,11 +275,7 @@ impl Delivery {
                 let index = group.and_then(Group::source).map(|source| source.index);
                 watch.wake(index, &mut self.due);
             }
-            let consumer = groups.consumer(id).filter(|it| it.released.is_of_work_queue());
-            match consumer.and_then(|it| it.extensions.dead().next()) {
-                Some(_) => self.with_letters.insert(id),
-                None => self.with_letters.remove(&id),
-            };
+            self.follow_claims(groups, id);
             self.collect_reads(groups, link, id);
             self.confirm_letters(groups, link, id);
             self.follow(groups);
@@ -326,18 +320,12 @@ impl Delivery {
             && let Some(fetched) = stream.take_fetched(|by| matches!(by, Reader::Consumer(_)))
             && let Reader::Consumer(consumer) = fetched.reader
         {
-            let mut foreign = self.letters_of_others(
-                groups,
-                consumer,
-                fetched.messages.as_deref().unwrap_or_default(),
-            );
             let mut result = Some((fetched.id, fetched.messages));
             self.dispatch(groups, link, consumer, &mut |dispatcher, turn| {
                 let Some(result) = result.take() else { return };
                 if dispatcher.letters.load == Some(result.0) {
                     dispatcher.letters_fetched(turn, result.1);
                 } else if let Some(reader) = &mut dispatcher.reader {
-                    reader.foreign.append(&mut foreign);
                     reader.fetched(turn.context.now, &dispatcher.acks.due, result);
                 }
             });
@@ -345,19 +333,20 @@ impl Delivery {
         }
     }
 
-    /// The messages that another consumer of the same work queue has made dead letters, before an
-    /// update of its filters.
-    fn letters_of_others(
-        &self,
-        groups: &Groups,
-        id: GroupId,
-        messages: &[Message],
-    ) -> BTreeSet<Sequence> {
-        let stream = |id| groups.assigned.consumer_of(id).map(|(stream, _)| stream);
-        let others = self.with_letters.iter().filter(|it| **it != id && stream(**it) == stream(id));
-        let others = others.filter_map(|other| groups.consumer(*other));
-        let sequences = || messages.iter().map(|message| message.sequence);
-        others.flat_map(|other| sequences().filter(|it| other.extensions.has_letter(*it))).collect()
+    fn follow_claims(&mut self, groups: &Groups, id: GroupId) {
+        let Some(change) = self.shared.claims.follow(groups, id) else { return };
+        self.due.append(&mut self.shared.awaiting_claims);
+        let stream = groups.assigned_stream(&change.stream).filter(|_| change.has_released);
+        for other in
+            stream.and_then(|it| self.watches.get(&it)).into_iter().flat_map(Watch::consumers)
+        {
+            if let Some(acks) = self.dispatchers.get_mut(&other).map(|it| &mut it.acks)
+                && acks.keys.take_if(|keys| keys.excluded() > 0).is_some()
+            {
+                acks.review(groups.now);
+                self.due.insert(other);
+            }
+        }
     }
 
     /// Starts, updates or stops a consumer's dispatcher, to match the state of its group.
@@ -481,7 +470,10 @@ impl Delivery {
             };
             leading.filter(|term| *term == dispatcher.term)?;
             let (source, before) = (stream.and_then(Group::source), dispatcher.bytes());
-            step(dispatcher, &mut Turn { context, consumer, raft, source, drained, link, shared });
+            step(
+                dispatcher,
+                &mut Turn { id, context, consumer, raft, source, drained, link, shared },
+            );
             shared.buffered = shared.buffered - before + dispatcher.bytes();
             Some(core::mem::take(&mut shared.tasks))
         })

@@ -2,7 +2,7 @@
 //!
 //! Upstream: `selectStartingSeqNo` and `getNextMsg` in `server/consumer.go`.
 
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use super::acks::Redeliveries;
@@ -46,8 +46,6 @@ pub(super) struct Reader {
     ahead: VecDeque<Message>,
     /// The next redeliveries.
     again: VecDeque<Message>,
-    /// Those of both that are the dead letters of another consumer of a work queue.
-    pub(super) foreign: BTreeSet<Sequence>,
     /// Bytes in `ahead` and `again`.
     bytes: u64,
     reading: Option<Reading>,
@@ -121,7 +119,6 @@ impl Reader {
             cursor,
             ahead: VecDeque::new(),
             again: VecDeque::new(),
-            foreign: BTreeSet::new(),
             bytes: 0,
             reading: None,
             retry_at: None,
@@ -156,7 +153,7 @@ impl Reader {
         self.retry_at.take_if(|at| *at <= now);
         if self.bytes > 0 && self.last_used + KEEP <= now {
             // A read in flight continues after the dropped messages, so it is dropped too.
-            (self.ahead, self.again, self.foreign) = Default::default();
+            (self.ahead, self.again) = (VecDeque::new(), VecDeque::new());
             (self.bytes, self.reading) = (0, None);
         }
     }
@@ -177,23 +174,21 @@ impl Reader {
         self.cursor.advance(index, last);
     }
 
-    /// The next message of `due` if `again`, or else the next new one, and whether it is
-    /// [`foreign`](Self::foreign); `None` if it is not read yet.
+    /// The next message of `due` if `again`, or else the next new one; `None` if it is not read yet.
     pub(super) fn peek(
         &mut self,
         index: &StreamIndex,
         due: &Redeliveries,
         again: bool,
-    ) -> Option<(&Message, bool)> {
+    ) -> Option<&Message> {
         let queue = if again { &mut self.again } else { &mut self.ahead };
         let is_stale = |message: &mut Message| {
             !index.contains(message.sequence) || again && due.ticket(message.sequence).is_none()
         };
         while let Some(stale) = queue.pop_front_if(is_stale) {
             self.bytes -= size(&stale);
-            self.foreign.remove(&stale.sequence);
         }
-        queue.front().map(|message| (message, self.foreign.contains(&message.sequence)))
+        queue.front()
     }
 
     /// Takes the message that [`peek`](Self::peek) returned.
@@ -203,7 +198,6 @@ impl Reader {
             self.cursor.advance(index, message.sequence);
         }
         self.bytes -= size(&message);
-        self.foreign.remove(&message.sequence);
         self.last_used = now;
         Some(message)
     }

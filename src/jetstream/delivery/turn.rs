@@ -1,14 +1,16 @@
 //! What a dispatcher may use while it runs, and what it leaves for later.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use bytes::{Bytes, BytesMut};
 use serde_json::Value;
 
+use super::claims::Claims;
 use crate::consumer::Consumer;
 use crate::context::Context;
 use crate::event::ClientMessage;
-use crate::ids::{Index, Sequence};
+use crate::ids::{GroupId, Index, Sequence};
 use crate::internal::work::Allowance;
 use crate::jetstream::link::Link;
 use crate::raft::Raft;
@@ -26,6 +28,9 @@ pub(super) struct Shared {
     /// Bytes of messages that all dispatchers hold.
     pub(super) buffered: u64,
     pub(super) tasks: Vec<Task>,
+    pub(super) claims: Claims,
+    /// The consumers that wait until the claims are known.
+    pub(super) awaiting_claims: BTreeSet<GroupId>,
 }
 
 /// Work that needs more than a dispatcher may borrow.
@@ -84,6 +89,7 @@ pub(super) struct Source<'a> {
 /// One run of a dispatcher.
 #[derive(Debug)]
 pub(super) struct Turn<'a> {
+    pub(super) id: GroupId,
     pub(super) context: Context<'a>,
     pub(super) consumer: &'a mut Consumer,
     pub(super) raft: &'a mut Raft,
@@ -114,6 +120,14 @@ impl Turn<'_> {
         if self.raft.propose_into_room(&self.context, kind, step.encoded_len(), encode).is_ok() {
             self.consumer.project(step);
         }
+    }
+
+    /// Whether another consumer claims a message. With `None`, this one runs again when that is known.
+    pub(super) fn is_claimed(&mut self, message: Sequence) -> Option<bool> {
+        let is_claimed =
+            self.shared.claims.has((self.id, self.consumer), message, self.context.now);
+        self.shared.awaiting_claims.extend(is_claimed.is_none().then_some(self.id));
+        is_claimed
     }
 
     pub(super) fn is_connected(&self) -> bool {

@@ -115,6 +115,24 @@ impl Batch {
         sequences.partition_point(|sequence| *sequence <= through) == messages.len()
     }
 
+    /// Selects the previous message of an expired one's subject in its place. Returns whether it did.
+    pub(super) fn replace(
+        &mut self,
+        index: &StreamIndex,
+        expired: &Message,
+        from: Sequence,
+    ) -> bool {
+        let Source::Newest { sequences, .. } = &mut self.source else { return false };
+        let Some(previous) = previous(index, &expired.subject, expired).filter(|it| *it >= from)
+        else {
+            return false;
+        };
+        sequences.retain(|it| *it != expired.sequence);
+        sequences.insert(sequences.partition_point(|it| *it < previous), previous);
+        self.has_moved = true;
+        true
+    }
+
     /// Moves past the next message.
     pub(super) fn pass(&mut self, index: &StreamIndex, message: &Message) {
         self.has_moved = true;
@@ -154,6 +172,17 @@ impl Batch {
             Source::Newest { sequences, .. } => sequences.len() as u64,
         }
     }
+}
+
+/// The newest match before a message, if the index can tell it at once.
+pub(super) fn previous(index: &StreamIndex, filter: &[u8], message: &Message) -> Option<Sequence> {
+    if message.subject == filter && index.messages_of(filter) <= 1 {
+        return None;
+    }
+    index
+        .last_per_subject(&Filters::new([filter]), message.sequence.previous(), MAX_MESSAGES)
+        .ok()??
+        .pop()
 }
 
 fn newest(request: &GetRequest, index: &StreamIndex) -> Result<Source, NoBatch> {

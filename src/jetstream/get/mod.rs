@@ -44,6 +44,8 @@ const MAX_READING: u64 = 8 << 20;
 const READ_BYTES: u64 = 1 << 20;
 /// The bytes that a read counts in addition to its messages.
 const READ_OVERHEAD: u64 = 2048;
+/// Maximum expired messages that a get passes on its way to a subject's last live one.
+const MAX_STEPS_BACK: u8 = 64;
 /// The bytes that a batch counts for its list of sequences.
 const BATCH_OVERHEAD: u64 = 8192;
 
@@ -74,6 +76,9 @@ struct Get {
     batch: Option<Box<Batch>>,
     /// No message before this one matches `next_by_subj`.
     searched: Sequence,
+    /// The match to read next, because the last one has expired, and how often that has happened.
+    previous: Option<Sequence>,
+    steps_back: u8,
     weight: u64,
 }
 
@@ -128,7 +133,7 @@ impl Get {
         }
         let Ok(start) = request.start(index) else { return Ok(Vec::new()) };
         let found = if !request.last_by_subj.is_empty() {
-            index.last_of(&request.last_by_subj)
+            self.previous.take().or_else(|| index.last_of(&request.last_by_subj))
         } else if request.next_by_subj.is_empty() {
             Some(start).filter(|sequence| index.contains(*sequence))
         } else {
@@ -164,9 +169,15 @@ impl Get {
             .filter(|it| self.batch.is_none() && stream.age_of(it, now) != Age::Live)
         {
             self.searched = expired.sequence.next();
+            if !self.request.last_by_subj.is_empty() && self.steps_back < MAX_STEPS_BACK {
+                self.previous =
+                    batch::previous(stream.index(), &self.request.last_by_subj, expired);
+                self.steps_back += 1;
+            }
             let searches =
                 self.request.last_by_subj.is_empty() && !self.request.next_by_subj.is_empty();
-            return (!searches).then(|| self.failure(NOT_FOUND, ApiError::NO_MESSAGE_FOUND));
+            return (!searches && self.previous.is_none())
+                .then(|| self.failure(NOT_FOUND, ApiError::NO_MESSAGE_FOUND));
         }
         if !self.direct {
             return Some(End::Json(Ok(response::json(messages.first()?, !self.request.no_hdr))));
@@ -191,6 +202,14 @@ impl Get {
         };
         if !batch.is_complete(&messages, fetched.through) {
             return (!batch.is_selected_again()).then(|| End::Status(response::status(NOT_FOUND)));
+        }
+        let (from, mut has_replaced) = (Sequence::new(self.request.seq), false);
+        for expired in messages.iter().filter(|it| stream.age_of(it, now) != Age::Live) {
+            has_replaced |= self.steps_back < MAX_STEPS_BACK && batch.replace(index, expired, from);
+        }
+        if has_replaced {
+            self.steps_back += 1;
+            return None;
         }
         for message in messages {
             if batch.is_full() {
@@ -285,6 +304,8 @@ impl Gets {
             direct,
             batch: None,
             searched: Sequence::ZERO,
+            previous: None,
+            steps_back: 0,
             weight,
         };
         if !admitted {

@@ -86,9 +86,11 @@ struct Retained {
     by_filter: FilterTree<BTreeSet<String>>,
     /// The names of those with a local replica.
     by_replica: BTreeMap<GroupId, String>,
-    /// The names of those with filters and dead letters, each with the end of its replica's log until
-    /// that is applied. Before that, it may hold a letter of any message, whatever its filters are now.
-    with_letters: BTreeMap<String, Option<Index>>,
+    /// The replicas of those with filters, each with the end of its log until that is applied. Before
+    /// that, it may hold a dead letter of any message, whatever its filters are now.
+    unapplied: BTreeMap<GroupId, Index>,
+    /// Those that have then turned out to use dead letters.
+    with_letters: BTreeSet<GroupId>,
     /// Whether the stream knows their filters, and has no mirror or source that could add others.
     is_interest_known: bool,
     inquiries: Inquiries,
@@ -108,7 +110,6 @@ struct Retained {
 struct Interest {
     filters: Filters,
     replica: Option<GroupId>,
-    has_letters: bool,
     /// The number of its acknowledged messages at which a follower next drops the removed ones.
     prune_at: usize,
 }
@@ -239,19 +240,18 @@ impl Retained {
     /// Adds a consumer to the indexes, or removes it.
     fn index_filters(&mut self, name: &str, interest: &Interest, add: bool) {
         self.is_interest_known = false;
-        if interest.has_letters && !interest.filters.matches_all() {
-            _ = if add {
-                self.with_letters.insert(name.into(), Some(Index::new(u64::MAX)))
-            } else {
-                self.with_letters.remove(name)
-            };
-        }
-        if let Some(id) = interest.replica {
-            _ = if add {
-                self.by_replica.insert(id, name.into())
-            } else {
-                self.by_replica.remove(&id)
-            };
+        match interest.replica {
+            Some(id) if add => {
+                self.by_replica.insert(id, name.into());
+                self.unapplied
+                    .extend((!interest.filters.matches_all()).then_some((id, Index::MAX)));
+            }
+            Some(id) => {
+                self.by_replica.remove(&id);
+                self.unapplied.remove(&id);
+                self.with_letters.remove(&id);
+            }
+            None => {}
         }
         for filter in interest.filters.iter() {
             let mut names = self.by_filter.remove(filter).unwrap_or_default();
@@ -281,6 +281,26 @@ impl Retained {
             if stream.index().messages() > 0 {
                 out.report(group.id, Report::SetAside(what));
             }
+        }
+    }
+
+    /// Examines the [`unapplied`](Self::unapplied) replicas, up to the first that still is.
+    fn find_letters(&mut self, groups: &Groups) {
+        while let Some(mut first) = self.unapplied.first_entry() {
+            let id = *first.key();
+            if let Some((group, consumer)) = groups.group_at(id).zip(groups.consumer(id)) {
+                let has_target = consumer.config().dead_letter_subject().is_some();
+                if group.raft.is_opening() || has_target && group.applied() == Index::ZERO {
+                    return;
+                }
+                first.insert(group.raft.last_index().min(*first.get()));
+                if group.applied() < *first.get() {
+                    return;
+                }
+                let has_letters = has_target || consumer.extensions.dead().next().is_some();
+                self.with_letters.extend(has_letters.then_some(id));
+            }
+            first.remove();
         }
     }
 
@@ -331,7 +351,7 @@ impl Retained {
         if own.barrier.is_some_and(|barrier| !barriers.is_passed(barrier)) {
             return Next::WaitForBarrier;
         }
-        if own.barrier.is_some() && self.with_letters.values().any(Option::is_some) {
+        if own.barrier.is_some() && !self.unapplied.is_empty() {
             return Next::Wait;
         }
         own.batch.retain(|sequence| view.index.contains(*sequence));
@@ -476,10 +496,7 @@ impl Retained {
             } else {
                 !needed && Some(sequence) > self.kept_through
             };
-            let mut others = self
-                .with_letters
-                .keys()
-                .filter_map(|name| replica(self.consumers.get(name)?.replica?));
+            let mut others = self.with_letters.iter().copied().filter_map(replica);
             unneeded && !view.is_held(sequence) && !others.any(|it| it.awaits_outcome(sequence))
         });
     }
@@ -553,8 +570,7 @@ impl Retention {
             let name = consumer.assignment.name.clone();
             let filters = Filters::new(filters(&consumer.assignment.config));
             let replica = groups.assigned_consumer(key, &name);
-            let has_letters = consumer.assignment.config.dead_letter_subject().is_some();
-            (name, Interest { filters, replica, has_letters, prune_at: 0 })
+            (name, Interest { filters, replica, prune_at: 0 })
         });
         let changed: BTreeMap<_, _> = changed.collect();
         for replica in changed.values().filter_map(|interest| interest.replica) {
@@ -576,11 +592,8 @@ impl Retention {
             Some(name) => retained.consumers.remove_entry(name).into_iter().collect(),
             None => core::mem::take(&mut retained.consumers),
         };
-        let narrowed = (replaced.iter()).any(|(name, old)| {
-            changed
-                .get(name)
-                .is_none_or(|new| new.filters != old.filters || new.has_letters != old.has_letters)
-        });
+        let narrowed = (replaced.iter())
+            .any(|(name, old)| changed.get(name).is_none_or(|new| new.filters != old.filters));
         if let Some(own) = &mut retained.leading {
             own.sweep_again |= narrowed;
         }
@@ -684,16 +697,7 @@ impl Retention {
         let Some((retained, key)) = streams.get_mut(&id).zip(groups.assigned.stream_of(id)) else {
             return;
         };
-        for (name, end) in retained.with_letters.iter_mut().filter(|(_, end)| end.is_some()) {
-            let replica = retained.consumers.get(name).and_then(|it| groups.group_at(it.replica?));
-            if let Some(group) =
-                replica.filter(|it| it.raft.leader().is_some() && it.applied() > Index::ZERO)
-            {
-                *end = end
-                    .map(|end| end.min(group.raft.last_index()))
-                    .filter(|end| *end > group.applied());
-            }
-        }
+        retained.find_letters(groups);
         let (mut next, mut decide_at, now) = (Next::Wait, None, groups.now);
         groups.slots.with_consumers(id, |group, consumers| {
             retained.review_rescue(group, &groups.pace.cluster, &mut groups.out);

@@ -301,6 +301,18 @@ impl Stream {
         let rollup = fields.rollup.is_some();
         let parts = (&subject[..], &new_header[..], &payload[..]);
         let flight = self.check_capacity(staged, parts, expected, rollup)?;
+        // The limit would evict it at once, with all others, although its sender relies on it.
+        let must_stay = fields.schedule.is_some() && origin.is_client()
+            || fields
+                .source
+                .is_some_and(|it| it.starts_with(crate::stream::letters::ORIGIN.as_bytes()));
+        if must_stay
+            && RetentionLimits::of(&self.config).bytes.is_some_and(|max| flight.bytes > max)
+        {
+            return Err(ApiError::STREAM_STORE_FAILED
+                .with(&[("err", &"maximum bytes exceeded")])
+                .into());
+        }
         if staged.messages > 0 {
             self.check_space_after(context, staged, flight.bytes)?;
         }

@@ -230,17 +230,20 @@ impl Stream {
                 }
                 Ok(proposal)
             }
+            (Reason::Barrier, waiting)
+                if confirmed
+                    && self.config.allow_msg_schedules
+                    && waiting.messages().iter().any(is_schedule) =>
+            {
+                let error = cannot_fire("no consumer of this interest stream would keep it");
+                let answer = self.refusal_of(&error.into());
+                self.not_stored(context, (waiting.request(), waiting.trace()), answer);
+                Ok(None)
+            }
             (Reason::Barrier, Waiting::Message(request, message)) if confirmed => {
                 match self.decide(context, Some(request), message.clone()) {
                     Err(refusal) if !refusal.is_full() => {
                         self.attempt(context, Waiting::Message(request, message), false)
-                    }
-                    _ if is_schedule(&message) => {
-                        let error =
-                            cannot_fire("no consumer of this interest stream would keep it");
-                        let answer = self.refusal_of(&error.into());
-                        self.not_stored(context, (request, Trace::of(&message.header)), answer);
-                        Ok(None)
                     }
                     _ => Ok(self.skip(request, &message, context.wall_time().as_timestamp())),
                 }
@@ -288,10 +291,13 @@ impl Stream {
         let (leadership, index) = (self.leadership.as_ref()?, &self.contents.index);
         let (deferred, limits) = (&leadership.deferred, RetentionLimits::of(&self.config));
         let (mut bytes, mut unwanted, mut replaces_all) = (0, None, false);
-        for (at, Published { subject, header, payload, .. }) in (0..).zip(messages) {
+        for (at, message @ Published { subject, header, payload, .. }) in (0..).zip(messages) {
             let subject = self.stored_subject(Staged::NONE, subject).ok()?;
             bytes += u64::from(message_size(limits.storage, &subject, header, payload)?);
             unwanted = if deferred.wants(&subject) { unwanted } else { Some(at) };
+            if unwanted == Some(at) && self.config.allow_msg_schedules && is_schedule(message) {
+                return Some((unwanted, Reason::Barrier));
+            }
             // A rollup of the whole stream takes effect even if no consumer matches it.
             let rollup = header::field(header, header::ROLLUP);
             replaces_all |= rollup.is_some_and(|it| it.eq_ignore_ascii_case(header::ROLLUP_ALL));
@@ -301,9 +307,7 @@ impl Stream {
             || limits.bytes.is_some_and(|max| index.bytes() + leadership.bytes() + bytes > max);
         let evicts = full && limits.discard == DiscardPolicy::Old;
         if unwanted.is_some() {
-            let reason = if may_skip && messages.iter().any(is_schedule) {
-                Reason::Barrier
-            } else if replaces_all || !(evicts || full && may_skip) {
+            let reason = if replaces_all || !(evicts || full && may_skip) {
                 Reason::Room
             } else if may_skip {
                 Reason::Barrier

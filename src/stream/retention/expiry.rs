@@ -34,6 +34,7 @@ pub(crate) enum Age {
 impl Stream {
     /// The state of a stored message at this wall-clock time.
     pub(crate) fn age_of(&self, message: &Message, now: Time) -> Age {
+        let message = (message.sequence, message.time.as_timestamp(), &message.header[..]);
         let has_ended =
             |time| self.contents.lifetimes.has_ended(&self.contents.index, message, time);
         match now.as_timestamp() {

@@ -13,7 +13,6 @@ use core::mem::take;
 use core::ops::Bound;
 
 use super::markers::Markers;
-use crate::command::Message;
 use crate::ids::Sequence;
 use crate::internal::work::Garbage;
 use crate::stream::duration;
@@ -130,20 +129,20 @@ impl Lifetimes {
         self.next <= now
     }
 
-    /// Whether a stored message is to be removed by `now`. By age, it waits for those before it.
+    /// Whether the message with this sequence, timestamp and header is to be removed by `now`. By age,
+    /// it waits for those before it.
     pub(in crate::stream) fn has_ended(
         &self,
         index: &StreamIndex,
-        message: &Message,
+        (sequence, stored, header): (Sequence, i64, &[u8]),
         now: i64,
     ) -> bool {
-        if self.next > now || self.is_exempt(message.sequence) {
+        if self.next > now || self.is_exempt(sequence) {
             return false;
         }
-        let stored = message.time.as_timestamp();
         let oldest = index.at_or_after(self.cursor).and_then(|it| index.times_of(it));
         let aging_since = oldest.map_or(stored, |(time, _)| time.max(stored));
-        let ttl = header::field(&message.header, header::TTL).filter(|_| self.allow_ttl);
+        let ttl = header::field(header, header::TTL).filter(|_| self.allow_ttl);
         self.age.is_some_and(|age| aging_since.saturating_add(age) <= now)
             || matches!(ttl.map(Ttl::parse), Some(Ok(Some(Ttl::Seconds(seconds))))
                 if stored.saturating_add(seconds.saturating_mul(SECOND)) <= now)

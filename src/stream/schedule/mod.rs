@@ -20,6 +20,7 @@ use self::cron::{Cron, Zone};
 use self::persist::{PersistTimer, PersistedSchedules};
 use self::recall::Recall;
 use super::Stream;
+use super::contents::Contents;
 use super::duration;
 use super::index::StreamIndex;
 use super::publish::batch::{Origin, Published};
@@ -45,6 +46,8 @@ const MAX_BUSY: usize = 16;
 const MAX_DELAY: i64 = 60 * SECOND;
 /// The pause after a step that left nothing due.
 const STEP_INTERVAL: Duration = Duration::from_millis(250);
+/// The time for which a schedule must outlast its first due time, because a step may follow a pause.
+const MARGIN: i64 = SECOND / 2;
 /// The delay before a schedule whose message was rejected is retried.
 const RETRY: Duration = Duration::from_secs(5);
 /// Entries of deleted messages are never pruned below this many entries.
@@ -388,6 +391,14 @@ impl Stream {
         };
         let (is_source, header) = (found.is_some(), message.share(message.header()));
         let now = context.wall_time().as_timestamp();
+        let Contents { lifetimes, index, .. } = &self.contents;
+        if let Some(stored) = messages.first().filter(|_| is_source)
+            && lifetimes.has_ended(index, (stored.sequence, message.timestamp(), &header), now)
+        {
+            // A later step finds the source without this message.
+            firings.busy.remove(&subject);
+            return;
+        }
         let is_made_up =
             schedule.next >= firings.since.unwrap_or(now).max(now.saturating_sub(MAX_DELAY));
         let now = if is_made_up { schedule.next } else { now };
@@ -488,7 +499,12 @@ impl Stream {
         if !fields.schedule_source.is_none_or(captures) {
             return Err(ApiError::MESSAGE_SCHEDULES_SOURCE_INVALID);
         }
-        if self.contents.lifetimes.end_of(now, fields.ttl).is_some_and(|end| end <= when.next) {
+        if self
+            .contents
+            .lifetimes
+            .end_of(now, fields.ttl)
+            .is_some_and(|end| end <= when.next.saturating_add(MARGIN))
+        {
             return Err(cannot_fire(
                 "max_age or its Nats-TTL would remove it before its first time",
             ));

@@ -207,7 +207,7 @@ fn a_purge_moves_the_position_of_a_consumer() {
         info => {"delivered":{"stream_seq":4},"ack_floor":{"stream_seq":3},"num_ack_pending":1}
         api STREAM.PURGE.S
         api CONSUMER.LEADER.STEPDOWN.S.C
-        wait 1000 => a:409 Leadership Change
+        wait 1000
         info => {"delivered":{"consumer_seq":3,"stream_seq":6},"ack_floor":{"consumer_seq":3,"stream_seq":6}}"#,
         ),
         (

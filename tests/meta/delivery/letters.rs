@@ -281,3 +281,61 @@ fn a_waiting_letter_outlasts_a_new_filter_and_goes_to_no_other_consumer_of_a_wor
         assert_eq!((client.count("S"), client.count("DEAD")), (0, 1), "{retention}");
     }
 }
+
+#[test]
+fn a_second_consumer_of_a_work_queue_waits_until_the_first_gives_a_message_up() {
+    for restarts in [false, true] {
+        let mut client = Client::upgraded();
+        client.script(
+            r#"api STREAM.DELETE.S
+            api STREAM.CREATE.S {"name":"S","subjects":["s.>"],"num_replicas":3,"retention":"workqueue"}
+            consumer {"ack_wait":600000000000,"metadata":{"jetwake.dead_letter":"dead.s"}}
+            publish a a a
+            pull a 3 => a:1 #1 +2, a:2 #2 +1, a:3 #3 +0
+            consumer {"filter_subject":"s.b"}
+            wait 3000"#,
+        );
+        client.servers.js_consumer("S", "D", json!({ "filter_subject": "s.a" }));
+        client.script("ack 1 +TERM \n ack 2 \n wait 100");
+        if restarts {
+            client.servers.restart();
+        }
+        client.script(
+            "wait 20000
+            send $JS.API.CONSUMER.MSG.NEXT.S.D 3
+            api CONSUMER.DELETE.S.C
+            wait 100 => a:1 #1 +1, a:3 #2 +0",
+        );
+    }
+}
+
+#[test]
+fn a_letter_stays_while_its_consumer_has_no_target() {
+    let mut client = Client::upgraded();
+    client.script(CONSUMER);
+    client.script(r#"api STREAM.UPDATE.S {"name":"S","subjects":["s.>"],"num_replicas":3,"retention":"interest"}"#);
+    client.terminate("ss");
+    client.script("consumer {\"filter_subject\":\"s.b\",\"metadata\":{}} \n ack 1 \n wait 3000");
+    client.servers.restart();
+    client.script("wait 20000");
+    client.create_target();
+    client.script(&format!("{CONSUMER} \n wait 3000"));
+    assert_eq!((client.count("S"), client.count("DEAD")), (0, 2));
+}
+
+#[test]
+fn a_letter_that_would_empty_its_target_is_refused() {
+    let mut client = Client::upgraded();
+    client.limit_target("CREATE", r#","max_bytes":2000"#);
+    client.script(CONSUMER);
+    client.terminate("sLs");
+    assert_eq!((client.count("DEAD"), client.backlog()), (2, [1, 1, 0]));
+}
+
+#[test]
+fn a_consumer_may_not_read_its_own_letters_through_a_transform() {
+    Client::new().script(
+        r#"api STREAM.UPDATE.S {"name":"S","subjects":["s.>"],"num_replicas":3,"subject_transform":{"src":"s.dead","dest":"s.a"}}
+        consumer {"filter_subject":"s.a","metadata":{"jetwake.dead_letter":"s.dead"}} => {"error":{"err_code":10012}}"#,
+    );
+}

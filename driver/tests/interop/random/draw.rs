@@ -285,7 +285,11 @@ impl Draw {
             &["sub", "sub", "all"],
         );
         // A standalone server checks a schedule before the id, and a cluster after it.
-        if options["Nats-Msg-Id"].is_null() && self.one_in(rarity("allow_msg_schedules")) {
+        // jetwake refuses one that no consumer of an interest stream would keep.
+        if options["Nats-Msg-Id"].is_null()
+            && self.streams[index].config["retention"] != "interest"
+            && self.one_in(rarity("allow_msg_schedules"))
+        {
             // None of these fires while the test runs.
             let patterns =
                 ["0 0 0 29 2 *", "5/9 0 3 29 feb ?", "@every 9h", "0 0 0 30 2 *", "* * *"];
