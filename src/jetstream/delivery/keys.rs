@@ -189,8 +189,10 @@ impl Keys {
 
     /// Gives a key's oldest waiting message its turn, if there is room.
     fn promote(&mut self, key: u64) {
-        let oldest = self.waiting.range((key, Sequence::ZERO)..=(key, Sequence::MAX)).next();
-        if let Some(&(_, sequence)) = oldest.filter(|_| self.has_room(key)) {
+        let of_key = (key, Sequence::ZERO)..=(key, Sequence::MAX);
+        if self.has_room(key)
+            && let Some(&(_, sequence)) = self.waiting.range(of_key).next()
+        {
             self.waiting.remove(&(key, sequence));
             self.ready.insert(sequence);
             *self.active.entry(key).or_default() += 1;
