@@ -680,6 +680,10 @@ fn the_api_refuses_a_rescue_that_is_malformed_or_not_needed() {
         (r#"{"quorum_needed":1}"#, Some(10224)),
         (r#"{"dry_run":true}"#, None),
     ] {
-        assert_eq!(code(&servers.js("META.RESCUE", request)), error, "{request}");
+        let response = servers.js("META.RESCUE", request);
+        assert_eq!(code(&response), error, "{request}");
+        for key in ["server", "server_id"] {
+            assert!(response[key].as_str().is_some_and(|it| !it.is_empty()), "{response}");
+        }
     }
 }

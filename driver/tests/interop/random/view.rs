@@ -16,6 +16,8 @@ pub(super) struct View {
     pub(super) messages: BTreeMap<u64, Value>,
     /// The info of each consumer.
     pub(super) consumers: BTreeMap<String, Value>,
+    /// The position of each consumer before its first delivery.
+    starts: BTreeMap<String, u64>,
 }
 
 /// Sends a request. A response that is no JSON is null, and a failure looks like an API error.
@@ -96,6 +98,14 @@ impl View {
             if only.is_none_or(|only| only == name) {
                 *info = api(client, &format!("CONSUMER.INFO.{stream}.{name}"), &json!({})).await?;
                 info["config"]["metadata"].take();
+                let start = self.starts.entry(name.clone()).or_default();
+                if info["delivered"]["consumer_seq"] == 0 {
+                    *start = number(&info["delivered"]["stream_seq"]);
+                }
+                // On both systems, only a single replica shows its start as the ack floor.
+                if self.config["num_replicas"] == 3 && info["ack_floor"]["stream_seq"] == 0 {
+                    info["ack_floor"]["stream_seq"] = (*start).into();
+                }
             }
         }
         Ok(())
