@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use super::{Census, send};
-use crate::cluster::api::{read_required, refusal};
+use crate::cluster::api::read_required;
 use crate::cluster::assignments::StreamKey;
 use crate::command::Answer;
 use crate::event::Request;
@@ -118,6 +118,24 @@ struct Response<'a> {
     offline: Vec<String>,
 }
 
+impl<'a> Response<'a> {
+    fn new(groups: &'a Groups, error: Option<ApiError>, list: &'a StuckList) -> Self {
+        Self {
+            kind: ResponseType::MetaRescue,
+            error,
+            server: &groups.config.name,
+            server_id: groups.me.to_string(),
+            list,
+            unreachable: Vec::new(),
+            offline: Vec::new(),
+        }
+    }
+
+    fn encode(self) -> Answer {
+        Answer::Json(serde_json::to_vec(&self).unwrap_or_default().into())
+    }
+}
+
 impl Rescues {
     pub(in crate::groups) fn deadline(&self) -> Option<Time> {
         self.surveys.front().map(|survey| survey.until)
@@ -128,8 +146,8 @@ impl Rescues {
         let (confirm, only) = match Parameters::read(groups, body) {
             Ok(Parameters { dry_run, group, .. }) => (!dry_run, group),
             Err(error) => {
-                let refusal = refusal(ResponseType::MetaRescue, error);
-                return groups.out.answer(request, Answer::Json(refusal));
+                let refusal = Response::new(groups, Some(error), &StuckList::default()).encode();
+                return groups.out.answer(request, refusal);
             }
         };
         let (me, nonce, servers) = (groups.me, groups.random.bits(), &groups.pace.cluster.servers);
@@ -241,17 +259,14 @@ impl Rescues {
                 Some(_) => "raft: leader is known, and no group is stuck",
                 None => "no group is stuck",
             };
+            let error = is_futile.then(|| ApiError::CLUSTER_RESCUE.with(&[("err", &why)]));
             let response = Response {
-                kind: ResponseType::MetaRescue,
-                error: is_futile.then(|| ApiError::CLUSTER_RESCUE.with(&[("err", &why)])),
-                server: &groups.config.name,
-                server_id: groups.me.to_string(),
-                list: &survey.list,
                 offline: offline(groups, &survey),
                 unreachable: survey.awaited.iter().map(|it| server_name(groups, it)).collect(),
+                ..Response::new(groups, error, &survey.list)
             };
-            let json = serde_json::to_vec(&response).unwrap_or_default();
-            groups.out.answer(survey.request, Answer::Json(json.into()));
+            let response = response.encode();
+            groups.out.answer(survey.request, response);
             for (server, ticket) in survey.tickets.into_iter().filter(|_| survey.confirm) {
                 match server == groups.me {
                     true => Self::confirm(groups, ticket),

@@ -295,6 +295,10 @@ impl Link {
             (Some(kind), Some(error)) if error.is(&ApiError::CLUSTER_NOT_LEADER) => {
                 self.refuse(groups, &reply, kind, ApiError::CLUSTER_NOT_AVAIL);
             }
+            // This refusal also names the server, and the servers that it could not reach.
+            (Some(kind @ ResponseType::MetaRescue), Some(error)) => {
+                self.send_refusal(groups, &reply, (kind, error), json);
+            }
             (Some(kind), Some(error)) => self.refuse(groups, &reply, kind, error),
             (Some(kind), None) if is_change(kind) && core::str::from_utf8(&reply).is_ok() => {
                 return Some(Deferred { reply, kind, json });
@@ -359,9 +363,19 @@ impl Link {
         kind: ResponseType,
         error: ApiError,
     ) {
+        let json = refusal(kind, error.clone());
+        self.send_refusal(groups, reply, (kind, error), json);
+    }
+
+    fn send_refusal(
+        &mut self,
+        groups: &mut Groups,
+        reply: &Bytes,
+        (kind, error): (ResponseType, ApiError),
+        json: Bytes,
+    ) {
         self.count_api_request(groups, true);
         count_refusal(groups, &error);
-        let json = refusal(kind, error.clone());
         if send_reply(groups, reply, Bytes::new(), json.clone()) == Err(NotSent::TooLarge) {
             let description =
                 "the error's description exceeds the NATS server's max_payload".into();
