@@ -35,6 +35,7 @@ const LAYERS: &[&str] = &[
     "client_link",
     "outbox",
     "pairs",
+    "clock_lead",
     "fitness",
     "pace",
     "usage",

@@ -584,6 +584,11 @@ impl Group {
             stream.set_others(self.raft.others_ever());
             stream.set_members(context, self.raft.others());
             stream.set_leader(context, self.raft.leader());
+            if let Some(leader) = self.raft.leader() {
+                let lead = context.pace.fitness.clocks.get(&leader).map(|it| it.estimate);
+                stream.clock_lead =
+                    lead.unwrap_or_default().as_nanos().try_into().unwrap_or(i64::MAX);
+            }
             stream.set_quorum_lacks_room(self.raft.quorum_lacks_room(context));
         }
         // A stream whose log has a configuration has served before, so some leader has waited.

@@ -16,12 +16,13 @@ use crate::command::{Command, Report};
 use crate::event::Failure;
 use crate::ids::{GroupId, Index, PeerId};
 use crate::random::Random;
+use crate::stream::Stream;
 use crate::time::Duration;
 use crate::wire::control::{Condition, Control, Pulse, Unfit, Vitals};
 use crate::wire::{StorageType, StreamConfig};
 
 /// An upper limit on the bytes that [`Vitals`] add to a pulse.
-pub(super) const VITALS_BYTES: u64 = 202;
+pub(super) const VITALS_BYTES: u64 = 212;
 
 /// The state behind [`Event::WatchFitness`](crate::event::Event::WatchFitness).
 #[derive(Debug, Default)]
@@ -108,7 +109,9 @@ impl Watch {
         let Groups { pace, watch, me, now, .. } = groups;
         let control = if pace.fitness.is_watched {
             let (condition, misses_recipient) = (pace.fitness.own, pace.pairs.is_quiet(to));
-            let vitals = Vitals { condition, misses_recipient, ..watch.lease.vitals(to, *now) };
+            let wall = pace.wall.at(*now);
+            let vitals =
+                Vitals { condition, misses_recipient, wall, ..watch.lease.vitals(to, *now) };
             Control::Vitals(*me, pulse, vitals)
         } else {
             Control::Pulse(*me, pulse)
@@ -136,6 +139,14 @@ impl Watch {
         groups.watch.is_due = true;
         if groups.pace.fitness.receive(from, vitals.as_ref()) {
             groups.suspect(from, Duration::ZERO);
+        }
+        if let Some(age) = vitals.as_ref().map(|it| groups.wall_time().since(it.wall))
+            && groups.pace.fitness.clocks.entry(from).or_default().note(age)
+        {
+            let expires = |group: &Group| group.stream().is_some_and(Stream::may_expire);
+            for id in groups.select(|it| it.raft.leader() == Some(from) && expires(it)) {
+                groups.with(id, |_, _| {});
+            }
         }
         if groups.watch.lease.receive(from, vitals) {
             Self::greet(groups, from);

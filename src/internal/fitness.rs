@@ -9,6 +9,7 @@
 use alloc::collections::BTreeMap;
 
 use crate::ids::PeerId;
+use crate::internal::clock_lead::ClockLead;
 use crate::internal::pairs::Pairs;
 use crate::time::Duration;
 use crate::wire::control::{Condition, Unfit, Vitals};
@@ -28,6 +29,7 @@ pub(crate) struct Fitness {
     /// Whether no peer's messages arrive. They may be down, so each peer judges that for itself.
     pub(crate) is_isolated: bool,
     peers: BTreeMap<PeerId, Peer>,
+    pub(crate) clocks: BTreeMap<PeerId, ClockLead>,
 }
 
 #[derive(Debug, Default)]
@@ -147,6 +149,8 @@ impl Fitness {
             peer.is_deaf &= !peer.is_silent;
             pairs.is_watched(*id)
         });
+        self.clocks.retain(|id, _| pairs.is_watched(*id));
+        self.clocks.values_mut().for_each(ClockLead::tick);
         self.is_isolated = !self.peers.is_empty() && self.peers.values().all(|it| it.is_silent);
     }
 }

@@ -132,6 +132,8 @@ pub struct Stream {
     phase: Phase,
     suspension: resume::Suspension,
     leader: Option<PeerId>,
+    /// The nanoseconds by which this server's wall clock is ahead of the last leader's.
+    pub(crate) clock_lead: i64,
     /// The group's other members, including former members that the log still names.
     others: Arc<[PeerId]>,
     /// The group's other current members.
@@ -342,6 +344,7 @@ impl Stream {
             phase: Phase::Opening,
             suspension: resume::Suspension::default(),
             leader: None,
+            clock_lead: 0,
             others: Arc::from([]),
             members: Arc::from([]),
             sole: None,

@@ -1,6 +1,6 @@
 //! Expiry and schedules, at scale and across restarts.
 
-use jetwake::event::Request;
+use jetwake::event::{Event, Request};
 use jetwake::time::Duration;
 use serde_json::{Value, json};
 
@@ -223,4 +223,24 @@ fn the_last_live_message_of_a_subject_stands_in_for_an_expired_one() {
     servers.start(0);
     servers.wait(Duration::from_secs(10));
     get(&mut servers, r#"{"last_by_subj":"s.out"}"#);
+}
+
+#[test]
+fn a_replica_whose_clock_is_ahead_of_its_leaders_hides_no_message() {
+    let mut servers = stream(3, json!({ "max_age": 2_000_000_000 }));
+    servers.js_consumer("S", "C", json!({}));
+    let (leader, follower) = (servers.stream_leader("S").unwrap(), servers.follower("S"));
+    for at in servers.others(follower) {
+        let consumer = servers.node(at).groups().last().unwrap();
+        servers.ask(at, consumer, Request::StepDown { to: Some(servers.peer(follower)) });
+    }
+    servers.listen("in", "");
+    // The follower would skip the first message, and wait for the removal of the second.
+    for by in [2200, 10_000].map(Duration::from_millis) {
+        servers.handle(leader, Event::WallClockBehind { by });
+        servers.wait(Duration::from_secs(20));
+        publish(&mut servers, 1..2, "Key: value");
+        servers.client_send("$JS.API.CONSUMER.MSG.NEXT.S.C", "in", "", "1");
+        assert_eq!(servers.received("in").len(), 1, "{by:?}");
+    }
 }

@@ -37,7 +37,7 @@ impl Stream {
         let message = (message.sequence, message.time.as_timestamp(), &message.header[..]);
         let has_ended =
             |time| self.contents.lifetimes.has_ended(&self.contents.index, message, time);
-        match now.as_timestamp() {
+        match now.as_timestamp().saturating_sub(self.clock_lead) {
             now if !has_ended(now) => Age::Live,
             now if has_ended(now.saturating_sub(GRACE)) => Age::Overdue,
             _ => Age::Expired,
@@ -46,10 +46,14 @@ impl Stream {
 
     /// Whether some message may be [overdue](Age::Overdue) at this wall-clock time.
     pub(crate) fn may_be_overdue(&self, now: Time) -> bool {
-        self.contents
-            .lifetimes
-            .next()
-            .is_some_and(|next| next.saturating_add(GRACE) <= now.as_timestamp())
+        self.contents.lifetimes.next().is_some_and(|next| {
+            next.saturating_add(GRACE) <= now.as_timestamp().saturating_sub(self.clock_lead)
+        })
+    }
+
+    /// Whether some message has a limited lifetime.
+    pub(crate) fn may_expire(&self) -> bool {
+        self.contents.lifetimes.next().is_some()
     }
 
     /// Adopts the node's new wall-clock offset.

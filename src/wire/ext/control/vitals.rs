@@ -65,6 +65,8 @@ pub struct Vitals {
     /// The recipient's last request, if the sender grants it.
     pub(crate) granted: Option<Stamp>,
     pub(crate) meta: MetaProgress,
+    /// The time on the sender's wall clock.
+    pub(crate) wall: Time,
 }
 
 /// A server's own view of its fitness.
