@@ -8,11 +8,11 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use jetwake::command::{Destination, RequestError};
-use jetwake::ids::{Index, PeerId};
+use jetwake::ids::{ByteCount, Index, PeerId};
 use jetwake::machine::{Adapter, Reply, RestoreError, StateMachine};
 use jetwake::memory::MemoryDisk;
 use jetwake::{Command, Config, Event, GroupConfig, GroupId, GroupKind, GroupName};
-use jetwake::{Limits, Node, RequestId, Time, Timers};
+use jetwake::{Limits, Node, RequestId, Setup, Time, Timers};
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -71,8 +71,10 @@ fn run_node(config: Config, (inbox, mut disk): Host, network: &Network) -> Host 
     let me = PeerId::from_name(&config.name);
     let mut kv = Adapter::new(GroupId(0), Kv::default(), &config.limits);
     // Each start needs a new seed.
-    let mut node = Node::new(Config { seed: clock().as_nanos(), ..config }).unwrap();
-    // The node gets `Opened` before anything else.
+    let config = Config { seed: clock().as_nanos(), ..config };
+    let mut node = Node::start(clock(), config, &Setup::default()).unwrap();
+    node.handle(clock(), kv.started(ByteCount::new(4 << 20)));
+    // The node gets `Opened` before any message or request.
     disk.start(node.config());
     while let Some(opened) = disk.poll() {
         node.handle(clock(), opened);

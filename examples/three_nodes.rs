@@ -1,10 +1,10 @@
 //! Three nodes replicate a sum in memory. One follower misses most entries, and then catches up.
 
 use jetwake::command::Destination::Peers;
-use jetwake::ids::{Index, PeerId};
+use jetwake::ids::{ByteCount, Index, PeerId};
 use jetwake::machine::{Adapter, RestoreError, StateMachine};
 use jetwake::{Command, Config, Event, GroupConfig, GroupId, GroupKind, GroupName};
-use jetwake::{Limits, Node, RequestId, Time, Timers, memory::MemoryDisk};
+use jetwake::{Limits, Node, RequestId, Setup, Time, Timers, memory::MemoryDisk};
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -35,7 +35,9 @@ pub(crate) fn main() {
         let config =
             Config { name: name.into(), domain: "".into(), seed: 1, limits, timers, groups };
         disk.start(&config);
-        (id, Node::new(config).unwrap(), disk, sum)
+        let mut node = Node::start(Time::ZERO, config, &Setup::default()).unwrap();
+        node.handle(Time::ZERO, sum.started(ByteCount::new(4 << 20)));
+        (id, node, disk, sum)
     });
     let (mut numbers, mut lagging) = (1..=100, None);
     for now in (0..6000).map(|tick| Time::from_nanos(tick * 10_000_000)) {

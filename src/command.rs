@@ -37,7 +37,7 @@ pub use change::{Exchange, LogChange, Place, RepairRange, StoreChange};
 pub use checkpoint::{CheckpointUpdate, SnapshotRefusal};
 pub use client::ClientCommand;
 pub use misuse::Misuse;
-pub use outcome::{Leadership, Outcome, RequestError, Success};
+pub use outcome::{Leadership, Outcome, Relayed, RequestError, Service, Success};
 pub use report::{Report, Role, SettingDifference};
 
 #[doc(hidden)]
@@ -282,6 +282,23 @@ pub enum Command {
     /// The move is atomic, and must be complete before any later log write becomes durable. Data in
     /// memory is discarded. Only after [`Event::RecoverGroups`](crate::event::Event::RecoverGroups).
     SetAside(GroupId),
+    /// Return the result of an [`Event::Relay`](crate::event::Event::Relay).
+    Relayed {
+        /// The id of that event.
+        id: RequestId,
+        /// The result.
+        result: Result<Relayed, RequestError>,
+    },
+    /// Have the state machine of a plain group respond to a relayed task, with
+    /// [`StateMachineEvent::Served`](crate::event::StateMachineEvent::Served).
+    Serve {
+        /// The id for the response.
+        id: RequestId,
+        /// The group.
+        group: GroupId,
+        /// What to respond with.
+        service: Service,
+    },
 }
 
 /// An operation on the pages of a stream's index. Pages need no fsync: a node builds them again at

@@ -16,6 +16,7 @@ use crate::time::Duration;
 
 mod client;
 mod disk;
+mod relay;
 mod request;
 mod routed;
 
@@ -26,6 +27,7 @@ pub use disk::{
     Damage, Damaged, Failure, Impairment, Loss, LostMessages, Opened, RecoveryStatus,
     SnapshotFound, StoreMark, StoredMessage, StoredSummary, TermAndVote,
 };
+pub use relay::{Address, Task};
 pub use request::{ConsumerAction, Query, Request};
 pub(crate) use routed::Call;
 pub use routed::{GroupChange, GroupPlacement, Routed};
@@ -341,6 +343,37 @@ pub enum Event {
     WrittenAhead(WriteId),
     /// The same for [`Stored`](Self::Stored).
     StoredAhead(StoreId),
+    /// Lets the node perform the tasks that other servers [relay](Self::Relay) to it. The state machines
+    /// must perform [`Command::Serve`](crate::command::Command::Serve).
+    StartRelay,
+    /// Has a group's leader perform a task at most once, on this server or another. The node responds
+    /// exactly once and within `lost_quorum`, with [`Command::Relayed`](crate::command::Command::Relayed).
+    /// It implies [`StartRelay`](Self::StartRelay).
+    Relay {
+        /// The id that the driver chose.
+        id: RequestId,
+        /// The group.
+        to: Address,
+        /// The task.
+        task: Task,
+    },
+    /// Ends the wait for a relayed task, so that a pull takes no further message.
+    CancelRelay(RequestId),
+}
+
+/// The number of client sessions at which a new one evicts the least recently used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionCapacity {
+    pub(crate) sessions: u64,
+    /// Whether replicas may run release 0.2.0, which cannot read the capacity from the log.
+    pub(crate) has_old_replicas: bool,
+}
+
+impl SessionCapacity {
+    /// Room for this many sessions, and at least for one.
+    pub const fn new(sessions: usize) -> Self {
+        Self { sessions: sessions as u64, has_old_replicas: false }
+    }
 }
 
 /// An event from the state machine of a plain group. Send these in the order in which they
@@ -393,6 +426,24 @@ pub enum StateMachineEvent {
     },
     /// The state machine cannot continue, for this reason. Its member halts until the node restarts.
     Failed(String),
+    /// Like [`Started`](Self::Started), for a state machine that knows its group or has sessions.
+    StartedAs {
+        /// As in `Started`.
+        applied: Index,
+        /// As in `Started`.
+        window: ByteCount,
+        /// The XXH3 hash of the name of the group that the state belongs to. Any other group halts.
+        identity: Option<u64>,
+        /// The capacity that this member, as the leader, logs with each new session.
+        sessions: Option<SessionCapacity>,
+    },
+    /// Completes [`Command::Serve`](crate::command::Command::Serve).
+    Served {
+        /// The id of the command.
+        id: RequestId,
+        /// The encoded output or the query's answer, or the reason why there is none.
+        result: Result<Bytes, String>,
+    },
 }
 
 /// A step of a checkpoint: a snapshot that a state machine writes while its group keeps running.

@@ -7,7 +7,7 @@
 //!
 //! # The contract
 //!
-//! A driver creates a [`Node`] from a [`Config`], sends [`Event::Opened`] for each group, and then
+//! A driver calls [`Node::start`] with a [`Config`], sends [`Event::Opened`] for each group, and then
 //! repeats three calls:
 //!
 //! 1. [`Node::handle`] takes one [`Event`]: a message arrived, a write is on disk, a client sent a
@@ -37,13 +37,13 @@
 //!
 //! ```
 //! use jetwake::command::Success;
-//! use jetwake::ids::Index;
+//! use jetwake::ids::{ByteCount, Index};
 //! use jetwake::machine::{Adapter, Reply, RestoreError, StateMachine};
 //! use jetwake::memory::MemoryDisk;
 //! use jetwake::wire::StreamConfig;
 //! use jetwake::{
 //!     Command, Config, Event, GroupConfig, GroupId, GroupKind, GroupName, Limits, Node, Request,
-//!     RequestId, Time, Timers,
+//!     RequestId, Setup, Time, Timers,
 //! };
 //!
 //! /// Runs a node until it waits for a message, a request or its deadline. Returns the commands that
@@ -98,7 +98,9 @@
 //! let mut machines = [Adapter::new(text, Text(Vec::new()), &config.limits)];
 //! let mut disk = MemoryDisk::new();
 //! disk.start(&config); // queues `Event::Opened`, with `RecoveryStatus::Unknown` for a new disk
-//! let (mut node, mut now) = (Node::new(config)?, Time::ZERO);
+//! let mut now = Time::ZERO;
+//! let mut node = Node::start(now, config, &Setup::default())?;
+//! node.handle(now, machines[0].started(ByteCount::new(4 << 20)));
 //! drive(&mut node, now, &mut disk, &mut machines);
 //! while ![text, stream].iter().all(|group| node.leadership(*group).unwrap().takes_proposals) {
 //!     // A real driver sleeps until then, or until a message or a request arrives.
@@ -188,6 +190,7 @@ pub mod node;
 pub mod options;
 #[doc(hidden)]
 pub mod raft;
+mod relay;
 pub mod status;
 #[doc(hidden)]
 pub mod stream;
@@ -207,7 +210,7 @@ pub use crate::{
     event::{Event, Request},
     ids::{GroupId, GroupName, RequestId},
     limits::{Limits, Timers},
-    node::Node,
+    node::{Node, Setup},
     options::Options,
     time::Time,
 };

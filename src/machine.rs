@@ -1,31 +1,36 @@
 //! Replicates an application's state: the [`StateMachine`] trait, and the [`Adapter`] that performs
 //! the commands of a plain group for it. A state in a database implements [`DurableMachine`] instead.
-//! [`Sessions`] adds client sessions.
+//! [`Sessions`] adds client sessions to the former, and [`SessionTable`] to the latter.
 //!
 //! `docs/embedding.md` and the crate's `examples/` show complete drivers.
 
+mod adapter;
+mod codec;
 mod directory;
 mod durable;
 mod placed;
+mod session_table;
 mod sessions;
 mod snapshot;
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::command::{CheckpointUpdate, Command, Outcome, RequestError, Success};
-use crate::event::{CheckpointStep, Event, Query, Request, Routed, StateMachineEvent};
-use crate::ids::{ByteCount, GroupId, Index, RequestId};
-use crate::limits::Limits;
+use crate::ids::{GroupName, Index};
 
+#[doc(no_inline)]
+pub use crate::event::SessionCapacity;
+pub use adapter::{Adapter, Reply};
+pub use codec::OutputCodec;
 pub use directory::Directory;
 pub use durable::{DurableMachine, ExportedParts, MachineError};
 pub use placed::{ACCOUNT, PlacedGroup, check_name, kind_tag};
-pub use sessions::{SessionId, SessionOutput, Sessions};
-use snapshot::SnapshotWriter;
+pub use session_table::{SessionId, SessionOutput, SessionTable};
+pub use sessions::Sessions;
+
+const NO_QUERIES: &str = "the state machine answers no queries";
 
 /// The reason why a state machine cannot restore a snapshot.
 pub type RestoreError = Box<dyn core::error::Error + Send + Sync>;
@@ -86,279 +91,27 @@ pub trait StateMachine {
         let _ = first;
         if last { self.restore(buffer) } else { Ok(()) }
     }
-}
 
-/// The result of a successful request.
-#[derive(Debug)]
-#[non_exhaustive]
-pub enum Reply<'a, M: DurableMachine> {
-    /// The proposed entry is committed, and this replica has applied it.
-    Applied {
-        /// The log record that holds the entry.
-        index: Index,
-        /// The result of [`StateMachine::apply`].
-        output: M::Output,
-    },
-    /// The state for a linearizable read. It contains every entry that was acknowledged, on any
-    /// node, before the read was submitted.
-    Read(&'a M),
-    /// The result of any other request, such as a change of members.
-    Done(Success),
-}
-
-/// A [`Reply`] that does not borrow the state yet.
-#[derive(Debug)]
-enum Queued<O> {
-    Applied(Index, O),
-    Other(Outcome),
-}
-
-/// Runs a [`StateMachine`] for one plain group: applies entries, takes and restores snapshots, and
-/// matches results with requests. It does no I/O.
-///
-/// A driver creates a new adapter with each new node, sends [`started`](Self::started) before the
-/// group's [`Event::Opened`], and then:
-///
-/// 1. passes every command to [`perform`](Self::perform), in order;
-/// 2. passes the events from [`poll`](Self::poll) to the node, in order;
-/// 3. takes the result of each [`Event::Submit`] for the group from
-///    [`poll_reply`](Self::poll_reply).
-#[derive(Debug)]
-pub struct Adapter<M: DurableMachine> {
-    group: GroupId,
-    machine: M,
-    applied: Index,
-    /// The last record that the state held at the start.
-    recovered: Index,
-    /// The bytes of an incoming snapshot that the state machine has not consumed.
-    incoming: Vec<u8>,
-    writer: SnapshotWriter,
-    failure: Option<RestoreError>,
-    /// Committed proposals that are not applied yet, by record and position in the record.
-    committed: BTreeMap<(Index, usize), RequestId>,
-    events: VecDeque<Event>,
-    replies: VecDeque<(RequestId, Queued<M::Output>)>,
-}
-
-impl<M: DurableMachine> Adapter<M> {
-    /// Connects a state machine to a group of a node that has these limits. A [`StateMachine`] must be
-    /// empty.
-    pub fn new(group: GroupId, machine: M, limits: &Limits) -> Self {
-        let recovered = machine.durable_index();
-        Self {
-            group,
-            machine,
-            applied: recovered,
-            recovered,
-            incoming: Vec::new(),
-            writer: SnapshotWriter::new(limits),
-            failure: None,
-            committed: BTreeMap::new(),
-            events: VecDeque::new(),
-            replies: VecDeque::new(),
-        }
-    }
-
-    /// Returns the event that tells the node where the state machine continues, and to stop
-    /// dispatching while `window` bytes of records are not applied. Without it, the node dispatches
-    /// the last snapshot and all later records as fast as it can.
-    pub const fn started(&self, window: ByteCount) -> Event {
-        let says = StateMachineEvent::Started { applied: self.recovered, window };
-        Event::Machine { group: self.group, says }
-    }
-
-    /// Returns the event for a request that any replica takes. A proposal and a barrier have the
-    /// replies of [`propose`](Self::propose) and [`read`](Self::read).
-    pub const fn routed(&self, id: RequestId, request: Routed) -> Event {
-        Event::Submit { id, group: self.group, request: Request::Routed(request) }
-    }
-
-    /// Stops applying and halts the group's member, as an error of the state machine does.
-    pub fn fail(&mut self, error: MachineError) {
-        if self.failure.is_none() {
-            self.send(StateMachineEvent::Failed(alloc::format!("{error}")));
-            self.failure = Some(error);
-        }
-        self.writer.cancel();
-        for id in core::mem::take(&mut self.committed).into_values() {
-            self.replies.push_back((id, Queued::Other(Err(RequestError::Unknown))));
-        }
-    }
-
-    /// Returns the event that proposes an entry. Its reply is [`Reply::Applied`].
-    pub fn propose(&self, id: RequestId, entry: impl Into<Bytes>) -> Event {
-        Event::Submit { id, group: self.group, request: Request::Propose { entry: entry.into() } }
-    }
-
-    /// Returns the event that requests a linearizable read. Its reply is [`Reply::Read`].
-    pub fn read(&self, id: RequestId) -> Event {
-        Event::Submit { id, group: self.group, request: Request::Linearizable(Query::Barrier) }
-    }
-
-    /// Starts a snapshot now, unless one is in progress. The adapter also does so whenever the log
-    /// has grown by [`Limits::log_before_snapshot`].
-    pub fn take_snapshot(&mut self) {
-        if self.failure.is_none() && self.writer.is_idle() {
-            match self.machine.export() {
-                Ok(parts) => self.writer.begin(self.applied, parts),
-                Err(error) => return self.fail(error),
-            }
-            self.send(StateMachineEvent::Checkpoint(CheckpointStep::Begin { force: true }));
-        }
-    }
-
-    /// Performs a command for the group's state machine, or takes the outcome of one of the
-    /// group's requests. Returns any other command.
-    pub fn perform(&mut self, command: Command) -> Option<Command> {
-        match command {
-            Command::Apply { group, index, entries } if group == self.group => {
-                self.apply(index, &entries);
-            }
-            Command::ApplySnapshot { group, index, data } if group == self.group => {
-                self.restore(index, 0, &data, true);
-            }
-            Command::ApplySnapshotPart { group, index, offset, part, last }
-                if group == self.group =>
-            {
-                self.restore(index, offset, &part, last);
-            }
-            Command::Checkpoint { group, news } if group == self.group => match news {
-                CheckpointUpdate::Wanted { .. } => self.take_snapshot(),
-                update => self.writer.update(&update),
-            },
-            Command::Outcome { id, group, outcome } if group == self.group => match outcome {
-                Ok(Success::Committed { index, position }) => {
-                    self.committed.insert((index, position), id);
-                }
-                outcome => self.replies.push_back((id, Queued::Other(outcome))),
-            },
-            other => return Some(other),
-        }
+    /// The encoding of outputs, without which only a server with a replica takes proposals. Return
+    /// `Some(OutputCodec::serde())`.
+    fn output_codec() -> Option<OutputCodec<Self::Output>>
+    where
+        Self: Sized,
+    {
         None
     }
 
-    /// Returns the next event for the node.
-    pub fn poll(&mut self) -> Option<Event> {
-        if self.events.is_empty() {
-            match self.writer.next_step()? {
-                Ok(step) => self.send(StateMachineEvent::Checkpoint(step)),
-                Err(error) => self.fail(error),
-            }
-        }
-        self.events.pop_front()
-    }
-
-    /// Returns the next finished request, and its result.
-    pub fn poll_reply(&mut self) -> Option<(RequestId, Result<Reply<'_, M>, RequestError>)> {
-        let (id, queued) = self.replies.pop_front()?;
-        let reply = match queued {
-            Queued::Applied(index, output) => Ok(Reply::Applied { index, output }),
-            Queued::Other(Ok(Success::Readable { .. })) => match self.failure {
-                None => Ok(Reply::Read(&self.machine)),
-                Some(_) => Err(RequestError::NotLeader { leader: None }),
-            },
-            Queued::Other(outcome) => outcome.map(Reply::Done),
-        };
-        Some((id, reply))
-    }
-
-    /// The group.
-    pub const fn group(&self) -> GroupId {
-        self.group
-    }
-
-    /// This replica's state, which may lag behind the leader's.
-    pub const fn state(&self) -> &M {
-        &self.machine
-    }
-
-    /// Returns the state machine, for example to close its database.
-    pub fn into_state(self) -> M {
-        self.machine
-    }
-
-    /// The last record with entries, or the snapshot, that the state contains.
-    pub const fn applied(&self) -> Index {
-        self.applied
-    }
-
-    /// The error of the state machine, which applies nothing more until its node restarts.
+    /// Answers a query, which may come from a server without a replica.
     ///
-    /// If it could not restore a snapshot, the adapter has paused the group: the replica still votes
-    /// and stores records, but does not lead. After any other error the member has halted.
-    pub const fn failure(&self) -> Option<&RestoreError> {
-        self.failure.as_ref()
+    /// # Errors
+    /// If the query is invalid. Only its sender sees the error.
+    fn answer_query(&self, query: &[u8]) -> Result<Vec<u8>, MachineError> {
+        let _ = query;
+        Err(NO_QUERIES.into())
     }
+}
 
-    fn apply(&mut self, index: Index, entries: &[Bytes]) {
-        let mut outputs = Vec::new();
-        if self.failure.is_none() && index > self.recovered {
-            match self.machine.apply_record(index, entries) {
-                Ok(all) if all.len() == entries.len() => outputs = all,
-                Ok(all) => {
-                    let (found, expected) = (all.len(), entries.len());
-                    self.fail(
-                        alloc::format!("found {found} outputs for {expected} entries").into(),
-                    );
-                }
-                Err(error) => self.fail(error),
-            }
-        }
-        let mut outputs = outputs.into_iter();
-        for position in 0..entries.len() {
-            let output = outputs.next();
-            if let Some(id) = self.committed.remove(&(index, position)) {
-                let unknown = Queued::Other(Err(RequestError::Unknown));
-                self.replies
-                    .push_back((id, output.map_or(unknown, |it| Queued::Applied(index, it))));
-            }
-        }
-        self.report_applied(index);
-    }
-
-    fn restore(&mut self, index: Index, offset: u64, part: &[u8], last: bool) {
-        if self.failure.is_some() {
-            return;
-        }
-        if offset == 0 {
-            self.incoming.clear();
-        }
-        let mut restored = Ok(());
-        if index > self.recovered {
-            self.incoming.extend_from_slice(part);
-            restored = self.machine.import(index, &mut self.incoming, offset == 0, last);
-        }
-        if last || restored.is_err() {
-            self.incoming = Vec::new();
-        }
-        match restored {
-            Ok(()) if last => self.report_applied(index),
-            Ok(()) => {
-                let through = offset.saturating_add(part.len() as u64);
-                self.send(StateMachineEvent::TookPart { index, through });
-            }
-            Err(error) => {
-                self.failure = Some(error);
-                self.send(StateMachineEvent::Paused);
-            }
-        }
-    }
-
-    fn report_applied(&mut self, through: Index) {
-        if self.failure.is_some() {
-            return;
-        }
-        if through > self.recovered {
-            self.applied = through;
-            self.writer.applied(through);
-        }
-        if let Some(Event::Applied { .. }) = self.events.back() {
-            self.events.pop_back();
-        }
-        self.events.push_back(Event::Applied { group: self.group, through });
-    }
-
-    fn send(&mut self, says: StateMachineEvent) {
-        self.events.push_back(Event::Machine { group: self.group, says });
-    }
+/// The `identity` of [`StartedAs`](crate::event::StateMachineEvent::StartedAs).
+pub(crate) fn identity_of(group: &GroupName) -> u64 {
+    twox_hash::XxHash3_64::oneshot(group.as_str().as_bytes())
 }

@@ -14,6 +14,7 @@
 mod compat;
 mod contract;
 mod queries;
+mod setup;
 mod validate_config;
 
 use alloc::format;
@@ -22,13 +23,14 @@ use bytes::Bytes;
 
 use crate::command::{Command, Report};
 use crate::config::{Config, ConfigError};
-use crate::event::Event;
+use crate::event::{Event, StateMachineEvent};
 use crate::groups::Groups;
 use crate::groups::control::NO_GROUP;
 use crate::groups::machines::is_of_machine;
 use crate::groups::watch::Watch;
 use crate::ids::PeerId;
 use crate::jetstream::Accounts;
+use crate::relay::Relay;
 use crate::subject::Subject;
 use crate::time::Time;
 use crate::wire::control::Channel;
@@ -38,6 +40,7 @@ pub use crate::wake::Wake;
 #[doc(hidden)]
 pub use compat::Unsound;
 pub use queries::InvariantViolation;
+pub use setup::Setup;
 
 /// One server's replicas of all its Raft groups. See the [module documentation](self) for the
 /// contract.
@@ -45,16 +48,29 @@ pub use queries::InvariantViolation;
 pub struct Node {
     groups: Groups,
     jetstream: Accounts,
+    relay: Option<Relay>,
 }
 
 impl Node {
-    /// Creates a node. Each configured group starts when its [`Event::Opened`] arrives.
+    /// Creates a node that behaves like the `jetwake` program. Each configured group starts when its
+    /// [`Event::Opened`] arrives.
+    ///
+    /// # Errors
+    /// [`ConfigError`] names the first invalid field.
+    pub fn start(now: Time, config: Config, setup: &Setup) -> Result<Self, ConfigError> {
+        let mut node = Self::new(config)?;
+        setup.events(node.config()).into_iter().for_each(|event| node.handle(now, event));
+        Ok(node)
+    }
+
+    /// Like [`start`](Self::start), with every option off, as a trace or a driver for the first release
+    /// needs it. Such a node fails over slowly, and adds no member while another is down.
     ///
     /// # Errors
     /// [`ConfigError`] names the first invalid field.
     pub fn new(config: Config) -> Result<Self, ConfigError> {
         validate_config::check(&config)?;
-        Ok(Self { groups: Groups::new(config), jetstream: Accounts::new() })
+        Ok(Self { groups: Groups::new(config), jetstream: Accounts::new(), relay: None })
     }
 
     /// Handles one event that happened at `now`.
@@ -67,8 +83,22 @@ impl Node {
         if !self.admit(&mut event) {
             return;
         }
-        let Self { groups, jetstream } = self;
+        let Self { groups, jetstream, relay } = self;
         match event {
+            Event::StartRelay => _ = relay.get_or_insert_with(|| Relay::start(groups)),
+            Event::Relay { id, to, task } => {
+                relay.get_or_insert_with(|| Relay::start(groups)).begin(groups, id, to, task);
+            }
+            Event::CancelRelay(id) => relay.iter_mut().for_each(|it| it.cancel(groups, id)),
+            Event::Machine { says: StateMachineEvent::Served { id, result }, .. } => {
+                if let Some(relay) = relay {
+                    relay.served(groups, id, result);
+                }
+            }
+            Event::Disconnected(peer) => {
+                relay.iter_mut().for_each(|it| it.disconnected(groups, peer));
+                groups.handle(event);
+            }
             Event::Received { from, subject, reply, payload } => {
                 self.receive(from, &subject, reply, &payload);
             }
@@ -80,6 +110,7 @@ impl Node {
             Event::DeadlineReached => {
                 jetstream.deadline_reached(groups);
                 groups.deadline_reached();
+                relay.iter_mut().for_each(|it| it.deadline_reached(groups));
             }
             Event::Options(options) => {
                 groups.pace.options = *options;
@@ -89,38 +120,65 @@ impl Node {
             event => groups.handle(event),
         }
         self.settle();
+        while self.step_relay(Relay::run) {}
     }
 
     /// Returns the next command. Call it until it returns `None`.
     pub fn poll(&mut self) -> Option<Command> {
-        while self.groups.out.is_empty() {
-            if self.jetstream.run(&mut self.groups) {
-                self.settle();
-            } else if self.groups.flush_next() {
-                self.jetstream.follow(&mut self.groups);
-            } else if !self.groups.read_pages() {
-                return None;
+        loop {
+            while self.groups.out.is_empty() {
+                if self.jetstream.run(&mut self.groups) {
+                    self.settle();
+                } else if self.groups.flush_next() {
+                    self.jetstream.follow(&mut self.groups);
+                } else if !(self.groups.read_pages()
+                    || self.step_relay(Relay::run)
+                    || self.step_relay(Relay::review))
+                {
+                    return None;
+                }
             }
+            let groups = &mut self.groups;
+            let mut command = groups.out.pop()?;
+            if let (Some(relay), Command::Outcome { .. } | Command::Client(_)) =
+                (&mut self.relay, &command)
+            {
+                let Some(other) = relay.intercept(groups, command) else { continue };
+                command = other;
+            }
+            groups.name_leader(&mut command);
+            groups.ledger.issued(&command, groups.now);
+            return Some(command);
         }
-        let groups = &mut self.groups;
-        let mut command = groups.out.pop()?;
-        groups.name_leader(&mut command);
-        groups.ledger.issued(&command, groups.now);
-        Some(command)
+    }
+
+    /// Runs a step of the relay, and returns whether it had work.
+    fn step_relay(
+        &mut self,
+        step: impl Fn(&mut Relay, &mut Groups, &mut Accounts) -> bool,
+    ) -> bool {
+        let has_run =
+            self.relay.as_mut().is_some_and(|it| step(it, &mut self.groups, &mut self.jetstream));
+        if has_run {
+            self.settle();
+        }
+        has_run
     }
 
     /// Returns when to send [`Event::DeadlineReached`], and why; `None` if no timer is running.
     /// While commands are waiting to be polled, the deadline is the time of the last event.
     pub fn deadline(&self) -> Option<(Time, Wake)> {
-        let Self { groups, jetstream } = self;
+        let Self { groups, jetstream, relay } = self;
         if !groups.out.is_empty()
+            || relay.as_ref().is_some_and(Relay::is_due)
             || jetstream.is_due(groups)
             || groups.pace.work.meter.has_fault()
             || groups.next_flush() == Some(groups.now)
         {
             return Some((groups.now, Wake::Commands));
         }
-        groups.deadline().into_iter().chain(jetstream.deadline()).min()
+        let relay = relay.as_ref().and_then(Relay::deadline).map(|time| (time, Wake::Request));
+        groups.deadline().into_iter().chain(jetstream.deadline()).chain(relay).min()
     }
 
     /// Passes a message from another node, or from this one, to the subscriber of its subject.
@@ -131,7 +189,7 @@ impl Node {
         reply: Option<Subject>,
         payload: &Bytes,
     ) {
-        let Self { groups, jetstream } = self;
+        let Self { groups, jetstream, relay } = self;
         if let Some(from) = from {
             groups.pace.pairs.note_message(from);
         }
@@ -147,6 +205,10 @@ impl Node {
             if let Some(control) = groups.admit_control(channel, from, subject, payload) {
                 jetstream.receive(groups, control);
             }
+        } else if let Some(relay) =
+            relay.as_mut().filter(|it| id == NO_GROUP && it.listens_to(subject))
+        {
+            relay.receive(groups, from, payload);
         } else if groups.is_info_request(id, subject) {
             jetstream.refresh_consumer(groups, id);
             groups.receive_info_request(id, reply);
@@ -160,7 +222,7 @@ impl Node {
         while let Some((subject, reply, payload)) = self.groups.out.next_own() {
             self.receive(Some(self.groups.me), &subject, reply, &payload);
         }
-        let Self { groups, jetstream } = self;
+        let Self { groups, jetstream, .. } = self;
         let follows_meta = groups.must_follow_meta();
         if follows_meta {
             while let Some(changes) = groups.take_changes() {

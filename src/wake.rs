@@ -34,7 +34,8 @@ pub enum Wake {
     Delivery,
     /// A mirror or source repeats a request, or its origin owes it a heartbeat.
     Sourcing,
-    /// A routed request, a requested snapshot or a learner's announcement is due.
+    /// A routed or relayed request, a requested snapshot, a learner's announcement or a check of a
+    /// state machine's progress is due.
     Request,
     /// The next step of a long operation, such as a large purge, is due.
     Work,

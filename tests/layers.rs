@@ -48,6 +48,7 @@ const LAYERS: &[&str] = &[
     // The node, its two halves, and what is built on it.
     "groups",
     "jetstream",
+    "relay",
     "node",
     "trace",
     "api",

@@ -77,6 +77,28 @@ pub(super) fn cancel_move(
     Ok(StreamAssignment { config, group, restore: None, ..existing.clone() })
 }
 
+/// Like [`cancel_move`], for a plain group. It keeps its kind's tag, and a repetition changes nothing.
+pub(super) fn cancel_plain_move(
+    existing: &StreamAssignment,
+    servers: &Servers,
+) -> Result<StreamAssignment, ApiError> {
+    let mut back = cancel_move(existing, servers)?;
+    // Every other change of servers clears the preferred leader.
+    if existing.group.preferred.is_some() {
+        return Ok(existing.clone());
+    }
+    back.group.preferred = back.group.peers.last().copied();
+    let hosts =
+        back.group.staying(back.config.num_replicas).iter().filter_map(|it| servers.get(it));
+    let mut placement = existing.config.placement.clone().unwrap_or_default();
+    let kind = placement.tags.first().cloned();
+    placement
+        .tags
+        .retain(|tag| Some(tag) == kind.as_ref() || hosts.clone().all(|it| has_tag(it, tag)));
+    back.config.placement = Some(placement);
+    Ok(back)
+}
+
 /// Moves a consumer's replica on `peer` to another server of its stream.
 pub(super) fn replace_consumer_peer(
     existing: &ConsumerAssignment,

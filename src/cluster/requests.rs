@@ -231,6 +231,9 @@ impl Meta {
                     moves::move_stream(existing, (&server, tags.clone()), grounds, random)
                 })
             }
+            ApiRequest::CancelMove(group) if account == crate::machine::ACCOUNT => {
+                update(&group, &mut |existing| moves::cancel_plain_move(existing, context.servers))
+            }
             ApiRequest::CancelMove(stream) => {
                 update(&stream, &mut |existing| moves::cancel_move(existing, context.servers))
             }

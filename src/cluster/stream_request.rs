@@ -280,7 +280,8 @@ fn replace(
     let waits = changing && stay.any(|peer| grounds.servers.is_lost(peer));
     let moves = config.placement != existing.config.placement
         && (config.placement.is_some() || waits && !scales);
-    if moves && changing && !waits {
+    // Only the application knows whether the new replica of a plain group will ever apply its state.
+    if moves && changing && !waits && ClientInfo::account_of(client) != crate::machine::ACCOUNT {
         let detail = format!("total peers: {}", group.peers.len());
         return Err(ApiError::STREAM_MOVE_IN_PROGRESS.with(&[("msg", &detail)]));
     }

@@ -1,5 +1,6 @@
 //! Typed results of requests, and the leadership that decides where to send them.
 
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -7,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::Message;
+use crate::event::ClientMessage;
 use crate::ids::{Index, PeerId, Sequence, Term};
 use crate::wire::ApiError;
 
@@ -51,6 +53,50 @@ pub enum Success {
     /// The response to any other request, as JSON. It is empty for a message that was only traced,
     /// or that waits for the end of its atomic batch.
     Done(Bytes),
+    /// Like [`Committed`](Self::Committed), for the consecutive entries of a batch.
+    CommittedBatch {
+        /// The record that holds the entries.
+        index: Index,
+        /// The position of the first.
+        position: usize,
+        /// Their number.
+        count: usize,
+    },
+}
+
+/// The result of a [`Task`](crate::event::Task) that succeeded.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Relayed {
+    /// The result of a request.
+    Done(Success),
+    /// The entry is committed, and the leader has applied it.
+    Applied {
+        /// The record that holds the entry.
+        index: Index,
+        /// The output for an [`OutputCodec`](crate::machine::OutputCodec), or the reason why the leader
+        /// cannot send it.
+        output: Result<Bytes, String>,
+    },
+    /// The answer to a query.
+    Answer(Bytes),
+    /// What a NATS client would get for a pull or an ack. A status may follow the deliveries.
+    Replies(Vec<ClientMessage>),
+}
+
+/// What a state machine owes to a relayed task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Service {
+    /// The encoded output of an entry, whose [`Command::Apply`](super::Command::Apply) follows.
+    Output {
+        /// The entry's record.
+        index: Index,
+        /// Its position in that record.
+        position: usize,
+    },
+    /// The answer to this query, from the current state.
+    Query(Bytes),
 }
 
 /// The reason why a request did not succeed.

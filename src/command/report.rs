@@ -140,6 +140,12 @@ pub enum Report {
     /// This server is unfit for this reason, or fit again. Only after
     /// [`Event::WatchFitness`](crate::event::Event::WatchFitness).
     Fitness(Option<Unfit>),
+    /// The state machine of a plain group has left a committed record unapplied for `election_min`
+    /// (`true`), or keeps up again (`false`).
+    Behind(bool),
+    /// The state machine's data may belong to another group, as described, and must not be read. The
+    /// member has halted.
+    ForeignState(String),
 }
 
 /// A field in which one member's settings for a stream differ from the configuration in effect.

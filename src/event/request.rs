@@ -1,6 +1,7 @@
 //! Client requests.
 
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -149,9 +150,28 @@ pub enum Request {
         /// Restricts the list to the meta group and this group, with its consumers if it is a stream.
         group: Option<String>,
     },
+    /// Like [`Propose`](Self::Propose), for entries that share one record and one outcome:
+    /// [`Success::CommittedBatch`](crate::command::Success::CommittedBatch).
+    ProposeBatch {
+        /// From one to [`Limits::append_entry_entries`](crate::limits::Limits::append_entry_entries)
+        /// entries. Together they must fit into a message between peers.
+        entries: Vec<Bytes>,
+    },
 }
 
 impl Request {
+    /// Whether the request changes nothing.
+    pub(crate) const fn only_reads(&self) -> bool {
+        matches!(
+            self,
+            Self::Read { .. }
+                | Self::ReadLast { .. }
+                | Self::Linearizable(_)
+                | Self::Routed(Routed::Barrier)
+                | Self::Info
+        )
+    }
+
     /// Whether this is a [`Rescue`](Self::Rescue), or the [`Api`](Self::Api) request `META.RESCUE`.
     /// Both concern the whole cluster, and need no leader.
     pub fn is_rescue(&self) -> bool {

@@ -46,12 +46,15 @@ pub enum Routed {
 pub enum GroupChange {
     /// Creates the group. Succeeds if it exists with the same placement.
     Create(GroupPlacement),
-    /// Resizes the group, or moves it to servers with other tags, but not both at once.
+    /// Resizes the group, or moves it to servers with other tags, but not both at once. New tags
+    /// redirect a move that is in progress.
     Update(GroupPlacement),
     /// Moves the replica on the named server to another server.
     MoveOff(String),
     /// Deletes the group and its data.
     Delete,
+    /// Returns a moving group to the servers that it is leaving, and drops the tags that they lack.
+    CancelMove,
 }
 
 /// The servers that a group needs.
@@ -94,6 +97,8 @@ pub(crate) enum Call {
     Request { from: PeerId, term: Term, serial: u64, request: Routed },
     /// The response to `Request`. An accepted proposal has none: its replica finds it in the log.
     Response { serial: u64, json: Bytes },
+    /// The last record that a follower's state machine has applied; `None` if that is behind.
+    Progress { from: PeerId, term: Term, applied: Option<Index> },
 }
 
 impl Call {

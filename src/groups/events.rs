@@ -172,6 +172,9 @@ impl Groups {
             | Event::Submit { .. }
             | Event::DeadlineReached
             | Event::Options(_)
+            | Event::StartRelay
+            | Event::Relay { .. }
+            | Event::CancelRelay(_)
             | Event::Client(_) => {}
         }
     }
@@ -274,7 +277,9 @@ impl Groups {
         }
         let only_proposes = match &request {
             Request::Publish { header, .. } => header.is_empty(),
-            Request::Propose { .. } | Request::Routed(Routed::Propose { .. }) => true,
+            Request::Propose { .. }
+            | Request::ProposeBatch { .. }
+            | Request::Routed(Routed::Propose { .. }) => true,
             _ => false,
         };
         let mut request = Some(request);

@@ -12,7 +12,7 @@ use super::info_requests::PendingInfoRequests;
 use super::linearizable::Queries;
 use super::member_settings::MemberSettings;
 use super::membership::Changes;
-use super::plain::Plain;
+use super::plain::{Plain, refuse_state};
 use super::recovery::{self, Census};
 use super::resizing::ResizeTarget;
 use super::routing::{NEVER, Routing};
@@ -87,7 +87,7 @@ pub(crate) struct Group {
 
 #[derive(Debug)]
 pub(crate) enum StateMachine {
-    Plain(Plain),
+    Plain(Box<Plain>),
     Stream(Box<Stream>),
     Consumer(Box<Consumer>),
     Meta(Box<Meta>),
@@ -138,7 +138,7 @@ impl Group {
         let NewGroup { name, members, kind, topic, sync, preferred, founding } = new;
         let info = PendingInfoRequests::new(topic);
         let (form, machine) = match kind {
-            GroupKind::Plain => (StateForm::InParts, StateMachine::Plain(Plain::default())),
+            GroupKind::Plain => (StateForm::InParts, StateMachine::Plain(Box::default())),
             GroupKind::Stream(stream) => {
                 let mut stream = Stream::new(id, &name, me, stream, context);
                 if let Some(sync) = sync {
@@ -214,6 +214,18 @@ impl Group {
         self.raft.is_current() && !behind
     }
 
+    /// Whether this is a plain group whose state machine is [behind](super::lag).
+    pub(crate) fn is_behind(&self) -> bool {
+        matches!(&self.machine, StateMachine::Plain(plain) if plain.lag.is_behind)
+    }
+
+    /// Whether this replica receives the log, and applies it in time.
+    pub(crate) fn keeps_up(&self) -> bool {
+        let Self { raft, routing, .. } = self;
+        let receives = raft.members().contains(&raft.me()) || routing.announce_at.is_some();
+        receives && !raft.stands_aside() && !raft.paused() && !self.is_behind()
+    }
+
     /// The next deadline of the group's parts other than Raft, and its reason.
     pub(super) fn deadline_besides_raft(&self) -> Option<(Time, Wake)> {
         let machine = match &self.machine {
@@ -257,6 +269,12 @@ impl Group {
             // Its state machine failed to start.
             StateMachine::Plain(_) if self.raft.stands_aside() => {}
             StateMachine::Plain(plain) => {
+                let is_unexplained = plain.recovered > Index::ZERO && !plain.is_identified;
+                if is_unexplained && self.wanted.is_some() && disk.is_blank() {
+                    let why = "is older than this replica, and does not name its group";
+                    return refuse_state(context, self.id, &mut self.raft, why);
+                }
+                self.raft.lagging.holds_joining = self.wanted.is_some();
                 let mark = StoreMark { applied: plain.recovered, ..StoreMark::default() };
                 self.raft.open(context, disk, Some(mark));
             }
@@ -421,7 +439,12 @@ impl Group {
                 StateMachine::Plain(plain),
                 Request::Publish { payload, .. } | Request::Propose { entry: payload },
             ) => {
-                if let Err(error) = plain.propose(context, &mut self.raft, id, &payload) {
+                if let Err(error) = plain.propose(context, &mut self.raft, (id, NEVER), &payload) {
+                    context.out.answer(id, error_answer(error));
+                }
+            }
+            (StateMachine::Plain(plain), Request::ProposeBatch { mut entries }) => {
+                if let Err(error) = plain.propose_batch(context, &mut self.raft, id, &mut entries) {
                     context.out.answer(id, error_answer(error));
                 }
             }
@@ -486,6 +509,12 @@ impl Group {
         };
         if let Some(applied) = applied {
             self.raft.machine_processed(applied, applied);
+        }
+        if let StateMachine::Plain(plain) = &mut self.machine {
+            let joins = || !self.raft.members().contains(&self.raft.me());
+            let is_resizing = self.wanted.as_ref().is_some_and(|it| it.drops_any() || joins());
+            plain.lag.settle(context, (self.id, &mut self.raft), is_resizing);
+            plain.expire(context);
         }
         self.sync_store_before_install(context);
         self.settle_meta(context);

@@ -73,7 +73,8 @@ impl Handover {
                 offer.is_declined
             });
             let lacks_messages = group.stream().is_some_and(|stream| stream.serves(*peer));
-            fitness.is_fitter(*peer) && !has_declined && !lacks_messages
+            let is_behind = lacks_messages || raft.lagging.followers.contains(peer);
+            fitness.is_fitter(*peer) && !has_declined && !is_behind
         });
         context.random.shuffle(&mut peers);
         if let Some(to) = peers.into_iter().min_by_key(|peer| fitness.of(*peer)) {

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::Groups;
-use super::group::Group;
+use super::group::{Group, StateMachine};
 use super::watch::{VITALS_BYTES, Watch};
 use crate::canary::inject_bug;
 use crate::ids::{GroupId, PeerId};
@@ -27,6 +27,7 @@ impl Group {
             && self.wanted.as_ref().is_none_or(|wanted| wanted.deadline().is_none())
             && self.changes.deadline().is_none()
             && self.routing.deadline().is_none()
+            && !matches!(&self.machine, StateMachine::Plain(it) if it.lag.deadline().is_some())
     }
 }
 

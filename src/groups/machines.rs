@@ -22,7 +22,7 @@ use crate::machine::{ACCOUNT, PlacedGroup, check_name, kind_tag};
 use crate::wire::{ApiError, ClientInfo, Placement, StreamConfig};
 
 /// The assignment of a group. No stream's name has a slash.
-fn key(kind: &str, name: &str) -> StreamKey {
+pub(crate) fn key(kind: &str, name: &str) -> StreamKey {
     StreamKey { account: ACCOUNT.into(), name: format!("{kind}/{name}") }
 }
 
@@ -69,6 +69,7 @@ impl Group {
                 ApiRequest::RemoveStreamPeer { stream, peer: peer.clone() }
             }
             GroupChange::Delete => ApiRequest::DeleteStream(stream),
+            GroupChange::CancelMove => ApiRequest::CancelMove(stream),
         };
         let client = ClientInfo { account: ACCOUNT.into(), ..ClientInfo::default() };
         self.decide(context, ApiChange::own(id, request, client), None).map_err(|error| {

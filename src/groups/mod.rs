@@ -3,7 +3,7 @@
 //! Nothing here calls JetStream. It acts on a group through [`Groups::with`], and learns of changes
 //! from the [`Journal`].
 
-// `group` connects one Raft instance to its state machine: `plain` (with `state_machine_events`),
+// `group` connects one Raft instance to its state machine: `plain` (with `state_machine_events` and `lag`),
 // `stream`, `consumer` or `meta`. `events` finds the groups that an event concerns, and `step` runs
 // them. `assigned` opens and closes the groups that the meta group assigns here, and `replica_gc`
 // erases removed replicas. `resizing`, `scale_up` and `membership` change members. `api` responds
@@ -26,6 +26,7 @@ mod info;
 mod info_requests;
 pub(crate) mod invariants;
 pub(crate) mod journal;
+mod lag;
 mod leader_lookup;
 mod lease;
 mod ledger;
@@ -40,7 +41,7 @@ mod plain;
 pub(crate) mod recovery;
 mod replica_gc;
 mod resizing;
-mod routing;
+pub(crate) mod routing;
 mod scale_up;
 mod server_report;
 pub(crate) mod slots;
@@ -48,6 +49,7 @@ mod state_machine_events;
 mod step;
 mod stream;
 mod stretch;
+mod sweep;
 pub(crate) mod timers;
 pub(crate) mod watch;
 

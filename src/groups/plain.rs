@@ -5,10 +5,15 @@ use alloc::format;
 
 use bytes::Bytes;
 
-use super::refusal;
-use crate::command::{Answer, CheckpointUpdate, Command, Success};
+use super::lag::Lag;
+use super::routing::{LABEL, NEVER};
+use super::sweep::Sweep;
+use super::{error_answer, refusal};
+use crate::command::{Answer, CheckpointUpdate, Command, Report, Success};
 use crate::context::Context;
+use crate::event::SessionCapacity;
 use crate::ids::{GroupId, Index, RequestId};
+use crate::machine::{SessionId, identity_of};
 use crate::outbox::Outbox;
 use crate::raft::{Committed, Installed, Raft};
 use crate::time::Time;
@@ -20,9 +25,14 @@ const SNAPSHOT_ATTEMPTS: u8 = 10;
 /// The pending proposals of a plain group, and the progress of its state machine.
 #[derive(Debug, Default)]
 pub(crate) struct Plain {
-    /// The uncommitted proposals of this leadership, in order. `None` stands for a forwarded
-    /// proposal, which has no local client.
-    waiting: VecDeque<Option<RequestId>>,
+    /// The undispatched entries of this leadership, in order. `None` stands for one that no local client
+    /// waits for, or that continues a batch.
+    waiting: VecDeque<Option<Proposal>>,
+    sweep: Sweep,
+    pub(crate) lag: Lag,
+    pub(super) sessions: Option<SessionCapacity>,
+    /// Whether the state machine has named this group as its own.
+    pub(super) is_identified: bool,
     /// The last record that the state machine held at its start, until the log is known to have it.
     pub(super) recovered: Index,
     /// The bytes in `unprocessed` at which dispatching waits; `None` if it never does.
@@ -30,6 +40,16 @@ pub(crate) struct Plain {
     /// The dispatched records that are not processed, with their sizes, and the sum of those.
     unprocessed: (VecDeque<(Index, u64)>, u64),
     requested: Option<RequestedSnapshot>,
+}
+
+/// A local client's proposal.
+#[derive(Debug)]
+struct Proposal {
+    id: RequestId,
+    /// The time at which its outcome is reported as unknown.
+    until: Time,
+    /// The number of its entries, if it is a batch.
+    batch: Option<usize>,
 }
 
 /// A snapshot that a client waits for.
@@ -46,20 +66,94 @@ impl Plain {
     /// Proposes a local client's entry, to respond once it is committed.
     pub(super) fn propose(
         &mut self,
-        context: &Context<'_>,
+        context: &mut Context<'_>,
         raft: &mut Raft,
-        id: RequestId,
-        entry: &[u8],
+        (id, until): (RequestId, Time),
+        entry: &Bytes,
     ) -> Result<(), ApiError> {
-        self.check_room(context)?;
-        let encode = |buffer: &mut alloc::vec::Vec<u8>| buffer.extend_from_slice(entry);
-        raft.propose(context, EntryKind::Normal, entry.len(), encode).map_err(refusal)?;
-        self.waiting.push_back(Some(id));
+        self.append(context, raft, None, entry)?;
+        self.sweep.include(until);
+        self.waiting.push_back(Some(Proposal { id, until, batch: None }));
         Ok(())
     }
 
+    /// Like [`propose`](Self::propose), for entries that share a record and a response.
+    pub(super) fn propose_batch(
+        &mut self,
+        context: &mut Context<'_>,
+        raft: &mut Raft,
+        id: RequestId,
+        entries: &mut [Bytes],
+    ) -> Result<(), ApiError> {
+        let (count, max) = (entries.len(), usize::from(context.limits.append_entry_entries));
+        if !(1..=max).contains(&count) {
+            let description = format!("found {count} entries, expected 1 to {max}").into();
+            return Err(ApiError { description, ..ApiError::BAD_REQUEST });
+        }
+        self.check_room(context)?;
+        for entry in &mut *entries {
+            if let Some(opening) = self.opening(context, raft, entry) {
+                *entry = opening;
+            }
+        }
+        let entries = entries.iter().map(|entry| (EntryKind::Normal, &entry[..]));
+        raft.propose_together(context, entries).map_err(refusal)?;
+        self.waiting.push_back(Some(Proposal { id, until: NEVER, batch: Some(count) }));
+        self.waiting.extend((1..count).map(|_| None));
+        Ok(())
+    }
+
+    /// Queues an entry for the log, after its sender's label if it has one.
+    pub(super) fn append(
+        &self,
+        context: &mut Context<'_>,
+        raft: &mut Raft,
+        label: Option<&[u8]>,
+        entry: &Bytes,
+    ) -> Result<(), ApiError> {
+        self.check_room(context)?;
+        let opening = self.opening(context, raft, entry);
+        let entry = (EntryKind::Normal, &opening.as_ref().unwrap_or(entry)[..]);
+        let proposed = match label {
+            Some(label) => raft.propose_together(context, [(LABEL, label), entry].into_iter()),
+            None => raft.propose_together(context, [entry].into_iter()),
+        };
+        proposed.map_err(refusal)
+    }
+
+    /// The entry to log in place of one that opens a session, once every replica can read it.
+    fn opening(&self, context: &mut Context<'_>, raft: &Raft, entry: &Bytes) -> Option<Bytes> {
+        let capacity = self.sessions.filter(|_| *entry == SessionId::OPEN)?;
+        (!capacity.has_old_replicas || context.pace.fitness.are_upgraded(raft.others())).then(
+            || {
+                // A node may restart with the same seed.
+                let seed =
+                    context.random.bits() ^ context.now.as_nanos() ^ identity_of(raft.name());
+                SessionId::opening(capacity.sessions, seed)
+            },
+        )
+    }
+
+    /// Responds to the proposals whose time has ended. They may still be committed.
+    pub(super) fn expire(&mut self, context: &mut Context<'_>) {
+        if self.waiting.is_empty() || self.sweep.is_due(context.now) {
+            let late =
+                self.waiting.iter_mut().filter_map(|it| it.take_if(|it| it.until <= context.now));
+            late.for_each(|it| {
+                context.out.answer(it.id, error_answer(ApiError::CLUSTER_NOT_AVAIL))
+            });
+            self.sweep = Sweep::after(context, self.waiting.iter().flatten().map(|it| it.until));
+        }
+    }
+
+    /// Continues with the state machine of a replica that was set aside.
+    pub(super) const fn succeed(&mut self, old: &Self) {
+        (self.window, self.sessions) = (old.window, old.sessions);
+        self.lag.is_watched = old.lag.is_watched;
+    }
+
     /// Refuses a proposal if too many wait for a slow state machine.
-    pub(super) fn check_room(&self, context: &Context<'_>) -> Result<(), ApiError> {
+    fn check_room(&self, context: &Context<'_>) -> Result<(), ApiError> {
         let is_full =
             self.window.is_some() && self.waiting.len() >= context.limits.publishes_in_flight;
         if is_full { Err(ApiError::INSUFFICIENT_RESOURCES) } else { Ok(()) }
@@ -126,7 +220,9 @@ impl Plain {
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.requested.as_ref()?.ask_at
+        let snapshot = self.requested.as_ref().and_then(|it| it.ask_at);
+        let sweep = self.sweep.0.filter(|time| *time < NEVER);
+        [snapshot, sweep, self.lag.deadline()].into_iter().flatten().min()
     }
 
     /// Records an accepted proposal that another member forwarded.
@@ -147,9 +243,13 @@ impl Plain {
         if own {
             let (index, mut answer) = (committed.index, None);
             for position in 0..entries.len() {
-                if let Some(Some(id)) = self.waiting.pop_front() {
+                if let Some(Some(Proposal { id, batch, .. })) = self.waiting.pop_front() {
                     let json = || answer.get_or_insert_with(|| index_answer(index)).clone();
-                    out.succeed(id, Success::Committed { index, position }, json);
+                    let success = match batch {
+                        None => Success::Committed { index, position },
+                        Some(count) => Success::CommittedBatch { index, position, count },
+                    };
+                    out.succeed(id, success, json);
                 }
             }
         }
@@ -176,10 +276,17 @@ impl Plain {
 
     /// Fails all pending proposals. The next leader may or may not commit them.
     pub(super) fn leadership_lost(&mut self, out: &mut Outbox) {
-        for id in self.waiting.drain(..).flatten() {
-            out.answer(id, super::error_answer(ApiError::CLUSTER_NOT_AVAIL));
+        for Proposal { id, .. } in self.waiting.drain(..).flatten() {
+            out.answer(id, error_answer(ApiError::CLUSTER_NOT_AVAIL));
         }
     }
+}
+
+/// Halts a member whose state machine has data that `why` shows may be another group's.
+pub(super) fn refuse_state(context: &mut Context<'_>, group: GroupId, raft: &mut Raft, why: &str) {
+    let why = format!("the state machine's data {why}: delete it, and restart the server");
+    context.out.report(group, Report::ForeignState(why.clone()));
+    raft.stop(context, why);
 }
 
 /// The JSON response that names a record: `{"index":n}`.

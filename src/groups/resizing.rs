@@ -1,7 +1,7 @@
 //! Moves a group's membership to the target that the meta group assigned.
 //!
 //! The group's own leader makes one change at a time. It removes no member before all new ones are
-//! added, nor while the remaining members are missing records or, in a stream, messages. Only then
+//! added, nor while the remaining members are missing records, messages or applied state. Only then
 //! does it report to the meta group, whose committed entry closes and erases the removed replicas.
 //! A replica that is still needed is therefore kept, however often servers restart in between.
 //!
@@ -64,6 +64,11 @@ impl ResizeTarget {
             | Step::Report(retry_at)
             | Step::Probe(retry_at) => Some(retry_at),
         }
+    }
+
+    /// Whether a server is waiting to be removed.
+    pub(super) const fn drops_any(&self) -> bool {
+        self.assigned.len() > self.members.len()
     }
 
     /// The newest incarnation of the group that the meta group knows of.
@@ -132,7 +137,7 @@ impl ResizeTarget {
         let is_unrecorded = raft.census.enabled
             && self.assigned.len() == 1
             && Incarnation::of(raft.handed().term) > self.incarnation();
-        let waits = self.assigned.len() > self.members.len() || is_unrecorded;
+        let waits = self.drops_any() || is_unrecorded;
         (waits || raft.has_stray_after(self.not_needed)) && raft.status().change.is_none()
     }
 
@@ -262,8 +267,12 @@ impl Group {
             wanted.step = Step::None;
             return false;
         }
+        let drops_any = wanted.drops_any();
         let has_messages = |peer| match &self.machine {
             StateMachine::Stream(stream) => stream.has_all(peer, self.raft.snapshot_sent(peer)),
+            StateMachine::Plain(plain) if drops_any => {
+                plain.lag.has_state(context, &self.raft, peer)
+            }
             // Other groups have no data besides their log and snapshot.
             _ => true,
         };

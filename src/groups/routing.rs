@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 use super::group::{Group, StateMachine, done};
 use super::plain::index_answer;
+use super::sweep::Sweep;
 use super::{error_answer, refusal};
 use crate::command::{Answer, RequestError, Success};
 use crate::context::Context;
@@ -26,7 +27,7 @@ use crate::time::Time;
 use crate::wire::{ApiError, EntryKind};
 
 /// The kind of entry that names the sender of the next one.
-const LABEL: EntryKind = EntryKind::Unknown(0xC0);
+pub(super) const LABEL: EntryKind = EntryKind::Unknown(0xC0);
 /// An upper limit on the bytes that a call, or a record with a label, adds to an entry.
 const OVERHEAD: u64 = 256;
 /// Maximum inboxes whose calls a leader tracks. It steps down at the next, and its successor starts
@@ -45,6 +46,7 @@ pub(super) struct Routing {
     /// The requests that were sent, by serial number, with the term in which they are valid.
     sent: BTreeMap<u64, (Pending, Term)>,
     serial: u64,
+    sweep: Sweep,
     /// An upper limit on the bytes of the entries in `queued` and `sent`.
     bytes: u64,
     /// A read whose response shows that the leader knows calls. No request is sent before that, so a
@@ -67,11 +69,11 @@ struct Pending {
 
 /// The serial numbers taken from one inbox: the highest, and a bit for it and each of the 127 below.
 #[derive(Debug, Default)]
-struct Taken(u64, u128);
+pub(crate) struct Taken(u64, u128);
 
 impl Taken {
     /// Returns whether the serial number is known to be new, and records it.
-    fn insert(&mut self, serial: u64) -> bool {
+    pub(crate) fn insert(&mut self, serial: u64) -> bool {
         let shift = |bits: u128, by: u64| bits.unbounded_shl(by.min(128) as u32);
         self.1 = shift(self.1, serial.saturating_sub(self.0));
         self.0 = self.0.max(serial);
@@ -92,13 +94,8 @@ fn label(inbox: &Subject, serial: u64) -> Vec<u8> {
 
 impl Routing {
     pub(super) fn deadline(&self) -> Option<Time> {
-        let oldest = [
-            self.queued.front(),
-            self.reads.front().map(|(pending, _)| pending),
-            self.sent.values().next().map(|(pending, _)| pending),
-        ];
-        let timeouts = oldest.into_iter().flatten().map(|pending| pending.until);
-        timeouts.chain(self.retry_at).chain(self.announce_at).min()
+        let sweep = self.sweep.0.filter(|_| self.len() > 0);
+        [sweep, self.retry_at, self.announce_at].into_iter().flatten().min()
     }
 
     fn len(&self) -> usize {
@@ -117,17 +114,20 @@ impl Routing {
 
     /// Fails the requests whose time ends by `now`.
     pub(super) fn expire(&mut self, context: &mut Context<'_>, now: Time) {
-        let mut fail =
-            |pending: Pending, error| context.out.answer(pending.id, error_answer(error));
-        while let Some(pending) = self.queued.pop_front_if(|it| it.until <= now) {
-            fail(pending, ApiError::CLUSTER_NOT_LEADER);
+        if !self.sweep.is_due(now) {
+            return;
         }
-        while let Some((pending, _)) = self.reads.pop_front_if(|(it, _)| it.until <= now) {
-            fail(pending, ApiError::CLUSTER_NOT_LEADER);
-        }
-        while let Some(oldest) = self.sent.first_entry().filter(|it| it.get().0.until <= now) {
-            fail(oldest.remove().0, ApiError::CLUSTER_NOT_AVAIL);
-        }
+        let mut keeps = |pending: &Pending, error| {
+            if pending.until <= now {
+                context.out.answer(pending.id, error_answer(error));
+            }
+            pending.until > now
+        };
+        self.queued.retain(|it| keeps(it, ApiError::CLUSTER_NOT_LEADER));
+        self.reads.retain(|(it, _)| keeps(it, ApiError::CLUSTER_NOT_LEADER));
+        self.sent.retain(|_, (it, _)| keeps(it, ApiError::CLUSTER_NOT_AVAIL));
+        let begun = self.reads.iter().map(|it| &it.0).chain(self.sent.values().map(|it| &it.0));
+        self.sweep = Sweep::after(context, begun.chain(&self.queued).map(|it| it.until));
     }
 
     /// Fails the sent proposals, because a snapshot may cover their records.
@@ -173,15 +173,15 @@ impl Routing {
 impl Group {
     /// Takes a request from this node's driver.
     pub(super) fn route(&mut self, context: &mut Context<'_>, id: RequestId, request: Routed) {
-        let bytes = entry_bytes(&request);
+        let (bytes, until) = (entry_bytes(&request), context.now + context.timers.lost_quorum);
         let refused = if self.raft.leads() && self.routing.queued.is_empty() && bytes > 0 {
-            self.perform_routed(context, id, &request).err()
+            self.perform_routed(context, (id, until), &request).err()
         } else if bytes > context.limits.peer_message.get().saturating_sub(OVERHEAD) {
             Some(ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM)
         } else if !self.routing.has_room(context, bytes) {
             Some(ApiError::INSUFFICIENT_RESOURCES)
         } else {
-            let until = context.now + context.timers.lost_quorum;
+            self.routing.sweep.include(until);
             self.routing.bytes += bytes;
             self.routing.queued.push_back(Pending { id, request, until });
             None
@@ -195,12 +195,12 @@ impl Group {
     fn perform_routed(
         &mut self,
         context: &mut Context<'_>,
-        id: RequestId,
+        (id, until): (RequestId, Time),
         request: &Routed,
     ) -> Result<(), ApiError> {
         match (&mut self.machine, request) {
             (StateMachine::Plain(plain), Routed::Propose { entry }) => {
-                plain.propose(context, &mut self.raft, id, entry)
+                plain.propose(context, &mut self.raft, (id, until), entry)
             }
             (StateMachine::Meta(_), Routed::Manage { kind, name, change }) => {
                 self.manage(context, id, (kind, name), change)
@@ -247,6 +247,11 @@ impl Group {
                 Some((pending, _)) => context.out.answer(pending.id, Answer::Json(json)),
                 None => {}
             },
+            (Some(Call::Progress { from, term, applied }), _) if term == self.raft.term() => {
+                if let StateMachine::Plain(plain) = &mut self.machine {
+                    plain.lag.note(context.now, from, applied);
+                }
+            }
             _ => {}
         }
     }
@@ -278,10 +283,7 @@ impl Group {
             (&mut self.machine, request)
         {
             let label = label(&caller.inbox, caller.serial);
-            let proposed = plain.check_room(context).and_then(|()| {
-                self.raft.propose_labelled(context, (LABEL, &label), entry).map_err(refusal)
-            });
-            return match proposed {
+            return match plain.append(context, &mut self.raft, Some(&label), entry) {
                 Ok(()) => plain.forwarded(),
                 Err(error) => context.out.push(caller.respond(Err(RequestError::Refused(error)))),
             };
@@ -289,7 +291,7 @@ impl Group {
         let id = context.out.submitted.unused_id();
         context.out.submitted.insert_remote(id, self.id, caller);
         let begun = match self.raft.leads() {
-            true => self.perform_routed(context, id, request),
+            true => self.perform_routed(context, (id, NEVER), request),
             false => Err(ApiError::CLUSTER_NOT_LEADER),
         };
         begun.unwrap_or_else(|error| context.out.answer(id, error_answer(error)));
@@ -355,13 +357,15 @@ impl Group {
                 }
                 Err(error) => Err(refusal(error)),
             },
-            request if !follows => match self.perform_routed(context, pending.id, request) {
-                Err(error) if error.is(&ApiError::CLUSTER_NOT_LEADER) => {
-                    self.retry(context, pending);
-                    return None;
+            request if !follows => {
+                match self.perform_routed(context, (pending.id, pending.until), request) {
+                    Err(error) if error.is(&ApiError::CLUSTER_NOT_LEADER) => {
+                        self.retry(context, pending);
+                        return None;
+                    }
+                    begun => begun,
                 }
-                begun => begun,
-            },
+            }
             request => match self.leader_knows_calls(context) {
                 Ok(false) => return Some(pending),
                 Ok(true) => {

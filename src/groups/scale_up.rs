@@ -8,6 +8,8 @@
 //! every new member. A jetwake node is admitted only on proof; a nats-server cannot give one, and is
 //! admitted once it has stopped requesting messages.
 //!
+//! A placed plain group waits likewise, until the new replica has applied the state.
+//!
 //! nats-server counts a peer as soon as it has the log.
 
 use super::group::{Group, StateMachine};
@@ -17,6 +19,11 @@ impl Group {
     /// Asks a joining peer which messages it has, and admits it once it has all.
     pub(super) fn admit_joining(&mut self, context: &mut Context<'_>) {
         let Some((peer, since)) = self.raft.held_back() else { return };
+        if let StateMachine::Plain(plain) = &self.machine
+            && plain.lag.has_state(context, &self.raft, peer)
+        {
+            self.raft.admit(context, peer);
+        }
         let StateMachine::Stream(stream) = &mut self.machine else { return };
         if stream.serves(peer) {
             let lag = stream.catchup_peers().lag(peer);

@@ -9,10 +9,12 @@ use alloc::format;
 use bytes::Bytes;
 
 use super::group::{Group, StateMachine};
+use super::plain::refuse_state;
 use crate::command::{CheckpointUpdate, Command, Report, SnapshotRefusal};
 use crate::context::Context;
 use crate::event::StateMachineEvent;
 use crate::ids::Index;
+use crate::machine::identity_of;
 
 impl Group {
     /// Passes a state machine's event to Raft.
@@ -28,8 +30,25 @@ impl Group {
             return;
         };
         match event {
+            StateMachineEvent::StartedAs { applied, window, identity, sessions } => {
+                (plain.sessions, plain.is_identified) = (sessions, identity.is_some());
+                if identity.is_some_and(|it| it != identity_of(self.raft.name())) {
+                    return refuse_state(
+                        context,
+                        self.id,
+                        &mut self.raft,
+                        "belongs to another group",
+                    );
+                }
+                self.handle_state_machine_event(
+                    context,
+                    StateMachineEvent::Started { applied, window },
+                );
+            }
+            // The node passes it to the relay.
+            StateMachineEvent::Served { .. } => {}
             StateMachineEvent::Started { applied, window } => {
-                plain.window = Some(window.get());
+                (plain.window, plain.lag.is_watched) = (Some(window.get()), true);
                 if self.raft.is_opening() {
                     plain.recovered = applied;
                 }

@@ -37,6 +37,7 @@ struct Peer {
     reported: Condition,
     /// The ticks since it began to say that it misses this node's messages.
     missing_for: Option<u32>,
+    has_vitals: bool,
     is_deaf: bool,
     is_silent: bool,
     /// Whether its connection has closed since its last pulse.
@@ -69,6 +70,16 @@ impl Fitness {
     /// Whether a peer has sent a pulse since this node started.
     pub(crate) fn has_pulsed(&self, peer: PeerId) -> bool {
         self.peers.contains_key(&peer)
+    }
+
+    /// Whether a peer runs release 0.3.0 or later, as its vitals show; `None` before its first pulse.
+    pub(crate) fn is_upgraded(&self, peer: PeerId) -> Option<bool> {
+        Some(self.peers.get(&peer)?.has_vitals)
+    }
+
+    /// Whether these peers are known to be [upgraded](Self::is_upgraded), and none is known not to be.
+    pub(crate) fn are_upgraded(&self, peers: &[PeerId]) -> bool {
+        peers.iter().all(|it| self.has_pulsed(*it)) && self.peers.values().all(|it| it.has_vitals)
     }
 
     pub(crate) fn unfit_peers(&self) -> impl Iterator<Item = (PeerId, Unfit)> {
@@ -130,7 +141,13 @@ impl Fitness {
         let missing_for = misses.then(|| peer.missing_for.unwrap_or(0));
         let (was_deaf, is_deaf) = (peer.is_deaf, missing_for >= Some(DEAF_TICKS));
         let reported = vitals.map(|it| it.condition).unwrap_or_default();
-        *peer = Peer { reported, missing_for, is_deaf, ..Peer::default() };
+        *peer = Peer {
+            reported,
+            missing_for,
+            has_vitals: vitals.is_some(),
+            is_deaf,
+            ..Peer::default()
+        };
         self.is_isolated = false;
         is_deaf && !was_deaf
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 
 use crate::command::{Answer, Command, Destination, Outcome, RequestError, Success};
-use crate::event::{Call, Request, Routed};
+use crate::event::{Call, Request};
 use crate::ids::{GroupId, PeerId, RequestId, Sequence};
 use crate::subject::Subject;
 use crate::wire::{ApiError, PublishAckResponse};
@@ -84,11 +84,7 @@ impl Submitted {
     /// Records a request.
     pub(crate) fn insert(&mut self, id: RequestId, group: GroupId, request: &Request) {
         let effect = match request {
-            Request::Read { .. }
-            | Request::ReadLast { .. }
-            | Request::Linearizable(_)
-            | Request::Routed(Routed::Barrier)
-            | Request::Info => Effect::None,
+            _ if request.only_reads() => Effect::None,
             Request::Publish { .. } | Request::Source { .. } => Effect::Message,
             _ => Effect::Change,
         };

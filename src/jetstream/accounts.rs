@@ -112,6 +112,13 @@ impl Accounts {
         self.get(number).map(JetStream::link)
     }
 
+    /// Whether this node leads a consumer of the global account, and takes its pulls and acks now.
+    pub(crate) fn delivers(&self, groups: &Groups, consumer: GroupId) -> bool {
+        let connected = groups.out.clients.leaf && groups.out.clients.is_connected();
+        let group = groups.consumer(consumer).and(groups.group_at(consumer));
+        connected && group.is_some_and(|group| self.global.link().is_serving(group))
+    }
+
     /// Starts to serve the global account if the options ask for it, unless it has started already.
     pub(crate) fn start(&mut self, groups: &mut Groups) {
         self.global.start(groups);

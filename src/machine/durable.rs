@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::StateMachine;
-use crate::ids::Index;
+use super::{NO_QUERIES, OutputCodec, SessionCapacity, StateMachine};
+use crate::ids::{GroupName, Index};
 
 /// A failure of one replica's state machine, such as an I/O error.
 pub type MachineError = Box<dyn core::error::Error + Send + Sync>;
@@ -58,6 +58,35 @@ pub trait DurableMachine {
         first: bool,
         last: bool,
     ) -> Result<(), MachineError>;
+
+    /// The [id](super::PlacedGroup::id) of the group for which the database was created, as stored in
+    /// it. Any other group refuses the database. It is called once, at the start.
+    fn group_identity(&self) -> Option<GroupName> {
+        None
+    }
+
+    /// The capacity of the state's [`SessionTable`](super::SessionTable), if it has one. The leader's
+    /// value applies, so replicas may differ. It is called once, at the start.
+    fn session_capacity(&self) -> Option<SessionCapacity> {
+        None
+    }
+
+    /// Like [`StateMachine::output_codec`].
+    fn output_codec() -> Option<OutputCodec<Self::Output>>
+    where
+        Self: Sized,
+    {
+        None
+    }
+
+    /// Like [`StateMachine::answer_query`].
+    ///
+    /// # Errors
+    /// If the query is invalid, or the storage fails. The replica does not halt.
+    fn answer_query(&self, query: &[u8]) -> Result<Vec<u8>, MachineError> {
+        let _ = query;
+        Err(NO_QUERIES.into())
+    }
 }
 
 impl<M: StateMachine> DurableMachine for M {
@@ -87,5 +116,13 @@ impl<M: StateMachine> DurableMachine for M {
         last: bool,
     ) -> Result<(), MachineError> {
         self.restore_part(buffer, first, last)
+    }
+
+    fn output_codec() -> Option<OutputCodec<M::Output>> {
+        <M as StateMachine>::output_codec()
+    }
+
+    fn answer_query(&self, query: &[u8]) -> Result<Vec<u8>, MachineError> {
+        StateMachine::answer_query(self, query)
     }
 }

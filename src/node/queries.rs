@@ -1,22 +1,26 @@
 //! The read-only queries of a node.
 
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use super::Node;
 use crate::cluster::assignments::{Assignments, StreamKey};
 use crate::command::Leadership;
 use crate::config::Config;
 use crate::consumer::Consumer;
+use crate::event::Address;
 use crate::groups::group::Group;
 use crate::groups::watch::Watch;
-use crate::ids::{GroupId, GroupName, Index};
+use crate::ids::{GroupId, GroupName, Index, PeerId};
 use crate::internal::client_link::ClientCounters;
 use crate::internal::work::Work;
 use crate::machine::{ACCOUNT, PlacedGroup};
 use crate::options::Options;
 use crate::raft;
 use crate::raft::Health;
+use crate::relay::lookup::find;
 use crate::time::Time;
+use crate::wire::ApiError;
 use crate::wire::control::Unfit;
 
 /// An inconsistency in a node's state. It is always a bug in this crate, whatever the input was.
@@ -189,10 +193,27 @@ impl Node {
 
     /// Whether this node leads a consumer, and takes its pull requests and acks now.
     pub fn delivers(&self, consumer: GroupId) -> bool {
-        let connected = self.groups.out.clients.leaf && self.groups.out.clients.is_connected();
-        let group = self.consumer(consumer).and(self.groups.group_at(consumer));
-        connected
-            && group.zip(self.jetstream.link(0)).is_some_and(|(group, link)| link.is_serving(group))
+        self.jetstream.delivers(&self.groups, consumer)
+    }
+
+    /// This node's replica of a group, if it has one.
+    pub fn replica(&self, address: &Address) -> Option<GroupId> {
+        Some(find(&self.groups, address).ok()?.replica()?.id)
+    }
+
+    /// The servers of a group, as far as this node knows them.
+    ///
+    /// # Errors
+    /// If it knows no such group.
+    pub fn servers_of(&self, address: &Address) -> Result<Vec<PeerId>, ApiError> {
+        find(&self.groups, address).map(|found| found.servers())
+    }
+
+    /// Whether this node is a member or learner of a group, and its state machine has neither failed nor
+    /// fallen [behind](crate::command::Report::Behind). If not, [`Event::Relay`](crate::Event::Relay)
+    /// serves a client better than this replica does.
+    pub fn keeps_up(&self, group: GroupId) -> bool {
+        self.groups.group_at(group).is_some_and(Group::keeps_up)
     }
 
     /// Returns the work done so far that grows with the data. The difference across one event and

@@ -2,13 +2,26 @@
 //! state.
 //!
 //! A member dispatches records in order and never waits for the state machine. Reported progress
-//! affects health and snapshots, never consensus. Records without a normal entry are never passed
+//! affects health, snapshots and who leads, never safety. Records without a normal entry are never passed
 //! to the state machine; they count as done together with the records before them.
+
+use alloc::vec::Vec;
 
 use super::snapshot::SnapshotTask;
 use super::{Context, Raft, State};
 use crate::command::{Report, SnapshotRefusal};
-use crate::ids::Index;
+use crate::ids::{Index, PeerId};
+
+/// The influence of state machines that are behind on the choice of leaders and members.
+#[derive(Debug, Default)]
+pub(crate) struct Lagging {
+    /// The campaigns that this member leaves out, so that another is elected if one can be.
+    pub(crate) skipped_campaigns: u8,
+    /// The followers that should not succeed this leader.
+    pub(crate) followers: Vec<PeerId>,
+    /// Whether a joining peer waits for [`Raft::admit`].
+    pub(crate) holds_joining: bool,
+}
 
 /// The progress that a state machine has reported.
 #[derive(Debug, Default)]
@@ -79,6 +92,10 @@ impl Raft {
             progress.processed = progress.processed.max(through);
             progress.applied = progress.applied.max(applied.min(through));
         }
+    }
+
+    pub(crate) const fn commit_index(&self) -> Index {
+        self.commit
     }
 
     /// The last record that the state machine has processed.

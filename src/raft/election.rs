@@ -67,7 +67,9 @@ impl Raft {
         let may_lead = self.may_lead;
         inject_bug!(context.limits, HalfCaughtUpLeads, may_lead = true);
         let able = may_lead && !self.observer && self.is_intact() && !self.is_held_back();
-        if !able || !self.may_be_elected() || last_term {
+        let skips = self.lagging.skipped_campaigns > 0 && !self.others.is_empty();
+        self.lagging.skipped_campaigns -= u8::from(skips);
+        if !able || skips || !self.may_be_elected() || last_term {
             return self.become_follower(context, None);
         }
         let fallback_term = match (&self.state, reason) {

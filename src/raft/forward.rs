@@ -114,6 +114,9 @@ impl Raft {
                 (call @ Call::Request { from, .. }, _) => {
                     return self.check_follower(sender, from).map(|_| Some(call));
                 }
+                (call @ Call::Progress { from, .. }, _) => {
+                    return Ok(self.check_follower(sender, from).ok().map(|_| call));
+                }
                 (call, _) => return Ok(Some(call)),
             }
             Ok(None)

@@ -267,25 +267,28 @@ impl Raft {
         Ok(())
     }
 
-    /// Like [`propose`](Self::propose), for a normal entry that follows a label in the same record.
-    pub(crate) fn propose_labelled(
+    /// Like [`propose`](Self::propose), for entries that must share a record.
+    pub(crate) fn propose_together<'a>(
         &mut self,
         context: &Context<'_>,
-        (kind, label): (EntryKind, &[u8]),
-        entry: &[u8],
+        mut entries: impl ExactSizeIterator<Item = (EntryKind, &'a [u8])> + Clone,
     ) -> Result<(), ProposeError> {
         let limits = context.limits;
-        let length = AppendEntryBuilder::entry_len(label.len()) + entry.len();
+        let further =
+            u16::try_from(entries.len().saturating_sub(1)).map_err(|_| ProposeError::TooLarge)?;
+        let framed = entries.clone().map(|(_, entry)| AppendEntryBuilder::entry_len(entry.len()));
+        let length = framed.sum::<usize>().saturating_sub(AppendEntryBuilder::entry_len(0));
         if length as u64 > limits.peer_message.get().saturating_sub(APPEND_ENTRY_OVERHEAD) {
             return Err(ProposeError::TooLarge);
         }
         self.check_room(context, length as u64)?;
         let State::Leader(leader) = &mut self.state else { return Err(ProposeError::NotLeader) };
         leader.waiting_bytes += length as u64;
-        let max = (limits.append_entry_bytes.get(), limits.append_entry_entries.saturating_sub(1));
+        let max =
+            (limits.append_entry_bytes.get(), limits.append_entry_entries.saturating_sub(further));
         let builder = leader.open(length, false, max);
-        let taken = builder.push(kind, label) && builder.push(EntryKind::Normal, entry);
-        assert!(taken, "the open append entry can hold two more entries");
+        let taken = entries.all(|(kind, entry)| builder.push(kind, entry));
+        assert!(taken, "the open append entry can hold these entries");
         Ok(())
     }
 

@@ -480,7 +480,7 @@ impl Raft {
         let alone = self.members().iter().count() == 1;
         if let State::Leader(Leader { joining: Some(joining), .. }) = &mut self.state
             && (alone || self.self_managed || self.assigned)
-            && self.snapshots.barrier.has_separate_store()
+            && (self.snapshots.barrier.has_separate_store() || self.lagging.holds_joining)
         {
             joining.held.get_or_insert(context.now);
             return;

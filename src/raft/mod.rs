@@ -158,6 +158,7 @@ pub struct Raft {
     call_inbox: Option<Subject>,
     /// Whether the state machine is complete enough for this member to lead.
     may_lead: bool,
+    pub(crate) lagging: apply_progress::Lagging,
     /// Whether this member follows, acknowledges and votes, but never campaigns.
     observer: bool,
     /// Whether this node has been a member at any time since construction. False while it joins.
@@ -280,6 +281,7 @@ impl Raft {
             questions: replica_reads::Questions::default(),
             call_inbox: None,
             may_lead: true,
+            lagging: apply_progress::Lagging::default(),
             observer: false,
             preferred: false,
             founding: Founding::Unknown,

@@ -163,7 +163,14 @@ impl Raft {
         let rank = |peer: PeerId, progress: &Progress| {
             let fitness = &context.pace.fitness;
             let is_ready = fitness.is_responsive(peer) && progress.is_within(near, last);
-            (is_ready, core::cmp::Reverse(fitness.of(peer)), to == Some(peer), progress.matched)
+            let applies = !self.lagging.followers.contains(&peer);
+            (
+                applies,
+                is_ready,
+                core::cmp::Reverse(fitness.of(peer)),
+                to == Some(peer),
+                progress.matched,
+            )
         };
         reachable.max_by_key(|(peer, progress)| rank(**peer, progress)).map(|(peer, _)| *peer)
     }

@@ -16,6 +16,7 @@ mod fitness;
 mod founding;
 mod gets;
 mod info;
+mod machines;
 mod many;
 mod moving;
 mod moving_meanwhile;

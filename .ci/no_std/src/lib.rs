@@ -48,7 +48,7 @@ pub extern "C" fn jetwake_drive_once(now: u64) -> u64 {
         groups: Vec::new(),
         domain: String::new(),
     };
-    let Ok(mut node) = Node::new(config) else { return 0 };
+    let Ok(mut node) = Node::start(Time::ZERO, config, &Default::default()) else { return 0 };
     node.handle(Time::from_nanos(now), Event::DeadlineReached);
     while node.poll().is_some() {}
     node.deadline().map_or(0, |(when, _)| when.as_nanos())

@@ -44,6 +44,11 @@ impl StateMachine for Tape {
         *self = Self { bytes: snapshot.into(), restored: true };
         Ok(())
     }
+
+    /// Returns the byte at a position.
+    fn answer_query(&self, position: &[u8]) -> Result<Vec<u8>, RestoreError> {
+        Ok(vec![self.bytes[str::from_utf8(position)?.parse::<usize>()?]])
+    }
 }
 
 pub(crate) fn raw(
@@ -159,19 +164,53 @@ async fn a_stream_is_published_to_and_read_in_the_same_process() {
     assert_contains(unknown.publish("s.a", "").await.unwrap_err(), "stream not found");
 }
 
-#[tokio::test]
-async fn a_durable_consumer_continues_on_another_node_without_a_nats_server() {
-    let (dir, ports) = (tempdir(), Ports::claim());
+async fn three_with_jetstream(
+    dir: &Path,
+    ports: &Ports,
+) -> (Vec<JetStreamHandle>, Vec<JoinHandle<()>>) {
     let timers = "[timers]\nelection_min = \"1s\"\nelection_max = \"2s\"\nheartbeat = \"100ms\"";
     let (mut metas, mut tasks) = (Vec::new(), Vec::new());
     for number in 0..3 {
-        let settings = raw(dir.path(), &ports, number, 3, timers).without_streams().unwrap();
+        let settings = raw(dir, ports, number, 3, timers).without_streams().unwrap();
         let mut config = ServerConfig::from(settings);
         config.jetstream = Some(JetStream::default());
         let server = Server::start_with(&config, None).await.unwrap();
         metas.push(server.jetstream());
         tasks.push(run(server));
     }
+    (metas, tasks)
+}
+
+#[tokio::test]
+async fn servers_without_a_replica_take_the_calls_of_streams_and_consumers() {
+    let (dir, ports) = (tempdir(), Ports::claim());
+    let (metas, _tasks) = three_with_jetstream(dir.path(), &ports).await;
+    let config = StreamConfig::new("S", ["s".into()]);
+    eventually("a stream", async || metas[0].create_stream(&config).await).await;
+    let config = ConsumerConfig {
+        durable_name: "C".into(),
+        ack_policy: AckPolicy::Explicit,
+        ..Default::default()
+    };
+    for (at, sequence) in (0..3).zip(1..) {
+        let (stream, other) = (metas[at].stream("S"), metas[(at + 1) % 3].consumer("S", "C"));
+        let consumer = metas[at].create_consumer("S", &config).await.unwrap();
+        assert_eq!(consumer.fetch(5, Duration::from_millis(50)).await, Ok(Vec::new()));
+        // A pull that was dropped takes no message.
+        assert!(tokio::time::timeout(Duration::from_millis(50), consumer.next()).await.is_err());
+        assert_eq!(stream.publish("s", "x").await.unwrap().sequence.get(), sequence);
+        assert_eq!(stream.read(1, 9).await.unwrap().len(), at + 1);
+        let delivery = consumer.receive().await.unwrap();
+        assert_eq!((delivery.message.sequence.get(), delivery.deliveries), (sequence, 1));
+        other.ack(&delivery).await.unwrap();
+        assert_contains(metas[at].stream("T").publish("t", "").await.unwrap_err(), "not found");
+    }
+}
+
+#[tokio::test]
+async fn a_durable_consumer_continues_on_another_node_without_a_nats_server() {
+    let (dir, ports) = (tempdir(), Ports::claim());
+    let (metas, tasks) = three_with_jetstream(dir.path(), &ports).await;
     let config = StreamConfig { num_replicas: 3, ..StreamConfig::new("S", ["s.*".into()]) };
     eventually("a stream", async || metas[leader(&metas).await].create_stream(&config).await.ok())
         .await;
@@ -202,7 +241,7 @@ async fn a_durable_consumer_continues_on_another_node_without_a_nats_server() {
     let again = consumer.receive().await.unwrap();
     assert_eq!((&again.message, again.deliveries), (&rest[1].message, 2));
     assert_contains(consumer.fetch(11, PATIENCE).await.unwrap_err(), "MaxRequestBatch of 10");
-    assert!(matches!(consumers[0].ack(&again).await, Err(HandleError::NotLeader { .. })));
+    assert_eq!(consumers[0].ack(&one).await, Ok(()));
     assert!(matches!(meta.consumer("S", "D").ack(&again).await, Err(HandleError::Refused(_))));
 
     // Both followers wait, and the new leader gets the two unacknowledged messages.
@@ -320,7 +359,10 @@ async fn a_panic_in_a_read_reaches_only_its_caller() {
     assert!(read.await.unwrap_err().is_panic());
     let local = tokio::spawn(async move { two.read_local(|tape| tape.bytes[7]).await });
     assert!(local.await.unwrap_err().is_panic());
+    assert_contains(tape.query("7").await.unwrap_err(), "panic: index out of bounds");
+    assert_contains(tape.query("?").await.unwrap_err(), "invalid digit");
     assert_eq!(tape.propose("x").await, Ok(1));
+    assert_eq!(tape.query("0").await, Ok("x".into()));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The examples `ledger` and `archive` as separate processes.
+//! The examples `ledger`, `locks` and `archive` as separate processes.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -28,7 +28,7 @@ fn settings(servers: &Processes, ports: &Ports, number: usize, more: &str) -> Pa
     servers.file(number, "toml")
 }
 
-/// Repeats a call to a server of the ledger until it succeeds.
+/// Repeats a call to a server of the ledger or the lock service until it succeeds.
 fn call(ports: &Ports, number: usize, call: &Value) -> Value {
     wait_for(&call.to_string(), || -> Result<Value, Box<dyn std::error::Error>> {
         let (mut socket, mut line) =
@@ -64,10 +64,56 @@ fn the_ledger_creates_shards_and_replaces_a_killed_server() {
     deposit(3, 2);
     deposit(3, 3);
     assert_eq!(call(&ports, 2, &json!({ "Read": "eu" })), json!({ "ann": 15 }));
+}
 
-    let glue = include_str!("../../tokio/examples/ledger/main.rs").lines().map(str::trim);
-    let code = glue.filter(|line| !line.is_empty() && !line.starts_with("//")).count();
-    assert!(code <= 60, "{code} lines");
+#[test]
+fn the_services_need_little_glue() {
+    for glue in [
+        include_str!("../../tokio/examples/ledger/main.rs"),
+        include_str!("../../tokio/examples/locks/main.rs"),
+    ] {
+        let code = glue
+            .lines()
+            .map(str::trim)
+            .filter(|it| !it.is_empty() && !it.starts_with("//"))
+            .count();
+        assert!(code <= 60, "{code} lines");
+    }
+}
+
+#[test]
+fn every_server_of_the_lock_service_grants_each_order_once_through_moves_and_kills() {
+    let (mut servers, ports) = (Processes::new(|number| format!("n{number}")), Ports::claim());
+    let start = |servers: &mut Processes, number| {
+        let file = settings(servers, &ports, number, "[limits]\nlog_before_snapshot = '1KiB'");
+        servers.launch(
+            number,
+            Command::new(example("locks")).arg(file).arg(ports.address(CLIENTS + number)),
+        );
+    };
+    (0..3).for_each(|number| start(&mut servers, number));
+    call(&ports, 0, &json!({ "Create": ["eu", 1] }));
+    let session = call(&ports, 1, &json!({ "OpenSession": "eu" }));
+    let take = |serial: u64| {
+        let order = json!({ "Order": ["eu", session, serial, { "Take": { "lock": "door", "owner": "ann" } }] });
+        (0..3).for_each(|server| {
+            assert_eq!(call(&ports, server, &order), json!({ "Granted": serial }))
+        });
+    };
+    let hosts = |servers: &Processes| {
+        let machines = |it: usize| servers.file(it, "toml").with_extension("").join("machines");
+        Vec::from_iter((0..3).filter(|it| machines(*it).read_dir().is_ok_and(|it| it.count() > 0)))
+    };
+    (1..10).for_each(take);
+    let old = hosts(&servers)[0];
+    call(&ports, old, &json!({ "MoveOff": ["eu", format!("n{old}")] }));
+    (9..20).for_each(take);
+    wait_for("the move", || !hosts(&servers).contains(&old));
+    let new = hosts(&servers)[0];
+    servers.kill(new);
+    start(&mut servers, new);
+    (19..21).for_each(take);
+    assert_eq!(call(&ports, old, &json!({ "Owner": ["eu", "door"] })), "ann");
 }
 
 /// `JETWAKE_ARCHIVE_MIB` sets the size of the state. 640 is ten times a process's memory limit.

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use jetwake::command::{Command, Role};
 use jetwake::event::{Event, Request};
-use jetwake::ids::Index;
+use jetwake::ids::{GroupName, Index};
 use jetwake::machine::{DurableMachine, ExportedParts, MachineError, SessionId, Sessions};
 use jetwake::memory::MemoryDisk;
 use jetwake_driver::embed::{
@@ -151,7 +151,9 @@ async fn a_group_is_created_resized_moved_healed_and_deleted_at_run_time() {
     eventually("the replica is gone", async || !servers.with_directories().contains(&first[0]))
         .await;
     let third = placed(&servers, &kinds, 3, "xyyy").await;
-    assert_contains(left.propose("z").await.unwrap_err(), "no replica of tape/a");
+    // Its outputs have no codec.
+    assert_eq!(left.propose("z").await, Err(HandleError::NoReplica { servers: third.clone() }));
+    assert_eq!(left.query("0").await, Ok("x".into()));
 
     for number in 0..4 {
         servers.stop(number).await;
@@ -211,6 +213,7 @@ struct Stored {
     /// The calls of `apply_record` and of `import`.
     calls: (u64, u64),
     is_full: bool,
+    group: Option<GroupName>,
 }
 
 impl Database {
@@ -240,6 +243,10 @@ impl DurableMachine for Database {
         (stored.index, stored.count) = (index, stored.count + entries.len() as u64);
         stored.calls.0 += 1;
         Ok((first..=stored.count).collect())
+    }
+
+    fn group_identity(&self) -> Option<GroupName> {
+        self.lock().group.clone()
     }
 
     fn export(&self) -> Result<ExportedParts, MachineError> {
@@ -286,6 +293,74 @@ async fn a_start_applies_only_what_the_database_does_not_hold() {
     let count = others.start(0, |builder| database.add_to(builder)).await;
     status(&count, |status| status.recovery.is_some()).await;
     assert_eq!(count.propose("x").await, Err(HandleError::NotLeader { leader: None }));
+}
+
+#[tokio::test]
+async fn a_group_refuses_the_database_of_its_predecessor() {
+    for (knows_group, why) in
+        [(true, "belongs to another group"), (false, "does not name its group")]
+    {
+        let (mut servers, database) = (Servers::new(1), Database::default());
+        let add = |builder: &mut Builder| {
+            let database = database.clone();
+            let open = move |replica: &Replica| {
+                if knows_group {
+                    database.lock().group.get_or_insert(replica.id.clone());
+                }
+                Ok(database.clone())
+            };
+            builder.kind_on_threads("count", open).unwrap()
+        };
+        let kind = servers.start(0, add).await;
+        eventually("a group", async || kind.create("a", GroupPlacement::replicas(1)).await).await;
+        assert_eq!(kind.group("a").propose("x").await, Ok(1));
+        kind.delete("a").await.unwrap();
+        kind.create("a", GroupPlacement::replicas(1)).await.unwrap();
+        let is_refused = async |kind: Groups<Database>| {
+            let count = eventually("a replica", async || kind.get("a").await).await;
+            status(&count, |it| it.failure.is_some()).await;
+            assert_contains(count.read_local(|_| ()).await.unwrap_err(), why);
+        };
+        is_refused(kind).await;
+        servers.stop(0).await;
+        is_refused(servers.start(0, add).await).await;
+        servers.stop(0).await;
+        *database.lock() = Stored::default();
+        let count = servers.start(0, add).await.group("a");
+        assert_eq!(eventually("a commit", async || count.propose("x").await).await, 1);
+    }
+}
+
+#[tokio::test]
+async fn a_failure_leaves_the_outcome_of_a_forwarded_proposal_unknown() {
+    let (mut servers, databases) = (Servers::new(3), [(); 3].map(|()| Database::default()));
+    let counts = servers.start_all(|number, builder| databases[number].add_to(builder)).await;
+    let first = leader(&counts).await;
+    let (failing, (release, released)) =
+        (&counts[(first + 1) % 3], std::sync::mpsc::channel::<()>());
+    let block = failing.read_local(move |it| it.lock().is_full = released.recv().is_err());
+    let propose = async {
+        let (index, _) = counts[first].propose_indexed("x").await.unwrap();
+        status(failing, |it| it.commit >= index).await;
+        failing.propose("y").await
+    };
+    let (_, result, ()) = tokio::join!(block, propose, async {
+        eventually("both commits", async || databases[first].lock().count == 2).await;
+        drop(release);
+    });
+    assert_eq!(result, Err(HandleError::Unknown));
+}
+
+#[tokio::test]
+async fn a_created_group_and_a_configured_one_may_have_the_same_name() {
+    let add = |it: &mut Builder| (it.machine("tape/a", Tape::default()).unwrap(), tapes(it));
+    let mut servers = Servers::new(1);
+    let (configured, kind) = servers.start(0, add).await;
+    eventually("a group", async || kind.create("a", GroupPlacement::replicas(1)).await).await;
+    assert_eq!(
+        [configured.propose("xx").await, kind.group("a").propose("x").await],
+        [Ok(2), Ok(1)]
+    );
 }
 
 #[tokio::test]
@@ -365,7 +440,7 @@ async fn a_failed_state_machine_halts_only_its_replica_until_a_restart() {
 }
 
 #[tokio::test]
-async fn a_blocked_state_machine_delays_no_commit_and_no_other_group() {
+async fn a_blocked_state_machine_hands_over_and_its_calls_end_in_time() {
     let mut servers = Servers::new(3);
     let add = |_, builder: &mut Builder| {
         (Database::default().add_to(builder), builder.machine("tape", Tape::default()).unwrap())
@@ -381,17 +456,19 @@ async fn a_blocked_state_machine_delays_no_commit_and_no_other_group() {
     );
     blocked.await.unwrap();
 
+    let (write, read) = tokio::join!(counts[slow].propose("x"), counts[slow].read_local(|_| ()));
+    assert_eq!((write, read), (Err(HandleError::Unknown), Err(HandleError::Stalled)));
     // This is more than a state machine is given at a time.
-    for number in 1..=12 {
+    for number in 2..=12 {
         assert_eq!(counts[(slow + 1) % 3].propose(vec![0; 512 << 10]).await, Ok(number));
     }
     assert_eq!(tapes[slow].propose("x").await, Ok(1));
     let during = status(&counts[slow], |it| it.commit.since(before.commit) >= 12).await;
-    assert_eq!((during.role, during.leader), (Some(Role::Leader), before.leader));
+    assert_eq!((during.role, during.keeps_up), (Some(Role::Follower), false));
     assert!(during.applied <= before.commit, "{}", during.applied);
     drop(release);
     assert_eq!(counts[slow].read(|it| it.lock().count).await, Ok(12));
-    status(&counts[slow], |it| it.applied == during.commit).await;
+    status(&counts[slow], |it| it.applied >= during.commit && it.keeps_up).await;
 }
 
 #[tokio::test]

@@ -51,6 +51,7 @@
 //! | run three such nodes as processes | `examples/kv.rs` |
 //! | create groups at run time, with client sessions | [`Builder::kind`], [`MachineHandle::propose_once`], `examples/ledger` |
 //! | keep the state in a database | [`Builder::machine_on_thread`], `examples/archive.rs` |
+//! | apply each request once in a database, from any server | [`Groups::group`], `examples/locks` |
 //! | add servers and learners | [`Builder::cluster`], [`GroupHandle::learn`] |
 //! | bring your own transport or storage | [`Builder::network`], [`Builder::start_with_storage`] |
 //! | use streams and consumers | [`Server::stream`](crate::server::Server::stream), [`JetStreamHandle`] |
@@ -62,7 +63,6 @@
 mod builder;
 mod cluster;
 mod consumer;
-mod exchange;
 mod groups;
 mod handle;
 mod host;
@@ -73,19 +73,21 @@ mod machines;
 mod network;
 mod remote;
 mod storage;
+mod waiters;
+mod watchers;
 
 pub use builder::Builder;
 pub use cluster::ClusterHandle;
 pub(crate) use cluster::DIRECTORY_GROUP;
 pub use consumer::{ConsumerHandle, Delivery};
-pub(crate) use exchange::serve_only_handles;
 pub use groups::Groups;
 pub use handle::{Ack, GroupHandle, GroupStatus, HandleError, Leader, StreamHandle};
 pub use host::Replica;
-pub(crate) use hub::{FIRST_HANDLE_REQUEST, Hub};
+pub(crate) use hub::Hub;
 pub use jetstream::JetStreamHandle;
 #[doc(no_inline)]
 pub use jetwake::event::GroupPlacement;
 pub use machine::MachineHandle;
 pub use network::{Network, NetworkInput};
 pub use storage::StorageServer;
+pub(crate) use waiters::FIRST_HANDLE_REQUEST;

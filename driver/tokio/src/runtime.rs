@@ -22,9 +22,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jetwake::command::{Answer, Command, Report, Role};
-use jetwake::event::{Event, Opened, Request};
+use jetwake::event::{ClientEvent, Event, Opened, Request};
 use jetwake::ids::{GroupId, RequestId};
 use jetwake::node::Node;
+use jetwake::options::{ClientOptions, Options};
 use jetwake::subject::Subject;
 use jetwake::time::Time;
 use thiserror::Error;
@@ -38,7 +39,7 @@ use self::requests::{OpenRequests, Publish};
 use crate::LOG;
 use crate::clock::Clock;
 use crate::disk::Disk;
-use crate::embed::{Hub, serve_only_handles};
+use crate::embed::Hub;
 use crate::log_throttle::LogThrottle;
 use crate::transport::{ClientRequest, Inbound, Interest, Requester, Transport};
 
@@ -72,17 +73,28 @@ fn detach(subject: &Subject, payload: Bytes) -> Bytes {
     }
 }
 
+/// Gives a member of the meta group that has no NATS connection one on which the handles are the only
+/// clients. Returns the event that opens it.
+pub(crate) fn serve_only_handles(options: &mut Options) -> Option<Event> {
+    (options.server.is_some() && options.clients.is_none()).then(|| {
+        options.clients = Some(ClientOptions::default());
+        Event::Client(ClientEvent::Connected { max_payload: u32::MAX.into() })
+    })
+}
+
 /// Adds the options for the transport's NATS clients to a node's first events, unless they have some.
 fn add_client_options(transport: &Transport, events: &mut Vec<Event>) {
-    let Some(clients) = transport.client_options() else { return serve_only_handles(events) };
-    if !events.iter().any(|event| matches!(event, Event::Options(_))) {
+    let (clients, mut connected) = (transport.client_options(), None);
+    if clients.is_some() && !events.iter().any(|event| matches!(event, Event::Options(_))) {
         events.insert(0, Event::Options(Box::default()));
     }
-    for event in events {
+    for event in &mut *events {
         if let Event::Options(options) = event {
-            options.clients.get_or_insert_with(|| clients.clone());
+            options.clients = options.clients.take().or_else(|| clients.clone());
+            connected = connected.or(serve_only_handles(options));
         }
     }
+    events.extend(connected);
 }
 
 /// Extracts the node's role from a report, and whether it knows a leader.
@@ -199,10 +211,11 @@ impl<S: Storage> Runtime<S> {
         clock: Clock,
         transport: Transport,
         storage: S,
-        initial_events: Vec<Event>,
+        mut initial_events: Vec<Event>,
         opened: Vec<Opened>,
         observer: Option<Box<dyn Observer + Send>>,
     ) -> Self {
+        add_client_options(&transport, &mut initial_events);
         let start = (initial_events, opened);
         Self::with_hub(node, clock, transport, storage, start, observer, Hub::default())
     }
@@ -213,11 +226,10 @@ impl<S: Storage> Runtime<S> {
         clock: Clock,
         transport: Transport,
         storage: S,
-        (mut initial_events, opened): (Vec<Event>, Vec<Opened>),
+        (initial_events, opened): (Vec<Event>, Vec<Opened>),
         observer: Option<Box<dyn Observer + Send>>,
         hub: Hub,
     ) -> Self {
-        add_client_options(&transport, &mut initial_events);
         let names = Names::new(&node);
         let mut runtime = Self {
             node,
@@ -280,7 +292,8 @@ impl<S: Storage> Runtime<S> {
                 return Err(RuntimeError::SettingsConflict(why));
             }
             let next = self.node.deadline();
-            let deadline = next.map(|(when, _)| self.clock.until(when));
+            let deadline = next.map(|(when, _)| when).into_iter().chain(self.hub.deadline()).min();
+            let deadline = deadline.map(|when| self.clock.until(when));
             let is_stepping = next.is_some_and(|(_, why)| why == jetwake::node::Wake::Work)
                 && deadline < Some(MAX_STEP_PAUSE);
             let wake = Instant::now() + deadline.unwrap_or(MAX_IDLE_SLEEP).min(MAX_IDLE_SLEEP);
@@ -335,7 +348,7 @@ impl<S: Storage> Runtime<S> {
             tokio::task::yield_now().await;
         }
         self.step_down().await;
-        self.hub.machines.stop().await;
+        self.hub.stop().await;
         tracing::info!(target: LOG, "stopped: {}", self.transport.counters());
         Ok(())
     }
@@ -344,7 +357,7 @@ impl<S: Storage> Runtime<S> {
     async fn step_down(&mut self) {
         let now = self.clock.now();
         if self.node.clients_connected() == Some(true) {
-            self.handle(now, Event::Client(jetwake::event::ClientEvent::Stopping));
+            self.handle(now, Event::Client(ClientEvent::Stopping));
         }
         self.handle(now, Event::Stopping);
         for group in self.node.groups().collect::<Vec<_>>() {
@@ -378,9 +391,8 @@ impl<S: Storage> Runtime<S> {
             let now = self.clock.now();
             events.into_iter().for_each(|event| self.handle(now, Event::Client(event)));
         }
-        let stream = |name: &str| self.names.group(name.as_bytes());
-        self.hub.take_calls(&self.node, &stream, &|id| self.names.server(Some(id)), events);
         let now = self.clock.now();
+        self.hub.take_calls(&self.node, now, &|id| self.names.server(Some(id)), events);
         for event in events.drain(..) {
             self.handle(now, event);
         }
@@ -470,7 +482,9 @@ impl<S: Storage> Runtime<S> {
                 self.handle(now, event);
                 continue;
             };
-            if let Some(other) = self.hub.perform(command, &|id| self.names.server(Some(id))) {
+            if let Some(other) =
+                self.hub.perform(&self.node, command, &|id| self.names.server(Some(id)))
+            {
                 return Some(other);
             }
         }
@@ -547,7 +561,7 @@ impl<S: Storage> Runtime<S> {
             }
         }
         self.follow_addresses();
-        self.hub.update_watchers(&self.node, &|id| self.names.server(Some(id)));
+        self.hub.end_turn(&self.node, now, &|id| self.names.server(Some(id)));
         self.transport.flush_clients();
         self.transport.note_client_counters(self.node.client_counters());
         self.log_storage_limit(now);

@@ -218,17 +218,17 @@ impl Server {
             let limits = access.bound(&settings.name, config.limits).await;
             config.limits = limits.map_err(TransportError::from)?;
         }
-        let node = Node::new(config).map_err(|error| settings.name_field(error))?;
-        let observer = match trace {
+        // The node starts last, but invalid settings must leave the disk untouched.
+        Node::new(config.clone()).map_err(|error| settings.name_field(error))?;
+        let mut observer = match trace {
             Some(path) => {
-                let trace = TraceFile::create(path, node.config())
+                let trace = TraceFile::create(path, &config)
                     .map_err(|why| StartError::Trace { path: path.to_owned(), why })?;
                 Some(Box::new(trace) as Box<dyn Observer + Send>)
             }
             None => None,
         };
-        let names: Vec<GroupName> =
-            node.config().groups.iter().map(|group| group.name.clone()).collect();
+        let names: Vec<GroupName> = config.groups.iter().map(|group| group.name.clone()).collect();
         let mut transport = settings.transport(security, seed);
         transport.bounds.clients = max_clients(&transport, names.len())?;
         let (events, disk_events) = mpsc::unbounded_channel();
@@ -278,12 +278,17 @@ impl Server {
         let address = transport.address();
         let reloader =
             Reloader { started: Arc::new(server.clone()), transport: transport.reloader() };
-        let mut start = (server.initial_events(transport.client_options()), opened);
-        start.0.push(Event::RecoverGroups);
-        start.0.extend((!in_memory).then(|| Event::PageIndexes { resident: resident_messages() }));
-        start.0.push(Event::EraseRanges);
+        let ((mut setup, events), clock) =
+            (server.setup(transport.client_options()), Clock::start());
+        setup.resident_messages =
+            resident_messages().or(setup.resident_messages).filter(|_| !in_memory);
+        let now = clock.now();
+        if let Some(observer) = &mut observer {
+            setup.events(&config).iter().for_each(|event| observer.event(now, event));
+        }
+        let node = Node::start(now, config, &setup)?;
         let mut runtime =
-            Runtime::with_hub(node, Clock::start(), transport, disk, start, observer, hub);
+            Runtime::with_hub(node, clock, transport, disk, (events, opened), observer, hub);
         if let Some(monitor) = monitor {
             runtime.monitor(monitor);
         }
@@ -295,7 +300,7 @@ impl Server {
         self.address
     }
 
-    /// Returns a handle that publishes to and reads this node's replica of a stream while the server
+    /// Returns a handle that publishes to and reads a stream while the server
     /// runs. The stream may be one that a client creates later.
     pub fn stream(&self, name: &str) -> StreamHandle {
         self.runtime.hub.stream(name)
@@ -338,17 +343,16 @@ impl Server {
     }
 }
 
-/// The number of messages whose index each stream keeps in memory.
-fn resident_messages() -> u64 {
+/// The number of messages whose index each stream keeps in memory, if the environment sets it.
+fn resident_messages() -> Option<u64> {
     const NAME: &str = "JETWAKE_RESIDENT_MESSAGES";
-    let given = std::env::var_os(NAME).filter(|text| !text.is_empty()).and_then(|text| {
+    std::env::var_os(NAME).filter(|text| !text.is_empty()).and_then(|text| {
         let number = text.to_str().and_then(|text| text.parse().ok());
         if number.is_none() {
             tracing::warn!(target: LOG, "{NAME} is {text:?}, and is ignored: expected a number");
         }
         number
-    });
-    given.unwrap_or(2_000_000)
+    })
 }
 
 /// Opens the disk on a thread that nothing waits for, unlike those of `spawn_blocking`. The disk

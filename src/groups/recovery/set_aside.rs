@@ -93,7 +93,7 @@ impl Superseded {
             group.announced = old.announced;
             match (&mut group.machine, old.machine) {
                 (StateMachine::Meta(meta), StateMachine::Meta(old)) => meta.succeed(*old),
-                (StateMachine::Plain(plain), StateMachine::Plain(old)) => plain.window = old.window,
+                (StateMachine::Plain(plain), StateMachine::Plain(old)) => plain.succeed(&old),
                 _ => {}
             }
             if old.raft.paused() {

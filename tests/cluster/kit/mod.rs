@@ -4,4 +4,5 @@
 mod adapter;
 mod conformance;
 mod examples;
+mod sessions;
 mod simulation;

@@ -160,6 +160,7 @@ impl Administration {
             Effect::Creates => GroupChange::Create(placement),
             Effect::Removes => GroupChange::Delete,
             _ if dice.chance(500_000) => GroupChange::Update(placement),
+            _ if dice.chance(300_000) => GroupChange::CancelMove,
             _ => GroupChange::MoveOff(Machine(dice.place(plan.machines)).to_string()),
         });
         self.requests.push(ApiRequest { stream, effect, subject, payload, change });

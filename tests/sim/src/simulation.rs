@@ -3,8 +3,8 @@
 //!
 //! Each seed draws a cluster, its limits and its faults, and sends the workload's entries and
 //! linearizable reads to leaders, followers and learners. Beside the application's invariants and the
-//! simulator's rules for Raft, every run checks the rules [`DETERMINISTIC`], [`RESTORES`], [`REOPENS`]
-//! and [`REPLIES`]. A state that differs is reported with a diff of its `Debug` output.
+//! simulator's rules for Raft, every run checks the rules [`DETERMINISTIC`], [`RESTORES`], [`REOPENS`],
+//! [`REPLIES`] and [`IN_TIME`]. A state that differs is reported with a diff of its `Debug` output.
 //! `examples/simulated_kv.rs` shows a complete use.
 
 mod diff;
@@ -35,6 +35,8 @@ pub const REOPENS: &str = "a state matches its durable index";
 /// The rule that a proposer gets the result of its own entry, an entry is committed at most once and
 /// never after a refusal, and a read sees every acknowledged entry.
 pub const REPLIES: &str = "replies are linearizable";
+/// The rule that a routed or relayed request ends within its documented time.
+pub const IN_TIME: &str = "no request outlasts its time";
 
 /// Maximum runs that shrinking tries.
 const SHRINK_RUNS: usize = 100;

@@ -5,11 +5,11 @@
 //!
 //!     {"Create": ["eu", 3]}
 //!     {"OpenSession": "eu"}
-//!     {"Write": ["eu", 1, 1, {"Deposit": {"account": "ann", "amount": 5}}]}
+//!     {"Write": ["eu", SESSION, 1, {"Deposit": {"account": "ann", "amount": 5}}]}
 //!     {"Read": "eu"}
 //!
 //! A write names its shard, session and serial number. After any error the client may repeat it on
-//! any server.
+//! any server. A read needs a server with a replica of the shard.
 
 mod accounts;
 
@@ -38,10 +38,10 @@ async fn perform((shards, cluster): &Handles, line: &str) -> Result<Value, Error
     Ok(match serde_json::from_str(line)? {
         Call::Create(shard, n) => json!(shards.create(&shard, GroupPlacement::replicas(n)).await?),
         Call::Delete(shard) => json!(shards.delete(&shard).await?),
-        Call::OpenSession(shard) => json!(shards.get(&shard).await?.open_session().await?),
+        Call::OpenSession(shard) => json!(shards.group(&shard).open_session().await?),
         Call::Write(shard, session, serial, operation) => {
             let entry = serde_json::to_vec(&operation)?;
-            json!(shards.get(&shard).await?.propose_once(session, serial, entry).await?)
+            json!(shards.group(&shard).propose_once(session, serial, entry).await?)
         }
         Call::Read(shard) => shards.get(&shard).await?.read(|state| json!(**state)).await?,
         Call::AddServer(name, address) => json!(cluster.add_server(&name, &address).await?),

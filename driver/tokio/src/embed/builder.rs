@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use jetwake::config::{ConfigError, GroupConfig, GroupKind};
+use jetwake::event::Address;
 use jetwake::ids::GroupName;
 use jetwake::machine::{Directory, DurableMachine, MachineError, check_name, kind_tag};
 
@@ -214,7 +215,10 @@ impl Builder {
             u32::try_from(settings.groups.len()).map_err(|_| invalid("too many groups".into()))?;
         settings.groups.push(GroupConfig { name: group, members, kind: GroupKind::Plain });
         self.hub.machines.configured.push((jetwake::GroupId(id), opener));
-        Ok(MachineHandle::beside(&self.hub.handle(META_GROUP), name))
+        Ok(MachineHandle::beside(
+            &self.hub.handle(META_GROUP),
+            Address::Configured(jetwake::GroupId(id)),
+        ))
     }
 
     fn add_kind<M: DurableMachine<Output: Send> + Send + 'static>(

@@ -16,6 +16,7 @@ const MAX_TEXT: usize = 255;
 /// The servers of a cluster, from [`Builder::cluster`](super::Builder::cluster).
 ///
 /// Any server takes these calls. Every call can fail with a [`HandleError`], and is safe to repeat.
+/// Adding or removing a server takes up to three [calls](GroupHandle), and the new server's catchup.
 #[derive(Clone, Debug)]
 pub struct ClusterHandle {
     pub(super) directory: MachineHandle<Directory>,
@@ -29,7 +30,9 @@ impl ClusterHandle {
     /// The new server's settings list the initial members as its peers.
     pub async fn add_server(&self, name: &str, address: &str) -> Result<(), HandleError> {
         self.set_address(name, address).await?;
-        self.change(Routed::AddMember(PeerId::from_name(name))).await
+        self.change(Routed::AddMember(PeerId::from_name(name)))
+            .await
+            .map_err(HandleError::after_commit)
     }
 
     /// Replaces a server's address on every server. It overrides their settings.
@@ -76,6 +79,7 @@ impl ClusterHandle {
     async fn change(&self, change: Routed) -> Result<(), HandleError> {
         if self.directory.inspect(|node| node.assignments().is_some()).await? {
             self.meta.routed(change.clone()).await?;
+            return self.directory.routed(change).await.map_err(HandleError::after_commit);
         }
         self.directory.routed(change).await
     }

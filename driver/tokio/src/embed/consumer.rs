@@ -4,22 +4,16 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jetwake::command::Message;
-use jetwake::event::ClientMessage;
+use jetwake::command::{Message, Relayed};
+use jetwake::event::{ClientMessage, Task};
 use jetwake::time::Time;
 use jetwake::wire::{AckSubject, ApiError};
-use serde_json::json;
-use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
 
-use super::exchange::Exchange;
-use super::hub::Action;
-use super::hub::Target;
+use super::hub::{Action, Call};
 use super::{GroupHandle, HandleError};
 
-/// The time after which an ack without a confirmation has an unknown outcome. An overloaded leader
-/// ignores acks.
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The expiry of the pull requests of [`ConsumerHandle::receive`].
 const RECEIVE_WAIT: Duration = Duration::from_secs(5);
 /// The longest wait of a fetch: effectively forever, without overflowing a request's expiry.
@@ -40,37 +34,53 @@ pub struct Delivery {
     pub(super) ack_subject: Bytes,
 }
 
-/// This node's replica of a pull consumer, from [`JetStreamHandle`](super::JetStreamHandle).
+/// A pull consumer, from [`JetStreamHandle`](super::JetStreamHandle).
 ///
-/// Only the consumer's leader delivers and takes acknowledgements, also for the deliveries of an
-/// earlier leader. If a call is dropped while a message is on its way, the message is redelivered
+/// Any server takes its calls, and acknowledges the deliveries of any other.
+/// If a call is dropped while a message is on its way, the message is redelivered
 /// after `ack_wait`. Every call can fail with a [`HandleError`].
 #[derive(Clone, Debug)]
 pub struct ConsumerHandle(pub(super) GroupHandle);
 
 impl ConsumerHandle {
-    /// Waits for the next message. On a follower, it waits until this node leads the consumer, so
-    /// every replica's program can run the same loop.
-    pub async fn receive(&self) -> Result<Delivery, HandleError> {
+    /// Waits for the next message, without a time limit. The servers that call it share the messages.
+    pub async fn next(&self) -> Result<Delivery, HandleError> {
         loop {
-            match self.fetch(1, RECEIVE_WAIT).await.map(|mut batch| batch.pop()) {
-                Ok(Some(delivery)) => return Ok(delivery),
-                Ok(None) => {}
-                Err(HandleError::NotLeader { .. }) => {
-                    // If the group is closed, the next fetch returns the reason.
-                    if let Ok(mut leader) = self.watch_leader().await {
-                        let _ = leader.wait_for(|leader| leader.takes_proposals).await;
-                    }
-                    sleep(RETRY_DELAY).await;
-                }
-                Err(error) => return Err(error),
+            if let Some(delivery) = self.try_next().await? {
+                return Ok(delivery);
             }
         }
     }
 
+    /// Like [`next`](Self::next), but a follower first waits until it leads the consumer. Of the servers
+    /// with a replica, one at a time thus receives.
+    pub async fn receive(&self) -> Result<Delivery, HandleError> {
+        loop {
+            // Without a replica here, or once that is closed, the fetch finds the consumer or fails.
+            let mut leader = self.watch_leader().await.ok();
+            if let Some(leader) = &mut leader {
+                let _ = leader.wait_for(|leader| leader.takes_proposals).await;
+            }
+            let deposed = async { leader?.wait_for(|it| !it.takes_proposals).await.ok().map(drop) };
+            tokio::select! {
+                biased;
+                found = self.try_next() => if let Some(delivery) = found? { return Ok(delivery) },
+                Some(()) = deposed => {}
+            }
+        }
+    }
+
+    async fn try_next(&self) -> Result<Option<Delivery>, HandleError> {
+        match self.fetch(1, RECEIVE_WAIT).await {
+            Err(HandleError::NotLeader { .. } | HandleError::Unknown) => sleep(RETRY_DELAY).await,
+            other => return other.map(|mut batch| batch.pop()),
+        }
+        Ok(None)
+    }
+
     /// Returns up to `max_messages`: those that are available, or else the first that arrive within
-    /// `wait`, or none. A batch that reaches `max_ack_pending` stays open until `wait` has passed.
-    /// Leader only.
+    /// `wait`, or none. A batch that reaches `max_ack_pending` stays open until `wait`, or half of
+    /// `lost_quorum`, has passed. The call's time limit begins after `wait`.
     pub async fn fetch(
         &self,
         max_messages: usize,
@@ -88,34 +98,35 @@ impl ConsumerHandle {
         wait: Duration,
     ) -> Result<Vec<Delivery>, HandleError> {
         let (deadline, mut batch) = (Instant::now() + wait.min(MAX_WAIT), Vec::new());
+        let mut may_have_delivered = false;
         while max_messages > 0 {
-            // Zero would mean that the request never expires.
-            let left = deadline.saturating_duration_since(Instant::now());
-            let request = json!({
-                "batch": max_messages.min(i32::MAX as usize),
-                "max_bytes": max_bytes,
-                "expires": left.max(Duration::from_millis(1)).as_nanos() as u64,
-                "no_wait": max_messages > 1,
-            });
-            let mut replies = self.exchange(None, request.to_string().into()).await?;
-            let end = loop {
-                match replies.recv().await.transpose()?.map(delivery) {
-                    Some(Ok(delivery)) => batch.push(delivery),
-                    Some(Err(status)) => break status,
-                    None => break "409 Leadership Change".into(),
+            let wait = deadline.saturating_duration_since(Instant::now());
+            let most = u32::try_from(max_messages).unwrap_or(u32::MAX);
+            let replies = match self
+                .pull(Task::Pull { batch: most, max_bytes: max_bytes as u64, wait })
+                .await
+            {
+                Ok(Relayed::Replies(replies)) => replies,
+                Err(HandleError::NotLeader { .. }) if may_have_delivered => {
+                    return Err(HandleError::Unknown);
                 }
-                if batch.len() == max_messages {
-                    return Ok(batch);
-                }
+                Ok(_) | Err(HandleError::Unknown) => Vec::new(),
+                Err(error) => return Err(error),
             };
+            may_have_delivered |= replies.is_empty();
+            let mut end = String::new();
+            for reply in replies {
+                delivery(reply).map_or_else(|status| end = status, |it| batch.push(it));
+            }
             match end.split_once(' ').unwrap_or_default() {
                 _ if !batch.is_empty() => break,
-                ("408", "Requests Pending") if !left.is_zero() => sleep(RETRY_DELAY).await,
-                ("404" | "408", _) => break,
-                (_, "Message Size Exceeds MaxBytes") => (max_messages, max_bytes) = (1, 0),
-                (_, "Leadership Change" | "Server Shutdown") => {
-                    return Err(HandleError::NotLeader { leader: None });
+                ("" | "404" | "408", _) | (_, "Leadership Change" | "Server Shutdown") => {
+                    if Instant::now() >= deadline {
+                        break;
+                    }
+                    sleep(RETRY_DELAY).await;
                 }
+                (_, "Message Size Exceeds MaxBytes") => (max_messages, max_bytes) = (1, 0),
                 (_, "Consumer Deleted") => {
                     return Err(HandleError::Refused(ApiError::CONSUMER_NOT_FOUND));
                 }
@@ -126,12 +137,12 @@ impl ConsumerHandle {
     }
 
     /// Acknowledges a message, and returns once a quorum has that on disk. The consumer then never
-    /// delivers the message again. It is safe to repeat the call. Leader only.
+    /// delivers the message again. It is safe to repeat the call.
     pub async fn ack(&self, delivery: &Delivery) -> Result<(), HandleError> {
         self.reply(delivery.ack_subject.clone(), "+ACK".into()).await
     }
 
-    /// Has a message delivered again after `delay`. Leader only.
+    /// Has a message delivered again after `delay`.
     pub async fn nak(&self, delivery: &Delivery, delay: Duration) -> Result<(), HandleError> {
         let body = match delay.min(MAX_WAIT).as_nanos() {
             0 => "-NAK".into(),
@@ -140,39 +151,37 @@ impl ConsumerHandle {
         self.reply(delivery.ack_subject.clone(), body).await
     }
 
-    /// Restarts a message's `ack_wait`. Leader only.
+    /// Restarts a message's `ack_wait`.
     pub async fn in_progress(&self, delivery: &Delivery) -> Result<(), HandleError> {
         self.reply(delivery.ack_subject.clone(), "+WPI".into()).await
     }
 
-    /// Gives up on a message, so that it is not delivered again. Leader only.
+    /// Gives up on a message, so that it is not delivered again.
     pub async fn term(&self, delivery: &Delivery) -> Result<(), HandleError> {
         self.reply(delivery.ack_subject.clone(), "+TERM".into()).await
     }
 
     /// Sends an acknowledgement of any kind, and waits for its confirmation.
     pub(super) async fn reply(&self, subject: Bytes, body: Bytes) -> Result<(), HandleError> {
-        // Any other subject would reach another consumer, or a stream.
-        let tokens = || subject.split(|byte| *byte == b'.');
-        // The long form has a domain and an account hash before the names.
-        let names = tokens().skip(if tokens().count() > 9 { 4 } else { 2 }).take(2);
-        let (Target::Stream(name) | Target::Machine(name)) = &self.target;
-        if !names.eq(name.split('.').map(str::as_bytes)) || AckSubject::parse(&subject).is_none() {
-            return Err(HandleError::bad_request("the delivery is not one of this consumer"));
-        }
-        let mut replies = self.exchange(Some(subject), body).await?;
-        let confirmation = timeout(CONFIRMATION_TIMEOUT, replies.recv()).await;
-        confirmation.ok().flatten().unwrap_or(Err(HandleError::Unknown)).map(drop)
+        self.relay(Task::Ack { subject, body }).await.map(drop)
     }
 
-    async fn exchange(
-        &self,
-        ack: Option<Bytes>,
-        payload: Bytes,
-    ) -> Result<mpsc::UnboundedReceiver<Result<ClientMessage, HandleError>>, HandleError> {
-        let (replies, receiver) = mpsc::unbounded_channel();
-        self.send(Action::Exchange(Exchange { ack, payload, replies })).await?;
-        Ok(receiver)
+    async fn pull(&self, task: Task) -> Result<Relayed, HandleError> {
+        let wake = WakeOnDrop(self);
+        let result = self.relay(task).await;
+        std::mem::forget(wake);
+        result
+    }
+}
+
+/// Makes the event loop take a turn, in which it cancels the pull of a caller that has left.
+struct WakeOnDrop<'a>(&'a GroupHandle);
+
+impl Drop for WakeOnDrop<'_> {
+    fn drop(&mut self) {
+        let (to, done) = (self.0.to.clone(), oneshot::channel().0);
+        // A loop whose channel is full takes a turn anyway.
+        let _ = self.0.calls.try_send(Call { to, action: Action::Members, done });
     }
 }
 

@@ -3,15 +3,16 @@
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use jetwake::event::{GroupChange, GroupPlacement, Routed};
+use jetwake::event::{Address, GroupChange, GroupPlacement, Request, Routed};
 use jetwake::machine::PlacedGroup;
 
 use super::{GroupHandle, HandleError, MachineHandle};
 
 /// The groups of one kind of state machine, from [`Builder::kind`](super::Builder::kind).
 ///
-/// Any server takes these calls. A change returns once the meta group has committed it, and its
-/// replicas follow. Every call can fail with a [`HandleError`], and is safe to repeat.
+/// Any server takes these calls. A change returns once the meta group has committed it and this server
+/// knows that, which are two [calls](GroupHandle). The replicas follow. Every call can fail with a
+/// [`HandleError`], and is safe to repeat.
 #[derive(Debug)]
 pub struct Groups<M> {
     pub(super) meta: GroupHandle,
@@ -26,7 +27,7 @@ impl<M> Groups<M> {
     }
 
     /// Changes a group's number of replicas, or moves it to servers with other tags. A replica leaves
-    /// only once those that stay have caught up.
+    /// only once those that stay have applied the state. New tags redirect a move that is in progress.
     pub async fn update(&self, name: &str, placement: GroupPlacement) -> Result<(), HandleError> {
         self.change(name, GroupChange::Update(placement)).await
     }
@@ -34,6 +35,17 @@ impl<M> Groups<M> {
     /// Moves a group's replica from `server` to another server.
     pub async fn move_off(&self, name: &str, server: &str) -> Result<(), HandleError> {
         self.change(name, GroupChange::MoveOff(server.into())).await
+    }
+
+    /// Returns a moving group to the servers that it is leaving. Its placement loses the tags that they
+    /// lack. It is refused if no move is in progress.
+    pub async fn cancel_move(&self, name: &str) -> Result<(), HandleError> {
+        self.change(name, GroupChange::CancelMove).await
+    }
+
+    /// Returns the handle of a group, which need not exist yet or have a replica on this server.
+    pub fn group(&self, name: &str) -> MachineHandle<M> {
+        MachineHandle::beside(&self.meta, Address::Placed(Arc::clone(&self.kind), name.into()))
     }
 
     /// Deletes a group, with the logs and directories of its replicas.
@@ -50,7 +62,7 @@ impl<M> Groups<M> {
             .await
     }
 
-    /// Returns this server's replica of a group. If there is none, the error names the group's
+    /// Like [`group`](Self::group), if this server has a replica. If not, the error names the group's
     /// servers. Only that case needs the meta group's leader.
     pub async fn get(&self, name: &str) -> Result<MachineHandle<M>, HandleError> {
         let find = || {
@@ -67,13 +79,13 @@ impl<M> Groups<M> {
             Some(PlacedGroup { local: None, servers, .. }) => {
                 Err(HandleError::NoReplica { servers })
             }
-            Some(_) => Ok(MachineHandle::beside(&self.meta, &format!("{}/{name}", self.kind))),
+            Some(_) => Ok(self.group(name)),
         }
     }
 
     async fn change(&self, name: &str, change: GroupChange) -> Result<(), HandleError> {
         let (kind, name) = (self.kind.to_string(), name.into());
-        self.meta.routed(Routed::Manage { kind, name, change }).await
+        self.meta.change(Request::Routed(Routed::Manage { kind, name, change })).await
     }
 }
 

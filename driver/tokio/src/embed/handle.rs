@@ -1,34 +1,37 @@
-//! The handles through which a program uses the groups of its own node.
+//! The handles through which a program uses the groups of its cluster.
 
 use std::ops::Deref;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use jetwake::command::{Message, Role, Success};
-use jetwake::event::{Query, Request, Routed};
+use jetwake::command::{Message, Relayed, Role, Success};
+use jetwake::event::{Address, Query, Request, Routed, Task};
 use jetwake::ids::{ByteCount, Index, PeerId, Sequence, Term};
 use jetwake::node::Node;
 use jetwake::wire::ApiError;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::hub::{Action, Call, Target};
+use super::hub::{Action, Call, Remote};
+use super::waiters::Value;
 
 /// The reason why a call did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum HandleError {
-    /// This node does not lead the group, or does not take proposals yet. For a call that any replica
+    /// This node does not lead the group, or does not take proposals yet. For a call that any server
     /// takes, it reached no leader in time. The call had no effect, so it is safe to repeat it.
     #[error("not the leader; the leader is {}", .leader.as_deref().unwrap_or("not known"))]
     NotLeader {
         /// The name of the other server that leads the group, if known.
         leader: Option<String>,
     },
-    /// The call may or may not take effect: the leader lost its leadership, or the node stopped,
-    /// while it was in progress. Repeat it only if it is idempotent.
+    /// The call may or may not take effect: the leader lost its leadership, the time ended, or
+    /// the node or its state machine stopped while it was in progress.
+    /// Repeat it only if it is idempotent.
     #[error("the outcome is unknown: the request may still take effect")]
     Unknown,
-    /// The group refused the call, or this node has no such group. The call had no effect.
+    /// The group refused the call, or there is no such group. The call had no effect.
     #[error("the request was refused: {0}")]
     Refused(ApiError),
     /// The node had stopped before the call, which had no effect.
@@ -37,7 +40,7 @@ pub enum HandleError {
     /// This replica's state machine has failed, for this reason. The call had no effect.
     #[error("the state machine has failed: {0}")]
     Failed(String),
-    /// The group has no replica on this server. The call had no effect.
+    /// The call needs a replica on this server, and there is none. The call had no effect.
     #[error("no replica on this server; the group is on {}", .servers.join(", "))]
     NoReplica {
         /// The names of the servers that have one.
@@ -46,9 +49,24 @@ pub enum HandleError {
     /// The session was evicted, or has sent a later entry. The entry may have been applied earlier.
     #[error("the session has expired")]
     SessionExpired,
+    /// This replica's state machine did not get to a read in time. The call had no effect.
+    #[error("the state machine does not respond")]
+    Stalled,
+    /// The call took effect, wholly or in part, and then failed for this reason.
+    #[error("the request took effect, but did not complete: {0}")]
+    Incomplete(String),
 }
 
 impl HandleError {
+    /// The error of a call whose earlier step has taken effect.
+    pub(super) fn after_commit(self) -> Self {
+        match self {
+            Self::NotLeader { .. } | Self::Unknown | Self::Stopped => Self::Unknown,
+            Self::Incomplete(_) => self,
+            other => Self::Incomplete(other.to_string()),
+        }
+    }
+
     pub(super) fn bad_request(why: impl Into<String>) -> Self {
         Self::Refused(ApiError { description: why.into().into(), ..ApiError::BAD_REQUEST })
     }
@@ -86,6 +104,8 @@ pub struct GroupStatus {
     pub commit: Index,
     /// The last record that this replica's state contains.
     pub applied: Index,
+    /// Whether the replica is a member or learner whose state machine has neither failed nor fallen behind.
+    pub keeps_up: bool,
     /// What the replica waits for, if its disk is new or has lost data. Until then it neither votes nor
     /// counts towards a quorum.
     pub recovery: Option<String>,
@@ -105,10 +125,14 @@ pub struct Ack {
 
 /// The leadership and members of a group. All other handles dereference to it.
 ///
-/// Every call can fail with a [`HandleError`].
+/// A handle names its group, and follows it through moves. The calls for the status and the members need
+/// a replica on this server.
+///
+/// Every call can fail with a [`HandleError`]. Unless it says otherwise, it ends within the timer
+/// `lost_quorum` and one heartbeat, once the server runs.
 #[derive(Clone, Debug)]
 pub struct GroupHandle {
-    pub(super) target: Target,
+    pub(super) to: Arc<Address>,
     pub(super) calls: mpsc::Sender<Call>,
 }
 
@@ -133,7 +157,7 @@ impl GroupHandle {
     }
 
     /// Makes a learner a voting member once it has caught up. Any replica takes the call, and it
-    /// succeeds if the server is a member already.
+    /// succeeds if the server is a member already. On the leader, it lasts as long as the catchup.
     pub async fn promote(&self, server: &str) -> Result<(), HandleError> {
         self.routed(Routed::AddMember(PeerId::from_name(server))).await
     }
@@ -143,7 +167,7 @@ impl GroupHandle {
         self.call(Action::Members).await
     }
 
-    /// Adds a member, and returns once the change is committed. Leader only.
+    /// Adds a member, and returns once it has caught up and the change is committed. Leader only.
     ///
     /// The server must be running, and be a peer of the members: see
     /// [`ClusterHandle`](super::ClusterHandle) or [`Reloader`](crate::server::Reloader).
@@ -161,9 +185,24 @@ impl GroupHandle {
         self.request(Request::StepDown { to: to.map(PeerId::from_name) }).await.map(drop)
     }
 
-    /// Sends any request of the core to the group, such as a purge or [`Request::Info`].
+    /// Sends any request of the core to the group, such as a purge or [`Request::Info`]. A
+    /// [`Request::Snapshot`] lasts as long as the snapshot does.
     pub async fn request(&self, request: Request) -> Result<Success, HandleError> {
-        self.call(|done| Action::Request(request, done)).await
+        match self.call(Action::Request(request.into())).await? {
+            Remote(Relayed::Done(success)) => Ok(success),
+            _ => Err(HandleError::Unknown),
+        }
+    }
+
+    pub(super) async fn relay(&self, task: Task) -> Result<Relayed, HandleError> {
+        self.call(Action::Relay(task.into())).await.map(|Remote(result)| result)
+    }
+
+    /// Changes the meta group, and then waits until this server knows of the change. Otherwise its next
+    /// call could reach a group that the change has deleted.
+    pub(super) async fn change(&self, request: Request) -> Result<(), HandleError> {
+        self.request(request).await?;
+        self.routed(Routed::Barrier).await.map_err(HandleError::after_commit)
     }
 
     pub(super) async fn routed(&self, request: Routed) -> Result<(), HandleError> {
@@ -174,31 +213,29 @@ impl GroupHandle {
         &self,
         look: impl FnOnce(&Node) -> T + Send + 'static,
     ) -> Result<T, HandleError> {
-        self.call(|done| Action::Inspect(Box::new(|node| drop(done.send(node.map(look)))))).await
+        self.call(Action::Inspect(Box::new(|node| Box::new(look(node))))).await
     }
 
-    pub(super) async fn call<T>(
-        &self,
-        action: impl FnOnce(oneshot::Sender<Result<T, HandleError>>) -> Action,
-    ) -> Result<T, HandleError> {
-        let room = self.calls.reserve().await.map_err(|_| HandleError::Stopped)?;
+    pub(super) async fn call<T: 'static>(&self, action: Action) -> Result<T, HandleError> {
+        self.send(action).await?.1.downcast().map(|it| *it).map_err(|_| HandleError::Unknown)
+    }
+
+    pub(super) async fn send(&self, action: Action) -> Result<(Index, Value), HandleError> {
         let (done, result) = oneshot::channel();
-        room.send(Call { target: self.target.clone(), action: action(done) });
+        if let Err(full) = self.calls.try_send(Call { to: Arc::clone(&self.to), action, done }) {
+            // The box keeps the usual call's future small.
+            Box::pin(self.calls.send(full.into_inner())).await.map_err(|_| HandleError::Stopped)?;
+        }
         result.await.unwrap_or(Err(HandleError::Unknown))
     }
 
-    pub(super) async fn send(&self, action: Action) -> Result<(), HandleError> {
-        let call = Call { target: self.target.clone(), action };
-        self.calls.send(call).await.map_err(|_| HandleError::Stopped)
-    }
-
-    /// The handle of another group of the same node.
-    pub(super) fn sibling(&self, name: &str) -> Self {
-        Self { target: Target::Stream(name.into()), calls: self.calls.clone() }
+    /// The handle of another group, on the same server.
+    pub(super) fn sibling(&self, to: Address) -> Self {
+        Self { to: to.into(), calls: self.calls.clone() }
     }
 }
 
-/// This node's replica of a stream, from [`Server::stream`](crate::server::Server::stream).
+/// A stream, from [`Server::stream`](crate::server::Server::stream). Any server takes its calls.
 ///
 /// Every call can fail with a [`HandleError`]. A read returns at most
 /// [`Limits::load`](jetwake::Limits::load) bytes, but always one message if there is one.
@@ -209,7 +246,7 @@ pub struct StreamHandle(pub(super) GroupHandle);
 const ANY_BYTES: ByteCount = ByteCount::new(u64::MAX);
 
 impl StreamHandle {
-    /// Stores a message, and returns once a quorum has it on disk. Leader only.
+    /// Stores a message, and returns once a quorum has it on disk.
     pub async fn publish(
         &self,
         subject: impl Into<Bytes>,
@@ -235,13 +272,13 @@ impl StreamHandle {
     }
 
     /// Reads up to `max_messages` from the sequence `first` on. It sees every message that was
-    /// acknowledged before this call. Leader only.
+    /// acknowledged before this call.
     pub async fn read(&self, first: u64, max_messages: usize) -> Result<Vec<Message>, HandleError> {
         let query = Query::Messages { first: Sequence::new(first), max_messages, bytes: ANY_BYTES };
         self.messages(Request::Linearizable(query)).await
     }
 
-    /// Like [`read`](Self::read), but from this replica, which may lag behind the leader.
+    /// Like [`read`](Self::read), but from this server's replica if it has one, which may lag.
     pub async fn read_local(
         &self,
         first: u64,
@@ -252,7 +289,7 @@ impl StreamHandle {
     }
 
     /// Reads the newest message whose subject matches `filter`. It sees every message that was
-    /// acknowledged before this call. Leader only.
+    /// acknowledged before this call.
     pub async fn last(&self, filter: impl Into<Bytes>) -> Result<Option<Message>, HandleError> {
         let request = Request::Linearizable(Query::Last { filter: filter.into() });
         Ok(self.messages(request).await?.pop())

@@ -4,24 +4,24 @@
 //! or panic of the application's code leaves its replica.
 
 use std::any::Any;
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak, mpsc as sync_mpsc};
 
 use jetwake::Limits;
-use jetwake::command::{Command, RequestError};
+use jetwake::command::{Command, Service};
 use jetwake::event::{Event, StateMachineEvent};
-use jetwake::ids::{ByteCount, GroupId, GroupName, RequestId};
+use jetwake::ids::{ByteCount, GroupId, GroupName, Index, RequestId};
 use jetwake::machine::{Adapter, DurableMachine, MachineError, Reply};
 use tokio::sync::mpsc;
 
-use super::HandleError;
+use super::waiters::{Reader, Value};
 
 /// The bytes of records that may wait for a state machine. Further records wait in the log.
 const WINDOW: ByteCount = ByteCount::new(4 << 20);
-/// Maximum calls that wait for a state machine's thread. Further calls are refused.
-const MAX_QUEUED_CALLS: usize = 100_000;
+/// Maximum reads that wait for a state machine's thread. Further reads are refused.
+const MAX_QUEUED_READS: usize = 100_000;
 
 /// This server's replica of a group, for which a state machine is being opened.
 #[derive(Clone, Debug)]
@@ -29,7 +29,8 @@ const MAX_QUEUED_CALLS: usize = 100_000;
 pub struct Replica {
     /// The group's name.
     pub name: String,
-    /// A name that no other group has, or has had, in this cluster.
+    /// A name that no other group has, or has had, in this cluster. A database outside
+    /// [`directory`](Self::directory) stores it, for [`DurableMachine::group_identity`].
     pub id: GroupName,
     pub(super) directory: PathBuf,
 }
@@ -61,34 +62,34 @@ impl Opener {
         open: impl FnOnce(&Replica) -> Result<M, MachineError> + Send + 'static,
     ) -> Self {
         let open: Open = Box::new(|group, replica, limits| {
-            let adapter = Adapter::new(group, open(replica)?, limits);
-            Ok(Box::new(Machine { adapter, pending: BTreeMap::new() }))
+            let has_directory = replica.directory.exists();
+            let mut adapter = Adapter::new(group, open(replica)?, limits);
+            if has_directory {
+                adapter.assume_identity(&replica.id);
+            }
+            Ok(Box::new(adapter))
         });
         Self { open, own_thread }
     }
 }
 
-/// A handle's use of the [`Machine`], or the reason why there is none.
-pub(super) type MachineCall =
-    Box<dyn FnOnce(Result<(&mut dyn Any, RequestId), HandleError>) + Send>;
-
 pub(super) enum Job {
-    /// A command of the node, with the name of the leader that an outcome refers to.
-    Command(Command, Option<String>),
-    Call(MachineCall, RequestId),
+    Command(Command),
+    Read(RequestId, Reader),
 }
 
 /// A state machine's message to the event loop.
-#[expect(clippy::large_enum_variant, reason = "nearly every note is an event")]
+#[expect(clippy::large_enum_variant, reason = "most notes are events")]
 pub(super) enum Note {
     Event(Event),
     Failed(String),
+    /// The outputs of a call's entries with their record, or the result of its read.
+    Done(RequestId, Index, Vec<Value>),
 }
 
-#[expect(clippy::large_enum_variant, reason = "a group has one, which does not move")]
 pub(super) enum Host {
     OnLoop(Running),
-    /// The thread ends once the `Arc` is dropped. Each queued call holds a weak reference to it.
+    /// The thread ends once the `Arc` is dropped. Each queued read holds a weak reference to it.
     OnThread(sync_mpsc::Sender<(Job, Option<Weak<()>>)>, Arc<()>),
 }
 
@@ -132,16 +133,16 @@ impl Host {
         }
     }
 
-    /// Whether another call may be queued.
+    /// Whether another read may be queued.
     pub(super) fn has_room(&self) -> bool {
-        !matches!(self, Self::OnThread(_, alive) if Arc::weak_count(alive) > MAX_QUEUED_CALLS)
+        !matches!(self, Self::OnThread(_, alive) if Arc::weak_count(alive) > MAX_QUEUED_READS)
     }
 
     pub(super) fn run(&mut self, job: Job) {
         match self {
             Self::OnLoop(running) => running.run(job),
             Self::OnThread(jobs, alive) => {
-                let counted = matches!(job, Job::Call(..)).then(|| Arc::downgrade(alive));
+                let counted = matches!(job, Job::Read(..)).then(|| Arc::downgrade(alive));
                 // The thread outlives its host.
                 let _ = jobs.send((job, counted));
             }
@@ -156,7 +157,7 @@ impl Host {
     /// The state of a machine of this type on the loop.
     pub(super) fn state<M: DurableMachine + 'static>(&self) -> Option<&M> {
         let Self::OnLoop(Running { machine: Ok(machine), .. }) = self else { return None };
-        Some((&**machine as &dyn Any).downcast_ref::<Machine<M>>()?.adapter.state())
+        machine.state().downcast_ref()
     }
 }
 
@@ -171,8 +172,7 @@ fn guard<T>(run: impl FnOnce() -> T) -> Result<T, MachineError> {
 /// A state machine, or the reason why it did not open.
 pub(super) struct Running {
     machine: Result<Box<dyn AnyMachine>, String>,
-    /// The first event for the node.
-    first: Option<Event>,
+    notes: VecDeque<Note>,
     failure_noted: bool,
 }
 
@@ -183,7 +183,7 @@ impl Running {
             Ok(machine) => machine.started(),
             Err(why) => Event::Machine { group, says: StateMachineEvent::Failed(why.clone()) },
         };
-        Self { machine, first: Some(first), failure_noted: false }
+        Self { machine, notes: [Note::Event(first)].into(), failure_noted: false }
     }
 
     fn failure(&self) -> Option<String> {
@@ -191,11 +191,14 @@ impl Running {
     }
 
     fn run(&mut self, job: Job) {
-        match (job, self.failure(), &mut self.machine) {
-            (Job::Call(call, _), Some(why), _) => call(Err(HandleError::Failed(why))),
-            (Job::Call(call, id), None, Ok(machine)) => call(Ok((&mut **machine, id))),
-            (Job::Command(command, leader), _, Ok(machine)) => machine.perform(command, leader),
-            (.., Err(_)) => {}
+        let Ok(machine) = &mut self.machine else { return };
+        match job {
+            Job::Command(command) => self.notes.extend(machine.perform(command)),
+            // The loop ends the call once it knows of the failure.
+            Job::Read(..) if machine.failure().is_some() => {}
+            Job::Read(id, read) => {
+                self.notes.push_back(Note::Done(id, Index::ZERO, vec![read(machine.state())]));
+            }
         }
     }
 
@@ -206,67 +209,62 @@ impl Running {
             self.failure_noted = true;
             return Some(Note::Failed(why));
         }
-        self.first.take().or_else(|| self.machine.as_mut().ok()?.poll()).map(Note::Event)
+        self.notes.pop_front().or_else(|| self.machine.as_mut().ok()?.poll())
     }
 }
 
-type Completion<M> = Box<dyn FnOnce(Result<Reply<'_, M>, HandleError>) + Send>;
-
-/// One state machine, and the calls that wait for its results.
-pub(super) struct Machine<M: DurableMachine> {
-    pub(super) adapter: Adapter<M>,
-    pub(super) pending: BTreeMap<RequestId, Completion<M>>,
-}
-
-impl<M: DurableMachine> Machine<M> {
-    fn complete(&mut self, leader: Option<&str>) {
-        while let Some((id, reply)) = self.adapter.poll_reply() {
-            if let Some(complete) = self.pending.remove(&id) {
-                complete(reply.map_err(|error| named(error, || leader.map(String::from))));
-            }
-        }
-    }
-}
-
-/// Converts a request's error. `leader` names the server that it refers to.
-pub(super) fn named(error: RequestError, leader: impl FnOnce() -> Option<String>) -> HandleError {
-    match error {
-        RequestError::NotLeader { .. } => HandleError::NotLeader { leader: leader() },
-        RequestError::Refused(error) => HandleError::Refused(error),
-        _ => HandleError::Unknown,
-    }
-}
-
-/// A [`Machine`] without the type of its state machine.
-trait AnyMachine: Any + Send {
+/// An [`Adapter`] without the type of its state machine.
+trait AnyMachine: Send {
     fn started(&self) -> Event;
-    fn perform(&mut self, command: Command, leader: Option<String>);
-    fn poll(&mut self) -> Option<Event>;
+    fn perform(&mut self, command: Command) -> Option<Note>;
+    fn poll(&mut self) -> Option<Note>;
+    fn state(&self) -> &dyn Any;
     fn failure(&self) -> Option<String>;
 }
 
-impl<M: DurableMachine<Output: Send> + Send + 'static> AnyMachine for Machine<M> {
+impl<M: DurableMachine<Output: Send> + Send + 'static> AnyMachine for Adapter<M> {
     fn started(&self) -> Event {
-        self.adapter.started(WINDOW)
+        self.started(WINDOW)
     }
 
-    fn perform(&mut self, command: Command, leader: Option<String>) {
-        if let Err(error) = guard(|| self.adapter.perform(command)) {
-            self.adapter.fail(error);
+    fn perform(&mut self, command: Command) -> Option<Note> {
+        let query = match command {
+            Command::Serve { id, service: Service::Query(_), .. } => Some(id),
+            _ => None,
+        };
+        let error = guard(|| self.perform(command)).err()?;
+        let Some(id) = query else {
+            self.fail(error);
+            return None;
+        };
+        // Its sender would repeat the query at each next leader.
+        let says = StateMachineEvent::Served { id, result: Err(error.to_string()) };
+        Some(Note::Event(Event::Machine { group: self.group(), says }))
+    }
+
+    fn poll(&mut self) -> Option<Note> {
+        if let Some((id, reply)) = self.poll_reply() {
+            let erase = |output| Box::new(output) as Value;
+            return Some(match reply {
+                Ok(Reply::Applied { index, output }) => Note::Done(id, index, vec![erase(output)]),
+                Ok(Reply::AppliedBatch { index, outputs }) => {
+                    Note::Done(id, index, outputs.into_iter().map(erase).collect())
+                }
+                _ => Note::Done(id, Index::ZERO, Vec::new()),
+            });
         }
-        self.complete(leader.as_deref());
+        let event = guard(|| self.poll()).unwrap_or_else(|error| {
+            self.fail(error);
+            self.poll()
+        });
+        event.map(Note::Event)
     }
 
-    fn poll(&mut self) -> Option<Event> {
-        let event = guard(|| self.adapter.poll()).unwrap_or_else(|error| {
-            self.adapter.fail(error);
-            self.adapter.poll()
-        });
-        self.complete(None);
-        event
+    fn state(&self) -> &dyn Any {
+        self.state()
     }
 
     fn failure(&self) -> Option<String> {
-        self.adapter.failure().map(ToString::to_string)
+        self.failure().map(ToString::to_string)
     }
 }

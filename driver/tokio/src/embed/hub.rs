@@ -1,88 +1,98 @@
 //! The event loop's side of the handles: takes their calls, and returns the results.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use jetwake::command::{Command, Leadership, RequestError, Success};
-use jetwake::event::{Event, Request};
-use jetwake::ids::{GroupId, PeerId, RequestId};
+use bytes::Bytes;
+use jetwake::command::{Command, Outcome, Relayed, Report, RequestError};
+use jetwake::event::{Address, Event, Query, Request, Routed, Task};
+use jetwake::ids::{GroupId, Index, PeerId, RequestId};
 use jetwake::node::Node;
-use jetwake::wire::ApiError;
-use tokio::sync::{mpsc, oneshot, watch};
+use jetwake::time::Time;
+use tokio::sync::mpsc;
 
-use super::exchange::{Exchange, Exchanges};
-use super::host::{MachineCall, named};
+use super::host::Job;
 use super::machines::Machines;
 use super::network::OwnNetwork;
-use super::{GroupHandle, GroupStatus, HandleError, Leader, StreamHandle};
+use super::waiters::{Done, Reader, Value, Waiter};
+use super::watchers::{Watchers, sorted, status};
+use super::{GroupHandle, HandleError, StreamHandle};
 use crate::client::META_GROUP;
 
 /// Maximum calls that wait for the event loop, and maximum calls in one turn. Further callers wait.
 /// The core limits the requests that it has taken.
 const MAX_CALLS: usize = 4096;
-/// Request IDs from here on are the handles'. Those of network clients are lower.
-pub(crate) const FIRST_HANDLE_REQUEST: u64 = 1 << 62;
+/// An upper limit on the bytes that a record adds to an entry.
+const FRAMING: u64 = 8;
 
-type Done<T> = oneshot::Sender<Result<T, HandleError>>;
 /// Returns a server's name.
 pub(super) type ServerName<'a> = &'a dyn Fn(PeerId) -> String;
-/// A read-only query of the node, or the reason why there is none.
-pub(super) type Inspection = Box<dyn FnOnce(Result<&Node, HandleError>) + Send>;
-
-/// The name of a handle's group. Streams and state machines have separate names.
-#[derive(Clone, Debug)]
-pub(super) enum Target {
-    /// A stream, a consumer or the meta group.
-    Stream(Arc<str>),
-    Machine(Arc<str>),
-}
 
 /// A call of a handle.
 pub(crate) struct Call {
-    pub(super) target: Target,
+    pub(super) to: Arc<Address>,
     pub(super) action: Action,
+    pub(super) done: Done,
 }
 
 pub(super) enum Action {
-    Request(Request, Done<Success>),
-    WatchLeader(Done<watch::Receiver<Leader>>),
-    Watch(Done<watch::Receiver<GroupStatus>>),
-    Members(Done<Vec<String>>),
-    Inspect(Inspection),
-    /// Runs on the group's state machine, and then submits the request.
-    Machine(MachineCall, Option<Request>),
-    Exchange(Exchange),
+    Request(Box<Request>),
+    Relay(Box<Task>),
+    /// `has_codec` is whether the output can come from another server.
+    Propose {
+        entry: Bytes,
+        has_codec: bool,
+    },
+    Read {
+        reader: Reader,
+        is_linearizable: bool,
+    },
+    WatchLeader,
+    Watch,
+    Members,
+    Inspect(Box<dyn FnOnce(&Node) -> Value + Send>),
 }
+
+/// The result of a call that was relayed. No output of a state machine has this type.
+pub(super) struct Remote(pub(super) Relayed);
 
 /// The state machines of a node, and the calls in progress.
 pub(crate) struct Hub {
     sender: mpsc::Sender<Call>,
     receiver: mpsc::Receiver<Call>,
     taken: Vec<Call>,
-    requests: u64,
-    pending: BTreeMap<RequestId, Done<Success>>,
+    /// The pulls in progress, which must end when their callers leave.
+    pulls: Vec<RequestId>,
+    watchers: Watchers,
     pub(crate) machines: Machines,
     pub(crate) network: Option<OwnNetwork>,
-    leaders: BTreeMap<GroupId, (Leadership, watch::Sender<Leader>)>,
-    statuses: BTreeMap<GroupId, watch::Sender<GroupStatus>>,
-    exchanges: Exchanges,
 }
 
 impl Default for Hub {
     fn default() -> Self {
         let (sender, receiver) = mpsc::channel(MAX_CALLS);
-        Self {
-            sender,
-            receiver,
-            taken: Vec::new(),
-            requests: 0,
-            pending: BTreeMap::new(),
-            machines: Machines::default(),
-            network: None,
-            leaders: BTreeMap::new(),
-            statuses: BTreeMap::new(),
-            exchanges: Exchanges::default(),
-        }
+        let (taken, pulls, watchers, machines, network) = Default::default();
+        Self { sender, receiver, taken, pulls, watchers, machines, network }
+    }
+}
+
+/// The address of `STREAM`, `STREAM.CONSUMER` or the meta group.
+pub(super) fn address(name: &str) -> Address {
+    match name.split_once('.') {
+        _ if name == META_GROUP => Address::Meta,
+        Some((stream, consumer)) => Address::Consumer(stream.into(), consumer.into()),
+        None => Address::Stream(name.into()),
+    }
+}
+
+/// Whether the leader handles a request, wherever it is.
+fn is_relayed(request: &Request, has_replica: bool) -> bool {
+    use Request::{Api, Delete, Info, Linearizable, Publish, Purge, Read, ReadLast, Source};
+    match request {
+        Publish { .. } | Source { .. } | Delete { .. } | Purge { .. } => true,
+        Linearizable(query) => *query != Query::Barrier,
+        Api { .. } => !request.is_rescue(),
+        Info | Read { .. } | ReadLast { .. } => !has_replica,
+        _ => false,
     }
 }
 
@@ -92,7 +102,7 @@ impl Hub {
     }
 
     pub(super) fn handle(&self, name: &str) -> GroupHandle {
-        GroupHandle { target: Target::Stream(name.into()), calls: self.sender.clone() }
+        GroupHandle { to: address(name).into(), calls: self.sender.clone() }
     }
 
     /// Waits for a call, or for a state machine's thread. Cancel safe.
@@ -105,11 +115,16 @@ impl Hub {
         }
     }
 
-    /// Takes the waiting calls, and appends their events. `stream` finds a stream's group.
+    /// The time at which the oldest call ends.
+    pub(crate) fn deadline(&self) -> Option<Time> {
+        self.machines.waiters.deadline()
+    }
+
+    /// Takes the waiting calls, and appends their events.
     pub(crate) fn take_calls(
         &mut self,
         node: &Node,
-        stream: &dyn Fn(&str) -> Option<GroupId>,
+        now: Time,
         server: ServerName<'_>,
         events: &mut Vec<Event>,
     ) {
@@ -119,167 +134,229 @@ impl Hub {
             self.taken.push(call);
         }
         self.machines.take_notes();
-        self.exchanges.review(node);
-        let mut calls = std::mem::take(&mut self.taken);
-        for Call { target, action } in calls.drain(..) {
-            let (name, group) = match &target {
-                Target::Stream(name) => (name, stream(name)),
-                Target::Machine(name) => (name, self.machines.group(name)),
+        self.pulls.retain(|id| {
+            let Some((Waiter::Request(done), _)) = self.machines.waiters.get(*id) else {
+                return false;
             };
-            // The node may have closed the group earlier in this turn.
-            let Some(group) = group.filter(|group| node.applied(*group).is_some()) else {
-                action.refuse(not_found(&target));
+            events.extend(done.is_closed().then_some(Event::CancelRelay(*id)));
+            true
+        });
+        let (limits, timers) = (&node.config().limits, &node.config().timers);
+        // The node's own timeouts come first, because they can tell that a call had no effect.
+        let until = now + timers.lost_quorum + timers.heartbeat;
+        let max_entries = usize::from(limits.append_entry_entries).min(limits.publishes_in_flight);
+        let mut taken = std::mem::take(&mut self.taken);
+        let mut calls = taken.drain(..).peekable();
+        while let Some(call) = calls.next() {
+            let replica = node.replica(&call.to);
+            let (to, mut room) = (Arc::clone(&call.to), limits.append_entry_bytes.get());
+            let mut joins = |call: &Call| {
+                let Action::Propose { entry, .. } = &call.action else { return false };
+                room = room.saturating_sub(entry.len() as u64 + FRAMING);
+                room > 0 && call.to == to
+            };
+            let led = replica.filter(|group| {
+                node.leadership(*group).is_some_and(|it| it.takes_proposals)
+                    && self.machines.failure(*group).is_none()
+            });
+            let Some(group) = led.filter(|_| joins(&call)) else {
+                events.extend(self.begin((node, server), until, replica, call));
                 continue;
             };
-            self.requests += 1;
-            let id = RequestId::new(FIRST_HANDLE_REQUEST + self.requests);
-            if let Some(request) = self.begin(node, server, (id, name, group), action) {
-                events.push(Event::Submit { id, group, request });
+            let most = max_entries.min(calls.len() + 1);
+            let mut batch = (Vec::with_capacity(most), Vec::with_capacity(most));
+            for Call { action, done, .. } in [call]
+                .into_iter()
+                .chain(std::iter::from_fn(|| calls.next_if(&mut joins)))
+                .take(most)
+            {
+                if let Action::Propose { entry, .. } = action {
+                    batch.extend([(entry, done)]);
+                }
             }
+            let id = self.machines.waiters.insert(Some(until), replica, Waiter::Batch(batch.1));
+            events.push(Event::Submit {
+                id,
+                group,
+                request: Request::ProposeBatch { entries: batch.0 },
+            });
         }
-        self.taken = calls;
-        events.append(&mut self.exchanges.events);
+        drop(calls);
+        self.taken = taken;
     }
 
-    /// Answers a call, or returns the request that it waits for.
+    /// Answers a call, or returns the event whose result it waits for.
     fn begin(
         &mut self,
-        node: &Node,
-        server: ServerName<'_>,
-        (id, name, group): (RequestId, &str, GroupId),
-        action: Action,
-    ) -> Option<Request> {
-        // Sending fails only if the caller has stopped waiting.
-        match action {
-            Action::Request(request, done) => {
-                self.pending.insert(id, done);
-                return Some(request);
+        (node, server): (&Node, ServerName<'_>),
+        until: Time,
+        replica: Option<GroupId>,
+        Call { to, action, done }: Call,
+    ) -> Option<Event> {
+        let failure = replica.and_then(|group| self.machines.failure(group)).cloned();
+        let has_better = || {
+            replica.is_none_or(|group| {
+                (failure.is_some() || !node.keeps_up(group))
+                    && node
+                        .servers_of(&to)
+                        .is_ok_and(|all| all != [PeerId::from_name(&node.config().name)])
+            })
+        };
+        let action = match action {
+            Action::Request(it) if is_relayed(&it, replica.is_some()) => {
+                Action::Relay(Task::Request(*it).into())
             }
-            Action::Machine(call, request) => {
-                return self.machines.call(group, id, call).then_some(request).flatten();
+            Action::Propose { entry, has_codec: true } if has_better() => {
+                Action::Relay(Task::Propose(entry).into())
             }
-            Action::Exchange(exchange) => {
-                self.exchanges.begin((node, server), (name, group), exchange);
+            other => other,
+        };
+        let (waiters, until) = (&mut self.machines.waiters, Some(until));
+        let result: Result<Value, _> = match (action, replica, failure) {
+            (Action::Relay(task), ..) => {
+                let id = waiters.insert(until, None, Waiter::Request(done));
+                self.pulls.extend(matches!(*task, Task::Pull { .. }).then_some(id));
+                return Some(Event::Relay { id, to: Arc::unwrap_or_clone(to), task: *task });
             }
-            Action::Inspect(inspect) => inspect(Ok(node)),
-            Action::Members(done) => {
-                drop(done.send(Ok(sorted(node.status(group)?.members, server))))
+            (_, None, _) => Err(no_replica(node, &to, server)),
+            (Action::Propose { .. } | Action::Read { .. }, _, Some(why)) => {
+                Err(HandleError::Failed(why))
             }
-            Action::WatchLeader(done) => {
-                let leadership = node.leadership(group)?;
-                let (_, sender) = self.leaders.entry(group).or_insert_with(|| {
-                    (leadership, watch::Sender::new(leader(leadership, server)))
+            (Action::Request(request), Some(group), _) => {
+                let copies = matches!(
+                    *request,
+                    Request::Snapshot
+                        | Request::AddPeer { .. }
+                        | Request::Routed(Routed::AddMember(_))
+                );
+                let id = waiters.insert(until.filter(|_| !copies), None, Waiter::Request(done));
+                return Some(Event::Submit { id, group, request: *request });
+            }
+            (Action::Propose { entry, has_codec }, Some(group), _) => {
+                let waiter = Waiter::Proposal(done, has_codec.then(|| (to, entry.clone())));
+                let request = Request::Routed(Routed::Propose { entry });
+                return Some(Event::Submit {
+                    id: waiters.insert(until, replica, waiter),
+                    group,
+                    request,
                 });
-                let _ = done.send(Ok(sender.subscribe()));
             }
-            Action::Watch(done) => {
-                let status = status(node, &self.machines, group, server)?;
-                let sender =
-                    self.statuses.entry(group).or_insert_with(|| watch::Sender::new(status));
-                let _ = done.send(Ok(sender.subscribe()));
+            (Action::Read { reader, is_linearizable: true }, Some(group), _) => {
+                let id = waiters.insert(until, replica, Waiter::Read(done, Some(reader)));
+                return Some(Event::Submit {
+                    id,
+                    group,
+                    request: Request::Routed(Routed::Barrier),
+                });
             }
-        }
+            (Action::Read { reader, .. }, Some(group), _) => {
+                let id = waiters.insert(until, replica, Waiter::Read(done, None));
+                self.machines.read(group, id, reader);
+                return None;
+            }
+            (Action::Inspect(inspect), ..) => Ok(inspect(node)),
+            (Action::Members, Some(group), _) => {
+                Ok(Box::new(sorted(node.status(group)?.members, server)))
+            }
+            (Action::WatchLeader, Some(group), _) => {
+                Ok(Box::new(self.watchers.leader(node, group, server)?))
+            }
+            (Action::Watch, Some(group), _) => Ok(Box::new(
+                self.watchers.status(group, status(node, &self.machines, group, server)?),
+            )),
+        };
+        let _ = done.send(result.map(|value| (Index::ZERO, value)));
         None
     }
 
     /// Performs a command for a state machine or a handle. Returns any other command.
-    pub(crate) fn perform(&mut self, command: Command, server: ServerName<'_>) -> Option<Command> {
-        let leader = match &command {
-            Command::Outcome { outcome: Err(RequestError::NotLeader { leader }), .. } => {
-                leader.map(server)
-            }
-            _ => None,
-        };
+    pub(crate) fn perform(
+        &mut self,
+        node: &Node,
+        command: Command,
+        server: ServerName<'_>,
+    ) -> Option<Command> {
         match command {
-            Command::Outcome { id, outcome, .. } if self.pending.contains_key(&id) => {
-                let outcome = outcome.map_err(|error| named(error, || leader));
-                let _ = self.pending.remove(&id)?.send(outcome);
-                None
+            Command::Outcome { id, group, outcome } => {
+                self.decided((node, server), id, group, outcome)
             }
-            Command::Client(command) => self.exchanges.perform(command).map(Command::Client),
-            Command::Outcome { group, .. }
-            | Command::Apply { group, .. }
+            Command::Relayed { id, result } => {
+                let result = result.map(|it| Box::new(Remote(it)) as Value);
+                self.machines.waiters.finish(id, result.map_err(|error| named(error, server)));
+            }
+            Command::Report { group: Some(group), report: Report::ForeignState(why) } => {
+                self.machines.fail(group, why)
+            }
+            Command::Apply { group, .. }
             | Command::ApplySnapshot { group, .. }
             | Command::ApplySnapshotPart { group, .. }
-            | Command::Checkpoint { group, .. } => self.machines.perform(group, command, leader),
-            other => Some(other),
-        }
-    }
-
-    /// Passes changes to the watchers, and those of leadership to the calls of consumers.
-    pub(crate) fn update_watchers(&mut self, node: &Node, server: ServerName<'_>) {
-        self.exchanges.review(node);
-        self.leaders.retain(|group, (sent, sender)| {
-            let Some(leadership) = node.leadership(*group) else { return false };
-            if std::mem::replace(sent, leadership) != leadership {
-                sender.send_replace(leader(leadership, server));
+            | Command::Serve { group, .. }
+            | Command::Checkpoint { group, .. }
+                if self.machines.has(group) =>
+            {
+                self.machines.run(group, Job::Command(command))
             }
-            !sender.is_closed()
-        });
-        self.statuses.retain(|group, sender| {
-            let Some(status) = status(node, &self.machines, *group, server) else { return false };
-            sender.send_if_modified(|sent| std::mem::replace(sent, status) != *sent);
-            !sender.is_closed()
-        });
+            other => return Some(other),
+        }
+        None
+    }
+
+    fn decided(
+        &mut self,
+        (node, server): (&Node, ServerName<'_>),
+        id: RequestId,
+        group: GroupId,
+        outcome: Outcome,
+    ) {
+        let machines = &mut self.machines;
+        match (machines.waiters.get(id), outcome) {
+            (Some((Waiter::Proposal(..) | Waiter::Batch(_), _)), outcome @ Ok(_)) => {
+                machines.run(group, Job::Command(Command::Outcome { id, group, outcome }));
+            }
+            (Some((Waiter::Read(_, reader), _)), Ok(_)) => {
+                reader.take().into_iter().for_each(|reader| machines.read(group, id, reader));
+            }
+            // The replica has moved away.
+            (
+                Some((Waiter::Proposal(_, Some((to, entry))), of)),
+                Err(RequestError::NotLeader { .. }),
+            ) if node.applied(group).is_none() => {
+                *of = None;
+                let (to, task) = (Address::clone(to), Task::Propose(entry.clone()));
+                machines.events.push_back(Event::Relay { id, to, task });
+            }
+            (_, outcome) => {
+                let result = outcome.map(|it| Box::new(Remote(Relayed::Done(it))) as Value);
+                machines.waiters.finish(id, result.map_err(|error| named(error, server)));
+            }
+        }
+    }
+
+    /// Ends the calls that are overdue, and passes changes to the watchers.
+    pub(crate) fn end_turn(&mut self, node: &Node, now: Time, server: ServerName<'_>) {
+        self.machines.waiters.expire(now);
+        self.watchers.update(node, &self.machines, server);
+    }
+
+    /// Ends all calls, and closes the state machines.
+    pub(crate) async fn stop(&mut self) {
+        self.receiver.close();
+        let waiting =
+            self.taken.drain(..).chain(std::iter::from_fn(|| self.receiver.try_recv().ok()));
+        waiting.for_each(|call| drop(call.done.send(Err(HandleError::Stopped))));
+        self.machines.stop().await;
     }
 }
 
-impl Action {
-    fn refuse(self, error: HandleError) {
-        match self {
-            Self::Request(_, done) => drop(done.send(Err(error))),
-            Self::WatchLeader(done) => drop(done.send(Err(error))),
-            Self::Watch(done) => drop(done.send(Err(error))),
-            Self::Members(done) => drop(done.send(Err(error))),
-            Self::Inspect(inspect) => inspect(Err(error)),
-            Self::Exchange(exchange) => drop(exchange.replies.send(Err(error))),
-            Self::Machine(call, _) => call(Err(error)),
-        }
+fn no_replica(node: &Node, address: &Address, server: ServerName<'_>) -> HandleError {
+    let elsewhere = |servers| HandleError::NoReplica { servers: sorted(servers, server) };
+    node.servers_of(address).map_or_else(HandleError::Refused, elsewhere)
+}
+
+fn named(error: RequestError, server: ServerName<'_>) -> HandleError {
+    match error {
+        RequestError::NotLeader { leader } => HandleError::NotLeader { leader: leader.map(server) },
+        RequestError::Refused(error) => HandleError::Refused(error),
+        _ => HandleError::Unknown,
     }
-}
-
-/// The error for a name that has no group on this node.
-fn not_found(target: &Target) -> HandleError {
-    match target {
-        Target::Machine(name) => {
-            HandleError::not_found(format!("this server has no replica of {name}"))
-        }
-        Target::Stream(name) if **name == *META_GROUP => {
-            HandleError::bad_request("this server runs without jetstream")
-        }
-        Target::Stream(name) if name.contains('.') => {
-            HandleError::Refused(ApiError::CONSUMER_NOT_FOUND)
-        }
-        Target::Stream(_) => HandleError::Refused(ApiError::STREAM_NOT_FOUND),
-    }
-}
-
-fn leader(leadership: Leadership, server: ServerName<'_>) -> Leader {
-    let Leadership { term, leader, takes_proposals, .. } = leadership;
-    Leader { name: leader.map(server), term, takes_proposals }
-}
-
-fn sorted(peers: Vec<PeerId>, server: ServerName<'_>) -> Vec<String> {
-    let mut names: Vec<_> = peers.into_iter().map(server).collect();
-    names.sort();
-    names
-}
-
-fn status(
-    node: &Node,
-    machines: &Machines,
-    group: GroupId,
-    server: ServerName<'_>,
-) -> Option<GroupStatus> {
-    let status = node.status(group)?;
-    Some(GroupStatus {
-        role: status.role,
-        leader: leader(node.leadership(group)?, server),
-        members: sorted(status.members, server),
-        learners: sorted(status.learners, server),
-        commit: status.commit,
-        applied: status.machine_applied,
-        recovery: status.repair,
-        failure: machines.failure(group).cloned().or(status.aside),
-    })
 }

@@ -3,7 +3,7 @@
 use std::ops::Deref;
 
 use bytes::Bytes;
-use jetwake::event::Request;
+use jetwake::event::{Address, Request};
 use jetwake::wire::{ConsumerConfig, StreamConfig};
 use serde_json::json;
 
@@ -21,8 +21,8 @@ impl Server {
 
 /// This node's member of the meta group, from [`Server::jetstream`].
 ///
-/// Only the meta group's leader creates and deletes. A call returns once the change is committed;
-/// a new stream or consumer then elects a leader of its own. Creating again with the same
+/// Any server creates and deletes. A change returns once it is committed and this server knows that,
+/// which are two [calls](GroupHandle). Creating again with the same
 /// configuration succeeds. Every call can fail with a [`HandleError`].
 ///
 /// ```
@@ -46,9 +46,7 @@ impl Server {
 /// let jetstream = server.jetstream();
 /// tokio::spawn(server.run(std::future::pending()));
 ///
-/// jetstream.watch_leader().await?.wait_for(|leader| leader.takes_proposals).await?;
 /// let jobs = jetstream.create_stream(&StreamConfig::new("JOBS", ["jobs.>".into()])).await?;
-/// jobs.watch_leader().await?.wait_for(|leader| leader.takes_proposals).await?;
 /// jobs.publish("jobs.resize", "cat.png").await?;
 ///
 /// let config = ConsumerConfig {
@@ -69,12 +67,12 @@ pub struct JetStreamHandle(pub(super) GroupHandle);
 impl JetStreamHandle {
     /// Returns the handle of a stream, which need not exist yet.
     pub fn stream(&self, name: &str) -> StreamHandle {
-        StreamHandle(self.0.sibling(name))
+        StreamHandle(self.0.sibling(super::hub::address(name)))
     }
 
     /// Returns the handle of a pull consumer, which need not exist yet.
     pub fn consumer(&self, stream: &str, name: &str) -> ConsumerHandle {
-        ConsumerHandle(self.0.sibling(&format!("{stream}.{name}")))
+        ConsumerHandle(self.0.sibling(Address::Consumer(stream.into(), name.into())))
     }
 
     /// Creates a stream.
@@ -111,7 +109,7 @@ impl JetStreamHandle {
 
     async fn api(&self, subject: String, payload: String) -> Result<(), HandleError> {
         let (subject, payload) = (format!("$JS.API.{subject}").into(), payload.into());
-        self.request(Request::Api { client: Bytes::new(), subject, payload }).await.map(drop)
+        self.change(Request::Api { client: Bytes::new(), subject, payload }).await
     }
 }
 

@@ -6,24 +6,23 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
 use bytes::Bytes;
-use jetwake::event::{Request, Routed};
+use jetwake::command::Relayed;
+use jetwake::event::{Address, Task};
 use jetwake::ids::Index;
-use jetwake::machine::{DurableMachine, Reply, SessionId, SessionOutput, Sessions, StateMachine};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use tokio::sync::oneshot;
+use jetwake::machine::{DurableMachine, SessionId, SessionOutput};
 
-use super::host::Machine;
-use super::hub::{Action, Target};
+use super::hub::{Action, Remote};
+use super::waiters::Reader;
 use super::{GroupHandle, HandleError};
 
 /// The pause before a session repeats a proposal.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// This server's replica of a state machine, from a [`Builder`](super::Builder) or from
+/// A replicated state machine, from a [`Builder`](super::Builder) or from
 /// [`Groups`](super::Groups).
 ///
-/// Any replica takes proposals and reads. A call waits up to the timer `lost_quorum` for a leader.
+/// Any server takes queries, and proposals if the state machine has an
+/// [`output_codec`](DurableMachine::output_codec). The other calls need a replica on this server.
 /// Every call can fail with a [`HandleError`].
 #[derive(Debug)]
 pub struct MachineHandle<M> {
@@ -33,16 +32,15 @@ pub struct MachineHandle<M> {
 
 impl<M> MachineHandle<M> {
     /// The handle of a state machine on the node of another handle.
-    pub(super) fn beside(other: &GroupHandle, name: &str) -> Self {
-        let group =
-            GroupHandle { target: Target::Machine(name.into()), calls: other.calls.clone() };
-        Self { group, machine: PhantomData }
+    pub(super) fn beside(other: &GroupHandle, to: Address) -> Self {
+        Self { group: other.sibling(to), machine: PhantomData }
     }
 }
 
 impl<M: DurableMachine<Output: Send> + Send + 'static> MachineHandle<M> {
     /// Proposes an entry. Returns its result, once a quorum has it on disk and this replica has
-    /// applied it.
+    /// applied it. Without a replica that [keeps up](super::GroupStatus::keeps_up), the result is the
+    /// leader's.
     pub async fn propose(&self, entry: impl Into<Bytes>) -> Result<M::Output, HandleError> {
         Ok(self.propose_indexed(entry).await?.1)
     }
@@ -52,11 +50,30 @@ impl<M: DurableMachine<Output: Send> + Send + 'static> MachineHandle<M> {
         &self,
         entry: impl Into<Bytes>,
     ) -> Result<(Index, M::Output), HandleError> {
-        self.submit(Routed::Propose { entry: entry.into() }, |reply| match reply {
-            Reply::Applied { index, output } => Some((index, output)),
-            _ => None,
-        })
-        .await
+        let action =
+            Action::Propose { entry: entry.into(), has_codec: M::output_codec().is_some() };
+        let (index, value) = self.send(action).await?;
+        let remote = match value.downcast() {
+            Ok(output) => return Ok((index, *output)),
+            Err(other) => other.downcast().ok().map(|it| *it),
+        };
+        let Some((Remote(Relayed::Applied { index, output }), codec)) =
+            remote.zip(M::output_codec())
+        else {
+            return Err(HandleError::Unknown);
+        };
+        let decode =
+            |it: Bytes| codec.decode(&it).map_err(|why| format!("cannot decode the output: {why}"));
+        Ok((index, output.and_then(decode).map_err(HandleError::Incomplete)?))
+    }
+
+    /// Has the leader's state machine [answer a query](DurableMachine::answer_query), from a state that
+    /// contains every entry acknowledged before this call.
+    pub async fn query(&self, query: impl Into<Bytes>) -> Result<Bytes, HandleError> {
+        match self.relay(Task::Query(query.into())).await? {
+            Relayed::Answer(answer) => Ok(answer),
+            _ => Err(HandleError::Unknown),
+        }
     }
 
     /// Reads a state that contains every entry acknowledged before this call, on any node. It costs a
@@ -68,11 +85,7 @@ impl<M: DurableMachine<Output: Send> + Send + 'static> MachineHandle<M> {
         &self,
         read: impl FnOnce(&M) -> T + Send + 'static,
     ) -> Result<T, HandleError> {
-        let result = self.submit(Routed::Barrier, |reply| match reply {
-            Reply::Read(state) => Some(catch_unwind(AssertUnwindSafe(|| read(state)))),
-            _ => None,
-        });
-        Ok(result.await?.unwrap_or_else(|panic| resume_unwind(panic)))
+        self.read_with(read, true).await
     }
 
     /// Reads this replica's state, which may lag behind the leader's.
@@ -83,53 +96,30 @@ impl<M: DurableMachine<Output: Send> + Send + 'static> MachineHandle<M> {
         &self,
         read: impl FnOnce(&M) -> T + Send + 'static,
     ) -> Result<T, HandleError> {
-        let result = self.with_machine(None, |machine, _, done| {
-            let _ = done.send(Ok(catch_unwind(AssertUnwindSafe(|| read(machine.adapter.state())))));
+        self.read_with(read, false).await
+    }
+
+    async fn read_with<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&M) -> T + Send + 'static,
+        is_linearizable: bool,
+    ) -> Result<T, HandleError> {
+        let reader: Reader = Box::new(|state| {
+            Box::new(catch_unwind(AssertUnwindSafe(|| state.downcast_ref().map(read))))
         });
-        Ok(result.await?.unwrap_or_else(|panic| resume_unwind(panic)))
-    }
-
-    // As `async fn`, this and the next would each keep a copy of the request in the caller's future.
-    fn submit<T: Send + 'static>(
-        &self,
-        request: Routed,
-        take: impl FnOnce(Reply<'_, M>) -> Option<T> + Send + 'static,
-    ) -> impl Future<Output = Result<T, HandleError>> {
-        self.with_machine(Some(Request::Routed(request)), |machine, id, done| {
-            let complete = |reply: Result<Reply<'_, M>, _>| {
-                let _ = done.send(reply.and_then(|reply| take(reply).ok_or(HandleError::Unknown)));
-            };
-            machine.pending.insert(id, Box::new(complete));
-        })
-    }
-
-    fn with_machine<T: Send + 'static>(
-        &self,
-        request: Option<Request>,
-        run: impl FnOnce(&mut Machine<M>, jetwake::RequestId, oneshot::Sender<Result<T, HandleError>>)
-        + Send
-        + 'static,
-    ) -> impl Future<Output = Result<T, HandleError>> {
-        let action = |done: oneshot::Sender<_>| {
-            let call: super::host::MachineCall = Box::new(|found| match found {
-                Ok((any, id)) => any.downcast_mut().map_or((), |machine| run(machine, id, done)),
-                Err(error) => drop(done.send(Err(error))),
-            });
-            Action::Machine(call, request)
-        };
-        self.group.call(action)
+        let result: std::thread::Result<Option<T>> =
+            self.call(Action::Read { reader, is_linearizable }).await?;
+        result.unwrap_or_else(|panic| resume_unwind(panic)).ok_or(HandleError::Unknown)
     }
 }
 
-impl<M> MachineHandle<Sessions<M>>
-where
-    M: StateMachine<Output: Clone + Serialize + DeserializeOwned + Send> + Send + 'static,
-{
-    /// Opens a session, which is valid on every replica.
+impl<M: DurableMachine<Output = SessionOutput<O>> + Send + 'static, O: Send> MachineHandle<M> {
+    /// Opens a session, which is valid on every server. Like [`propose_once`](Self::propose_once), it
+    /// lasts as long as the group has no quorum.
     pub async fn open_session(&self) -> Result<SessionId, HandleError> {
         match self.insist(SessionId::OPEN).await? {
             SessionOutput::Opened(session) => Ok(session),
-            _ => Err(HandleError::Unknown),
+            _ => Err(HandleError::Incomplete("the state machine has no session_capacity".into())),
         }
     }
 
@@ -137,20 +127,20 @@ where
     /// the group has no quorum, so set a timeout.
     ///
     /// Each new entry needs a higher `serial`. Until the session sends one, the same call on any
-    /// replica returns the same result, and the entry is applied only once.
+    /// server returns the same result, and the entry is applied only once.
     pub async fn propose_once(
         &self,
         session: SessionId,
         serial: u64,
         entry: impl AsRef<[u8]>,
-    ) -> Result<M::Output, HandleError> {
+    ) -> Result<O, HandleError> {
         match self.insist(session.entry(serial, entry.as_ref())).await? {
             SessionOutput::Applied(output) => Ok(output),
             _ => Err(HandleError::SessionExpired),
         }
     }
 
-    async fn insist(&self, entry: Bytes) -> Result<SessionOutput<M::Output>, HandleError> {
+    async fn insist(&self, entry: Bytes) -> Result<SessionOutput<O>, HandleError> {
         let mut may_have_applied = false;
         loop {
             match self.propose(entry.clone()).await {

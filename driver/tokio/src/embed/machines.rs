@@ -16,7 +16,8 @@ use tokio::sync::mpsc;
 
 use super::HandleError;
 use super::cluster::DIRECTORY_GROUP;
-use super::host::{Host, Job, MachineCall, Note, Opener, Replica};
+use super::host::{Host, Job, Note, Opener, Replica};
+use super::waiters::{Reader, Waiters};
 use crate::LOG;
 
 /// Maximum time that a stopping node waits for the threads of its state machines.
@@ -43,8 +44,9 @@ pub(crate) struct Machines {
     /// The state machines of the configuration, until the node starts.
     pub(super) configured: Vec<(GroupId, Opener)>,
     pub(super) kinds: BTreeMap<String, Kind>,
-    /// The groups by their configured name, or by `KIND/NAME`.
-    groups: BTreeMap<Arc<str>, GroupId>,
+    /// The group of the servers' addresses.
+    servers: Option<GroupId>,
+    pub(super) waiters: Waiters,
     hosted: BTreeMap<GroupId, Hosted>,
     /// The locks of closed state machines whose threads may still use their databases.
     closing: BTreeMap<Arc<str>, Weak<Mutex<()>>>,
@@ -53,15 +55,27 @@ pub(crate) struct Machines {
     sender: mpsc::UnboundedSender<(GroupId, Note)>,
     /// The notes from threads. Each follows from a command of the node, which bounds them.
     notes: mpsc::UnboundedReceiver<(GroupId, Note)>,
-    events: VecDeque<Event>,
+    pub(super) events: VecDeque<Event>,
 }
 
 impl Default for Machines {
     fn default() -> Self {
         let (sender, notes) = mpsc::unbounded_channel();
-        let (directory, configured, kinds, groups, hosted, closing, ready, events) =
+        let (directory, configured, kinds, servers, waiters, hosted, closing, ready, events) =
             Default::default();
-        Self { directory, configured, kinds, groups, hosted, closing, ready, sender, notes, events }
+        Self {
+            directory,
+            configured,
+            kinds,
+            servers,
+            waiters,
+            hosted,
+            closing,
+            ready,
+            sender,
+            notes,
+            events,
+        }
     }
 }
 
@@ -73,6 +87,7 @@ impl Machines {
         erased.for_each(|entry| delete_later(entry.path()));
         for (group, opener) in std::mem::take(&mut self.configured) {
             let id = &node.config().groups[group.0 as usize].name;
+            self.servers = self.servers.or((id.as_str() == DIRECTORY_GROUP).then_some(group));
             self.open(node, (group, id), ("", id.as_str()), opener);
         }
     }
@@ -95,7 +110,6 @@ impl Machines {
         let lock = self.closing.remove(&name).and_then(|lock| lock.upgrade()).unwrap_or_default();
         let (exclusive, limits) = (Arc::downgrade(&lock), node.config().limits.clone());
         let host = Host::start(opener, (group, replica, limits), &self.sender, lock);
-        self.groups.insert(Arc::clone(&name), group);
         let hosted = Hosted { name, host, exclusive, started: false, opened: None, failure: None };
         self.hosted.insert(group, hosted);
         self.ready.insert(group);
@@ -116,10 +130,7 @@ impl Machines {
                 let Some(Hosted { name, exclusive, .. }) = self.hosted.remove(group) else {
                     return;
                 };
-                // A new group of the same name may be open already.
-                if self.group(&name) == Some(*group) {
-                    self.groups.remove(&name);
-                }
+                self.waiters.abandon(*group, &HandleError::NotLeader { leader: None });
                 self.closing.retain(|_, lock| lock.strong_count() > 0);
                 self.closing.insert(name, exclusive);
             }
@@ -155,8 +166,8 @@ impl Machines {
         Some(event)
     }
 
-    pub(super) fn group(&self, name: &str) -> Option<GroupId> {
-        self.groups.get(name).copied()
+    pub(super) fn has(&self, group: GroupId) -> bool {
+        self.hosted.contains_key(&group)
     }
 
     pub(super) fn failure(&self, group: GroupId) -> Option<&String> {
@@ -165,34 +176,31 @@ impl Machines {
 
     /// This replica of the servers' addresses, if the node has one.
     pub(crate) fn servers(&self) -> Option<&Directory> {
-        self.hosted.get(&self.group(DIRECTORY_GROUP)?)?.host.state()
+        self.hosted.get(&self.servers?)?.host.state()
     }
 
-    /// Passes on a handle's call, or refuses it. Returns whether it was passed on.
-    pub(super) fn call(&mut self, group: GroupId, id: RequestId, call: MachineCall) -> bool {
-        let Some(hosted) = self.hosted.get_mut(&group) else { return false };
-        if let Some(why) = &hosted.failure {
-            call(Err(HandleError::Failed(why.clone())));
-        } else if hosted.host.has_room() {
-            hosted.host.run(Job::Call(call, id));
-            return true;
+    /// Has a state machine run a waiting call's reader, or refuses the call.
+    pub(super) fn read(&mut self, group: GroupId, id: RequestId, reader: Reader) {
+        if self.hosted.get(&group).is_some_and(|hosted| hosted.host.has_room()) {
+            self.run(group, Job::Read(id, reader));
         } else {
-            call(Err(HandleError::Refused(ApiError::INSUFFICIENT_RESOURCES)));
+            self.waiters.finish(id, Err(HandleError::Refused(ApiError::INSUFFICIENT_RESOURCES)));
         }
-        false
     }
 
-    /// Passes on a command for a group, or returns it if the group has no state machine here.
-    pub(super) fn perform(
-        &mut self,
-        group: GroupId,
-        command: Command,
-        leader: Option<String>,
-    ) -> Option<Command> {
-        let Some(hosted) = self.hosted.get_mut(&group) else { return Some(command) };
-        hosted.host.run(Job::Command(command, leader));
-        self.ready.insert(group);
-        None
+    pub(super) fn run(&mut self, group: GroupId, job: Job) {
+        if let Some(hosted) = self.hosted.get_mut(&group) {
+            hosted.host.run(job);
+            self.ready.insert(group);
+        }
+    }
+
+    /// Ends a state machine's calls, and refuses further ones.
+    pub(super) fn fail(&mut self, group: GroupId, why: String) {
+        let Some(hosted) = self.hosted.get_mut(&group) else { return };
+        tracing::error!(target: LOG, group = &*hosted.name, "the state machine failed: {}", crate::text::printable(&why));
+        hosted.failure = Some(why.clone());
+        self.waiters.abandon(group, &HandleError::Failed(why));
     }
 
     /// Waits for a note from a thread. Cancel safe.
@@ -218,9 +226,11 @@ impl Machines {
                 hosted.started = true;
                 self.events.extend([event].into_iter().chain(hosted.opened.take()));
             }
-            Note::Failed(why) => {
-                tracing::error!(target: LOG, group = &*hosted.name, "the state machine failed: {}", crate::text::printable(&why));
-                hosted.failure = Some(why);
+            Note::Failed(why) => self.fail(group, why),
+            Note::Done(id, index, values) => {
+                if let Some(waiter) = self.waiters.take(id) {
+                    waiter.succeed(index, values);
+                }
             }
         }
     }

@@ -50,16 +50,20 @@ impl Builder {
         }
         let seed = settings.seed.unwrap_or_else(crate::randomness::draw);
         config.check_accounts(false)?;
-        let node = Node::new(config.core(seed)?).map_err(|error| settings.name_field(error))?;
+        let ((mut setup, first), clock) = (config.setup(None), Clock::start());
+        // Earlier releases sent no such commands, so a storage may not know them.
+        (setup.sets_aside, setup.erases_ranges, setup.resident_messages) =
+            (storage.sets_aside(), false, None);
+        let node = Node::start(clock.now(), config.core(seed)?, &setup)
+            .map_err(|error| settings.name_field(error))?;
         let security = settings.tls.as_ref().map_or(Ok(Security::Plaintext), Security::load)?;
         let (transport, inbound) = Transport::start(settings.transport(security, seed)).await?;
         for (group, configured) in (0..).map(GroupId).zip(&node.config().groups) {
             let name = configured.name.clone();
             storage.perform(Command::OpenGroup { group, name, storage: StorageType::File });
         }
-        let mut start = (config.initial_events(None), Vec::new());
-        start.0.extend(storage.sets_aside().then_some(Event::RecoverGroups));
-        let runtime = Runtime::with_hub(node, Clock::start(), transport, storage, start, None, hub);
+        let runtime =
+            Runtime::with_hub(node, clock, transport, storage, (first, Vec::new()), None, hub);
         Ok(StorageServer { runtime, inbound, events })
     }
 }

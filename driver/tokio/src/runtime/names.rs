@@ -254,6 +254,12 @@ impl Names {
                 let to = self.server(Some(*to));
                 tracing::warn!(target: LOG, group, to, "no connection to the NATS server: leadership transferred");
             }
+            Report::Behind(true) => {
+                tracing::warn!(target: LOG, group, "the state machine is behind: replicas that keep up take the leadership");
+            }
+            Report::Behind(false) => {
+                tracing::info!(target: LOG, group, "the state machine keeps up again")
+            }
             Report::Fitness(Some(Unfit::Stopped)) => {}
             Report::Fitness(Some(why)) => {
                 tracing::warn!(target: LOG, "unfit: {why}; fitter servers take over its groups");

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use jetwake::Setup;
 use jetwake::config::{Config, ConfigError, GroupKind};
 use jetwake::event::{ClientEvent, Event};
 use jetwake::ids::GroupId;
@@ -95,22 +96,24 @@ impl ServerConfig {
         Ok(config)
     }
 
-    /// The events that the node must handle before [`Event::Opened`]. The data directory must exist.
-    /// `clients` are the options of the transport's connection for NATS clients.
-    pub(crate) fn initial_events(&self, clients: Option<ClientOptions>) -> Vec<Event> {
-        let mut events = vec![Event::Options(Box::new(self.options(clients)))];
-        events.push(Event::WatchPeers { silence: self.settings.timers.peer_silence() });
-        events.push(Event::WatchFitness);
-        events.extend(self.accounts_event());
-        events.extend(self.settings.assigned());
-        if let Some(jetstream) = &self.jetstream {
-            events.extend(
-                jetstream.js_ack_fc_v2.then_some(Event::Client(ClientEvent::UseLongAckSubjects)),
-            );
-            let group = GroupId(u32::try_from(self.settings.groups.len()).unwrap_or(u32::MAX));
-            events.push(Event::SelfManaged { group });
+    /// The node's setup, and the further events that it must handle before [`Event::Opened`]. The data
+    /// directory must exist. `clients` are the options of the transport's connection for NATS clients.
+    pub(crate) fn setup(&self, clients: Option<ClientOptions>) -> (Setup, Vec<Event>) {
+        let mut setup = Setup::default();
+        setup.options = self.options(clients);
+        let mut shared = BTreeSet::from_iter((0..).map(GroupId).take(self.settings.groups.len()));
+        let mut events = Vec::from_iter(self.accounts_event());
+        for event in self.settings.assigned() {
+            match event {
+                Event::SelfManaged { group } => _ = shared.remove(&group),
+                other => events.push(other),
+            }
         }
-        events
+        setup.shared.extend(shared);
+        let has_long_acks = self.jetstream.as_ref().is_some_and(|it| it.js_ack_fc_v2);
+        events.extend(has_long_acks.then_some(Event::Client(ClientEvent::UseLongAckSubjects)));
+        events.extend(crate::runtime::serve_only_handles(&mut setup.options));
+        (setup, events)
     }
 
     fn options(&self, mut clients: Option<ClientOptions>) -> Options {

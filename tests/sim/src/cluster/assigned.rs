@@ -252,6 +252,7 @@ impl Cluster {
             self.coverage.count("groups opened");
             let disk = self.disks[machine.0].reopened(group);
             self.observe(machine, &Seen::Started { group, opened: &disk });
+            self.start_plain(machine, group);
             self.deliver(machine, Event::Opened { group, disk });
         }
     }

@@ -3,9 +3,8 @@
 
 use jetwake::command::{Answer, Role};
 use jetwake::config::GroupKind;
-use jetwake::event::{Event, Request};
+use jetwake::event::{Address, Event, Request, Task};
 use jetwake::ids::{GroupId, Index, PeerId, RequestId};
-use jetwake::node::Node;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::StreamConfig;
 
@@ -45,7 +44,7 @@ impl Cluster {
         if let Some(own) = self.own_settings.as_ref().and_then(|own| own.get(&machine)) {
             config.groups[0].kind = GroupKind::Stream(own.clone());
         }
-        match Node::new(config) {
+        match self.create_node(machine, config) {
             Ok(node) => {
                 let numbers = self.numbers.clone();
                 self.processes[machine.0].node = Some(Box::new(Member::new(node, numbers)));
@@ -62,7 +61,11 @@ impl Cluster {
             let group = GroupId(group as u32);
             let disk = self.disks[machine.0].opened(group);
             self.observe(machine, &Seen::Started { group, opened: &disk });
-            if self.is_self_managed(group) && self.incarnations[machine.0] == incarnation {
+            self.start_plain(machine, group);
+            if self.is_self_managed(group)
+                && !self.recovers_groups()
+                && self.incarnations[machine.0] == incarnation
+            {
                 self.deliver(machine, Event::SelfManaged { group });
             }
             if self.incarnations[machine.0] == incarnation {
@@ -361,8 +364,16 @@ impl Cluster {
         self.log_at(Detail::Messages, Some(machine), Some(group), |cluster| {
             Kind::Asked(cluster.spell(&asked))
         });
+        let is_relayed =
+            matches!(requester, Requester::Client(_)) && self.relays(machine, id, group, &request);
         self.requests.insert(id, Pending { machine, incarnation, group, requester, asked });
-        self.deliver(machine, Event::Request { id, group, request });
+        let event = match is_relayed {
+            true => {
+                Event::Relay { id, to: Address::Configured(group), task: Task::Request(request) }
+            }
+            false => Event::Request { id, group, request },
+        };
+        self.deliver(machine, event);
     }
 
     /// The answer to a request, if the node has given one.

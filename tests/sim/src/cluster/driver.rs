@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 
 use jetwake::command::Command;
-use jetwake::config::GroupKind;
-use jetwake::event::Event;
-use jetwake::ids::{ByteCount, GroupId};
+use jetwake::config::{Config, ConfigError, GroupKind};
+use jetwake::event::{Event, StateMachineEvent};
+use jetwake::ids::{ByteCount, GroupId, Index};
 use jetwake::memory::MemoryDisk;
+use jetwake::node::Node;
 use jetwake::options::{ClientOptions, Options, ServerOptions};
 use jetwake::status::Work;
 use jetwake::time::Duration;
@@ -217,28 +218,53 @@ impl Cluster {
         (watching == self.setup.machines).then_some(silence)
     }
 
-    /// Gives a new process the events that precede [`Event::Opened`].
-    pub(super) fn start_driver(&mut self, machine: Machine) {
-        let Some(driver) = &mut self.driver else { return };
-        let (options, host) = (driver.options.clone(), &mut driver.hosts[machine.0]);
-        let ((watching, silence), resident) = (driver.watching, driver.resident);
+    /// Creates the node of a new process: as the program does, or else with its options off.
+    pub(super) fn create_node(
+        &mut self,
+        machine: Machine,
+        config: Config,
+    ) -> Result<Node, ConfigError> {
+        let Some(driver) = &mut self.driver else { return Node::new(config) };
+        let (host, clock) = (&mut driver.hosts[machine.0], &mut self.processes[machine.0].clock);
         driver.pages[machine.0].restart();
         // A new process takes its time from the wall clock.
         let behind = std::mem::take(&mut host.behind);
         host.set_back += behind;
-        self.processes[machine.0].clock.set_back(self.now, behind);
-        let names = self.machines().iter().map(Machine::to_string).collect();
-        self.deliver(machine, Event::Options(Box::new(options)));
-        if machine.0 < watching {
-            self.deliver(machine, Event::WatchPeers { silence });
+        clock.set_back(self.now, behind);
+        if !driver.recovers {
+            return Node::new(config);
         }
-        if self.recovers_groups() {
-            for event in [Event::WatchFitness, Event::EraseRanges, Event::RecoverGroups] {
-                self.deliver(machine, event);
+        let mut setup = jetwake::Setup::default();
+        setup.options = driver.options.clone();
+        (setup.silence, setup.resident_messages) = (Some(driver.watching.1), Some(driver.resident));
+        Node::start(clock.shows(self.now), config, &setup)
+    }
+
+    /// Describes the simulator's own state machine of a plain group to its node, as the program does.
+    pub(super) fn start_plain(&mut self, machine: Machine, group: GroupId) {
+        let is_plain = self.groups[group.0 as usize] == GroupKind::Plain;
+        if is_plain && self.recovers_groups() && self.application.is_none() {
+            let says = StateMachineEvent::Started {
+                applied: Index::ZERO,
+                window: ByteCount::new(4 << 20),
+            };
+            self.deliver(machine, Event::Machine { group, says });
+        }
+    }
+
+    /// Gives a new process the further events that precede [`Event::Opened`].
+    pub(super) fn start_driver(&mut self, machine: Machine) {
+        let Some(driver) = &self.driver else { return };
+        if !driver.recovers {
+            let ((watching, silence), resident) = (driver.watching, driver.resident);
+            self.deliver(machine, Event::Options(Box::new(driver.options.clone())));
+            if machine.0 < watching {
+                self.deliver(machine, Event::WatchPeers { silence });
             }
+            self.deliver(machine, Event::PageIndexes { resident });
         }
+        let names = self.machines().iter().map(Machine::to_string).collect();
         self.deliver(machine, Event::ServersNamed(names));
-        self.deliver(machine, Event::PageIndexes { resident });
         if let Some(step) = self.small_step(machine) {
             self.deliver(machine, Event::WorkPerStep(step));
         }

@@ -21,6 +21,7 @@ mod losses;
 mod perform;
 mod promises;
 mod reader;
+mod relayed;
 mod rescue;
 mod scale;
 mod settle;

@@ -85,6 +85,7 @@ impl Cluster {
             }
             Command::Page { .. } => self.perform_page(machine, command),
             Command::Answer { id, answer } => self.answer(machine, id, answer),
+            Command::Relayed { id, result } => self.relayed(machine, id, result),
             Command::Outcome { id, outcome, .. } => self.outcome(machine, id, outcome),
             Command::Apply { group, index, entries } => {
                 self.applies(machine, group, index);
@@ -217,7 +218,7 @@ impl Cluster {
         }
     }
 
-    fn answer(&mut self, machine: Machine, id: RequestId, answer: Answer) {
+    pub(super) fn answer(&mut self, machine: Machine, id: RequestId, answer: Answer) {
         let incarnation = self.incarnations[machine.0];
         let Some(pending) = self.requests.remove(&id) else {
             let what = format!("{machine} answers request {id}, which is not pending");
@@ -379,6 +380,7 @@ impl Cluster {
             Report::Members { members, committed } => {
                 self.count_members(machine, group, members, *committed)
             }
+            Report::Behind(true) => "state machines that are behind",
             Report::Impaired(_) => "members impaired",
             Report::Repaired { .. } => "members repaired",
             Report::Damaged(_) => "damage without acknowledged loss",

@@ -6,11 +6,11 @@ use std::fmt::Debug;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use jetwake::command::{Command, RequestError, Success};
-use jetwake::event::{Event, Routed};
+use jetwake::command::{Command, Relayed, RequestError, Success};
+use jetwake::event::{Address, Event, Routed, Task};
 use jetwake::ids::{ByteCount, Index, RequestId};
 use jetwake::limits::Limits;
-use jetwake::machine::{Adapter, DurableMachine, Reply};
+use jetwake::machine::{Adapter, DurableMachine, Reply, SessionId};
 
 use super::diff::diff;
 use super::{DETERMINISTIC, Invariant, REOPENS, REPLIES, RESTORES, Reopen, Simulation, Workload};
@@ -25,6 +25,9 @@ use crate::wording;
 const READS: PerMillion = 200_000;
 /// The share of requests that any replica takes. Only a leader takes the others.
 const ROUTED: PerMillion = 800_000;
+/// The share of those proposals that are relayed, and of the others that are batches.
+const RELAYED: PerMillion = 300_000;
+const BATCHES: PerMillion = 500_000;
 /// Maximum characters of a state or output in a description.
 const SHOWN: usize = 600;
 
@@ -35,6 +38,7 @@ pub(super) struct Checked<M: DurableMachine> {
     invariants: Vec<Invariant<M>>,
     limits: Limits,
     may_fail: bool,
+    may_stall: bool,
     adapters: BTreeMap<Machine, Adapter<M>>,
     reference: M,
     /// The committed entries by record and position, with the reference's outputs.
@@ -47,8 +51,8 @@ pub(super) struct Checked<M: DurableMachine> {
 }
 
 enum Pending {
-    /// `position` is that in the record, once the entry is committed.
-    Proposal { entry: Bytes, position: usize },
+    /// `position` is that of the first entry in the record, once it is committed.
+    Proposal { entries: Vec<Bytes>, position: usize },
     /// A read that must see this record.
     Read(Index),
 }
@@ -65,6 +69,7 @@ where
             invariants: simulation.invariants.clone(),
             limits: limits.clone(),
             may_fail: simulation.options.faults.contains(&Fault::Crash),
+            may_stall: simulation.options.faults.contains(&Fault::SlowDisk),
             adapters: BTreeMap::new(),
             reference: (simulation.new_machine)(),
             log: BTreeMap::new(),
@@ -134,26 +139,44 @@ where
         machine: Machine,
         mut story: Option<&mut Vec<Kind>>,
     ) -> Result<(), Broken> {
-        let Some(adapter) = self.adapters.get_mut(&machine) else { return Ok(()) };
-        let applied = adapter.applied();
-        while let Some((id, reply)) = adapter.poll_reply() {
-            let answer = match (self.pending.remove(&id), reply) {
-                (Some(Pending::Proposal { entry, .. }), Err(error))
-                    if error != RequestError::Unknown =>
-                {
-                    close(&mut self.open, &entry)?;
-                    error.to_string()
-                }
-                (Some(_), Err(error)) => error.to_string(),
-                (Some(Pending::Read(floor)), Ok(Reply::Read(_))) if applied >= floor => {
-                    self.acknowledged = self.acknowledged.max(applied);
-                    format!("the state at {applied}")
-                }
-                (
-                    Some(Pending::Proposal { entry, position }),
-                    Ok(Reply::Applied { index, output }),
-                ) => {
-                    let committed = self.log.get(&(index, position)).filter(|it| it.0 == entry);
+        while let Some(adapter) = self.adapters.get_mut(&machine)
+            && let applied = adapter.applied()
+            && let Some((id, reply)) = adapter.poll_reply()
+        {
+            let result = reply.map(|reply| match reply {
+                Reply::Applied { index, output } => (index, vec![output]),
+                Reply::AppliedBatch { index, outputs } => (index, outputs),
+                _ => (applied, Vec::new()),
+            });
+            if let Some(story) = &mut story {
+                story
+                    .push(Kind::Answered { asked: format!("request {id}"), answer: show(&result) });
+            }
+            self.check_reply(id, result)?;
+        }
+        Ok(())
+    }
+
+    /// Checks a request's error, or its record and its outputs.
+    fn check_reply(
+        &mut self,
+        id: RequestId,
+        result: Result<(Index, Vec<M::Output>), RequestError>,
+    ) -> Result<(), Broken> {
+        let shown = match (self.pending.remove(&id), result) {
+            (Some(Pending::Proposal { entries, .. }), Err(error))
+                if error != RequestError::Unknown =>
+            {
+                return entries.iter().try_for_each(|entry| close(&mut self.open, entry));
+            }
+            (Some(_), Err(_)) => return Ok(()),
+            (Some(Pending::Read(floor)), Ok((applied, _))) if applied >= floor => applied,
+            (Some(Pending::Proposal { entries, position }), Ok((index, outputs)))
+                if entries.len() == outputs.len() =>
+            {
+                for ((entry, output), position) in entries.iter().zip(outputs).zip(position..) {
+                    let committed =
+                        self.log.get(&(index, position)).filter(|it| proposed(&it.0) == entry);
                     let Some((_, expected)) = committed else {
                         return Err((
                             REPLIES,
@@ -161,25 +184,45 @@ where
                         ));
                     };
                     if output != *expected {
-                        let (entry, output) = (wording::text(&entry), show(&output));
+                        let (entry, output) = (wording::text(entry), show(&output));
                         let what =
                             format!("returns {output} for {entry}, expected {}", show(expected));
                         return Err((DETERMINISTIC, what));
                     }
-                    self.acknowledged = self.acknowledged.max(index);
-                    if story.is_some() { show(&output) } else { continue }
                 }
-                _ => {
-                    return Err((
-                        REPLIES,
-                        format!("gives request {id} a stale or unrequested reply"),
-                    ));
-                }
-            };
-            if let Some(story) = &mut story {
-                story.push(Kind::Answered { asked: format!("request {id}"), answer });
+                index
             }
+            _ => return Err((REPLIES, format!("gives request {id} a stale or unrequested reply"))),
+        };
+        self.acknowledged = self.acknowledged.max(shown);
+        Ok(())
+    }
+
+    /// Checks the result of a relayed proposal, which has an output only if that has a codec.
+    fn check_relayed(
+        &mut self,
+        id: RequestId,
+        result: Result<Relayed, RequestError>,
+    ) -> Result<(), Broken> {
+        let Ok(Relayed::Applied { index, output }) = result else {
+            return self.check_reply(id, result.map(|_| Default::default()));
+        };
+        let output = M::output_codec().map(|codec| codec.decode(&output?));
+        let output = output
+            .transpose()
+            .map_err(|why| (REPLIES, format!("cannot decode an output: {why}")))?;
+        let pending = self.pending.remove(&id);
+        let is_meant = |(entry, expected): &(Bytes, M::Output)| {
+            matches!(&pending, Some(Pending::Proposal { entries, .. }) if entries[0] == proposed(entry))
+                && output.as_ref().is_none_or(|output| output == expected)
+        };
+        if !self.log.range((index, 0)..(index.next(), 0)).any(|(_, it)| is_meant(it)) {
+            return Err((
+                REPLIES,
+                format!("relays {} for request {id}, which record {index} lacks", show(&output)),
+            ));
         }
+        self.acknowledged = self.acknowledged.max(index);
         Ok(())
     }
 }
@@ -208,6 +251,10 @@ where
         };
         let (mut applies, mut restores) = (false, false);
         match &command {
+            Command::Relayed { id, result } => {
+                tell(&|| format!("answers request {id}: {}", show(result)));
+                return self.check_relayed(*id, result.clone()).map(|()| None);
+            }
             Command::Apply { index, entries, .. } => {
                 let texts = || entries.iter().map(|entry| wording::text(entry)).collect::<Vec<_>>();
                 tell(&|| format!("applies {index} {}", texts().join(", ")));
@@ -222,7 +269,13 @@ where
                 restores = true;
             }
             Command::Outcome {
-                id, outcome: Ok(Success::Committed { position: at, .. }), ..
+                id,
+                outcome:
+                    Ok(
+                        Success::Committed { position: at, .. }
+                        | Success::CommittedBatch { position: at, .. },
+                    ),
+                ..
             } => {
                 if let Some(Pending::Proposal { position, .. }) = self.pending.get_mut(id) {
                     *position = *at;
@@ -262,6 +315,10 @@ where
         self.adapters.get(&machine).is_some_and(|adapter| adapter.failure().is_some())
     }
 
+    fn may_stall(&self) -> bool {
+        self.may_stall
+    }
+
     fn take_snapshot(&mut self, machine: Machine) {
         self.adapter(machine).take_snapshot();
     }
@@ -280,15 +337,23 @@ where
             return (event, format!("request {id}: read"));
         }
         let workload = self.workload.clone();
-        let entry = Bytes::from(workload(dice, self.adapter(machine).state()));
-        let asked = format!("request {id}: propose {}", wording::text(&entry));
-        self.pending.insert(id, Pending::Proposal { entry: entry.clone(), position: 0 });
-        *self.open.entry(entry.clone()).or_default() += 1;
-        let adapter = self.adapter(machine);
-        if is_routed {
-            return (adapter.routed(id, Routed::Propose { entry }), asked);
-        }
-        (adapter.propose(id, entry), asked)
+        let count = if !is_routed && dice.chance(BATCHES) { 2 + dice.place(2) } else { 1 };
+        let entries: Vec<_> = (0..count)
+            .map(|_| Bytes::from(workload(dice, self.adapter(machine).state())))
+            .collect();
+        let texts: Vec<_> = entries.iter().map(|entry| wording::text(entry)).collect();
+        entries.iter().for_each(|entry| *self.open.entry(entry.clone()).or_default() += 1);
+        self.pending.insert(id, Pending::Proposal { entries: entries.clone(), position: 0 });
+        let (adapter, entry) = (self.adapter(machine), entries[0].clone());
+        let event = match (is_routed, count) {
+            (true, _) if dice.chance(RELAYED) => {
+                Event::Relay { id, to: Address::Configured(GROUP), task: Task::Propose(entry) }
+            }
+            (true, _) => adapter.routed(id, Routed::Propose { entry }),
+            (false, 1) => adapter.propose(id, entry),
+            (false, _) => adapter.propose_batch(id, entries),
+        };
+        (event, format!("request {id}: propose {}", texts.join(", ")))
     }
 
     fn is_current(&self, machine: Machine) -> bool {
@@ -296,9 +361,14 @@ where
     }
 }
 
+/// A committed entry as its client proposed it.
+fn proposed(entry: &Bytes) -> Bytes {
+    if SessionId::is_opening(entry) { SessionId::OPEN } else { entry.clone() }
+}
+
 /// Notes that a proposal of an entry was committed or refused.
 fn close(open: &mut BTreeMap<Bytes, usize>, entry: &Bytes) -> Result<(), Broken> {
-    let count = open.get_mut(entry).filter(|count| **count > 0).ok_or_else(|| {
+    let count = open.get_mut(&proposed(entry)).filter(|count| **count > 0).ok_or_else(|| {
         (REPLIES, format!("commits {} twice, or also refuses it", wording::text(entry)))
     })?;
     *count -= 1;
