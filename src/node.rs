@@ -90,9 +90,10 @@ impl Node {
                 relay.get_or_insert_with(|| Relay::start(groups)).begin(groups, id, to, task);
             }
             Event::CancelRelay(id) => relay.iter_mut().for_each(|it| it.cancel(groups, id)),
-            Event::Machine { says: StateMachineEvent::Served { id, result }, .. } => {
-                if let Some(relay) = relay {
-                    relay.served(groups, id, result);
+            Event::Machine { group, says: StateMachineEvent::Served { id, ref result } } => {
+                relay.iter_mut().for_each(|it| it.served(groups, id, result.clone()));
+                if groups.group_at(group).is_some_and(|it| it.is_behind()) {
+                    groups.handle(event);
                 }
             }
             Event::Disconnected(peer) => {

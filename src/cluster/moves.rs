@@ -6,8 +6,10 @@
 //! Upstream: `jsLeaderServerStreamMoveRequest`, `jsStreamCancelMoveRequest` and
 //! `jsConsumerRemapPeerRequest` in `server/jetstream_api.go`.
 
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
 
 use super::consumer_group::wanted_peers;
 use super::placement::has_tag;
@@ -77,26 +79,50 @@ pub(super) fn cancel_move(
     Ok(StreamAssignment { config, group, restore: None, ..existing.clone() })
 }
 
-/// Like [`cancel_move`], for a plain group. It keeps its kind's tag, and a repetition changes nothing.
-pub(super) fn cancel_plain_move(
-    existing: &StreamAssignment,
-    servers: &Servers,
-) -> Result<StreamAssignment, ApiError> {
-    let mut back = cancel_move(existing, servers)?;
-    // Every other change of servers clears the preferred leader.
-    if existing.group.preferred.is_some() {
-        return Ok(existing.clone());
+/// Where a plain group was before its current move or shrinking, however often that was redirected.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Origin {
+    peers: Vec<String>,
+    placement: Option<Placement>,
+    /// The group's count of changes. One that did not record an origin, such as an evacuation, voids it.
+    resizes: u64,
+}
+
+impl Origin {
+    /// The field of the assignment's group, which earlier releases keep without reading it.
+    const FIELD: &str = "jetwake_origin";
+
+    fn of(StreamAssignment { group, config, .. }: &StreamAssignment) -> Option<Self> {
+        if group.staying(config.num_replicas) == group.peers {
+            let peers = group.peers.iter().map(ToString::to_string).collect();
+            return Some(Self {
+                peers,
+                placement: config.placement.clone(),
+                resizes: group.resizes,
+            });
+        }
+        let (_, json) = group.newer.iter().find(|(name, _)| *name == Self::FIELD)?;
+        serde_json::from_str(json).ok().filter(|it: &Self| it.resizes == group.resizes)
     }
-    back.group.preferred = back.group.peers.last().copied();
-    let hosts =
-        back.group.staying(back.config.num_replicas).iter().filter_map(|it| servers.get(it));
-    let mut placement = existing.config.placement.clone().unwrap_or_default();
-    let kind = placement.tags.first().cloned();
-    placement
-        .tags
-        .retain(|tag| Some(tag) == kind.as_ref() || hosts.clone().all(|it| has_tag(it, tag)));
-    back.config.placement = Some(placement);
-    Ok(back)
+
+    /// Passes the origin on to the assignment that replaces `before`.
+    pub(super) fn record(before: &StreamAssignment, after: &mut StreamAssignment) {
+        if let Some(origin) = Self::of(before) {
+            after.group.newer.set(Self::FIELD, &Self { resizes: after.group.resizes, ..origin });
+        }
+    }
+
+    /// Returns a plain group to its origin. A repetition has the same target.
+    pub(super) fn restore(existing: &StreamAssignment) -> Result<StreamAssignment, ApiError> {
+        let (before, mut config) = (&existing.group, existing.config.clone());
+        let origin =
+            Self::of(existing).filter(|_| before.staying(config.num_replicas) != before.peers);
+        let Self { peers, placement, .. } = origin.ok_or(ApiError::STREAM_MOVE_NOT_IN_PROGRESS)?;
+        (config.num_replicas, config.placement) = (peers.len() as i64, placement);
+        let mut group = retarget(before, peers.iter().map(|it| peer_named(it, before)).collect());
+        group.updates = group.updates.saturating_add(1);
+        Ok(StreamAssignment { config, group, ..existing.clone() })
+    }
 }
 
 /// Moves a consumer's replica on `peer` to another server of its stream.

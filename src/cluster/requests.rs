@@ -184,7 +184,7 @@ impl Meta {
             Ok((Decided::Stream(StreamChange::Update, stream), waiting(key, None)))
         };
         let is_single = is_of_client && context.members.len() == 1;
-        match request {
+        let (mut decided, waiting) = match request {
             ApiRequest::CreateStream { config, pedantic } => {
                 let reword = stream_request::placement_error(&config, is_single);
                 let request = to_request(config, pedantic);
@@ -232,7 +232,7 @@ impl Meta {
                 })
             }
             ApiRequest::CancelMove(group) if account == crate::machine::ACCOUNT => {
-                update(&group, &mut |existing| moves::cancel_plain_move(existing, context.servers))
+                update(&group, &mut moves::Origin::restore)
             }
             ApiRequest::CancelMove(stream) => {
                 update(&stream, &mut |existing| moves::cancel_move(existing, context.servers))
@@ -290,7 +290,14 @@ impl Meta {
                 Ok((Decided::Consumer(ConsumerChange::Remove, Box::new(removal)), waits))
             }
             _ => Err(ApiError::BAD_REQUEST),
+        }?;
+        if let Decided::Stream(StreamChange::Update, after) = &mut decided
+            && let Some(before) =
+                foresight.stream(&waiting.stream).filter(|_| account == crate::machine::ACCOUNT)
+        {
+            moves::Origin::record(before, after);
         }
+        Ok((decided, waiting))
     }
 
     /// The proposal that moves one of a stream's replicas off a server that is not a member; `None`

@@ -53,7 +53,7 @@ pub enum GroupChange {
     MoveOff(String),
     /// Deletes the group and its data.
     Delete,
-    /// Returns a moving group to the servers that it is leaving, and drops the tags that they lack.
+    /// Returns a group that is moving or shrinking to its previous servers and placement.
     CancelMove,
 }
 

@@ -406,7 +406,9 @@ impl Groups {
             .map(GroupId)
             .map_err(|_| String::from("this server has run out of group ids"))?;
         self.out.push(Command::OpenGroup { group, name: name.clone(), storage });
-        let topic = (kind != GroupKind::Plain).then_some(topic);
+        // A plain group needs its topic only to name its leader.
+        let created = if kind == GroupKind::Plain { Default::default() } else { topic.created };
+        let topic = Some(Topic { created, ..topic });
         let new = NewGroup { name: name.clone(), members, kind, topic, sync, preferred, founding };
         self.add_group(group, new);
         let meta = self.meta_group();

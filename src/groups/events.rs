@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::group::Group;
+use super::group::{Group, StateMachine};
 use super::leader_lookup::LeaderLookups;
 use super::meta::ApiChange;
 use super::recovery::Rescues;
@@ -284,11 +284,16 @@ impl Groups {
         };
         let mut request = Some(request);
         self.run_step(group, &mut |group, cx, names| {
-            let before = group.raft.queued_bytes();
+            // The flush may wait for a disk that hangs, so a new timeout must be set now.
+            let timeout = |group: &Group| match &group.machine {
+                StateMachine::Plain(plain) => plain.deadline(),
+                _ => None,
+            };
+            let (before, was_due) = (group.raft.queued_bytes(), timeout(group));
             if let Some(request) = request.take() {
                 group.request(cx, names, id, request);
             }
-            match only_proposes && group.raft.queued_bytes() > before {
+            match only_proposes && group.raft.queued_bytes() > before && timeout(group) == was_due {
                 true => Effect::Queued,
                 false => Effect::Any,
             }

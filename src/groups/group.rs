@@ -53,6 +53,8 @@ pub(crate) struct Group {
     /// must not receive it.
     pub(super) snapshot_stale: bool,
     pub(crate) info: PendingInfoRequests,
+    /// When this replica began to open; zero for a configured group.
+    pub(crate) created: Time,
     /// The account that the group's storage is charged to.
     pub(crate) account: AccountNumber,
     /// Pending membership requests.
@@ -99,7 +101,7 @@ pub(super) struct NewGroup {
     pub(super) name: GroupName,
     pub(super) members: Vec<PeerId>,
     pub(super) kind: GroupKind,
-    /// The target of info requests; `None` unless the group is a stream or consumer.
+    /// The target of info requests; `None` unless the group is a stream, or is assigned.
     pub(super) topic: Option<Topic>,
     /// The catchup subject of an assigned stream.
     pub(super) sync: Option<Subject>,
@@ -180,6 +182,7 @@ impl Group {
             compaction_requested: false,
             snapshot_stale: false,
             info,
+            created: context.now,
             account: AccountNumber::default(),
             changes: Changes::default(),
             routing: Routing::default(),
@@ -217,6 +220,11 @@ impl Group {
     /// Whether this is a plain group whose state machine is [behind](super::lag).
     pub(crate) fn is_behind(&self) -> bool {
         matches!(&self.machine, StateMachine::Plain(plain) if plain.lag.is_behind)
+    }
+
+    /// Whether this replica is opening, or waits for the other members to let it take part.
+    pub(crate) fn is_starting(&self) -> bool {
+        self.raft.is_opening() || !self.raft.is_intact() && self.routing.announce_at.is_none()
     }
 
     /// Whether this replica receives the log, and applies it in time.
@@ -267,10 +275,13 @@ impl Group {
         let store_damaged = disk.damage.iter().any(|damaged| matches!(damaged, Damaged::Store(_)));
         match &mut self.machine {
             // Its state machine failed to start.
-            StateMachine::Plain(_) if self.raft.stands_aside() => {}
+            StateMachine::Plain(_) if self.raft.stands_aside() => {
+                self.raft.lagging.has_failed_alone = disk.is_blank()
+            }
             StateMachine::Plain(plain) => {
                 let is_unexplained = plain.recovered > Index::ZERO && !plain.is_identified;
                 if is_unexplained && self.wanted.is_some() && disk.is_blank() {
+                    self.raft.lagging.has_failed_alone = true;
                     let why = "is older than this replica, and does not name its group";
                     return refuse_state(context, self.id, &mut self.raft, why);
                 }
@@ -520,6 +531,9 @@ impl Group {
         self.settle_meta(context);
         self.raft.note_leader(context.now);
         self.follow_leadership(context);
+        if let StateMachine::Plain(plain) = &mut self.machine {
+            plain.log_capacity(context, &mut self.raft);
+        }
         if self.review_settings(context) {
             self.take_notices(context);
         }

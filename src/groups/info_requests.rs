@@ -24,6 +24,8 @@ pub(crate) struct PendingInfoRequests {
     pub(crate) had_leader: bool,
     /// In the meta group, the fan-outs that clients are waiting for.
     pub(super) fanouts: Gatherings,
+    /// In the meta group, the last step's changes that shrink plain groups, and must keep their leaders.
+    pub(super) shrinking: alloc::vec::Vec<super::meta::ApiChange>,
 }
 
 impl PendingInfoRequests {
@@ -89,6 +91,10 @@ impl Group {
         let Topic { stream, consumer: name, created, .. } = &self.info.topic;
         let created = *created;
         let payload = match &self.machine {
+            StateMachine::Plain(_) => {
+                let leader = self.raft.leader().and_then(|it| names.of_peers.get(&it));
+                alloc::format!("{}", serde_json::json!({ "cluster": { "leader": leader } })).into()
+            }
             _ if context.out.clients.enabled => {
                 let stream = self.stream_info_for_clients(context, names).map(|one| one.to_bytes());
                 let consumer = || Some(self.consumer_info_for_clients(context, names)?.to_bytes());
@@ -103,7 +109,7 @@ impl Group {
                 let info = consumer_info(machine, &self.raft, context, names);
                 ConsumerInfo { stream, name, created, ..info }.to_bytes()
             }
-            StateMachine::Plain(_) | StateMachine::Meta(_) => return,
+            StateMachine::Meta(_) => return,
         };
         context.out.publish(reply, None, payload);
     }

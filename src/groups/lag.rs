@@ -25,6 +25,8 @@ pub(crate) struct Lag {
     /// An unapplied record, and the time by which it is due.
     mark: Option<(Index, Time)>,
     pub(crate) is_behind: bool,
+    /// Whether a query has waited as long. It may block the state machine while no record does.
+    pub(crate) is_blocked: bool,
     /// The term in which this follower reports, or this leader looks for a successor, and the next time.
     next: Option<(Term, Time)>,
     /// Each follower's last report to this leader, and when it arrived.
@@ -100,11 +102,11 @@ impl Lag {
     fn measure(&mut self, context: &Context<'_>, raft: &Raft) {
         let (applied, commit) = (raft.processed(), raft.commit_index());
         if !self.is_watched || raft.is_opening() || raft.stands_aside() || applied >= commit {
-            return (self.mark, self.is_behind) = (None, false);
+            return (self.mark, self.is_behind) = (None, self.is_blocked && !raft.stands_aside());
         }
         let is_late = self.mark.is_some_and(|(_, due)| due <= context.now);
         let is_reached = self.mark.take_if(|(index, _)| *index <= applied).is_some();
-        self.is_behind = is_late || self.is_behind && !is_reached;
+        self.is_behind = is_late || self.is_blocked || self.is_behind && !is_reached;
         self.mark.get_or_insert((commit, context.now + context.timers.election_min));
     }
 

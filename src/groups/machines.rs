@@ -52,6 +52,9 @@ impl Group {
     ) -> Result<(), ApiError> {
         let invalid = |why: String| ApiError { description: why.into(), ..ApiError::BAD_REQUEST };
         check_name(kind).and(check_name(name)).map_err(invalid)?;
+        let existing = self.meta().and_then(|it| it.assignments().stream(&key(kind, name)));
+        let shrinks = matches!((change, existing), (GroupChange::Update(new), Some(old))
+            if i64::from(new.replicas) < old.assignment.config.num_replicas);
         let stream = key(kind, name).name;
         let request = match change {
             GroupChange::Create(it) | GroupChange::Update(it)
@@ -72,7 +75,12 @@ impl Group {
             GroupChange::CancelMove => ApiRequest::CancelMove(stream),
         };
         let client = ClientInfo { account: ACCOUNT.into(), ..ClientInfo::default() };
-        self.decide(context, ApiChange::own(id, request, client), None).map_err(|error| {
+        let change = ApiChange::own(id, request, client);
+        if shrinks {
+            self.info.shrinking.push(change);
+            return Ok(());
+        }
+        self.decide(context, change, None).map_err(|error| {
             // The servers report their kinds every two heartbeats.
             let is_new = |since| context.now.since(since) < context.timers.heartbeat * 3;
             let may_pass = error.is(&ApiError::CLUSTER_NO_PEERS)

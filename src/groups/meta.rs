@@ -78,6 +78,21 @@ impl ApiChange {
         Some(Topic { account: key.account, stream: key.name, consumer, ..Topic::default() })
     }
 
+    /// Finds the leader that the change must keep, and then proposes it.
+    pub(super) fn begin(self, groups: &mut Groups) {
+        let Some(meta) = groups.meta else { return };
+        let Some(topic) = self.scales_down(groups) else {
+            let leader = groups.leader_of_consumer(&self);
+            return self.propose(groups, leader);
+        };
+        let subject = topic.subject();
+        let replica = groups.out.subscriber(&subject).and_then(|id| groups.group_at(id));
+        match replica.filter(|group| group.has(groups.me)).map(|group| group.raft.leader()) {
+            Some(leader) => self.propose(groups, leader),
+            None => LeaderLookups::begin(groups, meta, subject, self),
+        }
+    }
+
     /// Proposes or refuses the change. `leader` is as in [`Asked`].
     pub(super) fn propose(self, groups: &mut Groups, leader: Option<PeerId>) {
         let Some(meta) = groups.meta else { return };
@@ -116,7 +131,6 @@ impl Groups {
 
     /// Proposes a change. The response is sent once the meta group has committed it.
     pub(crate) fn propose_change(&mut self, change: ApiChange) {
-        let Some(meta) = self.meta else { return };
         let (id, kind) = (change.id, change.request.response_type());
         let checked = self.check_apart_from_machines(&change.request, change.client.as_ref());
         if let Err(error) =
@@ -124,16 +138,7 @@ impl Groups {
         {
             return self.out.answer(id, Answer::Json(api::refusal(kind, error)));
         }
-        let Some(topic) = change.scales_down(self) else {
-            let leader = self.leader_of_consumer(&change);
-            return change.propose(self, leader);
-        };
-        let subject = topic.subject();
-        let replica = self.out.subscriber(&subject).and_then(|id| self.group_at(id));
-        match replica.filter(|group| group.has(self.me)).map(|group| group.raft.leader()) {
-            Some(leader) => change.propose(self, leader),
-            None => LeaderLookups::begin(self, meta, subject, change),
-        }
+        change.begin(self);
     }
 
     /// The stream and the deliver subject of the consumer to be changed; `None` unless it is a push

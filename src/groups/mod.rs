@@ -287,6 +287,10 @@ impl Groups {
 
     /// Does the work between the meta group and the others, after the assignment changes.
     pub(crate) fn follow_meta(&mut self) {
+        let meta = self.meta.and_then(|id| self.slots.get_mut(id));
+        for change in meta.map(|it| core::mem::take(&mut it.info.shrinking)).unwrap_or_default() {
+            change.begin(self);
+        }
         self.stretch_timers();
         self.report_conflicts();
         self.follow_meta_membership();

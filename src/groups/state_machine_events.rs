@@ -45,8 +45,7 @@ impl Group {
                     StateMachineEvent::Started { applied, window },
                 );
             }
-            // The node passes it to the relay.
-            StateMachineEvent::Served { .. } => {}
+            StateMachineEvent::Served { .. } => plain.lag.is_blocked = false,
             StateMachineEvent::Started { applied, window } => {
                 (plain.window, plain.lag.is_watched) = (Some(window.get()), true);
                 if self.raft.is_opening() {
@@ -54,6 +53,8 @@ impl Group {
                 }
             }
             StateMachineEvent::Failed(why) => {
+                self.raft.lagging.has_failed_alone |=
+                    !self.raft.is_opening() && !self.raft.stands_aside();
                 self.raft.stop(context, format!("the state machine failed: {why}"));
             }
             StateMachineEvent::Processed { through, applied } => {

@@ -14,7 +14,7 @@ use crate::command::{CheckpointUpdate, Command, Outcome, RequestError, Service, 
 use crate::event::{
     CheckpointStep, Event, Query, Request, Routed, SessionCapacity, StateMachineEvent,
 };
-use crate::ids::{ByteCount, GroupId, GroupName, Index, RequestId};
+use crate::ids::{ByteCount, GroupId, Index, RequestId};
 use crate::limits::Limits;
 
 /// The result of a successful request.
@@ -106,12 +106,6 @@ impl<M: DurableMachine> Adapter<M> {
             events: VecDeque::new(),
             replies: VecDeque::new(),
         }
-    }
-
-    /// Stands in for [`DurableMachine::group_identity`] if the driver knows the state's group, for
-    /// example from its directory. Call it before [`started`](Self::started).
-    pub fn assume_identity(&mut self, group: &GroupName) {
-        self.identity.get_or_insert(identity_of(group));
     }
 
     /// Returns the event that describes the state machine to the node, which then follows its progress

@@ -18,6 +18,8 @@ use crate::ids::Index;
 pub(super) const PREFIX: &[u8] = b"\xffsession1";
 /// Marks an opening with [`Terms`], and names its version.
 const OPENING: &[u8] = b"\xffopen2";
+/// The same for an entry that only sets the terms.
+const TERMS: &[u8] = b"\xffterms2";
 /// The key of the row that belongs to no session.
 const HEAD: u64 = 0;
 /// The first byte of each row.
@@ -38,16 +40,18 @@ impl SessionId {
         [PREFIX, &self.0.to_le_bytes(), &serial.to_le_bytes(), entry].concat().into()
     }
 
-    /// Whether a committed entry was proposed as [`OPEN`](Self::OPEN).
-    pub fn is_opening(entry: &[u8]) -> bool {
-        entry
-            .strip_prefix(PREFIX)
-            .is_some_and(|rest| rest.is_empty() || Terms::read(rest).is_some())
+    /// A committed entry as its client proposed it; `None` if it is the leader's own.
+    pub fn as_proposed(entry: &Bytes) -> Option<Bytes> {
+        match entry.strip_prefix(PREFIX).and_then(Terms::read) {
+            Some((_, opens)) => opens.then_some(Self::OPEN),
+            None => Some(entry.clone()),
+        }
     }
 
-    /// The entry that a leader logs for [`OPEN`](Self::OPEN). No session has the id zero.
-    pub(crate) fn opening(capacity: u64, seed: u64) -> Bytes {
-        Self(0).entry(capacity, &[OPENING, &seed.to_le_bytes()].concat())
+    /// The entry with which a leader logs its terms, and `opens` a session. No session has the id zero.
+    pub(crate) fn terms(capacity: u64, seed: u64, opens: bool) -> Bytes {
+        Self(0)
+            .entry(capacity, &[if opens { OPENING } else { TERMS }, &seed.to_le_bytes()].concat())
     }
 }
 
@@ -72,10 +76,11 @@ struct Terms {
 }
 
 impl Terms {
-    fn read(rest: &[u8]) -> Option<Self> {
+    /// Reverses [`SessionId::terms`], after the prefix.
+    fn read(rest: &[u8]) -> Option<(Self, bool)> {
         let (SessionId(0), capacity, rest) = split(rest)? else { return None };
-        let seed = u64::from_le_bytes(rest.strip_prefix(OPENING)?.try_into().ok()?);
-        Some(Self { capacity, seed })
+        let (mark @ (OPENING | TERMS), seed) = rest.split_last_chunk()? else { return None };
+        Some((Self { capacity, seed: u64::from_le_bytes(*seed) }, mark == OPENING))
     }
 }
 
@@ -170,8 +175,9 @@ impl<O> SessionTable<O> {
             };
             self.clock = self.clock.wrapping_add(1);
             self.changed.insert(HEAD);
-            if SessionId::is_opening(entry) {
-                self.terms = Terms::read(rest).or(self.terms);
+            let (terms, opens) = Terms::read(rest).unzip();
+            self.terms = terms.or(self.terms);
+            if opens.unwrap_or(rest.is_empty()) {
                 return Ok(self.open(index).map_or(SessionOutput::Expired, SessionOutput::Opened));
             }
             let found = split(rest).and_then(|it| Some((self.sessions.get_mut(&it.0)?, it)));

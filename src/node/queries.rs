@@ -9,6 +9,7 @@ use crate::command::Leadership;
 use crate::config::Config;
 use crate::consumer::Consumer;
 use crate::event::Address;
+use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::groups::watch::Watch;
 use crate::ids::{GroupId, GroupName, Index, PeerId};
@@ -211,9 +212,13 @@ impl Node {
 
     /// Whether this node is a member or learner of a group, and its state machine has neither failed nor
     /// fallen [behind](crate::command::Report::Behind). If not, [`Event::Relay`](crate::Event::Relay)
-    /// serves a client better than this replica does.
+    /// serves a client better than this replica does. A start may take `election_min`.
     pub fn keeps_up(&self, group: GroupId) -> bool {
-        self.groups.group_at(group).is_some_and(Group::keeps_up)
+        let Groups { now, started, config, .. } = &self.groups;
+        self.groups.group_at(group).is_some_and(|group| {
+            let age = now.since(group.created.max(started.unwrap_or(*now)));
+            group.keeps_up() && (age < config.timers.election_min || !group.is_starting())
+        })
     }
 
     /// Returns the work done so far that grows with the data. The difference across one event and

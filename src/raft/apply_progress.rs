@@ -21,6 +21,8 @@ pub(crate) struct Lagging {
     pub(crate) followers: Vec<PeerId>,
     /// Whether a joining peer waits for [`Raft::admit`].
     pub(crate) holds_joining: bool,
+    /// Whether only the state machine has failed, so that the halted member knows where its log ends.
+    pub(crate) has_failed_alone: bool,
 }
 
 /// The progress that a state machine has reported.

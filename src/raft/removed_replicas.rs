@@ -26,7 +26,7 @@ impl Raft {
     }
 
     const fn knows_its_log(&self) -> bool {
-        !matches!(self.state, State::Startup(_) | State::Halted(_))
+        self.lagging.has_failed_alone || !matches!(self.state, State::Startup(_) | State::Halted(_))
     }
 
     /// Asks these servers, one of which may be the leader, whether this replica is still needed.

@@ -30,8 +30,8 @@ pub(super) struct Callee {
     submitted: BTreeMap<RequestId, (Sender, GroupId, Next)>,
     /// The tasks that wait for a state machine, with the record of a proposal.
     serving: BTreeMap<RequestId, (Sender, GroupId, Option<Index>)>,
-    /// The number of those for each group.
-    backlogs: BTreeMap<GroupId, usize>,
+    /// The number of those for each group, and the time since which it has completed none.
+    backlogs: BTreeMap<GroupId, (usize, Time)>,
     pub(super) exchanges: Exchanges,
     review_at: Option<Time>,
 }
@@ -100,7 +100,7 @@ impl Callee {
     ) -> Result<(), RequestError> {
         let group = named(groups, group.as_str()).filter(|it| is_ready(it)).ok_or(NOT_LEADER)?;
         let (id, is_plain) = (group.id, matches!(group.machine, StateMachine::Plain(_)));
-        if self.backlogs.get(&id) >= Some(&groups.config.limits.publishes_in_flight) {
+        if self.backlogs.get(&id).map(|it| it.0) >= Some(groups.config.limits.publishes_in_flight) {
             return Err(RequestError::Refused(ApiError::INSUFFICIENT_RESOURCES));
         }
         let (request, next) = match task {
@@ -140,7 +140,7 @@ impl Callee {
             }
         };
         self.serving.insert(id, (sender, group, record));
-        *self.backlogs.entry(group).or_default() += 1;
+        self.backlogs.entry(group).or_insert((0, groups.now)).0 += 1;
         self.review_at.get_or_insert(groups.now + groups.config.timers.heartbeat);
         Some(Command::Serve { id, group, service })
     }
@@ -153,7 +153,7 @@ impl Callee {
         output: Result<Bytes, String>,
     ) {
         let Some((sender, group, record)) = self.serving.remove(&id) else { return };
-        self.backlogs.entry(group).and_modify(|count| *count -= 1);
+        self.backlogs.entry(group).and_modify(|it| *it = (it.0 - 1, groups.now));
         let result = match record {
             Some(index) => Ok(Relayed::Applied { index, output }),
             None => {
@@ -172,7 +172,14 @@ impl Callee {
         if self.review_at.take_if(|time| *time <= groups.now).is_none() {
             return;
         }
-        self.backlogs.retain(|id, count| {
+        self.backlogs.retain(|id, (count, since)| {
+            if *count > 0 && groups.now.since(*since) >= groups.config.timers.election_min {
+                groups.with(*id, |group, _| {
+                    if let StateMachine::Plain(plain) = &mut group.machine {
+                        plain.lag.is_blocked = true;
+                    }
+                });
+            }
             *count > 0 && groups.group_at(*id).is_some_and(|it| it.keeps_up() || is_ready(it))
         });
         for (_, (sender, ..)) in

@@ -8,12 +8,15 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Command, Destination, Relayed, Report, RequestError};
+use crate::command::{Command, Destination, Relayed, Report, RequestError, Success};
 use crate::event::Task;
 use crate::groups::Groups;
 use crate::groups::control::NO_GROUP;
 use crate::ids::{GroupName, PeerId};
 use crate::subject::Subject;
+
+/// An upper limit on the bytes that the subject and a transport add to a message.
+const FRAMING: u64 = 128;
 
 pub(super) const NOT_LEADER: RequestError = RequestError::NotLeader { leader: None };
 
@@ -82,7 +85,7 @@ impl Post {
         }
         let message = (groups.me, message);
         let length = size(&message);
-        if length as u64 > groups.config.limits.peer_message.get() {
+        if length as u64 + FRAMING > groups.config.limits.peer_message.get() {
             return false;
         }
         let payload = postcard::to_extend(&message, Vec::with_capacity(length));
@@ -101,7 +104,10 @@ impl Post {
         const TOO_LARGE: &str = "the result exceeds the limit peer_message";
         let (index, is_answer) = match result {
             Ok(Relayed::Applied { index, .. }) => (Some(index), false),
-            _ => (None, matches!(result, Ok(Relayed::Answer(_)))),
+            _ => (
+                None,
+                matches!(result, Ok(Relayed::Answer(_) | Relayed::Done(Success::Messages { .. }))),
+            ),
         };
         if !self.send(groups, peer, Message::Result(ticket, result)) {
             let result = match index {

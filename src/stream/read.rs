@@ -22,7 +22,7 @@ const MAX_PENDING_READS: usize = 1024;
 /// The reads that wait for the store.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    requests: BTreeMap<LoadId, RequestId>,
+    requests: BTreeMap<LoadId, (RequestId, ByteCount)>,
     postponed: Vec<(RequestId, Postponed)>,
     pub(super) fetches: Fetches,
     /// The failure since which the store may be missing changes.
@@ -112,8 +112,9 @@ impl Stream {
             return context.out.answer(request, answer);
         }
         let max = max.min(context.limits.read_messages);
-        let load = context.out.read(self.group, range, max, bytes.min(context.limits.load));
-        self.reads.requests.insert(load, request);
+        let bytes = bytes.min(context.limits.load);
+        let load = context.out.read(self.group, range, max, bytes);
+        self.reads.requests.insert(load, (request, bytes));
     }
 
     /// Fails every read that completes from now on: the store may be missing committed messages,
@@ -142,12 +143,24 @@ impl Stream {
         context: &mut Context<'_>,
         load: LoadId,
         messages: &[StoredMessage],
-        next: Option<Sequence>,
+        mut next: Option<Sequence>,
     ) {
-        let Some(request) = self.reads.requests.remove(&load) else {
+        let Some((request, max)) = self.reads.requests.remove(&load) else {
             return self.fetch_read(context, load, messages, next);
         };
         let messages = messages.iter().map(|stored| decode(stored, context.limits));
+        // The store has counted compressed bytes.
+        let mut total = 0;
+        let messages = messages.take_while(|message| {
+            let Ok(Message { sequence, subject, header, payload, .. }) = message else {
+                return true;
+            };
+            let before = total;
+            total += (subject.len() + header.len() + payload.len()) as u64;
+            let fits = before == 0 || total <= max.get();
+            next = if fits { next } else { Some(*sequence) };
+            fits
+        });
         let answer = match messages.collect() {
             Ok(messages) => Answer::Messages { messages, next },
             Err(error) => {
@@ -162,7 +175,9 @@ impl Stream {
     pub(super) fn close_reads(&mut self, context: &mut Context<'_>) {
         self.reads.fetches.close();
         let postponed = self.reads.postponed.drain(..).map(|(request, _)| request);
-        for request in core::mem::take(&mut self.reads.requests).into_values().chain(postponed) {
+        for request in
+            core::mem::take(&mut self.reads.requests).into_values().map(|it| it.0).chain(postponed)
+        {
             let answer = refusal(&self.acks, &ApiError::CLUSTER_NOT_AVAIL);
             context.out.answer(request, answer);
         }
@@ -175,7 +190,7 @@ impl Stream {
         load: LoadId,
         why: &str,
     ) {
-        let Some(request) = self.reads.requests.remove(&load) else {
+        let Some((request, _)) = self.reads.requests.remove(&load) else {
             return self.reads.fetches.read_failed(load, why);
         };
         let error = ApiError::STREAM_GENERAL.with(&[("err", &why)]);

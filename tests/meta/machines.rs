@@ -215,9 +215,18 @@ fn sessions_keep_the_old_format_while_a_server_of_the_previous_release_runs() {
     servers.queue(2, Event::WatchPeers { silence: SECOND });
     servers.open_disk(2);
     servers.wait(SECOND * 5);
+    servers.manage(GroupChange::Delete);
+    servers.manage(GroupChange::Create(on(0)));
     assert_eq!(servers.open_session(), SessionId(1));
     servers.start(2);
     servers.wait(SECOND * 5);
+    assert!(servers.open_session().0 >= 1 << 51);
+
+    // The release of a member that is down is unknown.
+    let mut servers = Servers::with_tape(3, GroupPlacement::replicas(3));
+    servers.kill(2);
+    (0..2).for_each(|at| servers.start(at));
+    servers.wait(SECOND * 30);
     assert!(servers.open_session().0 >= 1 << 51);
 }
 
@@ -261,9 +270,13 @@ fn replicas_that_are_all_stalled_keep_their_leader() {
 #[test]
 fn a_move_waits_for_the_applied_state_and_can_be_cancelled_or_redirected() {
     use GroupChange::{CancelMove, Update};
-    for (changes, host) in
-        [(vec![], 1), (vec![CancelMove], 0), (vec![Update(on(0))], 0), (vec![Update(on(2))], 2)]
-    {
+    for (changes, host) in [
+        (vec![], 1),
+        (vec![CancelMove], 0),
+        (vec![Update(on(0))], 0),
+        (vec![Update(on(2))], 2),
+        (vec![Update(on(2)), CancelMove], 0),
+    ] {
         let mut servers = Servers::with_tape(3, on(0));
         servers.propose(0, "x").unwrap();
         servers.stalled.insert(1, Vec::new());
@@ -295,6 +308,53 @@ fn scaling_down_waits_for_a_replica_that_has_applied_the_state() {
     assert_eq!(servers.hosts().len(), 3);
     (0..3).for_each(|at| servers.resume(at));
     assert!(servers.wait_within(SECOND * 30, |it| it.hosts().len() == 1));
+}
+
+#[test]
+fn scaling_down_keeps_the_leader_and_drops_a_failed_replica() {
+    for place in 0..3 {
+        let mut servers = Servers::with_tape(5, GroupPlacement::replicas(3));
+        let (hosts, (leader, group)) = (servers.hosts(), servers.leader());
+        let (kept, failed) = (hosts[place], hosts[(place + 1) % 3]);
+        if leader != kept {
+            servers.ask(leader, group, Request::StepDown { to: Some(servers.peer(kept)) });
+        }
+        let to = (0..5).find(|at| !hosts.contains(at)).map(|at| servers.peer(at));
+        hosts.iter().for_each(|at| _ = servers.ask(*at, META, Request::StepDown { to }));
+        servers.adapters.get_mut(&failed).unwrap().fail("full".into());
+        servers.propose(0, "x").unwrap();
+        servers.wait(SECOND * 5);
+        servers.manage(GroupChange::Update(GroupPlacement::replicas(1)));
+        servers.wait(SECOND * 30);
+        assert_eq!(servers.hosts(), [kept]);
+    }
+}
+
+#[test]
+fn a_leader_that_stalls_in_a_query_hands_over() {
+    let mut servers = Servers::with_tape(3, GroupPlacement::replicas(3));
+    let (slow, group) = servers.leader();
+    servers.stalled.insert(slow, Vec::new());
+    assert_eq!(
+        servers.relay(slow, tape(), Task::Query(Bytes::new())),
+        Ok(Relayed::Answer(Bytes::new()))
+    );
+    assert!(!servers.node(slow).keeps_up(group));
+    servers.resume(slow);
+    servers.run();
+    assert!(servers.node(slow).keeps_up(group));
+}
+
+#[test]
+fn a_replica_that_waits_for_its_turn_to_join_does_not_keep_up() {
+    let mut servers = Servers::with_tape(3, GroupPlacement::replicas(1));
+    let (first, _) = servers.leader();
+    servers.stalled.extend((0..3).filter(|at| *at != first).map(|at| (at, Vec::new())));
+    servers.manage(GroupChange::Update(GroupPlacement::replicas(3)));
+    servers.wait(SECOND * 8);
+    assert!(
+        servers.replicas().all(|(at, group)| servers.node(at).keeps_up(group) == (at == first))
+    );
 }
 
 /// The numbers that must be stored, and those that may be.

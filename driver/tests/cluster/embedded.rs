@@ -160,6 +160,11 @@ async fn a_stream_is_published_to_and_read_in_the_same_process() {
     assert_eq!(payloads(stream.read_local(2, 10).await.unwrap()), ["two"]);
     assert_eq!(stream.last("s.a").await.unwrap().unwrap().header, header);
     assert_eq!(stream.last("s.c").await, Ok(None));
+    // The limit of a read applies to the uncompressed bytes.
+    for _ in 0..3 {
+        stream.publish("s.b", vec![0; 400_000]).await.unwrap();
+    }
+    assert_eq!(stream.read(3, 10).await.unwrap().len(), 2);
     assert!(matches!(stream.publish("other", "").await, Err(HandleError::Refused(_))));
     assert_contains(unknown.publish("s.a", "").await.unwrap_err(), "stream not found");
 }

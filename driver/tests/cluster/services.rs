@@ -304,6 +304,7 @@ async fn a_group_refuses_the_database_of_its_predecessor() {
         let add = |builder: &mut Builder| {
             let database = database.clone();
             let open = move |replica: &Replica| {
+                replica.directory()?;
                 if knows_group {
                     database.lock().group.get_or_insert(replica.id.clone());
                 }
@@ -327,7 +328,7 @@ async fn a_group_refuses_the_database_of_its_predecessor() {
         servers.stop(0).await;
         *database.lock() = Stored::default();
         let count = servers.start(0, add).await.group("a");
-        assert_eq!(eventually("a commit", async || count.propose("x").await).await, 1);
+        assert_eq!(count.propose("x").await, Ok(1));
     }
 }
 

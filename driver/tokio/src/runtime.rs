@@ -478,7 +478,7 @@ impl<S: Storage> Runtime<S> {
                 (None, _) => {}
             }
             let Some(command) = command else {
-                let event = self.hub.machines.poll()?;
+                let event = self.hub.poll(&self.node, &|id| self.names.server(Some(id)))?;
                 self.handle(now, event);
                 continue;
             };

@@ -23,6 +23,12 @@ impl NewerFields {
         self.0.iter().map(|(name, value)| (name.as_str(), value.get()))
     }
 
+    /// Adds or replaces a field.
+    pub(crate) fn set(&mut self, name: &str, value: &impl Serialize) {
+        *self = self.without(name);
+        self.0.extend(serde_json::value::to_raw_value(value).map(|value| (name.into(), value)));
+    }
+
     /// A copy without the fields called `name`, ignoring case as Go does.
     pub(in crate::wire) fn without(&self, name: &str) -> Self {
         let others = self.0.iter().filter(|(other, _)| !other.eq_ignore_ascii_case(name));

@@ -16,6 +16,8 @@ use super::{GroupHandle, HandleError};
 
 /// The expiry of the pull requests of [`ConsumerHandle::receive`].
 const RECEIVE_WAIT: Duration = Duration::from_secs(5);
+/// The least expiry of a pull request for a message that is known to be available.
+const READ_WAIT: Duration = Duration::from_millis(500);
 /// The longest wait of a fetch: effectively forever, without overflowing a request's expiry.
 const MAX_WAIT: Duration = Duration::from_secs(1 << 30);
 /// The pause before a pull request that the leader could not take is repeated.
@@ -97,7 +99,7 @@ impl ConsumerHandle {
         mut max_bytes: usize,
         wait: Duration,
     ) -> Result<Vec<Delivery>, HandleError> {
-        let (deadline, mut batch) = (Instant::now() + wait.min(MAX_WAIT), Vec::new());
+        let (mut deadline, mut batch) = (Instant::now() + wait.min(MAX_WAIT), Vec::new());
         let mut may_have_delivered = false;
         while max_messages > 0 {
             let wait = deadline.saturating_duration_since(Instant::now());
@@ -120,13 +122,18 @@ impl ConsumerHandle {
             }
             match end.split_once(' ').unwrap_or_default() {
                 _ if !batch.is_empty() => break,
+                ("", _) if Instant::now() >= deadline => return Err(HandleError::Unknown),
                 ("" | "404" | "408", _) | (_, "Leadership Change" | "Server Shutdown") => {
                     if Instant::now() >= deadline {
                         break;
                     }
                     sleep(RETRY_DELAY).await;
                 }
-                (_, "Message Size Exceeds MaxBytes") => (max_messages, max_bytes) = (1, 0),
+                (_, "Message Size Exceeds MaxBytes") => {
+                    // The message is available, but the leader may have to read it again.
+                    deadline = deadline.max(Instant::now() + READ_WAIT);
+                    (max_messages, max_bytes) = (1, 0);
+                }
                 (_, "Consumer Deleted") => {
                     return Err(HandleError::Refused(ApiError::CONSUMER_NOT_FOUND));
                 }

@@ -37,8 +37,8 @@ impl<M> Groups<M> {
         self.change(name, GroupChange::MoveOff(server.into())).await
     }
 
-    /// Returns a moving group to the servers that it is leaving. Its placement loses the tags that they
-    /// lack. It is refused if no move is in progress.
+    /// Returns a group that is moving or shrinking to its previous servers and placement. It is refused
+    /// once that change is complete, or a server's removal has changed it.
     pub async fn cancel_move(&self, name: &str) -> Result<(), HandleError> {
         self.change(name, GroupChange::CancelMove).await
     }

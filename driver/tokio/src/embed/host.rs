@@ -62,12 +62,7 @@ impl Opener {
         open: impl FnOnce(&Replica) -> Result<M, MachineError> + Send + 'static,
     ) -> Self {
         let open: Open = Box::new(|group, replica, limits| {
-            let has_directory = replica.directory.exists();
-            let mut adapter = Adapter::new(group, open(replica)?, limits);
-            if has_directory {
-                adapter.assume_identity(&replica.id);
-            }
-            Ok(Box::new(adapter))
+            Ok(Box::new(Adapter::new(group, open(replica)?, limits)))
         });
         Self { open, own_thread }
     }

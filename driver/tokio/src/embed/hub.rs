@@ -62,6 +62,8 @@ pub(crate) struct Hub {
     taken: Vec<Call>,
     /// The pulls in progress, which must end when their callers leave.
     pulls: Vec<RequestId>,
+    /// The calls whose lookup has ended.
+    looked_up: Vec<RequestId>,
     watchers: Watchers,
     pub(crate) machines: Machines,
     pub(crate) network: Option<OwnNetwork>,
@@ -70,8 +72,8 @@ pub(crate) struct Hub {
 impl Default for Hub {
     fn default() -> Self {
         let (sender, receiver) = mpsc::channel(MAX_CALLS);
-        let (taken, pulls, watchers, machines, network) = Default::default();
-        Self { sender, receiver, taken, pulls, watchers, machines, network }
+        let (taken, pulls, looked_up, watchers, machines, network) = Default::default();
+        Self { sender, receiver, taken, pulls, looked_up, watchers, machines, network }
     }
 }
 
@@ -148,7 +150,25 @@ impl Hub {
         let mut taken = std::mem::take(&mut self.taken);
         let mut calls = taken.drain(..).peekable();
         while let Some(call) = calls.next() {
-            let replica = node.replica(&call.to);
+            let (id, replica) = (self.machines.waiters.next_id(), node.replica(&call.to));
+            // This server may not know of a new group yet.
+            if replica.is_none()
+                && matches!(
+                    call.action,
+                    Action::Read { .. } | Action::Propose { has_codec: false, .. }
+                )
+                && node.servers_of(&call.to).is_err()
+                && let Some(group) = node.replica(&Address::Meta)
+            {
+                self.machines.waiters.insert(
+                    id,
+                    Some(until),
+                    None,
+                    Waiter::Lookup(call.into(), until),
+                );
+                events.push(Event::Submit { id, group, request: Request::Routed(Routed::Barrier) });
+                continue;
+            }
             let (to, mut room) = (Arc::clone(&call.to), limits.append_entry_bytes.get());
             let mut joins = |call: &Call| {
                 let Action::Propose { entry, .. } = &call.action else { return false };
@@ -160,7 +180,7 @@ impl Hub {
                     && self.machines.failure(*group).is_none()
             });
             let Some(group) = led.filter(|_| joins(&call)) else {
-                events.extend(self.begin((node, server), until, replica, call));
+                events.extend(self.begin((node, server), (id, until), replica, call));
                 continue;
             };
             let most = max_entries.min(calls.len() + 1);
@@ -174,7 +194,7 @@ impl Hub {
                     batch.extend([(entry, done)]);
                 }
             }
-            let id = self.machines.waiters.insert(Some(until), replica, Waiter::Batch(batch.1));
+            self.machines.waiters.insert(id, Some(until), replica, Waiter::Batch(batch.1));
             events.push(Event::Submit {
                 id,
                 group,
@@ -189,7 +209,7 @@ impl Hub {
     fn begin(
         &mut self,
         (node, server): (&Node, ServerName<'_>),
-        until: Time,
+        (id, until): (RequestId, Time),
         replica: Option<GroupId>,
         Call { to, action, done }: Call,
     ) -> Option<Event> {
@@ -214,7 +234,7 @@ impl Hub {
         let (waiters, until) = (&mut self.machines.waiters, Some(until));
         let result: Result<Value, _> = match (action, replica, failure) {
             (Action::Relay(task), ..) => {
-                let id = waiters.insert(until, None, Waiter::Request(done));
+                waiters.insert(id, until, None, Waiter::Request(done));
                 self.pulls.extend(matches!(*task, Task::Pull { .. }).then_some(id));
                 return Some(Event::Relay { id, to: Arc::unwrap_or_clone(to), task: *task });
             }
@@ -229,20 +249,17 @@ impl Hub {
                         | Request::AddPeer { .. }
                         | Request::Routed(Routed::AddMember(_))
                 );
-                let id = waiters.insert(until.filter(|_| !copies), None, Waiter::Request(done));
+                waiters.insert(id, until.filter(|_| !copies), None, Waiter::Request(done));
                 return Some(Event::Submit { id, group, request: *request });
             }
             (Action::Propose { entry, has_codec }, Some(group), _) => {
                 let waiter = Waiter::Proposal(done, has_codec.then(|| (to, entry.clone())));
                 let request = Request::Routed(Routed::Propose { entry });
-                return Some(Event::Submit {
-                    id: waiters.insert(until, replica, waiter),
-                    group,
-                    request,
-                });
+                waiters.insert(id, until, replica, waiter);
+                return Some(Event::Submit { id, group, request });
             }
             (Action::Read { reader, is_linearizable: true }, Some(group), _) => {
-                let id = waiters.insert(until, replica, Waiter::Read(done, Some(reader)));
+                waiters.insert(id, until, replica, Waiter::Read(done, Some(reader)));
                 return Some(Event::Submit {
                     id,
                     group,
@@ -250,7 +267,7 @@ impl Hub {
                 });
             }
             (Action::Read { reader, .. }, Some(group), _) => {
-                let id = waiters.insert(until, replica, Waiter::Read(done, None));
+                waiters.insert(id, until, replica, Waiter::Read(done, None));
                 self.machines.read(group, id, reader);
                 return None;
             }
@@ -316,6 +333,7 @@ impl Hub {
             (Some((Waiter::Read(_, reader), _)), Ok(_)) => {
                 reader.take().into_iter().for_each(|reader| machines.read(group, id, reader));
             }
+            (Some((Waiter::Lookup(..), _)), Ok(_)) => self.looked_up.push(id),
             // The replica has moved away.
             (
                 Some((Waiter::Proposal(_, Some((to, entry))), of)),
@@ -330,6 +348,17 @@ impl Hub {
                 machines.waiters.finish(id, result.map_err(|error| named(error, server)));
             }
         }
+    }
+
+    /// Returns the next event for the node. Call it once that has no command left.
+    pub(crate) fn poll(&mut self, node: &Node, server: ServerName<'_>) -> Option<Event> {
+        for id in std::mem::take(&mut self.looked_up) {
+            if let Some(Waiter::Lookup(call, until)) = self.machines.waiters.take(id) {
+                let event = self.begin((node, server), (id, until), node.replica(&call.to), *call);
+                self.machines.events.extend(event);
+            }
+        }
+        self.machines.poll()
     }
 
     /// Ends the calls that are overdue, and passes changes to the watchers.

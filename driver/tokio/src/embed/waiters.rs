@@ -13,6 +13,7 @@ use jetwake::time::Time;
 use tokio::sync::oneshot;
 
 use super::HandleError;
+use super::hub::Call;
 
 /// Request IDs from here on are the handles'. Those of network clients are lower.
 pub(crate) const FIRST_HANDLE_REQUEST: u64 = 1 << 62;
@@ -30,6 +31,8 @@ pub(super) enum Waiter {
     /// For an entry's output. If the local replica cannot take the entry after all, it is relayed.
     Proposal(Done, Option<(Arc<Address>, Bytes)>),
     Batch(Vec<Done>),
+    /// For a read of the meta group, after which the call begins again.
+    Lookup(Box<Call>, Time),
     /// For a barrier as long as it has the reader, and then for the reader's result.
     Read(Done, Option<Reader>),
 }
@@ -38,6 +41,7 @@ impl Waiter {
     fn each(self, mut respond: impl FnMut(Done)) {
         match self {
             Self::Batch(all) => all.into_iter().for_each(respond),
+            Self::Lookup(call, _) => respond(call.done),
             Self::Request(done) | Self::Proposal(done, _) | Self::Read(done, _) => respond(done),
         }
     }
@@ -71,19 +75,22 @@ pub(super) struct Waiters {
 }
 
 impl Waiters {
+    pub(super) const fn next_id(&mut self) -> RequestId {
+        self.last += 1;
+        RequestId::new(FIRST_HANDLE_REQUEST + self.last)
+    }
+
     pub(super) fn insert(
         &mut self,
+        id: RequestId,
         until: Option<Time>,
         group: Option<GroupId>,
         waiter: Waiter,
-    ) -> RequestId {
-        self.last += 1;
-        let id = RequestId::new(FIRST_HANDLE_REQUEST + self.last);
+    ) {
         match until {
             Some(until) => drop(self.timed.insert(id, (until, group, waiter))),
             None => drop(self.untimed.insert(id, waiter)),
         }
-        id
     }
 
     /// A timed call, and the group whose state machine it waits for.

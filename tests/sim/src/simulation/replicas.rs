@@ -91,7 +91,7 @@ where
     /// Applies a record to the reference, and checks the invariants after each entry.
     fn commit(&mut self, index: Index, entries: &[Bytes]) -> Result<(), Broken> {
         for (position, entry) in entries.iter().enumerate() {
-            close(&mut self.open, entry)?;
+            SessionId::as_proposed(entry).map_or(Ok(()), |it| close(&mut self.open, &it))?;
             let output = apply(&mut self.reference, index, entry)?;
             self.log.insert((index, position), (entry.clone(), output));
             if let Some((rule, _)) = self.invariants.iter().find(|it| !it.1(&self.reference)) {
@@ -175,8 +175,10 @@ where
                 if entries.len() == outputs.len() =>
             {
                 for ((entry, output), position) in entries.iter().zip(outputs).zip(position..) {
-                    let committed =
-                        self.log.get(&(index, position)).filter(|it| proposed(&it.0) == entry);
+                    let committed = self
+                        .log
+                        .get(&(index, position))
+                        .filter(|it| SessionId::as_proposed(&it.0).as_ref() == Some(entry));
                     let Some((_, expected)) = committed else {
                         return Err((
                             REPLIES,
@@ -213,7 +215,7 @@ where
             .map_err(|why| (REPLIES, format!("cannot decode an output: {why}")))?;
         let pending = self.pending.remove(&id);
         let is_meant = |(entry, expected): &(Bytes, M::Output)| {
-            matches!(&pending, Some(Pending::Proposal { entries, .. }) if entries[0] == proposed(entry))
+            matches!(&pending, Some(Pending::Proposal { entries, .. }) if entries[..] == *SessionId::as_proposed(entry).as_slice())
                 && output.as_ref().is_none_or(|output| output == expected)
         };
         if !self.log.range((index, 0)..(index.next(), 0)).any(|(_, it)| is_meant(it)) {
@@ -361,14 +363,9 @@ where
     }
 }
 
-/// A committed entry as its client proposed it.
-fn proposed(entry: &Bytes) -> Bytes {
-    if SessionId::is_opening(entry) { SessionId::OPEN } else { entry.clone() }
-}
-
 /// Notes that a proposal of an entry was committed or refused.
 fn close(open: &mut BTreeMap<Bytes, usize>, entry: &Bytes) -> Result<(), Broken> {
-    let count = open.get_mut(&proposed(entry)).filter(|count| **count > 0).ok_or_else(|| {
+    let count = open.get_mut(entry).filter(|count| **count > 0).ok_or_else(|| {
         (REPLIES, format!("commits {} twice, or also refuses it", wording::text(entry)))
     })?;
     *count -= 1;
