@@ -188,7 +188,7 @@ pub struct Raft {
     /// The damage found at startup.
     found: Vec<Damage>,
     /// The record that a snapshot must cover to replace corrupt data.
-    corrupt_through: Option<Index>,
+    pub(crate) corrupt_through: Option<Index>,
     room: room::Room,
     sleep: Option<sleep::Sleep>,
     state: State,

@@ -485,6 +485,21 @@ fn a_former_majority_that_returns_sets_its_data_aside_and_joins() {
 }
 
 #[test]
+fn a_former_member_keeps_its_data_in_place_while_the_rescued_group_may_need_it() {
+    let mut servers = cluster(3, 3, "file");
+    servers.stop_each([1, 2]);
+    rescue(&mut servers, 0, true, None);
+    assert!(publish(&mut servers) > SKIPPED);
+    corrupt_snapshot(&mut servers, 0);
+    servers.start_each([1, 2]);
+    let list = rescue(&mut servers, 0, true, None);
+    assert_eq!(names(&list), ["S"]);
+    let kept = list["groups"][0]["replicas"].as_array().unwrap().iter().map(|it| &it["messages"]);
+    assert_eq!(kept.collect::<Vec<_>>(), [11, 10, 10], "{list}");
+    await_replicas(&mut servers, 3, 12);
+}
+
+#[test]
 fn an_only_member_that_was_rescued_while_its_group_grew_does_not_lead_again() {
     let mut servers = cluster(3, 1, "file");
     let host = servers.hosts("S")[0];

@@ -290,8 +290,10 @@ impl Census {
         let may_be_elsewhere = !group.in_memory
             && may_be_outdated(group, &context.pace.cluster)
             && !self.replicas.values().any(Replica::has_records);
+        // A rescue gives up the records that it cannot read.
+        let has_corrupt_log = group.wanted.is_none() && group.raft.corrupt_through.is_some();
         let has_no_choice = !may_be_elsewhere
-            && (verdict.remedy == Some(Remedy::Continue)
+            && (verdict.remedy == Some(Remedy::Continue) && !has_corrupt_log
                 || is_stuck && verdict.is_complete && (group.in_memory || is_last)
                 || is_stuck && self.outlives_removed_servers(group, context));
         self.vote_for_partner(group, context);

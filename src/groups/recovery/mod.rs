@@ -330,7 +330,10 @@ fn take_state(groups: &mut Groups, id: GroupId, sender: PeerId, nonce: u64, repl
     let (own, other) = (Incarnation::of(raft.term()), Incarnation::of(replica.term));
     let is_newer = other > own && !raft.is_opening();
     census.was_named |= replica.has_records() && replica.members.contains(&groups.me);
-    let has_state = replica.exists() && replica.last_index >= other.first_index();
+    // An impaired replica without a leader may need this one's messages.
+    let has_state = replica.exists()
+        && replica.last_index >= other.first_index()
+        && (replica.has_leader || replica.condition == Condition::Intact);
     let has_leader = replica.has_leader;
     // A log has every earlier record of the term in which it ends.
     let index = replica.commit.min(replica.last_index).min(raft.last_index());

@@ -172,6 +172,20 @@ impl View<'_> {
             && self.electorate().iter().all(is_known)
     }
 
+    /// Whether the partner of one of the two members of a configured stream may have removed it and gone on alone,
+    /// before it lost its records. No assignment would show that.
+    fn may_have_been_left(&self, member: &PeerId) -> bool {
+        let has_lost = |it| matches!(self.condition(it), Condition::Empty | Condition::Impaired);
+        self.target.is_none()
+            && self.replicas.get(member).is_some_and(|it| {
+                it.stream.is_some()
+                    && it.is_complete
+                    && it.has_records()
+                    && it.members.len() == 2
+                    && it.members.iter().any(has_lost)
+            })
+    }
+
     /// Whether no other server can be a member, given that the local log names none.
     fn is_alone(&self) -> bool {
         let is_behind = |own: &Replica, (peer, it): (PeerId, &Replica)| {
@@ -214,6 +228,12 @@ impl View<'_> {
         let candidate = self.safe_candidate(|it| it.is_complete);
         let candidate = candidate.or_else(|| self.safe_candidate(|_| true)).filter(|_| is_complete);
         let can_lead = |(_, it): (_, &Replica)| it.is_complete && it.condition == Condition::Intact;
+        if let Some(Remedy::Elect(survivor, _)) = candidate
+            && self.may_have_been_left(&survivor)
+        {
+            let remedy = Some(Remedy::Continue);
+            return Some(Verdict { survivor, may_elect: false, is_complete, remedy });
+        }
         let may_elect =
             (has_quorum || candidate.is_some()) && (holders > 1 || self.existing().any(can_lead));
         let remedy = match () {
@@ -340,6 +360,16 @@ mod tests {
             let remedy = judge_pair(replicas.clone()).remedy;
             let found = matches!(remedy, Some(Remedy::Elect(peer, _)) if peer == pair()[0]);
             assert_eq!(found, is_elected, "{replicas:?}");
+        }
+    }
+
+    #[test]
+    fn a_configured_stream_starts_an_incarnation_if_its_partner_may_have_gone_on_alone() {
+        let intact = Replica { stream: Some(Default::default()), ..log(1, 6, 5) };
+        let emptied = Replica { condition: Condition::Empty, ..log(0, 0, 0) };
+        for partner in [emptied, Replica { condition: Condition::Impaired, ..log(1, 7, 5) }] {
+            let verdict = judge_pair([intact.clone(), partner]);
+            assert_eq!((verdict.survivor, verdict.remedy), (pair()[0], Some(Remedy::Continue)));
         }
     }
 

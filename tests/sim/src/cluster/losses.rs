@@ -201,10 +201,16 @@ impl Cluster {
     /// With `n` members and a quorum of `q`, any `n - q + 1` intact ones have every committed
     /// record. That helps only if all respond. Otherwise it takes a quorum.
     pub(super) fn needs_rescue(&self, group: GroupId) -> bool {
-        let absent = &self.operator.absent;
+        let has_lost_meta = self.assigned.meta.is_some_and(|meta| self.is_lossy(meta));
+        // A member whose assignment the meta group has lost keeps its replica closed.
+        let is_closed =
+            |at: &Machine| self.status(*at, group).is_none() && self.is_leaving(*at, group, None);
+        let mut absent = self.operator.absent.clone();
+        if has_lost_meta {
+            absent.extend(self.voters(group).iter().filter(is_closed));
+        }
         // After a loss in the meta group, empty replicas do not show that the data is nowhere else.
-        let is_unharmed = self.harm(group) == Harm::None
-            && !self.assigned.meta.is_some_and(|meta| self.is_lossy(meta));
+        let is_unharmed = self.harm(group) == Harm::None && !has_lost_meta;
         if absent.is_empty() && (is_unharmed || self.is_in_memory(group)) {
             return false;
         }
