@@ -33,7 +33,10 @@ impl Server {
         std::thread::sleep(Duration::from_secs(2));
         let mut server =
             Self { process, client: BufReader::new(TcpStream::connect(address)?), _dir: dir };
-        server.ask(r#"CONNECT {"user":"u0","pass":"p","verbose":false}|SUB r r|PING|"#, "PONG")?;
+        server.ask(
+            r#"CONNECT {"user":"u0","pass":"p","verbose":false,"headers":true}|SUB r r|PING|"#,
+            "PONG",
+        )?;
         Ok(server)
     }
 
