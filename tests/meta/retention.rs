@@ -112,6 +112,22 @@ fn an_exhausted_message_stays_until_it_is_terminated() {
 }
 
 #[test]
+fn the_deletion_of_a_pending_message_acknowledges_no_exhausted_one() {
+    for policy in ["explicit", "all"] {
+        let mut servers = with_stream("interest");
+        servers.js_consumer("S", "A", json!({"max_deliver": 1, "ack_policy": policy}));
+        publish(&mut servers, "aa");
+        let acks = pull(&mut servers, "A", 2);
+        ack(&mut servers, &acks[0], "-NAK");
+        ok(servers.js("STREAM.MSG.DELETE.S", r#"{"seq":2}"#));
+        expect(&mut servers, &[1]);
+        assert_eq!(servers.js("CONSUMER.INFO.S.A", "")["num_ack_pending"], 0);
+        ack(&mut servers, &acks[0], "");
+        expect(&mut servers, &[]);
+    }
+}
+
+#[test]
 fn any_number_of_exhausted_messages_stay_until_they_are_acknowledged() {
     for (first, retention) in POLICIES {
         let mut servers = Servers::serving(1);

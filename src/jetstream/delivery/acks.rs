@@ -5,7 +5,7 @@
 //!
 //! Upstream: `processAck`, `processNak`, `processTerm` and `checkPending` in `server/consumer.go`.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -341,7 +341,8 @@ impl Acks {
         self.removals = (index.last() >= state.delivered.stream).then(|| index.removals());
         let held = state.pending.keys().chain(state.redelivered.keys()).copied();
         let removed = held.filter(|held| *held <= index.last() && !index.contains(*held));
-        for sequence in removed.collect::<Vec<_>>() {
+        // In ascending order, each is the first and advances the ack floor.
+        for sequence in removed.collect::<BTreeSet<_>>() {
             if !turn.has_room() {
                 self.removals = None;
                 return;
@@ -358,7 +359,9 @@ impl Acks {
                 describe(pending.sequence, sequence, deliveries(turn.consumer, sequence));
             fields["reason"] = "Unacknowledged message was deleted".into();
             turn.advise(Advisory::Terminated, fields);
-            let is_first = turn.consumer.projected().pending.keys().next() == Some(&sequence);
+            let state = turn.consumer.projected();
+            let is_first = state.pending.keys().next() == Some(&sequence)
+                && state.redelivered.range(..sequence).next().is_none();
             if turn.consumer.config().ack_policy != AckPolicy::Explicit && !is_first {
                 propose_exhausted(turn, sequence);
             }

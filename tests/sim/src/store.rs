@@ -29,6 +29,11 @@ impl Store {
         self.data.mark
     }
 
+    /// Whether the store keeps a snapshot, marked by a zero byte, because it lacks some of its messages.
+    pub(crate) fn awaits_messages(&self) -> bool {
+        self.data.only_adds.as_ref().is_some_and(|it| it.starts_with(&[0]))
+    }
+
     /// The value of the last [`StoreChange::OnlyAdds`].
     pub fn only_adds(&self) -> Option<Bytes> {
         self.data.only_adds.clone()

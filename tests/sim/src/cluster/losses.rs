@@ -240,7 +240,9 @@ impl Cluster {
                 let intact =
                     || present.iter().filter(|at| self.has_whole_log(**at, group, &present));
                 let has_messages = |at: &Machine| {
-                    self.disks[at.0].store(group).is_some_and(|store| store.is_sound())
+                    self.disks[at.0]
+                        .store(group)
+                        .is_some_and(|it| it.is_sound() && !it.awaits_messages())
                         && !self.misses_messages_of(*at, group)
                 };
                 // A member with an older log wins no election, and may be unable to repair the newest.
