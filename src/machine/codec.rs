@@ -36,7 +36,7 @@ impl<O> OutputCodec<O> {
     /// # Errors
     /// Those of the type's `Serialize`.
     pub fn encode(&self, output: &O) -> Result<Vec<u8>, MachineError> {
-        Ok((self.encode)(output)?)
+        (self.encode)(output).map_err(|error| alloc::format!("{error}").into())
     }
 
     /// Decodes an output.
@@ -44,7 +44,7 @@ impl<O> OutputCodec<O> {
     /// # Errors
     /// If the bytes are not a value of the type.
     pub fn decode(&self, bytes: &[u8]) -> Result<O, MachineError> {
-        Ok((self.decode)(bytes)?)
+        (self.decode)(bytes).map_err(|error| alloc::format!("{error}").into())
     }
 }
 

@@ -182,6 +182,7 @@ impl View<'_> {
                     && it.is_complete
                     && it.has_records()
                     && it.members.len() == 2
+                    && it.members.contains(member)
                     && it.members.iter().any(has_lost)
             })
     }
@@ -371,6 +372,18 @@ mod tests {
             let verdict = judge_pair([intact.clone(), partner]);
             assert_eq!((verdict.survivor, verdict.remedy), (pair()[0], Some(Remedy::Continue)));
         }
+    }
+
+    #[test]
+    fn a_member_that_is_leaving_a_configured_stream_starts_no_incarnation() {
+        let servers = &["a", "b", "c"].map(PeerId::from_name);
+        let (stream, previous_members) = (Some(Default::default()), servers.to_vec());
+        let intact = Replica { stream, previous_members, ..log(1, 6, 5) };
+        let impaired = Replica { condition: Condition::Impaired, ..intact.clone() };
+        let leaving = Replica { last_index: Index::new(7), ..intact.clone() };
+        let replicas = &servers.iter().copied().zip([intact, impaired, leaving]).collect();
+        let view = View { me: servers[2], replicas, servers, target: None, in_memory: false };
+        assert!(matches!(view.judge().unwrap().remedy, Some(Remedy::Elect(..))));
     }
 
     #[test]
