@@ -175,16 +175,19 @@ impl View<'_> {
     /// Whether the partner of one of the two members of a configured stream may have removed it and gone on alone,
     /// before it lost its records. No assignment would show that.
     fn may_have_been_left(&self, member: &PeerId) -> bool {
+        let Some(own) = self.replicas.get(member) else { return false };
         let has_lost = |it| matches!(self.condition(it), Condition::Empty | Condition::Impaired);
+        // During a change of members, a quorum need not include this one.
+        let is_pair = own.members.len() == 2
+            && own.members.contains(member)
+            && own.previous_members.len() <= 2
+            && self.existing().all(|(_, it)| it.end() < own.end() || it.members == own.members);
         self.target.is_none()
-            && self.replicas.get(member).is_some_and(|it| {
-                it.stream.is_some()
-                    && it.is_complete
-                    && it.has_records()
-                    && it.members.len() == 2
-                    && it.members.contains(member)
-                    && it.members.iter().any(has_lost)
-            })
+            && own.stream.is_some()
+            && own.is_complete
+            && own.has_records()
+            && is_pair
+            && own.members.iter().any(has_lost)
     }
 
     /// Whether no other server can be a member, given that the local log names none.
@@ -375,15 +378,18 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_is_leaving_a_configured_stream_starts_no_incarnation() {
+    fn a_configured_stream_that_is_shrinking_to_a_pair_starts_no_incarnation() {
         let servers = &["a", "b", "c"].map(PeerId::from_name);
         let (stream, previous_members) = (Some(Default::default()), servers.to_vec());
         let intact = Replica { stream, previous_members, ..log(1, 6, 5) };
         let impaired = Replica { condition: Condition::Impaired, ..intact.clone() };
-        let leaving = Replica { last_index: Index::new(7), ..intact.clone() };
-        let replicas = &servers.iter().copied().zip([intact, impaired, leaving]).collect();
-        let view = View { me: servers[2], replicas, servers, target: None, in_memory: false };
-        assert!(matches!(view.judge().unwrap().remedy, Some(Remedy::Elect(..))));
+        for last in [5, 7] {
+            let leaving = Replica { last_index: Index::new(last), ..intact.clone() };
+            let replicas =
+                &servers.iter().copied().zip([intact.clone(), impaired.clone(), leaving]).collect();
+            let view = View { me: servers[2], replicas, servers, target: None, in_memory: false };
+            assert!(matches!(view.judge().unwrap().remedy, Some(Remedy::Elect(..))));
+        }
     }
 
     #[test]
