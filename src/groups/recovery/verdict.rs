@@ -172,8 +172,8 @@ impl View<'_> {
             && self.electorate().iter().all(is_known)
     }
 
-    /// Whether the partner of one of the two members of a configured stream may have removed it and gone on alone,
-    /// before it lost its records. No assignment would show that.
+    /// Whether `member` shares a configured stream with one other member, which has lost records.
+    /// Those records may have removed `member`, and no assignment would show that.
     fn may_have_been_left(&self, member: &PeerId) -> bool {
         let Some(own) = self.replicas.get(member) else { return false };
         let has_lost = |it| matches!(self.condition(it), Condition::Empty | Condition::Impaired);

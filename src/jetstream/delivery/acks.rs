@@ -341,7 +341,7 @@ impl Acks {
         self.removals = (index.last() >= state.delivered.stream).then(|| index.removals());
         let held = state.pending.keys().chain(state.redelivered.keys()).copied();
         let removed = held.filter(|held| *held <= index.last() && !index.contains(*held));
-        // In ascending order, each is the first and advances the ack floor.
+        // Oldest first: with the policy `all`, only the oldest message advances the ack floor.
         for sequence in removed.collect::<BTreeSet<_>>() {
             if !turn.has_room() {
                 self.removals = None;
