@@ -6,7 +6,7 @@ use crate::wire::WireError;
 
 /// The reason why a peer's message was dropped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum DropReason {
+pub(crate) enum DropReason {
     #[error(transparent)]
     Wire(#[from] WireError),
     #[error("{0} is not a member")]

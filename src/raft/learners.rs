@@ -24,7 +24,8 @@ impl Raft {
         }
     }
 
-    pub(super) fn handle_learner(
+    /// Sends the log to a peer until it has been silent for the lost-quorum timeout.
+    pub(crate) fn handle_learner(
         &mut self,
         context: &mut Context<'_>,
         peer: PeerId,

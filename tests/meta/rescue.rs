@@ -1,16 +1,17 @@
 //! Groups that have lost replicas: those that go on by themselves, and those that need a rescue.
 
 use jetwake::command::{Command, LogChange};
+use jetwake::config::{GroupConfig, GroupKind};
 use jetwake::event::{Event, Impairment, Loss, RecoveryStatus, Request, TermAndVote};
 use jetwake::ids::{ByteCount, GroupId, GroupName, PeerId, WriteId};
 use jetwake::options::Options;
 use jetwake::status::Health;
 use jetwake::subject::append_entry;
 use jetwake::time::Duration;
-use jetwake::wire::AppendEntryBuilder;
+use jetwake::wire::{AppendEntryBuilder, StreamConfig};
 use serde_json::{Value, json};
 
-use crate::rig::{META, Servers, code, ok, server_name};
+use crate::rig::{META, Servers, code, ok, published, server_name};
 
 const SKIPPED: u64 = 1 << 32;
 
@@ -482,6 +483,32 @@ fn a_former_majority_that_returns_sets_its_data_aside_and_joins() {
         ok(servers.js_configure("UPDATE", &limit(5)));
         await_replicas(&mut servers, 3, 5);
     }
+}
+
+#[test]
+fn the_former_members_of_a_configured_stream_catch_up_at_the_same_time() {
+    let mut servers = Servers::serving_with(3, |config, options| {
+        *options = Options::recommended();
+        let stream = StreamConfig { num_replicas: 3, ..StreamConfig::new("S", ["S".into()]) };
+        let (name, members) = (GroupName::new("S").unwrap(), config.groups[0].members.clone());
+        config.groups.push(GroupConfig { name, members, kind: GroupKind::Stream(stream) });
+    });
+    servers.wait(Duration::from_secs(20));
+    servers.stop_each([1, 2]);
+    assert_eq!(names(&rescue(&mut servers, 0, true, None)), [".meta", "S"]);
+    servers.wait(Duration::from_secs(20));
+    ok(servers.call((0, GroupId(1)), published("S", "x")));
+    ok(servers.call((0, GroupId(1)), Request::Snapshot));
+    // The first to join cannot finish.
+    servers.loses_sync_replies = true;
+    servers.start_each([1, 2]);
+    servers.wait(Duration::from_secs(15));
+    let status = |it: &Servers, at| it.node(at).status(GroupId(1)).unwrap();
+    let leader = status(&servers, 0);
+    assert_eq!(leader.members.len(), 1);
+    assert_eq!([1, 2].map(|at| status(&servers, at).last), [leader.last; 2]);
+    servers.loses_sync_replies = false;
+    servers.wait_for("three members", |it| status(it, 0).members.len() == 3);
 }
 
 #[test]

@@ -26,7 +26,7 @@ use crate::event::Damage;
 use crate::ids::{GroupId, GroupName, Index, PeerId};
 use crate::internal::cluster_facts::ClusterFacts;
 use crate::outbox::Outbox;
-use crate::raft::{Change, Incarnation, Position};
+use crate::raft::{Change, ChangeError, Incarnation, Position};
 use crate::stream::Stream;
 use crate::wire::control::recovery::{Condition, Poll, Replica, Step};
 use crate::wire::control::{Channel, Control, RecoveryMessage};
@@ -318,10 +318,11 @@ fn answer_poll(groups: &mut Groups, sender: PeerId, poll: Poll) {
 /// Adds a server again whose membership a rescue has ended. It repeats its request until then.
 fn readmit(group: &mut Group, context: &mut Context<'_>, peer: PeerId) {
     group.evacuation.paused_until = context.now + context.timers.lost_quorum;
-    if group.raft.change_members(context, Change::Add(peer)).is_ok()
-        && let Some(stream) = group.stream_mut()
-    {
-        stream.forget_of(context, peer);
+    match (group.raft.change_members(context, Change::Add(peer)), group.stream_mut()) {
+        (Ok(()), Some(stream)) => stream.forget_of(context, peer),
+        // A busy stream grows during each catchup, so the server does not wait for its turn to copy it.
+        (Err(ChangeError::UnderWay), Some(_)) => _ = group.raft.handle_learner(context, peer),
+        _ => {}
     }
 }
 

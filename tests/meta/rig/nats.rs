@@ -4,6 +4,7 @@ use bytes::Bytes;
 use jetwake::command::ClientCommand;
 use jetwake::config::{Config, GroupKind, MetaConfig};
 use jetwake::event::{ClientEvent, ClientMessage, Event};
+use jetwake::ids::GroupId;
 use jetwake::options::{AccountOptions, ClientOptions, Options};
 use jetwake::subject::matches;
 use jetwake::time::{Duration, Time};
@@ -12,7 +13,7 @@ use jetwake_sim::dice::Dice;
 use jetwake_sim::jetstream::server::{Frame, Server};
 use serde_json::Value;
 
-use super::{META, Servers, bytes};
+use super::{Servers, bytes};
 
 pub(super) struct Nats {
     server: Server,
@@ -114,7 +115,9 @@ impl Servers {
         if self.nats.is_some() {
             // The program does the same.
             if self.has_meta_group(at) {
-                self.queue(at, Event::SelfManaged { group: META });
+                for group in (0..self.servers[at].config.groups.len() as u32).map(GroupId) {
+                    self.queue(at, Event::SelfManaged { group });
+                }
                 self.queue(
                     at,
                     Event::ServersNamed((0..self.count()).map(super::server_name).collect()),

@@ -206,7 +206,7 @@ impl Cluster {
         let is_closed =
             |at: &Machine| self.status(*at, group).is_none() && self.is_leaving(*at, group, None);
         let mut absent = self.operator.absent.clone();
-        if has_lost_meta {
+        if has_lost_meta && !self.is_in_memory(group) {
             absent.extend(self.voters(group).iter().filter(is_closed));
         }
         // After a loss in the meta group, empty replicas do not show that the data is nowhere else.
