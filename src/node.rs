@@ -11,9 +11,18 @@
 //! * [`Node::deadline`] returns when to send [`Event::DeadlineReached`].
 //! * [`Node::status`], [`Node::health`] and [`Node::check_invariants`] are read-only.
 
+#[doc(hidden)]
+pub mod addresses;
 mod compat;
 mod contract;
+#[doc(hidden)]
+pub mod health;
+#[doc(hidden)]
+pub mod names;
 mod queries;
+#[doc(hidden)]
+pub mod requests;
+mod rig;
 mod setup;
 mod validate_config;
 

@@ -36,10 +36,10 @@ use crate::transport::{
 
 /// The name that addresses the meta group in place of a stream's. Its leader takes
 /// [`Request::Api`]. `STREAM.CONSUMER` addresses a consumer's group.
-pub const META_GROUP: &str = ".meta";
+pub const META_GROUP: &str = jetwake::node::names::META_GROUP;
 /// The name whose info lists the addresses of a node's peers.
 #[doc(hidden)]
-pub const PEERS: &str = ".peers";
+pub const PEERS: &str = jetwake::node::requests::PEERS;
 /// Maximum number of addresses that a client learns from one node.
 const MAX_PEERS: usize = 64;
 

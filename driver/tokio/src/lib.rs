@@ -27,9 +27,6 @@
 
 pub mod clock;
 pub mod embed;
-mod log_throttle;
-#[doc(hidden)]
-pub mod monitor;
 #[doc(hidden)]
 pub mod open_files;
 pub mod runtime;
@@ -39,6 +36,8 @@ pub mod trace_file;
 
 pub use jetwake;
 pub use jetwake_disk as disk;
+#[doc(hidden)]
+pub use jetwake_monitor as monitor;
 use jetwake_net::randomness;
 #[doc(hidden)]
 pub use jetwake_net::text;

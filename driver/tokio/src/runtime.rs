@@ -9,22 +9,25 @@
 //! responses to one client, and its writes share an fsync. A turn never blocks. Network and disk
 //! I/O happen between turns or on other threads.
 
-mod groups;
+mod log;
 mod monitoring;
-mod names;
 mod peers;
 mod requests;
+mod throttle;
 
-use std::future::Future;
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jetwake::command::{Answer, Command, Report, Role};
+use jetwake::command::{Answer, Command, Destination, Report, Role};
 use jetwake::event::{ClientEvent, Event, Opened, Request};
-use jetwake::ids::{GroupId, RequestId};
-use jetwake::node::Node;
+use jetwake::ids::{GroupId, PeerId, RequestId};
+use jetwake::node::addresses::Addresses;
+use jetwake::node::names::{Kind, Names};
+use jetwake::node::requests::route;
+use jetwake::node::{Node, health};
 use jetwake::options::{ClientOptions, Options};
 use jetwake::subject::Subject;
 use jetwake::time::Time;
@@ -32,15 +35,15 @@ use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use self::monitoring::Monitoring;
-use self::names::Names;
-use self::peers::{ADDRESSES, Peers};
 use self::requests::{OpenRequests, Publish};
+use self::throttle::LogThrottle;
 use crate::LOG;
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::embed::Hub;
-use crate::log_throttle::LogThrottle;
+use crate::monitor::Monitor;
+use crate::text::printable;
+use crate::transport::body::PeerMessage;
 use crate::transport::{ClientRequest, Inbound, Interest, Requester, Transport};
 
 /// Maximum batches from the transport in one turn.
@@ -61,6 +64,8 @@ const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
 /// Maximum time that a stop waits for other servers to copy the streams in memory. Container runtimes
 /// kill a process after 10 s.
 const MAX_STOP_DELAY: Duration = Duration::from_secs(8);
+/// Interval of the log lines while a storage limit is reached.
+const STORAGE_LIMIT_INTERVAL: Duration = Duration::from_mins(1);
 /// The ID of the driver's own requests, whose responses are discarded.
 pub(crate) const OWN_REQUEST: RequestId = RequestId::MAX;
 
@@ -190,9 +195,11 @@ pub struct Runtime<S> {
     interest: Interest,
     requests: OpenRequests,
     names: Names,
-    peers: Peers,
+    /// The names of the transport's peers.
+    peers: BTreeMap<PeerId, String>,
+    addresses: Addresses,
     throttle: LogThrottle,
-    monitoring: Option<Monitoring>,
+    pub(crate) monitor: Option<Monitor>,
     /// The reason for which the node must stop.
     conflict: Option<String>,
     /// When the node last logged that it has reached a storage limit.
@@ -240,9 +247,10 @@ impl<S: Storage> Runtime<S> {
             interest: Interest::default(),
             requests: OpenRequests::default(),
             names,
-            peers: Peers::default(),
+            peers: BTreeMap::new(),
+            addresses: Addresses::default(),
             throttle: LogThrottle::default(),
-            monitoring: None,
+            monitor: None,
             conflict: None,
             storage_limit_logged: None,
             hub,
@@ -328,7 +336,7 @@ impl<S: Storage> Runtime<S> {
                 }
                 () = self.transport.accounts_ready(&backlogs) => {}
                 () = self.hub.called() => {}
-                next = Monitoring::probed(&mut self.monitoring) => probe = Some(next),
+                next @ Some(_) = async { self.monitor.as_mut()?.probes.recv().await } => probe = next,
                 () = &mut timer => {}
                 // The timer would round the pause between two steps up to a millisecond. On a busy machine,
                 // the disk's thread and the sockets' would wait for this one's time slice.
@@ -341,32 +349,39 @@ impl<S: Storage> Runtime<S> {
             }
             self.turn(&mut events, &mut batches);
             // Under load the select above never reaches the probes.
-            if let Some(probe) = probe.or_else(|| self.monitoring.as_mut()?.waiting()) {
+            if let Some(probe) = probe.or_else(|| self.monitor.as_mut()?.probes.try_recv().ok()) {
                 self.answer_probe(probe);
             }
             // Let the socket tasks send this turn's output and read input for the next.
             tokio::task::yield_now().await;
         }
-        self.step_down().await;
+        self.leave().await;
         self.hub.stop().await;
         tracing::info!(target: LOG, "stopped: {}", self.transport.counters());
         Ok(())
     }
 
     /// Steps down in every group, so that the other members need not wait for an election timeout.
-    async fn step_down(&mut self) {
+    async fn leave(&mut self) {
         let now = self.clock.now();
         if self.node.clients_connected() == Some(true) {
             self.handle(now, Event::Client(ClientEvent::Stopping));
         }
         self.handle(now, Event::Stopping);
-        for group in self.node.groups().collect::<Vec<_>>() {
-            let request = Request::StepDown { to: None };
-            self.handle(now, Event::Request { id: OWN_REQUEST, group, request });
-        }
+        self.step_down(now, |_| true);
         self.perform(now);
         // A peer that does not read must not block the shutdown.
         let _ = tokio::time::timeout(SHUTDOWN_FLUSH_TIMEOUT, self.transport.flushed()).await;
+    }
+
+    /// Steps down in the groups whose number of members `counts`.
+    fn step_down(&mut self, now: Time, counts: fn(usize) -> bool) {
+        for group in self.node.groups().collect::<Vec<_>>() {
+            if self.node.status(group).is_some_and(|status| counts(status.members.len())) {
+                let request = Request::StepDown { to: None };
+                self.handle(now, Event::Request { id: OWN_REQUEST, group, request });
+            }
+        }
     }
 
     fn turn(&mut self, events: &mut Vec<Event>, batches: &mut Vec<Inbound>) {
@@ -384,7 +399,7 @@ impl<S: Storage> Runtime<S> {
         while let Some(events) = self.transport.client_events(self.node.client_backlog()) {
             // The process may have been paused since the turn began, and its lease have ended.
             let now = self.clock.now();
-            self.note_client_events(now, &events);
+            self.monitor.iter_mut().for_each(|it| it.commits.received(now, &events));
             events.into_iter().for_each(|event| self.handle(now, Event::Client(event)));
         }
         while let Some(events) = self.transport.account_events(|it| self.node.account_backlog(it)) {
@@ -392,7 +407,7 @@ impl<S: Storage> Runtime<S> {
             events.into_iter().for_each(|event| self.handle(now, Event::Client(event)));
         }
         let now = self.clock.now();
-        self.hub.take_calls(&self.node, now, &|id| self.names.server(Some(id)), events);
+        self.hub.take_calls(&self.node, now, &self.names, events);
         for event in events.drain(..) {
             self.handle(now, event);
         }
@@ -418,27 +433,22 @@ impl<S: Storage> Runtime<S> {
     fn handle_inbound(&mut self, now: Time, batch: Inbound) {
         match batch {
             Inbound::Connected(peer) => {
-                self.send_addresses(peer);
+                if let Some(copy) = self.addresses.copy() {
+                    self.send(&Destination::Peers([peer].into()), &Addresses::SUBJECT, None, &copy);
+                }
                 self.handle(now, Event::Connected(peer));
             }
             Inbound::Disconnected(peer) => self.handle(now, Event::Disconnected(peer)),
             Inbound::Messages { from, messages } => {
-                for message in messages {
-                    if !self.interest.covers(&message.subject) {
-                        if message.subject == ADDRESSES {
-                            self.receive_addresses(&message.payload);
-                        } else {
-                            self.transport.counters().messages_unheard.add(1);
-                        }
-                        continue;
+                for PeerMessage { subject, reply, payload } in messages {
+                    if self.interest.covers(&subject) {
+                        let payload = detach(&subject, payload);
+                        self.handle(now, Event::Received { from, subject, reply, payload });
+                    } else if subject != Addresses::SUBJECT {
+                        self.transport.counters().messages_unheard.add(1);
+                    } else if self.addresses.receive(&payload) {
+                        self.apply_addresses();
                     }
-                    let event = Event::Received {
-                        from,
-                        payload: detach(&message.subject, message.payload),
-                        subject: message.subject,
-                        reply: message.reply,
-                    };
-                    self.handle(now, event);
                 }
             }
             Inbound::Requests { client, requests } => {
@@ -454,17 +464,19 @@ impl<S: Storage> Runtime<S> {
             return;
         }
         let ClientRequest { id, stream, request, weight } = request;
-        let group = if request.is_rescue() { Some(GroupId(0)) } else { self.names.group(&stream) };
-        if let Some(group) = group.filter(|group| self.names.refusal(*group, &request).is_none()) {
-            let publish = matches!(request, Request::Publish { .. })
-                .then_some(Publish { group, received: now });
-            let id = self.requests.open(Arc::clone(client), id, weight, publish);
-            return self.handle(now, Event::Request { id, group, request });
-        }
-        let answer = Answer::Json(self.own_answer(&stream, group, &request));
-        client.answer(id, weight, &answer);
-        if let Some(monitoring) = &mut self.monitoring {
-            monitoring.answered(now, None, &answer);
+        let peers = || self.transport.peer_addresses();
+        match route(&self.node, &self.names, &stream, &request, &peers) {
+            Ok(group) => {
+                let publish = matches!(request, Request::Publish { .. })
+                    .then_some(Publish { group, received: now });
+                let id = self.requests.open(Arc::clone(client), id, weight, publish);
+                self.handle(now, Event::Request { id, group, request });
+            }
+            Err(json) => {
+                let answer = Answer::Json(json.into());
+                client.answer(id, weight, &answer);
+                self.count_answer(now, None, &answer);
+            }
         }
     }
 
@@ -478,13 +490,11 @@ impl<S: Storage> Runtime<S> {
                 (None, _) => {}
             }
             let Some(command) = command else {
-                let event = self.hub.poll(&self.node, &|id| self.names.server(Some(id)))?;
+                let event = self.hub.poll(&self.node, &self.names)?;
                 self.handle(now, event);
                 continue;
             };
-            if let Some(other) =
-                self.hub.perform(&self.node, command, &|id| self.names.server(Some(id)))
-            {
+            if let Some(other) = self.hub.perform(&self.node, command, &self.names) {
                 return Some(other);
             }
         }
@@ -502,14 +512,13 @@ impl<S: Storage> Runtime<S> {
                     self.send(&to, &subject, reply.as_ref(), &payload);
                 }
                 Command::Answer { id, answer } => {
-                    if let Some(publish) = self.requests.answer(id, &answer)
-                        && let Some(monitoring) = &mut self.monitoring
-                    {
-                        monitoring.answered(now, publish, &answer);
+                    if let Some(publish) = self.requests.answer(id, &answer) {
+                        self.count_answer(now, publish, &answer);
                     }
                 }
                 Command::Client(command) => {
-                    self.note_client_command(now, &command);
+                    let names = &self.names;
+                    self.monitor.iter_mut().for_each(|it| it.commits.sent(now, &command, names));
                     self.transport.perform_for_clients(command);
                 }
                 Command::Subscribe(subject) => {
@@ -539,7 +548,7 @@ impl<S: Storage> Runtime<S> {
                             }
                         }
                     }
-                    self.names.log_report(group, &report);
+                    log::report(&self.names, group, &report);
                 }
                 Command::Write { .. }
                 | Command::Load { .. }
@@ -560,19 +569,39 @@ impl<S: Storage> Runtime<S> {
                 }
             }
         }
-        self.follow_addresses();
-        self.hub.end_turn(&self.node, now, &|id| self.names.server(Some(id)));
+        if self.hub.machines.servers().is_some_and(|replica| self.addresses.follow(replica)) {
+            self.apply_addresses();
+        }
+        self.hub.end_turn(&self.node, now, &self.names);
         self.transport.flush_clients();
         self.transport.note_client_counters(self.node.client_counters());
-        self.log_storage_limit(now);
+        if let Some(limit) = self.node.reached_storage_limit()
+            && self.storage_limit_logged.is_none_or(|at| now.since(at) >= STORAGE_LIMIT_INTERVAL)
+        {
+            self.storage_limit_logged = Some(now);
+            tracing::warn!(target: LOG, "{}", health::storage_problem(limit));
+        }
         self.storage.turn_ends();
+    }
+
+    /// Updates the names and the statistics for a command that opens or closes a group.
+    fn note_group(&mut self, command: &Command) {
+        if let Command::OpenGroup { group, name, .. } = command {
+            self.names.opened(&self.node, *group, name);
+            if let Some(stream) = self.names.stream(*group) {
+                tracing::info!(target: LOG, group = &*printable(stream), id = %name, "opening the replica");
+            }
+        } else if let Command::CloseGroup(group) = *command {
+            self.monitor.iter_mut().for_each(|it| it.commits.closed(group));
+            if let Some(named) = self.names.closed(group).filter(|it| it.kind == Kind::Stream) {
+                tracing::info!(target: LOG, group = &*printable(&named.name), "replica closed");
+            }
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use jetwake::config::Config;
     use jetwake::limits::{Limits, Timers};
 

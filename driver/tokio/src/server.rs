@@ -35,7 +35,7 @@ use crate::LOG;
 use crate::clock::Clock;
 use crate::disk::{Disk, DiskError, Owner};
 use crate::embed::{Hub, StreamHandle};
-use crate::monitor::{About, Fsyncs, Monitor};
+use crate::monitor::{About, Monitor};
 use crate::open_files;
 use crate::randomness;
 use crate::runtime::{Observer, Runtime, RuntimeError, Storage};
@@ -235,8 +235,7 @@ impl Server {
         let weak = events.downgrade();
         // Before the disk is opened, so that health checks get a 503 while the node reads it.
         let is_monitored = server.http.is_some() || server.nats_system.is_some();
-        let start_monitor =
-            || Monitor::start(server.http.as_deref(), &settings.dir, About::node(server));
+        let start_monitor = || Monitor::start(server.http.as_deref(), &settings.dir, about(server));
         let monitor = monitor.map(Ok).or_else(|| is_monitored.then(start_monitor)).transpose()?;
         let (disk, opened) = if in_memory {
             let mut disk = Box::new(MemoryDisk::new());
@@ -251,13 +250,7 @@ impl Server {
                 })
                 .await?;
             disk.separate_memory()?;
-            if let Some(monitor) = &monitor {
-                let Fsyncs { log, store } = monitor.fsyncs().clone();
-                disk.observe_fsyncs(
-                    move |took| log.lock().observe(took),
-                    move |took| store.lock().observe(took),
-                );
-            }
+            monitor.iter().for_each(|monitor| monitor.observe(&mut disk));
             (Backend::Disk(Box::new(disk)), opened)
         };
         let (mut transport, inbound) = Transport::start(transport).await?;
@@ -289,9 +282,7 @@ impl Server {
         let node = Node::start(now, config, &setup)?;
         let mut runtime =
             Runtime::with_hub(node, clock, transport, disk, (events, opened), observer, hub);
-        if let Some(monitor) = monitor {
-            runtime.monitor(monitor);
-        }
+        runtime.monitor = monitor;
         Ok(Self { runtime, inbound, disk: disk_events, events: weak, address, reloader })
     }
 
@@ -341,6 +332,17 @@ impl Server {
     fn run_until(self, stop: oneshot::Receiver<()>) -> Compiled<'static, Result<(), RuntimeError>> {
         Box::pin(self.runtime.run(self.inbound, self.disk, async { stop.await.unwrap_or(()) }))
     }
+}
+
+/// Describes a server without a listener for NATS clients.
+fn about(server: &ServerConfig) -> About {
+    let settings = &server.settings;
+    let host = settings.listen.rsplit_once(':').map_or("", |(host, _)| host).into();
+    let domain = server.service().and_then(|it| it.access.domain).unwrap_or_default();
+    let tags = server.jetstream.iter().flat_map(|it| it.tags.clone()).collect();
+    let (name, cluster) = (settings.name.clone(), settings.cluster.clone());
+    let store_dir = settings.dir.display().to_string();
+    About { id: name.clone(), name, cluster, host, domain, tags, store_dir, ..About::default() }
 }
 
 /// The number of messages whose index each stream keeps in memory, if the environment sets it.

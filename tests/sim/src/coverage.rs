@@ -8,6 +8,7 @@ use crate::pairs::Pairs;
 
 /// The states that a few hundred runs reach.
 pub const STATES: &[&str] = &[
+    "addresses learned from a peer",
     "batches acknowledged",
     "catchups of logs",
     "catchups of logs that waited for their own disk",

@@ -12,6 +12,7 @@ use jetwake::command::Command;
 use jetwake::consumer::Consumer;
 use jetwake::event::Event;
 use jetwake::ids::{GroupId, GroupName, Index};
+use jetwake::node::names::Names;
 use jetwake::node::{InvariantViolation, Node, Wake};
 use jetwake::raft::{Health, Status};
 use jetwake::time::Time;
@@ -54,7 +55,9 @@ impl Numbers {
 /// A [`Node`] with global group ids. Its methods correspond to the node's.
 #[derive(Debug)]
 pub struct Member {
-    node: Node,
+    pub(crate) node: Node,
+    /// The names of its groups, by their local ids.
+    pub(crate) names: Names,
     numbers: Numbers,
     /// The number of configured groups, whose ids are the same on every node.
     fixed: u32,
@@ -67,10 +70,17 @@ pub struct Member {
 impl Member {
     pub fn new(node: Node, numbers: Numbers) -> Self {
         let fixed = node.config().groups.len() as u32;
-        Self { node, numbers, fixed, opened: Vec::new(), own: BTreeMap::new() }
+        Self {
+            names: Names::new(&node),
+            node,
+            numbers,
+            fixed,
+            opened: Vec::new(),
+            own: BTreeMap::new(),
+        }
     }
 
-    fn own(&self, group: GroupId) -> GroupId {
+    pub(crate) fn own(&self, group: GroupId) -> GroupId {
         if group.0 < self.fixed { group } else { self.own.get(&group).copied().unwrap_or(UNUSED) }
     }
 
@@ -91,6 +101,9 @@ impl Member {
         {
             *group = self.own(*group);
         }
+        if let Event::ServersNamed(servers) = &event {
+            self.names.add_servers(servers);
+        }
         self.node.handle(now, event);
     }
 
@@ -100,6 +113,9 @@ impl Member {
             let number = self.numbers.of(name);
             self.opened.push(number);
             self.own.insert(number, *group);
+            self.names.opened(&self.node, *group, name);
+        } else if let Command::CloseGroup(group) = command {
+            self.names.closed(group);
         }
         let group = match &mut command {
             Command::Write { group, .. }

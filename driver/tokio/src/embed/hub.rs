@@ -7,6 +7,7 @@ use jetwake::command::{Command, Outcome, Relayed, Report, RequestError};
 use jetwake::event::{Address, Event, Query, Request, Routed, Task};
 use jetwake::ids::{GroupId, Index, PeerId, RequestId};
 use jetwake::node::Node;
+use jetwake::node::names::Names;
 use jetwake::time::Time;
 use tokio::sync::mpsc;
 
@@ -23,9 +24,6 @@ use crate::client::META_GROUP;
 const MAX_CALLS: usize = 4096;
 /// An upper limit on the bytes that a record adds to an entry.
 const FRAMING: u64 = 8;
-
-/// Returns a server's name.
-pub(super) type ServerName<'a> = &'a dyn Fn(PeerId) -> String;
 
 /// A call of a handle.
 pub(crate) struct Call {
@@ -127,7 +125,7 @@ impl Hub {
         &mut self,
         node: &Node,
         now: Time,
-        server: ServerName<'_>,
+        names: &Names,
         events: &mut Vec<Event>,
     ) {
         while self.taken.len() < MAX_CALLS
@@ -180,7 +178,7 @@ impl Hub {
                     && self.machines.failure(*group).is_none()
             });
             let Some(group) = led.filter(|_| joins(&call)) else {
-                events.extend(self.begin((node, server), (id, until), replica, call));
+                events.extend(self.begin((node, names), (id, until), replica, call));
                 continue;
             };
             let most = max_entries.min(calls.len() + 1);
@@ -208,7 +206,7 @@ impl Hub {
     /// Answers a call, or returns the event whose result it waits for.
     fn begin(
         &mut self,
-        (node, server): (&Node, ServerName<'_>),
+        (node, names): (&Node, &Names),
         (id, until): (RequestId, Time),
         replica: Option<GroupId>,
         Call { to, action, done }: Call,
@@ -238,7 +236,7 @@ impl Hub {
                 self.pulls.extend(matches!(*task, Task::Pull { .. }).then_some(id));
                 return Some(Event::Relay { id, to: Arc::unwrap_or_clone(to), task: *task });
             }
-            (_, None, _) => Err(no_replica(node, &to, server)),
+            (_, None, _) => Err(no_replica(node, &to, names)),
             (Action::Propose { .. } | Action::Read { .. }, _, Some(why)) => {
                 Err(HandleError::Failed(why))
             }
@@ -273,13 +271,13 @@ impl Hub {
             }
             (Action::Inspect(inspect), ..) => Ok(inspect(node)),
             (Action::Members, Some(group), _) => {
-                Ok(Box::new(sorted(node.status(group)?.members, server)))
+                Ok(Box::new(sorted(node.status(group)?.members, names)))
             }
             (Action::WatchLeader, Some(group), _) => {
-                Ok(Box::new(self.watchers.leader(node, group, server)?))
+                Ok(Box::new(self.watchers.leader(node, group, names)?))
             }
             (Action::Watch, Some(group), _) => Ok(Box::new(
-                self.watchers.status(group, status(node, &self.machines, group, server)?),
+                self.watchers.status(group, status(node, &self.machines, group, names)?),
             )),
         };
         let _ = done.send(result.map(|value| (Index::ZERO, value)));
@@ -291,15 +289,15 @@ impl Hub {
         &mut self,
         node: &Node,
         command: Command,
-        server: ServerName<'_>,
+        names: &Names,
     ) -> Option<Command> {
         match command {
             Command::Outcome { id, group, outcome } => {
-                self.decided((node, server), id, group, outcome)
+                self.decided((node, names), id, group, outcome)
             }
             Command::Relayed { id, result } => {
                 let result = result.map(|it| Box::new(Remote(it)) as Value);
-                self.machines.waiters.finish(id, result.map_err(|error| named(error, server)));
+                self.machines.waiters.finish(id, result.map_err(|error| named(error, names)));
             }
             Command::Report { group: Some(group), report: Report::ForeignState(why) } => {
                 self.machines.fail(group, why)
@@ -320,7 +318,7 @@ impl Hub {
 
     fn decided(
         &mut self,
-        (node, server): (&Node, ServerName<'_>),
+        (node, names): (&Node, &Names),
         id: RequestId,
         group: GroupId,
         outcome: Outcome,
@@ -345,16 +343,16 @@ impl Hub {
             }
             (_, outcome) => {
                 let result = outcome.map(|it| Box::new(Remote(Relayed::Done(it))) as Value);
-                machines.waiters.finish(id, result.map_err(|error| named(error, server)));
+                machines.waiters.finish(id, result.map_err(|error| named(error, names)));
             }
         }
     }
 
     /// Returns the next event for the node. Call it once that has no command left.
-    pub(crate) fn poll(&mut self, node: &Node, server: ServerName<'_>) -> Option<Event> {
+    pub(crate) fn poll(&mut self, node: &Node, names: &Names) -> Option<Event> {
         for id in std::mem::take(&mut self.looked_up) {
             if let Some(Waiter::Lookup(call, until)) = self.machines.waiters.take(id) {
-                let event = self.begin((node, server), (id, until), node.replica(&call.to), *call);
+                let event = self.begin((node, names), (id, until), node.replica(&call.to), *call);
                 self.machines.events.extend(event);
             }
         }
@@ -362,9 +360,9 @@ impl Hub {
     }
 
     /// Ends the calls that are overdue, and passes changes to the watchers.
-    pub(crate) fn end_turn(&mut self, node: &Node, now: Time, server: ServerName<'_>) {
+    pub(crate) fn end_turn(&mut self, node: &Node, now: Time, names: &Names) {
         self.machines.waiters.expire(now);
-        self.watchers.update(node, &self.machines, server);
+        self.watchers.update(node, &self.machines, names);
     }
 
     /// Ends all calls, and closes the state machines.
@@ -377,14 +375,16 @@ impl Hub {
     }
 }
 
-fn no_replica(node: &Node, address: &Address, server: ServerName<'_>) -> HandleError {
-    let elsewhere = |servers| HandleError::NoReplica { servers: sorted(servers, server) };
+fn no_replica(node: &Node, address: &Address, names: &Names) -> HandleError {
+    let elsewhere = |servers| HandleError::NoReplica { servers: sorted(servers, names) };
     node.servers_of(address).map_or_else(HandleError::Refused, elsewhere)
 }
 
-fn named(error: RequestError, server: ServerName<'_>) -> HandleError {
+fn named(error: RequestError, names: &Names) -> HandleError {
     match error {
-        RequestError::NotLeader { leader } => HandleError::NotLeader { leader: leader.map(server) },
+        RequestError::NotLeader { leader } => {
+            HandleError::NotLeader { leader: leader.map(|id| names.server(id)) }
+        }
         RequestError::Refused(error) => HandleError::Refused(error),
         _ => HandleError::Unknown,
     }

@@ -87,21 +87,18 @@ fn decode(mut message: Bytes) -> Option<PeerMessage> {
 pub(crate) struct OwnNetwork {
     pub(crate) network: Box<dyn Network>,
     pub(crate) inbound: Option<mpsc::Receiver<Inbound>>,
-    pub(crate) peers: BTreeMap<PeerId, String>,
 }
 
 impl OwnNetwork {
     pub(super) fn new(network: impl Network) -> (Self, NetworkInput) {
         let (input, inbound) = mpsc::channel(MAX_QUEUED);
         let network = Box::new(network);
-        (
-            Self { network, inbound: Some(inbound), peers: BTreeMap::new() },
-            NetworkInput { input, known: Arc::default() },
-        )
+        (Self { network, inbound: Some(inbound) }, NetworkInput { input, known: Arc::default() })
     }
 
     pub(crate) fn send(
         &mut self,
+        peers: &BTreeMap<PeerId, String>,
         to: &Destination,
         subject: &Subject,
         reply: Option<&Subject>,
@@ -117,7 +114,7 @@ impl OwnNetwork {
         }
         message.put_slice(payload);
         let message = Bytes::from(message);
-        for (peer, name) in &self.peers {
+        for (peer, name) in peers {
             if !matches!(to, Destination::Peers(peers) if !peers.contains(peer)) {
                 self.network.send(name, message.clone());
             }

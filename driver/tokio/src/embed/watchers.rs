@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use jetwake::command::Leadership;
 use jetwake::ids::{GroupId, PeerId};
 use jetwake::node::Node;
+use jetwake::node::names::Names;
 use tokio::sync::watch;
 
-use super::hub::ServerName;
 use super::machines::Machines;
 use super::{GroupStatus, Leader};
 
@@ -22,10 +22,10 @@ impl Watchers {
         &mut self,
         node: &Node,
         group: GroupId,
-        server: ServerName<'_>,
+        names: &Names,
     ) -> Option<watch::Receiver<Leader>> {
         let leadership = node.leadership(group)?;
-        let new = || (leadership, watch::Sender::new(leader(leadership, server)));
+        let new = || (leadership, watch::Sender::new(leader(leadership, names)));
         Some(self.leaders.entry(group).or_insert_with(new).1.subscribe())
     }
 
@@ -37,45 +37,45 @@ impl Watchers {
         self.statuses.entry(group).or_insert_with(|| watch::Sender::new(status)).subscribe()
     }
 
-    pub(super) fn update(&mut self, node: &Node, machines: &Machines, server: ServerName<'_>) {
+    pub(super) fn update(&mut self, node: &Node, machines: &Machines, names: &Names) {
         self.leaders.retain(|group, (sent, sender)| {
             let Some(leadership) = node.leadership(*group) else { return false };
             if std::mem::replace(sent, leadership) != leadership {
-                sender.send_replace(leader(leadership, server));
+                sender.send_replace(leader(leadership, names));
             }
             !sender.is_closed()
         });
         self.statuses.retain(|group, sender| {
-            let Some(status) = status(node, machines, *group, server) else { return false };
+            let Some(status) = status(node, machines, *group, names) else { return false };
             sender.send_if_modified(|sent| std::mem::replace(sent, status) != *sent);
             !sender.is_closed()
         });
     }
 }
 
-fn leader(leadership: Leadership, server: ServerName<'_>) -> Leader {
+fn leader(leadership: Leadership, names: &Names) -> Leader {
     let Leadership { term, leader, takes_proposals, .. } = leadership;
-    Leader { name: leader.map(server), term, takes_proposals }
+    Leader { name: leader.map(|id| names.server(id)), term, takes_proposals }
 }
 
-pub(super) fn sorted(peers: Vec<PeerId>, server: ServerName<'_>) -> Vec<String> {
-    let mut names: Vec<_> = peers.into_iter().map(server).collect();
-    names.sort();
-    names
+pub(super) fn sorted(peers: Vec<PeerId>, names: &Names) -> Vec<String> {
+    let mut sorted: Vec<_> = peers.into_iter().map(|id| names.server(id)).collect();
+    sorted.sort();
+    sorted
 }
 
 pub(super) fn status(
     node: &Node,
     machines: &Machines,
     group: GroupId,
-    server: ServerName<'_>,
+    names: &Names,
 ) -> Option<GroupStatus> {
     let status = node.status(group)?;
     Some(GroupStatus {
         role: status.role,
-        leader: leader(node.leadership(group)?, server),
-        members: sorted(status.members, server),
-        learners: sorted(status.learners, server),
+        leader: leader(node.leadership(group)?, names),
+        members: sorted(status.members, names),
+        learners: sorted(status.learners, names),
         commit: status.commit,
         applied: status.machine_applied,
         keeps_up: node.keeps_up(group),

@@ -53,6 +53,7 @@ impl Cluster {
         }
         self.coverage.count("starts");
         self.log(machine, None, |_| Kind::Started);
+        self.addresses.start(machine);
         self.start_engine(machine);
         self.start_driver(machine);
         self.start_leaf(machine);

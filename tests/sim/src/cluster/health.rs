@@ -37,7 +37,10 @@ impl Cluster {
         let Some(&group) = self.dice.pick(&groups).filter(|_| is_due) else { return };
         let Some(victim) = self.leader(group) else { return };
         match self.dice.below(3) {
-            0 => self.deliver(victim, Event::LameDuck),
+            0 => {
+                self.deliver(victim, Event::LameDuck);
+                self.probe_lame_duck(victim);
+            }
             1 => self.deliver(victim, Event::DiskFull(true)),
             _ => {
                 // A disk is judged only by the commands that it gets, and a new term is a write.

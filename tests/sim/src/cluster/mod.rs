@@ -4,6 +4,7 @@
 //! Invariant: all randomness comes from one seed, and everything happens in one order. Two clusters
 //! with the same seed and the same calls behave identically, byte for byte.
 
+mod addresses;
 pub(crate) mod application;
 mod assigned;
 mod bounded;
@@ -19,6 +20,7 @@ mod leaves;
 mod left_behind;
 mod losses;
 mod perform;
+mod probes;
 mod promises;
 mod reader;
 mod relayed;
@@ -97,6 +99,7 @@ pub struct Cluster {
     incarnations: Vec<u32>,
     disks: Vec<Disk>,
     network: Network,
+    addresses: addresses::Exchange,
     clients: Vec<Client>,
     histories: Vec<History>,
     losses: Vec<losses::Losses>,
@@ -256,6 +259,7 @@ impl Cluster {
             processes,
             disks,
             network,
+            addresses: addresses::Exchange::new(seed, machines),
             clients: Vec::new(),
             histories: histories(&setup),
             losses: setup.groups.iter().map(|_| losses::Losses::default()).collect(),
@@ -553,6 +557,11 @@ impl Cluster {
         let before = self.progress(&node);
         // A sole replica drops all messages of a corrupt block at once.
         let work = (!matches!(event, Event::MessagesLost { .. })).then(|| node.work());
+        if let Event::Connected(peer) = event
+            && let Some(to) = self.machine_of(peer)
+        {
+            self.addresses.connect(machine, to);
+        }
         node.handle(shown, event);
         self.log_commits(machine, &node, &before);
         self.follow_assigned(machine, &node);
@@ -564,6 +573,11 @@ impl Cluster {
         self.follow_promises(machine, &node);
         self.log_ended_catchups(machine, &node, &before);
         if lives {
+            match self.addresses.turn(machine, node.applied(GroupId(0)).unwrap_or_default()) {
+                Ok(true) => self.coverage.count("addresses learned from a peer"),
+                Ok(false) => {}
+                Err(what) => self.violate(addresses::RULE, what),
+            }
             let slack = self.dice.duration(&(Duration::ZERO..self.setup.slack));
             let process = &mut self.processes[machine.0];
             process.note_deadline(self.now, node.deadline(), slack);
@@ -579,10 +593,13 @@ impl Cluster {
         }
     }
 
-    /// Checks a node's invariants, status and catchup budget.
+    /// Checks a node's invariants, names, status and catchup budget.
     fn check_node(&mut self, machine: Machine, node: &Member) {
         if let Err(unsound) = node.check_invariants() {
             self.violate(SOUND, format!("{machine}: {unsound}"));
+        }
+        if !node.names.groups().map(|(id, _)| id).eq(node.node.groups()) {
+            self.violate(probes::NAMES, format!("{machine} names other groups than it has open"));
         }
         for group in self.groups() {
             if let Some(status) = node.status(group) {

@@ -212,6 +212,7 @@ impl Cluster {
             cluster.groups().all(repaired_and_healthy)
         });
         if self.violations.is_empty() {
+            self.probe_servers();
             self.check_responses();
             self.check_end();
         }

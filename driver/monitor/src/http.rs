@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jetwake_net::transport::Count;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -16,11 +17,10 @@ use super::inspector::PROBE_TIMEOUT;
 use super::metrics::Scrape;
 use super::{Fsyncs, Inspector, Purpose};
 use crate::LOG;
-use crate::transport::Count;
 
 /// Maximum number of open connections. One more closes the oldest, so that idle connections cannot
 /// lock out a health check.
-pub(super) const MAX_CONNECTIONS: usize = 32;
+pub(crate) const MAX_CONNECTIONS: usize = 32;
 /// Maximum size of a request's line and headers, in bytes.
 const MAX_HEAD_BYTES: usize = 8192;
 /// Maximum number of a request's headers.
@@ -72,7 +72,7 @@ struct Server {
 }
 
 /// Serves connections until it is cancelled.
-pub(super) async fn serve(
+pub(crate) async fn serve(
     listener: TcpListener,
     inspector: Inspector,
     dir: PathBuf,
@@ -166,11 +166,12 @@ impl Server {
         let sample = self.inspector.sample(Purpose::Metrics).await?;
         let walk = async {
             let dir = Arc::clone(&self.dir).lock_owned().await;
-            tokio::task::spawn_blocking(move || crate::disk::usage(&dir)).await.ok()
+            tokio::task::spawn_blocking(move || jetwake_disk::usage(&dir)).await.ok()
         };
         // The other metrics matter most when the disk hangs.
         let disk = timeout(PROBE_TIMEOUT, walk).await.ok().flatten();
-        let (fsyncs, http_dropped) = (self.fsyncs.clone(), self.dropped.get());
+        // A copy, so that the disk does not wait for the encoder.
+        let (fsyncs, http_dropped) = (self.fsyncs.lock().clone(), self.dropped.get());
         let listener =
             self.inspector.about.pages.as_ref().and_then(|pages| pages("varz", &Value::Null));
         let body = Scrape { sample, listener, disk, fsyncs, http_dropped }.into_text();
@@ -204,10 +205,10 @@ mod tests {
     use jetwake::config::Config;
     use jetwake::ids::{GroupId, GroupName, Index};
     use jetwake::node::Node;
-    use jetwake::raft::Health;
+    use jetwake::node::health::GroupHealth;
     use tokio::sync::mpsc;
 
-    use super::super::{About, GroupSample, Probe, Sample};
+    use super::super::{About, Probe, Sample};
     use super::*;
 
     /// Starts a server. The test plays the event loop through the receiver.
@@ -271,19 +272,19 @@ mod tests {
         let (address, mut probes) = start().await;
         tokio::spawn(async move {
             for round in 0.. {
-                let Some(probe) = probes.recv().await else { break };
+                let Some((_, reply)) = probes.recv().await else { break };
                 let group = |id, name: &str, applied| {
                     let mut status = status.clone();
                     status.commit = Index::new(round + 3);
                     status.machine_applied = Index::new(applied);
-                    let (name, health) = (name.to_owned(), Health::Applying { left: 3 });
-                    let (problem, (info, commits)) = (Some("behind".into()), Default::default());
-                    let (id, has_metrics) = (GroupId(id), true);
-                    GroupSample { id, name, has_metrics, status, health, problem, info, commits }
+                    let (name, problem) = (name.to_owned(), Some("behind".into()));
+                    let (id, has_metrics, is_applying) = (GroupId(id), true, true);
+                    GroupHealth { id, name, has_metrics, status, is_applying, problem }
                 };
                 let groups = vec![group(0, "busy", round), group(1, "stuck\"\n", 0)];
-                let sample = Sample { groups, ..Sample::default() };
-                probe.reply.send(sample).unwrap();
+                let mut sample = Sample::default();
+                sample.health.groups = groups;
+                reply.send(sample).unwrap();
             }
         });
         let health = ask(address, "GET /healthz HTTP/1.1").await;

@@ -5,18 +5,18 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use humantime::format_rfc3339_nanos;
+use jetwake_net::transport::nats::NatsAccess;
+use jetwake_net::transport::{Transport, TransportError};
 use serde_json::{Value, json};
 
 use super::{About, Inspector};
-use crate::transport::nats::NatsAccess;
-use crate::transport::{Transport, TransportError};
 
 /// The version of nats-server whose responses these are. The tools enable features by it.
 const VERSION: &str = "2.15.3";
 /// The capabilities in a response: JetStream, and binary stream snapshots.
 const FLAGS: u64 = 3;
 
-pub(super) fn now() -> SystemTime {
+pub(crate) fn now() -> SystemTime {
     UNIX_EPOCH + UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
@@ -39,7 +39,7 @@ impl About {
 
 impl Inspector {
     /// Connects to a NATS server's system account, and answers its monitoring requests.
-    pub(crate) async fn serve_system_account(
+    pub async fn serve_system_account(
         self,
         transport: &mut Transport,
         access: NatsAccess,
@@ -115,7 +115,7 @@ impl Inspector {
 
 /// Adds the process's resident memory, and its mean use of a processor in percent. Both are zero
 /// on a system without `/proc`.
-pub(super) fn add_process(page: &mut Value, uptime: Duration) {
+pub(crate) fn add_process(page: &mut Value, uptime: Duration) {
     let read =
         |file: &str| std::fs::read_to_string(format!("/proc/self/{file}")).unwrap_or_default();
     let (status, stat) = (read("status"), read("stat"));

@@ -3,10 +3,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use jetwake::command::Role;
+use jetwake::ids::{ByteCount, GroupId, PeerId};
+use jetwake::node::names::{Kind, Names};
+use jetwake::node::{Node, health};
 use jetwake::wire::{API_LEVEL, GoTime};
 use serde_json::{Value, json};
 
-use super::{About, Kind};
+use super::{About, Sample};
 
 /// The name of the global account.
 const GLOBAL: &str = "$G";
@@ -14,30 +18,31 @@ const GLOBAL: &str = "$G";
 /// The state of a node's JetStream.
 #[derive(Debug, Default)]
 pub(crate) struct JetStreamSample {
-    pub(crate) replicas: Vec<Replica>,
+    replicas: Vec<Replica>,
     /// The names of the further accounts.
-    pub(crate) accounts: Vec<String>,
-    pub(crate) domain: String,
-    pub(crate) max_memory: u64,
-    pub(crate) max_storage: u64,
-    pub(crate) api_requests: u64,
-    pub(crate) api_errors: u64,
+    accounts: Vec<String>,
+    domain: String,
+    max_memory: u64,
+    max_storage: u64,
+    api_requests: u64,
+    api_errors: u64,
 }
 
 /// The node's replica of a stream, a consumer or the meta group.
 #[derive(Debug)]
-pub(crate) struct Replica {
-    pub(crate) kind: Kind,
+struct Replica {
+    id: GroupId,
+    kind: Kind,
     /// `STREAM` or `STREAM.CONSUMER`, after `ACCOUNT/` outside the global account.
-    pub(crate) name: String,
-    pub(crate) leads: bool,
+    name: String,
+    leads: bool,
     /// The name of this node.
-    pub(crate) server: String,
+    server: String,
     /// The time at which a client created the stream or consumer.
-    pub(crate) created: Option<GoTime>,
-    pub(crate) members: usize,
+    created: Option<GoTime>,
+    members: usize,
     /// The answer to `Request::Info`, or empty if it was not asked for.
-    pub(crate) info: Bytes,
+    info: Bytes,
 }
 
 impl Replica {
@@ -57,7 +62,7 @@ impl Replica {
             let members = info["jetwake"]["members"].as_array().into_iter().flatten();
             let others = members.filter_map(Value::as_str).filter(|name| *name != self.server);
             let describe = |name| {
-                let peer = jetwake::ids::PeerId::from_name(name).to_string();
+                let peer = PeerId::from_name(name).to_string();
                 json!({ "name": name, "current": info["cluster"]["leader"] == name, "active": 0, "peer": peer })
             };
             info["cluster"]["replicas"] = others.map(describe).collect();
@@ -72,7 +77,7 @@ impl Replica {
 }
 
 /// Whether one of these options is on. Over HTTP, the values are text.
-pub(super) fn is_set(options: &Value, names: &[&str]) -> bool {
+pub(crate) fn is_set(options: &Value, names: &[&str]) -> bool {
     names.iter().map(|name| &options[name]).any(|it| *it == true || *it == "true" || *it == "1")
 }
 
@@ -81,6 +86,35 @@ fn sum<'a>(streams: impl IntoIterator<Item = &'a Value>, pointer: &str) -> u64 {
 }
 
 impl JetStreamSample {
+    /// Describes all replicas, without their infos.
+    pub(crate) fn new(node: &Node, names: &Names, accounts: Vec<String>) -> Self {
+        let replicas = names.groups().filter_map(|(id, named)| {
+            let (status, created) = (node.status(id)?, health::created(node, id));
+            let (leads, members) = (status.role == Some(Role::Leader), status.members.len());
+            let (kind, name, server) = (named.kind, named.name.clone(), node.config().name.clone());
+            Some(Replica { id, kind, name, leads, server, created, members, info: Bytes::new() })
+        });
+        let (server, counters) = (node.options().server.as_ref(), node.client_counters());
+        let signed = |bytes: ByteCount| bytes.get().min(i64::MAX as u64);
+        Self {
+            replicas: replicas.collect(),
+            accounts,
+            domain: node.config().domain.clone(),
+            max_memory: server.map_or(0, |server| signed(server.memory)),
+            max_storage: server.map_or(0, |server| signed(server.disk)),
+            api_requests: counters.api_requests,
+            api_errors: counters.api_errors,
+        }
+    }
+
+    pub(crate) fn with_infos(Sample { mut jetstream, mut infos, .. }: Sample) -> Self {
+        jetstream
+            .replicas
+            .iter_mut()
+            .for_each(|it| it.info = infos.remove(&it.id).unwrap_or_default());
+        jetstream
+    }
+
     fn of(&self, kind: Kind) -> impl Iterator<Item = &Replica> {
         self.replicas.iter().filter(move |replica| replica.kind == kind)
     }
@@ -112,9 +146,7 @@ impl JetStreamSample {
             return Value::Null;
         };
         let cluster = &meta.info()["cluster"];
-        let peer = cluster["leader"]
-            .as_str()
-            .map(|name| jetwake::ids::PeerId::from_name(name).to_string());
+        let peer = cluster["leader"].as_str().map(|name| PeerId::from_name(name).to_string());
         json!({
             "name": about.cluster, "leader": cluster["leader"], "peer": peer,
             "replicas": cluster["replicas"],
@@ -122,12 +154,12 @@ impl JetStreamSample {
         })
     }
 
-    pub(super) fn varz(&self, about: &About) -> Value {
+    pub(crate) fn varz(&self, about: &About) -> Value {
         let streams: Vec<_> = self.of(Kind::Stream).map(Replica::info).collect();
         json!({ "config": self.config(about), "stats": self.stats(&streams), "meta": self.meta(about) })
     }
 
-    pub(super) fn jsz(&self, about: &About, options: &Value) -> Value {
+    pub(crate) fn jsz(&self, about: &About, options: &Value) -> Value {
         let streams: Vec<_> = self.of(Kind::Stream).map(Replica::info).collect();
         let led = |kind| self.of(kind).filter(|replica| replica.leads).count();
         let mut page = json!({

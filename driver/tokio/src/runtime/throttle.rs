@@ -11,7 +11,7 @@ const WINDOW: Duration = Duration::from_secs(1);
 
 /// Counts the lines logged in the current window, and those suppressed since the last logged one.
 #[derive(Debug, Default)]
-pub(crate) struct LogThrottle {
+pub(super) struct LogThrottle {
     since: Time,
     logged: u32,
     suppressed: u64,
@@ -20,7 +20,7 @@ pub(crate) struct LogThrottle {
 impl LogThrottle {
     /// Decides whether to log a line. Returns the number of lines suppressed since the last logged
     /// one, or `None` if this line is suppressed too.
-    pub(crate) fn admit(&mut self, now: Time) -> Option<u64> {
+    pub(super) fn admit(&mut self, now: Time) -> Option<u64> {
         if now.since(self.since) >= WINDOW {
             (self.since, self.logged) = (now, 0);
         }

@@ -3,27 +3,30 @@
 use std::fmt::{Display, Write};
 
 use jetwake::command::Role;
+use jetwake::node::health::GroupHealth;
+use jetwake::node::names::Kind;
 use jetwake::raft::{Catchup, Gap};
+use jetwake_disk::Usage;
+use jetwake_net::transport::Counters;
 use serde_json::Value;
 
-use super::{Fsyncs, GroupSample, Kind, Latencies, Sample};
-use crate::disk::Usage;
-use crate::transport::Counters;
+use super::{Latencies, Sample};
 
 /// The values of one scrape.
 #[derive(Debug)]
-pub(super) struct Scrape {
-    pub(super) sample: Sample,
+pub(crate) struct Scrape {
+    pub(crate) sample: Sample,
     /// The `/varz` of the process's own listener for NATS clients, if it has one.
-    pub(super) listener: Option<Value>,
+    pub(crate) listener: Option<Value>,
     /// None if the directory walk timed out.
-    pub(super) disk: Option<Usage>,
-    pub(super) fsyncs: Fsyncs,
-    pub(super) http_dropped: u64,
+    pub(crate) disk: Option<Usage>,
+    /// Of the log and the store.
+    pub(crate) fsyncs: [Latencies; 2],
+    pub(crate) http_dropped: u64,
 }
 
 /// The name, help text and value of a gauge that each stream has.
-type StreamGauge = (&'static str, &'static str, fn(&GroupSample, &Value) -> Option<u64>);
+type StreamGauge = (&'static str, &'static str, fn(&GroupHealth, &Value) -> Option<u64>);
 
 const STREAM_GAUGES: [StreamGauge; 14] = [
     ("healthy", "1 if /healthz finds the stream healthy.", |group, _| {
@@ -79,7 +82,7 @@ const LISTENER_COUNTERS: [(&str, &str); 3] = [
 ];
 
 impl Scrape {
-    pub(super) fn into_text(self) -> String {
+    pub(crate) fn into_text(self) -> String {
         let mut out = Families(String::new());
         let version = [([("version", env!("CARGO_PKG_VERSION"))], 1)];
         out.gauge("build_info", "Always 1.", version);
@@ -98,10 +101,11 @@ impl Scrape {
     }
 
     fn streams(&self, out: &mut Families) {
-        let parse = |group: &GroupSample| serde_json::from_slice(&group.info).unwrap_or_default();
-        let infos: Vec<Value> = self.sample.groups.iter().map(parse).collect();
-        let groups =
-            || self.sample.groups.iter().zip(&infos).filter(|(group, _)| group.has_metrics);
+        let Sample { health, infos, commits, .. } = &self.sample;
+        let parse = |id| serde_json::from_slice(infos.get(&id)?).ok();
+        let infos: Vec<Value> =
+            health.groups.iter().map(|it| parse(it.id).unwrap_or_default()).collect();
+        let groups = || health.groups.iter().zip(&infos).filter(|(group, _)| group.has_metrics);
         for (name, help, value) in STREAM_GAUGES {
             let rows = groups().filter_map(|(group, info)| {
                 Some(([("stream", &*group.name)], value(group, info)?))
@@ -141,13 +145,16 @@ impl Scrape {
         let remaining = catchups.map(|(labels, (_, remaining))| (labels, remaining));
         out.gauge("catchup_remaining", "Still missing in the running catchup.", remaining);
 
-        let commits = groups().map(|(group, _)| ([("stream", &*group.name)], &group.commits));
+        let none = Latencies::default();
+        let commits =
+            groups().map(|(it, _)| ([("stream", &*it.name)], commits.get(&it.id).unwrap_or(&none)));
         out.histogram("commit_latency_seconds", "Time from a publish to its ack.", commits);
     }
 
     fn consumers(&self, out: &mut Families) {
+        let backlogs = &self.sample.health.backlogs;
         let rows = |value: fn(&jetwake::consumer::Backlog) -> u64| {
-            self.sample.backlogs.iter().map(move |(name, it)| ([("consumer", &**name)], value(it)))
+            backlogs.iter().map(move |(name, it)| ([("consumer", &**name)], value(it)))
         };
         out.gauge("deferred_messages", "Messages that wait for their key.", rows(|it| it.deferred));
         out.gauge("letters_waiting", "Dead letters not yet stored.", rows(|it| it.letters_waiting));
@@ -156,14 +163,10 @@ impl Scrape {
     }
 
     fn totals(&self, out: &mut Families) {
-        let label = |kind| match kind {
-            Kind::Stream => [("kind", "stream")],
-            Kind::Consumer => [("kind", "consumer")],
-            Kind::Meta => [("kind", "meta")],
-            Kind::Other => [("kind", "other")],
-        };
-        let totals = [Kind::Stream, Kind::Consumer, Kind::Meta]
-            .map(|kind| (label(kind), self.sample.totals.get(&kind).copied().unwrap_or_default()));
+        let health = &self.sample.health;
+        let totals = [("stream", Kind::Stream), ("consumer", Kind::Consumer), ("meta", Kind::Meta)];
+        let of = |kind| health.totals.get(&kind).copied().unwrap_or_default();
+        let totals = totals.map(|(name, kind)| ([("kind", name)], of(kind)));
         let replicas = totals.map(|(label, totals)| (label, totals.replicas));
         out.gauge("replicas", "Replicas on this node.", replicas);
         let led = totals.map(|(label, totals)| (label, totals.led));
@@ -173,16 +176,15 @@ impl Scrape {
         let catchups = [([], self.sample.catchup_bytes)];
         out.gauge("catchup_bytes", "Unacknowledged bytes of served stream catchups.", catchups);
         let assigned = [
-            (label(Kind::Stream), self.sample.assigned_streams),
-            (label(Kind::Consumer), self.sample.assigned_consumers),
+            ([("kind", "stream")], health.assigned_streams),
+            ([("kind", "consumer")], health.assigned_consumers),
         ];
         out.gauge("meta_assignments", "Streams or consumers that clients have created.", assigned);
     }
 
     fn disk(&self, out: &mut Families) {
-        // Copies, so that the disk threads do not wait for the encoder.
-        let (log, store) = (self.fsyncs.log.lock().clone(), self.fsyncs.store.lock().clone());
-        let fsyncs = [([("database", "log")], &log), ([("database", "store")], &store)];
+        let [log, store] = &self.fsyncs;
+        let fsyncs = [([("database", "log")], log), ([("database", "store")], store)];
         out.histogram("fsync_latency_seconds", "Duration of a database's fsync.", fsyncs);
         let parts = self.disk.iter().flat_map(|usage| usage.parts);
         let parts = parts.map(|(part, bytes)| ([("part", part)], bytes));

@@ -5,19 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime};
 
-use jetwake::raft::Health;
+use jetwake_net::text::printable;
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::jetstream::is_set;
+use super::jetstream::{JetStreamSample, is_set};
 use super::system::{add_process, now};
-use super::{GroupSample, Probe, Purpose, Sample};
-use crate::settings::ServerConfig;
-use crate::text::printable;
+use super::{Probe, Purpose, Sample};
 
 /// Time for the event loop to answer a probe.
-pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum time between two probes. It limits the load that HTTP clients can put on the loop.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of further probes, `APPLY_WAIT` apart, within which a group must apply its backlog.
@@ -50,44 +48,27 @@ pub struct About {
     pub pages: Option<Pages>,
 }
 
-impl About {
-    pub(crate) fn node(server: &ServerConfig) -> Self {
-        let settings = &server.settings;
-        let host = settings.listen.rsplit_once(':').map_or("", |(host, _)| host).into();
-        let domain = server.service().and_then(|it| it.access.domain).unwrap_or_default();
-        let tags = server.jetstream.iter().flat_map(|it| it.tags.clone()).collect();
-        let (name, cluster) = (settings.name.clone(), settings.cluster.clone());
-        let store_dir = settings.dir.display().to_string();
-        Self { id: name.clone(), name, cluster, host, domain, tags, store_dir, ..Self::default() }
-    }
-}
-
 /// A handle that inspects a running node from any thread.
 #[derive(Clone)]
 pub struct Inspector {
     probes: mpsc::Sender<Probe>,
     /// The earliest time of the next probe.
     pace: Arc<Mutex<Instant>>,
-    pub(super) about: Arc<About>,
-    pub(super) started: SystemTime,
+    pub(crate) about: Arc<About>,
+    pub(crate) started: SystemTime,
     /// The number of responses to `$SYS` requests so far.
-    pub(super) responses: Arc<AtomicU64>,
+    pub(crate) responses: Arc<AtomicU64>,
 }
 
 impl Inspector {
-    pub(super) fn new(probes: mpsc::Sender<Probe>, about: About) -> Self {
+    pub(crate) fn new(probes: mpsc::Sender<Probe>, about: About) -> Self {
         let (pace, about) = (Arc::new(Mutex::new(Instant::now())), Arc::new(about));
         Self { probes, pace, about, started: now(), responses: Arc::default() }
     }
 
     /// Whether this node takes the proposals of all groups. Unlike the pages, this is not rate limited.
     pub async fn is_ready(&self) -> bool {
-        let sample = self.ask(Purpose::Health).await;
-        sample.is_ok_and(|sample| {
-            sample.groups.iter().all(|group| group.problem.is_none())
-                && sample.serving
-                    == sample.totals.values().map(|totals| totals.replicas).sum::<u64>()
-        })
+        self.ask(Purpose::Health).await.is_ok_and(|sample| sample.health.serves_all())
     }
 
     /// Makes the node hand over the leadership of every group that has another member.
@@ -112,8 +93,9 @@ impl Inspector {
             }
             "jsz" => {
                 let consumers = is_set(options, &["consumers", "consumer"]);
-                let sample = self.probe(Purpose::JetStream { consumers }).await;
-                sample.map(|sample| sample.jetstream.jsz(&self.about, options))
+                let purpose = if consumers { Purpose::Consumers } else { Purpose::Streams };
+                let sample = self.probe(purpose).await;
+                sample.map(|sample| JetStreamSample::with_infos(sample).jsz(&self.about, options))
             }
             "varz" => {
                 let About { id, name, .. } = &*self.about;
@@ -123,9 +105,9 @@ impl Inspector {
                 add_process(&mut varz, self.started.elapsed().unwrap_or_default());
                 // The rest of the page matters most when the node is stalled.
                 if !self.about.disabled
-                    && let Ok(sample) = self.probe(Purpose::JetStream { consumers: false }).await
+                    && let Ok(sample) = self.probe(Purpose::Streams).await
                 {
-                    varz["jetstream"] = sample.jetstream.varz(&self.about);
+                    varz["jetstream"] = JetStreamSample::with_infos(sample).varz(&self.about);
                 }
                 Ok(varz)
             }
@@ -143,50 +125,31 @@ impl Inspector {
             return Ok(());
         }
         if is_set(options, &["js-server-only"]) {
-            return self.probe(Purpose::Health).await?.unready.map_or(Ok(()), Err);
+            return self.probe(Purpose::Health).await?.health.unready.map_or(Ok(()), Err);
         }
         if !is_set(options, &["js-meta-only"]) {
             return self.check_health().await;
         }
-        let Sample { groups, unready, .. } = self.sample(Purpose::Health).await?;
-        let meta = groups.into_iter().find(|group| group.name == crate::client::META_GROUP);
-        meta.and_then(|meta| meta.problem).or(unready).map_or(Ok(()), Err)
+        let problem = self.sample(Purpose::Health).await?.health.meta_problem();
+        problem.map_or(Ok(()), |why| Err(printable(&why).into()))
     }
 
     /// Fails with one line for each problem of the node.
-    pub(super) async fn check_health(&self) -> Result<(), String> {
-        let line = |group: &GroupSample| {
-            Some(format!("{}: {}\n", printable(&group.name), group.problem.as_ref()?))
-        };
-        let Sample { groups, totals, problems, .. } = self.sample(Purpose::Health).await?;
-        let others = problems.iter().map(|problem| format!("{}\n", printable(problem)));
-        let mut lines: Vec<_> = others.chain(groups.iter().filter_map(line)).collect();
-        let unhealthy: u64 = totals.values().map(|totals| totals.unhealthy).sum();
-        if unhealthy > lines.len() as u64 {
-            lines.push(format!("{unhealthy} replicas are unhealthy in all\n"));
-        }
+    pub(crate) async fn check_health(&self) -> Result<(), String> {
+        let findings = self.sample(Purpose::Health).await?.health.findings();
+        let lines: Vec<_> = findings.iter().map(|it| format!("{}\n", printable(it))).collect();
         if lines.is_empty() { Ok(()) } else { Err(lines.concat()) }
     }
 
-    /// Samples the node. Under load a follower nearly always has committed records to apply, so a
-    /// group with such a backlog counts as healthy if it applies that backlog promptly.
-    pub(super) async fn sample(&self, purpose: Purpose) -> Result<Sample, String> {
-        let is_applying = |group: &GroupSample| matches!(group.health, Health::Applying { .. });
-        let undecided = |group: &GroupSample| is_applying(group) && group.problem.is_some();
+    /// Samples the node, and gives its groups a moment to apply their committed records.
+    pub(crate) async fn sample(&self, purpose: Purpose) -> Result<Sample, String> {
         let mut sample = self.probe(purpose).await?;
         for _ in 0..APPLY_PROBES {
-            if !sample.groups.iter().any(undecided) {
+            if !sample.health.groups.iter().any(|group| group.is_applying) {
                 break;
             }
             sleep(APPLY_WAIT).await;
-            let later = self.probe(Purpose::Health).await?.groups;
-            for group in sample.groups.iter_mut().filter(|group| is_applying(group)) {
-                // A group that is no longer sampled is healthy or closed.
-                let place = later.binary_search_by_key(&group.id, |later| later.id).ok();
-                if place.is_none_or(|at| later[at].status.machine_applied >= group.status.commit) {
-                    group.problem = None;
-                }
-            }
+            sample.health.revise(&self.probe(Purpose::Health).await?.health);
         }
         Ok(sample)
     }
@@ -202,7 +165,7 @@ impl Inspector {
     async fn ask(&self, purpose: Purpose) -> Result<Sample, String> {
         let (reply, sample) = oneshot::channel();
         let asked = async {
-            self.probes.send(Probe { purpose, reply }).await.ok()?;
+            self.probes.send((purpose, reply)).await.ok()?;
             sample.await.ok()
         };
         timeout(PROBE_TIMEOUT, asked).await.ok().flatten().ok_or_else(|| {

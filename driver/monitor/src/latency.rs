@@ -15,7 +15,7 @@ const BUCKETS: [u64; 16] = [
 pub(crate) struct Latencies {
     /// Not cumulative. The last count is for latencies above the last limit.
     counts: [u64; BUCKETS.len() + 1],
-    pub(super) total: Duration,
+    pub(crate) total: Duration,
 }
 
 impl Latencies {
@@ -25,24 +25,24 @@ impl Latencies {
         self.total = self.total.saturating_add(latency);
     }
 
-    pub(super) fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
     /// The limit of each bucket in seconds, as OpenMetrics writes it, and its cumulative count.
-    pub(super) fn buckets(&self) -> impl Iterator<Item = (String, u64)> {
+    pub(crate) fn buckets(&self) -> impl Iterator<Item = (String, u64)> {
         let limits = BUCKETS.iter().map(|micros| format!("{:?}", *micros as f64 / 1e6));
         let counts = (0..).map(|last| self.counts[..=last].iter().sum());
         limits.chain(["+Inf".into()]).zip(counts)
     }
 }
 
-/// A histogram that a disk thread updates and the HTTP server reads.
+/// The fsync latencies of the log and the store. The disk updates them, and the HTTP server reads them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SharedLatencies(Arc<Mutex<Latencies>>);
+pub(crate) struct Fsyncs(Arc<Mutex<[Latencies; 2]>>);
 
-impl SharedLatencies {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Latencies> {
+impl Fsyncs {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, [Latencies; 2]> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,0 +1,120 @@
+//! Health checks and Prometheus metrics over HTTP. Use them through the settings of `jetwake-tokio`.
+//!
+//! The server has its own thread, so it still answers while the event loop is stalled or the node
+//! is reading its disk. For each HTTP request it sends the loop a `Probe`, and the loop replies
+//! with a `Sample` between two iterations. Encoding and the directory walk happen outside the
+//! loop.
+
+mod commits;
+mod http;
+mod inspector;
+mod jetstream;
+mod latency;
+mod metrics;
+mod probe;
+mod system;
+
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
+use std::thread::JoinHandle;
+
+use jetwake_net::transport::TransportError;
+use tokio::sync::{mpsc, oneshot};
+
+pub use self::commits::Commits;
+pub use self::inspector::{About, Inspector, Pages};
+use self::latency::{Fsyncs, Latencies};
+pub use self::probe::{Probe, Purpose, Sample};
+
+/// The `tracing` target of this crate, under the name that log filters already use.
+const LOG: &str = "jetwake_driver::runtime";
+
+/// A running HTTP server. Dropping it closes the port.
+pub struct Monitor {
+    inspector: Inspector,
+    address: Option<SocketAddr>,
+    /// The requests that the event loop must answer.
+    pub probes: mpsc::Receiver<Probe>,
+    /// The statistics that the event loop keeps.
+    pub commits: Commits,
+    fsyncs: Fsyncs,
+    stop: Option<oneshot::Sender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Monitor {
+    /// Listens on `address` (`HOST:PORT`), if there is one, and reports the size of the data
+    /// directory `dir`. The endpoints answer 503 until a runtime has taken the monitor and runs.
+    ///
+    /// # Errors
+    /// [`TransportError::Listen`].
+    pub fn start(address: Option<&str>, dir: &Path, about: About) -> Result<Self, TransportError> {
+        let (sender, probes) = mpsc::channel(http::MAX_CONNECTIONS);
+        let (inspector, (commits, fsyncs, stop, thread)) =
+            (Inspector::new(sender, about), Default::default());
+        let mut monitor = Self { inspector, address: None, probes, commits, fsyncs, stop, thread };
+        if let Some(address) = address {
+            let failed = |why| TransportError::Listen { address: address.to_owned(), why };
+            let listener = TcpListener::bind(address).map_err(failed)?;
+            let bound = listener.local_addr().map_err(failed)?;
+            monitor.address = Some(bound);
+            monitor.serve(listener, dir).map_err(failed)?;
+            tracing::info!(target: LOG, "serving /healthz and /metrics on http://{bound}");
+        }
+        Ok(monitor)
+    }
+
+    /// The address of the HTTP server, if there is one.
+    pub const fn address(&self) -> Option<SocketAddr> {
+        self.address
+    }
+
+    /// A handle that asks the node what the HTTP server asks it.
+    pub fn inspector(&self) -> Inspector {
+        self.inspector.clone()
+    }
+
+    fn serve(&mut self, listener: TcpListener, dir: &Path) -> io::Result<()> {
+        let (stop, stopped) = oneshot::channel();
+        let (dir, shared, inspector) = (dir.to_owned(), self.fsyncs.clone(), self.inspector());
+        listener.set_nonblocking(true)?;
+        let run = move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let served = runtime.block_on(async {
+                let listener = tokio::net::TcpListener::from_std(listener)?;
+                tokio::select! {
+                    () = http::serve(listener, inspector, dir, shared) => {}
+                    _ = stopped => {}
+                }
+                Ok::<_, io::Error>(())
+            });
+            // A directory walk on a hung disk must not keep the node from stopping.
+            runtime.shutdown_background();
+            served
+        };
+        let thread = std::thread::Builder::new().name("monitor".into()).spawn(move || {
+            if let Err(error) = run() {
+                tracing::error!(target: LOG, "cannot serve /healthz and /metrics: {error}");
+            }
+        })?;
+        (self.stop, self.thread) = (Some(stop), Some(thread));
+        Ok(())
+    }
+
+    /// Makes a disk report the duration of its fsyncs.
+    pub fn observe(&self, disk: &mut jetwake_disk::Disk) {
+        let observer = |at: usize, all: Fsyncs| move |took| all.lock()[at].observe(took);
+        disk.observe_fsyncs(observer(0, self.fsyncs.clone()), observer(1, self.fsyncs.clone()));
+    }
+}
+
+impl Drop for Monitor {
+    fn drop(&mut self) {
+        self.stop = None;
+        if let Some(thread) = self.thread.take() {
+            // The panic hook has already reported a panic of the thread.
+            let _ = thread.join();
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Checks what a server tells operators and clients by itself: its health, its lists and its refusals.
+//!
+//! Invariant: these checks give no node an event.
+
+use jetwake::event::Request;
+use jetwake::node::health::Checkup;
+use jetwake::node::requests::route;
+use jetwake::status::Unfit;
+use jetwake::wire::ClientInfo;
+use serde_json::{Value, json};
+
+use super::{Cluster, addresses};
+use crate::network::Machine;
+use crate::numbers::Member;
+
+pub(super) const NAMES: &str = "a name leads to its group";
+const HEALTH: &str = "health checks tell the truth";
+
+impl Cluster {
+    fn checkup(&self, machine: Machine) -> Option<(&Member, Checkup)> {
+        let process = &self.processes[machine.0];
+        let member = process.node.as_deref()?;
+        Some((member, Checkup::new(&member.node, &member.names, process.clock.shows(self.now))))
+    }
+
+    /// Probes every server of a settled cluster that runs as the program does.
+    pub(super) fn probe_servers(&mut self) {
+        let mut running = self.machines();
+        running.retain(|at| self.driver.is_some() && self.is_up(*at));
+        let mut results = vec![(addresses::RULE, self.addresses.converge(&running))];
+        for machine in running {
+            let Some((member, checkup)) = self.checkup(machine) else { continue };
+            results.push((HEALTH, self.check_ready(machine, member, &checkup)));
+            results.push((NAMES, check_routes(member).map_err(|what| format!("{machine} {what}"))));
+        }
+        for (rule, result) in results {
+            result.unwrap_or_else(|what| self.violate(rule, what));
+        }
+    }
+
+    fn check_ready(&self, at: Machine, member: &Member, checkup: &Checkup) -> Result<(), String> {
+        // A verdict on a disk outlasts its cause: that on an idle one by minutes.
+        let is_on_probation =
+            matches!(member.node.unfit(), Some(Unfit::SlowDisk | Unfit::HungDisk));
+        if let Some(why) = checkup.unready.as_ref().filter(|_| !is_on_probation) {
+            return Err(format!("{at} has settled, and is not ready: {why}"));
+        }
+        for group in self.groups().filter(|group| self.members_of(*group).contains(&at)) {
+            let found = checkup.groups.iter().find(|it| it.id == member.own(group));
+            if let Some(why) = found.and_then(|it| it.problem.as_ref()) {
+                return Err(format!("{at} has settled, and reports of {group}: {why}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a lame duck sends its clients away, and says why.
+    pub(super) fn probe_lame_duck(&mut self, machine: Machine) {
+        if let Some((_, checkup)) = self.checkup(machine)
+            && (checkup.unready.is_none() || checkup.findings().is_empty())
+        {
+            self.violate(HEALTH, format!("{machine} is a lame duck, and passes a health check"));
+        }
+    }
+}
+
+/// Checks that every created stream is listed, and that its name leads to its replica or its servers.
+fn check_routes(Member { node, names, .. }: &Member) -> Result<(), String> {
+    let ask = |name: &str, request| {
+        route(node, names, name.as_bytes(), &request, &Default::default)
+            .map_err(|json| serde_json::from_str::<Value>(&json).unwrap_or_default())
+    };
+    let list = ask("", Request::Info).err().unwrap_or_default();
+    for (key, stream) in node.assignments().into_iter().flat_map(|it| it.streams()) {
+        let name = match &*key.account {
+            jetwake::machine::ACCOUNT => continue,
+            ClientInfo::GLOBAL_ACCOUNT => key.name.clone(),
+            account => format!("{account}/{}", key.name),
+        };
+        if !list["streams"].as_array().is_some_and(|all| all.contains(&json!(name))) {
+            return Err(format!("does not list {name} in {list}"));
+        }
+        let peers = &stream.assignment.group.peers;
+        let servers: Value = peers.iter().map(|peer| names.server(*peer)).collect();
+        let found = ask(&name, Request::Info).map_err(|it| it["jetwake"]["members"].clone());
+        let expected = node.assigned_stream(key).ok_or(servers);
+        if found != expected {
+            return Err(format!("routes {name} to {found:?}, expected {expected:?}"));
+        }
+        if peers.iter().any(|&peer| ask(&name, Request::RemovePeer { peer }).is_ok()) {
+            return Err(format!("lets a client remove a member of {name}"));
+        }
+    }
+    Ok(())
+}
