@@ -74,6 +74,8 @@ pub struct Config {
     pub lame_duck_duration: Duration,
     /// Further settings of the node. Only `timers`, `limits` and `seed` are used.
     pub node: RawSettings,
+    /// The file that records the node's run for `jetwake replay`, if any. It is not encrypted.
+    pub trace_file: Option<PathBuf>,
     /// For the program: the file for its process ID.
     pub pid_file: Option<PathBuf>,
     /// For the program: the directory for a file with its addresses.
@@ -275,6 +277,7 @@ impl Config {
             lame_duck_grace_period: Duration::from_secs(10),
             lame_duck_duration: Duration::from_mins(2),
             node: RawSettings::default(),
+            trace_file: None,
             pid_file: None,
             ports_file_dir: None,
             log_file: None,
@@ -433,6 +436,9 @@ impl Config {
         if is_clustered && (self.jetstream.is_none() || self.store_dir.is_none()) {
             return Err(ServeError::setting("cluster", "needs jetstream and a store_dir"));
         }
+        if self.trace_file.is_some() && self.jetstream.is_none() {
+            return Err(ServeError::setting("trace_file", "needs jetstream"));
+        }
         let Some(jetstream) = &self.jetstream else { return Ok(None) };
         let mut sources = Sources::default();
         sources.overrides = RawSettings {
@@ -452,6 +458,7 @@ impl Config {
         (sources.jetstream, sources.joins) = (true, jetstream.joins);
         sources.encryption.clone_from(&self.encryption);
         let mut config = sources.load()?;
+        config.trace.clone_from(&self.trace_file);
         config.jetstream.insert(jetstream.clone()).accounts.clone_from(&self.accounts);
         if !self.node.limits.contains_key("message") {
             let limit = &mut config.settings.limits.message;

@@ -14,11 +14,15 @@ use jetwake_driver::embed::{
     Builder, GroupHandle, GroupPlacement, GroupStatus, Groups, HandleError, Network, Replica,
 };
 use jetwake_driver::runtime::Storage;
+use jetwake_driver::settings::ServerConfig;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use crate::embedded::{Tape, leader, raw};
-use crate::support::{PATIENCE, Ports, assert_contains, ensure, env_number, eventually, tempdir};
+use crate::support::{
+    PATIENCE, Ports, Run, assert_contains, ensure, env_number, eventually, http_get, jetwake,
+    tempdir,
+};
 
 const TIMERS: &str =
     "[timers]\nheartbeat = '200ms'\nelection_min = '2s'\nelection_max = '4s'\nlost_quorum = '5s'";
@@ -611,4 +615,36 @@ async fn the_handles_work_on_an_applications_own_transport_and_storage() {
     }
     assert!(std::net::TcpStream::connect(servers.ports.address(0)).is_err());
     assert_eq!(std::fs::read_dir(servers.dir.path()).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn an_embedded_server_has_monitoring_and_a_trace_on_either_storage() {
+    for has_own_storage in [true, false] {
+        let (ports, dir) = (Ports::claim(), tempdir());
+        let settings = raw(dir.path(), &ports, 0, 1, TIMERS).without_streams().unwrap();
+        let (mut config, trace) = (ServerConfig::from(settings), dir.path().join("trace"));
+        config.http = Some(ports.address(1));
+        let mut builder = Builder::new(config);
+        let tape = builder.trace(&trace).machine("tape", Tape::default()).unwrap();
+        let get = async |path| {
+            let address = ports.address(1);
+            tokio::task::spawn_blocking(move || http_get(&address, path)).await.unwrap()
+        };
+        let used = async {
+            eventually("a leader", async || tape.read(|_| ()).await).await;
+            assert_eq!(tape.propose("two blue").await, Ok(8));
+            assert_eq!(get("/healthz").await, (200, "ok\n".into()));
+            assert_contains(get("/metrics").await.1, "jetwake_has_leader{stream=\"tape\"} 1");
+        };
+        if has_own_storage {
+            let (report, events) = mpsc::unbounded_channel();
+            let server = builder.start_with_storage(Memory(MemoryDisk::new(), report), events);
+            // An application may start it on another task.
+            tokio::spawn(server).await.unwrap().unwrap().run(used).await.unwrap();
+        } else {
+            builder.start().await.unwrap().run(used).await.unwrap();
+        }
+        assert_contains(std::fs::read(&trace).unwrap().escape_ascii(), "two blue");
+        jetwake(&["replay"]).arg(&trace).run().succeeds();
+    }
 }

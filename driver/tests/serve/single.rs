@@ -93,3 +93,19 @@ async fn under_the_name_nats_server_it_takes_that_programs_flags() {
     assert_contains(command().arg("-v").run().succeeds(), "nats-server: v2.");
     jetwake(&["serve", "-t", "--in-memory", "-a", "0.0.0.0"]).run().fails(1, "--insecure-no-auth");
 }
+
+#[tokio::test]
+async fn a_trace_has_the_clients_messages_and_replays() {
+    let mut servers = Servers::new();
+    let trace = servers.file(0, "trace");
+    let flags = ["--trace-file", utf8(&trace)];
+    servers.start(0, "", &flags).await;
+    let client = servers.client(0).await;
+    create_orders(&client, 1).await;
+    jetstream::new(client).publish("orders.new", "two blue".into()).await.unwrap().await.unwrap();
+    assert_eq!(servers.get(0, "/jsz").await.1["messages"], 1);
+    servers.stop(0);
+    assert_contains(std::fs::read(&trace).unwrap().escape_ascii(), "two blue");
+    jetwake(&["replay"]).arg(&trace).run().succeeds();
+    jetwake(&["serve", "-t", "--as-nats-server"]).args(flags).run().fails(1, "needs jetstream");
+}

@@ -72,10 +72,11 @@ mod machine;
 mod machines;
 mod network;
 mod remote;
-mod storage;
 mod waiters;
 mod watchers;
 
+#[doc(inline)]
+pub use crate::server::StorageServer;
 pub use builder::Builder;
 pub use cluster::ClusterHandle;
 pub(crate) use cluster::DIRECTORY_GROUP;
@@ -89,5 +90,4 @@ pub use jetstream::JetStreamHandle;
 pub use jetwake::event::GroupPlacement;
 pub use machine::MachineHandle;
 pub use network::{Network, NetworkInput};
-pub use storage::StorageServer;
 pub(crate) use waiters::FIRST_HANDLE_REQUEST;

@@ -17,6 +17,8 @@
 //! # }
 //! ```
 
+mod backend;
+
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -28,13 +30,16 @@ use jetwake::event::{Event, Opened};
 use jetwake::ids::{GroupId, GroupName, PeerId};
 use jetwake::memory::MemoryDisk;
 use jetwake::node::Node;
+use jetwake::wire::StorageType;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
 
+use self::backend::Backend;
 use crate::LOG;
+use crate::client::META_GROUP;
 use crate::clock::Clock;
 use crate::disk::{Disk, DiskError, Owner};
-use crate::embed::{Hub, StreamHandle};
+use crate::embed::{Hub, JetStreamHandle, StreamHandle};
 use crate::monitor::{About, Monitor};
 use crate::open_files;
 use crate::randomness;
@@ -102,50 +107,12 @@ pub struct Extension<'a> {
 
 type Attach<'a> = Box<dyn FnOnce(&mut Transport) + Send + 'a>;
 
-/// The time for which a server that stops waits for its disk.
-const MAX_CLOSE: std::time::Duration = std::time::Duration::from_secs(20);
-
-/// A server's storage.
-enum Backend {
-    Disk(Box<Disk>),
-    Memory(Box<MemoryDisk>, mpsc::UnboundedSender<Event>),
-}
-
-impl Drop for Backend {
-    /// Leaves a hung disk behind. That is like a crash, and the directory stays locked meanwhile.
-    fn drop(&mut self) {
-        let Self::Disk(disk) = self else { return };
-        if !disk.finish_within(MAX_CLOSE) {
-            tracing::error!(target: LOG, "stopping without the disk, which has not finished its work within {MAX_CLOSE:?}");
-        }
-    }
-}
-
-impl Storage for Backend {
-    fn perform(&mut self, command: Command) {
-        match self {
-            Self::Disk(disk) => Storage::perform(&mut **disk, command),
-            Self::Memory(disk, _) => drop(disk.perform(command)),
-        }
-    }
-
-    fn turn_ends(&mut self) {
-        match self {
-            Self::Disk(disk) => disk.turn_ends(),
-            Self::Memory(disk, events) => {
-                std::iter::from_fn(|| disk.poll()).for_each(|event| drop(events.send(event)));
-            }
-        }
-    }
-
-    fn has_ended(&self) -> bool {
-        matches!(self, Self::Disk(disk) if disk.has_ended())
-    }
-}
-
 /// A node that is ready to run.
-pub struct Server {
-    runtime: Runtime<Backend>,
+pub struct Server(StorageServer<Disk>);
+
+/// Like a [`Server`], from [`start_with_storage`](crate::embed::Builder::start_with_storage).
+pub struct StorageServer<S> {
+    runtime: Runtime<Backend<S>>,
     inbound: mpsc::Receiver<Inbound>,
     disk: mpsc::UnboundedReceiver<Event>,
     /// Weak, so that the channel closes when the disk's threads exit.
@@ -176,15 +143,9 @@ impl Server {
         server: &ServerConfig,
         trace: Option<&Path>,
     ) -> Result<Self, StartError> {
-        Self::assemble(server, trace, Hub::default()).await
-    }
-
-    pub(crate) fn assemble<'a>(
-        server: &'a ServerConfig,
-        trace: Option<&'a Path>,
-        hub: Hub,
-    ) -> Compiled<'a, Result<Self, StartError>> {
-        Box::pin(Self::start_parts(server, trace, hub, Extension::default()))
+        let mut server = server.clone();
+        server.trace = trace.map(Path::to_owned).or(server.trace);
+        Self::compiled(server, Hub::default(), Extension::default()).await
     }
 
     /// Like [`start_with`](Self::start_with), with further parts.
@@ -193,21 +154,84 @@ impl Server {
         server: &'a ServerConfig,
         extension: Extension<'a>,
     ) -> Compiled<'a, Result<Self, StartError>> {
-        Box::pin(Self::start_parts(server, None, Hub::default(), extension))
+        Self::compiled(server.clone(), Hub::default(), extension)
     }
 
-    async fn start_parts(
+    pub(crate) fn compiled(
+        server: ServerConfig,
+        hub: Hub,
+        extension: Extension<'_>,
+    ) -> Compiled<'_, Result<Self, StartError>> {
+        Box::pin(
+            async move { StorageServer::assemble(&server, hub, extension, None).await.map(Self) },
+        )
+    }
+
+    /// The address that the node listens on.
+    pub const fn address(&self) -> SocketAddr {
+        self.0.address
+    }
+
+    /// Returns a handle that publishes to and reads a stream while the server
+    /// runs. The stream may be one that a client creates later.
+    pub fn stream(&self, name: &str) -> StreamHandle {
+        self.0.stream(name)
+    }
+
+    /// Returns a handle that creates streams and consumers while the server runs. It needs
+    /// [`ServerConfig::jetstream`], but no NATS server.
+    pub fn jetstream(&self) -> JetStreamHandle {
+        self.0.jetstream()
+    }
+
+    /// Returns a handle that applies new settings while the server runs.
+    pub fn reloader(&self) -> Reloader {
+        self.0.reloader.clone()
+    }
+
+    /// Returns a function that reports to the running node whether a peer supports binary stream
+    /// snapshots; see [`Event::Announced`].
+    pub fn announcer(&self) -> impl Fn(PeerId, bool) + Send + 'static {
+        let events = self.0.events.clone();
+        move |peer, binary_snapshots| {
+            if let Some(events) = events.upgrade() {
+                // Sending fails only after the loop has ended, when events no longer matter.
+                let _ = events.send(Event::Announced { peer, binary_snapshots });
+            }
+        }
+    }
+
+    /// Runs the node until `stop` completes; see [`Runtime::run`].
+    ///
+    /// # Errors
+    /// Those of [`Runtime::run`].
+    pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), RuntimeError> {
+        let (stopping, stopped) = oneshot::channel();
+        let mut running = self.run_until(stopped);
+        tokio::select! {
+            biased;
+            () = stop => drop(stopping),
+            ended = &mut running => return ended,
+        }
+        running.await
+    }
+
+    fn run_until(self, stop: oneshot::Receiver<()>) -> Compiled<'static, Result<(), RuntimeError>> {
+        Box::pin(self.0.run(async { stop.await.unwrap_or(()) }))
+    }
+}
+
+impl<S: Storage> StorageServer<S> {
+    /// Assembles every kind of server. `own` is an application's storage, with its events.
+    pub(crate) async fn assemble(
         server: &ServerConfig,
-        trace: Option<&Path>,
         hub: Hub,
         Extension { attach, monitor, in_memory, domain }: Extension<'_>,
+        own: Option<(S, mpsc::UnboundedReceiver<Event>)>,
     ) -> Result<Self, StartError> {
         let settings = &server.settings;
         let seed = settings.seed.unwrap_or_else(randomness::draw);
-        let security = match &settings.tls {
-            Some(files) => Security::load(files)?,
-            None => Security::Plaintext,
-        };
+        let security = settings.tls.as_ref().map_or(Ok(Security::Plaintext), Security::load)?;
         if let Err(error) = check_certificate(settings, &security) {
             tracing::error!(target: LOG, "the peers will refuse this node: {error}");
         }
@@ -220,24 +244,25 @@ impl Server {
         }
         // The node starts last, but invalid settings must leave the disk untouched.
         Node::new(config.clone()).map_err(|error| settings.name_field(error))?;
-        let mut observer = match trace {
-            Some(path) => {
-                let trace = TraceFile::create(path, &config)
-                    .map_err(|why| StartError::Trace { path: path.to_owned(), why })?;
-                Some(Box::new(trace) as Box<dyn Observer + Send>)
-            }
-            None => None,
+        let create = |path: PathBuf| {
+            TraceFile::create(&path, &config).map_err(|why| StartError::Trace { path, why })
         };
+        let mut observer = server.trace.clone().map(create).transpose()?;
         let names: Vec<GroupName> = config.groups.iter().map(|group| group.name.clone()).collect();
         let mut transport = settings.transport(security, seed);
-        transport.bounds.clients = max_clients(&transport, names.len())?;
-        let (events, disk_events) = mpsc::unbounded_channel();
+        if own.is_none() {
+            transport.bounds.clients = max_clients(&transport, names.len())?;
+        }
+        let (events, mut disk_events) = mpsc::unbounded_channel();
         let weak = events.downgrade();
         // Before the disk is opened, so that health checks get a 503 while the node reads it.
         let is_monitored = server.http.is_some() || server.nats_system.is_some();
         let start_monitor = || Monitor::start(server.http.as_deref(), &settings.dir, about(server));
         let monitor = monitor.map(Ok).or_else(|| is_monitored.then(start_monitor)).transpose()?;
-        let (disk, opened) = if in_memory {
+        let (mut disk, opened) = if let Some((storage, results)) = own {
+            disk_events = results;
+            (Backend::Own(storage), Vec::new())
+        } else if in_memory {
             let mut disk = Box::new(MemoryDisk::new());
             let opened =
                 (0..).map(GroupId).zip(&names).map(|(id, name)| disk.open(id, name)).collect();
@@ -245,10 +270,7 @@ impl Server {
         } else {
             // Sending fails only after the loop has ended, when events no longer matter.
             let (mut disk, opened) =
-                open_disk(settings, server.encryption.clone(), names, move |event| {
-                    drop(events.send(event))
-                })
-                .await?;
+                open_disk(server, names, move |it| drop(events.send(it))).await?;
             disk.separate_memory()?;
             monitor.iter().for_each(|monitor| monitor.observe(&mut disk));
             (Backend::Disk(Box::new(disk)), opened)
@@ -275,62 +297,44 @@ impl Server {
             (server.setup(transport.client_options()), Clock::start());
         setup.resident_messages =
             resident_messages().or(setup.resident_messages).filter(|_| !in_memory);
+        if let Backend::Own(own) = &mut disk {
+            // Earlier releases sent no such commands, so a storage may not know them.
+            (setup.sets_aside, setup.erases_ranges, setup.resident_messages) =
+                (own.sets_aside(), false, None);
+            for (group, name) in
+                (0..).map(GroupId).zip(config.groups.iter().map(|it| it.name.clone()))
+            {
+                own.perform(Command::OpenGroup { group, name, storage: StorageType::File });
+            }
+        }
         let now = clock.now();
         if let Some(observer) = &mut observer {
             setup.events(&config).iter().for_each(|event| observer.event(now, event));
         }
         let node = Node::start(now, config, &setup)?;
+        let observer = observer.map(|trace| Box::new(trace) as _);
         let mut runtime =
             Runtime::with_hub(node, clock, transport, disk, (events, opened), observer, hub);
         runtime.monitor = monitor;
         Ok(Self { runtime, inbound, disk: disk_events, events: weak, address, reloader })
     }
 
-    /// The address that the node listens on.
-    pub const fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    /// Returns a handle that publishes to and reads a stream while the server
-    /// runs. The stream may be one that a client creates later.
+    /// See [`Server::stream`].
     pub fn stream(&self, name: &str) -> StreamHandle {
         self.runtime.hub.stream(name)
     }
 
-    /// Returns a handle that applies new settings while the server runs.
-    pub fn reloader(&self) -> Reloader {
-        self.reloader.clone()
+    /// See [`Server::jetstream`].
+    pub fn jetstream(&self) -> JetStreamHandle {
+        JetStreamHandle(self.runtime.hub.handle(META_GROUP))
     }
 
-    /// Returns a function that reports to the running node whether a peer supports binary stream
-    /// snapshots; see [`Event::Announced`].
-    pub fn announcer(&self) -> impl Fn(PeerId, bool) + Send + 'static {
-        let events = self.events.clone();
-        move |peer, binary_snapshots| {
-            if let Some(events) = events.upgrade() {
-                // Sending fails only after the loop has ended, when events no longer matter.
-                let _ = events.send(Event::Announced { peer, binary_snapshots });
-            }
-        }
-    }
-
-    /// Runs the node until `stop` completes; see [`Runtime::run`].
+    /// Runs the node until `stop` completes.
     ///
     /// # Errors
     /// Those of [`Runtime::run`].
     pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), RuntimeError> {
-        let (stopping, stopped) = oneshot::channel();
-        let mut running = self.run_until(stopped);
-        tokio::select! {
-            biased;
-            () = stop => drop(stopping),
-            ended = &mut running => return ended,
-        }
-        running.await
-    }
-
-    fn run_until(self, stop: oneshot::Receiver<()>) -> Compiled<'static, Result<(), RuntimeError>> {
-        Box::pin(self.runtime.run(self.inbound, self.disk, async { stop.await.unwrap_or(()) }))
+        self.runtime.run(self.inbound, self.disk, stop).await
     }
 }
 
@@ -360,11 +364,11 @@ fn resident_messages() -> Option<u64> {
 /// Opens the disk on a thread that nothing waits for, unlike those of `spawn_blocking`. The disk
 /// survives an exit at any point.
 async fn open_disk(
-    settings: &Settings,
-    encryption: Option<crate::disk::Encryption>,
+    server: &ServerConfig,
     names: Vec<GroupName>,
     report: impl Fn(Event) + Send + Sync + 'static,
 ) -> Result<(Disk, Vec<Opened>), DiskError> {
+    let (settings, encryption) = (&server.settings, server.encryption.clone());
     let ((done, opened), dir) = (oneshot::channel(), &settings.dir);
     let (path, name) = (dir.clone(), settings.name.clone());
     // Servers that were added at run time are not in the settings.

@@ -137,6 +137,10 @@ pub(super) struct ServeArguments {
     #[arg(short, long, value_name = "FILE")]
     log_file: Option<PathBuf>,
 
+    /// Record every event of JetStream in a file, unencrypted, for `jetwake replay`.
+    #[arg(long, value_name = "FILE")]
+    trace_file: Option<PathBuf>,
+
     /// Write the process ID to a file.
     #[arg(short = 'P', long, value_name = "FILE")]
     pid: Option<PathBuf>,
@@ -268,6 +272,8 @@ impl ServeArguments {
         config.encryption = self.keys.sources();
         config.node.timers = self.timers.iter().cloned().collect();
         config.node.limits = self.limits.iter().cloned().collect();
+        config.trace_file =
+            self.trace_file.as_ref().map(|it| flag_path("trace-file", it)).transpose()?;
         config.pid_file = self.pid.clone().or(config.pid_file);
         config.log_file = self.log_file.clone().or(config.log_file);
         config.ports_file_dir = self.ports_file_dir.clone().or(config.ports_file_dir);

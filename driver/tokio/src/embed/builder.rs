@@ -5,16 +5,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use jetwake::config::{ConfigError, GroupConfig, GroupKind};
-use jetwake::event::Address;
+use jetwake::event::{Address, Event};
 use jetwake::ids::GroupName;
 use jetwake::machine::{Directory, DurableMachine, MachineError, check_name, kind_tag};
+use tokio::sync::mpsc;
 
 use super::cluster::DIRECTORY_GROUP;
 use super::host::Opener;
 use super::network::OwnNetwork;
 use super::{ClusterHandle, Groups, Hub, MachineHandle, Network, NetworkInput, Replica};
 use crate::client::META_GROUP;
-use crate::server::{Server, StartError};
+use crate::runtime::Storage;
+use crate::server::{Extension, Server, StartError, StorageServer};
 use crate::settings::ServerConfig;
 use crate::transport::PeerTransport;
 
@@ -23,9 +25,8 @@ use crate::transport::PeerTransport;
 /// A state machine runs on the node's event loop, where it must not block, unless the method that adds
 /// it names a thread. A slow one on a thread delays only its own replica.
 pub struct Builder {
-    pub(super) config: ServerConfig,
-    pub(super) trace: Option<PathBuf>,
-    pub(super) hub: Hub,
+    config: ServerConfig,
+    hub: Hub,
     /// The result of [`initial_members`](Self::initial_members).
     members: Option<Vec<String>>,
 }
@@ -33,7 +34,7 @@ pub struct Builder {
 impl Builder {
     /// Starts from [`Settings`](crate::settings::Settings) or a [`ServerConfig`].
     pub fn new(config: impl Into<ServerConfig>) -> Self {
-        Self { config: config.into(), trace: None, hub: Hub::default(), members: None }
+        Self { config: config.into(), hub: Hub::default(), members: None }
     }
 
     /// Names the initial members of the meta group, and of the groups that are added after this call.
@@ -154,7 +155,7 @@ impl Builder {
 
     /// Records the run in a trace file.
     pub fn trace(&mut self, path: impl Into<PathBuf>) -> &mut Self {
-        self.trace = Some(path.into());
+        self.config.trace = Some(path.into());
         self
     }
 
@@ -163,11 +164,26 @@ impl Builder {
     /// # Errors
     /// [`StartError`] names the field, file or address that prevents the start.
     pub async fn start(self) -> Result<Server, StartError> {
-        let Self { config, trace, hub, .. } = self.finish();
-        Server::assemble(&config, trace.as_deref(), hub).await
+        let Self { config, hub, .. } = self.finish();
+        Server::compiled(config, hub, Extension::default()).await
     }
 
-    pub(super) fn finish(mut self) -> Self {
+    /// Like [`start`](Self::start), with the application's storage in place of the data directory.
+    /// `events` carries the storage's results. It gets an [`OpenGroup`](jetwake::Command::OpenGroup) for
+    /// every group, also for the configured ones.
+    ///
+    /// # Errors
+    /// [`StartError`] names the field, file or address that prevents the start.
+    pub async fn start_with_storage<S: Storage>(
+        self,
+        storage: S,
+        events: mpsc::UnboundedReceiver<Event>,
+    ) -> Result<StorageServer<S>, StartError> {
+        let Self { config, hub, .. } = self.finish();
+        StorageServer::assemble(&config, hub, Extension::default(), Some((storage, events))).await
+    }
+
+    fn finish(mut self) -> Self {
         if let Some((jetstream, members)) = self.config.jetstream.as_mut().zip(self.members.take())
         {
             jetstream.joins = !members.contains(&self.config.settings.name);

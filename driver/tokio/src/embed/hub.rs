@@ -101,7 +101,7 @@ impl Hub {
         StreamHandle(self.handle(name))
     }
 
-    pub(super) fn handle(&self, name: &str) -> GroupHandle {
+    pub(crate) fn handle(&self, name: &str) -> GroupHandle {
         GroupHandle { to: address(name).into(), calls: self.sender.clone() }
     }
 

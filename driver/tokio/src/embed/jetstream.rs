@@ -8,18 +8,8 @@ use jetwake::wire::{ConsumerConfig, StreamConfig};
 use serde_json::json;
 
 use super::{ConsumerHandle, GroupHandle, HandleError, StreamHandle};
-use crate::client::META_GROUP;
-use crate::server::Server;
 
-impl Server {
-    /// Returns a handle that creates streams and consumers while the server runs. It needs
-    /// [`ServerConfig::jetstream`](crate::settings::ServerConfig::jetstream), but no NATS server.
-    pub fn jetstream(&self) -> JetStreamHandle {
-        JetStreamHandle(self.stream(META_GROUP).0)
-    }
-}
-
-/// This node's member of the meta group, from [`Server::jetstream`].
+/// This node's member of the meta group, from [`Server::jetstream`](crate::server::Server::jetstream).
 ///
 /// Any server creates and deletes. A change returns once it is committed and this server knows that,
 /// which are two [calls](GroupHandle). Creating again with the same
@@ -62,7 +52,7 @@ impl Server {
 /// # }
 /// ```
 #[derive(Clone, Debug)]
-pub struct JetStreamHandle(pub(super) GroupHandle);
+pub struct JetStreamHandle(pub(crate) GroupHandle);
 
 impl JetStreamHandle {
     /// Returns the handle of a stream, which need not exist yet.

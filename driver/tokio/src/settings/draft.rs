@@ -113,6 +113,7 @@ impl Draft {
             nats_leaf,
             nats_system,
             encryption,
+            trace: None,
             leaf_streams,
         })
     }

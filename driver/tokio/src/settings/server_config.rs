@@ -33,6 +33,8 @@ pub struct ServerConfig {
     pub nats_system: Option<NatsAccess>,
     /// The keys of the data directory, if it is encrypted.
     pub encryption: Option<crate::disk::Encryption>,
+    /// The file that records the run for `jetwake replay`, if any. It is not encrypted.
+    pub trace: Option<PathBuf>,
     /// The streams of the settings file, including those that this node does not store. Empty
     /// without `nats_leaf`.
     pub(super) leaf_streams: Vec<ServedStream>,
@@ -40,15 +42,9 @@ pub struct ServerConfig {
 
 impl From<Settings> for ServerConfig {
     fn from(settings: Settings) -> Self {
-        Self {
-            settings,
-            http: None,
-            jetstream: None,
-            nats_leaf: None,
-            nats_system: None,
-            encryption: None,
-            leaf_streams: Vec::new(),
-        }
+        let (http, jetstream, nats_leaf, nats_system, encryption, trace, leaf_streams) =
+            Default::default();
+        Self { settings, http, jetstream, nats_leaf, nats_system, encryption, trace, leaf_streams }
     }
 }
 
