@@ -40,6 +40,20 @@ pub fn read_file(path: &Path) -> io::Result<String> {
     Ok(text.replace("\r\n", "\n"))
 }
 
+/// Parses a whole number with a unit, by the convention of nats-server's configuration files: `1K` is
+/// 1,000. A size also takes `B`, and `1KB`, `1Ki` or `1KiB` for 1,024.
+pub fn number(text: &str, is_size: bool) -> Option<i128> {
+    let text = text.trim().to_lowercase();
+    let (digits, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let prefix = "kmgtpe".chars().zip(1..).find_map(|(it, n)| Some((unit.strip_prefix(it)?, n)));
+    let factor = match prefix.unwrap_or((unit, 0)) {
+        ("", power) => 1000_i128.pow(power),
+        ("b", power) | ("i" | "ib", power @ 1..) if is_size => 1024_i128.pow(power),
+        _ => return None,
+    };
+    Some(i128::from(digits.trim().parse::<i64>().ok()?) * factor)
+}
+
 /// Escapes control characters, so that untrusted text cannot move a terminal's cursor or start a
 /// new line: ESC becomes `\x1b`.
 pub fn printable(text: &str) -> Cow<'_, str> {
@@ -81,6 +95,15 @@ mod tests {
         for (bytes, expected) in cases {
             assert_eq!(read(bytes), expected);
         }
+    }
+
+    #[test]
+    fn only_sizes_have_binary_units() {
+        for (text, size) in [("7B", 7), (" 2 KiB ", 2048), ("1pi", 1 << 50), ("-16EB", -1 << 64)] {
+            assert_eq!((number(text, true), number(text, false)), (Some(size), None), "{text}");
+        }
+        assert_eq!(number("3M", false), Some(3_000_000));
+        assert_eq!(["", "K", "1i", "1.5G", "1ä", "1kk"].map(|text| number(text, true)), [None; 6]);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use jetwake::options::AccountOptions;
+use jetwake_net::nkey::public_key;
 use jetwake_net::transport::tls::TlsFiles;
 use jetwake_router::{Limits, Permissions, Role};
 use jetwake_tokio::disk::KeySources;
@@ -14,7 +15,6 @@ use jetwake_tokio::settings::{
 };
 
 use crate::error::ServeError;
-use crate::login::public_key;
 
 /// The highest `max_payload`, as in nats-server.
 const MAX_PAYLOAD: usize = 64 << 20;

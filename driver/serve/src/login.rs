@@ -5,9 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
-use crc::{CRC_16_XMODEM, Crc};
-use data_encoding::BASE32_NOPAD;
 use jetwake::Time;
+use jetwake_net::nkey::public_key;
 use jetwake_net::randomness;
 use jetwake_router::{Connect, Role, User};
 use ring::digest::{SHA256, digest};
@@ -26,8 +25,6 @@ static HASHING: Semaphore = Semaphore::const_new(2);
 /// Maximum time that a login waits for its turn. Then the connection is closed without an error, so
 /// that the client tries again.
 const HASHING_WAIT: Duration = Duration::from_secs(10);
-/// The first byte of a user's public nkey: `U` in base32.
-const USER_PREFIX: u8 = 20 << 3;
 
 /// The settings that decide which clients are admitted.
 pub(crate) struct Gate {
@@ -174,14 +171,6 @@ async fn matches_secret(
     let matches = is_known || matches!(check().await, Ok(Ok(true)));
     known().extend(matches.then_some(pair));
     Ok(matches)
-}
-
-/// Decodes a user's public nkey. Upstream: `strkey.go` in `nats-io/nkeys`.
-pub(crate) fn public_key(nkey: &str) -> Option<[u8; 32]> {
-    let bytes = BASE32_NOPAD.decode(nkey.as_bytes()).ok()?;
-    let (body, checksum) = bytes.split_last_chunk()?;
-    let is_intact = Crc::<u16>::new(&CRC_16_XMODEM).checksum(body).to_le_bytes() == *checksum;
-    body.strip_prefix(&[USER_PREFIX]).filter(|_| is_intact)?.try_into().ok()
 }
 
 fn is_signed(nkey: &str, nonce: &str, signature: &str) -> bool {

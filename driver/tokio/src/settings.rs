@@ -11,7 +11,6 @@
 mod accounts;
 mod capacity;
 mod compat;
-mod draft;
 mod error;
 mod file;
 mod groups;
@@ -24,6 +23,7 @@ mod sources;
 mod stream;
 mod transport;
 mod units;
+mod validate;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -47,7 +47,6 @@ use crate::transport::{Bounds, PeerTransport, TransportSettings};
 pub use accounts::Account;
 #[doc(hidden)]
 pub use compat::{Given, GivenStream, GivenTransport};
-use draft::Draft;
 pub use error::SettingsError;
 use error::invalid_field;
 pub use jetstream::JetStream;
@@ -206,8 +205,9 @@ pub struct Settings {
 impl TryFrom<RawSettings> for Settings {
     type Error = SettingsError;
 
-    fn try_from(raw: RawSettings) -> Result<Self, SettingsError> {
-        Ok(Draft::from(raw).validate()?.settings)
+    fn try_from(mut raw: RawSettings) -> Result<Self, SettingsError> {
+        let streams = Stream::take_all(&mut raw);
+        Ok(Sources { overrides: raw, streams, ..Sources::default() }.validate()?.settings)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jetwake_net::text::printable;
+use jetwake_net::text::{number, printable};
 
 use super::syntax::{Key, Kind, Value};
 use crate::error::ServeError;
@@ -68,21 +68,10 @@ impl<'a> Setting<'a> {
 
     /// A whole number, or `None` for a negative one. `1K` is 1,000; `1KB` and `1Ki` are 1,024.
     pub(super) fn number<T: TryFrom<u64>>(&self) -> Result<Option<T>> {
-        let text = self.text()?.to_lowercase();
-        let (digits, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-        let factor = match unit.split_at_checked(1) {
-            None => unit.is_empty().then_some(1),
-            Some((prefix, rest)) => "kmgtpe".find(prefix).and_then(|at| match rest {
-                "" => Some(1000_u64.pow(at as u32 + 1)),
-                "b" | "i" | "ib" => Some(1024_u64.pow(at as u32 + 1)),
-                _ => None,
-            }),
-        };
         let expected = || self.error("expected a whole number in range, such as 100 or 8MB");
-        let (number, factor) =
-            digits.trim().parse::<i64>().ok().zip(factor).ok_or_else(expected)?;
-        let Ok(number) = u64::try_from(number) else { return Ok(None) };
-        number.checked_mul(factor).and_then(|it| it.try_into().ok()).map(Some).ok_or_else(expected)
+        let number = number(&self.text()?, true).ok_or_else(expected)?;
+        let narrow = || u64::try_from(number).ok()?.try_into().ok();
+        (number >= 0).then(|| narrow().ok_or_else(expected)).transpose()
     }
 
     /// A limit, or `None` if it is zero or negative.

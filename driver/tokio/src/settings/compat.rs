@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::{Draft, RawSettings, RawStream, SettingsError, Span, Stream, invalid_field};
 pub use super::{RawSettings as Given, RawStream as GivenStream, RawTransport as GivenTransport};
+use super::{RawSettings, RawStream, SettingsError, Sources, Span, Stream, invalid_field};
 
 /// The error for an option that [`RawSettings`] has no field for.
 const NOT_IN_RAW_SETTINGS: &str =
@@ -17,10 +17,10 @@ impl RawSettings {
     /// [`SettingsError`] names the file and the line, or an option that only
     /// [`ServerConfig::read`](super::ServerConfig::read) can read.
     pub fn read(path: &Path) -> Result<Self, SettingsError> {
-        let file = Draft::read(path)?;
+        let file = Sources::read(path)?;
         let others = [
             ("http", file.http.is_some()),
-            ("jetstream", file.jetstream.is_some()),
+            ("jetstream", file.meta.is_some()),
             ("nats_leaf", file.nats_leaf.is_some()),
             ("nats_system", file.nats_system.is_some()),
         ];
@@ -28,7 +28,7 @@ impl RawSettings {
             return invalid_field(key, NOT_IN_RAW_SETTINGS);
         }
         let streams = file.streams.into_iter().map(Stream::into_raw).collect::<Result<_, _>>()?;
-        Ok(Self { streams, ..file.raw })
+        Ok(Self { streams, ..file.overrides })
     }
 }
 

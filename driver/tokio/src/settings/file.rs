@@ -10,11 +10,11 @@ use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue, Deserializer, ValueDeserializer};
 
 use super::stream::{Stream, toml_keys};
-use super::{Draft, JetStream, RawSettings, SettingsError, resolve_path};
+use super::{JetStream, RawSettings, SettingsError, Sources, resolve_path};
 use crate::text::read_file;
 use crate::transport::nats::NatsAccess;
 
-impl Draft {
+impl Sources {
     /// Reads a file. Relative paths in it start at its directory.
     pub(super) fn read(path: &Path) -> Result<Self, SettingsError> {
         let text = read_text(path)?;
@@ -45,10 +45,10 @@ struct Toml<'a> {
 }
 
 impl Toml<'_> {
-    fn parse(&self) -> Result<Draft, SettingsError> {
+    fn parse(&self) -> Result<Sources, SettingsError> {
         let mut document = DeTable::parse(self.text).map_err(|error| self.invalid(error))?;
-        let root = document.get_mut();
-        let http = root.remove("http").map(|value| self.value(value)).transpose()?;
+        let (root, mut file) = (document.get_mut(), Sources::default());
+        file.http = root.remove("http").map(|value| self.value(value)).transpose()?;
         let streams = root.remove("stream").map(|value| self.streams(value)).transpose()?;
         let lists = ["nats", "nats_clients", "nats_leaf", "nats_system", "jetstream"]
             .map(|name| (name, "servers"));
@@ -60,23 +60,14 @@ impl Toml<'_> {
             }
         }
         let jetstream = root.remove("jetstream").map(|value| self.jetstream(value)).transpose()?;
-        let nats_leaf = root.remove("nats_leaf").map(|value| self.leaf(value)).transpose()?;
-        let nats_system = root.remove("nats_system").map(|value| self.leaf(value)).transpose()?;
-        let encryption = root.remove("encryption").map(|value| self.value(value)).transpose()?;
-        let raw = RawSettings::deserialize(Deserializer::from(document))
+        file.nats_leaf = root.remove("nats_leaf").map(|value| self.leaf(value)).transpose()?;
+        file.nats_system = root.remove("nats_system").map(|value| self.leaf(value)).transpose()?;
+        file.encryption = root.remove("encryption").map(|value| self.value(value)).transpose()?;
+        file.overrides = RawSettings::deserialize(Deserializer::from(document))
             .map_err(|error| self.invalid(error))?;
-        let mut draft = Draft {
-            raw,
-            streams: streams.unwrap_or_default(),
-            http,
-            jetstream: jetstream.flatten(),
-            nats_leaf,
-            nats_system,
-            encryption,
-            is_json: false,
-        };
-        draft.resolve_paths(self.base)?;
-        Ok(draft)
+        (file.streams, file.meta) = (streams.unwrap_or_default(), jetstream.flatten());
+        file.resolve_paths(self.base)?;
+        Ok(file)
     }
 
     /// Reads `true`, `false` or a section.

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{Draft, SettingsError, check_text, invalid_field};
+use super::{SettingsError, Sources, check_text, invalid_field};
 use crate::LOG;
 
 /// Resolves the value of a field to a path. A leading `~` is the home directory, and a relative
@@ -28,11 +28,11 @@ pub fn resolve_path(field: &str, base: &Path, path: &Path) -> Result<PathBuf, Se
     }
 }
 
-impl Draft {
+impl Sources {
     /// Applies [`resolve_path`] to every path.
     pub(super) fn resolve_paths(&mut self, base: &Path) -> Result<(), SettingsError> {
-        let mut paths = Vec::from_iter(self.raw.dir.as_mut().map(|dir| ("dir", dir)));
-        if let Some(tls) = &mut self.raw.tls {
+        let mut paths = Vec::from_iter(self.overrides.dir.as_mut().map(|dir| ("dir", dir)));
+        if let Some(tls) = &mut self.overrides.tls {
             let (ca, certificate, key) = (&mut tls.ca, &mut tls.certificate, &mut tls.key);
             paths.extend([("tls.ca", ca), ("tls.certificate", certificate), ("tls.key", key)]);
         }
@@ -43,7 +43,7 @@ impl Draft {
         for (field, path) in paths {
             *path = resolve_path(field, base, path)?;
         }
-        let accounts = self.jetstream.iter_mut().flat_map(|it| it.accounts.values_mut());
+        let accounts = self.meta.iter_mut().flat_map(|it| it.accounts.values_mut());
         for path in accounts.flat_map(|account| account.leaf.paths()) {
             *path = resolve_path("jetstream.accounts", base, path)?;
         }

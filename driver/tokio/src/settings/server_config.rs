@@ -55,7 +55,7 @@ impl ServerConfig {
     /// # Errors
     /// [`SettingsError`] names the file and line, or the field.
     pub fn read(path: &Path) -> Result<Self, SettingsError> {
-        super::Draft::read(&super::resolve_path("config", Path::new(""), path)?)?
+        Sources::read(&super::resolve_path("config", Path::new(""), path)?)?
             .validate_for_application()
     }
 

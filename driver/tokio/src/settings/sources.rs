@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::file::read_stream;
 use super::{
-    Draft, JetStream, RawSettings, ServerConfig, SettingsError, invalid_field, resolve_path,
+    JetStream, RawSettings, ServerConfig, SettingsError, Stream, invalid_field, resolve_path,
 };
 use crate::transport::nats::NatsAccess;
 
@@ -34,6 +34,13 @@ pub struct Sources {
     pub nats_login: NatsAccess,
     /// Replaces the section `[encryption]`.
     pub encryption: Option<crate::disk::KeySources>,
+    /// The streams that have been read or converted. They replace those of `overrides`.
+    pub(super) streams: Vec<Stream>,
+    /// The section `[jetstream]`.
+    pub(super) meta: Option<JetStream>,
+    pub(super) nats_system: Option<NatsAccess>,
+    /// Whether the source is one stream in JSON, which other sources add to instead of replacing it.
+    pub(super) is_json: bool,
 }
 
 impl Sources {
@@ -42,47 +49,50 @@ impl Sources {
     /// # Errors
     /// [`SettingsError`] names the file and line, or the field.
     pub fn load(&self) -> Result<ServerConfig, SettingsError> {
-        let here = Path::new("");
-        let file = match &self.file {
-            Some(path) => Draft::read(&resolve_path("config", here, path)?)?,
-            None => Draft::default(),
-        };
-        let (http, nats_leaf) = (self.http.clone(), self.nats_leaf.clone());
-        let mut overrides = Draft { http, nats_leaf, ..self.overrides.clone().into() };
-        overrides.encryption.clone_from(&self.encryption);
-        overrides.resolve_paths(here)?;
+        let (here, mut all) = (Path::new(""), self.clone());
+        let read = |path| Self::read(&resolve_path("config", here, path)?);
+        let file = self.file.as_deref().map(read).transpose()?.unwrap_or_default();
+        all.resolve_paths(here)?;
+        all.streams = Stream::take_all(&mut all.overrides);
         for path in &self.stream_files {
-            overrides.streams.push(read_stream(&resolve_path("stream", here, path)?)?);
+            all.streams.push(read_stream(&resolve_path("stream", here, path)?)?);
         }
-        let mut draft = overrides.or(file);
-        draft.jetstream = self.jetstream(draft.jetstream)?;
-        self.override_nats(&mut draft)?;
-        draft.validate()
+        if all.streams.is_empty() || file.is_json {
+            all.streams.extend(file.streams);
+        }
+        all.overrides = all.overrides.or(file.overrides);
+        (all.http, all.nats_leaf) = (all.http.or(file.http), all.nats_leaf.or(file.nats_leaf));
+        (all.encryption, all.nats_system) = (all.encryption.or(file.encryption), file.nats_system);
+        all.meta = file.meta.or_else(|| self.jetstream.then(JetStream::default));
+        if let Some(meta) = &mut all.meta {
+            meta.joins |= self.joins;
+            if !self.tags.is_empty() {
+                meta.tags.clone_from(&self.tags);
+            }
+        } else if self.joins || !self.tags.is_empty() {
+            return invalid_field("jetstream", "missing, but joins or tags are set");
+        }
+        all.override_nats()?;
+        all.validate()
     }
 
-    fn jetstream(&self, in_file: Option<JetStream>) -> Result<Option<JetStream>, SettingsError> {
-        let Some(mut jetstream) = in_file.or_else(|| self.jetstream.then(JetStream::default))
-        else {
-            if self.joins || !self.tags.is_empty() {
-                return invalid_field("jetstream", "missing, but joins or tags are set");
-            }
-            return Ok(None);
-        };
-        jetstream.joins |= self.joins;
-        if !self.tags.is_empty() {
-            jetstream.tags.clone_from(&self.tags);
-        }
-        Ok(Some(jetstream))
+    /// The NATS connections by their keys: for peers, for clients, and as a leaf.
+    pub(super) const fn connections(&mut self) -> [(&'static str, Option<&mut NatsAccess>); 3] {
+        #[cfg(feature = "nats")]
+        let (peers, clients) = (self.overrides.nats.as_mut(), self.overrides.nats_clients.as_mut());
+        #[cfg(not(feature = "nats"))]
+        let (peers, clients) = (None, None);
+        [("nats", peers), ("nats_clients", clients), ("nats_leaf", self.nats_leaf.as_mut())]
     }
 
     /// Applies the login to every NATS connection, and the domain to the one that serves clients.
-    fn override_nats(&self, draft: &mut Draft) -> Result<(), SettingsError> {
+    fn override_nats(&mut self) -> Result<(), SettingsError> {
         let mut login = self.nats_login.clone();
         for path in login.paths() {
             *path = resolve_path("nats", Path::new(""), path)?;
         }
         let mut is_used = login == NatsAccess::default();
-        for access in draft.connections().into_iter().filter_map(|(_, access)| access) {
+        for access in self.connections().into_iter().filter_map(|(_, access)| access) {
             override_login(access, login.clone());
             is_used = true;
         }
@@ -93,19 +103,11 @@ impl Sources {
                  effect, because the node connects to no NATS server"
             );
         }
-        let [_, (_, clients), (_, leaf)] = draft.connections();
-        match (leaf, clients, &self.domain) {
-            (Some(_), Some(_), _) => {
-                return invalid_field("nats_leaf", "cannot be combined with nats_clients");
-            }
-            (None, None, Some(_)) => {
-                return invalid_field("domain", "found no nats_leaf or nats_clients to use it");
-            }
-            (Some(access), _, Some(domain)) | (_, Some(access), Some(domain)) => {
-                access.domain = Some(domain.clone());
-            }
-            (.., None) => {}
-        }
+        let Some(domain) = self.domain.take() else { return Ok(()) };
+        let [_, (_, clients), (_, leaf)] = self.connections();
+        let unused =
+            || SettingsError::field("domain", "found no nats_leaf or nats_clients to use it");
+        leaf.or(clients).ok_or_else(unused)?.domain = Some(domain);
         Ok(())
     }
 }

@@ -9,7 +9,7 @@ use jetwake::wire::{StreamConfig, SubjectTransform};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::{SettingsError, Span, units};
+use super::{RawSettings, SettingsError, Span, units};
 use crate::LOG;
 
 type Options = Map<String, Value>;
@@ -110,7 +110,7 @@ pub struct RawStream {
 }
 
 /// One stream with all its options, not yet validated.
-#[derive(Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Stream {
     /// Precedes a key in errors: `stream[0].`.
     pub(super) prefix: String,
@@ -259,6 +259,10 @@ impl Stream {
             );
         }
         Ok(members)
+    }
+
+    pub(super) fn take_all(raw: &mut RawSettings) -> Vec<Self> {
+        raw.streams.drain(..).enumerate().map(Self::from_raw).collect()
     }
 
     /// Converts a [`RawStream`], given its index in the list of streams.

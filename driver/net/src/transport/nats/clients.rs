@@ -213,7 +213,7 @@ impl ClientsLink {
                 (ClientEvent::Interest { subject, queue, present }, Some(sender))
                     if !queue.is_empty() =>
                 {
-                    sender.queue_groups.set(subject, queue.clone(), *present);
+                    sender.set_queue_group(subject, queue, *present);
                 }
                 // The turn must end, so that no command for this connection reaches the next one.
                 (ClientEvent::Disconnected, _) => (self.sender, self.taken) = (None, MAX_EVENTS),

@@ -4,20 +4,13 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crc::{CRC_16_XMODEM, Crc};
-use data_encoding::BASE32_NOPAD;
-use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde::Serialize;
 
 use super::urls::UserInfo;
 use super::{NatsAccess, NatsError};
 use crate::LOG;
+use crate::nkey::sign;
 use crate::transport::pem;
-
-/// The checksum at the end of an nkey, in little-endian order.
-const NKEY_CHECKSUM: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
-/// The first five bits of a seed: `S` in base32. The next eight are the key's role.
-const SEED_PREFIX: u8 = 18;
 
 /// The one kind of credentials that a connection uses.
 #[derive(Clone)]
@@ -110,39 +103,5 @@ impl Login {
             }
         }
         Ok(proof)
-    }
-}
-
-/// Signs a nonce with an nkey. Returns the public key and the signature, if the seed is valid.
-///
-/// Upstream: `strkey.go` in `nats-io/nkeys`.
-fn sign(seed: &str, nonce: &[u8]) -> Option<(String, Vec<u8>)> {
-    let seed = BASE32_NOPAD.decode(seed.as_bytes()).ok()?;
-    let (body, checksum) = seed.split_last_chunk()?;
-    let ([first, second], secret) = body.split_first_chunk()?;
-    if first >> 3 != SEED_PREFIX || NKEY_CHECKSUM.checksum(body).to_le_bytes() != *checksum {
-        return None;
-    }
-    let pair = Ed25519KeyPair::from_seed_unchecked(secret).ok()?;
-    let mut public = [&[(first << 5) | (second >> 3)], pair.public_key().as_ref()].concat();
-    public.extend(NKEY_CHECKSUM.checksum(&public).to_le_bytes());
-    Some((BASE32_NOPAD.encode(&public), pair.sign(nonce).as_ref().to_vec()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn nkeys_agree_with_the_nats_library() {
-        for pair in [nkeys::KeyPair::new_user(), nkeys::KeyPair::new_account()] {
-            let (seed, key) = (pair.seed().unwrap(), pair.public_key());
-            assert_eq!(sign(&seed, b"nonce"), Some((key.clone(), pair.sign(b"nonce").unwrap())));
-            let other = if &seed[9..10] == "A" { "B" } else { "A" };
-            let mistyped = [&seed[..9], other, &seed[10..]].concat();
-            for invalid in [&mistyped, &seed[..56], &key, "", "SU!"] {
-                assert_eq!(sign(invalid, b"nonce"), None, "{invalid}");
-            }
-        }
     }
 }

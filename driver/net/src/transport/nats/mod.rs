@@ -10,7 +10,6 @@ mod codec;
 pub(super) mod compat;
 mod connection;
 mod dial;
-mod filters;
 mod info;
 mod login;
 mod max_payload;

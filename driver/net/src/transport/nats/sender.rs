@@ -1,15 +1,16 @@
 //! Encodes the node's commands for one connection. It runs in the event loop, and hands the output
 //! of a turn to the connection's task in one piece.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use jetwake::FilterTree;
 use jetwake::command::ClientCommand;
 use jetwake::event::ClientMessage;
 use tokio::sync::mpsc;
 
 use super::codec::{Dialect, Outgoing};
-use super::filters::Filters;
 use super::info::{Info, Permission};
 use super::subscriptions::{Form, Subscriptions};
 use super::warnings::{Warning, Warnings};
@@ -73,7 +74,7 @@ pub(super) struct Sender {
     pub(super) subscriptions: Subscriptions,
     /// The queue groups of a leaf's account. A server passes a leaf's message to a queue group only
     /// if the message names the group.
-    pub(super) queue_groups: Filters<Bytes>,
+    queue_groups: FilterTree<BTreeSet<Bytes>>,
     /// Whether the core has received the event that output is congested.
     pub(super) congested: bool,
     /// The queue groups of the current message.
@@ -101,12 +102,21 @@ impl Sender {
             cuts_subjects: info.cuts_subjects(),
             may_publish: info.export,
             subscriptions: Subscriptions::new(dialect, form, info.import),
-            queue_groups: Filters::default(),
+            queue_groups: FilterTree::default(),
             congested: false,
             queues: Vec::new(),
             drops,
             warnings,
             dropped: 0,
+        }
+    }
+
+    /// Adds or removes a queue group's interest in a filter.
+    pub(super) fn set_queue_group(&mut self, filter: &[u8], queue: &Bytes, present: bool) {
+        let mut all = self.queue_groups.remove(filter).unwrap_or_default();
+        _ = if present { all.insert(queue.clone()) } else { all.remove(queue) };
+        if !all.is_empty() {
+            self.queue_groups.insert(filter, all);
         }
     }
 
@@ -190,7 +200,7 @@ impl Sender {
             return Err("the server does not allow the subject");
         }
         if !self.queue_groups.is_empty() {
-            self.queues.extend(self.queue_groups.matching(to).cloned());
+            self.queue_groups.matching(to, &mut |all| self.queues.extend(all.iter().cloned()));
             self.queues.sort_unstable();
             self.queues.dedup();
         }

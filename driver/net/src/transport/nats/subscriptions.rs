@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use jetwake::FilterTree;
 use jetwake::subject::matches;
 
 use super::codec::Dialect;
-use super::filters::{Filters, first_wildcard};
 use super::info::Permission;
 use super::sender::abridged;
 use crate::LOG;
@@ -71,7 +71,7 @@ pub(super) struct Subscriptions {
     sent: BTreeMap<Key, (usize, usize)>,
     last_id: usize,
     /// The IDs of a client's subscriptions that have no queue group.
-    plain: Filters<usize>,
+    plain: FilterTree<usize>,
 }
 
 impl Subscriptions {
@@ -83,7 +83,8 @@ impl Subscriptions {
     pub(super) fn add(&mut self, output: &mut Vec<u8>, key: Key) {
         let (subject, queue) = &key;
         // For a subscription with wildcards, the server filters the messages instead.
-        let why = if first_wildcard(subject).is_none() && !self.permission.allows(subject) {
+        let has_wildcard = subject.split(|it| *it == b'.').any(|it| matches!(it, b"*" | b">"));
+        let why = if !has_wildcard && !self.permission.allows(subject) {
             "the permissions of the node's user do not allow it"
         } else if self.dialect.subscribe(&mut Vec::new(), (subject, queue), usize::MAX).is_err() {
             "it is too long or contains white space"
@@ -114,7 +115,9 @@ impl Subscriptions {
     /// Whether a message of this subscription is a second copy. A client gets one for each
     /// subscription that matches; the copy of the oldest one without a queue group counts.
     pub(super) fn is_copy(&self, subject: &[u8], id: usize) -> bool {
-        self.plain.matching(subject).any(|other| *other < id)
+        let mut has_older = false;
+        self.plain.matching(subject, &mut |other| has_older |= *other < id);
+        has_older
     }
 
     /// Describes one of the subscriptions that cannot be sent.
@@ -151,7 +154,9 @@ impl Subscriptions {
         let id = if queue.is_empty() { self.last_id } else { QUEUE_IDS | self.last_id };
         // Only a marker can be too long, and messages arrive without it.
         let _ = self.dialect.subscribe(output, (subject, queue), id);
-        self.plain.set(subject, id, self.dialect == Dialect::Client && queue.is_empty());
+        if self.dialect == Dialect::Client && queue.is_empty() {
+            self.plain.insert(subject, id);
+        }
         self.sent.insert(key, (id, 1));
     }
 
@@ -159,9 +164,30 @@ impl Subscriptions {
         let Some((id, users)) = self.sent.get_mut(key) else { return };
         *users -= 1;
         if *users == 0 {
-            self.plain.set(&key.0, *id, false);
+            if key.1.is_empty() {
+                self.plain.remove(&key.0);
+            }
             let _ = self.dialect.unsubscribe(output, (&key.0, &key.1), *id);
             self.sent.remove(key);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_matching_subscription_gets_the_original() {
+        let mut all = Subscriptions::new(Dialect::Client, Form::Exact, Permission::default());
+        let keys = [("a.*.c", ""), ("a.b.>", ""), ("a.b", ""), (">", ""), ("a.b", "queue")];
+        let keys = keys.map(|(subject, queue)| (Bytes::from(subject), Bytes::from(queue)));
+        keys.iter().for_each(|key| all.add(&mut Vec::new(), key.clone()));
+        all.remove(&mut Vec::new(), keys[4].clone());
+        for (subject, id) in [("a.b.c", 1), ("a.b.d", 2), ("a.b", 3), ("a.x.d", 4)] {
+            assert_eq!([id, id + 1].map(|id| all.is_copy(subject.as_bytes(), id)), [false, true]);
+        }
+        keys.into_iter().for_each(|key| all.remove(&mut Vec::new(), key));
+        assert!(all.plain.is_empty());
     }
 }
