@@ -139,3 +139,11 @@ fn a_signal_does_not_wait_for_a_long_seed() {
     assert_eq!(sim.exit_code(), Some(1));
     assert_contains(log.last().expect("a reason").unwrap(), "stopped by a signal after 0 of 1");
 }
+
+#[test]
+fn a_cluster_may_settle_before_an_engine_notices_free_space() {
+    let story =
+        jetwake(&["sim", "--seed", "5695", "--minutes", "0.15", "--story"]).run().succeeds();
+    let (_, healed) = story.split_once("the faults are over").expect("the end of the faults");
+    assert!(healed.contains("DiskFull(false)"), "{healed}");
+}

@@ -58,6 +58,8 @@ pub struct Member {
     pub(crate) node: Node,
     /// The names of its groups, by their local ids.
     pub(crate) names: Names,
+    /// The disk's last [`Event::DiskFull`].
+    pub(crate) is_disk_full: bool,
     numbers: Numbers,
     /// The number of configured groups, whose ids are the same on every node.
     fixed: u32,
@@ -72,6 +74,7 @@ impl Member {
         let fixed = node.config().groups.len() as u32;
         Self {
             names: Names::new(&node),
+            is_disk_full: false,
             node,
             numbers,
             fixed,
@@ -103,6 +106,8 @@ impl Member {
         }
         if let Event::ServersNamed(servers) = &event {
             self.names.add_servers(servers);
+        } else if let Event::DiskFull(is_full) = event {
+            self.is_disk_full = is_full;
         }
         self.node.handle(now, event);
     }

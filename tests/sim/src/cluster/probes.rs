@@ -39,9 +39,13 @@ impl Cluster {
     }
 
     fn check_ready(&self, at: Machine, member: &Member, checkup: &Checkup) -> Result<(), String> {
-        // A verdict on a disk outlasts its cause: that on an idle one by minutes.
-        let is_on_probation =
-            matches!(member.node.unfit(), Some(Unfit::SlowDisk | Unfit::HungDisk));
+        let is_on_probation = match member.node.unfit() {
+            // These verdicts outlast their cause: that on an idle disk by minutes.
+            Some(Unfit::SlowDisk | Unfit::HungDisk) => true,
+            // An engine takes a moment to notice free space.
+            Some(Unfit::FullDisk) => member.is_disk_full && self.has_engines(),
+            _ => false,
+        };
         if let Some(why) = checkup.unready.as_ref().filter(|_| !is_on_probation) {
             return Err(format!("{at} has settled, and is not ready: {why}"));
         }
