@@ -85,7 +85,9 @@ impl Group {
         if (may_skip || raft.is_survivor()) && raft.skip_corrupt_record(context) {
             match &mut self.machine {
                 StateMachine::Meta(meta) => meta.has_gap = true,
-                StateMachine::Stream(stream) => stream.gaps_through = raft.stored_end().index,
+                StateMachine::Stream(stream) => {
+                    stream.gaps_through = raft.recovery().stored_end(raft.log()).index
+                }
                 StateMachine::Consumer(_) | StateMachine::Plain(_) => {}
             }
             return true;

@@ -231,7 +231,7 @@ impl Group {
     pub(crate) fn keeps_up(&self) -> bool {
         let Self { raft, routing, .. } = self;
         let receives = raft.members().contains(&raft.me()) || routing.announce_at.is_some();
-        receives && !raft.stands_aside() && !raft.paused() && !self.is_behind()
+        receives && !raft.stands_aside() && !raft.applies().paused() && !self.is_behind()
     }
 
     /// The next deadline of the group's parts other than Raft, and its reason.
@@ -589,7 +589,7 @@ impl Group {
         loop {
             let is_full = match &mut self.machine {
                 StateMachine::Stream(stream) => stream.paused(context),
-                StateMachine::Plain(plain) => !plain.processed(self.raft.processed()),
+                StateMachine::Plain(plain) => !plain.processed(self.raft.applies().processed()),
                 StateMachine::Meta(meta) => meta.snapshotting.is_some(),
                 StateMachine::Consumer(_) => false,
             };

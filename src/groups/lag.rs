@@ -68,7 +68,7 @@ impl Lag {
         let (now, term, heartbeat) = (context.now, raft.term(), context.timers.heartbeat);
         let stage = (term, if is_resizing { raft.members().size() } else { 0 }, raft.held_back());
         if stage != self.stage.0 || !raft.leads() {
-            self.stage = (stage, raft.commit_index());
+            self.stage = (stage, raft.log().commit());
         }
         self.reports.retain(|_, (_, at)| now.since(*at) < heartbeat * REPORT_LIFE);
         let behind = self.reports.iter().filter(|(_, (applied, _))| applied.is_none());
@@ -100,7 +100,7 @@ impl Lag {
     }
 
     fn measure(&mut self, context: &Context<'_>, raft: &Raft) {
-        let (applied, commit) = (raft.processed(), raft.commit_index());
+        let (applied, commit) = (raft.applies().processed(), raft.log().commit());
         if !self.is_watched || raft.is_opening() || raft.stands_aside() || applied >= commit {
             return (self.mark, self.is_behind) = (None, self.is_blocked && !raft.stands_aside());
         }
@@ -111,8 +111,9 @@ impl Lag {
     }
 
     fn applied(&self, raft: &Raft) -> Option<Index> {
-        let applied = if self.is_watched { raft.processed() } else { raft.handed().index };
-        (!self.is_behind && !raft.paused() && !raft.restore_pending()).then_some(applied)
+        let applied =
+            if self.is_watched { raft.applies().processed() } else { raft.handed().index };
+        (!self.is_behind && !raft.applies().paused() && !raft.restore_pending()).then_some(applied)
     }
 
     /// Whether a replica has applied what was committed before the current change of members. Servers of

@@ -252,7 +252,7 @@ impl Groups {
         let Some(age) = now.since(Time::ZERO).checked_sub(limit) else { return health };
         // A paused state machine has announced that it will be late.
         let excused = |awaited: &Awaited| {
-            group.raft.paused() && matches!(awaited.command, AwaitedCommand::Apply(_))
+            group.raft.applies().paused() && matches!(awaited.command, AwaitedCommand::Apply(_))
         };
         let max = MAX_HEALTH_VISITS / self.slots.len().max(1);
         let overdue = self.ledger.of(group.id, started, (Time::ZERO + age, max.max(1)));

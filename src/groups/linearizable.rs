@@ -91,7 +91,7 @@ impl Group {
     fn answer_query(&mut self, context: &mut Context<'_>, id: RequestId, query: Query) {
         let request = match query {
             Query::Barrier => {
-                let index = self.raft.last_handed_out();
+                let index = self.raft.applies().last_handed_out();
                 return context
                     .out
                     .succeed(id, Success::Readable { index }, || index_answer(index));

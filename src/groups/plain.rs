@@ -205,7 +205,7 @@ impl Plain {
         raft: &Raft,
     ) -> Option<bool> {
         let requested = self.requested.as_mut()?;
-        let is_done = raft.compacted() >= requested.through;
+        let is_done = raft.log().base().index >= requested.through;
         if !is_done && !raft.stands_aside() {
             if raft.snapshotting() {
                 requested.ask_at = None;

@@ -335,7 +335,7 @@ impl Group {
             && readable != Ok(false)
             && let Some((pending, _)) = self.routing.reads.pop_front()
         {
-            let index: Index = self.raft.last_handed_out();
+            let index: Index = self.raft.applies().last_handed_out();
             match readable {
                 Ok(_) => context
                     .out

@@ -5,29 +5,16 @@
 //! affects health, snapshots and who leads, never safety. Records without a normal entry are never passed
 //! to the state machine; they count as done together with the records before them.
 
-use alloc::vec::Vec;
-
-use super::snapshot::SnapshotTask;
-use super::{Context, Raft, State};
-use crate::command::{Report, SnapshotRefusal};
-use crate::ids::{Index, PeerId};
-
-/// The influence of state machines that are behind on the choice of leaders and members.
-#[derive(Debug, Default)]
-pub(crate) struct Lagging {
-    /// The campaigns that this member leaves out, so that another is elected if one can be.
-    pub(crate) skipped_campaigns: u8,
-    /// The followers that should not succeed this leader.
-    pub(crate) followers: Vec<PeerId>,
-    /// Whether a joining peer waits for [`Raft::admit`].
-    pub(crate) holds_joining: bool,
-    /// Whether only the state machine has failed, so that the halted member knows where its log ends.
-    pub(crate) has_failed_alone: bool,
-}
+use super::Health;
+use crate::ids::Index;
 
 /// The progress that a state machine has reported.
 #[derive(Debug, Default)]
-pub(super) struct ApplyProgress {
+pub(crate) struct ApplyProgress {
+    /// The last committed record dispatched to the state machine.
+    dispatched: Index,
+    /// Whether the next records are being loaded.
+    is_loading: bool,
     /// The last record or snapshot index passed to the state machine, on which it must report.
     expected: Index,
     processed: Index,
@@ -37,7 +24,7 @@ pub(super) struct ApplyProgress {
 
 /// The input that a state machine currently accepts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Intake {
+pub(super) enum Intake {
     #[default]
     Open,
     /// Nothing.
@@ -53,15 +40,11 @@ impl ApplyProgress {
     }
 
     /// Rewinds the progress for a replay of the snapshot at this index.
-    fn rewind(&mut self, index: Index) {
-        self.expected = index;
+    pub(super) fn rewind(&mut self, index: Index) {
+        (self.dispatched, self.expected) = (index, index);
+        (self.intake, self.is_loading) = (Intake::Replay, false);
         self.processed = self.processed.min(index.previous());
         self.applied = self.applied.min(index.previous());
-    }
-
-    /// Whether the state machine accepts records.
-    pub(super) const fn open(&self) -> bool {
-        matches!(self.intake, Intake::Open)
     }
 
     /// Whether the state machine accepts a snapshot. A replay is allowed once.
@@ -70,105 +53,87 @@ impl ApplyProgress {
             self.intake = Intake::Paused;
             return true;
         }
-        self.open()
+        !self.paused()
     }
-}
 
-impl Raft {
-    /// Notes that the state machine was given this record and will report when it is done.
-    pub fn handed_out(&mut self, index: Index) {
-        self.apply_progress.expect_report(index);
+    /// The record to dispatch now, if those up to `last` are committed and durable.
+    pub(super) fn next(&self, last: Index) -> Option<Index> {
+        Some(self.dispatched.next()).filter(|it| *it <= last && !self.paused() && !self.is_loading)
+    }
+
+    pub(super) const fn dispatched(&self) -> Index {
+        self.dispatched
+    }
+
+    pub(super) const fn set_dispatched(&mut self, index: Index) {
+        self.dispatched = index;
+    }
+
+    pub(super) const fn set_loading(&mut self, is_loading: bool) {
+        self.is_loading = is_loading;
+    }
+
+    pub(super) const fn set_intake(&mut self, intake: Intake) {
+        self.intake = intake;
+    }
+
+    /// Takes the state machine's report, unless it is beyond the dispatched records.
+    pub(super) fn report(&mut self, through: Index, applied: Index) {
+        if through <= self.dispatched {
+            self.processed = self.processed.max(through);
+            self.applied = self.applied.max(applied.min(through));
+        }
     }
 
     /// The last record or snapshot that the state machine was given.
     pub(crate) const fn last_handed_out(&self) -> Index {
-        self.apply_progress.expected
-    }
-
-    /// Notes that the state machine has processed the records up to `through`, and that its state
-    /// contains those up to `applied`. A report beyond the dispatched records is ignored, and
-    /// neither index ever decreases.
-    pub fn machine_processed(&mut self, through: Index, applied: Index) {
-        if through <= self.dispatched {
-            let progress = &mut self.apply_progress;
-            progress.processed = progress.processed.max(through);
-            progress.applied = progress.applied.max(applied.min(through));
-        }
-    }
-
-    pub(crate) const fn commit_index(&self) -> Index {
-        self.commit
+        self.expected
     }
 
     /// The last record that the state machine has processed.
     pub(crate) fn processed(&self) -> Index {
-        self.effective_index(self.apply_progress.processed)
+        self.effective_index(self.processed)
     }
 
     /// The last record that the state machine's state contains.
-    pub(super) fn machine_applied(&self) -> Index {
-        self.effective_index(self.apply_progress.applied)
+    pub(super) fn applied(&self) -> Index {
+        self.effective_index(self.applied)
     }
 
     /// Extends a reported index over the later dispatched records that need no report.
     fn effective_index(&self, reported: Index) -> Index {
-        if reported >= self.apply_progress.expected { self.dispatched } else { reported }
-    }
-
-    /// Stops dispatching to the state machine. A member that cannot apply does not lead.
-    pub fn pause_applies(&mut self, context: &mut Context<'_>) {
-        if !self.apply_progress.open() {
-            return;
-        }
-        self.apply_progress.intake = Intake::Paused;
-        context.out.report(self.group, Report::Paused);
-        self.set_may_lead(false);
-        match &self.state {
-            State::Leader(_) => {
-                // Cannot fail: this member is the leader.
-                let _ = self.step_down(context, None);
-            }
-            State::Candidate(_) => self.become_follower(context, None),
-            _ => {}
-        }
-    }
-
-    /// Resumes dispatching to the state machine.
-    pub fn resume_applies(&mut self, context: &mut Context<'_>) {
-        if self.apply_progress.open() {
-            return;
-        }
-        self.apply_progress.intake = Intake::Open;
-        let waiting = self.commit.since(self.processed());
-        context.out.report(self.group, Report::Resumed { waiting });
-        self.set_may_lead(true);
+        if reported >= self.expected { self.dispatched } else { reported }
     }
 
     /// Whether dispatching to the state machine is paused.
     pub(crate) const fn paused(&self) -> bool {
-        !self.apply_progress.open()
+        !matches!(self.intake, Intake::Open)
     }
 
-    /// Dispatches the newest snapshot again, and no later record until applies are resumed. Returns
-    /// false, and changes nothing, if there is no snapshot.
-    pub fn replay_snapshot(&mut self, context: &mut Context<'_>) -> bool {
-        let Some(index) = self.newest_snapshot().map(|snapshot| snapshot.position.index) else {
-            return false;
-        };
-        self.pause_applies(context);
-        self.apply_progress.intake = Intake::Replay;
-        if matches!(self.snapshots.task, SnapshotTask::Checkpoint(_) | SnapshotTask::Verifying(_)) {
-            self.end_checkpoint(context.out, &SnapshotRefusal::Over);
+    /// The health of the state machine relative to the commit index.
+    pub(super) fn health(&self, commit: Index) -> Health {
+        let left = commit.since(self.applied());
+        match left {
+            _ if commit == Index::ZERO => Health::NothingCommitted,
+            0 => Health::Healthy,
+            waiting if self.paused() => Health::Paused { waiting },
+            left => Health::Applying { left },
         }
-        if let Some(load) = self.applying.take() {
-            self.loads.remove(&load);
-        }
-        self.dispatched = index;
-        self.apply_progress.rewind(index);
-        // A leader's snapshot that is still being written is dispatched once it is durable.
-        if !self.receiving_snapshot() {
-            self.schedule_restore();
-        }
-        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replay_admits_one_snapshot_and_no_record() {
+        let mut progress = ApplyProgress::default();
+        progress.set_dispatched(Index::new(9));
+        progress.rewind(Index::new(5));
+        assert!(progress.admits_snapshot() && !progress.admits_snapshot());
+        assert_eq!(progress.next(Index::new(9)), None);
+        progress.set_intake(Intake::Open);
+        assert_eq!(progress.next(Index::new(9)), Some(Index::new(6)));
     }
 }

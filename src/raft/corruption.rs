@@ -5,16 +5,10 @@
 //! * Records that the state machine still needs are discarded, and recovered from the leader as
 //!   after a start (see `recovery`).
 
-use alloc::vec;
-
-use super::catchup::leader::Load;
-use super::recovery::LostState;
-use super::snapshot::{Body, Snapshot};
-use super::{Context, Raft, State};
+use super::snapshot::Snapshot;
+use super::{Context, Load, Position, Raft, State, lend};
 use crate::command::LogChange;
 use crate::event::{Damage, Damaged};
-use crate::ids::LoadId;
-use crate::wire::RaftSnapshot;
 
 impl Raft {
     /// Reports corrupt data. If it belongs to the log or the snapshot, starts to replace it.
@@ -23,15 +17,10 @@ impl Raft {
         if self.stands_aside() || self.is_opening() && !matches!(damaged, Damaged::Store(_)) {
             return;
         }
-        match (&damaged, self.newest_snapshot()) {
-            (
-                Damaged::Snapshot(_),
-                Some(Snapshot { position, peer_state, body: Body::InMemory(data) }),
-            ) => {
-                let (index, term) = (position.index, position.term);
-                let (peer_state, data) = (peer_state.clone(), data.clone());
-                let file = RaftSnapshot { last_term: term, last_index: index, peer_state, data };
-                let file = file.to_bytes(&self.name);
+        match (&damaged, self.snapshots.newest().and_then(Snapshot::inline)) {
+            (Damaged::Snapshot(_), Some(snapshot)) => {
+                let (Position { index, term }, file) =
+                    (snapshot.position, snapshot.encode(&self.name));
                 context.out.write(self.group, LogChange::Snapshot { index, term, file });
             }
             // A new snapshot must cover at least one more record.
@@ -45,7 +34,7 @@ impl Raft {
 
     /// Whether a snapshot of the applied state would replace corrupt data.
     pub(crate) fn needs_snapshot(&self) -> bool {
-        self.corrupt_through.is_some_and(|index| index <= self.machine_applied())
+        self.corrupt_through.is_some_and(|index| index <= self.applies.applied())
             && self.may_snapshot(true).is_ok()
     }
 
@@ -59,24 +48,21 @@ impl Raft {
     pub(super) fn repair_failed_load(
         &mut self,
         context: &mut Context<'_>,
-        load: LoadId,
+        load: Load,
         damage: Damage,
     ) -> bool {
-        let damaged = match self.loads.get(&load) {
-            Some(Load::Machine(first)) if !self.others.is_empty() => {
-                let needed = *first == self.dispatched.next();
-                self.loads.remove(&load);
-                self.applying = None;
-                if needed {
+        let damaged = match load {
+            Load::Machine(first) if !self.membership.others().is_empty() => {
+                self.applies.set_loading(false);
+                if first == self.applies.dispatched().next() {
                     self.discard_unapplied(context, damage);
                 }
                 return true;
             }
-            Some(Load::Catchup(_)) => Damaged::Log(damage),
-            Some(Load::CatchupSnapshot(_) | Load::CatchupChunk { .. }) => Damaged::Snapshot(damage),
+            Load::Catchup(_) => Damaged::Log(damage),
+            Load::CatchupSnapshot(_) | Load::CatchupChunk { .. } => Damaged::Snapshot(damage),
             _ => return false,
         };
-        self.loads.remove(&load);
         self.handle_corruption(context, damaged);
         // Another member can serve the follower now. This fails if this one no longer leads.
         let _ = self.step_down(context, None);
@@ -87,15 +73,15 @@ impl Raft {
     fn discard_unapplied(&mut self, context: &mut Context<'_>, damage: Damage) {
         self.discard_tail(context);
         self.transfer_before_halt(context);
-        self.deferred_sends.clear();
-        self.loads.retain(|_, load| !matches!(load, Load::Catchup(_)));
-        self.impair(context, LostState::Records, vec![damage]);
-        self.intact_since = None;
+        self.terms.drop_unsent();
+        self.loads.cancel(|load| matches!(load, Load::Catchup(_)));
+        self.recovery.lose_records(lend!(self, context), damage);
+        self.recovery.set_intact_since(None);
         if let State::Follower(_) = self.state {
             self.end_catchup(context.out);
         }
         self.become_follower(context, None);
-        self.commit = self.dispatched;
-        self.truncate(context, self.dispatched);
+        self.log.restore_commit(self.applies.dispatched());
+        self.truncate(context, self.applies.dispatched());
     }
 }

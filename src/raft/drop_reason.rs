@@ -1,6 +1,6 @@
 //! The reasons for dropping a peer's message, and the checks on its sender.
 
-use super::{ChangeError, Raft};
+use super::ChangeError;
 use crate::ids::{Index, PeerId, Term};
 use crate::wire::WireError;
 
@@ -31,27 +31,8 @@ pub(crate) enum DropReason {
     OldSnapshot { index: Index },
 }
 
-impl Raft {
-    /// Checks that the claimed sender is a member and matches the sender known to the transport.
-    pub(super) fn check_sender(
-        &self,
-        from: Option<PeerId>,
-        claimed: Option<PeerId>,
-    ) -> Result<PeerId, DropReason> {
-        let claimed = check_identity(from, claimed)?;
-        if !self.members().contains(&claimed) {
-            return Err(DropReason::NotAMember(claimed));
-        }
-        Ok(claimed)
-    }
-}
-
 /// Checks that the claimed sender matches the sender known to the transport, if any.
-pub(super) fn check_identity(
-    from: Option<PeerId>,
-    claimed: Option<PeerId>,
-) -> Result<PeerId, DropReason> {
-    let claimed = claimed.ok_or(DropReason::NoSender)?;
+pub(super) fn check_identity(from: Option<PeerId>, claimed: PeerId) -> Result<PeerId, DropReason> {
     if from.is_some_and(|from| from != claimed) {
         return Err(DropReason::NotTheSender { claimed });
     }

@@ -6,18 +6,19 @@
 //! transfer or its connection has closed.
 
 use alloc::collections::BTreeSet;
+use alloc::sync::Arc;
 
 use bytes::Bytes;
 
-use super::catchup::follower::Cancelled;
-use super::failover::short_timeout;
-use super::follower::Follower;
-use super::recovery::RecoveryState;
-use super::{Context, DropReason, Incarnation, Raft, State, check_identity, send_to};
+use super::failover::{election_timeout, short_timeout};
+use super::{
+    Cancelled, Context, DropReason, Follower, Incarnation, Members, Raft, State, View,
+    check_identity, send_to, view,
+};
 use crate::canary::inject_bug;
-use crate::command::{Command, Destination, Report, Role};
-use crate::event::TermAndVote;
+use crate::command::{Report, Role};
 use crate::ids::{PeerId, Term, WriteId};
+use crate::outbox::Outbox;
 use crate::subject::Subject;
 use crate::time::{Duration, Time};
 use crate::wire::{VoteRequest, VoteResponse};
@@ -54,6 +55,35 @@ pub(super) struct Candidate {
     granted_empty: BTreeSet<PeerId>,
 }
 
+impl Candidate {
+    /// Whether the election has timed out. Until its own vote is durable, the candidate has sent no
+    /// request and only extends the deadline: another write would just queue after the first.
+    pub(super) fn times_out(&mut self, now: Time) -> bool {
+        let is_due = now >= self.until;
+        if is_due && self.own_vote.is_some() {
+            self.until = now + self.timeout;
+        }
+        is_due && self.own_vote.is_none()
+    }
+
+    /// Counts the candidate's own vote once it is durable.
+    pub(super) fn written(&mut self, now: Time, view: &View<'_>, through: WriteId) {
+        if self.own_vote.take_if(|write| *write <= through).is_some() {
+            // A candidate that is being removed votes, but its vote does not count.
+            self.granted.extend(Some(view.me).filter(|me| view.membership.current().contains(me)));
+            // The vote requests are sent only now.
+            self.until = now + self.timeout;
+        }
+    }
+
+    /// Whether the candidate has votes from a quorum of members with a log, or from every member.
+    pub(super) fn has_won(&self, members: &Members) -> bool {
+        let responded = self.granted.union(&self.granted_empty).count();
+        self.own_vote.is_none()
+            && (self.granted.len() >= members.quorum() || responded >= members.size())
+    }
+}
+
 impl Raft {
     /// Starts an election in the next term immediately. A member that may not lead does not
     /// campaign.
@@ -63,18 +93,18 @@ impl Raft {
         }
         self.cancel_catchup(context.out, Cancelled::Campaign);
         // No term follows the last one, and reusing it could lead to a second vote.
-        let last_term = self.hard_state.term == Term::MAX;
+        let last_term = self.terms.promised() == Term::MAX;
         let may_lead = self.may_lead;
         inject_bug!(context.limits, HalfCaughtUpLeads, may_lead = true);
         let able = may_lead && !self.observer && self.is_intact() && !self.is_held_back();
-        let skips = self.lagging.skipped_campaigns > 0 && !self.others.is_empty();
+        let skips = self.lagging.skipped_campaigns > 0 && !self.others().is_empty();
         self.lagging.skipped_campaigns -= u8::from(skips);
         if !able || skips || !self.may_be_elected() || last_term {
             return self.become_follower(context, None);
         }
         let fallback_term = match (&self.state, reason) {
             (State::Candidate(candidate), CampaignReason::Timeout) => candidate.fallback_term,
-            (State::Follower(_), CampaignReason::Timeout) => Some(self.term),
+            (State::Follower(_), CampaignReason::Timeout) => Some(self.terms.current()),
             _ => None,
         };
         // After a leader's failure a split vote is retried soon, with exponential backoff.
@@ -87,10 +117,11 @@ impl Raft {
         .min(timers.election_min);
         let longest =
             if shortest < timers.election_min { shortest * 2 } else { timers.election_max };
-        self.skip_forgotten_terms(Term::ZERO);
-        self.term = self.hard_state.term.next();
-        self.hard_state = TermAndVote { term: self.term, vote: Some(self.me) };
-        let own_vote = self.write_term_and_vote(context.out);
+        if self.recovery.take_forgotten_terms() {
+            self.terms.skip_forgotten(Term::ZERO);
+        }
+        self.terms.claim(self.terms.promised().next(), self.me);
+        let own_vote = self.terms.persist(context.out);
         let timeout = context.random.duration(shortest..longest);
         self.state = State::Candidate(Candidate {
             until: context.now + timeout,
@@ -102,31 +133,10 @@ impl Raft {
             granted_empty: BTreeSet::new(),
         });
         self.report_role(context.out, Role::Candidate);
-        let request = self.vote_request();
-        let voters = self.others.clone();
+        let voters = self.others().clone();
         inject_bug!(context.limits, RemovedMemberVotes, voters = self.voters_with_removed());
         if !voters.is_empty() {
-            let command = Command::Send {
-                to: Destination::Peers(voters),
-                subject: self.subjects.votes.clone(),
-                reply: Some(self.subjects.vote_replies.clone()),
-                payload: request.to_bytes(),
-            };
-            self.deferred_sends.send_after(own_vote, command, context.out);
-        }
-    }
-
-    /// Starts the next term after an election timed out. While its own vote is not durable, the
-    /// candidate has sent no request yet and only extends the deadline: another write would just
-    /// queue after the first.
-    pub(super) fn candidate_deadline(&mut self, context: &mut Context<'_>) {
-        let State::Candidate(candidate) = &mut self.state else { return };
-        if context.now < candidate.until {
-            return;
-        }
-        match candidate.own_vote {
-            Some(_) => candidate.until = context.now + candidate.timeout,
-            None => self.campaign(context, CampaignReason::Timeout),
+            self.request_votes(context.out, voters);
         }
     }
 
@@ -138,47 +148,50 @@ impl Raft {
         payload: &Bytes,
     ) -> Result<(), DropReason> {
         let request = VoteRequest::decode(payload)?;
-        if Incarnation::of(request.term.max(request.last_term)) < Incarnation::of(self.term) {
-            self.census.outdated = Some(check_identity(from, Some(request.candidate))?);
+        let candidate = check_identity(from, request.candidate)?;
+        if Incarnation::of(request.term.max(request.last_term))
+            < Incarnation::of(self.terms.current())
+        {
+            self.census.outdated = Some(candidate);
         }
         if request.term == Term::ZERO {
             // Term 0 is never used for elections: the sender, member or not, is probing for the
             // current term.
-            let candidate = check_identity(from, Some(request.candidate))?;
-            self.note_removed_replica(candidate, &request);
+            if let State::Leader(leader) = &mut self.state {
+                leader.note_replica(view!(self), candidate, &request);
+            }
             if reply.is_none() {
                 self.member_announced(context, candidate);
             }
             let is_recovering = reply.is_some() && self.census.enabled;
-            if is_recovering && self.others.contains(&candidate) {
+            if is_recovering && self.others().contains(&candidate) {
                 self.note_prober(context, candidate);
             }
-            self.refuse_vote(context, candidate, reply);
+            self.refuse_vote(context.out, candidate, reply);
             if is_recovering {
                 self.greet(context, candidate);
             }
             return Ok(());
         }
-        let candidate = self.check_candidate(from, &request)?;
-        // A member that is repairing its log still knows where it ends.
-        let admits = |end: super::Position| end.index.get() > 0 || self.others.contains(&candidate);
-        if !matches!(self.recovery, RecoveryState::Intact)
-            && !self.census.voting_end.is_some_and(admits)
-        {
-            self.refuse_vote(context, candidate, reply);
+        self.membership.check_candidate(&self.log, &request)?;
+        if !self.recovery.may_vote(self.others().contains(&candidate)) {
+            self.refuse_vote(context.out, candidate, reply);
             return Ok(());
         }
         // A leader that requests votes has given up its own lease.
-        let ignored = self.leader_is_live(context) && self.leader() != Some(candidate);
+        let ignored =
+            self.state.has_lease(context, view!(self)) && self.leader() != Some(candidate);
         let ignored = ignored || context.pace.fitness.is_deaf(candidate);
-        if candidate == self.me || ignored && request.term > self.hard_state.term {
+        if candidate == self.me || ignored && request.term > self.terms.promised() {
             return Ok(());
         }
         self.check_term(context, request.term)?;
-        let before = self.hard_state;
-        self.skip_forgotten_terms(request.term);
-        if request.term > self.hard_state.term {
-            self.enter_term(request.term);
+        let before = self.terms.hard_state();
+        if self.recovery.take_forgotten_terms() {
+            self.terms.skip_forgotten(request.term);
+        }
+        if request.term > self.terms.promised() {
+            self.terms.enter(request.term);
             self.cancel_catchup(context.out, Cancelled::NewTerm(request.term));
             match &mut self.state {
                 State::Follower(follower) => {
@@ -190,10 +203,10 @@ impl Raft {
                 _ => self.become_follower(context, None),
             }
         }
-        let granted = request.term == self.hard_state.term && self.grant(context, &request);
-        if self.hard_state != before {
+        let granted = request.term == self.terms.promised() && self.grant(context, &request);
+        if self.terms.hard_state() != before {
             // A new term and the vote in it share one write.
-            self.write_term_and_vote(context.out);
+            self.terms.persist(context.out);
         }
         // An intact initial member has lost no record, so its vote counts even with an empty log.
         // In a configured group, it became intact by finding every other member's log empty.
@@ -201,35 +214,20 @@ impl Raft {
         let initial_member = self.founding.is_initial_member() || has_founded;
         inject_bug!(context.limits, WipedDiskVotes, initial_member = true);
         let response = VoteResponse {
-            term: self.hard_state.term,
+            term: self.terms.promised(),
             peer: self.me,
             granted,
-            empty: self.voting_end().index.get() == 0 && !initial_member,
+            empty: self.recovery.voting_end(&self.log).index.get() == 0 && !initial_member,
         };
         if let Some(reply) = reply {
             let command = send_to(candidate, reply, None, response.to_bytes());
-            let write = self.term_written;
-            inject_bug!(context.limits, VoteNotWritten, write = WriteId::ZERO);
-            self.deferred_sends.send_after(write, command, context.out);
+            inject_bug!(context.limits, VoteNotWritten, {
+                context.out.push(command);
+                return Ok(());
+            });
+            self.terms.send(context.out, command);
         }
         Ok(())
-    }
-
-    /// Checks the candidate's identity, and that it could win. An unknown candidate may have been
-    /// added after the end of this log. But a non-member that is missing records committed here was
-    /// removed, and its term must be ignored.
-    fn check_candidate(
-        &self,
-        from: Option<PeerId>,
-        request: &VoteRequest,
-    ) -> Result<PeerId, DropReason> {
-        let candidate = check_identity(from, Some(request.candidate))?;
-        let committed = self.log.term(self.commit).unwrap_or(self.log.base().term);
-        let outdated = (request.last_term, request.last_index) < (committed, self.commit);
-        if outdated && !self.members().contains(&candidate) {
-            return Err(DropReason::Outdated(candidate));
-        }
-        Ok(candidate)
     }
 
     /// Handles contact from a leader of an older term. A candidate that campaigned after a timeout
@@ -244,7 +242,7 @@ impl Raft {
         if candidate.fallback_term.is_none_or(|fallback_term| term < fallback_term) {
             return false;
         }
-        self.term = term;
+        self.terms.fall_back(term);
         self.become_follower(context, None);
         true
     }
@@ -254,7 +252,7 @@ impl Raft {
     /// matching cannot detect, so this member discards its own uncommitted ones.
     pub(super) fn yield_to_second_leader(&mut self, context: &mut Context<'_>, other: PeerId) {
         let State::Leader(leader) = &self.state else { return };
-        let keep = leader.first_index.previous().max(self.commit);
+        let keep = leader.first_index.previous().max(self.log.commit());
         let why = alloc::format!("{}", DropReason::SecondLeader(other));
         context.out.report(self.group, Report::Refused { from: Some(other), why });
         self.become_follower(context, Some(other));
@@ -265,7 +263,7 @@ impl Raft {
     /// does not campaign while it has a live leader, is the leader, or may not lead.
     pub fn campaign_now(&mut self, context: &mut Context<'_>) -> bool {
         let State::Follower(_) = &self.state else { return false };
-        if !self.leader_is_live(context) {
+        if !self.state.has_lease(context, view!(self)) {
             self.campaign(context, CampaignReason::Requested);
         }
         matches!(self.state, State::Candidate(_))
@@ -286,18 +284,14 @@ impl Raft {
             return;
         }
         self.observer = observer;
-        match &self.state {
+        match &mut self.state {
             // Cannot fail: this member is the leader.
             State::Leader(_) => drop(self.step_down(context, None)),
             State::Candidate(_) => self.become_follower(context, None),
-            State::Follower(_) => {
-                let timers = context.timers;
-                let timeout = context.random.duration(timers.election_min..timers.election_max);
-                if let State::Follower(follower) = &mut self.state {
-                    // A former observer waits a full election timeout, like a member that just
-                    // started.
-                    (follower.last_contact, follower.timeout) = (context.now, timeout);
-                }
+            State::Follower(follower) => {
+                // A former observer waits a full election timeout, like a member that just started.
+                (follower.last_contact, follower.timeout) =
+                    (context.now, election_timeout(context));
                 self.report_role(context.out, Role::Follower);
             }
             State::Startup(_) | State::Halted(_) => {}
@@ -310,21 +304,21 @@ impl Raft {
 
     /// Decides on a vote request for this member's current term. The caller persists the vote.
     fn grant(&mut self, context: &mut Context<'_>, request: &VoteRequest) -> bool {
-        let free = self.hard_state.vote.is_none_or(|vote| vote == request.candidate);
-        let last = self.voting_end();
+        let free = self.terms.hard_state().vote.is_none_or(|vote| vote == request.candidate);
+        let last = self.recovery.voting_end(&self.log);
         inject_bug!(context.limits, VotesByReadableLog, last = self.log.last());
         // A candidate cannot have a record from the term it campaigns in, or from a later one.
         let current = request.last_term < request.term
             && (request.last_term, request.last_index) >= (last.term, last.index);
         if free && current {
-            self.hard_state.vote = Some(request.candidate);
+            self.terms.set_vote(Some(request.candidate));
             if let State::Follower(follower) = &mut self.state {
                 follower.last_contact = context.now;
                 follower.end_suspicion(context);
             }
             return true;
         }
-        if let (None, State::Follower(follower)) = (self.hard_state.vote, &mut self.state)
+        if let (None, State::Follower(follower)) = (self.terms.hard_state().vote, &mut self.state)
             && follower.leader.is_none()
         {
             // This member's log is newer than the candidate's: campaign before it retries.
@@ -336,23 +330,6 @@ impl Raft {
         false
     }
 
-    /// Whether the leader's lease is still valid, so that no election is needed.
-    fn leader_is_live(&self, context: &Context<'_>) -> bool {
-        let lease = context.timers.election_min;
-        match &self.state {
-            State::Follower(follower) => {
-                follower.leader.is_some()
-                    && !follower.transfer
-                    && follower.suspected_since.is_none()
-                    && context.now.since(follower.last_contact) < lease
-            }
-            State::Leader(leader) => {
-                leader.quorum_reachable(self.members(), self.me, context.now, lease)
-            }
-            _ => false,
-        }
-    }
-
     pub(super) fn handle_vote_response(
         &mut self,
         context: &mut Context<'_>,
@@ -360,28 +337,23 @@ impl Raft {
         payload: &Bytes,
     ) -> Result<(), DropReason> {
         let response = VoteResponse::decode(payload)?;
-        let sender = self.check_sender(from, Some(response.peer));
-        inject_bug!(
-            context.limits,
-            RemovedMemberVotes,
-            sender = check_identity(from, Some(response.peer))
-        );
-        let peer = sender?;
-        if self.is_intact() {
-            // The other votes may suffice: one peer with an implausible term does not end a
-            // candidacy.
-            self.check_plausible_term(response.term)?;
-        } else {
-            self.check_term(context, response.term)?;
-        }
+        let peer = check_identity(from, response.peer)?;
+        let checked = self.membership.check_member(Some(peer));
+        inject_bug!(context.limits, RemovedMemberVotes, checked = Ok(()));
+        checked?;
         if !self.is_intact() {
-            self.handle_probe_response(context, response);
-        } else if response.term > self.hard_state.term {
-            self.adopt_term(context, response.term);
+            self.check_term(context, response.term)?;
+            self.term_reported(context, response);
+            return Ok(());
+        }
+        // The other votes may suffice: one peer with an implausible term does not end a candidacy.
+        self.terms.check_plausible(response.term)?;
+        if response.term > self.terms.promised() {
+            self.terms.adopt(context.out, response.term);
             self.become_follower(context, None);
         } else if let State::Candidate(candidate) = &mut self.state
             && response.granted
-            && response.term == self.term
+            && response.term == self.terms.current()
         {
             candidate.fallback_term = None;
             if response.empty {
@@ -389,38 +361,22 @@ impl Raft {
             } else {
                 candidate.granted.insert(peer);
             }
-            self.count_votes(context, None);
+            if candidate.has_won(self.membership.current()) {
+                self.become_leader(context);
+            }
         }
         Ok(())
     }
 
-    /// Becomes leader given votes from a quorum of members with a log, or from every member.
-    pub(super) fn count_votes(&mut self, context: &mut Context<'_>, written: Option<WriteId>) {
-        let State::Candidate(candidate) = &mut self.state else { return };
-        let members = self.membership.current();
-        if written >= candidate.own_vote && candidate.own_vote.take().is_some() {
-            // A candidate that is being removed votes, but its vote does not count.
-            candidate.granted.extend(Some(self.me).filter(|me| members.contains(me)));
-            // The vote requests are sent only now.
-            candidate.until = context.now + candidate.timeout;
-        }
-        if candidate.own_vote.is_some() {
-            return;
-        }
-        let responded = candidate.granted.union(&candidate.granted_empty).count();
-        if candidate.granted.len() >= members.quorum() || responded >= members.size() {
-            self.become_leader(context);
-        }
-    }
-
     /// Becomes a follower of `leader`, or of an unknown leader.
     pub(super) fn become_follower(&mut self, context: &mut Context<'_>, leader: Option<PeerId>) {
-        self.cancel_catchup(context.out, Cancelled::NewTerm(self.term));
-        self.stop_listening_for_proposals(context.out);
-        let timers = context.timers;
+        self.cancel_catchup(context.out, Cancelled::NewTerm(self.terms.current()));
+        if let State::Leader(_) = self.state {
+            self.subjects.forwarded().into_iter().for_each(|it| context.out.unsubscribe(it));
+        }
         let timeout = match self.is_sole_candidate() {
             true => Duration::ZERO,
-            false => context.random.duration(timers.election_min..timers.election_max),
+            false => election_timeout(context),
         };
         self.state = State::Follower(Follower::new(leader, context.now, timeout));
         self.report_role(context.out, Role::Follower);
@@ -428,9 +384,9 @@ impl Raft {
 
     /// Whether this member may lead and no other member could, so that it need not wait.
     pub(super) fn is_sole_candidate(&self) -> bool {
-        let alone = self.others.is_empty() && self.members().contains(&self.me);
+        let alone = self.membership.is_alone();
         let able = self.may_lead && !self.observer && self.is_intact();
-        alone && able && !self.is_held_back() && self.hard_state.term < Term::MAX
+        alone && able && !self.is_held_back() && self.terms.promised() < Term::MAX
     }
 
     /// Makes a follower campaign immediately if no other member could lead, or if the others wait
@@ -441,5 +397,42 @@ impl Raft {
         {
             follower.timeout = Duration::ZERO;
         }
+    }
+
+    /// Rejects an implausible term, and advances part of the way to it. If other members really
+    /// are in that term, this member reaches them after a few messages.
+    pub(super) fn check_term(
+        &mut self,
+        context: &mut Context<'_>,
+        term: Term,
+    ) -> Result<(), DropReason> {
+        let refused = self.terms.check_plausible(term);
+        match self.terms.step_towards(term) {
+            // Not persisted: a term on an otherwise empty disk would make it look intact after a
+            // restart.
+            Some(nearer) if self.recovery.is_blank() => self.terms.promise(nearer),
+            Some(nearer) => self.handle_higher_term(context, nearer),
+            None => {}
+        }
+        refused
+    }
+
+    /// Handles a peer in a higher term, for example one that campaigned while partitioned. A leader
+    /// that can still reach a quorum campaigns immediately, so the returning peer does not cost the
+    /// group an election timeout.
+    pub(super) fn handle_higher_term(&mut self, context: &mut Context<'_>, term: Term) {
+        let has_quorum =
+            self.state.leader().is_some() && self.state.has_lease(context, view!(self));
+        self.terms.adopt(context.out, term);
+        self.become_follower(context, None);
+        if has_quorum {
+            self.campaign(context, CampaignReason::Requested);
+        }
+    }
+
+    /// Requests votes in the current term, once this member's own is durable.
+    pub(super) fn request_votes(&mut self, out: &mut Outbox, voters: Arc<[PeerId]>) {
+        let (reply, request) = (&self.subjects.vote_replies, view!(self).vote_request(self.term()));
+        self.terms.send(out, self.subjects.to_voters(voters, Some(reply), request));
     }
 }

@@ -7,12 +7,10 @@
 use alloc::format;
 use alloc::string::String;
 
-use super::leader::append_entry_of;
-use super::{Cancelled, Context, Raft, State};
+use super::progress::transfer_to;
+use super::{Cancelled, Context, Raft, State, view};
 use crate::command::{Report, SnapshotRefusal};
 use crate::event::Failure;
-use crate::ids::Term;
-use crate::wire::{EntryKind, NamedPeer};
 
 impl Raft {
     /// Whether this member has halted and no longer takes part in the group.
@@ -38,9 +36,10 @@ impl Raft {
         self.transfer_before_halt(context);
         self.cancel_catchup(context.out, Cancelled::Aside);
         self.end_checkpoint(context.out, &SnapshotRefusal::Aside(why.clone()));
-        self.deferred_sends.clear();
-        self.loads.clear();
-        self.snapshots.restore = None;
+        self.terms.drop_unsent();
+        self.loads.cancel(|_| true);
+        self.snapshots.halt();
+        self.recovery.halt();
         context.out.report(self.group, Report::StoodAside(why.clone()));
         self.state = State::Halted(why);
     }
@@ -48,13 +47,11 @@ impl Raft {
     /// Transfers leadership to the most up-to-date follower. The transfer record is sent but not
     /// written: like any record of a leader that crashes, the others may or may not keep it.
     pub(super) fn transfer_before_halt(&mut self, context: &mut Context<'_>) {
-        let Some(target) = self.transfer_target(context, None) else { return };
-        let last = self.log.last();
-        let transfer =
-            append_entry_of(&[(EntryKind::LeaderTransfer, &NamedPeer(target).to_bytes())]);
-        let payload =
-            transfer.finish(self.me, self.term, self.commit, last.term, last.index, Term::ZERO);
-        self.broadcast(context, payload);
+        let State::Leader(leader) = &self.state else { return };
+        let Some(target) = leader.successor(context, view!(self), &self.lagging, None) else {
+            return;
+        };
+        self.broadcast(context, view!(self).next_record(transfer_to(target), self.term()));
         context.out.report(self.group, Report::HandedOver { to: target });
     }
 }

@@ -5,14 +5,18 @@
 //! election timeout and ends the leader's lease here. The members that still reach the leader ignore
 //! the campaign, and the candidate follows again at the leader's next heartbeat.
 
-use super::follower::Follower;
-use super::{Context, Raft, State};
+use super::{Context, Follower, Raft, State};
 use crate::ids::{Index, PeerId};
 use crate::time::Duration;
 
 /// The unit of the shortened timeouts: 250 ms with the default timers.
 pub(super) fn short_timeout(context: &Context<'_>) -> Duration {
     (context.timers.election_min / 16).max(Duration::from_millis(1))
+}
+
+/// Draws a full election timeout.
+pub(super) fn election_timeout(context: &mut Context<'_>) -> Duration {
+    context.random.duration(context.timers.election_min..context.timers.election_max)
 }
 
 impl Follower {
@@ -32,8 +36,7 @@ impl Follower {
     /// Returns to a full election timeout, if a suspicion has shortened it.
     pub(super) fn end_suspicion(&mut self, context: &mut Context<'_>) {
         if self.suspected_since.take().is_some() {
-            let timers = context.timers;
-            self.timeout = context.random.duration(timers.election_min..timers.election_max);
+            self.timeout = election_timeout(context);
             self.last_contact = context.now;
         }
     }
@@ -69,7 +72,7 @@ impl Raft {
     pub(super) fn hasten_election(&mut self, context: &mut Context<'_>, peer: PeerId) {
         let has_run = self.last_index() > Index::ZERO && self.is_intact();
         let applies = context.pace.fitness.is_watched && context.pace.options.quick_rejoin;
-        if !applies || !has_run || self.leader().is_some() || !self.others.contains(&peer) {
+        if !applies || !has_run || self.leader().is_some() || !self.others().contains(&peer) {
             return;
         }
         let (now, unit) = (context.now, short_timeout(context));

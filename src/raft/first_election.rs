@@ -5,10 +5,10 @@
 //! Every other member therefore announces itself once it is open, and the candidate repeats its
 //! request. The election follows the usual rules, and the usual timeouts replace lost messages.
 
-use super::{Context, Founding, Position, Raft, State, send_to};
-use crate::command::{Command, Destination};
+use alloc::sync::Arc;
+
+use super::{Context, Founding, Raft, State, view};
 use crate::ids::{PeerId, Term};
-use crate::wire::VoteRequest;
 
 impl Raft {
     /// Marks a group that a self-managed meta group assigned, so that all its members are jetwake
@@ -29,7 +29,7 @@ impl Raft {
     }
 
     fn awaits_first_election(&self) -> bool {
-        let is_new = self.founding == Founding::New && self.hard_state.term == Term::ZERO;
+        let is_new = self.founding == Founding::New && self.terms.promised() == Term::ZERO;
         self.assigned && is_new && self.is_intact()
     }
 
@@ -40,7 +40,7 @@ impl Raft {
 
     /// Campaigns, or announces this member with a vote request in term 0 that needs no response.
     pub(super) fn join_first_election(&mut self, context: &mut Context<'_>) {
-        if !self.awaits_first_election() || self.others.is_empty() {
+        if !self.awaits_first_election() || self.others().is_empty() {
             return;
         }
         if self.preferred {
@@ -53,7 +53,7 @@ impl Raft {
     /// heartbeat. Only jetwake nodes understand that.
     pub(super) fn rejoin(&self, context: &mut Context<'_>) {
         let is_ours = self.assigned || self.self_managed;
-        let has_run = self.hard_state.term > Term::ZERO && !self.others.is_empty();
+        let has_run = self.terms.promised() > Term::ZERO && !self.others().is_empty();
         if context.pace.options.quick_rejoin && is_ours && has_run {
             self.announce(context);
         }
@@ -61,44 +61,41 @@ impl Raft {
 
     /// Sends a heartbeat if this member leads a group that includes `peer`.
     pub(super) fn greet(&mut self, context: &mut Context<'_>, peer: PeerId) {
-        if matches!(self.state, State::Leader(_)) && self.others.contains(&peer) {
+        if matches!(self.state, State::Leader(_)) && self.others().contains(&peer) {
             self.send_heartbeat(context);
         }
     }
 
     fn announce(&self, context: &mut Context<'_>) {
-        context.out.push(Command::Send {
-            to: Destination::Peers(self.others.clone()),
-            subject: self.subjects.votes.clone(),
-            reply: None,
-            payload: VoteRequest { term: Term::ZERO, ..self.vote_request() }.to_bytes(),
-        });
+        let request = view!(self).vote_request(Term::ZERO);
+        context.out.push(self.subjects.to_voters(self.others().clone(), None, request));
     }
 
     /// Repeats what a member may have missed before it announced itself.
     pub(super) fn member_announced(&mut self, context: &mut Context<'_>, peer: PeerId) {
         self.hasten_election(context, peer);
-        if !self.assigned || self.term != Term::new(1) || !self.others.contains(&peer) {
+        if !self.assigned || self.term() != Term::new(1) || !self.others().contains(&peer) {
             if context.pace.options.quick_rejoin {
                 self.greet(context, peer);
             }
             return;
         }
         match self.state {
-            State::Candidate(_) => {
-                let (subject, reply) = (&self.subjects.votes, &self.subjects.vote_replies);
-                let request = self.vote_request().to_bytes();
-                let command = send_to(peer, subject.clone(), Some(reply.clone()), request);
-                self.deferred_sends.send_after(self.term_written, command, context.out);
-            }
+            State::Candidate(_) => self.request_votes(context.out, Arc::from([peer])),
             State::Leader(_) => self.send_heartbeat(context),
             _ => {}
         }
     }
 
-    /// This member's vote request in its current term.
-    pub(super) fn vote_request(&self) -> VoteRequest {
-        let Position { term: last_term, index: last_index } = self.log.last();
-        VoteRequest { term: self.term, last_term, last_index, candidate: self.me }
+    /// Makes the preferred leader of a new group campaign before the other members.
+    pub(super) fn campaign_early_if_preferred(&mut self, context: &mut Context<'_>) {
+        let awaited = self.preferred && !self.others().is_empty();
+        if let (true, State::Follower(follower)) = (awaited, &mut self.state) {
+            // By then the others know of the group, and that it is new. They repeat their probe
+            // after one heartbeat, and a member that sees a candidate before it finishes cannot
+            // vote in that term.
+            let soon = (context.timers.heartbeat * 2).min(context.timers.election_min);
+            (follower.last_contact, follower.timeout) = (context.now, soon);
+        }
     }
 }

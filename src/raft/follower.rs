@@ -12,14 +12,18 @@ use alloc::sync::Arc;
 
 use bytes::Bytes;
 
-use super::catchup::follower::{ActiveCatchup, Cancelled, Catchup, Phase};
+use super::catchup::follower::{ActiveCatchup, Phase};
 use super::election::CampaignReason;
+use super::failover::{election_timeout, short_timeout};
 use super::invariants::holds;
-use super::log::Log;
+use super::log::admission::LogMatch;
 use super::snapshot::is_snapshot;
-use super::{Context, DropReason, Position, Raft, State, StateForm, check_identity, send_to};
+use super::{
+    Cancelled, Catchup, Context, DropReason, Log, Position, Raft, State, StateForm, View,
+    check_identity, lend, send_to, view,
+};
 use crate::canary::inject_bug;
-use crate::command::{Command, Destination, Report};
+use crate::command::{Command, Destination, Report, Role};
 use crate::ids::{ByteCount, Index, PeerId};
 use crate::limits::Limits;
 use crate::outbox::Outbox;
@@ -29,7 +33,7 @@ use crate::wake::Wake;
 use crate::wire::{AppendEntry, AppendResponse, EntryKind, NamedPeer, SnapshotTransfer};
 
 /// The state of a follower, with or without a known leader.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Follower {
     pub(super) leader: Option<PeerId>,
     /// The last contact with a leader or an acceptable candidate.
@@ -55,19 +59,6 @@ pub(super) struct Follower {
     pub(super) catchup: Option<ActiveCatchup>,
 }
 
-/// The result of the log matching check for an append entry.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum LogMatch {
-    /// The previous record is in the log, with the same term.
-    Matches,
-    /// The entry starts within the committed records, so it is a duplicate.
-    Covered,
-    /// The previous record has a different term here.
-    Conflicts,
-    /// Records are missing before the entry.
-    Gap,
-}
-
 impl Follower {
     /// Bytes of live entries buffered until the catchup ends.
     pub(super) fn held(&self) -> ByteCount {
@@ -88,22 +79,8 @@ impl Follower {
         Ok(())
     }
 
-    pub(super) const fn new(leader: Option<PeerId>, now: Time, timeout: Duration) -> Self {
-        Self {
-            leader,
-            last_contact: now,
-            timeout,
-            transfer: false,
-            suspected_since: None,
-            has_yielded: false,
-            matched: Index::ZERO,
-            leader_commit: Index::ZERO,
-            acks_to: None,
-            reply: None,
-            owes_ack: false,
-            acknowledged: Index::ZERO,
-            catchup: None,
-        }
+    pub(super) fn new(leader: Option<PeerId>, now: Time, timeout: Duration) -> Self {
+        Self { leader, last_contact: now, timeout, ..Self::default() }
     }
 
     /// Resets the state for a new term whose leader is unknown.
@@ -116,16 +93,12 @@ impl Follower {
     /// The time of the last contact, if the log up to `last` is the leader's and is acknowledged.
     pub(super) fn idle_since(&self, last: Index) -> Option<Time> {
         let idle = self.acknowledged == last && !self.owes_ack && !self.transfer;
-        (idle && self.leader.is_some() && !self.catching_up()).then_some(self.last_contact)
-    }
-
-    pub(super) const fn catching_up(&self) -> bool {
-        self.catchup.is_some()
+        (idle && self.leader.is_some() && self.catchup.is_none()).then_some(self.last_contact)
     }
 
     /// Whether a log that ends at `last` lacks records of the leader, also before its catchup begins.
     pub(super) fn is_behind(&self, last: Index) -> bool {
-        self.catching_up() || last < self.leader_commit
+        self.catchup.is_some() || last < self.leader_commit
     }
 
     pub(super) fn deadline(&self) -> (Time, Wake) {
@@ -134,6 +107,73 @@ impl Follower {
             Some(catchup) => election.min((catchup.until, Wake::Catchup)),
             None => election,
         }
+    }
+
+    /// Notes a live append entry. Returns whether its leader is new.
+    fn heard(&mut self, context: &mut Context<'_>, leader: PeerId, reply: Option<Subject>) -> bool {
+        let new = self.leader != Some(leader);
+        self.leader = Some(leader);
+        self.has_yielded = false;
+        self.last_contact = context.now;
+        // A leader's last messages can arrive just after its connection has closed.
+        let in_flight = short_timeout(context) / 2;
+        if self.suspected_since.is_some_and(|at| new || context.now.since(at) >= in_flight) {
+            self.end_suspicion(context);
+        }
+        if new || self.acks_to.is_none() {
+            self.acks_to = Some(Arc::from([leader]));
+        }
+        if reply.is_some() {
+            self.reply = reply;
+        }
+        if new {
+            self.timeout = election_timeout(context);
+        }
+        new
+    }
+
+    /// Reports the durable index to the leader during a catchup, so that it sends more.
+    ///
+    /// nats-server before 2.15 expects the report on its ack inbox. There the message is a
+    /// rejection with no inbox and no newer term, which no leader counts towards a quorum.
+    fn report_progress(&mut self, context: &mut Context<'_>, view: &View<'_>) {
+        let (Some(leader), Some(catchup)) = (self.leader, &mut self.catchup) else {
+            return;
+        };
+        let durable = view.log.durable();
+        let Some(reply) = catchup.reply.clone() else { return };
+        inject_bug!(context.limits, CatchupNeverAcknowledged, { return });
+        if durable <= catchup.seen {
+            return;
+        }
+        catchup.seen = durable;
+        let Some(term) = view.log.term(durable) else { return };
+        // On a dedicated progress inbox nats-server expects success. On the ack inbox, success
+        // would count as an ack.
+        let success = subject::is_catchup_progress(&reply);
+        let progress = AppendResponse { term, index: durable, peer: view.me, success };
+        context.out.push(send_to(leader, reply, None, progress.to_bytes()));
+    }
+
+    /// Returns the ack for the records up to `through`, unless a later one will replace it.
+    pub(super) fn ack(
+        &mut self,
+        me: PeerId,
+        through: Position,
+        mark: Option<Subject>,
+    ) -> Option<Command> {
+        let Position { index, term } = through;
+        let (leader, reply) = (self.leader?, self.reply.clone()?);
+        // The remaining matched records are still being written; their ack follows later.
+        self.owes_ack = index < self.matched;
+        if index <= self.acknowledged && self.owes_ack {
+            return None;
+        }
+        self.acknowledged = index;
+        let ack = AppendResponse { term, index, peer: me, success: true };
+        let to = self.acks_to.clone().unwrap_or_else(|| Arc::from([leader]));
+        let (to, payload) = (Destination::Peers(to), ack.to_bytes());
+        Some(Command::Send { to, subject: reply, reply: mark, payload })
     }
 }
 
@@ -148,15 +188,17 @@ impl Raft {
     ) -> Result<(), DropReason> {
         let entry = AppendEntry::decode(payload)?;
         // The leader may be a member that was added after the end of this log.
-        let leader = check_identity(from, entry.leader)?;
+        let leader = check_identity(from, entry.leader.ok_or(DropReason::NoSender)?)?;
         // The heartbeats of a leader that gets no response would only prevent its replacement.
         if leader == self.me || context.pace.fitness.is_deaf(leader) {
             return Ok(());
         }
         let term = entry.leader_term.max(entry.term);
         self.check_term(context, term)?;
-        self.group_is_not_new(context, leader);
-        let stale = term < self.term && !self.yield_to_older_leader(context, term);
+        if self.recovery.is_blank() {
+            self.not_new(context, format!("empty, but {leader} leads the group"));
+        }
+        let stale = term < self.terms.current() && !self.yield_to_older_leader(context, term);
         inject_bug!(
             context.limits,
             OldLeaderHeardAfterVote,
@@ -166,30 +208,32 @@ impl Raft {
             self.reject(context, leader, reply);
             return Ok(());
         }
-        let would_discard = self.tail.is_some() || self.lacks_snapshot();
+        let would_discard = self.recovery.tail().is_some() || self.snapshots.is_missing(&self.log);
         let is_early = self.census.enabled && context.now < self.census.doubts_until;
         if would_discard && (is_early || self.census.leaderless.contains(&leader)) {
             // A delayed message of a former leader must not cost records that no one else may have.
             self.census.saw_newer = true;
             return Ok(());
         }
-        self.census.skips_terms = false;
+        self.recovery.leader_found();
         self.discard_tail(context);
         self.discard_log_without_snapshot(context);
-        if term > self.term {
-            self.adopt_term(context, term);
+        if term > self.terms.current() {
+            self.terms.adopt(context.out, term);
             self.become_follower(context, Some(leader));
         } else if matches!(self.state, State::Leader(_)) {
-            self.check_sender(from, Some(leader))?;
+            self.membership.check_member(Some(leader))?;
             self.yield_to_second_leader(context, leader);
         } else if matches!(self.state, State::Candidate(_)) {
             self.become_follower(context, Some(leader));
         }
         let one_way = reply.is_none() && entry.entries.is_empty();
-        self.note_leader_contact(context, leader, reply);
         self.room.leader_commit = self.room.leader_commit.max(entry.commit);
         if let State::Follower(follower) = &mut self.state {
             follower.leader_commit = follower.leader_commit.max(entry.commit);
+            if follower.heard(context, leader, reply) {
+                self.report_role(context.out, Role::Follower);
+            }
         }
         self.take_live(context, entry, payload.clone());
         self.request_leader_end(context);
@@ -205,49 +249,16 @@ impl Raft {
 
     /// Reports the current term to a leader of an older term.
     fn reject(&self, context: &mut Context<'_>, leader: PeerId, reply: Option<Subject>) {
-        let response = AppendResponse {
-            term: self.term,
-            index: self.log.durable(),
-            peer: self.me,
-            success: false,
-        };
+        let (term, index) = (self.terms.current(), self.log.durable());
+        let response = AppendResponse { term, index, peer: self.me, success: false };
         if let Some(reply) = reply {
             context.out.push(send_to(leader, reply, None, response.to_bytes()));
         }
     }
 
-    fn note_leader_contact(
-        &mut self,
-        context: &mut Context<'_>,
-        leader: PeerId,
-        reply: Option<Subject>,
-    ) {
-        let State::Follower(follower) = &mut self.state else { return };
-        let new = follower.leader != Some(leader);
-        follower.leader = Some(leader);
-        follower.has_yielded = false;
-        follower.last_contact = context.now;
-        // A leader's last messages can arrive just after its connection has closed.
-        let in_flight = super::failover::short_timeout(context) / 2;
-        if follower.suspected_since.is_some_and(|at| new || context.now.since(at) >= in_flight) {
-            follower.end_suspicion(context);
-        }
-        if new || follower.acks_to.is_none() {
-            follower.acks_to = Some(Arc::from([leader]));
-        }
-        if reply.is_some() {
-            follower.reply = reply;
-        }
-        if new {
-            let timers = context.timers;
-            follower.timeout = context.random.duration(timers.election_min..timers.election_max);
-            self.report_role(context.out, crate::command::Role::Follower);
-        }
-    }
-
     /// Stores a live entry, or buffers it and requests the records before it.
     fn take_live(&mut self, context: &mut Context<'_>, entry: AppendEntry, record: Bytes) {
-        match self.match_log(&entry) {
+        match self.log.match_entry(&entry, context.limits) {
             LogMatch::Matches if self.has_capacity(context, &entry, true) => {
                 self.cancelled = None;
                 if self.take(context, &entry, record, true) {
@@ -271,37 +282,11 @@ impl Raft {
         }
     }
 
-    pub(super) fn match_log(&self, entry: &AppendEntry) -> LogMatch {
-        let before = entry.previous_index;
-        if before > self.log.last().index {
-            return LogMatch::Gap;
-        }
-        let known = self.log.term(before);
-        inject_bug!(self, LoneEntryStays, {
-            if known.is_some() && before > self.commit {
-                return LogMatch::Matches;
-            }
-        });
-        inject_bug!(self, UnknownTermConflicts, {
-            if known.is_none() {
-                return LogMatch::Conflicts;
-            }
-        });
-        match known {
-            // Index 0 has no record, but nats-server leaders may still send a term for it.
-            Some(_) if before == Index::ZERO => LogMatch::Matches,
-            Some(term) if term == entry.previous_term => LogMatch::Matches,
-            None => LogMatch::Covered,
-            Some(_) if before < self.commit => LogMatch::Covered,
-            Some(_) => LogMatch::Conflicts,
-        }
-    }
-
     /// Removes the record at `index`, whose term conflicts with the leader's, and all later ones.
     /// Halts and returns false if that record is committed.
     fn drop_conflict(&mut self, context: &mut Context<'_>, index: Index) -> bool {
         inject_bug!(context.limits, UnknownTermConflicts, { return self.drop_entire_log(context) });
-        if index <= self.commit {
+        if index <= self.log.commit() {
             let why = format!("a leader contradicts committed record {index}");
             self.halt(context, why);
             return false;
@@ -316,7 +301,7 @@ impl Raft {
             TruncationTakesCommitted,
             last = last.previous().max(self.log.base().index)
         );
-        self.log.truncate(last, self.commit, context.out);
+        self.log.truncate(last, context.out);
         inject_bug!(context.limits, TruncationLowersTerm, { self.lower_term_to_log() });
         self.revert_changes(last);
         if let State::Follower(follower) = &mut self.state {
@@ -340,14 +325,14 @@ impl Raft {
             let differs = known.is_some_and(|term| term != entry.term);
             inject_bug!(context.limits, LoneEntryStays, differs = false);
             if differs && through > self.log.base().index {
-                if through <= self.commit {
+                if through <= self.log.commit() {
                     return self.drop_conflict(context, through);
                 }
                 self.truncate(context, entry.previous_index);
             }
             inject_bug!(context.limits, LateCatchupTruncates, {
                 if !live && through < self.log.last().index {
-                    self.truncate(context, through.max(self.commit));
+                    self.truncate(context, through.max(self.log.commit()));
                 }
             });
             if through > self.log.last().index && !self.append_received(context, entry, record) {
@@ -359,7 +344,11 @@ impl Raft {
             follower.matched = follower.matched.max(through);
             follower.owes_ack = true;
         }
-        self.commit = self.commit.max(entry.commit.min(through));
+        let commit = entry.commit.min(through);
+        inject_bug!(context.limits, TruncationTakesCommitted, {
+            self.log.restore_commit(commit.max(self.log.commit()))
+        });
+        self.log.commit_to(commit);
         if live {
             self.follow_transfer(context, entry);
         }
@@ -374,7 +363,7 @@ impl Raft {
         if let State::Follower(follower) = &mut self.state {
             follower.transfer = true;
         }
-        inject_bug!(context.limits, TransferClearsVote, { self.hard_state.vote = None });
+        inject_bug!(context.limits, TransferClearsVote, { self.terms.set_vote(None) });
         if NamedPeer::decode(named) == Ok(NamedPeer(self.me)) {
             self.campaign(context, CampaignReason::Requested);
         }
@@ -382,22 +371,12 @@ impl Raft {
 
     /// Stores the buffered live entries whose gap has closed.
     fn take_held(&mut self, context: &mut Context<'_>) {
-        loop {
-            let State::Follower(Follower { catchup: Some(catchup), .. }) = &self.state else {
-                return;
-            };
-            let Some((entry, _)) = catchup.held.front() else { return };
-            if entry.previous_index > self.log.last().index
-                || !self.has_capacity(context, entry, true)
-            {
-                return;
-            }
-            let State::Follower(Follower { catchup: Some(catchup), .. }) = &mut self.state else {
-                return;
-            };
-            let Some((entry, record)) = catchup.held.pop_front() else { return };
-            catchup.held_bytes -= record.len() as u64;
-            match self.match_log(&entry) {
+        while let Some((next, _)) = self.state.catchup().and_then(|catchup| catchup.held.front())
+            && next.previous_index <= self.log.last().index
+            && self.has_capacity(context, next, true)
+            && let Some((entry, record)) = self.state.catchup_mut().and_then(ActiveCatchup::release)
+        {
+            match self.log.match_entry(&entry, context.limits) {
                 LogMatch::Matches => {
                     if !self.take(context, &entry, record, true) {
                         return;
@@ -411,16 +390,10 @@ impl Raft {
 
     /// Ends the catchup once the buffer is empty and a live entry has matched the end of the log.
     fn end_catchup_if_joined(&mut self, context: &mut Context<'_>) {
-        if self.awaits_leader_end() {
-            return;
-        }
-        if let State::Follower(follower) = &mut self.state
-            && let last = self.log.last().index
-            && follower
-                .catchup
-                .as_ref()
-                .is_some_and(|catchup| catchup.held.is_empty() && last >= catchup.beyond)
-            && follower.matched >= last
+        let last = self.log.last().index;
+        if self.state.catchup().is_some_and(|it| it.held.is_empty() && last >= it.beyond)
+            && self.state.follower().is_some_and(|follower| follower.matched >= last)
+            && !self.recovery.awaits_leader_end(&self.log)
         {
             self.end_catchup(context.out);
         }
@@ -429,8 +402,8 @@ impl Raft {
     /// Makes an impaired member request a catchup even without a gap, because the end marker of a
     /// catchup reports where the leader's log ends.
     fn request_leader_end(&mut self, context: &mut Context<'_>) {
-        if self.awaits_leader_end()
-            && matches!(&self.state, State::Follower(follower) if !follower.catching_up())
+        if self.recovery.awaits_leader_end(&self.log)
+            && matches!(&self.state, State::Follower(follower) if follower.catchup.is_none())
         {
             self.request_catchup(context, None);
         }
@@ -438,7 +411,7 @@ impl Raft {
 
     /// Ends the catchup. If a gap remains, the next live entry reveals it again.
     pub(super) fn end_catchup(&mut self, out: &mut Outbox) {
-        self.stop_receiving();
+        self.snapshots.stop_receiving(self.log.commit());
         if let State::Follower(follower) = &mut self.state
             && let Some(active) = follower.catchup.take()
         {
@@ -449,9 +422,7 @@ impl Raft {
 
     /// Cancels the catchup. Anything that its leader still sends for it is ignored.
     pub(super) fn cancel_catchup(&mut self, out: &mut Outbox, why: Cancelled) {
-        if let State::Follower(follower) = &self.state
-            && let Some(active) = &follower.catchup
-        {
+        if let Some(active) = self.state.catchup() {
             let gap = active.gap(self.log.last().index);
             let cancelled = Catchup::Cancelled { gap, why };
             out.report(self.group, Report::Catchup(format!("log catchup {cancelled}")));
@@ -462,20 +433,12 @@ impl Raft {
 
     /// The status of the log catchup.
     pub(super) fn catchup(&self) -> Catchup {
-        let active = match &self.state {
-            State::Follower(follower) => follower.catchup.as_ref(),
-            State::Leader(_) => return Catchup::None,
-            _ => None,
-        };
-        match (active, self.cancelled) {
-            (Some(active), _) => match active.phase {
-                Phase::Chunks(covers) => {
-                    self.transfer_status(active.gap(self.log.last().index), covers)
-                }
-                _ => active.status(self.log.last().index),
-            },
-            (None, Some((gap, why))) => Catchup::Cancelled { gap, why },
-            (None, None) => Catchup::None,
+        match (self.state.catchup(), self.cancelled) {
+            (Some(active), _) => active.status(self.last_index(), self.snapshots.received_bytes()),
+            (None, Some((gap, why))) if self.state.leader().is_none() => {
+                Catchup::Cancelled { gap, why }
+            }
+            (None, _) => Catchup::None,
         }
     }
 
@@ -486,8 +449,9 @@ impl Raft {
         context: &mut Context<'_>,
         beyond: Option<(AppendEntry, Bytes)>,
     ) {
-        let waits = !core::mem::take(&mut self.room.probes) && self.waits_for_room(context);
-        let behind = waits || self.disk_is_behind(context.limits);
+        let waits = !core::mem::take(&mut self.room.probes) && self.room.is_exhausted(context);
+        let behind =
+            waits || self.barrier.awaiting_sync() || self.log.is_backlogged(context.limits);
         let State::Follower(follower) = &mut self.state else { return };
         let before = follower.catchup.take();
         if let Some(active) = &before {
@@ -538,27 +502,23 @@ impl Raft {
 
     /// Whether this member's disk keeps up well enough to accept one more record.
     fn has_capacity(&self, context: &Context<'_>, entry: &AppendEntry, live: bool) -> bool {
-        has_capacity(&self.log, context.limits, entry) && !self.declines(context, entry, live)
-    }
-
-    /// Whether the unwritten records fill at least half their limit, or the store must be synced
-    /// before a snapshot can replace the log.
-    fn disk_is_behind(&self, limits: &Limits) -> bool {
-        self.snapshots.barrier.awaiting_sync() || self.log.unwritten() * 2 >= max_unwritten(limits)
+        let declines =
+            self.room.is_exhausted(context) && self.room.declines(&self.log, entry, live);
+        self.log.accepts(entry, context.limits) && !declines
     }
 
     /// Resumes a catchup that was waiting for this member's disk, once the disk has caught up.
     pub(super) fn resume_after_disk_wait(&mut self, context: &mut Context<'_>) {
-        let waits = matches!(&self.state, State::Follower(Follower { catchup: Some(active), .. })
-            if active.phase == Phase::OwnDisk);
-        if !waits || self.disk_is_behind(context.limits) || self.waits_for_room(context) {
+        let waits = self.state.catchup().is_some_and(|active| active.phase == Phase::OwnDisk);
+        let is_behind = || self.barrier.awaiting_sync() || self.log.is_backlogged(context.limits);
+        if !waits || is_behind() || self.room.is_exhausted(context) {
             return;
         }
         self.take_held(context);
         self.end_catchup_if_joined(context);
         let last = self.log.last().index;
         // The buffered entries may start after a record that was lost in the meantime.
-        if let State::Follower(Follower { catchup: Some(active), .. }) = &self.state
+        if let Some(active) = self.state.catchup()
             && active.phase == Phase::OwnDisk
             && active.held.front().is_none_or(|(entry, _)| entry.previous_index > last)
         {
@@ -571,10 +531,7 @@ impl Raft {
         let phase = format!("log catchup stalled at {}", self.log.last().index);
         context.out.report(self.group, Report::Catchup(phase));
         self.request_catchup(context, None);
-        if let State::Follower(follower) = &mut self.state
-            && let Some(active) = &mut follower.catchup
-            && active.phase != Phase::OwnDisk
-        {
+        if let Some(active) = self.state.catchup_mut().filter(|it| it.phase != Phase::OwnDisk) {
             active.phase = Phase::Requested { stalls };
             active.until = context.now + context.timers.log_catchup_timeout(stalls);
         }
@@ -596,16 +553,23 @@ impl Raft {
             return Ok(());
         };
         if SnapshotTransfer::is_one(payload) {
-            return self.handle_transfer(context, reply, payload);
+            let transfer = SnapshotTransfer::decode(payload)?;
+            if transfer.term == self.terms.current() && transfer.sender == catchup.leader {
+                catchup.heard(context, reply);
+                let effect = self.snapshots.receive(lend!(self, context), catchup, transfer)?;
+                self.perform(context, effect);
+            }
+            return Ok(());
         }
         let entry = AppendEntry::decode(payload)?;
         // The leader sends its own term here, except for nats-server before 2.11.
         let explicit = entry.leader_term.get() != 0;
-        if entry.term > self.term || explicit && entry.leader_term != self.term {
+        if entry.term > self.terms.current()
+            || explicit && entry.leader_term != self.terms.current()
+        {
             return Ok(());
         }
-        catchup.until = context.now + context.timers.log_catchup_stall;
-        catchup.reply = reply;
+        catchup.heard(context, reply);
         if entry.entries.is_empty() {
             // The end marker: the leader's log ended here, which overrides any higher estimate.
             catchup.beyond = catchup.beyond.min(entry.previous_index);
@@ -617,10 +581,10 @@ impl Raft {
         if is_snapshot(&entry) {
             self.receive_snapshot(context, &entry)?;
         } else {
-            match self.match_log(&entry) {
+            match self.log.match_entry(&entry, context.limits) {
                 LogMatch::Matches if self.has_capacity(context, &entry, false) => {
                     self.take(context, &entry, payload.clone(), false);
-                    self.note_leader_end(&entry);
+                    self.recovery.note_leader_end(&entry, self.terms.current());
                 }
                 LogMatch::Conflicts => {
                     if self.drop_conflict(context, entry.previous_index) {
@@ -646,124 +610,67 @@ impl Raft {
         self.acknowledge(context);
     }
 
-    /// Sends the ack that is due, if its records are durable.
+    /// Sends the ack that is due, if its records are durable and no snapshot is being installed.
     pub(super) fn acknowledge(&mut self, context: &mut Context<'_>) {
         self.resume_after_disk_wait(context);
-        self.send_catchup_progress(context);
-        if !self.is_intact() {
+        let State::Follower(follower) = &mut self.state else { return };
+        if self.snapshots.is_installing() {
             return;
         }
-        let State::Follower(follower) = &self.state else { return };
+        follower.report_progress(context, view!(self));
+        if !self.recovery.is_intact() {
+            return;
+        }
         inject_bug!(context.limits, SuccessInCatchup, {
-            if follower.catching_up() {
+            if follower.catchup.is_some() {
                 return self.acknowledge_unmatched(context);
             }
         });
-        let index = follower.matched.min(self.log.durable());
+        let (index, mark) = (follower.matched.min(self.log.durable()), self.room.ack_mark(context));
         if follower.owes_ack
             && let Some(term) = self.log.term(index)
+            && let Some(ack) = follower.ack(self.me, Position { index, term }, mark)
         {
-            self.send_ack(context, Position { index, term });
+            self.terms.send(context.out, ack);
         }
-    }
-
-    /// Acknowledges the records up to `through`, unless a leader's snapshot is being installed.
-    pub(super) fn send_ack(&mut self, context: &mut Context<'_>, through: Position) {
-        let Position { index, term } = through;
-        let (receiving, mark) = (self.receiving_snapshot(), self.ack_mark(context));
-        let State::Follower(follower) = &mut self.state else { return };
-        let (false, Some(leader)) = (receiving, follower.leader) else { return };
-        let Some(reply) = follower.reply.clone() else { return };
-        // The remaining matched records are still being written; their ack follows later.
-        follower.owes_ack = index < follower.matched;
-        if index <= follower.acknowledged && follower.owes_ack {
-            return;
-        }
-        follower.acknowledged = index;
-        let ack = AppendResponse { term, index, peer: self.me, success: true };
-        let to = follower.acks_to.clone().unwrap_or_else(|| Arc::from([leader]));
-        let (to, payload) = (Destination::Peers(to), ack.to_bytes());
-        let command = Command::Send { to, subject: reply, reply: mark, payload };
-        self.deferred_sends.send_after(self.term_written, command, context.out);
-    }
-
-    /// Reports the durable index to the leader during a catchup, so that it sends more.
-    ///
-    /// nats-server before 2.15 expects the report on its ack inbox. There the message is a
-    /// rejection with no inbox and no newer term, which no leader counts towards a quorum.
-    fn send_catchup_progress(&mut self, context: &mut Context<'_>) {
-        let receiving = self.receiving_snapshot();
-        let State::Follower(follower) = &mut self.state else { return };
-        let (Some(leader), Some(catchup)) = (follower.leader, &mut follower.catchup) else {
-            return;
-        };
-        let durable = self.log.durable();
-        let (Some(reply), false) = (catchup.reply.clone(), receiving) else { return };
-        inject_bug!(context.limits, CatchupNeverAcknowledged, { return });
-        if durable <= catchup.seen {
-            return;
-        }
-        catchup.seen = durable;
-        let Some(term) = self.log.term(durable) else { return };
-        // On a dedicated progress inbox nats-server expects success. On the ack inbox, success
-        // would count as an ack.
-        let success = subject::is_catchup_progress(&reply);
-        let progress = AppendResponse { term, index: durable, peer: self.me, success };
-        context.out.push(send_to(leader, reply, None, progress.to_bytes()));
     }
 
     pub(super) fn follower_deadline(&mut self, context: &mut Context<'_>) {
-        if self.recovery.deadline().is_some_and(|again| context.now >= again) {
+        if self.recovery.next_probe().is_some_and(|again| context.now >= again) {
             self.probe_terms(context);
         }
-        self.request_record(context);
+        if let Some(tail) = self.recovery.tail_mut() {
+            tail.request_record(lend!(self, context));
+        }
         let intact = self.is_intact();
         let State::Follower(follower) = &mut self.state else { return };
         if context.now >= follower.last_contact + follower.timeout {
             follower.leader = None;
             follower.last_contact = context.now;
             match intact {
-                true if follower.yields(context, &self.others) => return,
+                true if follower.yields(context, self.membership.others()) => return,
                 true => return self.campaign(context, CampaignReason::Timeout),
                 false => return self.end_catchup(context.out),
             }
         }
-        let due = follower.catchup.as_ref().filter(|catchup| context.now >= catchup.until);
-        let Some(phase) = due.map(|active| active.phase) else { return };
-        match phase {
-            Phase::OwnDisk if self.waits_for_room(context) => {
+        let due = follower.catchup.as_mut().filter(|catchup| context.now >= catchup.until);
+        let Some(active) = due else { return };
+        match active.phase {
+            Phase::OwnDisk if self.room.is_exhausted(context) => {
                 self.room.probes = true;
                 self.request_catchup(context, None);
             }
-            Phase::OwnDisk => self.wait_for_own_disk(context),
+            // A slow local disk is no reason to repeat the request.
+            Phase::OwnDisk => active.until = context.now + context.timers.log_catchup_stall,
             Phase::Requested { stalls } => {
                 self.retry_stalled_catchup(context, stalls.saturating_add(1))
             }
-            Phase::Chunks(_) if self.waits_for_chunk_io(context) => {}
+            Phase::Chunks(_) if self.snapshots.awaits_chunk_io() => {
+                self.snapshots.keep_alive(lend!(self, context), active);
+            }
             Phase::Log | Phase::Snapshot(_) | Phase::Chunks(_) => {
                 self.retry_stalled_catchup(context, 1)
             }
         }
     }
-
-    /// Extends the catchup deadline: a slow local disk is no reason to repeat the request.
-    fn wait_for_own_disk(&mut self, context: &mut Context<'_>) {
-        if let State::Follower(Follower { catchup: Some(active), .. }) = &mut self.state {
-            active.until = context.now + context.timers.log_catchup_stall;
-        }
-    }
-}
-
-/// Whether a record may be submitted to the disk. A record already in the log always may; a new one
-/// may while fewer than [`Limits::follower_unwritten`] bytes are unwritten. Regardless of size, as
-/// many records may be unwritten as a leader can have in flight.
-fn has_capacity(log: &Log, limits: &Limits, entry: &AppendEntry) -> bool {
-    let new = !entry.entries.is_empty() && entry.previous_index == log.last().index;
-    let records = log.last().index.since(log.durable());
-    !new || log.unwritten() < max_unwritten(limits) || records < limits.log_catchup_records()
-}
-
-/// The limit on unwritten bytes: at least twice what a catchup can have in flight.
-fn max_unwritten(limits: &Limits) -> u64 {
-    limits.follower_unwritten.get().max(limits.log_catchup_in_flight.get().saturating_mul(2)).max(1)
 }

@@ -10,12 +10,13 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::{Change, Context, DropReason, Position, ProposeError, Raft, State};
-use super::{check_identity, send_to};
+use super::reads::Question;
+use super::{
+    Change, Context, DropReason, Position, ProposeError, Raft, State, check_identity, send_to, view,
+};
 use crate::command::Report;
 use crate::event::Call;
 use crate::ids::PeerId;
-use crate::outbox::Outbox;
 use crate::subject::{self, Subject};
 use crate::wire::{EntryKind, Fault, NamedPeer, WireError};
 
@@ -35,7 +36,7 @@ impl Raft {
         from: Option<PeerId>,
         payload: &Bytes,
     ) -> Result<(), alloc::string::String> {
-        self.check_forwarder(from).map_err(|reason| format!("{reason}"))?;
+        self.membership.check_member(from).map_err(|reason| format!("{reason}"))?;
         let encode = |buffer: &mut Vec<u8>| buffer.extend_from_slice(payload);
         self.propose(context, EntryKind::Normal, payload.len(), encode)
             .map_err(|error| format!("{error}"))
@@ -103,13 +104,19 @@ impl Raft {
             match (Call::decode(payload).ok_or(malformed)?, reply) {
                 (Call::Read { from, serial }, Some(inbox)) => {
                     let peer = self.check_follower(sender, from)?;
-                    self.handle_question(context, peer, inbox.clone(), serial);
+                    let round = self.rounds.want(context.out, view!(self));
+                    let question = Question { inbox: inbox.clone(), serial, round };
+                    if let State::Leader(leader) = &mut self.state {
+                        leader.questions.insert(peer, question);
+                    }
                 }
                 (Call::Committed { serial, index, term }, _) => {
-                    self.handle_committed(serial, Position { index, term });
+                    if self.questions.take_response(serial, index, self.applies.dispatched()) {
+                        self.learn_committed(Position { index, term });
+                    }
                 }
                 (Call::Learn { from }, _) => {
-                    self.handle_learner(context, check_identity(sender, Some(from))?)?;
+                    self.handle_learner(context, check_identity(sender, from)?)?;
                 }
                 (call @ Call::Request { from, .. }, _) => {
                     return self.check_follower(sender, from).map(|_| Some(call));
@@ -140,34 +147,8 @@ impl Raft {
         from: Option<PeerId>,
         payload: &Bytes,
     ) -> Result<(), DropReason> {
-        self.check_forwarder(from)?;
+        self.membership.check_member(from)?;
         let NamedPeer(peer) = NamedPeer::decode(payload)?;
         Ok(self.change_members(context, Change::Remove(peer))?)
-    }
-
-    /// Forwarded messages do not name their sender. Rejects one that the transport attributes to a
-    /// non-member.
-    fn check_forwarder(&self, from: Option<PeerId>) -> Result<(), DropReason> {
-        match from {
-            Some(from) if !self.members().contains(&from) => Err(DropReason::NotAMember(from)),
-            _ => Ok(()),
-        }
-    }
-
-    /// Subscribes a new leader to forwarded requests.
-    pub(super) fn listen_for_proposals(&self, context: &mut Context<'_>) {
-        debug_assert!(matches!(self.state, State::Leader(_)), "only a leader accepts proposals");
-        for subject in [&self.subjects.proposals, &self.subjects.removals] {
-            context.out.subscribe(self.group, subject.clone());
-        }
-    }
-
-    /// Unsubscribes from forwarded requests, if this member is the leader.
-    pub(super) fn stop_listening_for_proposals(&self, out: &mut Outbox) {
-        if matches!(self.state, State::Leader(_)) {
-            for subject in [&self.subjects.proposals, &self.subjects.removals] {
-                out.unsubscribe(subject);
-            }
-        }
     }
 }

@@ -5,14 +5,10 @@
 //! apply, and can ask again.
 
 use alloc::string::String;
-use alloc::vec::Vec;
 use core::fmt;
 
-use super::leader::Leader;
-use super::quorum::Members;
-use super::{AwaitedCommand, Raft, State};
-use crate::context::Context;
-use crate::ids::{Index, PeerId, Sequence};
+use super::{AwaitedCommand, Context, Raft, State, view};
+use crate::ids::Sequence;
 use crate::time::{Duration, Time};
 
 /// The health of a member.
@@ -176,22 +172,6 @@ impl fmt::Display for Span {
     }
 }
 
-impl Leader {
-    /// The time of the last contact with a quorum, including this member. `None` if this member
-    /// alone is a quorum.
-    pub(super) fn quorum_heard(&self, members: &Members, me: PeerId) -> Option<Time> {
-        let others_needed = members.quorum() - usize::from(members.contains(&me));
-        let last_contact = |peer: PeerId| {
-            let last = self.peers.get(&peer).and_then(|progress| progress.last_contact);
-            last.unwrap_or(self.since)
-        };
-        let others = members.iter().filter(|peer| *peer != me);
-        let mut times: Vec<Time> = others.map(last_contact).collect();
-        times.sort_unstable_by(|a, b| b.cmp(a));
-        times.get(others_needed.checked_sub(1)?).copied()
-    }
-}
-
 impl Raft {
     /// The health of this member at the context's time.
     pub fn health(&self, context: &Context<'_>) -> Health {
@@ -200,6 +180,7 @@ impl Raft {
 
     /// The health of this member at `now`, tolerating silence of up to `too_long`.
     pub fn health_at(&self, now: Time, too_long: Duration) -> Health {
+        let applying = || self.applies.health(self.log.commit());
         let leader = match &self.state {
             State::Startup(_) => return Health::Opening,
             State::Halted(why) => return Health::Aside(why.clone()),
@@ -211,17 +192,17 @@ impl Raft {
                 }
                 // Once a leader has applied its inherited records, a lagging state machine blocks
                 // no other member.
-                return if self.leads() { Health::Healthy } else { self.applying() };
+                return if self.leads() { Health::Healthy } else { applying() };
             }
             State::Candidate(_) => None,
             State::Follower(_) if !self.is_intact() => {
-                let waits = self.repair().unwrap_or_default();
+                let waits = self.recovery.describe(view!(self), self.leader()).unwrap_or_default();
                 return if self.is_new() { Health::New(waits) } else { Health::Impaired(waits) };
             }
             State::Follower(follower) => follower.leader.map(|_| follower),
         };
         let Some(follower) = leader else {
-            if self.was_member && !self.observer && !self.may_be_elected() {
+            if self.was_member() && !self.observer && !self.may_be_elected() {
                 return Health::NotAMember;
             }
             return Health::NoLeader { silent: now.since(self.leader_seen) };
@@ -234,18 +215,7 @@ impl Raft {
                 Health::CatchingUp { what: Lacking::Records, done, of }
             }
             None if silent > too_long && !self.is_asleep() => Health::LeaderSilent { silent },
-            None => self.applying(),
-        }
-    }
-
-    /// The health of the state machine relative to the commit index.
-    fn applying(&self) -> Health {
-        let left = self.commit.since(self.machine_applied());
-        match left {
-            _ if self.commit == Index::ZERO => Health::NothingCommitted,
-            0 => Health::Healthy,
-            waiting if self.paused() => Health::Paused { waiting },
-            left => Health::Applying { left },
+            None => applying(),
         }
     }
 }

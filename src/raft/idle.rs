@@ -37,7 +37,7 @@ impl Raft {
             _ => return None,
         };
         let recent = context.now.since(contact) < context.timers.heartbeat * 2;
-        let idle = Idle { term: self.term, last, commit: self.commit };
+        let idle = Idle { term: self.term(), last, commit: self.log.commit() };
         (recent && subject == expected).then_some(idle)
     }
 }

@@ -5,7 +5,7 @@ use alloc::sync::Arc;
 
 use bytes::Bytes;
 
-use super::follower::LogMatch;
+use super::log::admission::LogMatch;
 use super::snapshot::is_snapshot;
 use super::{Context, Members, Position, Raft, State};
 use crate::canary::Canary;
@@ -22,26 +22,25 @@ impl Raft {
 
     /// [`Canary::TruncationLowersTerm`]: resets the term to that of the last record.
     pub(super) fn lower_term_to_log(&mut self) {
-        self.term = self.log.last().term;
-        self.hard_state = TermAndVote { term: self.term, vote: None };
+        self.terms.restore(TermAndVote { term: self.log.last().term, vote: None });
     }
 
     /// [`Canary::UnknownTermConflicts`]: resolves a conflict by removing committed records too.
     pub(super) fn drop_entire_log(&mut self, context: &mut Context<'_>) -> bool {
-        self.commit = self.commit.min(self.log.base().index);
+        self.log.restore_commit(self.log.commit().min(self.log.base().index));
         self.truncate(context, self.log.base().index);
         true
     }
 
     /// [`Canary::OldLeaderHeardAfterVote`]: the state in which an old leader is still accepted.
     pub(super) fn voted_without_leader(&self) -> bool {
-        self.hard_state.vote.is_some() && self.leader().is_none()
+        self.terms.hard_state().vote.is_some() && self.leader().is_none()
     }
 
     /// [`Canary::DeposedLeaderFeeds`]: stores an entry that was sent for an earlier catchup.
     pub(super) fn take_from_deposed(&mut self, context: &mut Context<'_>, record: &Bytes) {
         if let Ok(entry) = AppendEntry::decode(record)
-            && self.match_log(&entry) == LogMatch::Matches
+            && self.log.match_entry(&entry, context.limits) == LogMatch::Matches
             && !is_snapshot(&entry)
         {
             self.take(context, &entry, record.clone(), false);
@@ -52,9 +51,9 @@ impl Raft {
     pub(super) fn acknowledge_unmatched(&mut self, context: &mut Context<'_>) {
         let State::Follower(follower) = &mut self.state else { return };
         follower.owes_ack = true;
-        let index = self.log.durable();
-        if self.log.term(index).is_some() {
-            self.send_ack(context, Position { index, term: self.term });
+        let through = Position { index: self.log.durable(), term: self.terms.current() };
+        if let Some(ack) = follower.ack(self.me, through, self.room.ack_mark(context)) {
+            self.terms.send(context.out, ack);
         }
     }
 
@@ -95,6 +94,7 @@ impl Raft {
     /// [`Canary::GivesLogUp`]: deletes the log and forgets the snapshot.
     pub(crate) fn delete_log(&mut self, context: &mut Context<'_>) {
         self.log.reset(Position::default(), context.out);
-        (self.snapshots.current, self.commit, self.dispatched) = (None, Index::ZERO, Index::ZERO);
+        self.snapshots.set_current(None);
+        self.applies.set_dispatched(Index::ZERO);
     }
 }

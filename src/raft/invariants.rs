@@ -18,6 +18,7 @@ macro_rules! holds {
         }
     };
 }
+
 pub(crate) use holds;
 
 impl Raft {
@@ -28,20 +29,20 @@ impl Raft {
         limits: &Limits,
         machine: Option<Index>,
     ) -> Result<(), String> {
-        if matches!(self.state, State::Startup(_) | State::Halted(_)) {
+        if !self.state.is_running() {
             return Ok(());
         }
         self.log.check_invariants()?;
-        self.deferred_sends.check_invariants()?;
+        self.terms.check_invariants()?;
         self.check_order()?;
-        self.check_members()?;
+        self.membership.check_invariants()?;
         let (machine, last) = (machine.unwrap_or_default(), self.log.last().index);
         // The store may have applied records that a damaged log has lost, until the leader sends
         // them again.
         let ahead = machine > last && self.is_intact();
         holds!(!ahead, "the state machine applied {machine}, but the log ends at {last}");
         match &self.state {
-            State::Leader(leader) => leader.check_invariants(&self.log, self.commit, self.term),
+            State::Leader(leader) => leader.check_invariants(&self.log, self.term()),
             State::Follower(follower) => follower.check_invariants(&self.log, limits),
             State::Candidate(_) | State::Startup(_) | State::Halted(_) => Ok(()),
         }
@@ -50,33 +51,23 @@ impl Raft {
     /// Checks that `compacted <= applied <= committed <= last`, and the related orderings.
     fn check_order(&self) -> Result<(), String> {
         let (base, last) = (self.log.base(), self.log.last());
-        let (applied, commit) = (self.dispatched, self.commit);
+        let (applied, commit) = (self.applies.dispatched(), self.log.commit());
         holds!(base.index <= applied, "{} is compacted, but only {applied} applied", base.index);
         holds!(applied <= commit, "{applied} is applied, but only {commit} committed");
         holds!(commit <= last.index, "{commit} is committed, but the log ends at {}", last.index);
-        let (promised, term) = (self.hard_state.term, self.term);
+        let (promised, term) = (self.terms.promised(), self.term());
         holds!(term <= promised, "term {term} exceeds the hard state's term {promised}");
         holds!(last.term <= term, "a record has term {}, above the current {term}", last.term);
-        let (state, processed) = (self.machine_applied(), self.processed());
+        let (state, processed) = (self.applies.applied(), self.applies.processed());
         holds!(state <= processed, "the state contains {state}, but only {processed} is processed");
         holds!(processed <= applied, "{processed} is processed, but only {applied} dispatched");
-        let covered =
-            self.snapshots.current.as_ref().map_or(Index::ZERO, |snapshot| snapshot.position.index);
+        let covered = self.snapshots.covered().unwrap_or_default().index;
         holds!(
-            base.index <= covered || self.lacks_snapshot() && self.census.enabled,
+            base.index <= covered || self.snapshots.is_missing(&self.log) && self.census.enabled,
             "{} is compacted, but the snapshot ends at {covered}",
             base.index
         );
         holds!(covered <= commit, "the snapshot ends at {covered}, after commit index {commit}");
-        Ok(())
-    }
-
-    /// Checks that the peers that this member sends to are the members that it counts.
-    fn check_members(&self) -> Result<(), String> {
-        let others = self.members().iter().filter(|peer| *peer != self.me);
-        holds!(others.eq(self.others.iter().copied()), "the recipients differ from the members");
-        let size = self.members().size();
-        holds!(self.members().iter().count() <= size, "more members than the cluster size {size}");
         Ok(())
     }
 }

@@ -13,26 +13,28 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use thiserror::Error;
 
+use super::catchup::leader::CatchupSender;
 use super::invariants::holds;
-use super::log::Log;
-use super::membership::{Joining, Leaving};
+use super::non_members::{Joining, Leaving};
 use super::progress::Progress;
-use super::quorum::Members;
-use super::replica_reads::Question;
-use super::{Context, DropReason, PeerStatus, Position, Raft, State};
+use super::reads::Question;
+use super::snapshot::Effect;
+use super::{Context, DropReason, Log, PeerStatus, Position, Raft, State, View, lend, view};
 use crate::canary::inject_bug;
 use crate::command::{Command, Destination, Report, Role};
 use crate::ids::{Index, PeerId, Term};
 use crate::limits::Limits;
+use crate::outbox::Outbox;
 use crate::subject::Subject;
 use crate::time::{Duration, Time};
 use crate::wake::Wake;
 use crate::wire::{
     AppendEntryBuilder, AppendResponse, EntryKind, SnapshotRequest, SnapshotTransfer,
+    TransferMessage,
 };
 
 /// The state of a leader.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Leader {
     /// The first record of this leadership. Earlier records were inherited.
     pub(super) first_index: Index,
@@ -101,21 +103,6 @@ pub enum ProposeError {
 }
 
 impl Leader {
-    /// Whether a quorum, including this member, has been in contact within `interval`.
-    pub(super) fn quorum_reachable(
-        &self,
-        members: &Members,
-        me: PeerId,
-        now: Time,
-        interval: Duration,
-    ) -> bool {
-        let reachable = |peer: &PeerId| {
-            let last = self.peers.get(peer).and_then(|progress| progress.last_contact);
-            *peer == me || now.since(last.unwrap_or(self.since)) < interval
-        };
-        members.iter().filter(reachable).count() >= members.quorum()
-    }
-
     pub(super) fn peers(&self, others: &[PeerId]) -> Vec<PeerStatus> {
         let status = |peer: &PeerId| {
             let progress = self.peers.get(peer);
@@ -149,16 +136,11 @@ impl Leader {
     }
 
     /// Returns a description of the first violated invariant, if any.
-    pub(super) fn check_invariants(
-        &self,
-        log: &Log,
-        commit: Index,
-        term: Term,
-    ) -> Result<(), String> {
+    pub(super) fn check_invariants(&self, log: &Log, term: Term) -> Result<(), String> {
         let (first_index, last) = (self.first_index, log.last().index);
         let own = log.term(first_index).is_none_or(|first| first == term);
         holds!(own, "record {first_index} starts term {term}, but has {:?}", log.term(first_index));
-        let announced = self.announced;
+        let (announced, commit) = (self.announced, log.commit());
         holds!(announced <= commit, "announced commit {announced} exceeds commit index {commit}");
         for (peer, progress) in &self.peers {
             let (matched, from) = (progress.matched, progress.counts_from);
@@ -170,12 +152,9 @@ impl Leader {
 
     /// Returns the open append entry, or a new one if `bytes` more would not fit. In that case
     /// `continues` records whether the new one continues a batch of the previous one.
-    fn open(
-        &mut self,
-        bytes: usize,
-        continues: bool,
-        (max_bytes, max_entries): (u64, u16),
-    ) -> &mut AppendEntryBuilder {
+    fn open(&mut self, bytes: usize, continues: bool, max: (u64, u16)) -> &mut AppendEntryBuilder {
+        self.waiting_bytes += bytes as u64;
+        let (max_bytes, max_entries) = max;
         let full = self.waiting.back().is_none_or(|Waiting { builder: open, .. }| {
             !open.is_empty() && (open.byte_len() + bytes) as u64 > max_bytes
                 || open.len() >= usize::from(max_entries)
@@ -192,6 +171,28 @@ impl Leader {
         let last = self.waiting.len() - 1;
         &mut self.waiting[last].builder
     }
+
+    fn send(&mut self, out: &mut Outbox, view: &View<'_>, reply: Option<Subject>, payload: Bytes) {
+        self.announced = view.log.commit();
+        if !self.recipients.is_empty() {
+            out.push(Command::Send {
+                to: Destination::Peers(self.recipients.clone()),
+                subject: view.subjects.append_entries.clone(),
+                reply,
+                payload,
+            });
+        }
+    }
+
+    /// Whether the leader's disk has lagged the commit index without progress for `lost`. Such a
+    /// leader cannot respond to clients, and must make way for one that can.
+    fn disk_is_stuck(&mut self, now: Time, view: &View<'_>, lost: Duration) -> bool {
+        let durable = view.log.durable();
+        let behind = durable < view.log.commit();
+        let before = self.stuck.filter(|(at, _)| *at == durable);
+        self.stuck = behind.then(|| before.unwrap_or((durable, now)));
+        self.stuck.is_some_and(|(_, since)| now.since(since) >= lost)
+    }
 }
 
 impl Raft {
@@ -201,29 +202,19 @@ impl Raft {
         self.state = State::Leader(Leader {
             first_index,
             since: context.now,
-            peers: BTreeMap::new(),
-            waiting: VecDeque::new(),
-            waiting_bytes: 0,
-            continues: false,
-            last_bytes: 0,
             heartbeat_at: next_beat(context),
             beats: [first_index; 2],
-            stuck: None,
             last_sent: context.now,
-            idle_beats: 0,
-            announced: self.commit,
-            joining: None,
-            join_blocked: false,
-            leaving: None,
-            removed_replica_end: Position::default(),
-            learners: BTreeMap::new(),
-            questions: BTreeMap::new(),
-            recipients: self.others.clone(),
+            announced: self.log.commit(),
+            recipients: self.membership.others().clone(),
+            ..Leader::default()
         });
         self.rounds.reset();
-        self.listen_for_proposals(context);
+        for subject in self.subjects.forwarded() {
+            context.out.subscribe(self.group, subject.clone());
+        }
         self.report_role(context.out, Role::Leader);
-        let peer_state = self.peer_state_at(self.log.last().index).to_bytes();
+        let peer_state = self.membership.peer_state_at(self.log.last().index).to_bytes();
         self.send_append(context, append_entry_of(&[(EntryKind::PeerState, &peer_state)]));
     }
 
@@ -260,7 +251,6 @@ impl Raft {
     ) -> Result<(), ProposeError> {
         let limits = context.limits;
         let State::Leader(leader) = &mut self.state else { return Err(ProposeError::NotLeader) };
-        leader.waiting_bytes += length as u64;
         let max = (limits.append_entry_bytes.get(), limits.append_entry_entries);
         let taken = leader.open(length, continues, max).push_with(kind, length, encode);
         assert!(taken, "an open append entry can hold one more entry");
@@ -283,7 +273,6 @@ impl Raft {
         }
         self.check_room(context, length as u64)?;
         let State::Leader(leader) = &mut self.state else { return Err(ProposeError::NotLeader) };
-        leader.waiting_bytes += length as u64;
         let max =
             (limits.append_entry_bytes.get(), limits.append_entry_entries.saturating_sub(further));
         let builder = leader.open(length, false, max);
@@ -299,10 +288,7 @@ impl Raft {
     /// # Errors
     /// The [`ProposeError`] that [`propose`](Self::propose) would return.
     pub fn check_room(&self, context: &Context<'_>, bytes: u64) -> Result<(), ProposeError> {
-        let State::Leader(leader) = &self.state else { return Err(ProposeError::NotLeader) };
-        if !self.leads() {
-            return Err(ProposeError::NotLeader);
-        }
+        let leader = self.state.leader().filter(|_| self.leads()).ok_or(ProposeError::NotLeader)?;
         let all = leader.waiting_bytes.saturating_add(bytes);
         let full = leader.waiting_bytes > 0 && all > context.limits.proposals_waiting.get();
         if full { Err(ProposeError::Busy) } else { Ok(()) }
@@ -310,10 +296,7 @@ impl Raft {
 
     /// Bytes of the proposals that wait for the next [`flush`](Self::flush).
     pub(crate) const fn queued_bytes(&self) -> u64 {
-        match &self.state {
-            State::Leader(leader) => leader.waiting_bytes,
-            _ => 0,
-        }
+        if let State::Leader(leader) = &self.state { leader.waiting_bytes } else { 0 }
     }
 
     /// Whether [`flush`](Self::flush) would send anything now.
@@ -321,15 +304,12 @@ impl Raft {
         let State::Leader(leader) = &self.state else {
             return self.questions.is_due() && !self.stands_aside();
         };
-        if self.rounds.wanted() {
-            return true;
-        }
-        let in_flight = self.log.last().index.since(self.commit);
+        let has_room =
+            self.last_index().since(self.log.commit()) < limits.append_entries_in_flight as u64;
         match leader.waiting.is_empty() {
-            true => leader.announced < self.commit,
-            false => {
-                in_flight < limits.append_entries_in_flight as u64 && self.disk_has_capacity(limits)
-            }
+            _ if self.rounds.wanted() => true,
+            true => leader.announced < self.log.commit(),
+            false => has_room && self.log.accepts_proposals(limits),
         }
     }
 
@@ -338,27 +318,26 @@ impl Raft {
     /// entry carries all their proposals.
     pub fn flush(&mut self, context: &mut Context<'_>) {
         let max = context.limits.append_entries_in_flight as u64;
-        while self.log.last().index.since(self.commit) < max
-            && self.disk_has_capacity(context.limits)
+        while self.log.last().index.since(self.log.commit()) < max
+            && self.log.accepts_proposals(context.limits)
             && self.send_waiting(context)
         {}
-        let State::Leader(leader) = &self.state else { return self.send_question(context) };
+        let State::Leader(leader) = &mut self.state else {
+            if let Some(question) = self.questions.ask(context.now, self.me) {
+                self.call_leader(context, &question);
+            }
+            return;
+        };
         if self.rounds.wanted() {
             self.send_heartbeat(context);
-        } else if leader.announced < self.commit && leader.waiting.is_empty() {
+        } else if leader.announced < self.log.commit() && leader.waiting.is_empty() {
             // A peer that joins or leaves proves its progress by responding to this heartbeat.
             let stable = leader.joining.is_none() && leader.leaving.is_none();
             match stable && context.pace.options.one_way_commits {
-                true => self.send_to_recipients(context, None, self.heartbeat()),
+                true => leader.send(context.out, view!(self), None, view!(self).heartbeat()),
                 false => self.send_heartbeat(context),
             }
         }
-    }
-
-    /// Whether the leader's disk can accept more writes. The followers can commit without it,
-    /// however slow it is, so its backlog needs a limit.
-    fn disk_has_capacity(&self, limits: &Limits) -> bool {
-        self.log.durable() >= self.commit || self.log.unwritten() < limits.follower_unwritten.get()
     }
 
     /// Sends the first queued append entry, if there is one.
@@ -385,20 +364,13 @@ impl Raft {
     }
 
     pub(super) fn send_append(&mut self, context: &mut Context<'_>, builder: AppendEntryBuilder) {
-        let last = self.log.last();
-        let record =
-            builder.finish(self.me, self.term, self.commit, last.term, last.index, Term::ZERO);
+        let record = view!(self).next_record(builder, self.terms.current());
         self.broadcast(context, record.clone());
-        self.log.append(self.term, record, context.out);
+        self.log.append(self.terms.current(), record, context.out);
     }
 
     pub(super) fn send_heartbeat(&mut self, context: &mut Context<'_>) {
-        self.broadcast(context, self.heartbeat());
-    }
-
-    fn heartbeat(&self) -> Bytes {
-        let Position { term, index } = self.log.last();
-        AppendEntryBuilder::new().finish(self.me, self.term, self.commit, term, index, Term::ZERO)
+        self.broadcast(context, view!(self).heartbeat());
     }
 
     /// Sends an append entry to which the followers respond.
@@ -407,25 +379,7 @@ impl Raft {
         let State::Leader(leader) = &mut self.state else { return };
         leader.last_sent = context.now;
         let reply = self.rounds.reply_subject(&self.subjects.append_replies);
-        self.send_to_recipients(context, Some(reply), payload);
-    }
-
-    fn send_to_recipients(
-        &mut self,
-        context: &mut Context<'_>,
-        reply: Option<Subject>,
-        payload: Bytes,
-    ) {
-        let State::Leader(leader) = &mut self.state else { return };
-        leader.announced = self.commit;
-        if !leader.recipients.is_empty() {
-            context.out.push(Command::Send {
-                to: Destination::Peers(leader.recipients.clone()),
-                subject: self.subjects.append_entries.clone(),
-                reply,
-                payload,
-            });
-        }
+        leader.send(context.out, view!(self), Some(reply), payload);
     }
 
     pub(super) fn leader_deadline(&mut self, context: &mut Context<'_>) {
@@ -438,17 +392,17 @@ impl Raft {
         if !leader.quorum_reachable(self.membership.current(), self.me, context.now, lost) {
             return self.become_follower(context, None);
         }
-        if self.disk_is_stuck(context.now, lost) {
-            let target = self.transfer_target(context, None);
+        let view = view!(self);
+        if leader.disk_is_stuck(context.now, view, lost) {
+            let target = leader.successor(context, view, &self.lagging, None);
             if let Some(to) = target {
                 context.out.report(self.group, Report::HandedOver { to });
             }
             return self.transfer(context, target);
         }
-        self.expire_non_members(context.now, lost);
-        self.expire_learners(context);
+        leader.expire_non_members(context.now, view, lost);
+        leader.expire_learners(context, view);
         let last = self.log.last().index;
-        let State::Leader(leader) = &mut self.state else { return };
         let is_idle = leader.beats[0] == last;
         leader.idle_beats = if is_idle { leader.idle_beats.saturating_add(1) } else { 0 };
         leader.beats = [last, leader.beats[0]];
@@ -458,26 +412,6 @@ impl Raft {
         if context.now.since(leader.last_sent) * 2 >= context.timers.heartbeat {
             self.send_heartbeat(context);
         }
-    }
-
-    /// Whether the leader's disk has lagged the commit index without progress for `lost`. Such a
-    /// leader cannot respond to clients, and must make way for one that can.
-    fn disk_is_stuck(&mut self, now: Time, lost: Duration) -> bool {
-        let durable = self.log.durable();
-        let behind = durable < self.commit;
-        let State::Leader(leader) = &mut self.state else { return false };
-        let before = leader.stuck.filter(|(at, _)| *at == durable);
-        leader.stuck = behind.then(|| before.unwrap_or((durable, now)));
-        leader.stuck.is_some_and(|(_, since)| now.since(since) >= lost)
-    }
-
-    /// Whether a peer is missing only records in flight: the newest few, or those since the second
-    /// to last heartbeat, which are more under steady load.
-    pub(super) fn is_near(&self, context: &Context<'_>, progress: &Progress) -> bool {
-        let State::Leader(leader) = &self.state else { return false };
-        let near = context.limits.append_entries_in_flight as u64;
-        let recent = progress.counted() > Index::ZERO && progress.matched >= leader.beats[1];
-        recent || progress.is_within(near, self.log.last().index)
     }
 
     /// Handles an append response. `round` is the round of reads that its subject names, or zero.
@@ -490,19 +424,24 @@ impl Raft {
         round: u64,
     ) -> Result<(), DropReason> {
         if payload.len() == SnapshotRequest::LEN {
-            return self.handle_snapshot_request(context, from, reply, payload);
+            let request = SnapshotRequest::decode(payload)?;
+            let peer = self.check_follower(from, request.peer)?;
+            let State::Leader(leader) = &mut self.state else { return Ok(()) };
+            leader.heard(context.now, peer);
+            self.serve(context, peer, |it| it.send_newer(&request, reply?));
+            return Ok(());
         }
         let response = AppendResponse::decode(payload)?;
         let peer = self.check_follower(from, response.peer)?;
         let refused = !response.success && reply.is_none();
-        if refused && response.term > self.hard_state.term && !self.is_leaving(peer) {
+        let is_leaving = || self.state.leader().is_some_and(|leader| leader.is_leaving(peer));
+        if refused && response.term > self.terms.promised() && !is_leaving() {
             self.check_term(context, response.term)?;
             self.handle_higher_term(context, response.term);
             return Ok(());
         }
         let State::Leader(leader) = &mut self.state else { return Ok(()) };
-        let progress = leader.peers.entry(peer).or_default();
-        progress.last_contact = Some(context.now);
+        let progress = leader.heard(context.now, peer);
         let (index, last) = (response.index, self.log.last().index);
         inject_bug!(context.limits, CatchupRequestCounts, {
             if index <= last {
@@ -514,34 +453,28 @@ impl Raft {
             progress.disk_full = super::room::is_marked(reply.as_ref());
         }
         if let (false, Some(inbox)) = (response.success, reply) {
-            self.start_session(context, peer, index, inbox);
+            self.serve(context, peer, |it| it.start(index, inbox));
             return Ok(());
         }
         if index > last {
             return Err(DropReason::NeverSent { index, last });
         }
         progress.known = progress.known.max(index);
-        let own_term = response.term == self.term;
+        if !response.success {
+            self.catchup_progressed(context, &response);
+            return Ok(());
+        }
+        progress.session.take_if(|session| session.is_overtaken_by(index));
+        let own_term = response.term == self.terms.current();
         inject_bug!(context.limits, OldTermCommitted, own_term = true);
-        if response.success && own_term {
+        if own_term {
             progress.matched = progress.matched.max(index);
             if index >= progress.counts_from {
                 progress.round = progress.round.max(round);
             }
-            self.end_round_if_confirmed();
+            self.rounds.end_if(|round| leader.confirms(view!(self), round));
             self.advance_commit();
             self.add_if_caught_up(context, peer);
-        }
-        match response.success {
-            true => self.end_session_if_caught_up(peer, index),
-            false => {
-                self.session_progressed(context, peer, Position { index, term: response.term })
-            }
-        }
-        if !response.success && index == last && self.joining() == Some(peer) {
-            // The peer has caught up. It needs a live entry to confirm its log before it can
-            // acknowledge.
-            self.send_heartbeat(context);
         }
         Ok(())
     }
@@ -554,7 +487,17 @@ impl Raft {
         payload: &Bytes,
     ) -> Result<(), DropReason> {
         if SnapshotTransfer::is_one(payload) && payload.len() != AppendResponse::LEN {
-            return self.handle_chunk_request(context, from, payload);
+            let SnapshotTransfer { sender, term, snapshot: id, says } =
+                SnapshotTransfer::decode(payload)?;
+            let peer = self.check_follower(from, sender)?;
+            if let (State::Leader(leader), TransferMessage::Ask { offset, bytes }) =
+                (&mut self.state, says)
+                && term == self.terms.current()
+            {
+                leader.heard(context.now, peer);
+                self.serve(context, peer, |it| it.load_chunk(id, offset, bytes));
+            }
+            return Ok(());
         }
         let response = AppendResponse::decode(payload)?;
         let peer = self.check_follower(from, response.peer)?;
@@ -563,22 +506,16 @@ impl Raft {
         if index > last {
             return Err(DropReason::NeverSent { index, last });
         }
-        let progress = leader.peers.entry(peer).or_default();
-        progress.last_contact = Some(context.now);
+        let progress = leader.heard(context.now, peer);
         progress.known = progress.known.max(index);
-        self.session_progressed(context, peer, Position { index, term: response.term });
-        if index == last && self.joining() == Some(peer) {
-            // The peer has caught up. It needs a live entry to confirm its log before it can
-            // acknowledge.
-            self.send_heartbeat(context);
-        }
+        self.catchup_progressed(context, &response);
         Ok(())
     }
 
     /// Commits the highest index that a quorum has reached, if its record is of the current term.
     pub(super) fn advance_commit(&mut self) {
         let State::Leader(leader) = &self.state else { return };
-        if self.commit >= self.log.last().index {
+        if self.log.commit() >= self.log.last().index {
             return;
         }
         let matched = |peer: PeerId| match leader.peers.get(&peer) {
@@ -587,31 +524,14 @@ impl Raft {
             None => Index::ZERO,
         };
         let agreed = self.members().agreed(matched);
-        if agreed <= self.commit {
+        if agreed <= self.log.commit() {
             return;
         }
-        let own_term = self.log.term(agreed) == Some(self.term);
+        let own_term = self.log.term(agreed) == Some(self.terms.current());
         inject_bug!(self, OldTermCommitted, own_term = true);
         if own_term {
-            self.commit = agreed;
+            self.log.commit_to(agreed);
         }
-    }
-
-    /// Recomputes the recipients of append entries.
-    pub(super) fn update_recipients(&mut self) {
-        let State::Leader(leader) = &mut self.state else { return };
-        let joining = leader.joining.map(|joining| joining.peer);
-        let leaving = leader.leaving.map(|leaving| leaving.peer);
-        let non_members = joining.into_iter().chain(leaving);
-        let others = self.others.iter().copied().chain(non_members);
-        let is_new = |peer: &PeerId| !others.clone().any(|other| other == *peer);
-        let learners = leader.learners.keys().copied().filter(is_new);
-        leader.recipients = others.clone().chain(learners).collect();
-    }
-
-    fn is_leaving(&self, peer: PeerId) -> bool {
-        let State::Leader(leader) = &self.state else { return false };
-        leader.leaving.is_some_and(|leaving| leaving.peer == peer)
     }
 
     /// Checks that a response comes from a member, a learner, or a peer that joins or leaves.
@@ -620,12 +540,36 @@ impl Raft {
         from: Option<PeerId>,
         claimed: PeerId,
     ) -> Result<PeerId, DropReason> {
-        let peer = super::check_identity(from, Some(claimed))?;
+        let peer = super::check_identity(from, claimed)?;
         let known = match &self.state {
             State::Leader(leader) => leader.recipients.contains(&peer),
             _ => self.members().contains(&peer),
         };
         if known { Ok(peer) } else { Err(DropReason::NotAMember(peer)) }
+    }
+
+    fn catchup_progressed(&mut self, context: &mut Context<'_>, response: &AppendResponse) {
+        let AppendResponse { term, index, peer, .. } = *response;
+        self.serve(context, peer, |it| it.progressed(Position { index, term }));
+        if index == self.last_index() && self.joining() == Some(peer) {
+            // The peer has caught up. It needs a live entry to confirm its log before it can
+            // acknowledge.
+            self.send_heartbeat(context);
+        }
+    }
+
+    /// Takes a step in a follower's catchup, and halts if that finds corrupt data.
+    pub(super) fn serve(
+        &mut self,
+        context: &mut Context<'_>,
+        peer: PeerId,
+        step: impl FnOnce(&mut CatchupSender<'_, '_>) -> Option<Effect>,
+    ) {
+        let State::Leader(leader) = &mut self.state else { return };
+        let Some(progress) = leader.peers.get_mut(&peer) else { return };
+        let (env, snapshots, loads) = (lend!(self, context), &self.snapshots, &mut self.loads);
+        let effect = step(&mut CatchupSender { env, snapshots, loads, peer, progress });
+        self.perform(context, effect);
     }
 }
 

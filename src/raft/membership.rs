@@ -7,25 +7,17 @@
 //! every majority after it.
 
 use alloc::collections::{BTreeSet, VecDeque};
-use alloc::vec::Vec;
+use alloc::string::String;
+use alloc::sync::Arc;
 
-use bytes::Bytes;
 use thiserror::Error;
 
-use super::leader::{Leader, append_entry_of};
-use super::quorum::Members;
-use super::{Context, Founding, Raft, State};
-use crate::canary::inject_bug;
+use super::invariants::holds;
+use super::{DropReason, Log, Members};
 use crate::command::Report;
-use crate::event::{Opened, RecoveryStatus};
 use crate::ids::{Index, PeerId};
 use crate::limits::Limits;
-use crate::time::{Duration, Time};
-use crate::wire::{AppendEntry, EntryKind, Fault, NamedPeer, PeerState, WireError};
-
-/// The number of heartbeats still sent to a removed member after its removal is committed, so that
-/// it learns of the removal.
-const REMOVAL_HEARTBEATS: u8 = 3;
+use crate::wire::{AppendEntry, EntryKind, Fault, NamedPeer, PeerState, VoteRequest, WireError};
 
 /// The member sets of the log's base and of each change in the log. The last one is in effect.
 #[derive(Debug)]
@@ -34,6 +26,17 @@ pub struct Membership {
     base: Members,
     /// The index of each membership change and the resulting members, ascending.
     changes: VecDeque<(Index, Members)>,
+    me: PeerId,
+    /// All members except this one.
+    others: Arc<[PeerId]>,
+    /// All peers except this one that are members at any record of the log.
+    others_ever: Arc<[PeerId]>,
+    /// Whether this node has been a member at any time since construction. False while it joins.
+    was_member: bool,
+    /// The members to start with if every probed peer reports that the group is new.
+    initial: Option<Members>,
+    /// The membership last reported: the index of the last change, and whether it was uncommitted.
+    reported: (Option<Index>, bool),
 }
 
 /// The outcome of a membership change.
@@ -84,31 +87,14 @@ pub enum ChangeError {
     TooMany(usize),
 }
 
-/// A peer that is being added. It catches up first, and does not count towards a quorum until then.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Joining {
-    pub(super) peer: PeerId,
-    pub(super) since: Time,
-    /// The time since which the peer has had the log and has been waiting for
-    /// [`admit`](Raft::admit).
-    held: Option<Time>,
-    /// The smallest amount that its state machine is known to have been missing since then.
-    min_missing: u64,
-}
-
-/// A removed member that still receives heartbeats, so that it learns of its removal.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Leaving {
-    pub(super) peer: PeerId,
-    /// The record that removes it.
-    at: Index,
-    beats: u8,
-}
-
 impl Membership {
     /// Creates the membership of a log without changes.
-    pub(super) const fn new(base: Members) -> Self {
-        Self { base, changes: VecDeque::new() }
+    pub(super) fn new(me: PeerId, base: Members) -> Self {
+        let (changes, others, others_ever, was_member, initial, reported) = Default::default();
+        let mut new =
+            Self { base, changes, me, others, others_ever, was_member, initial, reported };
+        new.refresh();
+        new
     }
 
     /// The members in effect: those of the last change, committed or not.
@@ -194,6 +180,7 @@ impl Membership {
     /// Records the members in effect from the record at `index` on.
     pub(super) fn append(&mut self, index: Index, members: Members) {
         self.changes.push_back((index, members));
+        self.refresh();
     }
 
     /// Reverts the changes after `last`, and returns whether there were any.
@@ -202,267 +189,78 @@ impl Membership {
         while self.changes.back().is_some_and(|(index, _)| *index > last) {
             self.changes.pop_back();
         }
-        self.changes.len() < before
+        (self.changes.len() < before).then(|| self.refresh()).is_some()
     }
 
     /// Folds the changes up to `through`, which a snapshot covers, into the base.
-    fn compact(&mut self, through: Index) {
-        while self.changes.front().is_some_and(|(index, _)| *index <= through) {
-            if let Some((_, members)) = self.changes.pop_front() {
-                self.base = members;
-            }
+    pub(super) fn compact(&mut self, through: Index) {
+        while let Some((_, members)) = self.changes.pop_front_if(|(index, _)| *index <= through) {
+            self.base = members;
         }
     }
-}
 
-fn error(field: &'static str, fault: Fault) -> WireError {
-    WireError { format: "append_entry", field, offset: 0, fault }
-}
+    /// Replaces the base, and forgets all changes.
+    pub(super) fn reset(&mut self, base: Members) {
+        (self.base, self.changes) = (base, VecDeque::new());
+        self.refresh();
+    }
 
-impl Raft {
-    /// Starts to add or remove a member. [`state_of`](Self::state_of) reports the outcome.
-    ///
-    /// A peer that is being added catches up first, and only then becomes a member.
-    ///
-    /// # Errors
-    /// [`ChangeError`]; no change is started in that case.
-    pub fn change_members(
-        &mut self,
-        context: &mut Context<'_>,
-        change: Change,
-    ) -> Result<(), ChangeError> {
-        if !self.leads() {
-            return Err(ChangeError::NotLeader);
-        }
-        let members = self.members();
+    /// Puts the `assigned` members in effect. If `is_initial`, keeps the base for a new group.
+    pub(super) fn begin_probe(&mut self, assigned: Members, is_initial: bool) {
+        self.initial = is_initial.then(|| self.base.clone());
+        self.reset(assigned);
+    }
+
+    /// Restores the initial members of a new group, if they are known. Returns whether it did.
+    pub(super) fn end_probe(&mut self, is_new: bool) -> bool {
+        self.initial.take().filter(|_| is_new).map(|initial| self.reset(initial)).is_some()
+    }
+
+    fn refresh(&mut self) {
+        self.was_member |= self.current().contains(&self.me);
+        self.others = self.current().iter().filter(|peer| *peer != self.me).collect();
+        self.others_ever = self.ever().filter(|peer| *peer != self.me).collect();
+    }
+
+    pub(super) const fn others(&self) -> &Arc<[PeerId]> {
+        &self.others
+    }
+
+    pub(super) const fn others_ever(&self) -> &Arc<[PeerId]> {
+        &self.others_ever
+    }
+
+    pub(super) const fn was_member(&self) -> bool {
+        self.was_member
+    }
+
+    pub(super) fn is_alone(&self) -> bool {
+        self.others.is_empty() && self.current().contains(&self.me)
+    }
+
+    /// Checks that a change would have an effect, and leave an allowed number of members.
+    pub(super) fn check_change(&self, change: Change, limits: &Limits) -> Result<(), ChangeError> {
+        let (members, count) = (self.current(), self.current().iter().count());
         match change {
-            Change::Add(peer) if members.contains(&peer) => return Err(ChangeError::Member(peer)),
-            Change::Remove(_) if self.state_of(change) == ChangeState::UnderWay => {
-                return Err(ChangeError::UnderWay);
-            }
-            Change::Remove(peer) if !members.contains(&peer) => {
-                return Err(ChangeError::NotAMember(peer));
-            }
-            Change::Add(_) if members.iter().count() >= context.limits.members => {
-                return Err(ChangeError::TooMany(context.limits.members));
-            }
-            Change::Remove(_) if members.iter().count() == 1 => return Err(ChangeError::Last),
-            _ => {}
-        }
-        let pending = self.membership.pending(self.commit).is_some();
-        inject_bug!(context.limits, ChangesOverlap, pending = false);
-        inject_bug!(
-            context.limits,
-            RemovalsOverlap,
-            pending = pending && !matches!(change, Change::Remove(_))
-        );
-        let now = context.now;
-        let State::Leader(leader) = &mut self.state else { return Err(ChangeError::NotLeader) };
-        if pending || leader.joining.is_some() {
-            return Err(ChangeError::UnderWay);
-        }
-        if let Change::Remove(peer) = change {
-            let left = self.membership.current().without(peer);
-            if !leader.quorum_reachable(&left, self.me, now, context.timers.heartbeat * 3) {
-                return Err(ChangeError::NoQuorum);
-            }
-        }
-        match change {
-            Change::Add(peer) => {
-                if leader.leaving.is_some_and(|leaving| leaving.peer == peer) {
-                    leader.leaving = None;
-                }
-                leader.peers.remove(&peer);
-                leader.joining =
-                    Some(Joining { peer, since: now, held: None, min_missing: u64::MAX });
-                self.update_recipients();
-                self.begin_to_add(context, peer);
-            }
-            Change::Remove(peer) => self.append_change(context, EntryKind::RemovePeer, peer),
-        }
-        Ok(())
-    }
-
-    /// The outcome of a change that was started.
-    pub fn state_of(&self, change: Change) -> ChangeState {
-        let committed = self.membership.at(self.commit);
-        let done = match change {
-            Change::Add(peer) => committed.contains(&peer),
-            Change::Remove(peer) => !committed.contains(&peer),
-        };
-        let open = self.leads()
-            && match change {
-                Change::Add(peer) => self.joining() == Some(peer) || self.members().contains(&peer),
-                Change::Remove(peer) => !self.members().contains(&peer),
-            };
-        match (done, open) {
-            (true, _) => ChangeState::Committed,
-            (false, true) => ChangeState::UnderWay,
-            (false, false) => ChangeState::Failed,
+            Change::Add(peer) if members.contains(&peer) => Err(ChangeError::Member(peer)),
+            Change::Remove(peer) if !members.contains(&peer) => Err(ChangeError::NotAMember(peer)),
+            Change::Add(_) if count >= limits.members => Err(ChangeError::TooMany(limits.members)),
+            Change::Remove(_) if count == 1 => Err(ChangeError::Last),
+            _ => Ok(()),
         }
     }
 
-    /// The membership according to the log.
-    pub const fn membership(&self) -> &Membership {
-        &self.membership
-    }
-
-    /// The peer that will be added once it has caught up.
-    pub fn joining(&self) -> Option<PeerId> {
-        match &self.state {
-            State::Leader(leader) => leader.joining.map(|joining| joining.peer),
-            _ => None,
+    /// Rejects a sender that is not a member. A forwarded message may have no known sender.
+    pub(super) fn check_member(&self, from: Option<PeerId>) -> Result<(), DropReason> {
+        match from {
+            Some(from) if !self.current().contains(&from) => Err(DropReason::NotAMember(from)),
+            _ => Ok(()),
         }
-    }
-
-    /// Whether this member may campaign. That includes a member whose removal may be uncommitted,
-    /// because the group may need its log (Raft thesis, section 4.2.2).
-    pub(crate) fn may_be_elected(&self) -> bool {
-        let before = || self.membership.before_pending(self.commit);
-        self.members().contains(&self.me) || before().contains(&self.me)
-    }
-
-    /// Appends the record up to which a joining peer must catch up before its acks count. No leader
-    /// has declared replicas that reach this record unneeded, so a peer that has it keeps its
-    /// replica.
-    fn begin_to_add(&mut self, context: &mut Context<'_>, peer: PeerId) {
-        let members = self.peer_state_at(self.log.last().index).to_bytes();
-        self.send_ahead(context, append_entry_of(&[(EntryKind::PeerState, &members)]));
-        let first_index = self.log.last().index;
-        if let State::Leader(leader) = &mut self.state {
-            leader.peers.entry(peer).or_default().counts_from = first_index;
-        }
-    }
-
-    /// Abandons the addition of a peer that is no longer wanted.
-    pub fn stop_adding(&mut self) {
-        if let State::Leader(leader) = &mut self.state
-            && let Some(joining) = leader.joining.take()
-        {
-            leader.peers.remove(&joining.peer);
-            self.update_recipients();
-        }
-    }
-
-    /// Appends a change, which takes effect immediately.
-    fn append_change(&mut self, context: &mut Context<'_>, kind: EntryKind, peer: PeerId) {
-        let members = match kind {
-            EntryKind::AddPeer => self.members().with(peer),
-            _ => self.members().without(peer),
-        };
-        self.send_ahead(context, append_entry_of(&[(kind, &NamedPeer(peer).to_bytes())]));
-        let index = self.log.last().index;
-        if let State::Leader(leader) = &mut self.state {
-            leader.join_blocked = false;
-            if leader.joining.is_some_and(|joining| joining.peer == peer) {
-                leader.joining = None;
-            }
-            if kind == EntryKind::RemovePeer && peer != self.me {
-                let leaving = Leaving { peer, at: index, beats: REMOVAL_HEARTBEATS };
-                if let Some(before) = leader.leaving.replace(leaving) {
-                    leader.peers.remove(&before.peer);
-                }
-            }
-        }
-        self.membership.append(index, members);
-        self.members_changed();
-    }
-
-    /// Appends a leader's record and applies any membership change in it. Returns whether the
-    /// record was accepted.
-    pub(super) fn append_received(
-        &mut self,
-        context: &mut Context<'_>,
-        entry: &AppendEntry,
-        record: Bytes,
-    ) -> bool {
-        match self.membership.after(entry, context.limits) {
-            Ok(changed) => {
-                self.log.append(entry.term, record, context.out);
-                if let Some(members) = changed {
-                    self.membership.append(self.log.last().index, members);
-                    self.members_changed();
-                }
-                true
-            }
-            Err(error) => {
-                // A malformed change can be neither applied nor skipped, so the record is rejected.
-                let why = alloc::format!("record {}: {error}", self.log.last().index.next());
-                context.out.report(self.group, Report::Refused { from: entry.leader, why });
-                false
-            }
-        }
-    }
-
-    /// Applies any membership change in the next record read from disk at startup.
-    pub(super) fn replay_change(
-        &mut self,
-        index: Index,
-        entry: &AppendEntry,
-        limits: &Limits,
-    ) -> Result<(), WireError> {
-        let changed = match self.membership.after(entry, limits) {
-            // The change may depend on members that only the lost snapshot named.
-            Err(_) if self.lacks_snapshot() => None,
-            changed => changed?,
-        };
-        if let Some(members) = changed {
-            inject_bug!(limits, ReplayedAddShrinks, members = self.shrink_on_add(entry, members));
-            self.membership.append(index, members);
-            self.members_changed();
-        }
-        Ok(())
-    }
-
-    /// Sets the members currently assigned to the group, given the contents of the disk. If the
-    /// disk may have lost data, all of them are probed. They also become the initial members,
-    /// unless those are known. Call before [`open`](Self::open).
-    pub fn begin_with(&mut self, members: &[PeerId], disk: &Opened) {
-        let known = self.founding != Founding::Unknown;
-        let intact = match disk.standing {
-            RecoveryStatus::Whole => true,
-            RecoveryStatus::Unknown => disk.vote.is_some() || self.is_new_to(disk),
-            RecoveryStatus::Impaired(_) => false,
-        };
-        if intact && disk.damage.is_empty() && (known || !disk.is_blank()) {
-            return;
-        }
-        let assigned = Membership::new(Members::new(members.iter().copied()));
-        let initial_members = core::mem::replace(&mut self.membership, assigned);
-        self.initial_members = known.then_some(initial_members);
-        self.members_changed();
-    }
-
-    /// Reverts the changes in the truncated records after `last`.
-    pub(super) fn revert_changes(&mut self, last: Index) {
-        inject_bug!(self, TruncatedChangeCounts, {
-            return self.keep_truncated_change(last);
-        });
-        if self.membership.truncate(last) {
-            self.members_changed();
-        }
-    }
-
-    /// Folds the changes up to `through`, which a snapshot covers, into the base.
-    pub(super) fn settle_changes(&mut self, through: Index) {
-        self.membership.compact(through);
-    }
-
-    /// Adopts the members of a snapshot that replaces the log.
-    pub(super) fn take_members(&mut self, state: &PeerState) {
-        self.membership = Membership::new(Members::from_peer_state(state));
-        self.members_changed();
-    }
-
-    /// The peer state for a snapshot at `index`.
-    pub(super) fn peer_state_of_snapshot(&self, index: Index) -> PeerState {
-        inject_bug!(self, UncommittedMembersInSnapshot, index = self.log.last().index);
-        self.peer_state_at(index)
     }
 
     /// The peer state as of the record at `index`, without any later change.
     pub(super) fn peer_state_at(&self, index: Index) -> PeerState {
-        let members = self.membership.at(index);
+        let members = self.at(index);
         PeerState {
             cluster_size: u32::try_from(members.size()).unwrap_or(u32::MAX),
             peers: members.iter().collect(),
@@ -470,120 +268,35 @@ impl Raft {
         }
     }
 
-    /// Adds a joining peer as soon as it is missing only records in flight. A group's second member
-    /// is needed for every quorum from then on, so it also waits until its state machine is
-    /// complete. In a stream of jetwake nodes every new member does.
-    pub(super) fn add_if_caught_up(&mut self, context: &mut Context<'_>, peer: PeerId) {
-        if !self.may_be_added(context, peer) {
-            return;
-        }
-        let alone = self.members().iter().count() == 1;
-        if let State::Leader(Leader { joining: Some(joining), .. }) = &mut self.state
-            && (alone || self.self_managed || self.assigned)
-            && (self.snapshots.barrier.has_separate_store() || self.lagging.holds_joining)
-        {
-            joining.held.get_or_insert(context.now);
-            return;
-        }
-        self.append_change(context, EntryKind::AddPeer, peer);
-    }
-
-    fn may_be_added(&self, context: &Context<'_>, peer: PeerId) -> bool {
-        let pending = self.membership.pending(self.commit).is_some();
-        inject_bug!(context.limits, ChangesOverlap, pending = false);
-        let State::Leader(leader) = &self.state else { return false };
-        !pending
-            && leader.joining.is_some_and(|joining| joining.peer == peer)
-            && leader.peers.get(&peer).is_some_and(|progress| self.is_near(context, progress))
-    }
-
-    /// The peer that has the log and is waiting for [`admit`](Self::admit), and since when.
-    pub fn held_back(&self) -> Option<(PeerId, Time)> {
-        let State::Leader(leader) = &self.state else { return None };
-        leader.joining.and_then(|joining| Some((joining.peer, joining.held?)))
-    }
-
-    /// Reports how much the state machine of the waiting peer is missing. The wait restarts
-    /// whenever that amount reaches a new minimum.
-    pub fn hold_on(&mut self, now: Time, missing: u64) {
-        if let State::Leader(Leader {
-            joining: Some(Joining { held: Some(held), min_missing, .. }),
-            ..
-        }) = &mut self.state
-            && missing < *min_missing
-        {
-            (*held, *min_missing) = (now, missing);
-        }
-    }
-
-    /// Adds a waiting peer whose state machine is complete, if it is still caught up and reachable.
-    pub fn admit(&mut self, context: &mut Context<'_>, peer: PeerId) {
-        if self.may_be_added(context, peer) && self.is_peer_reachable(context, peer) {
-            self.append_change(context, EntryKind::AddPeer, peer);
-        }
-    }
-
-    /// Abandons a joining peer that is unresponsive, and eventually stops notifying a removed one.
-    pub(super) fn expire_non_members(&mut self, now: Time, lost: Duration) {
-        let commit = self.commit;
-        let State::Leader(leader) = &mut self.state else { return };
-        let mut changed = false;
-        if let Some(joining) = leader.joining {
-            let last_contact =
-                leader.peers.get(&joining.peer).and_then(|progress| progress.last_contact());
-            if now.since(last_contact.unwrap_or(joining.since)) >= lost {
-                (leader.joining, leader.join_blocked) = (None, last_contact.is_some());
-                leader.peers.remove(&joining.peer);
-                changed = true;
-            }
-        }
-        if let Some(leaving) = &mut leader.leaving
-            && leaving.at <= commit
-        {
-            leaving.beats = leaving.beats.saturating_sub(1);
-            if leaving.beats == 0 {
-                leader.peers.remove(&leaving.peer);
-                leader.leaving = None;
-                changed = true;
-            }
-        }
-        if changed {
-            self.update_recipients();
-        }
-    }
-
-    /// Reports a change that was appended, committed or reverted. A leader that was removed steps
-    /// down once its removal is committed. The node calls this after each step; it is cheap when
-    /// nothing changed.
-    pub fn settle(&mut self, context: &mut Context<'_>) {
-        if matches!(self.state, State::Startup(_) | State::Halted(_)) {
-            return;
-        }
-        let pending = self.membership.pending(self.commit).is_some();
-        self.report_members(context, pending);
-        self.review_questions(context);
-        self.answer_questions(context);
-        // The leader may have learned of its removal before it was elected.
-        if !pending && matches!(self.state, State::Leader(_)) && !self.members().contains(&self.me)
-        {
-            // Cannot fail: this member is the leader.
-            let _ = self.step_down(context, None);
-        }
-    }
-
     /// Reports the members if they changed since the last report.
-    fn report_members(&mut self, context: &mut Context<'_>, pending: bool) {
-        let last = self.membership.changes.back().map(|(index, _)| *index);
-        if self.reported_members == (last, pending) {
-            return;
-        }
-        let settled = self.reported_members.1 && !pending;
-        self.reported_members = (last, pending);
-        if pending || settled {
-            let members: Vec<_> = self.members().iter().collect();
-            context.out.report(self.group, Report::Members { members, committed: !pending });
-        }
+    pub(super) fn report(&mut self, pending: bool) -> Option<Report> {
+        let now = (self.changes.back().map(|(index, _)| *index), pending);
+        let before = core::mem::replace(&mut self.reported, now);
+        let members = (before != now && (pending || before.1)).then(|| self.current().iter())?;
+        Some(Report::Members { members: members.collect(), committed: !pending })
     }
+
+    /// Checks that the peers that this member sends to are the members that it counts.
+    pub(super) fn check_invariants(&self) -> Result<(), String> {
+        let others = self.current().iter().filter(|peer| *peer != self.me);
+        holds!(others.eq(self.others.iter().copied()), "the recipients differ from the members");
+        let size = self.current().size();
+        holds!(self.current().iter().count() <= size, "more members than the cluster size {size}");
+        Ok(())
+    }
+
+    /// Checks that a candidate could win. An unknown one may have been added after the end of this
+    /// log. But a non-member that is missing committed records was removed, so its term is ignored.
+    pub(super) fn check_candidate(&self, log: &Log, vote: &VoteRequest) -> Result<(), DropReason> {
+        let committed = log.term(log.commit()).unwrap_or(log.base().term);
+        let outdated = (vote.last_term, vote.last_index) < (committed, log.commit());
+        let is_removed = outdated && !self.current().contains(&vote.candidate);
+        if is_removed { Err(DropReason::Outdated(vote.candidate)) } else { Ok(()) }
+    }
+}
+
+fn error(field: &'static str, fault: Fault) -> WireError {
+    WireError { format: "append_entry", field, offset: 0, fault }
 }
 
 #[cfg(test)]
@@ -597,7 +310,7 @@ mod tests {
     }
 
     fn membership(names: &[&str]) -> Membership {
-        Membership::new(Members::new(names.iter().map(|name| peer(name))))
+        Membership::new(peer("a"), Members::new(names.iter().map(|name| peer(name))))
     }
 
     fn entry(parts: &[(EntryKind, &[u8])]) -> AppendEntry {
@@ -678,6 +391,28 @@ mod tests {
             remove("a"),
         ] {
             assert!(all.after(&bad, &limits).is_err(), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn the_other_members_follow_changes_and_truncations() {
+        let mut all = membership(&["a", "b"]);
+        append(&mut all, 4, &remove("b"));
+        assert!(all.is_alone());
+        assert_eq!(**all.others_ever(), [peer("b")]);
+        all.truncate(Index::new(3));
+        assert_eq!(**all.others(), [peer("b")]);
+    }
+
+    #[test]
+    fn a_change_is_reported_once_when_appended_and_once_when_committed() {
+        let mut all = membership(&["a", "b"]);
+        assert_eq!(all.report(false), None);
+        append(&mut all, 4, &remove("b"));
+        for committed in [false, true] {
+            let members = [peer("a")].into();
+            assert_eq!(all.report(!committed), Some(Report::Members { members, committed }));
+            assert_eq!(all.report(!committed), None);
         }
     }
 }

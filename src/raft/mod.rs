@@ -7,20 +7,24 @@
 //! documents list the differences from nats-server. A *record* is one Raft log entry, stored as one
 //! NRG append entry.
 //!
-//! * Roles: `election`, `first_election`, `term`, `leader`, `follower`, `forward`, `learners`.
+//! *Parts* own their state and do not know [`Raft`]: `term`, `log`, `membership`, `snapshot`,
+//! `recovery`, `apply_progress`, `read_index`, `replica_reads` and `loads`. They read a `view` of
+//! the member, queue their own commands, and return what concerns the others. `Raft` connects them:
+//!
+//! * Roles: `election`, `first_election`, `leader`, `follower`, `forward`, `reads`.
 //! * Liveness: `failover`, `sleep`.
-//! * Reads: `read_index`, `replica_reads`.
-//! * Replication: `log`, `catchup`, `snapshot`, `apply_progress`, `deferred_sends`.
-//! * Members: `membership`, `quorum`, `removed_replicas`.
-//! * Startup and failures: `startup`, `recovery`, `log_repair`, `sole_recovery`, `corruption`,
+//! * Replication: `catchup`, `apply`, `compaction`, `install`, `loaded`.
+//! * Members: `member_changes`, `quorum`, `non_members`, `removed_replicas`.
+//! * Startup and failures: `startup`, `recovering`, `replay`, `sole_recovery`, `corruption`,
 //!   `incarnation`, `room`, `fail_stop`, `drop_reason`.
 //! * Inspection: `status`, `health`, `idle`, `awaited`, `invariants`.
 
+mod apply;
 mod apply_progress;
 mod awaited;
 mod catchup;
+mod compaction;
 mod corruption;
-mod deferred_sends;
 mod drop_reason;
 mod election;
 mod fail_stop;
@@ -33,17 +37,23 @@ mod idle;
 mod incarnation;
 #[cfg(feature = "canaries")]
 mod injected;
+mod install;
 pub(crate) mod invariants;
 mod leader;
-mod learners;
+mod loaded;
+mod loads;
 mod log;
-mod log_repair;
+mod member_changes;
 mod membership;
+mod non_members;
 mod progress;
 mod quorum;
 mod read_index;
+mod reads;
+mod recovering;
 mod recovery;
 mod removed_replicas;
+mod replay;
 mod replica_reads;
 mod room;
 mod sleep;
@@ -52,18 +62,15 @@ mod sole_recovery;
 mod startup;
 mod status;
 mod term;
+mod view;
 
-use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 
 use bytes::Bytes;
 
 use crate::command::{Command, Destination, Report, Role};
 use crate::context::Context;
-use crate::event::{Damage, TermAndVote};
 use crate::ids::{GroupId, GroupName, Index, LoadId, LogSize, PeerId, Term, WriteId};
 use crate::limits::Limits;
 use crate::outbox::Outbox;
@@ -74,17 +81,19 @@ use crate::wake::Wake;
 use crate::wire::{AppendEntry, RecordRequest, WireError};
 
 use apply_progress::ApplyProgress;
-use deferred_sends::DeferredSends;
+use catchup::follower::ActiveCatchup;
 use drop_reason::{DropReason, check_identity};
 use election::Candidate;
 use follower::Follower;
 use leader::Leader;
+use loads::{Load, Loads};
 use log::Log;
-use log_repair::{RecordInboxes, UnreadTail};
 use read_index::Rounds;
-use recovery::{IntactSince, RecoveryState};
-use snapshot::SnapshotState;
+use recovery::{RecordServer, Recovery};
+use snapshot::{InstallBarrier, Snapshots};
 use startup::Startup;
+use term::Terms;
+use view::{Env, View, lend, view};
 
 pub use awaited::{Awaited, AwaitedCommand};
 pub use catchup::follower::{Cancelled, Catchup, Gap};
@@ -119,37 +128,19 @@ pub struct Raft {
     name: GroupName,
     me: PeerId,
     membership: Membership,
-    /// The membership last reported: the index of the last change, and whether it was uncommitted.
-    reported_members: (Option<Index>, bool),
-    /// All members except this one.
-    others: Arc<[PeerId]>,
-    /// All peers except this one that are members at any record of the log.
-    others_ever: Arc<[PeerId]>,
     subjects: Subjects,
     form: StateForm,
-    /// The term of the current leader, or of this member's own candidacy or leadership.
-    term: Term,
-    /// The persistent term and vote: the highest term in which this member has voted or
-    /// acknowledged anything. It exceeds `term` only after candidacies that no other member
-    /// supported.
-    hard_state: TermAndVote,
-    /// The latest write of the term and vote, or of the recovery state.
-    term_written: WriteId,
+    terms: Terms,
     log: Log,
-    snapshots: SnapshotState,
+    snapshots: Snapshots,
+    barrier: InstallBarrier,
     /// The last cancelled catchup, until the log is shown to be complete.
     cancelled: Option<(Gap, Cancelled)>,
-    commit: Index,
-    /// The last committed record dispatched to the state machine.
-    dispatched: Index,
-    /// The progress that the state machine has reported on the dispatched records.
-    apply_progress: ApplyProgress,
+    applies: ApplyProgress,
     /// The last time at which a leader was known.
     leader_seen: Time,
-    /// The pending load of records for the state machine.
-    applying: Option<LoadId>,
-    loads: BTreeMap<LoadId, catchup::leader::Load>,
-    deferred_sends: DeferredSends,
+    /// The pending loads for the state machine and for other members.
+    loads: Loads,
     /// The rounds that confirm linearizable reads.
     rounds: Rounds,
     /// A follower's requests for the commit index, for linearizable reads.
@@ -158,11 +149,9 @@ pub struct Raft {
     call_inbox: Option<Subject>,
     /// Whether the state machine is complete enough for this member to lead.
     may_lead: bool,
-    pub(crate) lagging: apply_progress::Lagging,
+    pub(crate) lagging: apply::Lagging,
     /// Whether this member follows, acknowledges and votes, but never campaigns.
     observer: bool,
-    /// Whether this node has been a member at any time since construction. False while it joins.
-    was_member: bool,
     /// See [`Event::SelfManaged`](crate::event::Event::SelfManaged).
     self_managed: bool,
     /// Whether a self-managed meta group assigned the group.
@@ -171,22 +160,13 @@ pub struct Raft {
     preferred: bool,
     /// The group's bootstrap history, as known at startup.
     founding: Founding,
-    /// The members to start with if every probed peer reports that the group is new.
-    initial_members: Option<Membership>,
-    /// Whether this member may vote and acknowledge.
-    recovery: RecoveryState,
-    /// The records from a corrupt one on, while they are being repaired.
-    tail: Option<Box<UnreadTail>>,
-    record_inboxes: RecordInboxes,
+    recovery: Recovery,
+    record_server: RecordServer,
     pub(crate) census: sole_recovery::CensusLink,
     /// See [`lost_only_log_end`](Self::lost_only_log_end).
     lost_only_log_end: bool,
     /// See [`take_started_empty`](Self::take_started_empty).
     started_empty: bool,
-    /// The point since which this member has been intact without interruption.
-    intact_since: Option<IntactSince>,
-    /// The damage found at startup.
-    found: Vec<Damage>,
     /// The record that a snapshot must cover to replace corrupt data.
     pub(crate) corrupt_through: Option<Index>,
     room: room::Room,
@@ -214,7 +194,7 @@ enum State {
 
 /// The subjects of one group, built once.
 #[derive(Debug)]
-struct Subjects {
+pub(crate) struct Subjects {
     append_entries: Subject,
     /// The subject on which the leader receives forwarded proposals.
     proposals: Subject,
@@ -238,6 +218,60 @@ pub struct Committed {
     pub record: Bytes,
 }
 
+impl StateForm {
+    /// Checks that the state machine could restore this data.
+    fn check(self, data: &Bytes, limits: &Limits) -> Result<(), WireError> {
+        match self {
+            Self::Whole(check) => check(data, limits),
+            Self::InParts => Ok(()),
+        }
+    }
+}
+
+impl State {
+    const fn is_running(&self) -> bool {
+        !matches!(self, Self::Startup(_) | Self::Halted(_))
+    }
+
+    const fn leader(&self) -> Option<&Leader> {
+        if let Self::Leader(leader) = self { Some(leader) } else { None }
+    }
+
+    const fn follower(&self) -> Option<&Follower> {
+        if let Self::Follower(follower) = self { Some(follower) } else { None }
+    }
+
+    fn catchup(&self) -> Option<&ActiveCatchup> {
+        self.follower()?.catchup.as_ref()
+    }
+
+    const fn catchup_mut(&mut self) -> Option<&mut ActiveCatchup> {
+        if let Self::Follower(follower) = self { follower.catchup.as_mut() } else { None }
+    }
+
+    /// The time of a follower's last contact with its leader, if it knows one.
+    fn leader_contact(&self) -> Option<Time> {
+        self.follower().filter(|it| it.leader.is_some()).map(|it| it.last_contact)
+    }
+
+    /// Whether the leader's lease is still valid, so that no election is needed.
+    fn has_lease(&self, context: &Context<'_>, view: &View<'_>) -> bool {
+        let lease = context.timers.election_min;
+        match self {
+            Self::Follower(follower) => {
+                follower.leader.is_some()
+                    && !follower.transfer
+                    && follower.suspected_since.is_none()
+                    && context.now.since(follower.last_contact) < lease
+            }
+            Self::Leader(leader) => {
+                leader.quorum_reachable(view.membership.current(), view.me, context.now, lease)
+            }
+            _ => false,
+        }
+    }
+}
+
 impl Raft {
     /// Creates a member that waits for its disk to be opened. `members` are the group's initial
     /// members.
@@ -251,58 +285,43 @@ impl Raft {
     ) -> Self {
         let members = Members::new(members.iter().copied());
         let subjects = Subjects::new(name, context.random);
-        let mut raft = Self {
+        Self {
             group,
             name: name.clone(),
             me,
-            others: Arc::from([]),
-            others_ever: Arc::from([]),
-            was_member: false,
             self_managed: false,
             assigned: false,
-            membership: Membership::new(members),
-            reported_members: (None, false),
+            membership: Membership::new(me, members),
             subjects,
             form,
-            term: Term::ZERO,
-            hard_state: TermAndVote::default(),
-            term_written: WriteId::ZERO,
+            terms: Terms::new(group),
             log: Log::new(group, Position::default(), context.limits.log_cache.get()),
-            snapshots: SnapshotState::default(),
+            snapshots: Snapshots::new(group, form),
+            barrier: InstallBarrier::default(),
             cancelled: None,
-            commit: Index::ZERO,
-            dispatched: Index::ZERO,
-            apply_progress: ApplyProgress::default(),
+            applies: ApplyProgress::default(),
             leader_seen: Time::ZERO,
-            applying: None,
-            loads: BTreeMap::new(),
-            deferred_sends: DeferredSends::default(),
+            loads: Loads::default(),
             rounds: Rounds::default(),
             questions: replica_reads::Questions::default(),
             call_inbox: None,
             may_lead: true,
-            lagging: apply_progress::Lagging::default(),
+            lagging: apply::Lagging::default(),
             observer: false,
             preferred: false,
             founding: Founding::Unknown,
-            initial_members: None,
-            recovery: RecoveryState::Intact,
-            tail: None,
-            record_inboxes: RecordInboxes::new(),
+            recovery: Recovery::default(),
+            record_server: RecordServer::default(),
             census: sole_recovery::CensusLink::default(),
             lost_only_log_end: false,
             started_empty: false,
-            intact_since: None,
-            found: Vec::new(),
             corrupt_through: None,
             room: room::Room::default(),
             sleep: None,
             state: State::Startup(Startup::default()),
             #[cfg(feature = "canaries")]
             canary: context.limits.canary,
-        };
-        raft.members_changed();
-        raft
+        }
     }
 
     /// Handles a message received on one of the group's subjects.
@@ -314,7 +333,7 @@ impl Raft {
         reply: Option<Subject>,
         payload: &Bytes,
     ) {
-        if matches!(self.state, State::Startup(_) | State::Halted(_)) || self.census.is_rescuing {
+        if !self.state.is_running() || self.census.is_rescuing {
             return;
         }
         self.wake(context);
@@ -322,13 +341,13 @@ impl Raft {
             self.handle_append_entry(context, from, reply, payload)
         } else if *subject == self.subjects.append_replies {
             self.handle_append_response(context, from, reply, payload, 0)
-        } else if let Some(round) = self.round_of(subject) {
+        } else if let Some(round) = self.rounds.named_by(&self.subjects.append_replies, subject) {
             self.handle_append_response(context, from, reply, payload, round)
         } else if *subject == self.subjects.catchup_progress {
             self.handle_catchup_progress(context, from, payload)
         } else if *subject == self.subjects.votes && RecordRequest::is_one(payload) {
-            self.handle_record_request(context, from, reply, payload)
-        } else if self.tail.as_ref().is_some_and(|tail| tail.listens_at(subject)) {
+            self.record_server.serve(lend!(self, context), &mut self.loads, from, reply, payload)
+        } else if self.recovery.tail().is_some_and(|tail| tail.listens_at(subject)) {
             self.handle_record_response(context, from, payload)
         } else if *subject == self.subjects.votes {
             self.handle_vote_request(context, from, reply, payload)
@@ -357,12 +376,17 @@ impl Raft {
             return;
         }
         self.log.written(through);
-        self.deferred_sends.written(through, context.out);
+        self.terms.written(through, context.out);
         self.snapshot_written(context, through);
         self.try_finish_recovery(context);
-        match &self.state {
+        match &mut self.state {
             State::Follower(_) => self.acknowledge(context),
-            State::Candidate(_) => self.count_votes(context, Some(through)),
+            State::Candidate(candidate) => {
+                candidate.written(context.now, view!(self), through);
+                if candidate.has_won(self.membership.current()) {
+                    self.become_leader(context);
+                }
+            }
             State::Leader(_) => self.advance_commit(),
             State::Startup(_) | State::Halted(_) => {}
         }
@@ -370,10 +394,14 @@ impl Raft {
 
     /// Handles the expiry of [`deadline`](Self::deadline).
     pub fn handle_deadline(&mut self, context: &mut Context<'_>) {
-        match &self.state {
-            _ if self.is_asleep() => {}
+        match &mut self.state {
+            _ if self.sleep.is_some() => {}
             State::Follower(_) => self.follower_deadline(context),
-            State::Candidate(_) => self.candidate_deadline(context),
+            State::Candidate(candidate) => {
+                if candidate.times_out(context.now) {
+                    self.campaign(context, election::CampaignReason::Timeout);
+                }
+            }
             State::Leader(_) => self.leader_deadline(context),
             State::Startup(_) | State::Halted(_) => {}
         }
@@ -385,9 +413,8 @@ impl Raft {
             _ if self.is_asleep() => None,
             State::Startup(_) | State::Halted(_) => None,
             State::Follower(follower) => {
-                let request = self.tail.as_deref().and_then(UnreadTail::deadline);
-                let repair = self.recovery.deadline().into_iter().chain(request);
-                repair.map(|time| (time, Wake::Repair)).chain([follower.deadline()]).min()
+                let repair = self.recovery.deadline().map(|time| (time, Wake::Repair));
+                repair.into_iter().chain([follower.deadline()]).min()
             }
             State::Candidate(candidate) => Some((candidate.until, Wake::Election)),
             State::Leader(leader) => leader.deadline(),
@@ -411,12 +438,12 @@ impl Raft {
     /// Whether this member is the leader and has applied everything that earlier leaders committed.
     /// Only then may it accept proposals from clients.
     pub fn leads(&self) -> bool {
-        matches!(&self.state, State::Leader(leader) if self.dispatched >= leader.first_index)
+        self.state.leader().is_some_and(|leader| self.applies.dispatched() >= leader.first_index)
     }
 
     /// The term of this member's leadership, if it leads.
     pub fn leadership(&self) -> Option<Term> {
-        self.leads().then_some(self.term)
+        self.leads().then_some(self.terms.current())
     }
 
     /// Advances the commit index to a record that another member knows to be committed. By the Log
@@ -424,39 +451,8 @@ impl Raft {
     /// is needed to apply up to it.
     pub fn learn_committed(&mut self, position: Position) {
         let follows = matches!(self.state, State::Follower(_) | State::Candidate(_));
-        if follows && self.log.term(position.index) == Some(position.term) {
-            self.commit = self.commit.max(position.index);
-        }
-    }
-
-    /// Returns the next record that is committed and durable here, each record once. Also returns
-    /// `None` while the record is being loaded from disk, and after the member has halted: its
-    /// state machine may have failed on the previous record, leaving its state unknown.
-    pub fn next_committed(&mut self, context: &mut Context<'_>) -> Option<Committed> {
-        if self.stands_aside() {
-            return None;
-        }
-        let index = self.dispatched.next();
-        if index > self.commit.min(self.log.durable()) {
-            return None;
-        }
-        let waits = self.receiving_snapshot() || self.restore_pending() || self.paused();
-        if waits || self.applying.is_some() {
-            return None;
-        }
-        let Some(record) = self.log.record(index).cloned() else {
-            self.load_for_machine(context, index);
-            return None;
-        };
-        match AppendEntry::decode(&record) {
-            Ok(entry) => {
-                self.dispatched = index;
-                Some(Committed { index, entry, record })
-            }
-            Err(error) => {
-                self.halt(context, alloc::format!("log record {index}: {error}"));
-                None
-            }
+        if follows && self.log.contains(position) {
+            self.log.commit_to(position.index);
         }
     }
 
@@ -467,7 +463,7 @@ impl Raft {
 
     /// The term of the current leader, or of this member's own candidacy or leadership.
     pub(crate) const fn term(&self) -> Term {
-        self.term
+        self.terms.current()
     }
 
     /// The index of the last record in the log.
@@ -475,9 +471,9 @@ impl Raft {
         self.log.last().index
     }
 
-    /// The last record that was compacted.
-    pub(crate) fn compacted(&self) -> Index {
-        self.log.base().index
+    /// The log, with the commit index.
+    pub(crate) const fn log(&self) -> &Log {
+        &self.log
     }
 
     /// The current leader, if known.
@@ -491,13 +487,13 @@ impl Raft {
 
     /// The members of the group except this one.
     pub const fn others(&self) -> &Arc<[PeerId]> {
-        &self.others
+        self.membership.others()
     }
 
     /// The other members, and the peers that a record in the log added or removed. One of them may
     /// hold the only copy of data that a new member is missing.
     pub const fn others_ever(&self) -> &Arc<[PeerId]> {
-        &self.others_ever
+        self.membership.others_ever()
     }
 
     /// This member.
@@ -512,8 +508,8 @@ impl Raft {
 
     /// The index and term of the last record dispatched to the state machine.
     pub fn handed(&self) -> Position {
-        let term = self.log.term(self.dispatched).unwrap_or(self.log.base().term);
-        Position { index: self.dispatched, term }
+        let term = self.log.term(self.applies.dispatched()).unwrap_or(self.log.base().term);
+        Position { index: self.applies.dispatched(), term }
     }
 
     /// Whether the disk is being read.
@@ -524,20 +520,22 @@ impl Raft {
     /// Whether a leader is known, no catchup or snapshot is pending, and every record in the log
     /// has been dispatched to the state machine.
     pub fn is_current(&self) -> bool {
-        let gap = matches!(&self.state, State::Follower(it) if it.is_behind(self.log.last().index));
-        let waits = self.restore_pending() || self.receiving_snapshot();
-        self.leader().is_some() && !gap && !waits && self.dispatched >= self.log.last().index
+        let last = self.last_index();
+        let gap = self.state.follower().is_some_and(|follower| follower.is_behind(last));
+        let waits = gap || self.snapshots.replaces_state();
+        self.leader().is_some() && !waits && self.applies.dispatched() >= last
     }
 
     /// Whether a load was issued by the group, as opposed to its state machine.
     pub fn owns_load(&self, load: LoadId) -> bool {
         let startup = matches!(&self.state, State::Startup(startup) if startup.awaits(load));
-        startup || self.loads.contains_key(&load)
+        let repair = self.recovery.tail().is_some_and(|tail| tail.awaits(load));
+        startup || repair || self.loads.get(load).is_some() || self.snapshots.awaits(load)
     }
 
     /// The part of the log that a snapshot would free now.
     pub fn compactable(&self) -> LogSize {
-        self.log.size_through(self.machine_applied())
+        self.log.size_through(self.applies.applied())
     }
 
     /// Bytes of all uncompacted records: an upper limit on what a snapshot would free.
@@ -547,7 +545,7 @@ impl Raft {
 
     /// Bytes of the last snapshot's data; zero if there is none.
     pub fn snapshot_bytes(&self) -> u64 {
-        self.snapshots.current.as_ref().map_or(0, |snapshot| snapshot.body.bytes())
+        self.snapshots.bytes()
     }
 
     /// See [`Event::SelfManaged`](crate::event::Event::SelfManaged).
@@ -557,7 +555,7 @@ impl Raft {
 
     /// Whether the configuration or the log has ever named this server as a member.
     pub(crate) const fn was_member(&self) -> bool {
-        self.was_member
+        self.membership.was_member()
     }
 
     /// Records `now` as the last time with a known leader, if there is one.
@@ -568,16 +566,18 @@ impl Raft {
     }
 
     fn members_changed(&mut self) {
-        self.was_member |= self.members().contains(&self.me);
         self.recovery.members_changed();
-        self.others = self.members().iter().filter(|peer| *peer != self.me).collect();
-        self.others_ever = self.membership.ever().filter(|peer| *peer != self.me).collect();
-        self.update_recipients();
+        if let State::Leader(leader) = &mut self.state {
+            leader.update_recipients(self.membership.others());
+        }
     }
 
     fn report_role(&self, out: &mut Outbox, role: Role) {
         let role = if role == Role::Follower { self.follower_role() } else { role };
-        out.report(self.group, Report::Role { role, term: self.term, leader: self.leader() });
+        out.report(
+            self.group,
+            Report::Role { role, term: self.terms.current(), leader: self.leader() },
+        );
     }
 }
 
@@ -606,4 +606,18 @@ impl Subjects {
             out.subscribe(group, subject.clone());
         }
     }
+
+    /// Builds a message on the subject of vote requests.
+    fn to_voters(&self, to: Arc<[PeerId]>, reply: Option<&Subject>, payload: Bytes) -> Command {
+        let (to, subject) = (Destination::Peers(to), self.votes.clone());
+        Command::Send { to, subject, reply: reply.cloned(), payload }
+    }
+
+    /// The subjects of forwarded requests, to which only a leader subscribes.
+    const fn forwarded(&self) -> [&Subject; 2] {
+        [&self.proposals, &self.removals]
+    }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,18 +1,21 @@
 //! What a leader knows about each follower, and the choice of its successor from that.
 
 use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::cmp::Reverse;
 
+use super::apply::Lagging;
 use super::catchup::leader::CatchupSession;
-use super::leader::{ProposeError, append_entry_of};
-use super::{Context, Raft, State};
+use super::leader::append_entry_of;
+use super::{Context, Leader, Members, ProposeError, Raft, State, View, view};
 use crate::canary::inject_bug;
 use crate::ids::{Index, PeerId};
 use crate::time::{Duration, Time};
-use crate::wire::{EntryKind, NamedPeer};
+use crate::wire::{AppendEntryBuilder, EntryKind, NamedPeer};
 
 /// The leader's view of one follower.
 #[derive(Debug, Default)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     /// The last record of the leader's term that is durable on the follower.
     pub(super) matched: Index,
     /// The record with which this leader began to add the follower, if it did. Acks count only from
@@ -46,8 +49,8 @@ impl Progress {
     }
 
     /// Whether the last contact was less than three heartbeats ago.
-    pub(super) fn is_reachable(&self, now: Time, heartbeat: Duration) -> bool {
-        self.last_contact.is_some_and(|at| now.since(at) < heartbeat * 3)
+    fn is_reachable(&self, context: &Context<'_>) -> bool {
+        self.last_contact.is_some_and(|at| context.now.since(at) < context.timers.heartbeat * 3)
     }
 
     /// The time of the last contact, if the follower has acknowledged the log up to `last` and has
@@ -56,11 +59,73 @@ impl Progress {
         let idle = self.matched == last && self.known == last && self.session.is_none();
         self.last_contact.filter(|_| idle && !self.disk_full)
     }
+}
 
-    /// The time of the last contact during this leadership.
-    pub(super) const fn last_contact(&self) -> Option<Time> {
-        self.last_contact
+impl Leader {
+    /// Whether a peer was in contact recently.
+    pub(super) fn reaches(&self, context: &Context<'_>, peer: PeerId) -> bool {
+        self.peers.get(&peer).is_some_and(|progress| progress.is_reachable(context))
     }
+
+    pub(super) fn successor(
+        &self,
+        context: &Context<'_>,
+        view: &View<'_>,
+        lagging: &Lagging,
+        to: Option<PeerId>,
+    ) -> Option<PeerId> {
+        let (last, near) = (view.log.last().index, context.limits.append_entries_in_flight as u64);
+        let members = self.peers.iter().filter(|(peer, _)| view.membership.others().contains(peer));
+        let reachable = members.filter(|(_, progress)| progress.is_reachable(context));
+        // Prefer a member that has caught up, the fittest, the requested one, the most up-to-date.
+        let rank = |&(&peer, progress): &(&PeerId, &Progress)| {
+            let fitness = &context.pace.fitness;
+            let is_ready = fitness.is_responsive(peer) && progress.is_within(near, last);
+            let applies = !lagging.followers.contains(&peer);
+            (applies, is_ready, Reverse(fitness.of(peer)), to == Some(peer), progress.matched)
+        };
+        reachable.max_by_key(rank).map(|(peer, _)| *peer)
+    }
+
+    /// Notes contact with a peer, and returns its progress.
+    pub(super) fn heard(&mut self, now: Time, peer: PeerId) -> &mut Progress {
+        let progress = self.peers.entry(peer).or_default();
+        progress.last_contact = Some(now);
+        progress
+    }
+
+    /// The last contact with a peer, or else the start of this leadership.
+    pub(super) fn last_contact(&self, peer: PeerId) -> Time {
+        self.peers.get(&peer).and_then(|progress| progress.last_contact).unwrap_or(self.since)
+    }
+
+    /// Whether a quorum, including this member, has been in contact within `interval`.
+    pub(super) fn quorum_reachable(
+        &self,
+        members: &Members,
+        me: PeerId,
+        now: Time,
+        interval: Duration,
+    ) -> bool {
+        let reachable =
+            |peer: &PeerId| *peer == me || now.since(self.last_contact(*peer)) < interval;
+        members.iter().filter(reachable).count() >= members.quorum()
+    }
+
+    /// The time of the last contact with a quorum, including this member. `None` if this member
+    /// alone is a quorum.
+    pub(super) fn quorum_heard(&self, members: &Members, me: PeerId) -> Option<Time> {
+        let others_needed = members.quorum() - usize::from(members.contains(&me));
+        let others = members.iter().filter(|peer| *peer != me);
+        let mut times: Vec<Time> = others.map(|peer| self.last_contact(peer)).collect();
+        times.sort_unstable_by(|a, b| b.cmp(a));
+        times.get(others_needed.checked_sub(1)?).copied()
+    }
+}
+
+/// The record that makes `target` campaign.
+pub(super) fn transfer_to(target: PeerId) -> AppendEntryBuilder {
+    append_entry_of(&[(EntryKind::LeaderTransfer, &NamedPeer(target).to_bytes())])
 }
 
 impl Raft {
@@ -78,21 +143,17 @@ impl Raft {
         context: &mut Context<'_>,
         to: Option<PeerId>,
     ) -> Result<(), ProposeError> {
-        if !matches!(self.state, State::Leader(_)) {
-            return Err(ProposeError::NotLeader);
-        }
-        self.transfer(context, self.transfer_target(context, to));
+        let leader = self.state.leader().ok_or(ProposeError::NotLeader)?;
+        self.transfer(context, leader.successor(context, view!(self), &self.lagging, to));
         Ok(())
     }
 
     /// Ends this member's leadership, and makes `target` campaign.
     pub(crate) fn transfer(&mut self, context: &mut Context<'_>, target: Option<PeerId>) {
         if let Some(target) = target {
-            let transfer =
-                append_entry_of(&[(EntryKind::LeaderTransfer, &NamedPeer(target).to_bytes())]);
-            self.send_append(context, transfer);
+            self.send_append(context, transfer_to(target));
         }
-        inject_bug!(context.limits, TransferClearsVote, { self.hard_state.vote = None });
+        inject_bug!(context.limits, TransferClearsVote, { self.terms.set_vote(None) });
         self.become_follower(context, None);
     }
 
@@ -101,30 +162,18 @@ impl Raft {
     pub fn keeps_up(&self, context: &Context<'_>, peer: PeerId) -> bool {
         let State::Leader(leader) = &self.state else { return false };
         let near = context.limits.append_entries_in_flight as u64;
-        let caught_up = |progress: &Progress| {
-            progress.is_within(near, self.log.last().index)
-                && progress.is_reachable(context.now, context.timers.heartbeat)
-        };
-        peer == self.me || leader.peers.get(&peer).is_some_and(caught_up)
-    }
-
-    /// Whether a peer was in contact recently. Always false unless this member is the leader.
-    pub(super) fn is_peer_reachable(&self, context: &Context<'_>, peer: PeerId) -> bool {
-        let State::Leader(leader) = &self.state else { return false };
-        let reachable =
-            |progress: &Progress| progress.is_reachable(context.now, context.timers.heartbeat);
-        leader.peers.get(&peer).is_some_and(reachable)
+        let caught_up =
+            leader.peers.get(&peer).is_some_and(|it| it.is_within(near, self.last_index()));
+        peer == self.me || caught_up && leader.reaches(context, peer)
     }
 
     /// Whether a member blocks the addition of others: it has been silent for the lost-quorum
     /// timeout, and a peer is waiting to join. Always false unless this member is the leader.
     pub fn keeps_others_out(&self, context: &Context<'_>, peer: PeerId) -> bool {
         let State::Leader(leader) = &self.state else { return false };
-        let last_contact =
-            leader.peers.get(&peer).and_then(Progress::last_contact).unwrap_or(leader.since);
-        let silent = context.now.since(last_contact) >= context.timers.lost_quorum;
+        let silent = context.now.since(leader.last_contact(peer)) >= context.timers.lost_quorum;
         let joining = leader.joining.and_then(|joining| leader.peers.get(&joining.peer));
-        let waits = leader.join_blocked || joining.and_then(Progress::last_contact).is_some();
+        let waits = leader.join_blocked || joining.and_then(|it| it.last_contact).is_some();
         waits && peer != self.me && silent
     }
 
@@ -146,32 +195,5 @@ impl Raft {
     /// that it may be missing that record's data.
     pub fn lacked_by(&self, peer: PeerId) -> (PeerId, Index) {
         (peer, self.log.first().previous().max(self.snapshot_sent(peer)))
-    }
-
-    pub(super) fn transfer_target(
-        &self,
-        context: &Context<'_>,
-        to: Option<PeerId>,
-    ) -> Option<PeerId> {
-        let State::Leader(leader) = &self.state else { return None };
-        let (last, near) = (self.log.last().index, context.limits.append_entries_in_flight as u64);
-        let reachable = leader.peers.iter().filter(|(peer, progress)| {
-            self.others.contains(peer)
-                && progress.is_reachable(context.now, context.timers.heartbeat)
-        });
-        // Prefer a member that has caught up, the fittest, the requested one, the most up-to-date.
-        let rank = |peer: PeerId, progress: &Progress| {
-            let fitness = &context.pace.fitness;
-            let is_ready = fitness.is_responsive(peer) && progress.is_within(near, last);
-            let applies = !self.lagging.followers.contains(&peer);
-            (
-                applies,
-                is_ready,
-                core::cmp::Reverse(fitness.of(peer)),
-                to == Some(peer),
-                progress.matched,
-            )
-        };
-        reachable.max_by_key(|(peer, progress)| rank(**peer, progress)).map(|(peer, _)| *peer)
     }
 }

@@ -6,9 +6,9 @@
 //! subject of every append entry. A follower can respond on that subject only after it has received
 //! an append entry that was sent after the round began.
 
-use super::{Context, ProposeError, Raft, State};
-use crate::canary::inject_bug;
+use super::View;
 use crate::ids::{Index, Term};
+use crate::outbox::Outbox;
 use crate::subject::{self, Subject};
 
 /// The rounds of one member. Their numbers increase across its leaderships.
@@ -60,67 +60,46 @@ impl Rounds {
         }
         self.reply.as_ref().unwrap_or(replies).clone()
     }
-}
-
-impl Raft {
-    /// Registers a read. All reads that arrive before the next append entry share its round.
-    ///
-    /// # Errors
-    /// [`ProposeError::NotLeader`] unless this member [`leads`](Self::leads). Until then, its commit
-    /// index may be behind that of an earlier leader.
-    pub(crate) fn begin_read(
-        &mut self,
-        context: &mut Context<'_>,
-    ) -> Result<ReadIndex, ProposeError> {
-        let term = self.leadership().ok_or(ProposeError::NotLeader)?;
-        Ok(ReadIndex { term, round: self.want_round(context), commit: Some(self.commit) })
-    }
 
     /// Makes the next append entry begin a round, and returns its number.
-    pub(super) fn want_round(&mut self, context: &mut Context<'_>) -> u64 {
-        if !core::mem::replace(&mut self.rounds.subscribed, true) {
-            let all = subject::round_reply(&self.subjects.append_replies, None);
-            context.out.subscribe(self.group, all);
+    pub(super) fn want(&mut self, out: &mut Outbox, view: &View<'_>) -> u64 {
+        if !core::mem::replace(&mut self.subscribed, true) {
+            let all = subject::round_reply(&view.subjects.append_replies, None);
+            out.subscribe(view.group, all);
         }
-        self.rounds.wanted = true;
-        self.rounds.begun + 1
-    }
-
-    /// Whether a quorum has confirmed the read's round, and the state machine has been given every
-    /// record that was committed when the read arrived.
-    ///
-    /// # Errors
-    /// [`ProposeError::NotLeader`] if the leadership in which the read arrived has ended.
-    pub(crate) fn is_readable(&self, read: ReadIndex) -> Result<bool, ProposeError> {
-        let Some(commit) = read.commit else { return self.is_readable_here(read) };
-        if self.leadership() != Some(read.term) {
-            return Err(ProposeError::NotLeader);
-        }
-        let confirmed = self.is_confirmed(read.round);
-        inject_bug!(self, ReadWithoutQuorum, confirmed = true);
-        Ok(confirmed && self.dispatched >= commit)
-    }
-
-    /// Whether a quorum, which may include this member, has acknowledged this round or a later one.
-    pub(super) fn is_confirmed(&self, round: u64) -> bool {
-        let State::Leader(leader) = &self.state else { return false };
-        let confirming = self.members().iter().filter(|peer| {
-            *peer == self.me || leader.peers.get(peer).is_some_and(|peer| peer.round >= round)
-        });
-        confirming.count() >= self.members().quorum()
+        self.wanted = true;
+        self.begun + 1
     }
 
     /// The round that a subject names; `None` unless it is the reply subject of a round that has
     /// begun.
-    pub(super) fn round_of(&self, subject: &Subject) -> Option<u64> {
-        let round = subject::round_of(&self.subjects.append_replies, subject)?;
-        (round <= self.rounds.begun).then_some(round)
+    pub(super) fn named_by(&self, replies: &Subject, subject: &Subject) -> Option<u64> {
+        let round = subject::round_of(replies, subject)?;
+        (round <= self.begun).then_some(round)
     }
 
     /// Returns to the ordinary reply subject if a quorum has confirmed the last round.
-    pub(super) fn end_round_if_confirmed(&mut self) {
-        if self.rounds.reply.is_some() && self.is_confirmed(self.rounds.begun) {
-            self.rounds.reply = None;
-        }
+    pub(super) fn end_if(&mut self, is_confirmed: impl FnOnce(u64) -> bool) {
+        self.reply.take_if(|_| is_confirmed(self.begun));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::tests::Fixture;
+
+    #[test]
+    fn a_round_has_its_own_reply_subject_until_it_is_confirmed() {
+        let (mut rounds, replies) = (Rounds::default(), Subject::from_static("replies"));
+        let round = Fixture::new(&[]).run(|env| rounds.want(env.out, env.view));
+        let reply = subject::round_reply(&replies, Some(round));
+        assert_eq!(rounds.named_by(&replies, &reply), None);
+        assert_eq!(rounds.reply_subject(&replies), reply);
+        assert_eq!(rounds.named_by(&replies, &reply), Some(round));
+        rounds.end_if(|_| false);
+        assert_eq!(rounds.reply_subject(&replies), reply);
+        rounds.end_if(|confirmed| confirmed == round);
+        assert_eq!(rounds.reply_subject(&replies), replies);
     }
 }

@@ -7,14 +7,27 @@
 
 use alloc::sync::Arc;
 
-use super::{Context, Position, Raft, State};
-use crate::command::{Command, Destination};
+use super::{Context, Leader, Position, Raft, State, View, view};
 use crate::ids::{PeerId, Term};
 use crate::wire::{LetGo, VoteRequest};
 
 impl From<&LetGo> for Position {
     fn from(let_go: &LetGo) -> Self {
         Self { index: let_go.index, term: let_go.term }
+    }
+}
+
+impl Leader {
+    /// Handles a vote request in term 0. If the sender is neither a member nor joining, it holds a
+    /// replica that is not needed. A replica that extends past this log is left to a later leader,
+    /// or the claim is false.
+    pub(super) fn note_replica(&mut self, view: &View<'_>, peer: PeerId, request: &VoteRequest) {
+        let end = Position { index: request.last_index, term: request.last_term };
+        let joins = self.joining.is_some_and(|joining| joining.peer == peer);
+        let counts = joins || view.membership.current().contains(&peer);
+        if !counts && !end.is_after(view.log.last()) && end.is_after(self.removed_replica_end) {
+            self.removed_replica_end = end;
+        }
     }
 }
 
@@ -26,7 +39,7 @@ impl Raft {
     }
 
     const fn knows_its_log(&self) -> bool {
-        self.lagging.has_failed_alone || !matches!(self.state, State::Startup(_) | State::Halted(_))
+        self.lagging.has_failed_alone || self.state.is_running()
     }
 
     /// Asks these servers, one of which may be the leader, whether this replica is still needed.
@@ -35,37 +48,10 @@ impl Raft {
         if !self.knows_its_log() {
             return;
         }
-        let last = self.log.last();
-        let request = VoteRequest {
-            term: Term::ZERO,
-            last_term: last.term,
-            last_index: last.index,
-            candidate: self.me,
-        };
-        let members = self.others.iter().filter(|peer| !servers.contains(peer));
+        let request = view!(self).vote_request(Term::ZERO);
+        let members = self.membership.others().iter().filter(|peer| !servers.contains(peer));
         let all: Arc<[PeerId]> = servers.iter().chain(members).copied().collect();
-        context.out.push(Command::Send {
-            to: Destination::Peers(all),
-            subject: self.subjects.votes.clone(),
-            reply: None,
-            payload: request.to_bytes(),
-        });
-    }
-
-    /// Handles a vote request in term 0. If the sender is neither a member nor joining, it holds a
-    /// replica that is not needed. A replica that extends past this log is left to a later leader,
-    /// or the claim is false.
-    pub(super) fn note_removed_replica(&mut self, peer: PeerId, request: &VoteRequest) {
-        let end = Position { index: request.last_index, term: request.last_term };
-        let counts = self.members().contains(&peer) || self.joining() == Some(peer);
-        if counts || end.is_after(self.log.last()) {
-            return;
-        }
-        if let State::Leader(leader) = &mut self.state
-            && end.is_after(leader.removed_replica_end)
-        {
-            leader.removed_replica_end = end;
-        }
+        context.out.push(self.subjects.to_voters(all, None, request));
     }
 
     /// Whether a non-member has reported a replica that extends past `not_needed`.
@@ -85,8 +71,7 @@ impl Raft {
         if let State::Leader(leader) = &mut self.state
             && let Some(leaving) = leader.leaving.take()
         {
-            leader.peers.remove(&leaving.peer);
-            self.update_recipients();
+            leader.forget(view!(self), leaving.peer);
         }
     }
 }

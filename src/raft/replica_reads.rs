@@ -5,11 +5,10 @@
 
 use alloc::collections::VecDeque;
 
-use super::{Context, Position, ProposeError, Raft, ReadIndex, State, send_to};
+use super::{ProposeError, ReadIndex, View};
 use crate::event::Call;
 use crate::ids::{Index, PeerId, Term};
-use crate::subject::Subject;
-use crate::time::Time;
+use crate::time::{Duration, Time};
 
 /// The unanswered questions after which a live leader is assumed not to know their format.
 const MAX_ATTEMPTS: u8 = 3;
@@ -44,137 +43,103 @@ impl Questions {
     pub(super) const fn is_due(&self) -> bool {
         self.sent.is_none() && self.wanted
     }
-}
 
-/// A question that a leader has yet to answer.
-#[derive(Debug)]
-pub(super) struct Question {
-    inbox: Subject,
-    serial: u64,
-    round: u64,
-}
-
-impl Raft {
-    /// Like [`begin_read`](Self::begin_read), on any replica. On a follower, the reads that begin
-    /// before the next question share it, and they become readable in order.
-    ///
-    /// # Errors
-    /// [`ProposeError::NotLeader`] if no leader is known, or the leader does not answer questions.
-    pub(crate) fn begin_replica_read(
-        &mut self,
-        context: &mut Context<'_>,
-    ) -> Result<ReadIndex, ProposeError> {
-        if self.other_leader().is_err() {
-            return self.begin_read(context);
-        }
-        self.review_questions(context);
-        let questions = &mut self.questions;
-        if questions.serial == 0 {
+    /// Registers a read for the next question. Fails if the leader does not answer questions.
+    pub(super) fn begin_read(&mut self, now: Time) -> Result<ReadIndex, ProposeError> {
+        if self.serial == 0 {
             // A node that restarts with the same seed has the same inbox.
-            questions.serial = context.now.as_nanos() / 2;
+            self.serial = now.as_nanos() / 2;
         }
-        questions.wanted = true;
-        if questions.attempts > MAX_ATTEMPTS {
-            return Err(ProposeError::NotLeader);
-        }
-        Ok(ReadIndex { term: self.term, round: questions.serial + 1, commit: None })
+        self.wanted = true;
+        let read = ReadIndex { term: self.term, round: self.serial + 1, commit: None };
+        if self.attempts > MAX_ATTEMPTS { Err(ProposeError::NotLeader) } else { Ok(read) }
     }
 
-    /// [`is_readable`](Self::is_readable) for a read that began on a follower.
-    pub(super) fn is_readable_here(&self, read: ReadIndex) -> Result<bool, ProposeError> {
-        self.other_leader()?;
-        if read.term != self.term || read.round <= self.questions.abandoned {
+    /// Whether the commit index in a response for this read has been dispatched.
+    pub(super) fn cover(&self, view: &View<'_>, read: ReadIndex) -> Result<bool, ProposeError> {
+        if read.term != view.term || read.round <= self.abandoned {
             return Err(ProposeError::NotLeader);
         }
         let covers =
-            |(serial, index): &(u64, Index)| *serial >= read.round && *index <= self.dispatched;
-        let restoring = self.receiving_snapshot() || self.restore_pending();
-        Ok(!restoring && self.questions.responses.iter().any(covers))
+            |(serial, index): &(u64, Index)| *serial >= read.round && *index <= view.dispatched;
+        Ok(self.responses.iter().any(covers))
     }
 
     /// Forgets the question to a former leader, and repeats one that a live leader has not answered.
-    pub(super) fn review_questions(&mut self, context: &Context<'_>) {
-        let questions = &mut self.questions;
-        let contact = match &self.state {
-            State::Follower(follower) if follower.leader.is_some() => Some(follower.last_contact),
-            _ => None,
-        };
-        let Some(contact) = contact.filter(|_| questions.term == self.term) else {
-            if !questions.is_idle() {
-                questions.serial += 1;
-                questions.abandoned = questions.serial;
+    pub(super) fn review(&mut self, term: Term, contact: Option<Time>, heartbeat: Duration) {
+        let Some(contact) = contact.filter(|_| self.term == term) else {
+            if !self.is_idle() {
+                self.serial += 1;
+                self.abandoned = self.serial;
             }
-            (questions.term, questions.sent) = (self.term, None);
-            return (questions.wanted, questions.attempts) = (false, 0);
+            (self.term, self.sent) = (term, None);
+            return (self.wanted, self.attempts) = (false, 0);
         };
-        if questions.sent.take_if(|sent| contact.since(*sent) >= context.timers.heartbeat).is_some()
-        {
-            questions.attempts = questions.attempts.saturating_add(1);
-            questions.wanted = questions.attempts <= MAX_ATTEMPTS;
-            if !questions.wanted {
-                questions.serial += 1;
-                questions.abandoned = questions.serial;
+        if self.sent.take_if(|sent| contact.since(*sent) >= heartbeat).is_some() {
+            self.attempts = self.attempts.saturating_add(1);
+            self.wanted = self.attempts <= MAX_ATTEMPTS;
+            if !self.wanted {
+                self.serial += 1;
+                self.abandoned = self.serial;
             }
         }
     }
 
-    /// Sends the question that is due.
-    pub(super) fn send_question(&mut self, context: &mut Context<'_>) {
-        if self.questions.is_due() {
-            let questions = &mut self.questions;
-            questions.serial += 1;
-            (questions.wanted, questions.sent) = (false, Some(context.now));
-            let question = Call::Read { from: self.me, serial: questions.serial };
-            self.call_leader(context, &question);
-        }
+    /// Returns the question that is due.
+    pub(super) fn ask(&mut self, now: Time, me: PeerId) -> Option<Call> {
+        self.is_due().then(|| {
+            self.serial += 1;
+            (self.wanted, self.sent) = (false, Some(now));
+            Call::Read { from: me, serial: self.serial }
+        })
     }
 
-    /// Handles the leader's response to a question.
-    pub(super) fn handle_committed(&mut self, serial: u64, committed: Position) {
-        let questions = &mut self.questions;
-        let is_new = questions.responses.back().is_none_or(|(last, _)| serial > *last);
-        if !is_new || serial > questions.serial {
-            return;
+    /// Handles the leader's response to a question. Returns whether it was awaited.
+    pub(super) fn take_response(&mut self, serial: u64, commit: Index, dispatched: Index) -> bool {
+        let is_new = self.responses.back().is_none_or(|(last, _)| serial > *last);
+        if !is_new || serial > self.serial {
+            return false;
         }
-        questions.attempts = 0;
-        questions.sent.take_if(|_| serial == questions.serial);
-        while questions.responses.get(1).is_some_and(|(_, index)| *index <= self.dispatched) {
-            questions.responses.pop_front();
+        self.attempts = 0;
+        self.sent.take_if(|_| serial == self.serial);
+        while self.responses.get(1).is_some_and(|(_, index)| *index <= dispatched) {
+            self.responses.pop_front();
         }
-        questions.responses.truncate(MAX_RESPONSES - 1);
-        questions.responses.push_back((serial, committed.index));
-        self.learn_committed(committed);
+        self.responses.truncate(MAX_RESPONSES - 1);
+        self.responses.push_back((serial, commit));
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::tests::{Fixture, peer};
+
+    /// A read in term 2 whose question is in flight.
+    fn asked() -> (Questions, ReadIndex) {
+        let mut questions = Questions { term: Term::new(2), ..Questions::default() };
+        let read = questions.begin_read(Time::ZERO).unwrap();
+        assert!(questions.ask(Time::ZERO, peer("a")).is_some());
+        (questions, read)
     }
 
-    /// Takes a replica's question, in place of its previous one.
-    pub(super) fn handle_question(
-        &mut self,
-        context: &mut Context<'_>,
-        peer: PeerId,
-        inbox: Subject,
-        serial: u64,
-    ) {
-        let round = self.want_round(context);
-        if let State::Leader(leader) = &mut self.state {
-            leader.questions.insert(peer, Question { inbox, serial, round });
-        }
+    #[test]
+    fn a_read_needs_a_later_question_and_its_commit_index() {
+        let (mut member, (mut questions, early)) = (Fixture::new(&[2]), asked());
+        let late = questions.begin_read(Time::ZERO).unwrap();
+        assert!(questions.take_response(early.round, Index::new(1), Index::ZERO));
+        assert_eq!(member.run(|env| questions.cover(env.view, early)), Ok(false));
+        member.applies.set_dispatched(Index::new(1));
+        assert_eq!(member.run(|env| questions.cover(env.view, early)), Ok(true));
+        assert_eq!(member.run(|env| questions.cover(env.view, late)), Ok(false));
     }
 
-    /// Answers the questions whose round a quorum has confirmed.
-    pub(super) fn answer_questions(&mut self, context: &mut Context<'_>) {
-        let State::Leader(leader) = &mut self.state else { return };
-        // Until then, an earlier leader may have committed more.
-        if leader.questions.is_empty() || self.commit < leader.first_index {
-            return;
-        }
-        let mut questions = core::mem::take(&mut leader.questions);
-        let (index, term) = (self.commit, self.term);
-        for (peer, question) in questions.extract_if(.., |_, it| self.is_confirmed(it.round)) {
-            let response = Call::Committed { serial: question.serial, index, term };
-            context.out.push(send_to(peer, question.inbox, None, response.to_bytes()));
-        }
-        if let State::Leader(leader) = &mut self.state {
-            leader.questions = questions;
-        }
+    #[test]
+    fn a_read_fails_when_the_leader_is_lost() {
+        let (mut questions, read) = asked();
+        questions.review(Term::new(2), None, Duration::from_secs(1));
+        let covered = Fixture::new(&[]).run(|env| questions.cover(env.view, read));
+        assert_eq!(covered, Err(ProposeError::NotLeader));
     }
 }

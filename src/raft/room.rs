@@ -5,7 +5,7 @@
 //! space that its other groups need. It then repeats its catchup request from time to time: after a
 //! purge the leader responds with a snapshot, which frees the space.
 
-use super::{Context, Raft, State};
+use super::{Context, Log, Raft, State};
 use crate::ids::{Index, PeerId};
 use crate::subject::Subject;
 use crate::wire::{AppendEntry, EntryKind, Op};
@@ -28,33 +28,19 @@ pub(super) fn is_marked(reply: Option<&Subject>) -> bool {
     reply.is_some_and(|reply| reply.as_bytes() == DISK_FULL.as_bytes())
 }
 
-impl Raft {
-    /// Declares that the group's records hold messages that stay on disk.
-    pub(crate) const fn stores_messages_on_disk(&mut self) {
-        self.room.applies = true;
-    }
-
+impl Room {
     /// The reply subject for this member's acks.
     pub(super) fn ack_mark(&self, context: &Context<'_>) -> Option<Subject> {
-        (context.pace.disk_full && self.room.applies).then(|| Subject::from_static(DISK_FULL))
+        (context.pace.disk_full && self.applies).then(|| Subject::from_static(DISK_FULL))
     }
 
-    /// Whether this leader could commit only with the help of followers whose disks are nearly full.
-    pub(crate) fn quorum_lacks_room(&self, context: &Context<'_>) -> bool {
-        let State::Leader(leader) = &self.state else { return false };
-        let is_full = |peer: &PeerId| leader.peers.get(peer).is_some_and(|it| it.disk_full);
-        let has_room = |peer: &&PeerId| !is_full(peer) && self.is_peer_reachable(context, **peer);
-        self.others.iter().any(is_full)
-            && 1 + self.others.iter().filter(has_room).count() < self.members().quorum()
-    }
-
-    pub(super) fn waits_for_room(&self, context: &Context<'_>) -> bool {
-        context.pace.disk_exhausted && self.room.applies
+    pub(super) fn is_exhausted(&self, context: &Context<'_>) -> bool {
+        context.pace.disk_exhausted && self.applies
     }
 
     /// Whether this member leaves a record to the others for lack of room. It takes one from a
     /// catchup that is still uncommitted, because a purge may be queued behind it.
-    pub(super) fn declines(&self, context: &Context<'_>, entry: &AppendEntry, live: bool) -> bool {
+    pub(super) fn declines(&self, log: &Log, entry: &AppendEntry, live: bool) -> bool {
         let is_message = |(kind, data): (EntryKind, &[u8])| {
             kind == EntryKind::Normal
                 && matches!(
@@ -62,9 +48,24 @@ impl Raft {
                     Ok(Op::Message | Op::CompressedMessage | Op::Batch | Op::BatchCommit)
                 )
         };
-        self.waits_for_room(context)
-            && entry.previous_index == self.log.last().index
-            && (live || entry.previous_index < self.room.leader_commit)
+        entry.previous_index == log.last().index
+            && (live || entry.previous_index < self.leader_commit)
             && entry.entries.views().any(is_message)
+    }
+}
+
+impl Raft {
+    /// Declares that the group's records hold messages that stay on disk.
+    pub(crate) const fn stores_messages_on_disk(&mut self) {
+        self.room.applies = true;
+    }
+
+    /// Whether this leader could commit only with the help of followers whose disks are nearly full.
+    pub(crate) fn quorum_lacks_room(&self, context: &Context<'_>) -> bool {
+        let State::Leader(leader) = &self.state else { return false };
+        let is_full = |peer: &PeerId| leader.peers.get(peer).is_some_and(|it| it.disk_full);
+        let has_room = |peer: &&PeerId| !is_full(peer) && leader.reaches(context, **peer);
+        self.others().iter().any(is_full)
+            && 1 + self.others().iter().filter(has_room).count() < self.members().quorum()
     }
 }

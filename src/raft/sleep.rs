@@ -7,6 +7,7 @@
 
 use alloc::boxed::Box;
 
+use super::failover::short_timeout;
 use super::{Context, Health, Raft, State, Status};
 use crate::canary::inject_bug;
 use crate::ids::{Index, PeerId, Term};
@@ -47,9 +48,9 @@ impl Raft {
             }
             _ => false,
         };
-        let complete = self.commit == last && self.log.durable() == last && self.is_current();
-        let sound = self.is_intact() && self.tail.is_none() && self.members().contains(&self.me);
-        (rests && complete && sound).then_some((self.term, last))
+        let complete = self.log.commit() == last && self.log.durable() == last && self.is_current();
+        let sound = self.is_intact() && self.members().contains(&self.me);
+        (rests && complete && sound).then_some((self.term(), last))
     }
 
     /// Puts an idle leader to sleep in place of the heartbeat that is due. Each follower must have
@@ -71,10 +72,10 @@ impl Raft {
                 && progress
                     .is_none_or(|it| it.session.is_none() && it.last_contact.is_none_or(is_silent))
         };
-        if !self.others.iter().all(|peer| is_partner(peer) || is_down(peer)) {
+        if !self.others().iter().all(|peer| is_partner(peer) || is_down(peer)) {
             return;
         }
-        let partners: Box<[_]> = self.others.iter().copied().filter(is_partner).collect();
+        let partners: Box<[_]> = self.others().iter().copied().filter(is_partner).collect();
         if partners.len() + 1 >= self.members().quorum() {
             for peer in &partners {
                 pairs
@@ -92,7 +93,7 @@ impl Raft {
         at: (Term, Index),
         is_idle: bool,
     ) {
-        let follows = self.leader() == Some(leader) && self.term == at.0;
+        let follows = self.leader() == Some(leader) && self.term() == at.0;
         if follows && let State::Follower(follower) = &mut self.state {
             follower.last_contact = context.now;
         }
@@ -132,7 +133,7 @@ impl Raft {
             State::Leader(leader) => leader.resume_heartbeats(context),
             State::Follower(follower) => {
                 // Timeouts that expired during the sleep would start all campaigns at once.
-                let least = super::failover::short_timeout(context) * 2;
+                let least = short_timeout(context) * 2;
                 let silent = context.now.since(follower.last_contact);
                 if !silent.is_zero() {
                     follower.timeout = follower.timeout.max(silent + least);
@@ -181,17 +182,11 @@ impl Raft {
                 let partner = status.peers.iter_mut().filter(|it| it.peer == peer);
                 partner.for_each(|it| it.heard = it.heard.max(Some(heard)));
             }
-            status.quorum_heard = status.quorum_heard.max(self.partners_heard(pairs));
+            let heard =
+                sleep.heard(pairs, if self.leads() { self.members().quorum() - 1 } else { 1 });
+            status.quorum_heard = status.quorum_heard.max(heard);
         }
         status
-    }
-
-    /// The last time at which a sleeping member had pulses from its leader, or from a quorum.
-    fn partners_heard(&self, pairs: &Pairs) -> Option<Time> {
-        let sleep = self.sleep.as_ref()?;
-        let needed = if self.leads() { self.members().quorum() - 1 } else { 1 };
-        let times = || sleep.contacts(pairs).map(|(_, heard)| heard);
-        times().filter(|at| times().filter(|other| other >= at).count() >= needed).max()
     }
 
     /// The fault of a sleeping member whose partners are late, which [`health_at`](Self::health_at)
@@ -202,12 +197,10 @@ impl Raft {
         now: Time,
         too_long: Duration,
     ) -> Option<Health> {
-        let silent = Some(now.since(self.partners_heard(pairs)?)).filter(|it| *it > too_long)?;
-        Some(if self.leads() {
-            Health::NoQuorum { silent }
-        } else {
-            Health::LeaderSilent { silent }
-        })
+        let (sleep, leads) = (self.sleep.as_ref()?, self.leads());
+        let heard = sleep.heard(pairs, if leads { self.members().quorum() - 1 } else { 1 })?;
+        let silent = Some(now.since(heard)).filter(|silent| *silent > too_long)?;
+        Some(if leads { Health::NoQuorum { silent } } else { Health::LeaderSilent { silent } })
     }
 
     /// A partner of this sleeping member with which its node is not paired, which is a bug.
@@ -219,5 +212,11 @@ impl Raft {
 impl Sleep {
     fn contacts(&self, pairs: &Pairs) -> impl Iterator<Item = (PeerId, Time)> {
         self.partners.iter().filter_map(|peer| Some((*peer, pairs.heard(*peer)?)))
+    }
+
+    /// The last time at which `needed` partners had sent pulses.
+    fn heard(&self, pairs: &Pairs, needed: usize) -> Option<Time> {
+        let times = || self.contacts(pairs).map(|(_, heard)| heard);
+        times().filter(|at| times().filter(|other| other >= at).count() >= needed).max()
     }
 }

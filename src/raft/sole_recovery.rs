@@ -14,9 +14,8 @@ use alloc::vec;
 use bytes::Bytes;
 
 use super::leader::append_entry_of;
-use super::recovery::{LostState, RecoveryState, Repair};
-use super::snapshot::Origin;
-use super::{Context, Incarnation, Members, Position, Raft, State};
+use super::snapshot::{InlineSnapshot, Origin};
+use super::{Context, Incarnation, Members, Position, Raft, State, lend, view};
 use crate::command::Report;
 use crate::event::Damage;
 use crate::ids::{Index, PeerId, Term};
@@ -41,21 +40,12 @@ pub(crate) struct CensusLink {
     pub(crate) is_lossless: bool,
     /// Whether a consumer remembers sequences of this empty stream, which must then not start again.
     pub(crate) is_outlived: bool,
-    /// The end by which this member votes while it is impaired: that of a log with every committed
-    /// record, or of its own before it discarded corrupt records.
-    pub(super) voting_end: Option<Position>,
     /// See [`Raft::await_census`].
     is_awaited: bool,
     /// Whether a message has claimed a newer incarnation, or a leader that the census does not know.
     pub(crate) saw_newer: bool,
     /// The servers that knew no leader at their last response to the census.
     pub(crate) leaderless: BTreeSet<PeerId>,
-    /// Whether several members have lost their votes, and no leader has made contact since.
-    pub(super) skips_terms: bool,
-    /// The members that have asked for terms while this one was impaired.
-    pub(super) probers: BTreeSet<PeerId>,
-    /// Whether a quorum has lost its votes, so that even the current leader may have been deposed.
-    pub(super) has_forgetful_quorum: bool,
     /// The time until which a leader's message may be older than this member's start.
     pub(super) doubts_until: Time,
     /// Whether a server has connected that may not be a member.
@@ -67,7 +57,7 @@ pub(crate) struct CensusLink {
 impl Raft {
     /// Whether the log names this member and no other.
     pub(crate) fn is_alone(&self) -> bool {
-        self.others.is_empty() && self.members().contains(&self.me) && !self.is_opening()
+        self.membership.is_alone() && !self.is_opening()
     }
 
     /// Whether this follower has no member to recover from.
@@ -77,13 +67,11 @@ impl Raft {
 
     /// Whether this member goes on alone after a loss, and has read all its records.
     pub(crate) fn recovers_alone(&self) -> bool {
-        let lost_records = matches!(&self.recovery,
-            RecoveryState::Impaired(loss, Repair::Fetching { .. }) if !loss.is_of_empty_disk());
         self.is_sole_member()
-            && self.tail.is_none()
+            && self.recovery.tail().is_none()
             && !self.receiving_snapshot()
             && (self.census.is_rescuing
-                || lost_records && self.term > Term::ZERO && self.is_alone())
+                || self.recovery.lacks_records() && self.term() > Term::ZERO && self.is_alone())
     }
 
     /// Whether this start found that the log may have lost its end, and discarded nothing itself.
@@ -101,23 +89,21 @@ impl Raft {
     /// missing committed records.
     pub(crate) fn fence(&mut self, context: &mut Context<'_>, damage: Damage) {
         self.wake(context);
-        self.deferred_sends.clear();
-        self.impair(context, LostState::Records, vec![damage]);
+        self.terms.drop_unsent();
+        self.recovery.lose_records(lend!(self, context), damage);
         self.become_follower(context, None);
     }
 
     /// Replaces a log that ends before the state machine's own storage with a snapshot of that.
     pub(crate) fn rebase(&mut self, context: &mut Context<'_>, position: Position, data: Bytes) {
-        if position.term > self.term {
-            self.adopt_term(context, position.term);
+        if position.term > self.term() {
+            self.terms.adopt(context.out, position.term);
         }
-        if let RecoveryState::Impaired(_, Repair::Fetching { promised, .. }) = &mut self.recovery {
-            // The snapshot must not pass for a newer leader's, which would end the recovery.
-            *promised = position.term.max(*promised);
-        }
-        let peers = self.peer_state_at(self.log.last().index);
+        self.recovery.rebase(position.term);
+        let peers = self.membership.peer_state_at(self.log.last().index);
         self.take_members(&peers);
-        self.write_snapshot(context, (position, peers.to_bytes(), data), Origin::Leader);
+        let snapshot = InlineSnapshot { position, peer_state: peers.to_bytes(), data };
+        self.write_snapshot(context, snapshot, Origin::Leader);
         self.corrupt_through = Some(position.index.next());
     }
 
@@ -130,34 +116,38 @@ impl Raft {
 
     /// Commits the whole log once it is durable. Returns whether that changed anything.
     pub(crate) fn commit_alone(&mut self) -> bool {
-        let last = self.log.last().index;
-        self.log.durable() == last && core::mem::replace(&mut self.commit, last) < last
+        let (commit, last) = (self.log.commit(), self.log.last().index);
+        if self.log.durable() == last {
+            self.log.restore_commit(last);
+        }
+        self.log.commit() > commit
     }
 
     /// The end of an impaired member's log, if no other member could have replaced its records.
     pub(crate) fn committed_alone(&self) -> Option<Position> {
-        let is_known = !self.lacks_snapshot() && self.membership.pending(self.commit).is_none();
+        let is_known = !self.snapshots.is_missing(&self.log)
+            && self.membership.pending(self.log.commit()).is_none();
         (is_known && self.is_alone() && !self.is_intact() && !self.is_survivor())
             .then(|| self.log.last())
     }
 
     /// Appends a record without a leader.
     fn append_alone(&mut self, context: &mut Context<'_>, entries: AppendEntryBuilder) {
-        self.log.append(self.term, self.next_record(entries, self.term), context.out);
+        self.log.append(self.term(), view!(self).next_record(entries, self.term()), context.out);
     }
 
     /// Makes this fenced member the survivor of a rescue.
     pub(crate) fn begin_rescue(&mut self, context: &mut Context<'_>, incarnation: Incarnation) {
-        let (term, last) = (incarnation.first_term(), self.stored_end().index);
+        let (term, last) = (incarnation.first_term(), self.recovery.stored_end(&self.log).index);
         self.census.is_rescuing = true;
         context.out.report(self.group, Report::Rescued { term, last });
-        self.adopt_term(context, term);
+        self.terms.adopt(context.out, term);
     }
 
     /// Whether a crash would still return this survivor to its old incarnation. It must give nothing
     /// up until then, or it would differ from the other replicas there.
     pub(crate) fn is_leaving_incarnation(&self) -> bool {
-        self.census.is_rescuing && !self.deferred_sends.is_durable(self.term_written)
+        self.census.is_rescuing && !self.terms.is_durable()
     }
 
     /// Gives up the lost records, and appends the state machine's `entry`, if any.
@@ -167,7 +157,7 @@ impl Raft {
         let mut entries = vec![];
         // A log that has lost its incarnation's first snapshot must be renumbered again.
         let renumbers = core::mem::take(&mut self.census.is_rescuing)
-            || Incarnation::of(self.log.last().term) < Incarnation::of(self.term);
+            || Incarnation::of(self.log.last().term) < Incarnation::of(self.term());
         entries.extend(renumbers.then(|| (EntryKind::PeerState, &alone[..])));
         entries.extend(entry.as_deref().map(|entry| (EntryKind::Normal, entry)));
         if !entries.is_empty() {
@@ -177,7 +167,7 @@ impl Raft {
             self.membership.append(self.log.last().index, Members::new([self.me]));
             self.members_changed();
         }
-        if self.lacks_snapshot() {
+        if self.snapshots.is_missing(&self.log) {
             self.corrupt_through = Some(self.log.last().index);
         }
         self.become_intact(context);
@@ -190,15 +180,17 @@ impl Raft {
 
     /// The first index of the last record's incarnation, if the log ends before it.
     fn unreached_first_index(&self) -> Option<Index> {
-        let is_known = self.tail.as_ref().is_none_or(|tail| !tail.is_term_assumed);
-        let last = (self.census.enabled && is_known).then(|| self.stored_end())?;
+        let is_known = self.recovery.tail().is_none_or(|tail| !tail.is_term_assumed());
+        let last =
+            (self.census.enabled && is_known).then(|| self.recovery.stored_end(&self.log))?;
         Some(Incarnation::of(last.term).first_index()).filter(|first| last.index < *first)
     }
 
     /// Whether a rescue from this member has begun and is not complete, also before a restart. After
     /// one, a corrupt record needs a new census, because another replica may have it.
     pub(crate) fn is_survivor(&self) -> bool {
-        self.census.is_rescuing || self.tail.is_none() && self.unreached_first_index().is_some()
+        self.census.is_rescuing
+            || self.recovery.tail().is_none() && self.unreached_first_index().is_some()
     }
 
     /// Sets whether this member must not campaign, because a rescue may have superseded it.
@@ -222,7 +214,7 @@ impl Raft {
         let is_whole =
             base.index > Index::ZERO && base.index == Incarnation::of(base.term).first_index();
         is_whole
-            && self.was_member
+            && self.was_member()
             && self.is_intact()
             && !self.is_opening()
             && !self.members().contains(&self.me)

@@ -9,21 +9,17 @@
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
-use alloc::vec;
 use alloc::vec::Vec;
 
 use bytes::{Bytes, BytesMut};
 
-use super::log::Log;
-use super::recovery::{Founding, IntactSince, LostState};
+use super::recovery::{IntactSince, LostState};
 use super::snapshot::writer::StoredFile;
-use super::snapshot::{Body, Snapshot};
-use super::{Context, Position, Raft, State, StateForm};
+use super::snapshot::{Body, InlineSnapshot, Snapshot};
+use super::{Context, Env, Founding, Log, Position, Raft, State, StateForm, lend};
 use crate::canary::inject_bug;
 use crate::command::{LogChange, Report, SnapshotFile};
-use crate::event::{
-    Damage, Damaged, Opened, RecoveryStatus, SnapshotFound, StoreMark, TermAndVote,
-};
+use crate::event::{Damage, Damaged, Opened, RecoveryStatus, SnapshotFound, StoreMark};
 use crate::ids::{ByteCount, Index, LoadId};
 use crate::wire::{AppendEntry, PeerState, SnapshotReader, WireError};
 
@@ -52,9 +48,10 @@ struct ReadingSnapshot {
     contents: DiskContents,
 }
 
-/// The contents of the disk other than the snapshot.
-#[derive(Debug, Default)]
-struct DiskContents {
+/// The contents of the disk.
+#[derive(Debug)]
+pub(super) struct DiskContents {
+    snapshot: Result<Option<Snapshot>, Unreadable>,
     votes: Vec<Damage>,
     records: Vec<Damage>,
     log: Option<(Index, Index)>,
@@ -85,14 +82,81 @@ impl Unreadable {
 }
 
 impl Startup {
-    /// Whether the snapshot is being read, as opposed to the log.
-    pub(super) const fn reads_snapshot(&self) -> bool {
-        self.snapshot.is_some()
-    }
-
     /// Whether this is the pending load.
     pub(super) fn awaits(&self, load: LoadId) -> bool {
         self.load == Some(load)
+    }
+
+    /// Reads and verifies, chunk by chunk, a snapshot that the driver did not pass in one piece.
+    /// Returns the contents at once if it cannot be read.
+    fn read_snapshot(
+        &mut self,
+        env: &mut Env<'_>,
+        form: StateForm,
+        length: u64,
+        contents: DiskContents,
+    ) -> Option<DiskContents> {
+        let (data, limit) = match form {
+            StateForm::Whole(_) => (Some(BytesMut::new()), env.limits.snapshot.get()),
+            StateForm::InParts => (None, u64::MAX),
+        };
+        let why = match SnapshotReader::new(env.view.name, length, env.limits) {
+            _ if length > limit => Unreadable::too_long(length, limit),
+            Err(error) => Unreadable::corrupt(&error),
+            Ok(reader) => {
+                self.snapshot = Some(Box::new(ReadingSnapshot { reader, data, contents }));
+                self.load_chunk(env, 0);
+                return None;
+            }
+        };
+        Some(DiskContents { snapshot: Err(why), ..contents })
+    }
+
+    fn load_chunk(&mut self, env: &mut Env<'_>, offset: u64) {
+        let bytes = ByteCount::new(env.limits.snapshot_part.get().max(1));
+        let file = SnapshotFile::Current;
+        self.load = Some(env.out.load_snapshot(env.view.group, file, offset, bytes));
+    }
+
+    /// Handles a chunk of the snapshot that is being verified. Returns the contents after the last.
+    pub(super) fn chunk_loaded(&mut self, env: &mut Env<'_>, part: &Bytes) -> Option<DiskContents> {
+        let reading = self.snapshot.as_mut()?;
+        let pushed = reading.reader.push(part);
+        if let (Ok(bytes), Some(data)) = (&pushed, &mut reading.data) {
+            data.extend_from_slice(bytes);
+        }
+        let (offset, length) = (reading.reader.read(), reading.reader.length());
+        if pushed.is_ok() && !reading.reader.is_whole() {
+            self.load_chunk(env, offset);
+            return None;
+        }
+        let ReadingSnapshot { reader, data, contents } = *core::mem::take(self).snapshot?;
+        let read = pushed.and_then(|_| reader.finish()).map(|(head, seal)| {
+            let position = Position { index: head.last_index, term: head.last_term };
+            let on_disk = Body::OnDisk(StoredFile { length, seal });
+            let body = data.map_or(on_disk, |data| Body::InMemory(data.freeze()));
+            Some(Snapshot { position, peer_state: head.peer_state, body })
+        });
+        Some(DiskContents { snapshot: read.map_err(|it| Unreadable::corrupt(&it)), ..contents })
+    }
+}
+
+impl StateForm {
+    fn open_snapshot(self, env: &Env<'_>, file: &Bytes) -> Result<Snapshot, Unreadable> {
+        let (length, limit) = (file.len() as u64, env.limits.snapshot.get());
+        if length > limit {
+            return Err(Unreadable::too_long(length, limit));
+        }
+        let seal = file.last_chunk().copied();
+        let mut snapshot = InlineSnapshot::decode(file, env.view.name)
+            .map(Snapshot::in_memory)
+            .map_err(|error| Unreadable::corrupt(&error))?;
+        let is_large = snapshot.bytes() > env.limits.snapshot_part.get();
+        if let (Self::InParts, Some(seal), true) = (self, seal, is_large) {
+            // The data is read again on demand.
+            snapshot.body = Body::OnDisk(StoredFile { length, seal });
+        }
+        Ok(snapshot)
     }
 }
 
@@ -103,11 +167,10 @@ impl Raft {
         let empty = disk.is_blank();
         inject_bug!(context.limits, WipedDiskVotes, empty = false);
         let unmarked = disk.standing == RecoveryStatus::Unknown && disk.vote.is_some();
-        let vote = disk.vote.unwrap_or_default();
-        (self.term, self.hard_state) = (vote.term, vote);
+        self.terms.restore(disk.vote.unwrap_or_default());
         let first = self.is_new_to(&disk);
         self.lost_only_log_end = disk.standing == RecoveryStatus::Whole;
-        self.init_recovery(disk.standing, empty && !first);
+        self.recovery.init(disk.standing, empty && !first);
         let (mut votes, mut records, mut snapshot) = (Vec::new(), Vec::new(), None);
         for damaged in disk.damage {
             match damaged {
@@ -120,24 +183,33 @@ impl Raft {
             }
         }
         let began = disk.log.is_some() || disk.snapshot.is_some() || machine.begun() > Index::ZERO;
-        if votes.is_empty() && disk.vote.is_none() && began && self.recovery.deadline().is_none() {
+        if votes.is_empty() && disk.vote.is_none() && began && self.recovery.next_probe().is_none()
+        {
             votes.push(found("term and vote", "missing, but there are records".into()));
         }
         if first || unmarked && votes.is_empty() && records.is_empty() {
             // A new member that does not know that the group is new writes a vote once all others
             // have responded. An unmarked disk means that it stopped between that write and this
             // one, or that another server wrote the disk.
-            self.mark_intact(context.out);
+            self.terms.mark_intact(context.out);
         }
-        let contents = DiskContents { votes, records, log: disk.log, machine };
-        let snapshot = match (snapshot, disk.snapshot) {
-            (None, Some(SnapshotFound::Whole(file))) => self.open_snapshot(context, file),
-            (None, Some(SnapshotFound::InParts { length })) => {
-                return self.open_large_snapshot(context, length, contents);
+        let mut contents =
+            DiskContents { snapshot: Ok(None), votes, records, log: disk.log, machine };
+        let env = lend!(self, context);
+        contents.snapshot = match (snapshot, disk.snapshot) {
+            (None, Some(SnapshotFound::Whole(file))) => {
+                self.form.open_snapshot(env, &file).map(Some)
             }
-            (damage, _) => damage.map_or(Ok(()), |damage| Err(Unreadable::Damaged(damage))),
+            (None, Some(SnapshotFound::InParts { length })) => {
+                let mut startup = Startup::default();
+                return match startup.read_snapshot(env, self.form, length, contents) {
+                    Some(contents) => self.open_after_snapshot(context, contents),
+                    None => self.state = State::Startup(startup),
+                };
+            }
+            (damage, _) => damage.map_or(Ok(None), |damage| Err(Unreadable::Damaged(damage))),
         };
-        self.open_after_snapshot(context, snapshot, contents);
+        self.open_after_snapshot(context, contents);
     }
 
     /// Whether this disk can never have held any data of the group.
@@ -148,157 +220,36 @@ impl Raft {
     }
 
     /// Continues the startup once the snapshot has been checked.
-    fn open_after_snapshot(
-        &mut self,
-        context: &mut Context<'_>,
-        snapshot: Result<(), Unreadable>,
-        contents: DiskContents,
-    ) {
-        let damage = match snapshot {
+    pub(super) fn open_after_snapshot(&mut self, context: &mut Context<'_>, disk: DiskContents) {
+        let DiskContents { snapshot, votes, records, log, machine } = disk;
+        let taken = snapshot.and_then(|it| it.map_or(Ok(()), |it| self.take_opened(context, it)));
+        let damage = match taken {
             Ok(()) => None,
             Err(Unreadable::Damaged(damage)) => Some(damage),
             Err(Unreadable::Unsupported(why)) => {
                 return self.halt(context, format!("the snapshot cannot be read: {why}"));
             }
         };
-        let DiskContents { votes, records, log, machine } = contents;
         if !votes.is_empty() {
-            self.impair(context, LostState::Votes, votes);
+            self.recovery.impair(lend!(self, context), LostState::Votes, votes);
         }
         let damaged = !records.is_empty();
         let startup = Startup { machine, damaged, ..Startup::default() };
         if damaged {
-            self.impair(context, LostState::Records, records);
+            self.recovery.impair(lend!(self, context), LostState::Records, records);
         }
         self.open_log(context, log, damage, startup);
-    }
-
-    /// Reads and verifies, chunk by chunk, a snapshot that the driver did not pass in one piece.
-    fn open_large_snapshot(
-        &mut self,
-        context: &mut Context<'_>,
-        length: u64,
-        contents: DiskContents,
-    ) {
-        let (data, limit) = match self.form {
-            StateForm::Whole(_) => (Some(BytesMut::new()), context.limits.snapshot.get()),
-            StateForm::InParts => (None, u64::MAX),
-        };
-        if length > limit {
-            return self.open_after_snapshot(
-                context,
-                Err(Unreadable::too_long(length, limit)),
-                contents,
-            );
-        }
-        match SnapshotReader::new(&self.name, length, context.limits) {
-            Ok(reader) => {
-                let snapshot = Some(Box::new(ReadingSnapshot { reader, data, contents }));
-                self.state = State::Startup(Startup { snapshot, ..Startup::default() });
-                self.load_startup_snapshot(context);
-            }
-            Err(error) => {
-                self.open_after_snapshot(context, Err(Unreadable::corrupt(&error)), contents);
-            }
-        }
-    }
-
-    fn load_startup_snapshot(&mut self, context: &mut Context<'_>) {
-        let bytes = ByteCount::new(context.limits.snapshot_part.get().max(1));
-        let State::Startup(Startup { load, snapshot: Some(reading), .. }) = &mut self.state else {
-            return;
-        };
-        let (file, offset) = (SnapshotFile::Current, reading.reader.read());
-        *load = Some(context.out.load_snapshot(self.group, file, offset, bytes));
-    }
-
-    /// Handles a chunk of the snapshot that is being verified.
-    pub(super) fn handle_startup_snapshot(
-        &mut self,
-        context: &mut Context<'_>,
-        load: LoadId,
-        part: &Bytes,
-    ) {
-        let State::Startup(startup) = &mut self.state else { return };
-        let awaited = startup.awaits(load);
-        let Some(reading) = startup.snapshot.as_mut().filter(|_| awaited) else { return };
-        match (reading.reader.push(part), &mut reading.data) {
-            (Err(error), _) => {
-                return self.end_snapshot(context, Unreadable::corrupt(&error));
-            }
-            (Ok(bytes), Some(data)) => data.extend_from_slice(&bytes),
-            (Ok(_), None) => {}
-        }
-        if !reading.reader.is_whole() {
-            return self.load_startup_snapshot(context);
-        }
-        let State::Startup(Startup { snapshot: Some(reading), .. }) =
-            core::mem::replace(&mut self.state, State::Startup(Startup::default()))
-        else {
-            return;
-        };
-        let ReadingSnapshot { reader, data, contents } = *reading;
-        let snapshot = self.large_snapshot_read(context, reader, data.map(BytesMut::freeze));
-        self.open_after_snapshot(context, snapshot, contents);
-    }
-
-    fn large_snapshot_read(
-        &mut self,
-        context: &Context<'_>,
-        reader: SnapshotReader,
-        data: Option<Bytes>,
-    ) -> Result<(), Unreadable> {
-        let length = reader.length();
-        let (head, seal) = reader.finish().map_err(|error| Unreadable::corrupt(&error))?;
-        let position = Position { index: head.last_index, term: head.last_term };
-        let body = match data {
-            Some(data) => Body::InMemory(data),
-            None => Body::OnDisk(StoredFile { length, seal }),
-        };
-        self.take_opened(context, Snapshot { position, peer_state: head.peer_state, body })
-    }
-
-    /// Continues without an unreadable snapshot: the log may reach back far enough.
-    pub(super) fn end_snapshot_at_damage(&mut self, context: &mut Context<'_>, damage: Damage) {
-        self.end_snapshot(context, Unreadable::Damaged(damage));
-    }
-
-    fn end_snapshot(&mut self, context: &mut Context<'_>, why: Unreadable) {
-        let State::Startup(Startup { snapshot: Some(reading), .. }) =
-            core::mem::replace(&mut self.state, State::Startup(Startup::default()))
-        else {
-            return;
-        };
-        self.open_after_snapshot(context, Err(why), reading.contents);
-    }
-
-    fn open_snapshot(&mut self, context: &mut Context<'_>, file: Bytes) -> Result<(), Unreadable> {
-        let (length, limit) = (file.len() as u64, context.limits.snapshot.get());
-        if length > limit {
-            return Err(Unreadable::too_long(length, limit));
-        }
-        let seal = file.last_chunk().copied();
-        let mut snapshot = Snapshot::decode(file, &self.name, context.limits)
-            .map_err(|error| Unreadable::corrupt(&error))?;
-        if let (StateForm::InParts, Body::InMemory(data), Some(seal)) =
-            (self.form, &snapshot.body, seal)
-            && data.len() as u64 > context.limits.snapshot_part.get()
-        {
-            // The data is read again on demand.
-            snapshot.body = Body::OnDisk(StoredFile { length, seal });
-        }
-        self.take_opened(context, snapshot)
     }
 
     /// Adopts a snapshot with a valid hash, if its contents can be decoded.
     fn take_opened(&mut self, context: &Context<'_>, snapshot: Snapshot) -> Result<(), Unreadable> {
         let unsupported = |error: WireError| Unreadable::Unsupported(error.to_string());
         if let Body::InMemory(data) = &snapshot.body {
-            self.check_state(data, context.limits).map_err(unsupported)?;
+            self.form.check(data, context.limits).map_err(unsupported)?;
         }
         let peers = PeerState::decode(&snapshot.peer_state, context.limits).map_err(unsupported)?;
         self.take_members(&peers);
-        self.snapshots.current = Some(snapshot);
+        self.snapshots.set_current(Some(snapshot));
         Ok(())
     }
 
@@ -310,7 +261,7 @@ impl Raft {
         unreadable: Option<Damage>,
         mut startup: Startup,
     ) {
-        let covered = self.snapshots.current.as_ref().map_or(Position::default(), |s| s.position);
+        let covered = self.snapshots.covered().unwrap_or_default();
         let cache = context.limits.log_cache.get();
         let (first, last) = log.unwrap_or((covered.index.next(), covered.index));
         // Records that the snapshot covers are read too: the last of them must match the snapshot.
@@ -318,8 +269,8 @@ impl Raft {
         let joins = first <= covered.index.next();
         // The store takes the place of a lost snapshot, and the log may have messages that it lacks.
         let keeps_log = self.census.enabled
-            && self.snapshots.barrier.has_separate_store()
-            && self.snapshots.current.is_none()
+            && self.barrier.has_separate_store()
+            && self.snapshots.covered().is_none()
             && !joins
             && startup.machine.applied >= base.index;
         let known =
@@ -338,7 +289,7 @@ impl Raft {
                 covered.index
             );
             let damage = unreadable.unwrap_or_else(|| found("log", what));
-            self.impair(context, LostState::Records, vec![damage]);
+            self.recovery.lose_records(lend!(self, context), damage);
             if !keeps_log {
                 // The records after the gap are unusable; the leader has them.
                 self.log.reset(covered, context.out);
@@ -352,7 +303,7 @@ impl Raft {
             let what = format!(
                 "the store has applied {begun}, but the log ends at {last}: records are missing"
             );
-            self.impair(context, LostState::Records, vec![found("log", what)]);
+            self.recovery.lose_records(lend!(self, context), found("log", what));
         }
         if keeps_log || !missing && first <= last {
             startup.load = Some(context.out.load(self.group, first, last, context.limits.load));
@@ -368,26 +319,20 @@ impl Raft {
         }
     }
 
-    /// Whether the log begins after records that no snapshot covers. The term of its base is unknown.
-    pub(super) fn lacks_snapshot(&self) -> bool {
-        self.snapshots.current.is_none() && self.log.base().index > Index::ZERO
-    }
-
     /// Discards such a log once a leader can replace it, because it does not show the members.
     pub(super) fn discard_log_without_snapshot(&mut self, context: &mut Context<'_>) {
-        if self.lacks_snapshot() && !self.is_intact() {
+        if self.snapshots.is_missing(&self.log) && !self.is_intact() {
             self.revert_changes(Index::ZERO);
             self.log.reset(Position::default(), context.out);
-            (self.commit, self.dispatched) = (Index::ZERO, Index::ZERO);
-            (self.apply_progress, self.applying, self.corrupt_through) = Default::default();
-            self.snapshots.barrier = Default::default();
+            (self.applies, self.barrier, self.corrupt_through) = Default::default();
             self.keeps_messages_apart();
-            self.loads.clear();
+            self.loads.cancel(|_| true);
+            self.snapshots.cancel_loads();
         }
     }
 
     /// Handles records loaded during startup.
-    pub(super) fn handle_startup_records(
+    pub(super) fn replay_log(
         &mut self,
         context: &mut Context<'_>,
         load: LoadId,
@@ -399,10 +344,10 @@ impl Raft {
         }
         let (last, skips_covered) = (startup.last, startup.skips_covered);
         // The snapshot already gives the members as of the records that it covers.
-        let covered = self.snapshots.current.as_ref().map_or(Index::ZERO, |s| s.position.index);
+        let covered = self.snapshots.covered().unwrap_or_default().index;
         for record in records {
             let index = self.log.last().index.next();
-            match AppendEntry::decode(record) {
+            let what = match AppendEntry::decode(record) {
                 // The node stopped just before the snapshot replaced this log.
                 Ok(entry)
                     if skips_covered
@@ -418,8 +363,7 @@ impl Raft {
                         && index > covered.max(self.log.base().index).next()
                         && entry.previous_term != self.log.last().term =>
                 {
-                    let what = format!("record {index} does not follow the one before it");
-                    return self.end_log_at_damage(context, found("log", what));
+                    format!("record {index} does not follow the one before it")
                 }
                 Ok(entry) if entry.previous_index.next() == index => {
                     if index > covered
@@ -427,19 +371,14 @@ impl Raft {
                     {
                         return self.halt(context, format!("log record {index}: {error}"));
                     }
-                    self.snapshots.barrier.note_commit(entry.commit);
+                    self.barrier.note_commit(entry.commit);
                     self.log.replay(entry.term, record);
+                    continue;
                 }
-                Ok(entry) => {
-                    let place = entry.previous_index.next();
-                    let what = format!("record {index} contains index {place}");
-                    return self.end_log_at_damage(context, found("log", what));
-                }
-                Err(error) => {
-                    let what = format!("record {index}: {error}");
-                    return self.end_log_at_damage(context, found("log", what));
-                }
-            }
+                Ok(it) => format!("record {index} contains index {}", it.previous_index.next()),
+                Err(error) => format!("record {index}: {error}"),
+            };
+            return self.end_log_at_damage(context, found("log", what));
         }
         let next = self.log.last().index.next();
         if next > last {
@@ -455,8 +394,14 @@ impl Raft {
     /// needs a leader for another loss anyway and cannot become the survivor of a rescue.
     pub(super) fn startup_load_failed(&mut self, context: &mut Context<'_>, damage: Damage) {
         let State::Startup(startup) = &mut self.state else { return };
+        if let Some(reading) = startup.snapshot.take() {
+            // The log may reach back far enough without the snapshot.
+            let snapshot = Err(Unreadable::Damaged(damage));
+            return self
+                .open_after_snapshot(context, DiskContents { snapshot, ..reading.contents });
+        }
         let Startup { last, machine, skips_covered, .. } = *startup;
-        let covered = self.snapshots.current.as_ref().map_or(Position::default(), |it| it.position);
+        let covered = self.snapshots.covered().unwrap_or_default();
         if self.census.enabled && self.log.last().index < covered.index {
             startup.skips_covered = true;
             self.log = Log::new(self.group, covered, context.limits.log_cache.get());
@@ -470,16 +415,19 @@ impl Raft {
         }
         if skips_covered && self.log.last() == covered {
             // Nothing shows that the later records follow the snapshot.
-            self.impair(context, LostState::Records, vec![damage.clone()]);
+            self.recovery.lose_records(lend!(self, context), damage.clone());
         }
-        let after_snapshot = self.snapshots.current.as_ref().is_none_or(|snapshot| {
-            self.log.term(snapshot.position.index) == Some(snapshot.position.term)
-        });
-        let needs_leader = !self.is_intact() && !self.others.is_empty() && !self.census.enabled;
+        let after_snapshot = self.snapshots.covered().is_none_or(|it| self.log.contains(it));
+        let needs_leader = !self.is_intact() && !self.others().is_empty() && !self.census.enabled;
         if !context.pace.options.repair_logs || !after_snapshot || needs_leader {
             return self.end_log_at_damage(context, damage);
         }
-        self.begin_log_repair(context, damage, last, machine);
+        self.recovery.begin_log_repair(lend!(self, context), damage, last, machine);
+        self.read_tail(context);
+        let checks = self.census.enabled && machine.applied > self.log.last().index;
+        if let Some(tail) = self.recovery.tail_mut().filter(|_| checks) {
+            tail.check(lend!(self, context), machine.applied.next());
+        }
         self.opened(context);
     }
 
@@ -487,7 +435,7 @@ impl Raft {
     fn end_log_at_damage(&mut self, context: &mut Context<'_>, damage: Damage) {
         self.lost_only_log_end = false;
         if !matches!(&self.state, State::Startup(startup) if startup.damaged) {
-            self.impair(context, LostState::Records, vec![damage]);
+            self.recovery.lose_records(lend!(self, context), damage);
         }
         self.log.end_here(context.out);
         self.opened(context);
@@ -499,31 +447,26 @@ impl Raft {
         // The store may have applied records that the log has lost; the leader sends them again.
         let [applied, begun] = [startup.machine.applied, startup.machine.begun()]
             .map(|index| index.min(self.log.last().index));
-        if let Some(covered) = self.snapshots.current.as_ref().map(|snapshot| snapshot.position) {
+        if let Some(covered) = self.snapshots.covered() {
             if !startup.skips_covered {
                 self.start_log_after(context, covered);
-            } else if self.stored_end().index > covered.index {
+            } else if self.recovery.stored_end(&self.log).index > covered.index {
                 context.out.write(self.group, LogChange::Compact { through: covered.index });
             } else {
                 self.log.reset(covered, context.out);
             }
             if applied < covered.index {
-                self.schedule_restore();
+                self.snapshots.schedule_restore(&mut self.applies);
             }
-            self.commit = covered.index;
         }
-        self.commit = self.commit.max(applied);
-        self.dispatched = self.commit;
+        let covered = self.snapshots.covered().unwrap_or_default().index;
+        self.applies.set_dispatched(covered.max(applied));
         // The records carry commit indexes, so a member can apply up to there without a leader.
-        self.commit = self
-            .commit
-            .max(begun)
-            .max(self.snapshots.barrier.logged_commit().min(self.log.last().index));
-        if self.log.last().term > self.term {
-            self.term = self.log.last().term;
-            self.hard_state = TermAndVote { term: self.term, vote: None };
+        let logged = self.barrier.logged_commit().min(self.log.last().index);
+        self.log.restore_commit(covered.max(applied).max(begun).max(logged));
+        if self.log.last().term > self.term() {
+            self.terms.enter(self.log.last().term);
         }
-        let covered = self.snapshots.current.as_ref().map_or(Index::ZERO, |s| s.position.index);
         let report = Report::Opened { covered, last: self.log.last().index };
         context.out.report(self.group, report);
         self.leader_seen = context.now;
@@ -531,21 +474,22 @@ impl Raft {
         self.subjects.subscribe(self.group, context.out);
         self.become_follower(context, None);
         if self.is_intact() {
-            self.intact_since = Some(IntactSince::Start(self.log.last().index));
+            self.recovery.set_intact_since(Some(IntactSince::Start(self.log.last().index)));
         }
         if self.founding == Founding::New {
             self.campaign_early_if_preferred(context);
             self.join_first_election(context);
         }
         self.rejoin(context);
-        self.begin_recovery(context);
+        self.probe_terms(context);
+        self.try_finish_recovery(context);
     }
 
     /// Compacts the log up to the snapshot at `covered`, or discards it if it does not match.
     fn start_log_after(&mut self, context: &mut Context<'_>, covered: Position) {
-        if self.log.term(covered.index) == Some(covered.term) {
+        if self.log.contains(covered) {
             self.log.compact(covered.index, context.out);
-            return self.settle_changes(covered.index);
+            return self.membership.compact(covered.index);
         }
         inject_bug!(context.limits, LogWithGapAccepted, { return });
         // The node stopped just before this snapshot replaced the log.

@@ -3,7 +3,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::{Catchup, Position, Raft, State};
+use super::{Catchup, Follower, Position, Raft, State, view};
 use crate::command::Role;
 use crate::event::{Damage, RecoveryStatus};
 use crate::ids::{ByteCount, Index, LogSize, PeerId, Term};
@@ -110,53 +110,42 @@ impl Raft {
             State::Candidate(_) => Some(Role::Candidate),
             State::Leader(_) => Some(Role::Leader),
         };
+        let leader = self.state.leader();
         Status {
             role,
             aside: match &self.state {
                 State::Halted(why) => Some(why.clone()),
                 _ => None,
             },
-            standing: self.standing(),
-            repair: self.repair(),
-            found: self.found.clone(),
-            term: self.term,
+            standing: self.recovery.status(self.terms.promised()),
+            repair: self.recovery.describe(view!(self), self.leader()),
+            found: self.recovery.found().to_vec(),
+            term: self.term(),
             leader: self.leader(),
-            leader_since: match &self.state {
-                State::Leader(leader) => Some(leader.since),
-                _ => None,
-            },
+            leader_since: leader.map(|leader| leader.since),
             last: self.log.last(),
             durable: self.log.durable(),
             first: self.log.first(),
-            commit: self.commit,
-            applied: self.dispatched,
-            processed: self.processed(),
-            machine_applied: self.machine_applied(),
-            paused: self.paused(),
+            commit: self.log.commit(),
+            applied: self.applies.dispatched(),
+            processed: self.applies.processed(),
+            machine_applied: self.applies.applied(),
+            paused: self.applies.paused(),
             size: self.log.size(),
             compactable: self.compactable(),
             cached: self.log.cached(),
-            held: match &self.state {
-                State::Follower(follower) => follower.held(),
-                _ => ByteCount::ZERO,
-            },
-            snapshot: self.snapshots.current.as_ref().map(|snapshot| snapshot.position),
-            quorum_heard: match &self.state {
-                State::Leader(leader) => leader.quorum_heard(self.members(), self.me),
-                _ => None,
-            },
-            catching_up: matches!(&self.state, State::Follower(f) if f.catching_up()),
+            held: self.state.follower().map_or(ByteCount::ZERO, Follower::held),
+            snapshot: self.snapshots.covered(),
+            quorum_heard: leader.and_then(|leader| leader.quorum_heard(self.members(), self.me)),
+            catching_up: self.state.catchup().is_some(),
             catchup: self.catchup(),
-            peers: match &self.state {
-                State::Leader(leader) => leader.peers(&self.others),
-                _ => Vec::new(),
-            },
+            peers: leader.map(|leader| leader.peers(self.others())).unwrap_or_default(),
             members: self.members().iter().collect(),
             cluster_size: self.members().size(),
-            change: self.membership.pending(self.commit),
+            change: self.membership.pending(self.log.commit()),
             joining: self.joining(),
             observer: self.observer,
-            learners: self.learners(),
+            learners: leader.map(|leader| leader.learners(self.members())).unwrap_or_default(),
             asleep: self.is_asleep(),
         }
     }

@@ -5,12 +5,14 @@
 //! nothing from the message. Members therefore converge again, however far a corrupt message has
 //! separated their terms.
 
-use super::election::CampaignReason;
-use super::recovery::RecoveryState;
-use super::{Context, DropReason, Raft, State};
-use crate::command::LogChange;
-use crate::event::TermAndVote;
-use crate::ids::{Term, WriteId};
+use alloc::collections::VecDeque;
+use alloc::string::String;
+
+use super::DropReason;
+use super::invariants::holds;
+use crate::command::{Command, LogChange};
+use crate::event::{RecoveryStatus, TermAndVote};
+use crate::ids::{GroupId, PeerId, Term, WriteId};
 use crate::outbox::Outbox;
 
 /// Maximum number of terms by which a peer may be ahead: thirty elections a second for four years.
@@ -24,21 +26,102 @@ const MAX_TERM_SPREAD: u64 = 16 * MAX_TERM_LEAD;
 /// The terms that members skip if several have lost their votes.
 const FORGOTTEN_TERMS: u64 = 1024;
 
-impl Raft {
+/// A member's term and vote, and the messages that wait until those are durable.
+#[derive(Debug)]
+pub(super) struct Terms {
+    group: GroupId,
+    /// The term of the current leader, or of this member's own candidacy or leadership.
+    current: Term,
+    /// The persistent term and vote: the highest term in which this member has voted or
+    /// acknowledged anything. It exceeds `current` only after candidacies that no other member
+    /// supported.
+    hard_state: TermAndVote,
+    /// The latest write of the term and vote, or of the recovery state.
+    last_write: WriteId,
+    /// The last write that is durable.
+    written: WriteId,
+    /// Commands, each with the write that must be durable before it is sent, in write order.
+    waiting: VecDeque<(WriteId, Command)>,
+}
+
+impl Terms {
+    pub(super) fn new(group: GroupId) -> Self {
+        let (current, hard_state, last_write, written, waiting) = Default::default();
+        Self { group, current, hard_state, last_write, written, waiting }
+    }
+
+    /// Takes the term and vote from the disk.
+    pub(super) const fn restore(&mut self, stored: TermAndVote) {
+        (self.current, self.hard_state) = (stored.term, stored);
+    }
+
+    /// Every change after [`restore`](Self::restore) passes through here.
+    fn set(&mut self, current: Term, hard_state: TermAndVote) {
+        let (before, promised) = (self.hard_state.term, hard_state.term);
+        assert!(promised >= before, "the promised term never decreases: {promised} < {before}");
+        assert!(current <= promised, "term {current} exceeds the promised term {promised}");
+        (self.current, self.hard_state) = (current, hard_state);
+    }
+
+    pub(super) const fn current(&self) -> Term {
+        self.current
+    }
+
+    pub(super) const fn promised(&self) -> Term {
+        self.hard_state.term
+    }
+
+    pub(super) const fn hard_state(&self) -> TermAndVote {
+        self.hard_state
+    }
+
+    /// Enters a term with a vote for this member itself. The caller persists it.
+    pub(super) fn claim(&mut self, term: Term, me: PeerId) {
+        self.set(term, TermAndVote { term, vote: Some(me) });
+    }
+
+    /// Sets the vote in the promised term. The caller persists it.
+    pub(super) fn set_vote(&mut self, vote: Option<PeerId>) {
+        self.set(self.current, TermAndVote { vote, ..self.hard_state });
+    }
+
+    /// Raises only the promised term.
+    pub(super) fn promise(&mut self, term: Term) {
+        self.set(self.current, TermAndVote { term, ..self.hard_state });
+    }
+
+    /// Returns to the older term of a live leader, and keeps the vote.
+    pub(super) fn fall_back(&mut self, term: Term) {
+        self.set(term, self.hard_state);
+    }
+
+    /// Moves to a higher term, without a vote, and persists it.
+    pub(super) fn adopt(&mut self, out: &mut Outbox, term: Term) {
+        if self.enter(term) {
+            self.persist(out);
+        }
+    }
+
+    /// Like `adopt`, but leaves the write to the caller. Returns whether a write is needed.
+    pub(super) fn enter(&mut self, term: Term) -> bool {
+        assert!(term > self.current, "the term must increase: {term} after {}", self.current);
+        let newer = term > self.hard_state.term;
+        self.set(term, if newer { TermAndVote { term, vote: None } } else { self.hard_state });
+        newer
+    }
+
     /// Passes over the terms of elections that no disk may remember, before this member takes part in
     /// another. The caller persists the term.
-    pub(super) fn skip_forgotten_terms(&mut self, candidate: Term) {
+    pub(super) fn skip_forgotten(&mut self, candidate: Term) {
         let term = self.hard_state.term.plus(FORGOTTEN_TERMS);
         let has_skipped = candidate.since(self.hard_state.term) > FORGOTTEN_TERMS / 2;
-        let skips = core::mem::take(&mut self.census.skips_terms)
-            | core::mem::take(&mut self.census.has_forgetful_quorum);
-        if skips && !has_skipped && term > self.term {
-            self.enter_term(term);
+        if !has_skipped && term > self.current {
+            self.enter(term);
         }
     }
 
     /// Checks that the group can have reached `term` since this member's last contact with it.
-    pub(super) fn check_plausible_term(&self, term: Term) -> Result<(), DropReason> {
+    pub(super) fn check_plausible(&self, term: Term) -> Result<(), DropReason> {
         let current = self.hard_state.term;
         match term.since(current) <= MAX_TERM_LEAD {
             true => Ok(()),
@@ -46,62 +129,110 @@ impl Raft {
         }
     }
 
-    /// Like `check_plausible_term`, but on failure advances by half the accepted lead. If other
-    /// members really are in that term, this member reaches them after a few messages.
-    pub(super) fn check_term(
-        &mut self,
-        context: &mut Context<'_>,
-        term: Term,
-    ) -> Result<(), DropReason> {
-        let refused = self.check_plausible_term(term);
-        let current = self.hard_state.term;
-        if refused.is_ok() || term.since(current) > MAX_TERM_SPREAD {
-            return refused;
-        }
-        let nearer = current.plus(MAX_TERM_LEAD / 2);
-        match self.recovery {
-            // Not persisted: a term on an otherwise empty disk would make it look intact after a
-            // restart.
-            RecoveryState::Blank(_) => self.hard_state.term = nearer,
-            _ => self.handle_higher_term(context, nearer),
-        }
-        refused
+    /// The term to advance to, if `term` is implausible but within reach.
+    pub(super) fn step_towards(&self, term: Term) -> Option<Term> {
+        let is_near = (MAX_TERM_LEAD + 1..=MAX_TERM_SPREAD).contains(&term.since(self.promised()));
+        is_near.then(|| self.promised().plus(MAX_TERM_LEAD / 2))
     }
 
-    /// Handles a peer in a higher term, for example one that campaigned while partitioned. A leader
-    /// that can still reach a quorum campaigns immediately, so the returning peer does not cost the
-    /// group an election timeout.
-    pub(super) fn handle_higher_term(&mut self, context: &mut Context<'_>, term: Term) {
-        let lease = context.timers.election_min;
-        let has_quorum = matches!(&self.state, State::Leader(leader)
-            if leader.quorum_reachable(self.members(), self.me, context.now, lease));
-        self.adopt_term(context, term);
-        self.become_follower(context, None);
-        if has_quorum {
-            self.campaign(context, CampaignReason::Requested);
+    pub(super) fn persist(&mut self, out: &mut Outbox) -> WriteId {
+        self.last_write = out.write(self.group, LogChange::TermAndVote(self.hard_state));
+        self.last_write
+    }
+
+    /// Persists that the disk holds every vote and acknowledged record. Acks and votes wait for
+    /// this write, so a member that crashes earlier has sent none.
+    pub(super) fn mark_intact(&mut self, out: &mut Outbox) {
+        self.last_write = out.write(self.group, LogChange::Standing(RecoveryStatus::Whole));
+    }
+
+    pub(super) fn is_durable(&self) -> bool {
+        self.last_write <= self.written
+    }
+
+    /// Emits a vote or an ack once the term and vote are durable. This is the crate's central rule.
+    pub(super) fn send(&mut self, out: &mut Outbox, command: Command) {
+        if self.is_durable() {
+            out.push(command);
+        } else {
+            self.waiting.push_back((self.last_write, command));
         }
     }
 
-    /// Moves to a higher term, without a vote, and persists it.
-    pub(super) fn adopt_term(&mut self, context: &mut Context<'_>, term: Term) {
-        if self.enter_term(term) {
-            self.write_term_and_vote(context.out);
+    /// Releases the commands that depend on writes up to `through`.
+    pub(super) fn written(&mut self, through: WriteId, out: &mut Outbox) {
+        self.written = self.written.max(through);
+        while let Some((_, command)) = self.waiting.pop_front_if(|(write, _)| *write <= through) {
+            out.push(command);
+        }
+        if self.waiting.is_empty() {
+            // Only an election needs the queue.
+            self.waiting = VecDeque::new();
         }
     }
 
-    /// Like `adopt_term`, but leaves the write to the caller. Returns whether a write is needed.
-    pub(super) fn enter_term(&mut self, term: Term) -> bool {
-        assert!(term > self.term, "the term must increase: {term} after {}", self.term);
-        self.term = term;
-        let newer = term > self.hard_state.term;
-        if newer {
-            self.hard_state = TermAndVote { term, vote: None };
-        }
-        newer
+    /// Drops all waiting commands, because their writes will not complete.
+    pub(super) fn drop_unsent(&mut self) {
+        self.waiting.clear();
     }
 
-    pub(super) fn write_term_and_vote(&mut self, out: &mut Outbox) -> WriteId {
-        self.term_written = out.write(self.group, LogChange::TermAndVote(self.hard_state));
-        self.term_written
+    /// Returns a description of the first violated invariant, if any.
+    pub(super) fn check_invariants(&self) -> Result<(), String> {
+        let written = self.written;
+        let mut after = written;
+        for (write, _) in &self.waiting {
+            holds!(*write > written, "a send waits for write {write}, but {written} is durable");
+            holds!(*write >= after, "a send for write {write} is queued after one for {after}");
+            after = *write;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::tests::{GROUP, peer};
+    use crate::subject::Subject;
+
+    fn candidate_in(term: u64) -> Terms {
+        let mut terms = Terms::new(GROUP);
+        terms.claim(Term::new(term), peer("a"));
+        terms
+    }
+
+    #[test]
+    fn a_command_waits_for_the_write_of_the_vote() {
+        let (mut terms, mut out) = (candidate_in(1), Outbox::new());
+        let write = terms.persist(&mut out);
+        out.pop();
+        terms.send(&mut out, Command::Subscribe(Subject::from_static("a")));
+        terms.written(write.previous(), &mut out);
+        assert!(out.is_empty());
+        terms.written(write, &mut out);
+        assert_eq!(out.len(), 1);
+    }
+
+    #[test]
+    fn a_vote_lasts_until_a_higher_term_is_promised() {
+        let mut terms = candidate_in(5);
+        terms.fall_back(Term::new(3));
+        assert!(!terms.enter(Term::new(5)));
+        assert_eq!(terms.hard_state().vote, Some(peer("a")));
+        assert!(terms.enter(Term::new(6)));
+        assert_eq!(terms.hard_state().vote, None);
+    }
+
+    #[test]
+    fn only_an_implausible_term_within_reach_is_approached() {
+        let leads = [MAX_TERM_LEAD, MAX_TERM_LEAD + 1, MAX_TERM_SPREAD + 1];
+        let steps = leads.map(|lead| Terms::new(GROUP).step_towards(Term::new(lead)));
+        assert_eq!(steps, [None, Some(Term::new(MAX_TERM_LEAD / 2)), None]);
+    }
+
+    #[test]
+    #[should_panic(expected = "never decreases")]
+    fn lowering_the_promised_term_is_a_bug() {
+        candidate_in(5).claim(Term::new(4), peer("a"));
     }
 }

@@ -96,7 +96,7 @@ impl Superseded {
                 (StateMachine::Plain(plain), StateMachine::Plain(old)) => plain.succeed(&old),
                 _ => {}
             }
-            if old.raft.paused() {
+            if old.raft.applies().paused() {
                 group.raft.pause_applies(context);
             }
         });
@@ -165,8 +165,9 @@ fn has_lost_replica(groups: &Groups, group: &Group, disk: &Opened) -> bool {
     let started = groups.started.map(|started| groups.pace.wall.at(started).as_timestamp());
     // An emptied server may have stopped just after it recovered the meta group's log. Only another
     // replica would still show that.
-    let may_be_emptied =
-        |meta: &Group| meta.raft.was_impaired() || !is_replicated && !meta.raft.others().is_empty();
+    let may_be_emptied = |meta: &Group| {
+        meta.raft.recovery().was_impaired() || !is_replicated && !meta.raft.others().is_empty()
+    };
     (is_replicated || !matches!(group.machine, StateMachine::Consumer(_)))
         && group.info.created() < started
         && groups.meta_group().is_some_and(may_be_emptied)

@@ -9,6 +9,8 @@ use core::fmt;
 use bytes::Bytes;
 
 use crate::ids::{Index, PeerId, Term};
+use crate::outbox::Outbox;
+use crate::raft::{Context, send_to};
 use crate::subject::Subject;
 use crate::time::Time;
 use crate::wire::AppendEntry;
@@ -140,31 +142,31 @@ impl fmt::Display for Cancelled {
 
 /// A catchup in progress.
 #[derive(Debug)]
-pub(in crate::raft) struct ActiveCatchup {
+pub(crate) struct ActiveCatchup {
     /// The inbox to which the leader sends the missing records.
-    pub(in crate::raft) inbox: Subject,
-    pub(in crate::raft) leader: PeerId,
-    pub(in crate::raft) since: Time,
+    pub(crate) inbox: Subject,
+    pub(crate) leader: PeerId,
+    pub(crate) since: Time,
     /// The last log index when the gap was detected.
-    pub(in crate::raft) from: Index,
+    pub(crate) from: Index,
     /// The durable index last reported to the leader.
-    pub(in crate::raft) seen: Index,
+    pub(crate) seen: Index,
     /// The leader's last record according to its live entries. The catchup does not end before the
     /// log reaches it.
-    pub(in crate::raft) beyond: Index,
+    pub(crate) beyond: Index,
     /// The time at which the catchup counts as stalled.
-    pub(in crate::raft) until: Time,
+    pub(crate) until: Time,
     /// The leader's inbox for progress reports, if it expects any.
-    pub(in crate::raft) reply: Option<Subject>,
-    pub(in crate::raft) phase: Phase,
+    pub(crate) reply: Option<Subject>,
+    pub(crate) phase: Phase,
     /// Buffered live entries from after the gap, in order and contiguous.
-    pub(in crate::raft) held: VecDeque<(AppendEntry, Bytes)>,
-    pub(in crate::raft) held_bytes: u64,
+    pub(crate) held: VecDeque<(AppendEntry, Bytes)>,
+    pub(crate) held_bytes: u64,
 }
 
 /// The phase of a catchup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::raft) enum Phase {
+pub(crate) enum Phase {
     /// No request has been sent, because this member's disk lags.
     OwnDisk,
     /// Nothing has arrived yet, after this many stalls.
@@ -180,13 +182,11 @@ pub(in crate::raft) enum Phase {
 impl ActiveCatchup {
     /// Buffers a live entry until the catchup ends, if it continues the buffer and fits in `max`
     /// bytes.
-    pub(in crate::raft) fn hold(&mut self, entry: AppendEntry, record: Bytes, max: u64) {
+    pub(crate) fn hold(&mut self, entry: AppendEntry, record: Bytes, max: u64) {
         let known = entry.previous_index.plus(u64::from(!entry.entries.is_empty()));
         self.beyond = self.beyond.max(known);
-        let continues = self
-            .held
-            .back()
-            .is_none_or(|(last, _)| last.previous_index.next() == entry.previous_index);
+        let last = self.held.back().map(|(last, _)| last.previous_index.next());
+        let continues = last.is_none_or(|last| last == entry.previous_index);
         let bytes = record.len() as u64;
         if !entry.entries.is_empty() && continues && self.held_bytes + bytes <= max {
             self.held_bytes += bytes;
@@ -195,20 +195,36 @@ impl ActiveCatchup {
     }
 
     /// The gap, when the log ends at `have`.
-    pub(in crate::raft) fn gap(&self, have: Index) -> Gap {
+    pub(crate) fn gap(&self, have: Index) -> Gap {
         let Self { leader, since, from, beyond, .. } = *self;
         Gap { leader, since, from, have: have.max(from), want: beyond.max(have).max(from) }
     }
 
-    /// The status, when the log ends at `have`.
-    pub(in crate::raft) fn status(&self, have: Index) -> Catchup {
+    /// The status, when the log ends at `have` and `bytes` of a snapshot have arrived.
+    pub(crate) fn status(&self, have: Index, (bytes, of): (u64, u64)) -> Catchup {
         let gap = self.gap(have);
         match self.phase {
             Phase::Requested { stalls: 0 } => Catchup::Waiting(gap),
             Phase::Requested { stalls } => Catchup::Stalled { gap, times: stalls },
             Phase::OwnDisk => Catchup::OwnDisk(gap),
             Phase::Log => Catchup::Log(gap),
-            Phase::Snapshot(covers) | Phase::Chunks(covers) => Catchup::Snapshot { gap, covers },
+            Phase::Snapshot(covers) => Catchup::Snapshot { gap, covers },
+            Phase::Chunks(covers) => Catchup::Parts { gap, covers, bytes, of },
         }
+    }
+
+    /// Takes the oldest buffered entry.
+    pub(crate) fn release(&mut self) -> Option<(AppendEntry, Bytes)> {
+        self.held.pop_front().inspect(|(_, record)| self.held_bytes -= record.len() as u64)
+    }
+
+    /// Notes a message from the leader.
+    pub(crate) fn heard(&mut self, context: &Context<'_>, reply: Option<Subject>) {
+        (self.until, self.reply) = (context.now + context.timers.log_catchup_stall, reply);
+    }
+
+    pub(crate) fn send(&self, out: &mut Outbox, payload: Bytes) {
+        let Some(reply) = self.reply.clone() else { return };
+        out.push(send_to(self.leader, reply, None, payload));
     }
 }

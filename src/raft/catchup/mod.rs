@@ -1,4 +1,5 @@
 //! Log catchup: `follower` tracks a gap in a follower's log, and `leader` sends the records.
 
+pub(super) mod chunks;
 pub(super) mod follower;
 pub(super) mod leader;

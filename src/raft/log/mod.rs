@@ -4,6 +4,7 @@
 //! A record is one append entry and occupies one index. Truncation never removes a record at or
 //! below the commit index: callers check first, and this module asserts it.
 
+pub(super) mod admission;
 mod size;
 
 use alloc::collections::{BTreeMap, VecDeque};
@@ -46,6 +47,7 @@ pub(crate) struct Log {
     /// Appended and not yet reported durable, ascending.
     writing: VecDeque<(WriteId, Index)>,
     durable: Index,
+    commit: Index,
     cache: Cache,
     /// Older records that were read back for the state machine.
     loaded: Cache,
@@ -64,6 +66,7 @@ impl Log {
             terms: VecDeque::new(),
             writing: VecDeque::new(),
             durable: base.index,
+            commit: Index::ZERO,
             cache: Cache::new(cache_bytes),
             loaded: Cache::new(u64::MAX),
             replaced: BTreeMap::new(),
@@ -168,7 +171,8 @@ impl Log {
     }
 
     /// Removes every record after `last`.
-    pub(crate) fn truncate(&mut self, last: Index, commit: Index, out: &mut Outbox) {
+    pub(crate) fn truncate(&mut self, last: Index, out: &mut Outbox) {
+        let commit = self.commit;
         let allowed = last >= commit;
         inject_bug!(out, TruncationTakesCommitted, allowed = true);
         assert!(allowed, "a committed record is never removed: {last} < {commit}");
@@ -216,20 +220,16 @@ impl Log {
         self.cache.compact(through);
     }
 
-    /// Removes every record. The log continues after `base`.
+    /// Removes every record. The log continues after `base`, which is committed.
     pub(crate) fn reset(&mut self, base: Position, out: &mut Outbox) -> WriteId {
         let id = out.write(self.group, LogChange::Reset { last: base.index });
-        *self = Self::new(self.group, base, self.cache.max_bytes);
+        *self = Self { commit: base.index, ..Self::new(self.group, base, self.cache.max_bytes) };
         id
     }
 
     /// Marks every write up to `through` as durable.
     pub(crate) fn written(&mut self, through: WriteId) {
-        while let Some((id, index)) = self.writing.front().copied() {
-            if id > through {
-                break;
-            }
-            self.writing.pop_front();
+        while let Some((_, index)) = self.writing.pop_front_if(|(id, _)| *id <= through) {
             self.durable = index;
         }
     }
@@ -273,6 +273,28 @@ impl Log {
         self.writing.shrink_to_fit();
         self.terms.shrink_to_fit();
         self.sizes.shrink_to_fit();
+    }
+
+    pub(crate) const fn commit(&self) -> Index {
+        self.commit
+    }
+
+    /// Raises the commit index to a record of the log. A lower index has no effect.
+    pub(super) fn commit_to(&mut self, index: Index) {
+        if index > self.commit {
+            assert!(index <= self.last, "{index} is committed, but the log ends at {}", self.last);
+            self.commit = index;
+        }
+    }
+
+    /// Sets the commit index at a start or after a loss. A damaged disk may claim any index.
+    pub(super) const fn restore_commit(&mut self, index: Index) {
+        self.commit = index;
+    }
+
+    /// Whether this is a record of the log, or its base.
+    pub(super) fn contains(&self, position: Position) -> bool {
+        self.term(position.index) == Some(position.term)
     }
 }
 
@@ -355,7 +377,7 @@ mod tests {
         log.compact(Index::new(2), &mut out);
         let known: alloc::vec::Vec<_> = terms(&log);
         assert_eq!(known, [None, None, Some(1), Some(2), Some(4), Some(4), None]);
-        log.truncate(Index::new(3), Index::ZERO, &mut out);
+        log.truncate(Index::new(3), &mut out);
         assert_eq!(log.last(), Position { index: Index::new(3), term: Term::new(2) });
         log.compact(Index::new(3), &mut out);
         assert_eq!(log.last(), Position { index: Index::new(3), term: Term::new(2) });
@@ -365,7 +387,7 @@ mod tests {
     #[test]
     fn a_rewritten_record_is_durable_only_by_its_own_write() {
         let (mut log, mut out) = log(&[1, 1]);
-        log.truncate(Index::new(1), Index::ZERO, &mut out);
+        log.truncate(Index::new(1), &mut out);
         let rewrite = log.append(Term::new(2), Bytes::from_static(b"new"), &mut out);
         log.written(WriteId::new(2));
         assert_eq!(log.durable(), Index::new(1));
@@ -378,7 +400,7 @@ mod tests {
         let (mut log, mut out) = log(&[1, 1, 2]);
         assert_eq!(log.check_invariants(), Ok(()));
         log.written(WriteId::new(1));
-        log.truncate(Index::new(2), Index::ZERO, &mut out);
+        log.truncate(Index::new(2), &mut out);
         assert_eq!(log.check_invariants(), Ok(()));
         let found = |spoil: fn(&mut Log)| {
             let (mut log, _) = self::log(&[1, 1, 2]);
@@ -395,7 +417,7 @@ mod tests {
         let (mut log, mut out) = log(&[1, 1, 1, 1]);
         assert!(log.record(Index::new(1)).is_none());
         assert!(log.record(Index::new(2)).is_some());
-        log.truncate(Index::new(2), Index::ZERO, &mut out);
+        log.truncate(Index::new(2), &mut out);
         assert!(log.record(Index::new(3)).is_none());
         log.append(Term::new(2), Bytes::from_static(b"new"), &mut out);
         assert_eq!(log.record(Index::new(3)).map(Bytes::len), Some(3));
@@ -405,6 +427,21 @@ mod tests {
     #[should_panic(expected = "a committed record is never removed")]
     fn truncating_below_the_commit_index_is_a_bug() {
         let (mut log, mut out) = log(&[1, 1, 1]);
-        log.truncate(Index::new(1), Index::new(2), &mut out);
+        log.commit_to(Index::new(2));
+        log.truncate(Index::new(1), &mut out);
+    }
+
+    #[test]
+    fn the_commit_index_only_rises() {
+        let (mut log, _) = log(&[1, 1, 1]);
+        log.commit_to(Index::new(2));
+        log.commit_to(Index::new(1));
+        assert_eq!(log.commit(), Index::new(2));
+    }
+
+    #[test]
+    #[should_panic(expected = "but the log ends at 1")]
+    fn committing_past_the_end_is_a_bug() {
+        log(&[1]).0.commit_to(Index::new(2));
     }
 }

@@ -15,256 +15,205 @@ use bytes::Bytes;
 
 use super::verify::ReadbackCheck;
 use super::writer::{ChunkedWriter, WriteOutcome};
-use super::{Body, Origin, SnapshotTask};
-use crate::command::{CheckpointUpdate, Command, LogChange, Report, SnapshotFile, SnapshotRefusal};
+use super::{Body, Effect, Origin, SnapshotTask, Snapshots};
+use crate::command::{CheckpointUpdate, Command, LogChange, Report, SnapshotRefusal};
 use crate::event::CheckpointStep;
-use crate::ids::{ByteCount, CheckpointId, Index};
+use crate::ids::{CheckpointId, Index};
 use crate::outbox::Outbox;
-use crate::raft::catchup::leader::Load;
-use crate::raft::{Context, Position, Raft};
+use crate::raft::{Env, Load, Log, Position};
 use crate::wire::{AppendEntry, EntryKind, SnapshotReader};
 
 /// The checkpoint that the state machine is building.
 #[derive(Debug)]
-pub(in crate::raft) struct Checkpoint {
-    id: CheckpointId,
+pub(super) struct Checkpoint {
+    pub(super) id: CheckpointId,
     position: Position,
     /// The last record that the previous snapshot covers.
     before: Index,
-    pub(in crate::raft) writer: ChunkedWriter,
+    pub(super) writer: ChunkedWriter,
     /// The reader of the previous snapshot, if that is large and the state machine is reading it.
     reading: Option<SnapshotReader>,
 }
 
-impl Checkpoint {
-    pub(in crate::raft) const fn id(&self) -> CheckpointId {
-        self.id
+impl Snapshots {
+    pub(crate) fn begin_checkpoint(
+        &mut self,
+        out: &mut Outbox,
+        log: &Log,
+        position: Position,
+        writer: ChunkedWriter,
+    ) {
+        self.incoming = None;
+        self.last_checkpoint = self.last_checkpoint.next();
+        let (id, index, before) = (self.last_checkpoint, position.index, log.base().index);
+        let checkpoint = Checkpoint { id, position, before, writer, reading: None };
+        self.task = SnapshotTask::Checkpoint(Box::new(checkpoint));
+        out.report(self.group, Report::CheckpointBegun { index });
+        let frees = log.size_through(index);
+        self.notify(out, CheckpointUpdate::Begun { id, index, before, frees });
     }
-}
 
-impl Raft {
-    /// Performs a checkpoint step for the state machine, and responds with [`Command::Checkpoint`].
-    /// A successful write or finish gets its response only when the data is durable.
-    pub fn checkpoint(&mut self, context: &mut Context<'_>, step: CheckpointStep) {
+    /// Performs any step of a checkpoint after the first.
+    pub(crate) fn take_step(&mut self, env: &mut Env<'_>, step: CheckpointStep) -> Option<Effect> {
         match step {
-            CheckpointStep::Begin { force } => self.begin_checkpoint(context, force),
-            CheckpointStep::LoadSnapshot(id) => self.load_last_snapshot(context, id),
-            CheckpointStep::LoadRecords { id, first } => self.load_records(context, id, first),
-            CheckpointStep::Write { id, part } => self.write_chunk(context, id, &part),
-            CheckpointStep::Finish(id) => self.finish_checkpoint(context, id),
+            CheckpointStep::Begin { .. } => {}
+            CheckpointStep::LoadSnapshot(id) => self.load_last_snapshot(env, id),
+            CheckpointStep::LoadRecords { id, first } => return self.read_log(env, id, first),
+            CheckpointStep::Write { id, part } => self.write_chunk(env, id, &part),
+            CheckpointStep::Finish(id) => return self.finish_checkpoint(env, id),
             CheckpointStep::Abandon(id) => {
-                if self.checkpoint_of(context.out, id).is_some() {
-                    self.end_checkpoint(context.out, &SnapshotRefusal::Over);
-                }
+                self.checkpoint_of(env.out, id)?;
+                self.end_checkpoint(env.out, &SnapshotRefusal::Over);
             }
-            CheckpointStep::NextPart(id) => self.load_next_chunk(context, id),
+            CheckpointStep::NextPart(id) => self.load_next_chunk(env, id),
         }
-    }
-
-    fn begin_checkpoint(&mut self, context: &mut Context<'_>, force: bool) {
-        let position = match self.may_snapshot(force) {
-            // Only one chunked file can be written at a time.
-            Ok(_) if self.is_receiving_chunks() => {
-                let why = SnapshotRefusal::UnderWay;
-                return self.send_checkpoint_update(context.out, CheckpointUpdate::Refused(why));
-            }
-            Ok(position) => position,
-            Err(why) => {
-                return self.send_checkpoint_update(context.out, CheckpointUpdate::Refused(why));
-            }
-        };
-        self.snapshots.incoming = None;
-        self.snapshots.last_checkpoint = self.snapshots.last_checkpoint.next();
-        let (id, index, before) =
-            (self.snapshots.last_checkpoint, position.index, self.log.base().index);
-        let peer_state = self.peer_state_of_snapshot(index).to_bytes();
-        let writer = ChunkedWriter::new(&self.name, self.snapshot_label(position), peer_state);
-        self.snapshots.task = SnapshotTask::Checkpoint(Box::new(Checkpoint {
-            id,
-            position,
-            before,
-            writer,
-            reading: None,
-        }));
-        context.out.report(self.group, Report::CheckpointBegun { index });
-        let frees = self.log.size_through(index);
-        self.send_checkpoint_update(
-            context.out,
-            CheckpointUpdate::Begun { id, index, before, frees },
-        );
+        None
     }
 
     /// Returns the checkpoint with this id. For any other id, reports that the checkpoint has
     /// ended.
     fn checkpoint_of(&mut self, out: &mut Outbox, id: CheckpointId) -> Option<&mut Checkpoint> {
-        let task = &self.snapshots.task;
-        if !matches!(task, SnapshotTask::Checkpoint(checkpoint) if checkpoint.id == id) {
-            let why = SnapshotRefusal::Over;
-            self.send_checkpoint_update(out, CheckpointUpdate::Ended { id, why });
-            return None;
-        }
-        match &mut self.snapshots.task {
-            SnapshotTask::Checkpoint(checkpoint) => Some(checkpoint),
-            _ => None,
+        match &mut self.task {
+            SnapshotTask::Checkpoint(checkpoint) if checkpoint.id == id => Some(checkpoint),
+            _ => {
+                let news = CheckpointUpdate::Ended { id, why: SnapshotRefusal::Over };
+                out.push(Command::Checkpoint { group: self.group, news });
+                None
+            }
         }
     }
 
-    fn load_last_snapshot(&mut self, context: &mut Context<'_>, id: CheckpointId) {
-        let last = self.snapshots.current.as_ref().map(|snapshot| snapshot.body.clone());
-        let reader = match &last {
-            Some(Body::OnDisk(stored)) => {
-                SnapshotReader::new(&self.name, stored.length, context.limits).ok()
+    fn load_last_snapshot(&mut self, env: &mut Env<'_>, id: CheckpointId) {
+        let last = self.current.as_ref().map(|snapshot| snapshot.body.clone());
+        let Some(checkpoint) = self.checkpoint_of(env.out, id) else { return };
+        let data = match last {
+            Some(Body::OnDisk(file)) => {
+                checkpoint.reading =
+                    SnapshotReader::new(env.view.name, file.length, env.limits).ok();
+                return self.load_next_chunk(env, id);
             }
-            _ => None,
+            Some(Body::InMemory(data)) => Some(data),
+            None => None,
         };
-        let Some(checkpoint) = self.checkpoint_of(context.out, id) else { return };
-        checkpoint.reading = reader;
-        match last {
-            Some(Body::OnDisk(_)) => self.load_next_chunk(context, id),
-            Some(Body::InMemory(data)) => {
-                let news = CheckpointUpdate::Snapshot { id, data: Some(data) };
-                self.send_checkpoint_update(context.out, news);
-            }
-            None => {
-                self.send_checkpoint_update(
-                    context.out,
-                    CheckpointUpdate::Snapshot { id, data: None },
-                );
-            }
-        }
+        checkpoint.reading = None;
+        self.notify(env.out, CheckpointUpdate::Snapshot { id, data });
     }
 
     /// Loads the next chunk of the previous snapshot: one at a time, and none after the last.
-    fn load_next_chunk(&mut self, context: &mut Context<'_>, id: CheckpointId) {
-        let bytes = ByteCount::new(self.chunk_size(context.limits) as u64);
-        let loading = self.loads.values().any(|load| matches!(load, Load::LastSnapshot(_)));
-        let Some(checkpoint) = self.checkpoint_of(context.out, id) else { return };
+    fn load_next_chunk(&mut self, env: &mut Env<'_>, id: CheckpointId) {
+        let loading = self.loads.any(|load| matches!(load, Load::LastSnapshot(_)));
+        let Some(checkpoint) = self.checkpoint_of(env.out, id) else { return };
         let Some(reader) = checkpoint.reading.as_ref().filter(|_| !loading) else { return };
-        let (file, offset) = (SnapshotFile::Current, reader.read());
-        let load = context.out.load_snapshot(self.group, file, offset, bytes);
-        self.loads.insert(load, Load::LastSnapshot(id));
+        let (offset, bytes) = (reader.read(), env.chunk_size());
+        self.loads.chunk(env, offset, bytes, Load::LastSnapshot(id));
     }
 
     /// Handles a loaded chunk of the previous snapshot.
-    pub(in crate::raft) fn last_snapshot_loaded(
+    pub(super) fn last_snapshot_loaded(
         &mut self,
-        context: &mut Context<'_>,
+        env: &mut Env<'_>,
         id: CheckpointId,
         part: &Bytes,
-    ) {
-        let Some(checkpoint) = self.checkpoint_of(context.out, id) else { return };
-        let before = checkpoint.before;
-        let Some(reader) = &mut checkpoint.reading else { return };
-        let part = match reader.push(part) {
-            Ok(part) => part,
-            Err(error) => {
-                return self.halt_on_corrupt_snapshot(context, before, &format!("{error}"));
-            }
-        };
-        let last = reader.is_whole();
-        if part.is_empty() && !last {
+    ) -> Option<Effect> {
+        let checkpoint = self.checkpoint_of(env.out, id)?;
+        let reader = checkpoint.reading.as_mut()?;
+        match (reader.push(part), reader.is_whole()) {
+            (Err(error), _) => return Some(Effect::corrupt(checkpoint.before, error)),
             // The chunk held only the file header.
-            return self.load_next_chunk(context, id);
+            (Ok(part), false) if part.is_empty() => self.load_next_chunk(env, id),
+            (Ok(part), last) => {
+                checkpoint.reading.take_if(|_| last);
+                self.notify(env.out, CheckpointUpdate::SnapshotPart { id, part, last });
+            }
         }
-        if last {
-            checkpoint.reading = None;
-        }
-        self.send_checkpoint_update(context.out, CheckpointUpdate::SnapshotPart { id, part, last });
+        None
     }
 
-    fn load_records(&mut self, context: &mut Context<'_>, id: CheckpointId, first: Index) {
-        let Some(checkpoint) = self.checkpoint_of(context.out, id) else { return };
+    fn read_log(&mut self, env: &mut Env<'_>, id: CheckpointId, first: Index) -> Option<Effect> {
+        let checkpoint = self.checkpoint_of(env.out, id)?;
         let (first, last) = (first.max(checkpoint.before.next()), checkpoint.position.index);
         if first > last {
-            let news = CheckpointUpdate::Records { id, records: Vec::new(), next: None };
-            return self.send_checkpoint_update(context.out, news);
+            return self.records_loaded(env.out, id, first, &[]);
         }
-        if let Some(record) = self.log.replaced(first).cloned() {
-            return self.checkpoint_loaded(context, (id, first), &[record]);
+        if let Some(record) = env.view.log.replaced(first).cloned() {
+            return self.records_loaded(env.out, id, first, &[record]);
         }
-        let load = context.out.load(self.group, first, last, context.limits.load);
-        self.loads.insert(load, Load::Checkpoint { id, first });
+        self.loads.records(env, first, last, Load::Checkpoint { id, first });
+        None
     }
 
     /// Handles records loaded for a checkpoint.
-    pub(in crate::raft) fn checkpoint_loaded(
+    pub(crate) fn records_loaded(
         &mut self,
-        context: &mut Context<'_>,
-        (id, first): (CheckpointId, Index),
+        out: &mut Outbox,
+        id: CheckpointId,
+        first: Index,
         loaded: &[Bytes],
-    ) {
-        let Some(checkpoint) = self.checkpoint_of(context.out, id) else { return };
-        let last = checkpoint.position.index;
+    ) -> Option<Effect> {
+        let last = self.checkpoint_of(out, id)?.position.index;
         let mut records = Vec::new();
         let mut next = first;
         for record in loaded.iter().take(usize::try_from(last.since(first)).unwrap_or(0) + 1) {
             match AppendEntry::decode(record) {
                 Ok(entry) => records.push((next, entry.entries.data_of(EntryKind::Normal))),
-                Err(error) => {
-                    return self.halt(context, format!("log record {next}: {error}"));
-                }
+                Err(error) => return Some(Effect::Halt(format!("log record {next}: {error}"))),
             }
             next = next.next();
         }
         let next = Some(next).filter(|next| *next <= last);
-        self.send_checkpoint_update(context.out, CheckpointUpdate::Records { id, records, next });
+        self.notify(out, CheckpointUpdate::Records { id, records, next });
+        None
     }
 
-    fn write_chunk(&mut self, context: &mut Context<'_>, id: CheckpointId, bytes: &Bytes) {
-        let (limit, part) = (self.max_file_data(context.limits), self.chunk_size(context.limits));
-        let max = context.limits.snapshot_parts_in_flight.get();
+    fn write_chunk(&mut self, env: &mut Env<'_>, id: CheckpointId, bytes: &Bytes) {
+        let (limit, part) = (env.max_file_data(), env.chunk_size());
+        let max = env.limits.snapshot_parts_in_flight.get();
         let group = self.group;
-        let Some(checkpoint) = self.checkpoint_of(context.out, id) else { return };
+        let Some(checkpoint) = self.checkpoint_of(env.out, id) else { return };
         let (found, waits) = (bytes.len() as u64, checkpoint.writer.in_flight());
         let data = checkpoint.writer.data().saturating_add(found);
         if data > limit {
             let why = SnapshotRefusal::TooLarge { limit, found: data };
-            return self.end_checkpoint(context.out, &why);
+            return self.end_checkpoint(env.out, &why);
         }
         if waits > 0 && waits + found > max {
             let why = SnapshotRefusal::TooFast { limit: max, found: waits + found };
-            return self.end_checkpoint(context.out, &why);
+            return self.end_checkpoint(env.out, &why);
         }
-        checkpoint.writer.take(group, bytes, part, context.out);
+        checkpoint.writer.take(group, bytes, part.try_into().unwrap_or(usize::MAX), env.out);
     }
 
-    fn finish_checkpoint(&mut self, context: &mut Context<'_>, id: CheckpointId) {
-        if self.checkpoint_of(context.out, id).is_none() {
-            return;
-        }
-        let SnapshotTask::Checkpoint(checkpoint) = core::mem::take(&mut self.snapshots.task) else {
-            return;
-        };
-        let origin = Origin::Checkpoint(id);
-        match checkpoint.writer.finish(self.group, context.out) {
-            WriteOutcome::InMemory { position, peer_state, data } => {
-                if let Err(why) = self.save_snapshot(context, (position, peer_state, data), origin)
-                {
-                    self.refuse_checkpoint(context.out, id, &why);
-                }
-            }
-            WriteOutcome::OnDisk { position, peer_state, stored, last } => {
-                let readback = ReadbackCheck::new((position, peer_state), stored, origin, last);
-                self.snapshots.task = SnapshotTask::Verifying(Box::new(readback));
+    fn finish_checkpoint(&mut self, env: &mut Env<'_>, id: CheckpointId) -> Option<Effect> {
+        self.checkpoint_of(env.out, id)?;
+        let SnapshotTask::Checkpoint(it) = core::mem::take(&mut self.task) else { return None };
+        match it.writer.finish(self.group, env.out) {
+            WriteOutcome::InMemory(whole) => match self.check(env, &whole.data) {
+                Ok(()) => return Some(Effect::Write(id, whole)),
+                Err(why) => self.refuse_checkpoint(env.out, id, &why),
+            },
+            WriteOutcome::OnDisk { file, peer_state, last } => {
+                let readback = ReadbackCheck::new(file, peer_state, Origin::Checkpoint(id), last);
+                self.task = SnapshotTask::Verifying(Box::new(readback));
             }
         }
+        None
     }
 
     /// Cancels the checkpoint being built or written, if any, and reports the reason to the state
     /// machine. Writes already submitted still complete, but have no further effect.
     pub(crate) fn end_checkpoint(&mut self, out: &mut Outbox, why: &SnapshotRefusal) {
-        let (id, parts) = match &self.snapshots.task {
+        let (id, parts) = match &self.task {
             SnapshotTask::Checkpoint(checkpoint) => {
                 (Some(checkpoint.id), checkpoint.writer.on_disk())
             }
             SnapshotTask::Verifying(readback) => (readback.origin.checkpoint(), true),
-            SnapshotTask::Writing(writing) => (writing.checkpoint(), false),
+            SnapshotTask::Writing(writing) => (writing.origin.checkpoint(), false),
             SnapshotTask::Received(_) | SnapshotTask::Idle => (None, false),
         };
         let Some(id) = id else { return };
-        self.snapshots.task = SnapshotTask::Idle;
-        self.loads.retain(|_, load| {
-            !matches!(load, Load::Checkpoint { .. } | Load::LastSnapshot(_) | Load::Readback)
+        self.task = SnapshotTask::Idle;
+        self.loads.cancel(|load| {
+            matches!(load, Load::Checkpoint { .. } | Load::LastSnapshot(_) | Load::Readback)
         });
         if parts && !matches!(why, SnapshotRefusal::Aside(_)) {
             out.write(self.group, LogChange::DropSnapshotParts);
@@ -272,12 +221,20 @@ impl Raft {
         self.refuse_checkpoint(out, id, why);
     }
 
-    fn refuse_checkpoint(&self, out: &mut Outbox, id: CheckpointId, why: &SnapshotRefusal) {
-        out.report(self.group, Report::SnapshotRefused(why.clone()));
-        self.send_checkpoint_update(out, CheckpointUpdate::Ended { id, why: why.clone() });
+    /// Like `end_checkpoint`, but spares one that is being made current. That needs only the disk's
+    /// queue, and completes before any write submitted from now on.
+    pub(crate) fn end_unwritten_checkpoint(&mut self, out: &mut Outbox, why: &SnapshotRefusal) {
+        if !matches!(self.task, SnapshotTask::Writing(_)) {
+            self.end_checkpoint(out, why);
+        }
     }
 
-    pub(in crate::raft) fn send_checkpoint_update(&self, out: &mut Outbox, news: CheckpointUpdate) {
+    fn refuse_checkpoint(&self, out: &mut Outbox, id: CheckpointId, why: &SnapshotRefusal) {
+        out.report(self.group, Report::SnapshotRefused(why.clone()));
+        self.notify(out, CheckpointUpdate::Ended { id, why: why.clone() });
+    }
+
+    pub(crate) fn notify(&self, out: &mut Outbox, news: CheckpointUpdate) {
         out.push(Command::Checkpoint { group: self.group, news });
     }
 }

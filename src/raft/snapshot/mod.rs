@@ -8,30 +8,30 @@
 //! snapshot covers more than the commit index and cancels any local one in progress.
 //!
 //! * Creating: `checkpoint`, `writer`, `verify`.
-//! * Transferring: `send`, `receive`.
+//! * Transferring: `receive`, and `catchup::chunks` on the leader.
 //! * Installing: `install_barrier`, `restore`.
 
 mod checkpoint;
 mod install_barrier;
 mod receive;
 mod restore;
-pub(super) mod send;
 mod verify;
 pub(super) mod writer;
 
+pub(super) use install_barrier::InstallBarrier;
+
 use alloc::boxed::Box;
 use alloc::format;
+use alloc::string::String;
+use core::fmt;
 
 use bytes::Bytes;
 
-use super::{Context, DropReason, Position, Raft, State, StateForm};
-use crate::canary::inject_bug;
-use crate::command::{CheckpointUpdate, Command, LogChange, Report, SnapshotRefusal};
-use crate::ids::{CheckpointId, GroupName, Index, WriteId};
-use crate::limits::Limits;
-use crate::wire::{AppendEntry, EntryKind, Fault, PeerState, RaftSnapshot, WireError};
+use super::{Env, Load, Loads, Log, Position, StateForm};
+use crate::command::SnapshotRefusal;
+use crate::ids::{CheckpointId, GroupId, GroupName, Index, LoadId, WriteId};
+use crate::wire::{AppendEntry, EntryKind, PeerState, RaftSnapshot, SnapshotId, WireError};
 use checkpoint::Checkpoint;
-use install_barrier::{InstallBarrier, Received};
 use receive::IncomingTransfer;
 use restore::StateRestore;
 use verify::ReadbackCheck;
@@ -42,23 +42,25 @@ use writer::StoredFile;
 const MESSAGE_HEAD: u64 = 128;
 
 /// A member's current snapshot, and the work in progress on snapshots.
-#[derive(Debug, Default)]
-pub(super) struct SnapshotState {
+#[derive(Debug)]
+pub(crate) struct Snapshots {
+    group: GroupId,
+    form: StateForm,
     /// The newest durable snapshot, or the leader's snapshot while it is being written.
-    pub(super) current: Option<Snapshot>,
-    pub(super) task: SnapshotTask,
-    pub(super) barrier: InstallBarrier,
+    current: Option<Snapshot>,
+    task: SnapshotTask,
     last_checkpoint: CheckpointId,
     /// The snapshot that the state machine must restore next.
     to_restore: Option<Snapshot>,
-    pub(super) restore: Option<Box<StateRestore>>,
+    restore: Option<Box<StateRestore>>,
     /// The part of the leader's snapshot received so far.
     incoming: Option<Box<IncomingTransfer>>,
+    loads: Loads,
 }
 
 /// A verified snapshot.
 #[derive(Clone, Debug)]
-pub(super) struct Snapshot {
+pub(crate) struct Snapshot {
     pub(super) position: Position,
     pub(super) peer_state: Bytes,
     pub(super) body: Body,
@@ -73,52 +75,30 @@ pub(super) enum Body {
     OnDisk(StoredFile),
 }
 
-impl Body {
-    /// The size of the data in memory, or of the file on disk.
-    pub(super) fn bytes(&self) -> u64 {
-        match self {
-            Self::InMemory(data) => data.len() as u64,
-            Self::OnDisk(stored) => stored.length,
-        }
-    }
-}
-
 impl Snapshot {
-    pub(super) const fn in_memory(position: Position, peer_state: Bytes, data: Bytes) -> Self {
+    pub(super) fn in_memory(InlineSnapshot { position, peer_state, data }: InlineSnapshot) -> Self {
         Self { position, peer_state, body: Body::InMemory(data) }
     }
 
-    /// Decodes a snapshot file, verifying its size, hash and structure.
-    pub(super) fn decode(
-        file: Bytes,
-        group: &GroupName,
-        limits: &Limits,
-    ) -> Result<Self, WireError> {
-        let (limit, found) = (limits.snapshot.get(), file.len() as u64);
-        if found > limit {
-            let fault = Fault::TooLarge { limit, found };
-            return Err(WireError { format: "raft_snapshot", field: "file", offset: 0, fault });
-        }
-        let file = RaftSnapshot::decode(&file, group)?;
-        let position = Position { index: file.last_index, term: file.last_term };
-        Ok(Self::in_memory(position, file.peer_state, file.data))
+    pub(super) fn inline(&self) -> Option<InlineSnapshot> {
+        let Self { position, peer_state, body: Body::InMemory(data) } = self.clone() else {
+            return None;
+        };
+        Some(InlineSnapshot { position, peer_state, data })
     }
-}
 
-/// Encodes the file of an in-memory snapshot.
-fn encode(position: Position, peer_state: &Bytes, data: &Bytes, group: &GroupName) -> Bytes {
-    RaftSnapshot {
-        last_term: position.term,
-        last_index: position.index,
-        peer_state: peer_state.clone(),
-        data: data.clone(),
+    /// The size of the data in memory, or of the file on disk.
+    pub(super) fn bytes(&self) -> u64 {
+        match &self.body {
+            Body::InMemory(data) => data.len() as u64,
+            Body::OnDisk(stored) => stored.length,
+        }
     }
-    .to_bytes(group)
 }
 
 /// The work in progress on a group's next snapshot.
 #[derive(Debug, Default)]
-pub(super) enum SnapshotTask {
+enum SnapshotTask {
     #[default]
     Idle,
     /// The state machine is building it.
@@ -134,27 +114,16 @@ pub(super) enum SnapshotTask {
 /// A snapshot that is being written.
 #[derive(Debug)]
 pub(super) struct Writing {
-    write: WriteId,
-    snapshot: Snapshot,
+    pub(super) write: WriteId,
+    pub(super) snapshot: Snapshot,
     /// For a large snapshot, the file reference that replaces the data once it is durable.
-    stored: Option<StoredFile>,
-    origin: Origin,
-}
-
-impl Writing {
-    pub(super) const fn snapshot(&self) -> &Snapshot {
-        &self.snapshot
-    }
-
-    /// The checkpoint that produced the snapshot, if any.
-    pub(super) const fn checkpoint(&self) -> Option<CheckpointId> {
-        self.origin.checkpoint()
-    }
+    pub(super) stored: Option<StoredFile>,
+    pub(super) origin: Origin,
 }
 
 /// The source of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(crate) enum Origin {
     /// The state machine provided it in one piece.
     Machine,
     /// The state machine built it incrementally.
@@ -186,290 +155,215 @@ pub struct Installed {
     pub last: bool,
 }
 
-impl Raft {
-    /// Whether a snapshot is being built or written. Another one has to wait until it is done.
-    pub const fn snapshotting(&self) -> bool {
-        !matches!(self.snapshots.task, SnapshotTask::Idle)
+/// A leader's snapshot that is verified but not yet submitted to the disk.
+#[derive(Debug)]
+pub(super) struct Received {
+    pub(super) peers: PeerState,
+    pub(super) snapshot: InlineSnapshot,
+}
+
+/// A snapshot whose data is in one piece.
+#[derive(Debug)]
+pub(crate) struct InlineSnapshot {
+    pub(super) position: Position,
+    pub(super) peer_state: Bytes,
+    pub(super) data: Bytes,
+}
+
+impl InlineSnapshot {
+    /// Decodes a snapshot file, verifying its hash and structure.
+    pub(super) fn decode(file: &Bytes, group: &GroupName) -> Result<Self, WireError> {
+        let file = RaftSnapshot::decode(file, group)?;
+        let position = Position { index: file.last_index, term: file.last_term };
+        Ok(Self { position, peer_state: file.peer_state, data: file.data })
     }
 
-    /// Checks that a snapshot of the applied state can be taken now. Unless forced, none is taken
-    /// while followers are catching up from the log, because they would have to start over.
-    ///
-    /// # Errors
-    /// [`SnapshotRefusal`] gives the reason.
-    pub fn may_snapshot(&self, force: bool) -> Result<Position, SnapshotRefusal> {
-        self.may_snapshot_at(self.machine_applied(), force)
+    pub(super) fn encode(&self, group: &GroupName) -> Bytes {
+        let Position { index: last_index, term: last_term } = self.position;
+        let (peer_state, data) = (self.peer_state.clone(), self.data.clone());
+        RaftSnapshot { last_term, last_index, peer_state, data }.to_bytes(group)
     }
+}
 
-    fn may_snapshot_at(&self, index: Index, force: bool) -> Result<Position, SnapshotRefusal> {
-        match &self.state {
-            State::Startup(_) => return Err(SnapshotRefusal::Opening),
-            _ if self.lacks_snapshot() && !self.is_intact() => {
-                return Err(SnapshotRefusal::Opening);
-            }
-            State::Halted(why) => return Err(SnapshotRefusal::Aside(why.clone())),
-            State::Leader(leader) if !force && leader.catchups_running() > 0 => {
-                return Err(SnapshotRefusal::CatchupsRunning {
-                    followers: leader.catchups_running(),
-                });
-            }
-            _ => {}
-        }
-        if self.snapshotting() {
-            return Err(SnapshotRefusal::UnderWay);
-        }
-        if index > self.dispatched {
-            return Err(SnapshotRefusal::NotApplied { index, handed: self.dispatched });
-        }
-        let covered = self.log.base().index;
-        let known = self.log.term(index).filter(|_| index > covered);
-        let term = known.ok_or(SnapshotRefusal::NothingNew { covered })?;
-        Ok(Position { index, term })
+/// What a step of a snapshot requires of the rest of the member.
+#[derive(Debug)]
+pub(crate) enum Effect {
+    /// Halt for this reason.
+    Halt(String),
+    /// Write the result of this checkpoint.
+    Write(CheckpointId, InlineSnapshot),
+    /// Make a chunked file current, which was read back intact.
+    Place(Snapshot, Origin),
+    /// Discard a chunked file that is unreadable or differs from what was written.
+    Unreadable(String),
+}
+
+impl Effect {
+    /// A snapshot that was verified earlier is now corrupt, so acknowledged data may be lost.
+    pub(super) fn corrupt(index: Index, what: impl fmt::Display) -> Self {
+        Self::Halt(format!("the snapshot of {index} is damaged: {what}"))
     }
+}
 
-    /// Saves `data` as the state after record `index`, and compacts the log once it is durable.
-    ///
-    /// The caller must have made the state machine's own store durable up to `index`.
-    ///
-    /// # Errors
-    /// [`SnapshotRefusal`]; the snapshot and the log are unchanged in that case.
-    pub fn take_snapshot(
-        &mut self,
-        context: &mut Context<'_>,
-        index: Index,
-        data: Bytes,
-        force: bool,
-    ) -> Result<(), SnapshotRefusal> {
-        let checked = self.may_snapshot_at(index, force);
-        inject_bug!(
-            context.limits,
-            OwnSnapshotReplacesNewer,
-            checked = self.allow_older_snapshot(index, checked)
-        );
-        let position = checked?;
-        self.machine_processed(index, index);
-        let peer_state = self.peer_state_of_snapshot(index).to_bytes();
-        self.save_snapshot(context, (position, peer_state, data), Origin::Machine)
-    }
-
-    /// Like a forced [`take_snapshot`](Self::take_snapshot), for data that the state machine has
-    /// already read back.
-    pub(crate) fn take_checked_snapshot(
-        &mut self,
-        context: &mut Context<'_>,
-        index: Index,
-        data: Bytes,
-    ) -> Result<(), SnapshotRefusal> {
-        let position = self.may_snapshot_at(index, true)?;
-        self.check_size(&data, context.limits)?;
-        self.machine_processed(index, index);
-        let peer_state = self.peer_state_of_snapshot(index).to_bytes();
-        self.write_snapshot(context, (position, peer_state, data), Origin::Machine);
-        Ok(())
-    }
-
-    fn check_size(&self, data: &Bytes, limits: &Limits) -> Result<(), SnapshotRefusal> {
-        let (found, limit) = (data.len() as u64, self.max_inline_data(limits));
-        if found > limit { Err(SnapshotRefusal::TooLarge { limit, found }) } else { Ok(()) }
-    }
-
-    /// Writes a local snapshot, after checking that it could be read back.
-    pub(super) fn save_snapshot(
-        &mut self,
-        context: &mut Context<'_>,
-        (position, peer_state, data): (Position, Bytes, Bytes),
-        origin: Origin,
-    ) -> Result<(), SnapshotRefusal> {
-        self.check_size(&data, context.limits)?;
-        self.check_state(&data, context.limits)
-            .map_err(|error| SnapshotRefusal::Unreadable(format!("{error}")))?;
-        self.write_snapshot(context, (position, peer_state, data), origin);
-        Ok(())
-    }
-
-    /// Checks that the state machine could restore this data.
-    pub(super) fn check_state(&self, data: &Bytes, limits: &Limits) -> Result<(), WireError> {
-        match self.form {
-            StateForm::Whole(check) => check(data, limits),
-            StateForm::InParts => Ok(()),
-        }
-    }
-
+impl Env<'_> {
     /// Maximum bytes of state that are kept in memory, and written or read as one chunk.
-    pub(super) fn chunk_size(&self, limits: &Limits) -> usize {
-        let part = limits.snapshot_part.get().min(self.max_inline_data(limits)).max(1);
-        usize::try_from(part).unwrap_or(usize::MAX)
+    pub(super) fn chunk_size(&self) -> u64 {
+        self.limits.snapshot_part.get().min(self.max_inline_data()).max(1)
     }
 
     /// Maximum bytes of data in an unchunked snapshot, which must be read back as one file and sent
     /// to a follower as one message.
-    pub(super) fn max_inline_data(&self, limits: &Limits) -> u64 {
-        let peers = self.peer_state_at(self.dispatched).encoded_len() as u64;
-        let file = limits.snapshot.get().saturating_sub(RaftSnapshot::LEN_MIN as u64);
-        let message = limits.peer_message.get().saturating_sub(MESSAGE_HEAD);
+    pub(super) fn max_inline_data(&self) -> u64 {
+        let peers = self.view.membership.peer_state_at(self.view.dispatched).encoded_len() as u64;
+        let file = self.limits.snapshot.get().saturating_sub(RaftSnapshot::LEN_MIN as u64);
+        let message = self.limits.peer_message.get().saturating_sub(MESSAGE_HEAD);
         file.min(message).saturating_sub(peers)
     }
 
     /// Maximum bytes of data in a chunked snapshot, which is never entirely in memory.
-    pub(super) fn max_file_data(&self, limits: &Limits) -> u64 {
-        let peers = self.peer_state_at(self.dispatched).encoded_len() as u64;
-        limits.snapshot_file.get().saturating_sub(RaftSnapshot::LEN_MIN as u64 + peers)
+    pub(super) fn max_file_data(&self) -> u64 {
+        let peers = self.view.membership.peer_state_at(self.view.dispatched).encoded_len() as u64;
+        self.limits.snapshot_file.get().saturating_sub(RaftSnapshot::LEN_MIN as u64 + peers)
     }
 
-    /// Whether a leader's snapshot is waiting to become durable. No ack is sent until it is.
-    pub const fn receiving_snapshot(&self) -> bool {
+    pub(super) fn check_size(&self, data: &Bytes) -> Result<(), SnapshotRefusal> {
+        let (found, limit) = (data.len() as u64, self.max_inline_data());
+        if found > limit { Err(SnapshotRefusal::TooLarge { limit, found }) } else { Ok(()) }
+    }
+}
+
+impl Snapshots {
+    pub(super) fn new(group: GroupId, form: StateForm) -> Self {
+        let (current, task, last_checkpoint, to_restore, restore, incoming) = Default::default();
+        let loads = Loads::default();
+        Self { group, form, current, task, last_checkpoint, to_restore, restore, incoming, loads }
+    }
+
+    pub(super) fn set_current(&mut self, snapshot: Option<Snapshot>) {
+        self.current = snapshot;
+    }
+
+    /// The last record that the current snapshot covers.
+    pub(super) fn covered(&self) -> Option<Position> {
+        self.current.as_ref().map(|snapshot| snapshot.position)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.current.as_ref().map_or(0, Snapshot::bytes)
+    }
+
+    pub(super) const fn is_busy(&self) -> bool {
+        !matches!(self.task, SnapshotTask::Idle)
+    }
+
+    /// Whether a leader's snapshot is waiting to become durable.
+    pub(super) const fn is_installing(&self) -> bool {
         matches!(
-            &self.snapshots.task,
+            &self.task,
             SnapshotTask::Received(_)
                 | SnapshotTask::Writing(Writing { origin: Origin::Leader, .. })
         )
     }
 
+    /// Whether a snapshot is about to replace the state machine's state.
+    pub(super) const fn replaces_state(&self) -> bool {
+        self.is_installing() || self.restore_pending()
+    }
+
+    /// Whether the log begins after records that no snapshot covers. The term of its base is unknown.
+    pub(super) fn is_missing(&self, log: &Log) -> bool {
+        self.current.is_none() && log.base().index > Index::ZERO
+    }
+
     /// The newest snapshot, whether durable or still being written.
-    pub(super) const fn newest_snapshot(&self) -> Option<&Snapshot> {
-        match &self.snapshots.task {
-            SnapshotTask::Writing(writing) => Some(writing.snapshot()),
-            _ => self.snapshots.current.as_ref(),
+    pub(super) const fn newest(&self) -> Option<&Snapshot> {
+        match &self.task {
+            SnapshotTask::Writing(writing) => Some(&writing.snapshot),
+            _ => self.current.as_ref(),
         }
     }
 
-    pub(super) fn write_snapshot(
-        &mut self,
-        context: &mut Context<'_>,
-        (position, peer_state, data): (Position, Bytes, Bytes),
-        origin: Origin,
-    ) {
-        let position = self.snapshot_label(position);
-        let file = encode(position, &peer_state, &data, &self.name);
-        let large =
-            matches!(self.form, StateForm::InParts) && data.len() > self.chunk_size(context.limits);
-        let seal = file.last_chunk().filter(|_| large);
-        let stored = seal.map(|seal| StoredFile { length: file.len() as u64, seal: *seal });
-        let change = LogChange::Snapshot { index: position.index, term: position.term, file };
-        self.put_snapshot(
-            context,
-            change,
-            Snapshot::in_memory(position, peer_state, data),
-            stored,
-            origin,
-        );
+    /// The newest snapshot, if it is only on disk. This is the file that a load would read.
+    pub(super) fn newest_on_disk(&self) -> Option<SnapshotId> {
+        let newest = self.newest()?;
+        let Body::OnDisk(stored) = &newest.body else { return None };
+        let (index, term) = (newest.position.index, newest.position.term);
+        Some(SnapshotId { index, term, length: stored.length, seal: stored.seal })
     }
 
-    /// Submits the write that makes a snapshot current. A leader's snapshot also resets the log.
-    pub(super) fn put_snapshot(
-        &mut self,
-        context: &mut Context<'_>,
-        change: LogChange,
-        snapshot: Snapshot,
-        stored: Option<StoredFile>,
-        mut origin: Origin,
-    ) {
-        let position = snapshot.position;
-        if origin != Origin::Leader && Some(position.index) == self.renumbers_to() {
-            // The state machine learns its new index by restoring the snapshot.
-            if let Some(id) = core::mem::replace(&mut origin, Origin::Leader).checkpoint() {
-                let why = SnapshotRefusal::Replaced { index: position.index };
-                self.send_checkpoint_update(context.out, CheckpointUpdate::Ended { id, why });
-            }
-            self.take_members(&self.peer_state_at(position.index));
-        }
-        inject_bug!(context.limits, CompactedTooSoon, {
-            if origin != Origin::Leader {
-                self.log.compact(position.index, context.out);
-            }
-        });
-        let mut write = context.out.write(self.group, change);
-        if origin == Origin::Leader {
-            // Queued after the snapshot: a crash between the two writes leaves both snapshot and
-            // log.
-            write = self.log.reset(position, context.out);
-            self.commit = position.index;
-            self.dispatched = position.index;
-            self.apply_progress.expect_report(position.index);
-            self.snapshots.barrier.replaced(position.index);
-            self.snapshots.current = Some(snapshot.clone());
+    /// Checks that a local snapshot could be read back.
+    pub(super) fn check(&self, env: &Env<'_>, data: &Bytes) -> Result<(), SnapshotRefusal> {
+        env.check_size(data)?;
+        self.form.check(data, env.limits).map_err(|it| SnapshotRefusal::Unreadable(format!("{it}")))
+    }
+
+    /// Notes a submitted snapshot. A leader's is current at once, because the log is gone.
+    pub(super) fn begin_write(&mut self, writing: Writing) {
+        if writing.origin == Origin::Leader {
+            self.current = Some(writing.snapshot.clone());
             // The snapshot that was to be restored can no longer be read.
             self.cancel_restore();
         }
-        self.snapshots.task = SnapshotTask::Writing(Writing { write, snapshot, stored, origin });
+        self.task = SnapshotTask::Writing(writing);
     }
 
-    /// Handles completed writes. If they include a snapshot, the log that it covers can be
-    /// compacted.
-    pub(super) fn snapshot_written(&mut self, context: &mut Context<'_>, through: WriteId) {
-        match core::mem::take(&mut self.snapshots.task) {
-            SnapshotTask::Writing(writing) if writing.write <= through => {
-                self.snapshot_durable(context, writing);
-            }
-            other => self.snapshots.task = other,
-        }
-        self.chunks_written(context, through);
+    /// Handles completed writes. Returns the index and origin of a snapshot that they include.
+    pub(super) fn end_write(&mut self, through: WriteId) -> Option<(Index, Origin)> {
+        let SnapshotTask::Writing(writing) = &self.task else { return None };
+        let mut snapshot = (writing.write <= through).then(|| writing.snapshot.clone())?;
+        snapshot.body = writing.stored.map_or(snapshot.body, Body::OnDisk);
+        let durable = (snapshot.position.index, writing.origin);
+        (self.current, self.task) = (Some(snapshot), SnapshotTask::Idle);
+        Some(durable)
     }
 
-    fn snapshot_durable(&mut self, context: &mut Context<'_>, writing: Writing) {
-        let Writing { mut snapshot, stored, origin, .. } = writing;
-        if let Some(stored) = stored {
-            snapshot.body = Body::OnDisk(stored);
-        }
-        let index = snapshot.position.index;
-        self.snapshots.current = Some(snapshot);
-        let report = Report::Snapshot { index, installed: origin == Origin::Leader };
-        context.out.report(self.group, report);
-        if origin == Origin::Leader {
-            self.campaign_if_alone();
-            return self.schedule_restore();
-        }
-        let freed = self.log.size_through(index);
-        self.log.compact(index, context.out);
-        self.settle_changes(index);
-        context.out.report(self.group, Report::Compacted { through: index, freed });
-        if let Origin::Checkpoint(id) = origin {
-            let news = CheckpointUpdate::Durable { id, index, freed };
-            context.out.push(Command::Checkpoint { group: self.group, news });
+    /// Keeps a leader's snapshot until the state machine has applied it.
+    pub(super) fn hold(&mut self, received: Received) {
+        self.task = SnapshotTask::Received(received);
+    }
+
+    pub(super) const fn held(&self) -> Option<&InlineSnapshot> {
+        if let SnapshotTask::Received(it) = &self.task { Some(&it.snapshot) } else { None }
+    }
+
+    pub(super) fn take_held(&mut self) -> Option<Received> {
+        self.held()?;
+        if let SnapshotTask::Received(it) = core::mem::take(&mut self.task) {
+            Some(it)
+        } else {
+            None
         }
     }
 
-    /// Replaces the log and state with a snapshot that the leader sent in place of records.
-    pub(super) fn receive_snapshot(
+    pub(super) fn awaits(&self, load: LoadId) -> bool {
+        self.loads.get(load).is_some()
+    }
+
+    pub(super) fn take_load(&mut self, load: LoadId) -> Option<Load> {
+        self.loads.take(load)
+    }
+
+    pub(super) fn cancel_loads(&mut self) {
+        self.loads.cancel(|_| true);
+    }
+
+    pub(super) fn halt(&mut self) {
+        self.cancel_loads();
+        self.restore = None;
+    }
+
+    pub(super) fn chunk_loaded(
         &mut self,
-        context: &mut Context<'_>,
-        entry: &AppendEntry,
-    ) -> Result<(), DropReason> {
-        let index = entry.previous_index;
-        if entry.previous_term > entry.term {
-            return Err(DropReason::NewerLog { log: entry.previous_term, term: entry.term });
+        env: &mut Env<'_>,
+        purpose: Load,
+        part: &Bytes,
+    ) -> Option<Effect> {
+        match purpose {
+            Load::Readback => self.readback_loaded(env, part),
+            Load::Restore => self.restore_loaded(env, part),
+            Load::LastSnapshot(id) => self.last_snapshot_loaded(env, id, part),
+            _ => None,
         }
-        if index <= self.commit {
-            return Err(DropReason::OldSnapshot { index });
-        }
-        if self.log.term(index) == Some(entry.previous_term) {
-            // The log has every record that it covers, and later ones may already be acknowledged.
-            return Ok(());
-        }
-        let mut parts = entry.entries.iter();
-        let (Some(data), Some(peers)) = (parts.next(), parts.next()) else { return Ok(()) };
-        let limit = context.limits.snapshot.get();
-        let found = (RaftSnapshot::LEN_MIN + peers.data.len() + data.data.len()) as u64;
-        if found > limit {
-            let fault = Fault::TooLarge { limit, found };
-            let format = "append_entry";
-            return Err(WireError { format, field: "snapshot", offset: 0, fault }.into());
-        }
-        self.check_state(&data.data, context.limits)?;
-        let peer_state = peers.data;
-        let peers = PeerState::decode(&peer_state, context.limits)?;
-        let position = Position { index, term: entry.previous_term };
-        if self.must_sync_store_first(position) {
-            self.request_catchup(context, None);
-            return Ok(());
-        }
-        self.end_checkpoint(context.out, &SnapshotRefusal::Replaced { index });
-        let received = Received { position, peers, peer_state, data: data.data };
-        match self.snapshots.barrier.applies_first() {
-            true => self.snapshots.task = SnapshotTask::Received(received),
-            false => self.replace_log(context, received),
-        }
-        Ok(())
     }
 }
 
@@ -481,3 +375,6 @@ pub(super) fn is_snapshot(entry: &AppendEntry) -> bool {
         && kinds.next() == Some(EntryKind::Snapshot)
         && kinds.next() == Some(EntryKind::PeerState)
 }
+
+#[cfg(test)]
+mod tests;

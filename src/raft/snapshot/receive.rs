@@ -12,26 +12,22 @@ use alloc::string::String;
 
 use bytes::Bytes;
 
-use super::send::MAX_CHUNK_READS;
 use super::verify::ReadbackCheck;
-use super::writer::StoredFile;
-use super::{Origin, SnapshotTask};
+use super::{Effect, Origin, SnapshotTask, Snapshots};
 use crate::command::{LogChange, Report, SnapshotRefusal};
-use crate::event::{Damage, Damaged};
 use crate::ids::{Index, WriteId};
-use crate::raft::catchup::follower::{Catchup, Gap, Phase};
-use crate::raft::catchup::leader::Load;
-use crate::raft::follower::Follower;
-use crate::raft::{Context, DropReason, Position, Raft, State, StateForm, send_to};
-use crate::subject::Subject;
-use crate::wire::WireError;
+use crate::limits::Limits;
+use crate::outbox::Outbox;
+use crate::raft::catchup::chunks::MAX_CHUNK_READS;
+use crate::raft::catchup::follower::{ActiveCatchup, Phase};
+use crate::raft::{DropReason, Env, Load, Position, StateForm};
 use crate::wire::{
-    Fault, PeerState, SnapshotId, SnapshotReader, SnapshotTransfer, TransferMessage,
+    Fault, PeerState, SnapshotId, SnapshotReader, SnapshotTransfer, TransferMessage, WireError,
 };
 
 /// A snapshot that is being received.
 #[derive(Debug)]
-pub(in crate::raft) struct IncomingTransfer {
+pub(crate) struct IncomingTransfer {
     id: SnapshotId,
     /// Tracks and hashes the bytes written so far.
     reader: SnapshotReader,
@@ -58,110 +54,77 @@ impl IncomingTransfer {
     }
 }
 
-impl Raft {
+impl Snapshots {
     /// Handles a snapshot transfer message on the inbox of the current catchup.
-    pub(in crate::raft) fn handle_transfer(
+    pub(crate) fn receive(
         &mut self,
-        context: &mut Context<'_>,
-        reply: Option<Subject>,
-        payload: &Bytes,
-    ) -> Result<(), DropReason> {
-        let SnapshotTransfer { sender, term, snapshot, says } = SnapshotTransfer::decode(payload)?;
-        let State::Follower(Follower { catchup: Some(active), .. }) = &mut self.state else {
-            return Ok(());
-        };
-        if term != self.term || sender != active.leader {
-            return Ok(());
-        }
-        active.until = context.now + context.timers.log_catchup_stall;
-        active.reply = reply;
-        match says {
-            TransferMessage::Offer { part } => self.take_offer(context, snapshot, part),
+        env: &mut Env<'_>,
+        active: &mut ActiveCatchup,
+        transfer: SnapshotTransfer,
+    ) -> Result<Option<Effect>, DropReason> {
+        let id = transfer.snapshot;
+        match transfer.says {
+            TransferMessage::Offer { part } => self.take_offer(env, active, id, part),
             TransferMessage::Part { offset, bytes } => {
-                self.receive_chunk(context, snapshot, offset, bytes)
+                self.receive_chunk(env, id, offset, bytes).map(|()| None)
             }
-            TransferMessage::Ask { .. } => Ok(()),
+            TransferMessage::Ask { .. } => Ok(None),
         }
     }
 
     /// Handles the leader's offer of a snapshot in place of the missing records.
     fn take_offer(
         &mut self,
-        context: &mut Context<'_>,
+        env: &mut Env<'_>,
+        active: &mut ActiveCatchup,
         id: SnapshotId,
         part: u64,
-    ) -> Result<(), DropReason> {
-        let (found, limit) = (id.length, context.limits.snapshot_file.get());
-        if id.term > self.term {
-            return Err(DropReason::NewerLog { log: id.term, term: self.term });
-        }
-        if id.index <= self.commit {
-            return Err(DropReason::OldSnapshot { index: id.index });
-        }
-        if self.log.term(id.index) == Some(id.term) || !matches!(self.form, StateForm::InParts) {
-            return Ok(());
+    ) -> Result<Option<Effect>, DropReason> {
+        let (found, limit) = (id.length, env.limits.snapshot_file.get());
+        let is_needed = env
+            .view
+            .log
+            .needs_snapshot(Position { index: id.index, term: id.term }, env.view.term)?;
+        if !is_needed || !matches!(self.form, StateForm::InParts) {
+            return Ok(None);
         }
         if found > limit {
             let fault = Fault::TooLarge { limit, found };
             let format = "snapshot_transfer";
             return Err(WireError { format, field: "length", offset: 0, fault }.into());
         }
-        if let State::Follower(Follower { catchup: Some(active), .. }) = &mut self.state {
-            active.phase = Phase::Chunks(id.index);
+        active.phase = Phase::Chunks(id.index);
+        if self.verifies_incoming() && self.file_in_readback() == Some(id) {
+            self.keep_alive(env, active);
+            return Ok(None);
         }
-        if let SnapshotTask::Verifying(readback) = &self.snapshots.task
-            && readback.is_of(&id)
-        {
-            self.send_keepalive(context);
-            return Ok(());
-        }
-        self.cancel_superseded(context, id.index);
-        let part = part.min(self.chunk_size(context.limits) as u64).max(1);
-        match self.snapshots.incoming.as_mut().filter(|incoming| incoming.id == id) {
+        self.stop_verifying_incoming();
+        self.end_unwritten_checkpoint(env.out, &SnapshotRefusal::Replaced { index: id.index });
+        let part = part.min(env.chunk_size()).max(1);
+        match self.incoming.as_mut().filter(|incoming| incoming.id == id) {
             Some(incoming) => {
                 incoming.resume(part);
                 let (index, at, length) = (id.index, incoming.reader.read(), id.length);
                 let what = format!("resuming snapshot {index} at byte {at} of {length}");
-                context.out.report(self.group, Report::Catchup(what));
+                env.out.report(self.group, Report::Catchup(what));
             }
-            None => self.begin_receiving(context, id, part)?,
+            None => self.begin(env, id, part)?,
         }
-        self.request_chunks(context);
-        self.verify_incoming(context);
-        Ok(())
+        self.request_chunks(env, active);
+        Ok(self.verify_incoming(env, active))
     }
 
-    /// Cancels a local checkpoint, or the verification of another received snapshot.
-    fn cancel_superseded(&mut self, context: &mut Context<'_>, index: Index) {
-        match &self.snapshots.task {
-            SnapshotTask::Verifying(readback) if readback.origin == Origin::Leader => {
-                self.stop_verifying_incoming();
-            }
-            SnapshotTask::Checkpoint(_) | SnapshotTask::Verifying(_) => {
-                self.end_checkpoint(context.out, &SnapshotRefusal::Replaced { index });
-            }
-            // These need only the disk's queue, and complete before any write submitted from now
-            // on.
-            SnapshotTask::Writing(_) | SnapshotTask::Received(_) | SnapshotTask::Idle => {}
-        }
-    }
-
-    fn begin_receiving(
-        &mut self,
-        context: &mut Context<'_>,
-        id: SnapshotId,
-        part: u64,
-    ) -> Result<(), DropReason> {
-        if let Some(before) = self.snapshots.incoming.take() {
+    fn begin(&mut self, env: &mut Env<'_>, id: SnapshotId, part: u64) -> Result<(), WireError> {
+        if let Some(before) = self.incoming.take() {
             let (index, at) = (before.id.index, before.reader.read());
             let what = format!(
                 "abandoned snapshot {index} at byte {at} of {}: the leader now offers snapshot {}",
                 before.id.length, id.index
             );
-            context.out.report(self.group, Report::Catchup(what));
+            env.out.report(self.group, Report::Catchup(what));
         }
-        let reader = SnapshotReader::new(&self.name, id.length, context.limits)?;
-        self.snapshots.incoming = Some(Box::new(IncomingTransfer {
+        let reader = SnapshotReader::new(env.view.name, id.length, env.limits)?;
+        self.incoming = Some(Box::new(IncomingTransfer {
             id,
             reader,
             part,
@@ -172,15 +135,14 @@ impl Raft {
             durable: 0,
         }));
         let what = format!("receiving snapshot {} in chunks of {part} bytes", id.index);
-        context.out.report(self.group, Report::Catchup(what));
+        env.out.report(self.group, Report::Catchup(what));
         Ok(())
     }
 
     /// Requests as many chunks as the window allows.
-    fn request_chunks(&mut self, context: &mut Context<'_>) {
-        let window = context.limits.snapshot_parts_in_flight.get();
-        loop {
-            let Some(incoming) = &mut self.snapshots.incoming else { return };
+    pub(crate) fn request_chunks(&mut self, env: &mut Env<'_>, active: &ActiveCatchup) {
+        let window = env.limits.snapshot_parts_in_flight.get();
+        while let (Some(incoming), Phase::Chunks(_)) = (&mut self.incoming, active.phase) {
             let (offset, length) = (incoming.requested, incoming.id.length);
             let bytes = incoming.part.min(length - offset);
             let in_flight = offset - incoming.durable;
@@ -190,56 +152,37 @@ impl Raft {
             }
             incoming.requested += bytes;
             incoming.awaited.insert(offset);
-            let id = incoming.id;
-            self.send_to_leader(context, id, TransferMessage::Ask { offset, bytes });
+            let says = TransferMessage::Ask { offset, bytes };
+            active.send(env.out, env.view.transfer(incoming.id, says));
         }
-    }
-
-    fn send_to_leader(
-        &self,
-        context: &mut Context<'_>,
-        snapshot: SnapshotId,
-        says: TransferMessage,
-    ) {
-        let State::Follower(Follower { catchup: Some(active), .. }) = &self.state else { return };
-        let Some(reply) = active.reply.clone() else { return };
-        let message = SnapshotTransfer { sender: self.me, term: self.term, snapshot, says };
-        context.out.push(send_to(active.leader, reply, None, message.to_bytes()));
     }
 
     /// Keeps the leader's session alive while the local disk is busy and no chunk is requested.
-    fn send_keepalive(&mut self, context: &mut Context<'_>) {
-        let id = match (&self.snapshots.incoming, &self.snapshots.task) {
-            (Some(incoming), _) => incoming.id,
-            (None, SnapshotTask::Verifying(readback)) => readback.id(),
-            _ => return,
+    pub(crate) fn keep_alive(&self, env: &mut Env<'_>, active: &mut ActiveCatchup) {
+        let Some(id) = self.incoming.as_ref().map(|it| it.id).or(self.file_in_readback()) else {
+            return;
         };
-        self.send_to_leader(context, id, TransferMessage::Ask { offset: 0, bytes: 0 });
-        if let State::Follower(Follower { catchup: Some(active), .. }) = &mut self.state {
-            active.until = context.now + context.timers.log_catchup_stall / 2;
-        }
+        active.send(env.out, env.view.transfer(id, TransferMessage::Ask { offset: 0, bytes: 0 }));
+        active.until = env.now + env.timers.log_catchup_stall / 2;
     }
 
-    /// Returns whether a stall is caused by this member's own disk, and sends a keepalive if so.
-    pub(in crate::raft) fn waits_for_chunk_io(&mut self, context: &mut Context<'_>) -> bool {
-        let writes =
-            self.snapshots.incoming.as_ref().is_some_and(|incoming| !incoming.writing.is_empty());
-        let waits = writes || self.verifies_incoming();
-        if waits {
-            self.send_keepalive(context);
-        }
-        waits
+    fn file_in_readback(&self) -> Option<SnapshotId> {
+        if let SnapshotTask::Verifying(readback) = &self.task { Some(readback.id) } else { None }
+    }
+
+    /// Whether a stall is caused by this member's own disk.
+    pub(crate) fn awaits_chunk_io(&self) -> bool {
+        self.incoming.as_ref().is_some_and(|it| !it.writing.is_empty()) || self.verifies_incoming()
     }
 
     fn receive_chunk(
         &mut self,
-        context: &mut Context<'_>,
+        env: &mut Env<'_>,
         id: SnapshotId,
         offset: u64,
         bytes: Bytes,
     ) -> Result<(), DropReason> {
-        let Some(incoming) = self.snapshots.incoming.as_mut().filter(|incoming| incoming.id == id)
-        else {
+        let Some(incoming) = self.incoming.as_mut().filter(|it| it.id == id) else {
             return Ok(());
         };
         let fits = !bytes.is_empty() && bytes.len() as u64 <= incoming.part;
@@ -247,160 +190,107 @@ impl Raft {
             return Ok(());
         }
         incoming.early.insert(offset, bytes);
-        while let Some(incoming) = &mut self.snapshots.incoming
+        while let Some(incoming) = &mut self.incoming
             && let at = incoming.reader.read()
             && let Some(part) = incoming.early.remove(&at)
         {
             if let Err(error) = incoming.reader.push(&part) {
-                self.discard_incoming(context);
+                self.discard_incoming(env.out);
                 return Err(error.into());
             }
             let end = incoming.reader.read();
-            let write = context.out.write(self.group, LogChange::SnapshotPart { offset: at, part });
+            let write = env.out.write(self.group, LogChange::SnapshotPart { offset: at, part });
             incoming.writing.push_back((write, end));
         }
         Ok(())
     }
 
     /// Discards an invalid snapshot. It is requested again once the catchup has stalled.
-    fn discard_incoming(&mut self, context: &mut Context<'_>) {
-        self.snapshots.incoming = None;
-        context.out.write(self.group, LogChange::DropSnapshotParts);
+    fn discard_incoming(&mut self, out: &mut Outbox) {
+        self.incoming = None;
+        out.write(self.group, LogChange::DropSnapshotParts);
     }
 
-    /// Handles completed writes, which may include received chunks.
-    pub(in crate::raft) fn incoming_written(
-        &mut self,
-        context: &mut Context<'_>,
-        through: WriteId,
-    ) {
-        let Some(incoming) = &mut self.snapshots.incoming else { return };
+    /// Handles completed writes. Returns whether they include received chunks.
+    pub(crate) fn incoming_written(&mut self, through: WriteId) -> bool {
+        let Some(incoming) = &mut self.incoming else { return false };
         let before = incoming.durable;
-        while let Some((id, end)) = incoming.writing.front().copied()
-            && id <= through
-        {
-            incoming.writing.pop_front();
+        while let Some((_, end)) = incoming.writing.pop_front_if(|(id, _)| *id <= through) {
             incoming.durable = end;
         }
-        if incoming.durable > before && self.is_receiving_chunks() {
-            self.request_chunks(context);
-        }
-        self.verify_incoming(context);
+        incoming.durable > before
     }
 
     /// Starts the readback once the entire file is durable.
-    fn verify_incoming(&mut self, context: &mut Context<'_>) {
-        let complete = |incoming: &IncomingTransfer| incoming.durable == incoming.id.length;
-        let free = matches!(self.snapshots.task, SnapshotTask::Idle);
-        if !free
-            || !self.is_receiving_chunks()
-            || !self.snapshots.incoming.as_deref().is_some_and(complete)
-        {
-            return;
-        }
-        let Some(incoming) = self.snapshots.incoming.take() else { return };
+    pub(crate) fn verify_incoming(
+        &mut self,
+        env: &mut Env<'_>,
+        active: &mut ActiveCatchup,
+    ) -> Option<Effect> {
+        let is_free = !self.is_busy() && self.receives_chunks(active);
+        let incoming = self.incoming.take_if(|it| is_free && it.durable == it.id.length)?;
         let IncomingTransfer { id, reader, .. } = *incoming;
-        match verified_peer_state(reader, &id, context) {
+        match peer_state_of(reader, &id, env.limits) {
             Ok(peer_state) => {
-                let position = Position { index: id.index, term: id.term };
-                let stored = StoredFile { length: id.length, seal: id.seal };
-                let head = (position, peer_state);
-                let readback = ReadbackCheck::new(head, stored, Origin::Leader, WriteId::ZERO);
-                self.snapshots.task = SnapshotTask::Verifying(Box::new(readback));
-                self.begin_reading_back(context);
-                self.send_keepalive(context);
+                let readback = ReadbackCheck::new(id, peer_state, Origin::Leader, WriteId::ZERO);
+                self.task = SnapshotTask::Verifying(Box::new(readback));
+                if let Some(failure) = self.read_back(env) {
+                    return Some(failure);
+                }
+                self.keep_alive(env, active);
             }
             Err(what) => {
-                self.discard_incoming(context);
+                self.discard_incoming(env.out);
                 let what = format!("snapshot {} does not match the offer: {what}", id.index);
-                context.out.report(self.group, Report::Catchup(what));
+                env.out.report(self.group, Report::Catchup(what));
             }
         }
+        None
     }
 
     /// Discards a received snapshot that failed the readback, so that it is fetched again.
-    pub(in crate::raft) fn incoming_verification_failed(
-        &mut self,
-        context: &mut Context<'_>,
-        what: String,
-    ) {
-        self.stop_verifying_incoming();
-        self.discard_incoming(context);
-        let damage = Damage { file: "snapshot".into(), offset: None, what };
-        self.note_damage(context, Damaged::Snapshot(damage));
-    }
-
-    /// Whether the received snapshot may still replace the log, and adopts its members if so. It
-    /// may not if the records have arrived by another route in the meantime.
-    pub(in crate::raft) fn may_install(
-        &mut self,
-        context: &mut Context<'_>,
-        readback: &ReadbackCheck,
-    ) -> bool {
-        let SnapshotId { index, term, .. } = readback.id();
-        let known = index <= self.commit || self.log.term(index) == Some(term);
-        let follows = matches!(&self.state, State::Follower(follower) if follower.catching_up());
-        if known || !follows {
-            return false;
+    pub(crate) fn discard_unverified(&mut self, out: &mut Outbox) {
+        if self.verifies_incoming() {
+            self.stop_verifying_incoming();
+            self.discard_incoming(out);
         }
-        let Ok(peers) = PeerState::decode(readback.peer_state(), context.limits) else {
-            return false;
-        };
-        self.take_members(&peers);
-        true
     }
 
     /// Whether chunks are being requested and received.
-    pub(in crate::raft) fn is_receiving_chunks(&self) -> bool {
-        let State::Follower(Follower { catchup: Some(active), .. }) = &self.state else {
-            return false;
-        };
-        self.snapshots.incoming.is_some() && matches!(active.phase, Phase::Chunks(_))
+    pub(crate) fn receives_chunks(&self, active: &ActiveCatchup) -> bool {
+        self.incoming.is_some() && matches!(active.phase, Phase::Chunks(_))
     }
 
     /// Suspends the transfer when a catchup ends or is cancelled. The chunks received so far are
     /// kept for the next catchup.
-    pub(in crate::raft) fn stop_receiving(&mut self) {
+    pub(crate) fn stop_receiving(&mut self, commit: Index) {
         self.stop_verifying_incoming();
-        let commit = self.commit;
-        self.snapshots.incoming =
-            self.snapshots.incoming.take().filter(|incoming| incoming.id.index > commit);
-        if let Some(incoming) = &mut self.snapshots.incoming {
-            let part = incoming.part;
-            incoming.resume(part);
+        self.incoming.take_if(|incoming| incoming.id.index <= commit);
+        if let Some(incoming) = &mut self.incoming {
+            incoming.resume(incoming.part);
         }
     }
 
     fn stop_verifying_incoming(&mut self) {
         if self.verifies_incoming() {
-            self.snapshots.task = SnapshotTask::Idle;
-            self.loads.retain(|_, load| !matches!(load, Load::Readback));
+            self.task = SnapshotTask::Idle;
+            self.loads.cancel(|load| *load == Load::Readback);
         }
     }
 
-    /// The progress of a chunked transfer.
-    pub(in crate::raft) fn transfer_status(&self, gap: Gap, covers: Index) -> Catchup {
-        let (bytes, of) = match (&self.snapshots.incoming, &self.snapshots.task) {
-            (Some(incoming), _) => (incoming.reader.read(), incoming.id.length),
-            (None, SnapshotTask::Verifying(readback)) => {
-                (readback.id().length, readback.id().length)
-            }
-            _ => (0, 0),
-        };
-        Catchup::Parts { gap, covers, bytes, of }
+    /// The bytes of a chunked transfer that have arrived, and their total.
+    pub(crate) fn received_bytes(&self) -> (u64, u64) {
+        let verified = self.file_in_readback().map_or(0, |id| id.length);
+        self.incoming.as_ref().map_or((verified, verified), |it| (it.reader.read(), it.id.length))
     }
 }
 
 /// Returns the peer state of a fully received file, if it is the file that was offered.
-fn verified_peer_state(
-    reader: SnapshotReader,
-    id: &SnapshotId,
-    context: &Context<'_>,
-) -> Result<Bytes, String> {
-    let (head, seal) = reader.finish().map_err(|error| format!("{error}"))?;
+fn peer_state_of(file: SnapshotReader, id: &SnapshotId, limits: &Limits) -> Result<Bytes, String> {
+    let (head, seal) = file.finish().map_err(|error| format!("{error}"))?;
     if (head.last_index, head.last_term, seal) != (id.index, id.term, id.seal) {
         return Err(format!("the file covers index {}", head.last_index));
     }
-    PeerState::decode(&head.peer_state, context.limits).map_err(|error| format!("{error}"))?;
+    PeerState::decode(&head.peer_state, limits).map_err(|error| format!("{error}"))?;
     Ok(head.peer_state)
 }

@@ -2,20 +2,18 @@
 //! chunk is read from disk once the state machine has consumed the previous one.
 
 use alloc::boxed::Box;
-use alloc::format;
 
 use bytes::Bytes;
 
-use super::{Body, Installed, Snapshot};
-use crate::command::SnapshotFile;
-use crate::ids::{ByteCount, Index};
-use crate::raft::catchup::leader::Load;
-use crate::raft::{Context, Position, Raft, State};
+use super::{Effect, Installed, Snapshot, Snapshots};
+use crate::ids::Index;
+use crate::raft::apply_progress::ApplyProgress;
+use crate::raft::{Env, Load, Position};
 use crate::wire::SnapshotReader;
 
 /// A large snapshot that is being passed to the state machine.
 #[derive(Debug)]
-pub(in crate::raft) struct StateRestore {
+pub(crate) struct StateRestore {
     position: Position,
     reader: SnapshotReader,
     /// Bytes of data delivered so far.
@@ -33,123 +31,82 @@ enum Next {
     Awaited,
 }
 
-impl Raft {
+impl Snapshots {
     /// Requires the state machine to restore the newest snapshot before it applies more records.
-    pub(in crate::raft) fn schedule_restore(&mut self) {
+    pub(crate) fn schedule_restore(&mut self, applies: &mut ApplyProgress) {
         self.cancel_restore();
-        self.snapshots.to_restore = self.newest_snapshot().cloned();
-        if let Some(index) =
-            self.snapshots.to_restore.as_ref().map(|snapshot| snapshot.position.index)
-        {
-            self.apply_progress.expect_report(index);
+        self.to_restore = self.newest().cloned();
+        if let Some(snapshot) = &self.to_restore {
+            applies.expect_report(snapshot.position.index);
         }
     }
 
     /// Cancels any pending or partial restore.
-    pub(in crate::raft) fn cancel_restore(&mut self) {
-        (self.snapshots.to_restore, self.snapshots.restore) = (None, None);
-        self.loads.retain(|_, load| !matches!(load, Load::Restore));
+    pub(super) fn cancel_restore(&mut self) {
+        (self.to_restore, self.restore) = (None, None);
+        self.loads.cancel(|load| *load == Load::Restore);
     }
 
     /// Whether a snapshot, or part of one, has yet to be passed to the state machine.
     pub(crate) const fn restore_pending(&self) -> bool {
-        self.snapshots.to_restore.is_some() || self.snapshots.restore.is_some()
+        self.to_restore.is_some() || self.restore.is_some()
     }
 
-    /// Returns the snapshot that the state machine must restore before it applies more records, or
-    /// its next chunk. Each is returned once.
-    pub fn take_installed(&mut self, context: &mut Context<'_>) -> Option<Installed> {
-        let aside = matches!(self.state, State::Halted(_));
-        if self.snapshots.to_restore.is_some() && !aside && self.apply_progress.admits_snapshot() {
-            let Snapshot { position, body, .. } = self.snapshots.to_restore.take()?;
-            match body {
-                Body::InMemory(data) => {
-                    return Some(Installed { position, offset: 0, data, last: true });
-                }
-                Body::OnDisk(stored) => self.begin_restore(context, position, stored.length),
-            }
-        }
-        let restore = self.snapshots.restore.as_mut()?;
-        if !matches!(restore.next, Next::Ready(_)) {
-            return None;
-        }
-        let Next::Ready(data) = core::mem::replace(&mut restore.next, Next::Awaited) else {
-            return None;
-        };
-        let (position, offset) = (restore.position, restore.delivered);
-        restore.delivered += data.len() as u64;
-        let last = restore.reader.is_whole();
-        if last {
-            self.snapshots.restore = None;
-        }
+    /// Takes the snapshot to restore, if there is one and the state machine `admits` it.
+    pub(crate) fn take_scheduled(&mut self, admits: impl FnOnce() -> bool) -> Option<Snapshot> {
+        self.to_restore.take_if(|_| admits())
+    }
+
+    /// Takes the next chunk for the state machine, once it is loaded.
+    pub(crate) fn take_chunk(&mut self) -> Option<Installed> {
+        let restore = self.restore.as_mut()?;
+        let Next::Ready(data) = &mut restore.next else { return None };
+        let (position, offset, data) = (restore.position, restore.delivered, core::mem::take(data));
+        (restore.next, restore.delivered) = (Next::Awaited, offset + data.len() as u64);
+        let last = self.restore.take_if(|restore| restore.reader.is_whole()).is_some();
         Some(Installed { position, offset, data, last })
     }
 
-    fn begin_restore(&mut self, context: &mut Context<'_>, position: Position, length: u64) {
-        match SnapshotReader::new(&self.name, length, context.limits) {
-            Ok(reader) => {
-                let next = Next::Awaited;
-                self.snapshots.restore =
-                    Some(Box::new(StateRestore { position, reader, delivered: 0, next }));
-                self.load_restore_chunk(context);
-            }
-            Err(error) => {
-                self.halt_on_corrupt_snapshot(context, position.index, &format!("{error}"))
-            }
-        }
+    /// Whether the unconsumed chunk belongs to snapshot `index` and ends at byte `through`.
+    pub(crate) fn has_delivered(&self, index: Index, through: u64) -> bool {
+        let awaited = self.restore.as_ref().filter(|it| matches!(it.next, Next::Awaited));
+        awaited.is_some_and(|it| (it.position.index, it.delivered) == (index, through))
     }
 
-    fn load_restore_chunk(&mut self, context: &mut Context<'_>) {
-        let bytes = ByteCount::new(self.chunk_size(context.limits) as u64);
-        let Some(restore) = &mut self.snapshots.restore else { return };
+    pub(crate) fn begin_restore(
+        &mut self,
+        env: &mut Env<'_>,
+        snapshot: &Snapshot,
+    ) -> Option<Effect> {
+        let (position, next) = (snapshot.position, Next::Awaited);
+        self.restore = match SnapshotReader::new(env.view.name, snapshot.bytes(), env.limits) {
+            Ok(reader) => Some(Box::new(StateRestore { position, reader, delivered: 0, next })),
+            Err(error) => return Some(Effect::corrupt(position.index, error)),
+        };
+        self.load_restore_chunk(env);
+        None
+    }
+
+    pub(crate) fn load_restore_chunk(&mut self, env: &mut Env<'_>) {
+        let Some(restore) = &mut self.restore else { return };
         restore.next = Next::Loading;
-        let (file, offset) = (SnapshotFile::Current, restore.reader.read());
-        let load = context.out.load_snapshot(self.group, file, offset, bytes);
-        self.loads.insert(load, Load::Restore);
+        let bytes = env.chunk_size();
+        self.loads.chunk(env, restore.reader.read(), bytes, Load::Restore);
     }
 
     /// Handles a chunk that was read for the state machine.
-    pub(in crate::raft) fn restore_chunk_loaded(
-        &mut self,
-        context: &mut Context<'_>,
-        part: &Bytes,
-    ) {
-        let Some(restore) = &mut self.snapshots.restore else { return };
-        let index = restore.position.index;
-        let data = match restore.reader.push(part) {
-            Ok(data) => data,
-            Err(error) => {
-                return self.halt_on_corrupt_snapshot(context, index, &format!("{error}"));
-            }
-        };
+    pub(super) fn restore_loaded(&mut self, env: &mut Env<'_>, part: &Bytes) -> Option<Effect> {
+        let restore = self.restore.as_mut()?;
         // The hash is checked with the last chunk, so the state machine receives the end only of a
         // valid snapshot.
-        match data.is_empty() && !restore.reader.is_whole() {
+        match restore.reader.push(part) {
+            Err(error) => return Some(Effect::corrupt(restore.position.index, error)),
+            Ok(data) if !data.is_empty() || restore.reader.is_whole() => {
+                restore.next = Next::Ready(data)
+            }
             // The chunk held only the file header.
-            true => self.load_restore_chunk(context),
-            false => restore.next = Next::Ready(data),
+            Ok(_) => self.load_restore_chunk(env),
         }
-    }
-
-    /// Notes that the state machine has consumed the data of snapshot `index` up to byte `through`.
-    pub fn machine_took_part(&mut self, context: &mut Context<'_>, index: Index, through: u64) {
-        if let Some(restore) = &self.snapshots.restore
-            && (restore.position.index, restore.delivered) == (index, through)
-            && matches!(restore.next, Next::Awaited)
-        {
-            self.load_restore_chunk(context);
-        }
-    }
-
-    /// Halts because a snapshot that was verified earlier is now corrupt, so acknowledged data may
-    /// be lost.
-    pub(in crate::raft) fn halt_on_corrupt_snapshot(
-        &mut self,
-        context: &mut Context<'_>,
-        index: Index,
-        what: &str,
-    ) {
-        self.snapshots.restore = None;
-        self.halt(context, format!("the snapshot of {index} is damaged: {what}"));
+        None
     }
 }

@@ -5,24 +5,25 @@ use alloc::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
+use super::InlineSnapshot;
 use crate::command::LogChange;
 use crate::ids::{GroupId, GroupName, WriteId};
 use crate::outbox::Outbox;
 use crate::raft::Position;
-use crate::wire::{SnapshotHash, SnapshotHead, SnapshotSeal};
+use crate::wire::{SnapshotHash, SnapshotHead, SnapshotId, SnapshotSeal};
 
 /// A snapshot file that is on disk and not in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::raft) struct StoredFile {
+pub(crate) struct StoredFile {
     /// The length of the file in bytes.
-    pub(in crate::raft) length: u64,
+    pub(crate) length: u64,
     /// The hash at the end of the file.
-    pub(in crate::raft) seal: SnapshotSeal,
+    pub(crate) seal: SnapshotSeal,
 }
 
 /// A snapshot file that is being written.
 #[derive(Debug)]
-pub(in crate::raft) struct ChunkedWriter {
+pub(crate) struct ChunkedWriter {
     head: SnapshotHead,
     hash: SnapshotHash,
     /// The next chunk, or all the data as long as nothing has been submitted to the disk.
@@ -38,7 +39,7 @@ pub(in crate::raft) struct ChunkedWriter {
 }
 
 impl ChunkedWriter {
-    pub(in crate::raft) fn new(group: &GroupName, position: Position, peer_state: Bytes) -> Self {
+    pub(crate) fn new(group: &GroupName, position: Position, peer_state: Bytes) -> Self {
         let (last_term, last_index) = (position.term, position.index);
         Self {
             head: SnapshotHead { last_term, last_index, peer_state },
@@ -52,28 +53,22 @@ impl ChunkedWriter {
     }
 
     /// Bytes of data so far.
-    pub(in crate::raft) const fn data(&self) -> u64 {
+    pub(crate) const fn data(&self) -> u64 {
         self.data
     }
 
     /// Bytes submitted to the disk that are not durable yet.
-    pub(in crate::raft) fn in_flight(&self) -> u64 {
+    pub(crate) fn in_flight(&self) -> u64 {
         self.writing.back().map_or(0, |(_, data)| data - self.durable)
     }
 
     /// Whether any of the file has been submitted to the disk.
-    pub(in crate::raft) const fn on_disk(&self) -> bool {
+    pub(crate) const fn on_disk(&self) -> bool {
         self.submitted > 0
     }
 
     /// Appends data. Once the total exceeds `part` bytes, it is written in chunks of that size.
-    pub(in crate::raft) fn take(
-        &mut self,
-        group: GroupId,
-        bytes: &Bytes,
-        part: usize,
-        out: &mut Outbox,
-    ) {
+    pub(crate) fn take(&mut self, group: GroupId, bytes: &Bytes, part: usize, out: &mut Outbox) {
         self.data += bytes.len() as u64;
         let small = self.buffer.len() + bytes.len() <= part;
         if small && !self.on_disk() {
@@ -110,12 +105,9 @@ impl ChunkedWriter {
     }
 
     /// Handles completed writes. Returns the durable bytes of data, if they increased.
-    pub(in crate::raft) fn written(&mut self, through: WriteId) -> Option<u64> {
+    pub(crate) fn written(&mut self, through: WriteId) -> Option<u64> {
         let before = self.durable;
-        while let Some((id, data)) = self.writing.front().copied()
-            && id <= through
-        {
-            self.writing.pop_front();
+        while let Some((_, data)) = self.writing.pop_front_if(|(id, _)| *id <= through) {
             self.durable = data;
         }
         (self.durable > before).then_some(self.durable)
@@ -123,16 +115,13 @@ impl ChunkedWriter {
 
     /// Finishes the snapshot. If it is being written in chunks, submits the remaining data and the
     /// hash.
-    pub(in crate::raft) fn finish(mut self, group: GroupId, out: &mut Outbox) -> WriteOutcome {
+    pub(crate) fn finish(mut self, group: GroupId, out: &mut Outbox) -> WriteOutcome {
         let rest = core::mem::take(&mut self.buffer).freeze();
         let Self { head: SnapshotHead { last_term, last_index, .. }, data, .. } = self;
         let position = Position { index: last_index, term: last_term };
         if !self.on_disk() {
-            return WriteOutcome::InMemory {
-                position,
-                peer_state: self.head.peer_state,
-                data: rest,
-            };
+            let peer_state = self.head.peer_state;
+            return WriteOutcome::InMemory(InlineSnapshot { position, peer_state, data: rest });
         }
         if !rest.is_empty() {
             self.write(group, rest, data, out);
@@ -142,15 +131,16 @@ impl ChunkedWriter {
         let part = Bytes::copy_from_slice(&seal);
         let length = offset + part.len() as u64;
         let last = out.write(group, LogChange::SnapshotPart { offset, part });
-        WriteOutcome::OnDisk { position, peer_state, stored: StoredFile { length, seal }, last }
+        let file = SnapshotId { index: last_index, term: last_term, length, seal };
+        WriteOutcome::OnDisk { file, peer_state, last }
     }
 }
 
 /// The result of a finished [`ChunkedWriter`].
 #[derive(Debug)]
-pub(in crate::raft) enum WriteOutcome {
+pub(crate) enum WriteOutcome {
     /// The snapshot is small, and nothing was written.
-    InMemory { position: Position, peer_state: Bytes, data: Bytes },
+    InMemory(InlineSnapshot),
     /// The snapshot is durable once the write `last` is.
-    OnDisk { position: Position, peer_state: Bytes, stored: StoredFile, last: WriteId },
+    OnDisk { file: SnapshotId, peer_state: Bytes, last: WriteId },
 }

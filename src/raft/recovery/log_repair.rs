@@ -1,0 +1,357 @@
+//! Repair of corrupt records that a start finds in the log, without a leader.
+//!
+//! The member keeps the records after the corrupt one on its disk. It requests the corrupt record
+//! from any member whose log has the same *anchor*: a position at or after that record, which the
+//! next readable record or the store names. By the Log Matching Property the response is the record
+//! that was lost. The member holds it in memory until a snapshot covers it, and reads on.
+//!
+//! Invariant: until the whole log is read, the member neither campaigns nor acknowledges, and it
+//! votes by the end of the log on its disk. Nothing is written, so a crash restarts the repair. If
+//! a leader makes contact first, the member discards the unread records and recovers them from that
+//! leader (see `recovery`).
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::collections::btree_map::Entry;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec;
+
+use bytes::Bytes;
+
+use super::{IntactSince, Recovery, RecoveryState};
+use crate::command::Report;
+use crate::event::{Damage, Damaged, Impairment, Loss, StoreMark};
+use crate::ids::{ByteCount, Index, LoadId, PeerId, Term};
+use crate::outbox::Outbox;
+use crate::raft::{DropReason, Env, Load, Loads, Log, Position, View, check_identity, send_to};
+use crate::subject::{self, Subject};
+use crate::time::Time;
+use crate::wire::control::recovery::Replica;
+use crate::wire::{AppendEntry, AppendEntryBuilder, RecordRequest};
+
+/// The records on disk from the first corrupt one on, which are not part of the log yet.
+#[derive(Debug)]
+pub(crate) struct UnreadTail {
+    /// The damage of the record after the log's last.
+    damage: Damage,
+    /// The last record on disk. While that is unread, the term is the highest that it can have.
+    pub(super) end: Position,
+    is_term_assumed: bool,
+    /// The last record that the store or the log's last record shows to be committed.
+    commit: Index,
+    /// The first corrupt record that the store has not applied, if it has applied the first of all.
+    needed: Index,
+    /// The progress of the state machine's own store.
+    machine: StoreMark,
+    /// The position that identifies the corrupt records up to it.
+    anchor: Option<Position>,
+    /// Bytes of the corrupt records that were replaced in memory.
+    replaced: u64,
+    step: Step,
+    inbox: Subject,
+    loads: Loads,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    /// Loading records.
+    Loading,
+    /// The next record is corrupt. It is requested again at this time, if it has an anchor.
+    Missing { retry_at: Time },
+    /// The next record is corrupt, and the memory for replacements is used up.
+    Full,
+    /// Only a leader can repair the log.
+    Stuck,
+}
+
+impl UnreadTail {
+    pub(crate) fn listens_at(&self, subject: &Subject) -> bool {
+        self.inbox == *subject
+    }
+
+    /// The time of the next request.
+    pub(super) const fn deadline(&self) -> Option<Time> {
+        match (self.step, self.anchor) {
+            (Step::Missing { retry_at }, Some(_)) => Some(retry_at),
+            _ => None,
+        }
+    }
+
+    /// The loss that the member reports until the log is read.
+    pub(super) fn impairment(&self, promised: Term) -> Impairment {
+        Impairment { lost: Loss::Records { promised }, found: vec![self.damage.clone()] }
+    }
+
+    pub(crate) const fn is_term_assumed(&self) -> bool {
+        self.is_term_assumed
+    }
+
+    pub(crate) fn awaits(&self, load: LoadId) -> bool {
+        self.loads.get(load).is_some()
+    }
+
+    pub(crate) fn take_load(&mut self, load: LoadId) -> Option<Load> {
+        self.loads.take(load)
+    }
+
+    /// What a census needs to know of the unread records.
+    pub(crate) fn replica(&self, log: &Log) -> Replica {
+        let commit = self.commit.max(log.commit());
+        let gap = Some(log.last().index.next().max(self.needed));
+        Replica { is_term_assumed: self.is_term_assumed, commit, gap, ..Replica::default() }
+    }
+
+    /// Looks for a corrupt record from `first` on, because a census must know what a rescue would lose.
+    pub(crate) fn check(&mut self, env: &mut Env<'_>, first: Index) {
+        if first <= self.end.index {
+            self.loads.records(env, first, self.end.index, Load::TailCheck(first));
+        }
+    }
+
+    /// Handles records that were loaded to check them, or to learn the term that votes must go by.
+    pub(crate) fn inspect(&mut self, env: &mut Env<'_>, purpose: Load, records: &[Bytes]) {
+        if let Load::TailCheck(first) = purpose {
+            self.check(env, first.plus(records.len().max(1) as u64));
+        } else if purpose == Load::TailEnd
+            && let Some(Ok(entry)) = records.first().map(AppendEntry::decode)
+            && entry.previous_index.next() == self.end.index
+        {
+            (self.end.term, self.is_term_assumed) = (entry.term, false);
+            self.commit = self.commit.max(entry.commit.min(self.end.index));
+        }
+    }
+
+    fn load(&mut self, env: &mut Env<'_>, first: Index, bytes: ByteCount) {
+        self.step = Step::Loading;
+        let load = env.out.load(env.view.group, first, self.end.index, bytes);
+        self.loads.insert(load, Load::Tail(first));
+    }
+
+    pub(crate) fn await_record(&mut self, env: &mut Env<'_>, anchor: Option<Position>) {
+        (self.anchor, self.step) = (anchor, Step::Missing { retry_at: env.now });
+        self.request_record(env);
+    }
+
+    /// Requests the missing record from every other member, if a request is due.
+    pub(crate) fn request_record(&mut self, env: &mut Env<'_>) {
+        let due = self.deadline().is_some_and(|retry_at| retry_at <= env.now);
+        let Some(anchor) = self.anchor.filter(|_| due) else { return };
+        self.step = Step::Missing { retry_at: env.now + env.timers.heartbeat };
+        if env.view.membership.others().is_empty() {
+            return;
+        }
+        let request = RecordRequest {
+            sender: env.view.me,
+            index: env.view.log.last().index.next(),
+            anchor_index: anchor.index,
+            anchor_term: anchor.term,
+        };
+        let to = env.view.membership.others().clone();
+        env.out.push(env.view.subjects.to_voters(to, Some(&self.inbox), request.to_bytes()));
+    }
+
+    /// Whether a member's response is the missing record.
+    pub(crate) fn is_missing(&self, log: &Log, entry: &AppendEntry) -> bool {
+        let (Some(anchor), Step::Missing { .. }) = (self.anchor, self.step) else { return false };
+        let is_anchor = entry.previous_index.next() == anchor.index;
+        let fits = entry.term == anchor.term || entry.term < anchor.term && !is_anchor;
+        fits && log.is_continued_by(entry) && !entry.entries.is_empty()
+    }
+
+    /// Accounts for a replacement in memory. Returns false if those before it exceed `max` bytes.
+    pub(crate) fn reserve(&mut self, record: &Bytes, max: u64) -> bool {
+        let fits = self.replaced <= max;
+        match fits {
+            true => self.replaced += record.len() as u64,
+            false => self.step = Step::Full,
+        }
+        fits
+    }
+
+    /// Decodes the log's next record, and returns it with the last index known to be committed.
+    /// If it does not belong there, only a leader can repair the log.
+    pub(crate) fn admit(&mut self, log: &Log, record: &Bytes) -> Option<(Index, AppendEntry)> {
+        let entry = AppendEntry::decode(record).ok().filter(|entry| log.is_continued_by(entry));
+        if entry.is_none() {
+            self.step = Step::Stuck;
+        }
+        entry.map(|entry| (self.machine.begun().max(entry.commit), entry))
+    }
+
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.step == Step::Stuck
+    }
+
+    /// Describes what the repair is waiting for.
+    pub(super) fn describe(&self, view: &View<'_>) -> String {
+        let index = view.log.last().index.next();
+        match self.deadline() {
+            _ if view.membership.others().is_empty() => {
+                format!("record {index} is corrupt, and the group has no other member")
+            }
+            Some(_) => format!("requesting the corrupt record {index} from the other members"),
+            None if self.step == Step::Loading => format!("reading the log from record {index}"),
+            None => "waiting for a leader to recover records from".into(),
+        }
+    }
+}
+
+impl Recovery {
+    pub(crate) fn tail(&self) -> Option<&UnreadTail> {
+        self.tail.as_deref()
+    }
+
+    pub(crate) fn tail_mut(&mut self) -> Option<&mut UnreadTail> {
+        self.tail.as_deref_mut()
+    }
+
+    pub(crate) fn halt(&mut self) {
+        self.tail.iter_mut().for_each(|tail| tail.loads.cancel(|_| true));
+    }
+
+    /// Starts to repair the record after the log's last. The log on disk ends at `last`.
+    pub(crate) fn begin_log_repair(
+        &mut self,
+        env: &mut Env<'_>,
+        damage: Damage,
+        last: Index,
+        machine: StoreMark,
+    ) {
+        let end = Position { index: last, term: env.view.promised.max(env.view.log.last().term) };
+        let end =
+            if machine.applied == last { Position { term: machine.term, ..end } } else { end };
+        let inbox = subject::raft_reply(env.random);
+        env.out.subscribe(env.view.group, inbox.clone());
+        let mut loads = Loads::default();
+        loads.records(env, last, last, Load::TailEnd);
+        self.tail = Some(Box::new(UnreadTail {
+            damage,
+            end,
+            machine,
+            is_term_assumed: machine.applied != last,
+            commit: machine.begun(),
+            needed: Index::ZERO,
+            anchor: None,
+            replaced: 0,
+            step: Step::Loading,
+            inbox,
+            loads,
+        }));
+    }
+
+    /// Loads the records after the log's last, or ends the repair if there are none.
+    /// Returns whether the member has become intact.
+    pub(crate) fn read_tail(&mut self, env: &mut Env<'_>) -> bool {
+        let last = env.view.log.last().index;
+        let Some(tail) = &mut self.tail else { return false };
+        tail.anchor.take_if(|anchor| anchor.index < last.next());
+        if last.next() <= tail.end.index {
+            tail.load(env, last.next(), env.limits.load);
+            return false;
+        }
+        env.out.unsubscribe(&tail.inbox);
+        self.tail = None;
+        if self.is_intact() {
+            self.voting_end = None;
+            self.intact_since = Some(IntactSince::Start(last));
+            if !env.view.membership.others().is_empty() {
+                env.out.report(env.view.group, Report::Repaired { last });
+            }
+        }
+        self.is_intact()
+    }
+
+    /// Gives up the unread records, and records their loss on disk.
+    pub(crate) fn discard_tail(&mut self, env: &mut Env<'_>, has_census: bool) {
+        let end = self.voting_end(env.view.log);
+        let knows_end = has_census && matches!(self.state, RecoveryState::Intact);
+        let Some(tail) = self.tail.take() else { return };
+        env.out.unsubscribe(&tail.inbox);
+        self.found.retain(|found| *found != tail.damage);
+        self.lose_records(env, tail.damage);
+        env.view.log.end_here(env.out);
+        // The leader may fail, and its successor need this member's vote.
+        self.voting_end = knows_end.then_some(end);
+    }
+
+    /// Gives up the corrupt record, if one is missing, and returns an empty one to take its place.
+    pub(crate) fn skip_record(&mut self, env: &mut Env<'_>) -> Option<Bytes> {
+        let tail = self.tail().filter(|it| matches!(it.step, Step::Missing { .. } | Step::Full))?;
+        let term = tail.anchor.unwrap_or(tail.end).term;
+        if tail.anchor.is_none() && matches!(self.state, RecoveryState::Intact) {
+            // Nothing shows what the record did, as if the log had lost its end.
+            let damage = tail.damage.clone();
+            self.found.retain(|found| *found != damage);
+            self.lose_records(env, damage);
+        }
+        Some(env.view.next_record(AppendEntryBuilder::new(), term))
+    }
+
+    /// Handles a failed load of a corrupt record.
+    pub(crate) fn tail_load_failed(&mut self, env: &mut Env<'_>, purpose: Load, damage: Damage) {
+        let next = env.view.log.last().index.next();
+        // Only the first record of a corrupt run is reported.
+        if let Some(tail) = self.tail_mut().filter(|it| it.anchor.is_none())
+            && purpose == Load::Tail(next)
+        {
+            tail.damage = damage.clone();
+            env.out.report(env.view.group, self.note_damage(Damaged::Log(damage)));
+        }
+        let Some(tail) = &mut self.tail else { return };
+        match purpose {
+            Load::TailCheck(index) => tail.needed = index,
+            Load::Tail(index) if tail.anchor.is_none() && index < tail.end.index => {
+                tail.load(env, index.next(), ByteCount::new(1));
+            }
+            Load::Tail(_) => {
+                let applied = Position { index: tail.machine.applied, term: tail.machine.term };
+                let is_unread = (next..=tail.end.index).contains(&applied.index);
+                tail.await_record(env, tail.anchor.or(is_unread.then_some(applied)));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Supplies the records that are corrupt on other members.
+#[derive(Debug, Default)]
+pub(crate) struct RecordServer {
+    /// The inboxes of the members for which a record is being loaded.
+    inboxes: BTreeMap<PeerId, Subject>,
+}
+
+impl RecordServer {
+    /// Serves another member's record request, if this log contains the anchor.
+    pub(crate) fn serve(
+        &mut self,
+        env: &mut Env<'_>,
+        loads: &mut Loads,
+        from: Option<PeerId>,
+        reply: Option<Subject>,
+        payload: &Bytes,
+    ) -> Result<(), DropReason> {
+        let RecordRequest { sender, index, anchor_index, anchor_term } =
+            RecordRequest::decode(payload)?;
+        let peer = check_identity(from, sender)?;
+        let View { me, log, membership, .. } = *env.view;
+        membership.check_member(Some(peer))?;
+        let has_record = (log.first()..=anchor_index.min(log.durable())).contains(&index)
+            && log.term(anchor_index) == Some(anchor_term);
+        let Some(inbox) = reply.filter(|_| has_record && peer != me) else { return Ok(()) };
+        if let Some(record) = log.record(index) {
+            env.out.push(send_to(peer, inbox, None, record.clone()));
+        } else if let Entry::Vacant(entry) = self.inboxes.entry(peer) {
+            entry.insert(inbox);
+            loads.records(env, index, index, Load::Record(peer));
+        }
+        Ok(())
+    }
+
+    /// Sends the record that was loaded for another member, if the load has found it.
+    pub(crate) fn loaded(&mut self, out: &mut Outbox, peer: PeerId, records: &[Bytes]) {
+        if let (Some(inbox), Some(record)) = (self.inboxes.remove(&peer), records.first()) {
+            out.push(send_to(peer, inbox, None, record.clone()));
+        }
+    }
+}

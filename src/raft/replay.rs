@@ -1,0 +1,107 @@
+//! Adds the records that a log repair has read or replaced to the log, as a start does.
+
+use alloc::format;
+
+use bytes::Bytes;
+
+use super::{Context, DropReason, Position, Raft, lend};
+use crate::ids::{Index, PeerId};
+use crate::wire::AppendEntry;
+
+impl Raft {
+    pub(super) fn read_tail(&mut self, context: &mut Context<'_>) {
+        if self.recovery.read_tail(lend!(self, context)) {
+            self.campaign_if_alone();
+        }
+    }
+
+    /// Discards the unread records, if there are any, once their loss is on disk.
+    pub(super) fn discard_tail(&mut self, context: &mut Context<'_>) {
+        if self.recovery.tail().is_some() {
+            // A vote that waits for the disk must not follow the record of the loss.
+            self.terms.drop_unsent();
+            self.recovery.discard_tail(lend!(self, context), self.census.enabled);
+        }
+    }
+
+    /// Handles records from `first` on: the next ones of the log, or those after a corrupt run.
+    pub(super) fn tail_read(&mut self, context: &mut Context<'_>, first: Index, loaded: &[Bytes]) {
+        if first == self.log.last().index.next() {
+            if loaded.iter().all(|record| self.replay_tail(context, record)) {
+                self.read_tail(context);
+            }
+            return;
+        }
+        let entry = loaded.first().and_then(|record| AppendEntry::decode(record).ok());
+        let anchor = entry
+            .map(|entry| Position { index: entry.previous_index, term: entry.previous_term })
+            .filter(|anchor| anchor.index.next() == first);
+        let Some(tail) = self.recovery.tail_mut() else { return };
+        tail.await_record(lend!(self, context), anchor);
+    }
+
+    /// Handles a member's response to a record request. Several members may respond to each.
+    pub(super) fn handle_record_response(
+        &mut self,
+        context: &mut Context<'_>,
+        from: Option<PeerId>,
+        record: &Bytes,
+    ) -> Result<(), DropReason> {
+        self.membership.check_member(from)?;
+        let entry = AppendEntry::decode(record)?;
+        if self.recovery.tail().is_some_and(|tail| tail.is_missing(&self.log, &entry)) {
+            // A copy, because a slice would keep the peer's whole frame in memory.
+            self.replace_record(context, &Bytes::copy_from_slice(record));
+        }
+        Ok(())
+    }
+
+    /// Replaces the corrupt record with an empty one, if no other member can have it. Returns
+    /// whether it did.
+    pub(crate) fn skip_corrupt_record(&mut self, context: &mut Context<'_>) -> bool {
+        let Some(tail) = self.recovery.tail().filter(|_| self.is_sole_member()) else {
+            return false;
+        };
+        if tail.is_stuck() && self.census.is_rescuing {
+            self.discard_tail(context);
+            return true;
+        }
+        let end = self.recovery.stored_end(&self.log).index;
+        let Some(record) = self.recovery.skip_record(lend!(self, context)) else { return false };
+        self.replace_record(context, &record);
+        // The later records may depend on the lost one, so no other member could apply them.
+        self.corrupt_through = Some(end);
+        true
+    }
+
+    fn replace_record(&mut self, context: &mut Context<'_>, record: &Bytes) {
+        let max = if self.census.is_sole { u64::MAX } else { context.limits.log_cache.get() };
+        let fits = self.recovery.tail_mut().is_some_and(|tail| tail.reserve(record, max));
+        if fits && self.replay_tail(context, record) {
+            self.log.replace_last(record.clone());
+            self.corrupt_through = Some(self.log.last().index);
+            self.read_tail(context);
+        }
+    }
+
+    /// Adds the next record to the log, as a start does. Returns false if it does not belong there.
+    fn replay_tail(&mut self, context: &mut Context<'_>, record: &Bytes) -> bool {
+        let index = self.log.last().index.next();
+        let admitted = self.recovery.tail_mut().and_then(|tail| tail.admit(&self.log, record));
+        let Some((commit, entry)) = admitted else { return false };
+        // A change may depend on one in a record that a member without peers has skipped.
+        if let Err(error) = self.replay_change(index, &entry, context.limits)
+            && !self.census.is_sole
+        {
+            self.halt(context, format!("log record {index}: {error}"));
+            return false;
+        }
+        self.barrier.note_commit(entry.commit);
+        self.log.replay(entry.term, record);
+        self.log.commit_to(commit.min(index));
+        if entry.term > self.term() {
+            self.terms.enter(entry.term);
+        }
+        true
+    }
+}
