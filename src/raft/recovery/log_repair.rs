@@ -12,7 +12,6 @@
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
-use alloc::collections::btree_map::Entry;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec;
@@ -341,8 +340,8 @@ impl RecordServer {
         let Some(inbox) = reply.filter(|_| has_record && peer != me) else { return Ok(()) };
         if let Some(record) = log.record(index) {
             env.out.push(send_to(peer, inbox, None, record.clone()));
-        } else if let Entry::Vacant(entry) = self.inboxes.entry(peer) {
-            entry.insert(inbox);
+        } else if !loads.any(|load| *load == Load::Record(peer)) {
+            self.inboxes.insert(peer, inbox);
             loads.records(env, index, index, Load::Record(peer));
         }
         Ok(())
@@ -352,6 +351,31 @@ impl RecordServer {
     pub(crate) fn loaded(&mut self, out: &mut Outbox, peer: PeerId, records: &[Bytes]) {
         if let (Some(inbox), Some(record)) = (self.inboxes.remove(&peer), records.first()) {
             out.push(send_to(peer, inbox, None, record.clone()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::tests::{Fixture, GROUP, peer};
+
+    #[test]
+    fn a_repeated_request_starts_a_load_only_if_the_last_was_cancelled() {
+        let (mut member, term) = (Fixture::new(&[]), Term::new(1));
+        member.log = Log::new(GROUP, Position::default(), 0);
+        (0..2).for_each(|_| member.log.replay(term, &member.next_record(1)));
+        let index = Index::new(1);
+        let request =
+            RecordRequest { sender: peer("b"), index, anchor_index: index, anchor_term: term };
+        let (mut server, mut loads) = (RecordServer::default(), Loads::default());
+        for (cancels, started) in [(false, 1), (false, 0), (true, 1)] {
+            loads.cancel(|_| cancels);
+            let inbox = Some(Subject::from_static("inbox"));
+            member
+                .run(|env| server.serve(env, &mut loads, None, inbox, &request.to_bytes()))
+                .unwrap();
+            assert_eq!(member.commands().len(), started, "cancelled: {cancels}");
         }
     }
 }
