@@ -152,6 +152,7 @@
 //! | configure a node | [`config`], [`limits`], [`options`] |
 //! | write a driver | [`node`], [`event`], [`command`], [`ids`], [`time`] |
 //! | replicate your own state machine | [`machine`], [`GroupKind::Plain`] |
+//! | copy a stream to a replica, without a node | [`catchup`] |
 //! | keep groups in memory, or test power cuts | [`memory`] |
 //! | monitor groups and consumers | [`status`], [`consumer`], [`command::Report`] |
 //! | parse API requests, validate stream configurations | [`api`] |
@@ -171,6 +172,7 @@ pub mod api;
 pub mod canary;
 #[cfg(not(feature = "canaries"))]
 mod canary;
+pub mod catchup;
 #[doc(hidden)]
 pub mod cluster;
 pub mod command;

@@ -44,6 +44,7 @@ const LAYERS: &[&str] = &[
     "raft",
     "consumer",
     "stream",
+    "catchup",
     "cluster",
     // The node, its two halves, and what is built on it.
     "groups",

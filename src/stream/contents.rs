@@ -9,6 +9,7 @@ use super::dedupe::Dedupe;
 use super::index::{StreamIndex, message_size, stored_size};
 use super::publish::header::Fields;
 use super::removal::Removal;
+use super::repair::incomplete::Target;
 use super::retention::limits::RetentionLimits;
 use super::retention::markers;
 use super::retention::ttl::Lifetimes;
@@ -38,7 +39,7 @@ pub(super) struct Applied {
 
 /// A stream's message index and counters.
 #[derive(Debug)]
-pub(super) struct Contents {
+pub(crate) struct Contents {
     pub(super) group: GroupId,
     /// The subject for the stream's catchup requests.
     pub(super) sync: Subject,
@@ -69,14 +70,16 @@ pub(super) struct Contents {
     pub(super) staged: Option<StagedBatch>,
     /// Whether a snapshot's messages are missing. The store persists this.
     pub(super) snapshot_incomplete: bool,
+    /// A snapshot that arrived before the store was read.
+    pub(crate) awaited: Option<Box<Target>>,
     /// Set in add-only mode: the index until which nothing is removed, and the stream's state
     /// there.
-    pub(super) until: Option<CatchupState>,
+    pub(crate) until: Option<CatchupState>,
     /// The store change that made the replica exact again, until it is synced. If a crash loses
     /// that change, the replica restarts in add-only mode.
     pub(super) settling: Option<StoreId>,
     pub(super) removal: Removal,
-    pub(super) store: StoreQueue,
+    pub(crate) store: StoreQueue,
     /// Whether the store has corrupt messages, and no rescan has begun for them.
     pub(super) rescan_requested: bool,
     /// Whether this leader refuses publishes, because too many followers' disks are full.
@@ -86,7 +89,7 @@ pub(super) struct Contents {
 }
 
 impl Contents {
-    pub(super) fn new(
+    pub(crate) fn new(
         group: GroupId,
         sync: Subject,
         key: u64,
@@ -112,6 +115,7 @@ impl Contents {
             erased_at: Index::ZERO,
             staged: None,
             snapshot_incomplete: false,
+            awaited: None,
             until: None,
             settling: None,
             removal: Removal::default(),

@@ -21,8 +21,9 @@
 //! * Stream features: `origins`, `reconfigure`, `republish`, `retention`, `schedule` and `transform`.
 //! * Leader only: `publish` validates and proposes messages, and `peer_completeness` tracks which
 //!   peers have every message.
-//! * Recovery: `restore` rebuilds the index from the store, `catchup` fetches a snapshot's
-//!   messages, `repair` fetches lost or wrong ones, `scrub` finds replicas that differ, and `space`
+//! * Recovery: `catchup` fetches a snapshot's messages, `repair` rebuilds the index from the store
+//!   and fetches lost or wrong messages, and `scrub` finds replicas that differ. These borrow a
+//!   `turn` and return outcomes, on which `recovery`, `serving` and `sole_replica` act. `space`
 //!   applies the storage limit to fetched messages.
 //! * Helpers: `duration`, `fetch`, `read`, `state` and `invariants`.
 
@@ -32,7 +33,7 @@ pub mod index;
 
 mod apply;
 mod changes;
-mod contents;
+pub(crate) mod contents;
 pub(crate) mod duration;
 mod fetch;
 mod from_backup;
@@ -45,19 +46,22 @@ mod publish;
 mod purges;
 mod read;
 mod reconfigure;
+mod recovery;
 mod removal;
-mod repair;
+pub(crate) mod repair;
 mod republish;
-mod restore;
 mod resume;
 mod retention;
 mod schedule;
 mod scrub;
+mod serving;
+mod sole_replica;
 mod space;
 mod staging;
 mod state;
 mod store;
 mod transform;
+pub(crate) mod turn;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeSet, VecDeque};
@@ -73,28 +77,29 @@ use crate::context::Context;
 use crate::event::{Damage, LostMessages, StoredMessage};
 use crate::ids::{GroupId, GroupName, Index, LoadId, PeerId, Sequence, StoreId, Term};
 use crate::raft::Position;
-use crate::subject::{Subject, Token};
+use crate::subject::Subject;
 use crate::subject_transform::Transform;
 use crate::time::{Time, WallClock};
 use crate::wake::Wake;
-use crate::wire::{DiscardPolicy, PublishAckTemplate, StreamConfig, SyncRequest};
+use crate::wire::{DiscardPolicy, PublishAckTemplate, StreamConfig};
 
 use catchup::cancel::Stopped;
 use catchup::follower::{CatchupProgress, Follower};
-use catchup::leader::{Reach, Server, Verdict};
+use catchup::leader::Server;
 use catchup::peers::CatchupPeers;
 use contents::{Applied, Contents};
 use peer_completeness::PeerCompleteness;
 use publish::inflight::Leadership;
 use read::Reads;
-use restore::Restore;
-use scrub::ScrubState;
+use repair::restore::Restore;
+use scrub::Scrubber;
+use turn::{Peers, Turn};
 
 pub(crate) use self::retention::expiry::Age;
 pub use crate::internal::open_batches::OpenBatches;
 pub(crate) use fetch::{Fetched, Reader};
 pub(crate) use from_backup::RESTORE_MARK;
-pub(crate) use origins::{Progress, source_field, source_key};
+pub(crate) use origins::{Origins, Progress, source_field, source_key};
 pub use publish::Proposal;
 pub(crate) use publish::copy::NotCopied;
 pub(crate) use publish::header::Trace;
@@ -102,7 +107,7 @@ pub(crate) use publish::header::Trace;
 pub use publish::header::field as header_field;
 pub(crate) use publish::{without_api_level, without_source};
 pub(crate) use reconfigure::check_described;
-pub(crate) use repair::sole_replica::Donor;
+pub(crate) use repair::fetch::Donor;
 pub use scrub::{Compared, Difference};
 pub use state::{Snapshot, decode_snapshot};
 
@@ -110,9 +115,7 @@ pub use state::{Snapshot, decode_snapshot};
 #[derive(Debug)]
 pub struct Stream {
     group: GroupId,
-    me: PeerId,
-    /// The subject for this stream's catchup requests.
-    sync: Subject,
+    peers: Peers,
     /// The desired configuration, against which new messages are validated.
     config: StreamConfig,
     /// Whether the configuration is replicated through the log, which then determines the effect of
@@ -131,13 +134,8 @@ pub struct Stream {
     contents: Contents,
     phase: Phase,
     suspension: resume::Suspension,
-    leader: Option<PeerId>,
     /// The nanoseconds by which this server's wall clock is ahead of the last leader's.
     pub(crate) clock_lead: i64,
-    /// The group's other members, including former members that the log still names.
-    others: Arc<[PeerId]>,
-    /// The group's other current members.
-    members: Arc<[PeerId]>,
     /// Whether no other replica can supply what this one cannot read; `None` outside a node.
     pub(crate) sole: Option<bool>,
     /// The end of the log when this replica last gave up a corrupt record.
@@ -154,12 +152,12 @@ pub struct Stream {
     pub(crate) purges: purges::Purges,
     reads: Reads,
     server: Server,
-    scrub: ScrubState,
+    scrubber: Scrubber,
+    /// The result of the last scrub.
+    compared: Option<Compared>,
     /// Which peers have every message, as far as this leader knows.
     completeness: PeerCompleteness,
     snapshot: Option<PendingSnapshot>,
-    /// A snapshot that arrived before the store was read.
-    snapshot_waiting: Option<Box<(Applied, Snapshot)>>,
     /// The result of the last catchup.
     last_catchup: Option<CatchupProgress>,
     /// Proposals that the stream itself originates.
@@ -325,13 +323,11 @@ impl Stream {
         complete(&mut config);
         let key = context.random.bits();
         let ids = context.limits.dedupe_ids;
-        let sync = sync_subject(name);
-        let mut contents = Contents::new(group, sync.clone(), key, &config, ids);
+        let mut contents = Contents::new(group, sync_subject(name), key, &config, ids);
         contents.index.count_work(context.pace.work.meter.clone());
         Self {
             group,
-            me,
-            sync,
+            peers: Peers::new(me, &[]),
             domain: String::new(),
             acks: PublishAckTemplate::new(&config.name, None),
             contents,
@@ -343,10 +339,7 @@ impl Stream {
             wall: context.pace.wall,
             phase: Phase::Opening,
             suspension: resume::Suspension::default(),
-            leader: None,
             clock_lead: 0,
-            others: Arc::from([]),
-            members: Arc::from([]),
             sole: None,
             gaps_through: Index::ZERO,
             is_suspended: false,
@@ -358,10 +351,10 @@ impl Stream {
             purges: purges::Purges::default(),
             reads: Reads::default(),
             server: Server::new(group),
-            scrub: ScrubState::default(),
+            scrubber: Scrubber::default(),
+            compared: None,
             completeness: PeerCompleteness::default(),
             snapshot: None,
-            snapshot_waiting: None,
             last_catchup: None,
             proposals: VecDeque::new(),
             unconfirmed: VecDeque::new(),
@@ -372,8 +365,7 @@ impl Stream {
     /// Overrides the group's [`sync_subject`] for catchup requests. Call it before
     /// [`open`](Self::open).
     pub fn set_sync(&mut self, sync: Subject) {
-        self.contents.sync.clone_from(&sync);
-        self.sync = sync;
+        self.contents.sync = sync;
     }
 
     /// Sets the JetStream domain named in publish acks and stream info. Empty means no domain.
@@ -389,7 +381,8 @@ impl Stream {
         self.server.stop(context);
         match &mut self.phase {
             Phase::CatchingUp(follower) => {
-                follower.abort(context, &mut self.contents, "the replica is closed");
+                let turn = &mut Turn { context, contents: &mut self.contents, peers: &self.peers };
+                follower.abort(turn, "the replica is closed");
             }
             Phase::Stopped(stopped) => stopped.stop_listening(context),
             Phase::Opening | Phase::Restoring(_) | Phase::Current => {}
@@ -453,48 +446,36 @@ impl Stream {
         self.server.peers()
     }
 
-    /// Records the group's leader, or `None` if it is unknown.
-    pub fn set_leader(&mut self, context: &mut Context<'_>, leader: Option<PeerId>) {
-        if self.leader != leader {
-            self.leader = leader;
-            self.catchup_leader_changed(context);
-            // A leader that is reading its store cannot apply its term's first record.
-            if leader == Some(self.me) && matches!(self.phase, Phase::Restoring(_)) {
-                self.notices.push_back(Notice::StepDown("the stream is reading its store".into()));
-            }
-        }
-    }
-
     /// Sets the peers that a catchup may use while there is no leader: the other members, including
     /// former members that the log still names.
     pub fn set_others(&mut self, others: &Arc<[PeerId]>) {
-        if !Arc::ptr_eq(&self.others, others) {
-            self.others = others.clone();
+        if !Arc::ptr_eq(&self.peers.others, others) {
+            self.peers.others = others.clone();
         }
     }
 
     /// Sets the other current members, with which a scrub compares this replica.
     pub fn set_members(&mut self, context: &mut Context<'_>, members: &Arc<[PeerId]>) {
-        if Arc::ptr_eq(&self.members, members) {
+        if Arc::ptr_eq(&self.peers.members, members) {
             return;
         }
-        let changed = self.members != *members;
-        self.members = members.clone();
+        let changed = self.peers.members != *members;
+        self.peers.members = members.clone();
         if changed {
-            self.restart_scrub(context);
+            self.scrubber.restart(context);
         }
     }
 
     /// The result of the last scrub, or `None` before the first.
     pub const fn compared(&self) -> Option<&Compared> {
-        self.scrub.last.as_ref()
+        self.compared.as_ref()
     }
 
     /// Records whether a server can read binary snapshots.
     pub fn announced(&mut self, context: &Context<'_>, peer: PeerId, binary: bool) {
         if binary {
             self.legacy.remove(&peer);
-        } else if self.legacy.len() < context.limits.members || self.others.contains(&peer) {
+        } else if self.legacy.len() < context.limits.members || self.peers.others.contains(&peer) {
             self.legacy.insert(peer);
         }
     }
@@ -513,7 +494,7 @@ impl Stream {
         let after = self.contents.applied.index;
         self.leadership = Some(Box::new(Leadership::new(self.key, after, last, id)));
         self.begin_configured();
-        self.begin_scrub(context);
+        self.scrubber.begin(context);
     }
 
     /// Ends the leadership. Clients with proposals in flight get an error, so that they retry with
@@ -523,10 +504,12 @@ impl Stream {
             leadership.lost(&self.acks, self.config.no_ack, context.out);
             self.proposals.clear();
             self.completeness.forget(context.out);
-            inject_bug!(context.limits, IdsOutliveLeadership, { return self.stop_scrub(context) });
+            inject_bug!(context.limits, IdsOutliveLeadership, {
+                return self.scrubber.stop(context);
+            });
             self.contents.dedupe.drop_in_flight();
         }
-        self.stop_scrub(context);
+        self.scrubber.stop(context);
     }
 
     /// Begins a snapshot of the applied state. [`Notice::Snapshot`] follows once the store is
@@ -586,7 +569,7 @@ impl Stream {
         self.contents.store.synced(through);
         self.contents.settled();
         self.snapshot_synced();
-        self.catchup_went_on(context);
+        self.with_follower(context, Follower::advance);
     }
 
     /// Handles the result of a read from the store.
@@ -604,11 +587,13 @@ impl Stream {
             self.server.handle_read(context, load, messages, next);
             return self.end_served(context);
         }
-        self.restored(context, load, messages, next);
+        self.with_restore(context, |restore, turn| restore.handle_read(turn, load, messages, next));
         self.counter_read(context, load, messages);
         self.schedule_read(context, load, messages);
         self.client_read(context, load, messages, next);
-        self.scrub_read(context, load, messages, next);
+        self.with_scrubber(context, |it, turn, exact| {
+            it.handle_read(turn, exact, load, messages, next)
+        });
         self.completeness.own.handle_read(context, &mut self.contents, load, next);
     }
 
@@ -623,7 +608,13 @@ impl Stream {
             return;
         }
         if matches!(&self.phase, Phase::Restoring(restore) if restore.reads(load)) {
-            return self.begin_repair(context, lost);
+            let is_sole = self.is_sole(context);
+            self.notices.extend((!is_sole).then(|| Notice::StoreDamaged(lost.damage.clone())));
+            self.with_restore(context, |restore, turn| restore.handle_lost(turn, lost));
+            if is_sole && self.sole.is_none() {
+                self.do_without_peers(context, &[]);
+            }
+            return;
         }
         let why = format!(
             "messages {} to {} are lost on this replica: {}",
@@ -645,81 +636,8 @@ impl Stream {
         self.counter_read_failed(load);
         self.schedule_read_failed(context, load);
         self.client_read_failed(context, load, why);
-        self.scrub_read_failed(context, load);
+        self.scrubber.handle_read_failed(context, load);
         self.completeness.own.handle_read_failed(context, load);
-    }
-
-    /// Handles a peer's catchup request. `log` is the last index of this node's log.
-    pub fn handle_sync_request(
-        &mut self,
-        context: &mut Context<'_>,
-        from: Option<PeerId>,
-        reply: Option<Subject>,
-        payload: &Bytes,
-        log: Index,
-    ) {
-        let Some(inbox) = reply else { return };
-        let mut request = match SyncRequest::decode(payload, context.limits) {
-            Ok(request) => request,
-            Err(error) => {
-                let why = format!("{}: {error}", self.sync);
-                let report = crate::command::Report::Refused { from, why };
-                return context.out.report(self.group, report);
-            }
-        };
-        // A request from nats-server names no recipient, because only the leader subscribes there.
-        let meant = match request.of {
-            Some(of) => of == self.me,
-            None => from.is_some() || self.leadership.is_some(),
-        };
-        // Otherwise the requester retries, or asks another member.
-        if meant && (self.is_current() || self.serves_while_repairing(&request)) {
-            if request.term > Term::ZERO && request.min_applied > self.contents.applied.index {
-                let position = Position { index: request.min_applied, term: request.term };
-                self.notices.push_back(Notice::Committed(position));
-            }
-            if let (true, Some(peer)) = (request.state, request.peer) {
-                self.completeness.note_jetwake_peer(peer, context.limits);
-            }
-            // Without a leader, the rest of a record may never come. A repair that takes messages
-            // from any replica needs no state.
-            let is_stuck_in_record = self.is_current()
-                && !self.is_between_records()
-                && !self.is_applying()
-                && self.leader.is_none();
-            if is_stuck_in_record && request.min_applied == Index::ZERO {
-                request.state = false;
-            }
-            // The leader requests message 1 to learn whether this replica is complete (`ask_for_all`).
-            // The response waits until add-only mode has ended.
-            if let Some(until) = &self.contents.until
-                && request.peer.is_some_and(|peer| Some(peer) == self.leader)
-                && request.last == Sequence::new(1)
-            {
-                request.min_applied = request.min_applied.max(until.applied);
-            }
-            let reach = Reach { log, ..self.reach() };
-            let verdict = self.server.start(context, from, &request, inbox, reach);
-            self.judge(verdict);
-            self.end_served(context);
-        }
-    }
-
-    /// Whether this replica is serving a catchup to the peer.
-    pub fn serves(&self, peer: PeerId) -> bool {
-        self.server.serves(peer)
-    }
-
-    /// Handles a peer's ack or abort of a catchup that this replica serves.
-    pub fn handle_catchup_ack(
-        &mut self,
-        context: &mut Context<'_>,
-        token: Token,
-        bytes: u64,
-        payload: &Bytes,
-    ) {
-        self.server.handle_ack(context, token, bytes, payload);
-        self.end_served(context);
     }
 
     /// Frees the queues that only a busy stream needs.
@@ -731,20 +649,12 @@ impl Stream {
         }
     }
 
-    /// Resumes a catchup that was waiting for the node's budget.
-    pub fn budget_available(&mut self, context: &mut Context<'_>, token: Token) {
-        self.server.budget_available(context, token);
-        self.end_served(context);
-    }
-
     /// The next deadline and its cause: a catchup on either side, a message's expiry, a batch
     /// timeout, a schedule or a scrub.
     pub fn deadline(&self) -> Option<(Time, Wake)> {
         let follower = match &self.phase {
             Phase::CatchingUp(follower) => follower.deadline(&self.contents),
-            Phase::Restoring(restore) => {
-                restore.repair.as_ref().map(repair::fetch::Repair::deadline)
-            }
+            Phase::Restoring(restore) => restore.deadline(),
             Phase::Stopped(stopped) => stopped.deadline(),
             Phase::Opening | Phase::Current => None,
         };
@@ -753,7 +663,8 @@ impl Stream {
         let batch = self.batch_deadline().map(|time| (time, Wake::Batch));
         let schedule = self.schedule_deadline().map(|time| (time, Wake::Schedule));
         let catchup = catchup.map(|time| (time, Wake::Catchup));
-        let comparison = self.scrub_deadline().map(|time| (time, Wake::Comparison));
+        let comparison = self.scrubber.deadline(&self.contents, &self.peers);
+        let comparison = comparison.map(|time| (time, Wake::Comparison));
         let others = expiry.into_iter().chain(batch).chain(schedule).chain(comparison);
         let step = self.suspension.until.into_iter().chain(self.suspension.search);
         let step = step.chain(self.contents.index.paging_deadline()).map(|time| (time, Wake::Work));
@@ -764,35 +675,14 @@ impl Stream {
     pub fn handle_deadline(&mut self, context: &mut Context<'_>) {
         self.take_step(context);
         self.server.handle_deadline(context);
-        self.catchup_deadline(context);
-        self.repair_deadline(context);
+        if let Phase::Stopped(stopped) = &mut self.phase {
+            stopped.handle_deadline(context);
+        }
+        self.with_follower(context, Follower::handle_deadline);
+        self.with_restore(context, Restore::handle_deadline);
         self.remove_ended(context);
         self.expire_batches(context);
         self.send_scheduled(context);
-        self.advance_scrub(context);
-    }
-
-    /// Resumes the catchups and the scrub request that waited for this replica to apply more.
-    fn serve_waiting(&mut self, context: &mut Context<'_>) {
-        let verdict = self.server.applied(context, self.reach());
-        self.judge(verdict);
-        self.end_served(context);
-        self.serve_digest_request(context);
-    }
-
-    fn reach(&self) -> Reach {
-        let applied = self.contents.applied.index;
-        let last = match &self.phase {
-            Phase::Restoring(restore) => restore.mark().last,
-            _ => self.last_stored(),
-        };
-        Reach { log: applied, applied, last }
-    }
-
-    fn judge(&mut self, verdict: Verdict) {
-        if verdict == Verdict::Behind && self.leadership.is_some() {
-            let why = "a follower knows of messages that this node is missing";
-            self.notices.push_back(Notice::StepDown(why.into()));
-        }
+        self.with_scrubber(context, Scrubber::advance);
     }
 }

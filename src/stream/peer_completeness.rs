@@ -8,18 +8,17 @@
 //! Upstream: removes replicas once the other members' logs are current (pull request 8460).
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::sync::Arc;
 
 use bytes::Bytes;
 
 use super::Stream;
 use super::repair::store_check::StoreCheck;
-use crate::command::{Command, Destination};
+use super::turn::Turn;
 use crate::context::Context;
 use crate::ids::{GroupName, Index, PeerId, Sequence};
 use crate::limits::Limits;
 use crate::outbox::Outbox;
-use crate::subject::{self, Subject};
+use crate::subject::Subject;
 use crate::time::{Duration, Time};
 use crate::wire::{CatchupState, SyncRequest};
 
@@ -61,6 +60,32 @@ impl PeerCompleteness {
         self.queries.values().for_each(|query| out.unsubscribe(&query.inbox));
         *self = Self::default();
     }
+
+    /// Handles a message on one of the stream's inboxes, if it responds to a query.
+    pub(super) fn handle_response(
+        &mut self,
+        context: &mut Context<'_>,
+        from: Option<PeerId>,
+        at: &Subject,
+        payload: &Bytes,
+    ) {
+        let mut queries = self.queries.iter();
+        let found = queries.find(|(_, query)| query.inbox == *at);
+        let Some((peer, through)) = found.map(|(peer, query)| (*peer, query.through)) else {
+            return;
+        };
+        // The requested message arrives before the state.
+        if from.is_some_and(|from| from != peer) || !CatchupState::is_one(payload) {
+            return;
+        }
+        if CatchupState::decode(payload, context.limits).is_ok() {
+            // A response proves that the peer applied `through`. The index in it may be one that
+            // the peer has yet to reach.
+            self.complete_through.insert(peer, through);
+            self.queries.remove(&peer);
+            context.out.unsubscribe(at);
+        }
+    }
 }
 
 impl Stream {
@@ -68,7 +93,7 @@ impl Stream {
     /// the index of the last snapshot that this leader sent it. An earlier leader may have sent
     /// others, however far back this node's log goes.
     pub fn has_all(&self, peer: PeerId, snapshot: Index) -> bool {
-        if peer == self.me {
+        if peer == self.peers.me {
             return self.is_current() && !self.contents.only_adds();
         }
         let complete_through = self.completeness.complete_through.get(&peer).copied();
@@ -79,7 +104,8 @@ impl Stream {
     /// Whether a peer may be a nats-server, which cannot prove that it has every message. Only a
     /// stream that nats-servers assigned can have such members.
     pub(crate) fn may_be_nats_server(&self, peer: PeerId, group: &GroupName) -> bool {
-        let assigned_by_nats = !self.configured_by_log && self.sync != super::sync_subject(group);
+        let assigned_by_nats =
+            !self.configured_by_log && self.contents.sync != super::sync_subject(group);
         assigned_by_nats && !self.completeness.jetwake_peers.contains(&peer)
     }
 
@@ -125,54 +151,14 @@ impl Stream {
                 None => shortest,
             };
             // A request must name a message. Any will do, even a deleted one.
-            let request = SyncRequest {
-                peer: Some(self.me),
-                first: Sequence::new(1),
-                last: Sequence::new(1),
-                delete_ranges: true,
-                min_applied: *through,
-                state: true,
-                of: Some(*peer),
-                ..SyncRequest::default()
-            };
-            let inbox = subject::sync_reply_subject(context.random);
-            context.out.subscribe(self.group, inbox.clone());
-            context.out.push(Command::Send {
-                to: Destination::Peers(Arc::from([*peer])),
-                subject: self.sync.clone(),
-                reply: Some(inbox.clone()),
-                payload: request.to_bytes(),
-            });
+            let (first, min_applied) = (Sequence::new(1), *through);
+            let request = SyncRequest { first, last: first, min_applied, ..SyncRequest::default() };
+            let turn = &mut Turn { context, contents: &mut self.contents, peers: &self.peers };
+            let inbox = turn.request_sync(*peer, request);
             let query = Query { inbox, at: context.now, timeout, through: *through };
             if let Some(before) = self.completeness.queries.insert(*peer, query) {
                 context.out.unsubscribe(&before.inbox);
             }
-        }
-    }
-
-    /// Handles a message on one of the stream's inboxes, if it responds to a query.
-    pub(super) fn handle_completeness_response(
-        &mut self,
-        context: &mut Context<'_>,
-        from: Option<PeerId>,
-        at: &Subject,
-        payload: &Bytes,
-    ) {
-        let mut queries = self.completeness.queries.iter();
-        let found = queries.find(|(_, query)| query.inbox == *at);
-        let Some((peer, through)) = found.map(|(peer, query)| (*peer, query.through)) else {
-            return;
-        };
-        // The requested message arrives before the state.
-        if from.is_some_and(|from| from != peer) || !CatchupState::is_one(payload) {
-            return;
-        }
-        if CatchupState::decode(payload, context.limits).is_ok() {
-            // A response proves that the peer applied `through`. The index in it may be one that
-            // the peer has yet to reach.
-            self.completeness.complete_through.insert(peer, through);
-            self.completeness.queries.remove(&peer);
-            context.out.unsubscribe(at);
         }
     }
 }

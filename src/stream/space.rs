@@ -79,7 +79,7 @@ impl Stream {
     /// The total bytes of the stream's messages.
     pub fn stored_bytes(&self) -> u64 {
         let held = match &self.phase {
-            Phase::Restoring(restore) => restore.held,
+            Phase::Restoring(restore) => restore.held(),
             _ => None,
         };
         self.contents.index.bytes().max(held.unwrap_or(0))
@@ -88,14 +88,14 @@ impl Stream {
     /// Whether the stream is reading its store for the first time, so that `stored_bytes` is still
     /// too low. A repair does not count: it can wait for other members indefinitely.
     pub(crate) const fn is_uncounted(&self) -> bool {
-        matches!(&self.phase, Phase::Restoring(restore) if restore.held.is_none() && restore.repair.is_none())
+        matches!(&self.phase, Phase::Restoring(restore) if restore.held().is_none() && !restore.is_repairing())
     }
 
     /// The reason why a catchup or a repair is paused, if it waits for space.
     pub(crate) fn no_space(&self) -> Option<NoSpace> {
         match &self.phase {
-            Phase::CatchingUp(follower) => follower.no_space,
-            Phase::Restoring(restore) => restore.repair.as_ref()?.no_space,
+            Phase::CatchingUp(follower) => follower.no_space(),
+            Phase::Restoring(restore) => restore.no_space(),
             Phase::Opening | Phase::Current | Phase::Stopped(_) => None,
         }
     }

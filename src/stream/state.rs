@@ -152,7 +152,7 @@ impl Stream {
     /// Whether every other member reads binary snapshots, which is assumed unless it announced
     /// otherwise. Upstream: `supportsBinarySnapshot`.
     pub fn supports_binary_snapshot(&self) -> bool {
-        self.others.iter().all(|peer| !self.legacy.contains(peer))
+        self.peers.others.iter().all(|peer| !self.legacy.contains(peer))
     }
 
     /// Encodes a snapshot that every member can read: the configuration from the log, if any, then

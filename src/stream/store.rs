@@ -10,7 +10,7 @@ use crate::outbox::Outbox;
 
 /// The pending changes of one store.
 #[derive(Debug)]
-pub(super) struct StoreQueue {
+pub(crate) struct StoreQueue {
     group: GroupId,
     /// Changes that the store has not written yet, with their sizes in bytes.
     waiting: VecDeque<(StoreId, u64)>,
@@ -82,7 +82,7 @@ impl StoreQueue {
     }
 
     /// Records that the store has written every change up to this one.
-    pub(super) fn stored(&mut self, through: StoreId) {
+    pub(crate) fn stored(&mut self, through: StoreId) {
         while let Some((_, bytes)) = self.waiting.pop_front_if(|(id, _)| *id <= through) {
             self.bytes -= bytes;
         }
@@ -100,7 +100,7 @@ impl StoreQueue {
 
     /// Requests an fsync of all changes so far, unless one is already requested or complete.
     /// Returns the change to pass to [`is_synced`](Self::is_synced).
-    pub(super) fn sync(&mut self, out: &mut Outbox) -> StoreId {
+    pub(crate) fn sync(&mut self, out: &mut Outbox) -> StoreId {
         if !self.is_synced(self.last) && self.syncing.is_none_or(|requested| requested < self.last)
         {
             out.sync_store(self.group, self.last);
@@ -110,12 +110,12 @@ impl StoreQueue {
     }
 
     /// Whether a sync is in progress.
-    pub(super) const fn syncing(&self) -> bool {
+    pub(crate) const fn syncing(&self) -> bool {
         self.syncing.is_some()
     }
 
     /// Records that every change up to this one is on disk.
-    pub(super) fn synced(&mut self, through: StoreId) {
+    pub(crate) fn synced(&mut self, through: StoreId) {
         self.stored(through);
         self.synced = self.synced.max(Some(through));
         if self.syncing.is_some_and(|requested| requested <= through) {

@@ -13,16 +13,14 @@ use bytes::Bytes;
 use super::follower::Ack;
 use crate::command::{Command, Destination};
 use crate::context::Context;
-use crate::event::Failure;
 use crate::ids::PeerId;
-use crate::stream::{Phase, Stream};
 use crate::subject::Subject;
 use crate::time::Time;
 use crate::wire::CatchupNote;
 
 /// The state of a stopped stream.
 #[derive(Debug)]
-pub(in crate::stream) struct Stopped {
+pub(crate) struct Stopped {
     why: String,
     pending_cancel: Option<PendingCancel>,
 }
@@ -46,26 +44,30 @@ impl Ack {
 }
 
 impl Stopped {
-    pub(in crate::stream) const fn new(why: String) -> Self {
+    pub(crate) const fn new(why: String) -> Self {
         Self { why, pending_cancel: None }
     }
 
-    pub(in crate::stream) const fn why(&self) -> &str {
+    pub(super) const fn cancelling(why: String, pending_cancel: Option<PendingCancel>) -> Self {
+        Self { why, pending_cancel }
+    }
+
+    pub(crate) const fn why(&self) -> &str {
         self.why.as_str()
     }
 
-    pub(in crate::stream) fn deadline(&self) -> Option<Time> {
+    pub(crate) fn deadline(&self) -> Option<Time> {
         self.pending_cancel.as_ref().map(|pending_cancel| pending_cancel.until)
     }
 
-    pub(in crate::stream) fn handle_deadline(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn handle_deadline(&mut self, context: &mut Context<'_>) {
         if self.deadline().is_some_and(|until| context.now >= until) {
             self.stop_listening(context);
         }
     }
 
     /// Handles a further catchup message, and sends the cancellation if it has a reply subject.
-    pub(in crate::stream) fn handle_message(
+    pub(crate) fn handle_message(
         &mut self,
         context: &mut Context<'_>,
         from: Option<PeerId>,
@@ -88,24 +90,9 @@ impl Stopped {
         }
     }
 
-    pub(in crate::stream) fn stop_listening(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn stop_listening(&mut self, context: &mut Context<'_>) {
         if let Some(pending_cancel) = self.pending_cancel.take() {
             context.out.unsubscribe(&pending_cancel.inbox);
         }
-    }
-}
-
-impl Stream {
-    /// Handles a failed write to the group's log or store. Cancels any catchup in progress, since
-    /// its messages can no longer be stored, and notifies its server. The member halts.
-    pub fn handle_failure(&mut self, context: &mut Context<'_>, failure: &Failure) {
-        let Phase::CatchingUp(follower) = &mut self.phase else { return };
-        let mut progress = follower.progress(&self.contents, context.now);
-        let why = alloc::format!("{failure}");
-        let pending_cancel = follower.cancel(context, &why);
-        progress.phase.clone_from(&why);
-        self.last_catchup = Some(progress);
-        self.report(context, alloc::format!("cancelled: {why}"));
-        self.phase = Phase::Stopped(Stopped { why, pending_cancel });
     }
 }

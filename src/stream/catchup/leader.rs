@@ -121,6 +121,19 @@ impl Server {
         self.serving.values().any(|serving| serving.peer == Some(peer))
     }
 
+    /// Decodes a request that arrived on `subject`, or reports why it cannot.
+    pub(crate) fn decode(
+        &self,
+        context: &mut Context<'_>,
+        from: Option<PeerId>,
+        subject: &Subject,
+        payload: &Bytes,
+    ) -> Option<SyncRequest> {
+        let refused = |error| Report::Refused { from, why: format!("{subject}: {error}") };
+        let request = SyncRequest::decode(payload, context.limits);
+        request.map_err(|error| context.out.report(self.group, refused(error))).ok()
+    }
+
     /// Starts to serve a request, sending to `inbox`.
     pub fn start(
         &mut self,
@@ -445,6 +458,7 @@ impl Serving {
             if self.next < message.sequence {
                 return Ok(false);
             }
+            assert_eq!(message.sequence, self.next, "each sequence is sent once, in order");
             encode(message, sending, &mut self.served)?;
             self.next = message.sequence.next();
             let payload = sending.buffer.split().freeze();

@@ -1,6 +1,6 @@
 //! Stream catchup: a follower whose log was replaced by a snapshot fetches its missing messages.
 
-pub(super) mod cancel;
-pub(super) mod follower;
+pub(crate) mod cancel;
+pub(crate) mod follower;
 pub mod leader;
 pub mod peers;

@@ -501,7 +501,7 @@ impl Stream {
         let bytes = index.bytes() + leadership.bytes() + staged.bytes + flight.bytes;
         // As in nats-server, only a single replica counts the room that a subject's oldest message
         // makes. With other messages of the subject in flight, that one may already be evicted.
-        let single = self.members.is_empty()
+        let single = self.peers.members.is_empty()
             && staged.messages == 0
             && leadership.messages_of(flight.subject) == 0;
         let evicted = retention.evicted_by(index, subject).filter(|_| single);

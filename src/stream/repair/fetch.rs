@@ -18,22 +18,21 @@
 
 use alloc::format;
 use alloc::string::{String, ToString};
-use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::mem::take;
 
 use bytes::{Bytes, BytesMut};
 use thiserror::Error;
 
 use super::rescan::SuspectRanges;
-use super::sole_replica::{Donor, not_served};
-use crate::command::{Command, Destination, Place, RepairRange, StoreChange};
+use crate::command::{Place, RepairRange};
 use crate::context::Context;
-use crate::event::{LostMessages, StoreMark, StoredMessage};
+use crate::event::{LostMessages, StoreMark};
 use crate::ids::{Index, PeerId, Sequence, Term};
 use crate::stream::index::message_size;
 use crate::stream::space::NoSpace;
-use crate::stream::{Notice, Phase, Stream};
-use crate::subject::{self, Subject};
+use crate::stream::turn::{Peers, Turn};
+use crate::subject::Subject;
 use crate::time::Time;
 use crate::wire::{
     CatchupNote, CatchupState, DeleteRange, Op, RangeDigest, StorageType, StreamMessageView,
@@ -50,7 +49,7 @@ pub(in crate::stream) const QUEUED: &[u8] = b"queued";
 
 /// A range of lost messages, and the part received so far.
 #[derive(Debug)]
-pub(in crate::stream) struct Repair {
+pub(super) struct Repair {
     lost: LostMessages,
     /// The range to request. It excludes deleted sequences before the stream's first.
     range: (Sequence, Sequence),
@@ -76,17 +75,47 @@ pub(in crate::stream) struct Repair {
     /// Bytes that the messages in `block` count for.
     bytes: u64,
     /// Set while the repair is paused at the storage limit.
-    pub(in crate::stream) no_space: Option<NoSpace>,
+    no_space: Option<NoSpace>,
     /// The newest state that a server sent at the end of a piece.
     until: Option<CatchupState>,
 }
 
 /// The member that supplied a range, and the request that it took. The next range starts with both.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::stream) struct Supplier {
+pub(super) struct Supplier {
     peer: PeerId,
     piece: u64,
     is_behind: bool,
+}
+
+/// A replica that is about to be set aside, and has the messages up to `last`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Donor {
+    pub(crate) peer: PeerId,
+    pub(crate) last: Sequence,
+    /// The last record that it can apply once it learns of the commit.
+    pub(crate) log: Index,
+}
+
+/// The result of an attempt to go on without the other members.
+#[derive(Debug)]
+pub(in crate::stream) enum Salvage {
+    /// Nothing has changed.
+    Waiting,
+    /// Another donor was asked, or the stored messages are kept.
+    Continued,
+    /// No donor has these messages.
+    Lost(LostMessages),
+}
+
+/// A range that has arrived.
+pub(super) struct Repaired {
+    pub(super) range: RepairRange,
+    /// Bytes that its messages count for, and those that they replace.
+    pub(super) bytes: u64,
+    pub(super) replaced: u64,
+    /// The newest state that a server sent with it.
+    pub(super) until: Option<CatchupState>,
 }
 
 #[derive(Debug)]
@@ -121,12 +150,22 @@ enum RepairError {
 }
 
 impl Repair {
-    fn new(lost: LostMessages, from: Sequence, mark: &StoreMark, now: Time) -> Self {
+    /// Creates the repair of the lost messages from `from` on.
+    pub(super) fn new(
+        turn: &Turn<'_, '_>,
+        lost: LostMessages,
+        from: Sequence,
+        mark: &StoreMark,
+        supplier: Option<Supplier>,
+    ) -> Self {
         let range = (lost.first.max(from), lost.last.min(mark.last));
         // If a record is partly applied here, the server must have applied all of it.
         let min_applied = mark.applied.plus(u64::from(mark.entries > 0));
+        // Messages that came from a catchup are newer than this replica's applied index.
+        let awaited = turn.contents.awaited.as_ref().filter(|_| turn.contents.snapshot_incomplete);
+        let min_applied = awaited.map_or(min_applied, |target| target.index.max(min_applied));
         Self {
-            piece: u64::MAX,
+            piece: supplier.map_or(u64::MAX, |it| it.piece),
             requested: range,
             digest: RangeDigest::default(),
             next: range.0,
@@ -137,7 +176,7 @@ impl Repair {
             min_applied,
             asks_any: false,
             donors: Vec::new(),
-            step: Step::Backoff { until: now },
+            step: Step::Backoff { until: turn.context.now },
             turns: 0,
             block: BytesMut::new(),
             places: Vec::new(),
@@ -146,14 +185,14 @@ impl Repair {
     }
 
     /// The timeout of the current step.
-    pub(in crate::stream) const fn deadline(&self) -> Time {
+    pub(super) const fn deadline(&self) -> Time {
         match self.step {
             Step::Receiving { until, .. } | Step::Backoff { until } => until,
         }
     }
 
     /// Describes the repair for a report.
-    pub(in crate::stream) fn describe(&self) -> String {
+    fn describe(&self) -> String {
         let LostMessages { first, last, .. } = self.lost;
         let doing = match &self.step {
             Step::Receiving { server, .. } => {
@@ -220,6 +259,7 @@ impl Repair {
             let (expected, last) = (self.next, self.requested.1);
             return Err(RepairError::Sequence { expected, last, found: first });
         }
+        assert!(first <= last, "a message or a delete range covers a sequence");
         self.next = last.next();
         Ok(())
     }
@@ -304,323 +344,182 @@ impl Repair {
             context.out.unsubscribe(inbox);
         }
     }
-}
 
-impl Phase {
-    fn repair(&mut self) -> Option<&mut Repair> {
-        match self {
-            Self::Restoring(restore) => restore.repair.as_mut(),
-            _ => None,
-        }
-    }
-}
-
-impl Stream {
-    /// Starts the repair of messages that a read of the restore found lost. Stops the stream if the
-    /// report is inconsistent or there is no other member.
-    pub(in crate::stream) fn begin_repair(
-        &mut self,
-        context: &mut Context<'_>,
-        lost: LostMessages,
-    ) {
-        let is_sole = self.is_sole(context);
-        let Phase::Restoring(restore) = &mut self.phase else { return };
-        self.notices.extend((!is_sole).then(|| Notice::StoreDamaged(lost.damage.clone())));
-        let (mark, from) = (restore.mark(), restore.first());
-        let taken_in = self.contents.index.at_or_after(lost.first).is_some();
-        if taken_in || lost.last < lost.first.max(from) || lost.first > mark.last {
-            let (first, last) = (lost.first, lost.last);
-            let why = format!(
-                "the store reported messages {first} to {last} as lost, which contradicts the read"
-            );
-            return self.stop(context, why);
-        }
-        if self.others.is_empty() && !context.pace.options.repair_logs {
-            let why = format!("{}; no other member has the messages", lost.damage);
-            return self.stop(context, why);
-        }
-        self.repair_range(context, lost);
-        if is_sole && self.sole.is_none() {
-            self.give_up_repair(context, &[]);
-        }
-    }
-
-    /// Asks each donor once for the range that is being repaired, however little it has applied, and
-    /// then goes on without that range. Returns whether it took one of these steps.
-    pub(super) fn give_up_repair(&mut self, context: &mut Context<'_>, donors: &[Donor]) -> bool {
-        let Phase::Restoring(restore) = &mut self.phase else { return false };
-        let Some(repair) = &mut restore.repair else { return false };
-        if !repair.donors.is_empty() && matches!(repair.step, Step::Receiving { .. }) {
-            return false;
-        }
-        let is_untried = |it: &&Donor| {
-            (it.last >= repair.range.0 || it.log >= repair.min_applied)
-                && !repair.donors.contains(&it.peer)
-        };
-        if let Some(donor) = donors.iter().find(is_untried) {
-            repair.donors.push(donor.peer);
-            repair.discard_received();
-            // A donor that has them only in its log must be told which record to apply.
-            repair.asks_any = donor.last >= repair.range.0;
-            if repair.asks_any && donor.last < repair.range.1 {
-                // The next read finds the rest.
-                (repair.range.1, repair.lost.last) = (donor.last, donor.last);
-            }
-            self.request_piece(context, donor.peer);
-            return true;
-        }
-        repair.stop_listening(context);
-        let lost = repair.lost.clone();
-        (restore.repair, restore.passed_over) = (None, true);
-        if restore.replaced_bytes(lost.first).is_some() {
-            // The stored messages were only suspect, and are the best that remain.
-            restore.suspect = SuspectRanges::default();
-            let first = restore.first();
-            self.restore_from(context, first);
-        } else {
-            self.notices.extend([not_served(&lost), Notice::Renewing]);
-            self.restore_on(context, Some(lost.last.next()));
-        }
-        true
-    }
-
-    /// Whether this replica serves a request although its own repair is waiting. Otherwise replicas
-    /// that are all damaged would wait for each other.
-    ///
-    /// A replica that is ahead of the requester must send its state, which it knows only if it has
-    /// read its store before, unless the requester takes messages from any replica.
-    pub(in crate::stream) fn serves_while_repairing(&self, request: &SyncRequest) -> bool {
-        let is_salvage = request.term == SALVAGE && request.min_applied == Index::ZERO;
-        if is_salvage && !matches!(self.phase, Phase::Stopped(_)) {
-            return self.holdings().is_some();
-        }
-        let Phase::Restoring(restore) = &self.phase else { return false };
-        let applied = restore.mark().applied;
-        let ahead = applied > request.min_applied && restore.state.is_some();
-        restore.repair.is_some()
-            && restore.can_serve()
-            && request.state
-            && (applied == request.min_applied || ahead || request.min_applied == Index::ZERO)
-    }
-
-    /// Requests replacements for a range of lost or suspect messages.
-    pub(in crate::stream) fn repair_range(
-        &mut self,
-        context: &mut Context<'_>,
-        lost: LostMessages,
-    ) {
-        let Phase::Restoring(restore) = &mut self.phase else { return };
-        let mut repair = Repair::new(lost, restore.first(), &restore.mark(), context.now);
-        repair.piece = restore.supplier.map_or(repair.piece, |it| it.piece);
-        if let Some((position, _)) =
-            self.snapshot_waiting.as_deref().filter(|_| self.contents.snapshot_incomplete)
-        {
-            // Some of them came from a catchup, and are newer than this replica's applied index.
-            repair.min_applied = repair.min_applied.max(position.index);
-        }
-        restore.repair = Some(repair);
-        self.request_lost(context);
-    }
-
-    fn request_lost(&mut self, context: &mut Context<'_>) {
-        let Phase::Restoring(restore) = &mut self.phase else { return };
-        let Some(repair) = &mut restore.repair else { return };
+    /// Starts an attempt with the next member.
+    pub(super) fn request(&mut self, turn: &mut Turn<'_, '_>, supplier: Option<Supplier>) {
+        let (context, Peers { me, leader, others, .. }) = (&*turn.context, turn.peers);
         // The local log may end before the leader's addition.
-        let stranger = self.leader.filter(|it| *it != self.me && !self.others.contains(it));
-        let others: Vec<_> = self.others.iter().copied().chain(stranger).collect();
-        let supplier = restore.supplier.filter(|_| repair.turns == 0);
-        let Some(server) = repair.server(self.leader.or(supplier.map(|it| it.peer)), &others)
-        else {
-            repair.step = Step::Backoff { until: context.now + context.timers.catchup_retry };
+        let stranger = leader.filter(|it| it != me && !others.contains(it));
+        let others: Vec<_> = others.iter().copied().chain(stranger).collect();
+        let supplier = supplier.filter(|_| self.turns == 0);
+        let Some(server) = self.server(leader.or(supplier.map(|it| it.peer)), &others) else {
+            self.step = Step::Backoff { until: context.now + context.timers.catchup_retry };
             return;
         };
         // Without a leader, no other member may ever apply as much.
-        let is_odd_round = (repair.turns / others.len()) % 2 == 1;
+        let is_odd_round = (self.turns / others.len()) % 2 == 1;
         let asks_any = (is_odd_round || supplier.is_some_and(|it| it.is_behind))
-            && self.leader.is_none()
+            && leader.is_none()
             && context.pace.options.repair_logs;
-        repair.asks_any = asks_any && repair.lost.count.is_some();
-        repair.turns = repair.turns.saturating_add(1);
-        self.request_piece(context, server);
+        self.asks_any = asks_any && self.lost.count.is_some();
+        self.turns = self.turns.saturating_add(1);
+        self.request_piece(turn, server);
     }
 
     /// Requests the next piece from a member.
-    fn request_piece(&mut self, context: &mut Context<'_>, server: PeerId) {
-        let applied = self.contents.applied;
-        let Some(repair) = self.phase.repair() else { return };
-        repair.stop_listening(context);
-        let (first, last) = repair.next_piece();
-        let min_applied = if repair.asks_any { Index::ZERO } else { repair.min_applied };
+    fn request_piece(&mut self, turn: &mut Turn<'_, '_>, server: PeerId) {
+        let applied = turn.contents.applied;
+        self.stop_listening(turn.context);
+        let (first, last) = self.next_piece();
+        let min_applied = if self.asks_any { Index::ZERO } else { self.min_applied };
         // With its term, the server learns that this record is committed.
-        let names_record = self.leader.is_none() && min_applied == applied.index;
-        let request = SyncRequest {
-            peer: Some(self.me),
-            first,
-            last,
-            delete_ranges: true,
-            min_applied,
-            term: match () {
-                () if repair.asks_any && repair.donors.contains(&server) => SALVAGE,
-                () if names_record => applied.term,
-                () => Term::ZERO,
-            },
-            state: true,
-            of: Some(server),
-            ..SyncRequest::default()
+        let names_record = turn.peers.leader.is_none() && min_applied == applied.index;
+        let term = match () {
+            () if self.asks_any && self.donors.contains(&server) => SALVAGE,
+            () if names_record => applied.term,
+            () => Term::ZERO,
         };
-        let inbox = subject::sync_reply_subject(context.random);
-        context.out.subscribe(self.group, inbox.clone());
-        context.out.push(Command::Send {
-            to: Destination::Peers(Arc::from([server])),
-            subject: self.sync.clone(),
-            reply: Some(inbox.clone()),
-            payload: request.to_bytes(),
-        });
-        let until = context.now + context.timers.catchup_start;
-        repair.step = Step::Receiving { server, inbox, until };
-        let what = repair.describe();
-        self.report(context, what);
+        let request = SyncRequest { first, last, min_applied, term, ..SyncRequest::default() };
+        let inbox = turn.request_sync(server, request);
+        let until = turn.context.now + turn.context.timers.catchup_start;
+        self.step = Step::Receiving { server, inbox, until };
+        turn.report(self.describe());
     }
 
-    /// Handles a message on one of the stream's inboxes while the store is being read.
-    pub(in crate::stream) fn handle_repair_message(
-        &mut self,
-        context: &mut Context<'_>,
-        from: Option<PeerId>,
-        at: &Subject,
-        payload: &Bytes,
-    ) {
-        let Some(repair) = self.phase.repair() else { return };
-        let Step::Receiving { server, inbox, until } = &mut repair.step else { return };
-        if inbox != at || from.is_some_and(|from| from != *server) {
-            return;
-        }
-        *until = context.now + context.timers.catchup_silence;
-        if payload == QUEUED {
-            return;
-        }
-        let server = *server;
-        match repair.receive(context, self.contents.retention.storage, payload) {
-            Ok(true) if repair.next > repair.range.1 => match repair.is_missing_state(&self.others)
-            {
-                true => {
-                    repair.discard_received();
-                    self.repair_failed(context, &RepairError::NoState);
-                }
-                false => self.repaired(context, server),
-            },
-            Ok(true) => self.request_piece(context, server),
-            Ok(false) => {}
-            Err(error) => {
-                repair.discard_received();
-                if matches!(error, RepairError::TooMuch { .. }) {
-                    repair.halve();
-                }
-                self.repair_failed(context, &error);
-            }
-        }
-    }
-
-    fn repair_failed(&mut self, context: &mut Context<'_>, error: &RepairError) {
-        let Some(repair) = self.phase.repair() else { return };
-        repair.stop_listening(context);
-        repair.step = Step::Backoff { until: context.now + context.timers.catchup_retry };
-        let what = format!("{}: {error}", repair.describe());
-        self.report(context, what);
-    }
-
-    /// Handles the repair's deadline, if it has expired.
-    pub(in crate::stream) fn repair_deadline(&mut self, context: &mut Context<'_>) {
-        let Some(repair) = self.phase.repair() else { return };
-        match repair.step {
-            Step::Receiving { server, until, .. } if context.now >= until => {
-                self.repair_timed_out(context, server);
-            }
-            Step::Backoff { until } if context.now >= until => self.request_lost(context),
-            _ => {}
-        }
+    /// Discards the current attempt, and schedules the next.
+    fn retry(&mut self, turn: &mut Turn<'_, '_>, error: &RepairError) {
+        self.discard_received();
+        self.stop_listening(turn.context);
+        self.step = Step::Backoff { until: turn.context.now + turn.context.timers.catchup_retry };
+        turn.report(format!("{}: {error}", self.describe()));
     }
 
     /// Handles a stalled server. One that sent part of the range is waiting for an ack, so that
     /// amount becomes the piece size. The attempt fails if the server sent nothing, or everything
     /// but the end marker, which shows whether messages were deleted since.
-    fn repair_timed_out(&mut self, context: &mut Context<'_>, server: PeerId) {
-        let Some(repair) = self.phase.repair() else { return };
-        let all = repair.next > repair.range.1;
-        match repair.received() {
+    fn timed_out(&mut self, turn: &mut Turn<'_, '_>, server: PeerId) -> Option<Supplier> {
+        let all = self.next > self.range.1;
+        match self.received() {
             received if received > 0 && !all => {
-                repair.piece = repair.piece.min(received);
-                self.request_piece(context, server);
+                self.piece = self.piece.min(received);
+                self.request_piece(turn, server);
             }
-            _ if !all && !repair.donors.is_empty() && repair.next > repair.range.0 => {
+            _ if !all && !self.donors.is_empty() && self.next > self.range.0 => {
                 // The donor cannot read the rest, which the next read finds.
-                (repair.range.1, repair.lost.last) =
-                    (repair.next.previous(), repair.next.previous());
-                self.repaired(context, server);
+                (self.range.1, self.lost.last) = (self.next.previous(), self.next.previous());
+                return Some(self.supplied_by(turn, server));
             }
             _ => {
                 // Another server may still have messages that this one has removed.
-                repair.discard_received();
-                self.repair_failed(context, &RepairError::Silent);
+                self.retry(turn, &RepairError::Silent);
             }
         }
+        None
     }
 
-    /// Stores the range once the server has sent all that it has of it.
-    fn repaired(&mut self, context: &mut Context<'_>, server: PeerId) {
-        let Phase::Restoring(restore) = &mut self.phase else { return };
-        let Some(mut repair) = restore.repair.take() else { return };
-        repair.stop_listening(context);
-        restore.supplier =
-            Some(Supplier { peer: server, piece: repair.piece, is_behind: repair.asks_any });
-        let replaced = restore.replaced_bytes(repair.lost.first).unwrap_or(repair.bytes);
-        if repair.bytes > replaced
-            && let Err(why) = NoSpace::check(context, repair.bytes - replaced)
+    /// Handles a message, if it responds to the current request. Returns the server once it has
+    /// sent all that it has of the range.
+    pub(super) fn handle_message(
+        &mut self,
+        turn: &mut Turn<'_, '_>,
+        from: Option<PeerId>,
+        at: &Subject,
+        payload: &Bytes,
+    ) -> Option<Supplier> {
+        let Step::Receiving { server, inbox, until } = &mut self.step else { return None };
+        if inbox != at || from.is_some_and(|from| from != *server) {
+            return None;
+        }
+        *until = turn.context.now + turn.context.timers.catchup_silence;
+        if payload == QUEUED {
+            return None;
+        }
+        let server = *server;
+        match self.receive(turn.context, turn.contents.retention.storage, payload) {
+            Ok(false) => {}
+            Ok(true) if self.next <= self.range.1 => self.request_piece(turn, server),
+            Ok(true) if self.is_missing_state(&turn.peers.others) => {
+                self.retry(turn, &RepairError::NoState);
+            }
+            Ok(true) => return Some(self.supplied_by(turn, server)),
+            Err(error) => {
+                if matches!(error, RepairError::TooMuch { .. }) {
+                    self.halve();
+                }
+                self.retry(turn, &error);
+            }
+        }
+        None
+    }
+
+    /// Like [`handle_message`](Self::handle_message), for the deadline, if it has expired.
+    pub(super) fn handle_deadline(
+        &mut self,
+        turn: &mut Turn<'_, '_>,
+        supplier: Option<Supplier>,
+    ) -> Option<Supplier> {
+        match self.step {
+            _ if turn.context.now < self.deadline() => {}
+            Step::Receiving { server, .. } => return self.timed_out(turn, server),
+            Step::Backoff { .. } => self.request(turn, supplier),
+        }
+        None
+    }
+
+    fn supplied_by(&self, turn: &mut Turn<'_, '_>, peer: PeerId) -> Supplier {
+        self.stop_listening(turn.context);
+        Supplier { peer, piece: self.piece, is_behind: self.asks_any }
+    }
+
+    /// Takes the complete range, which replaces any `suspect` messages there. If the node has no
+    /// space for it, the repair starts over later.
+    pub(super) fn take(
+        &mut self,
+        turn: &mut Turn<'_, '_>,
+        suspect: &SuspectRanges,
+    ) -> Option<Repaired> {
+        let (LostMessages { first, last, .. }, bytes) = (&self.lost, self.bytes);
+        let replaced = suspect.starting_at(*first).map_or(bytes, |run| run.bytes);
+        if bytes > replaced
+            && let Err(why) = NoSpace::check(turn.context, bytes - replaced)
         {
-            repair.discard_received();
-            repair.step = Step::Backoff { until: context.now + why.retry_delay(context) };
-            (repair.no_space, repair.turns) = (Some(why), 0);
-            let what = format!("{}: {why}", repair.describe());
-            restore.repair = Some(repair);
-            return self.report(context, what);
+            self.discard_received();
+            self.step = Step::Backoff { until: turn.context.now + why.retry_delay(turn.context) };
+            (self.no_space, self.turns) = (Some(why), 0);
+            turn.report(format!("{}: {why}", self.describe()));
+            return None;
         }
-        restore.held = restore.held.map(|held| (held + repair.bytes).saturating_sub(replaced));
-        let Repair { lost, block, places, until, .. } = repair;
-        let block = block.freeze();
-        let applied = restore.mark().applied;
-        // If a catchup follows, its final state will show what was deleted since.
-        let snapshot_incomplete = self.contents.snapshot_incomplete;
-        let no_catchup_follows = !snapshot_incomplete || self.snapshot_waiting.is_none();
-        let ahead = until.filter(|until| no_catchup_follows && until.applied > applied);
-        // The store keeps the persisted snapshot until all of its messages have arrived.
-        let persist = restore.takes_from(ahead).filter(|_| !snapshot_incomplete);
-        let LostMessages { first, last, .. } = lost;
-        let what = format!("repaired messages {first} to {last}: {} received", places.len());
-        let record = |place: &Place| {
-            let (start, length) = (place.offset as usize, place.length as usize);
-            StoredMessage { sequence: place.sequence, record: block.slice(start..start + length) }
+        let (block, places) = (take(&mut self.block).freeze(), take(&mut self.places));
+        let range = RepairRange { first: *first, last: *last, block, places };
+        Some(Repaired { range, bytes, replaced, until: self.until.take() })
+    }
+
+    /// Asks each donor once for the range, however little it has applied, and then gives it up.
+    pub(super) fn salvage(&mut self, turn: &mut Turn<'_, '_>, donors: &[Donor]) -> Salvage {
+        if !self.donors.is_empty() && matches!(self.step, Step::Receiving { .. }) {
+            return Salvage::Waiting;
+        }
+        let is_untried = |it: &&Donor| {
+            (it.last >= self.range.0 || it.log >= self.min_applied)
+                && !self.donors.contains(&it.peer)
         };
-        let messages: Vec<_> = places.iter().map(record).collect();
-        if let Err(why) = self.index_messages(context, &messages) {
-            return self.stop(context, why);
+        let Some(donor) = donors.iter().find(is_untried) else {
+            self.stop_listening(turn.context);
+            return Salvage::Lost(self.lost.clone());
+        };
+        self.donors.push(donor.peer);
+        self.discard_received();
+        // A donor that has them only in its log must be told which record to apply.
+        self.asks_any = donor.last >= self.range.0;
+        if self.asks_any && donor.last < self.range.1 {
+            // The next read finds the rest.
+            (self.range.1, self.lost.last) = (donor.last, donor.last);
         }
-        let Phase::Restoring(restore) = &mut self.phase else { return };
-        let store = &mut self.contents.store;
-        if let Some(change) = persist {
-            store.change(context.out, change, restore.marking(), 0);
-        }
-        if block.is_empty() && restore.defer_deleted_front(&self.contents.index, first, last) {
-            self.report(context, what);
-            return self.restore_on(context, Some(last.next()));
-        }
-        restore.repaired(&self.contents.index, first);
-        let bytes = block.len() as u64;
-        let change =
-            StoreChange::Mend(alloc::boxed::Box::new(RepairRange { first, last, block, places }));
-        store.change(context.out, change, restore.marking(), bytes);
-        // A crash must not bring back the wrong messages, which might by then be on a majority.
-        store.sync(context.out);
-        self.report(context, what);
-        self.restore_on(context, Some(last.next()));
+        self.request_piece(turn, donor.peer);
+        Salvage::Continued
+    }
+
+    pub(super) const fn no_space(&self) -> Option<NoSpace> {
+        self.no_space
     }
 }

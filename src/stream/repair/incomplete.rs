@@ -24,6 +24,7 @@
 //! [`SyncRequest`](crate::wire::SyncRequest) that nats-server ignores. The response,
 //! [`CatchupState`], has an op that nats-server does not know, and is sent only on request.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -40,7 +41,6 @@ use crate::stream::contents::{Applied, Contents};
 use crate::stream::index::{Bits, Ranges, StreamIndex};
 use crate::stream::removal::Deletions;
 use crate::stream::state::Snapshot;
-use crate::stream::{Phase, Stream};
 use crate::time::Time;
 use crate::wire::{CatchupState, ConfigureStream, DeleteBlock, StreamState};
 
@@ -48,11 +48,32 @@ use crate::wire::{CatchupState, ConfigureStream, DeleteBlock, StreamState};
 /// state follow. A persisted add-only state starts with the op of [`CatchupState`] instead.
 const SNAPSHOT: u8 = 0;
 
+/// A snapshot to catch up to, and the last record that it covers.
+#[derive(Debug)]
+pub(crate) struct Target {
+    pub(crate) index: Index,
+    pub(crate) term: Term,
+    pub(crate) snapshot: Snapshot,
+}
+
+impl Target {
+    pub(in crate::stream) const fn position(&self) -> Applied {
+        Applied { index: self.index, term: self.term, entries: 0 }
+    }
+
+    /// Whether a replica must catch up to it. One that restarted during the final repair has
+    /// already applied the snapshot's index.
+    pub(crate) fn is_needed(&self, contents: &Contents) -> bool {
+        let applied = contents.applied.index;
+        self.index > applied || self.index == applied && contents.snapshot_incomplete
+    }
+}
+
 /// The state that a store persists while its messages differ from the stream's.
 #[derive(Debug)]
 pub(in crate::stream) enum PersistedCatchup {
     /// Messages of this snapshot are missing.
-    Snapshot(Applied, Snapshot),
+    Snapshot(Target),
     /// The replica is in add-only mode until it reaches this state.
     OnlyAdds(CatchupState),
 }
@@ -66,7 +87,7 @@ impl PersistedCatchup {
         let CatchupState { applied, state, .. } = CatchupState::decode(&state, limits).ok()?;
         let term = Term::new(u64::from_le_bytes(*term));
         let snapshot = Snapshot::new(entry.as_ref(), state, limits).ok()?;
-        Some(Self::Snapshot(Applied { index: applied, term, entries: 0 }, snapshot))
+        Some(Self::Snapshot(Target { index: applied, term, snapshot }))
     }
 }
 
@@ -85,6 +106,13 @@ pub(in crate::stream) fn opened(
 }
 
 impl Contents {
+    /// Holds a snapshot until the store has been read. Only the newest is kept.
+    pub(crate) fn await_store(&mut self, target: Target) {
+        if self.awaited.as_ref().is_none_or(|awaited| awaited.index < target.index) {
+            self.awaited = Some(Box::new(target));
+        }
+    }
+
     /// Whether the replica is in add-only mode.
     pub(in crate::stream) const fn only_adds(&self) -> bool {
         self.until.is_some()
@@ -157,7 +185,7 @@ impl Contents {
     }
 
     /// Drops the persisted snapshot, if any, once its messages have arrived or are unobtainable.
-    pub(in crate::stream) fn complete_snapshot(&mut self, out: &mut Outbox, now: Time) {
+    pub(crate) fn complete_snapshot(&mut self, out: &mut Outbox, now: Time) {
         if core::mem::take(&mut self.snapshot_incomplete) {
             self.persist_schedules_now(out, now);
             let change = self.marking();
@@ -250,37 +278,6 @@ impl MissingScan<'_> {
             if !self.index.has_all_but(deleted, first, last) {
                 self.runs.push((first, last));
             }
-        }
-    }
-}
-
-impl Stream {
-    /// Ends the catchups that have sent everything. One whose follower requested the state waits
-    /// while a record is partly applied. A staged batch is not part of the state on either side.
-    ///
-    /// A replica in add-only mode sends the state that it is itself waiting for. It may be the only
-    /// one with all messages, and no member could lead before others have them.
-    pub(in crate::stream) fn end_served(&mut self, context: &mut Context<'_>) {
-        while let Some(served) = self.server.next_ending() {
-            if let Phase::Restoring(restore) = &self.phase {
-                let applied = restore.mark().applied;
-                let state = served.zip(restore.state.clone()).filter(|_| restore.can_serve());
-                let state = state.map(|(served, state)| CatchupState { applied, served, state });
-                self.server.finish(context, state.map(|state| state.to_bytes()));
-                continue;
-            }
-            let state = match (served, &self.contents.until) {
-                (None, _) => None,
-                // In a catchup, the messages are not those of any one record.
-                _ if matches!(self.phase, Phase::CatchingUp(_)) => None,
-                (Some(served), Some(until)) => Some(CatchupState { served, ..until.clone() }),
-                (Some(_), None) if !self.is_between_records() => return,
-                (Some(served), None) => {
-                    let (applied, state) = (self.contents.applied.index, self.contents.state());
-                    Some(CatchupState { applied, served, state })
-                }
-            };
-            self.server.finish(context, state.map(|state| state.to_bytes()));
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Repair of a replica whose store is missing messages or holds damaged ones.
 
 pub(super) mod fetch;
-pub(super) mod incomplete;
-pub(super) mod rescan;
-mod skip;
-pub(super) mod sole_replica;
+pub(crate) mod incomplete;
+pub(crate) mod rescan;
+pub(crate) mod restore;
+pub(super) mod skip;
 pub(super) mod store_check;

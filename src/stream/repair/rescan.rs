@@ -5,19 +5,14 @@
 //! lead. Each range is replaced atomically. After a crash the remaining ranges are unchanged, and
 //! the next scrub finds them again.
 
-use alloc::boxed::Box;
 use alloc::collections::VecDeque;
-use alloc::format;
 use alloc::string::String;
-use alloc::vec::Vec;
 
-use crate::context::Context;
 use crate::event::{Damage, LostMessages};
 use crate::ids::Sequence;
 use crate::limits::Limits;
+use crate::stream::contents::Contents;
 use crate::stream::index::StreamIndex;
-use crate::stream::restore::Restore;
-use crate::stream::{Notice, Phase, Stream};
 
 /// A range of stored messages that must be replaced.
 #[derive(Clone, Copy, Debug)]
@@ -32,14 +27,14 @@ pub(in crate::stream) struct SuspectRange {
 
 /// The ranges still to be replaced, ascending and disjoint.
 #[derive(Debug, Default)]
-pub(in crate::stream) struct SuspectRanges(VecDeque<SuspectRange>);
+pub(crate) struct SuspectRanges(VecDeque<SuspectRange>);
 
 impl SuspectRanges {
     /// Splits `runs` into ranges that a server covers in one read. After one read it may wait for
     /// an ack, which a repair cannot send before the range is complete.
-    fn new(index: &StreamIndex, runs: &[(Sequence, Sequence)], limits: &Limits) -> Self {
+    pub(crate) fn new(contents: &Contents, runs: &[(Sequence, Sequence)], limits: &Limits) -> Self {
         let (messages, bytes) = (limits.read_messages.max(1), limits.load.get());
-        let mut suspect = VecDeque::new();
+        let (index, mut suspect) = (&contents.index, VecDeque::new());
         for (first, last) in runs {
             let mut first = *first;
             let end = (*last).min(index.last());
@@ -57,6 +52,11 @@ impl SuspectRanges {
     /// The next range, if any.
     pub(in crate::stream) fn next(&self) -> Option<SuspectRange> {
         self.0.front().copied()
+    }
+
+    /// The next range, if it starts at `first`. A repaired range is otherwise lost, not suspect.
+    pub(super) fn starting_at(&self, first: Sequence) -> Option<SuspectRange> {
+        self.next().filter(|run| run.first == first)
     }
 
     /// Drops everything before `next`, which is now indexed.
@@ -85,82 +85,5 @@ impl SuspectRange {
     pub(in crate::stream) const fn as_lost(&self) -> LostMessages {
         let damage = Damage { file: String::new(), offset: None, what: String::new() };
         LostMessages { first: self.first, last: self.last, count: None, damage }
-    }
-}
-
-impl Stream {
-    /// Starts to replace the ascending, disjoint `runs` with messages from other members. Returns
-    /// false if the replica is not current, is in the middle of a record or batch, or has no peers.
-    pub(in crate::stream) fn rescan(
-        &mut self,
-        context: &mut Context<'_>,
-        runs: &[(Sequence, Sequence)],
-        why: &str,
-    ) -> bool {
-        let suspect = SuspectRanges::new(&self.contents.index, runs, context.limits);
-        let runs: Vec<_> = runs.iter().map(|(first, last)| format!("{first} to {last}")).collect();
-        let why = format!("refetching messages {}: {why}", runs.join(", "));
-        suspect.next().is_some() && self.read_again(context, suspect, why)
-    }
-
-    /// Starts to read the store again, which repairs lost messages as at startup. Returns whether
-    /// it started.
-    pub(in crate::stream) fn rescan_lost(&mut self, context: &mut Context<'_>) -> bool {
-        let why = "rescanning the store, which lost messages".into();
-        self.read_again(context, SuspectRanges::default(), why)
-    }
-
-    /// Notes that the store has corrupt messages. A rescan that is in progress finds them itself.
-    pub(crate) fn request_rescan(&mut self) {
-        let rescans = matches!(&self.phase, Phase::Restoring(restore) if restore.held.is_some());
-        self.contents.rescan_requested |= !rescans;
-    }
-
-    /// Starts the requested rescan, if the replica is ready for it. Returns whether it started.
-    pub(crate) fn rescan_if_requested(&mut self, context: &mut Context<'_>) -> bool {
-        self.contents.rescan_requested && self.may_rescan(context) && self.rescan_lost(context)
-    }
-
-    fn may_rescan(&self, context: &Context<'_>) -> bool {
-        let at_boundary = self.contents.staged.is_none() && self.is_between_records();
-        // During a restore or catchup the index is incomplete, so the mark would omit messages.
-        // Former members may never return, and count only if a census can end the wait for them.
-        self.is_current()
-            && at_boundary
-            && (!self.members.is_empty()
-                || self.sole == Some(false) && context.pace.cluster.recovers)
-    }
-
-    fn read_again(
-        &mut self,
-        context: &mut Context<'_>,
-        suspect: SuspectRanges,
-        why: String,
-    ) -> bool {
-        if !self.may_rescan(context) {
-            return false;
-        }
-        let contents = &mut self.contents;
-        contents.rescan_requested = false;
-        let mark = contents.mark();
-        let first = suspect.next().map_or(mark.first, |run| run.first.min(mark.first));
-        let mut restore = Restore::new(mark, contents.until.take(), suspect);
-        restore.held = Some(contents.index.bytes());
-        restore.state = Some(contents.state());
-        contents.discard_messages(context);
-        contents.forget_messages();
-        contents.skip_to(first.previous());
-        if self.leadership.is_some() || self.leader == Some(self.me) {
-            self.leadership_lost(context);
-            self.notices.push_back(Notice::StepDown(why.clone()));
-        }
-        self.server.stop(context);
-        self.close_reads(context);
-        self.snapshot = None;
-        self.report(context, why);
-        self.notices.push_back(Notice::Renewing);
-        self.phase = Phase::Restoring(Box::new(restore));
-        self.restore_from(context, first);
-        true
     }
 }

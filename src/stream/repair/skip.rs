@@ -24,17 +24,17 @@ const EPOCH: i64 = 1_735_689_600_000_000_000;
 
 /// What is left of a stream. Times are in nanoseconds since the epoch.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Remains {
+pub(in crate::stream) struct Remains {
     /// Known for the streams of the meta group.
-    pub(super) created: Option<i64>,
+    pub(in crate::stream) created: Option<i64>,
     /// The configured first sequence.
-    pub(super) start: Sequence,
+    pub(in crate::stream) start: Sequence,
     /// The newest stored message.
-    pub(super) newest: Sequence,
+    pub(in crate::stream) newest: Sequence,
     /// The time of the last message.
-    pub(super) last_time: Option<i64>,
+    pub(in crate::stream) last_time: Option<i64>,
     /// The last sequence that was assigned or skipped.
-    pub(super) last: Sequence,
+    pub(in crate::stream) last: Sequence,
 }
 
 fn sequences_between(from: i64, to: i64) -> Option<u64> {
@@ -48,7 +48,7 @@ impl Remains {
     }
 
     /// A sequence above all that the stream can have assigned until `now`.
-    pub(super) fn next(&self, now: i64) -> Sequence {
+    pub(in crate::stream) fn next(&self, now: i64) -> Sequence {
         if self.created.is_none() && self.last == Sequence::ZERO {
             // Only the clock can show that this skip comes after those that the stream has forgotten.
             return Self { created: Some(EPOCH), ..*self }.next(now);

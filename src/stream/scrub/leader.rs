@@ -1,6 +1,5 @@
 //! The leader's side of a scrub: walks the stream and compares each range with the other members.
 
-use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -8,14 +7,14 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::reading::{Read, Reading};
-use super::{Difference, RUNS};
-use crate::command::{Command, Destination, Report};
+use super::{Difference, Findings, RUNS};
+use crate::command::Report;
 use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{Index, LoadId, PeerId, Sequence};
 use crate::outbox::Outbox;
-use crate::stream::Stream;
 use crate::stream::contents::Contents;
+use crate::stream::turn::{Peers, Turn};
 use crate::subject::{self, Subject};
 use crate::time::Time;
 use crate::wire::{Comparison, ComparisonMessage, RangeDigest};
@@ -110,16 +109,16 @@ impl Query {
 }
 
 impl LeaderScrub {
-    /// Creates a scrub whose first round starts at `until`.
-    fn new(until: Time) -> Self {
+    /// Creates a scrub whose first round starts after a pause.
+    pub(super) fn new(context: &Context<'_>, jetwake_peers: BTreeSet<PeerId>) -> Self {
         Self {
-            step: Step::Idle { until },
+            step: Step::Idle { until: context.now + context.timers.comparison_rest },
             next: Sequence::ZERO,
             through: Sequence::ZERO,
             max: usize::MAX,
             left: 0,
             queried: Arc::from([]),
-            jetwake_peers: BTreeSet::new(),
+            jetwake_peers,
             differences: Vec::new(),
             late: None,
             began: None,
@@ -130,8 +129,9 @@ impl LeaderScrub {
     }
 
     /// The next deadline. There is none for a stream that is unchanged since a complete round.
-    fn deadline(&self, contents: &Contents) -> Option<Time> {
+    pub(super) fn deadline(&self, contents: &Contents, peers: &Peers) -> Option<Time> {
         match &self.step {
+            _ if peers.members.is_empty() => None,
             Step::Idle { until } => {
                 let changed = self.open || self.began != Some(fingerprint(contents));
                 let changed = changed && contents.index.last() > Sequence::ZERO;
@@ -181,291 +181,212 @@ impl LeaderScrub {
             _ => self.differences.push(Difference { first, last, wrong }),
         }
     }
+
+    /// Closes its inboxes, and returns the members that are known to be jetwake nodes.
+    pub(super) fn stop(self, out: &mut Outbox) -> BTreeSet<PeerId> {
+        if let Step::Querying(query) = self.step {
+            out.unsubscribe(&query.inbox);
+        }
+        self.late.iter().for_each(|inbox| out.unsubscribe(inbox));
+        self.jetwake_peers
+    }
+
+    pub(super) const fn unresolved(&self) -> Option<(Sequence, Sequence)> {
+        self.unresolved
+    }
+
+    /// Handles the deadline, if it has expired. A round starts only on an `exact` replica.
+    pub(super) fn advance(&mut self, turn: &mut Turn<'_, '_>, exact: bool) -> Option<Findings> {
+        self.deadline(turn.contents, turn.peers).filter(|at| *at <= turn.context.now)?;
+        match &mut self.step {
+            Step::Idle { until } if !exact => {
+                *until = turn.context.now + turn.context.timers.comparison_rest;
+                None
+            }
+            Step::Idle { .. } => {
+                // Start at 1, because other replicas may still have messages before this one's
+                // first.
+                self.next = Sequence::new(1);
+                self.through = turn.contents.index.last();
+                self.queried = turn.peers.members.clone();
+                self.max = turn.context.limits.read_messages;
+                (self.began, self.open) = (Some(fingerprint(turn.contents)), false);
+                self.reserve_slot(turn)
+            }
+            Step::Waiting { .. } => {
+                self.left = turn.context.limits.comparison.get().max(1);
+                self.compare_next(turn)
+            }
+            Step::Querying(_) => self.judge_answers(turn),
+            Step::Reading(_) => None,
+        }
+    }
+
+    /// Reserves the next time slot that the node's other streams leave free.
+    fn reserve_slot(&mut self, turn: &mut Turn<'_, '_>) -> Option<Findings> {
+        let until = turn.context.pace.turn(turn.context.now, turn.context.timers.comparison_turn);
+        self.step = Step::Waiting { until };
+        self.advance(turn, false)
+    }
+
+    /// Reads the next range, if there is one.
+    fn compare_next(&mut self, turn: &mut Turn<'_, '_>) -> Option<Findings> {
+        let over = self.next > self.through || self.differences.len() >= RUNS;
+        if over || self.queried.is_empty() {
+            return self.end_round(turn);
+        }
+        if self.left == 0 {
+            return self.reserve_slot(turn);
+        }
+        let (first, index) = (self.next, &turn.contents.index);
+        let last = index.reach(first, self.max, turn.context.limits.load.get());
+        let reading = Reading::new(turn, (first, last.min(self.through)));
+        self.step = Step::Reading(reading);
+        None
+    }
+
+    /// Continues the leader's scrub, if `load` is its read.
+    pub(super) fn handle_read(
+        &mut self,
+        turn: &mut Turn<'_, '_>,
+        load: LoadId,
+        messages: &[StoredMessage],
+        next: Option<Sequence>,
+    ) -> Option<Findings> {
+        let Step::Reading(reading) = &mut self.step else { return None };
+        if !reading.reads(load) {
+            return None;
+        }
+        let bytes: usize = messages.iter().map(|message| message.record.len()).sum();
+        let min_cost = turn.context.limits.comparison.get() / MIN_COST_DIVISOR;
+        self.left = self.left.saturating_sub((bytes as u64).max(min_cost).max(1));
+        let (first, last) = (reading.first, reading.last);
+        let own = match reading.take(turn, messages, next) {
+            Read::Part => return None,
+            Read::Moved => return self.halve_range(turn, (first, last)),
+            Read::All(own) => own,
+        };
+        let says = ComparisonMessage::Asks { applied: turn.contents.applied.index };
+        let query = Comparison { sender: turn.peers.me, first, last, says }.to_bytes();
+        let inbox = turn.ask(self.queried.clone(), subject::comparison(&turn.contents.sync), query);
+        let (until, answers) =
+            (turn.context.now + turn.context.timers.catchup_start, BTreeMap::new());
+        self.step = Step::Querying(Query { first, last, own, inbox, until, answers });
+        None
+    }
+
+    /// Handles a message on one of the stream's inboxes, if it is a scrub response.
+    pub(super) fn handle_response(
+        &mut self,
+        turn: &mut Turn<'_, '_>,
+        from: Option<PeerId>,
+        at: &Subject,
+        payload: &Bytes,
+    ) -> Option<Findings> {
+        let Comparison { sender, first, last, says } = Comparison::decode(payload).ok()?;
+        let ComparisonMessage::Has { digest, applied } = says else { return None };
+        if self.late.as_ref() == Some(at) && turn.peers.members.contains(&sender) {
+            self.handle_late_response(turn.context.out, sender);
+            return None;
+        }
+        let Step::Querying(query) = &mut self.step else { return None };
+        let meant = query.inbox == *at && (query.first, query.last) == (first, last);
+        let known = self.queried.contains(&sender) && from.is_none_or(|from| from == sender);
+        if !meant || !known {
+            return None;
+        }
+        self.jetwake_peers.insert(sender);
+        query.answers.insert(sender, (digest, applied));
+        if query.answers.len() == self.queried.len() { self.judge_answers(turn) } else { None }
+    }
+
+    /// Judges a range once all members have responded or timed out.
+    fn judge_answers(&mut self, turn: &mut Turn<'_, '_>) -> Option<Findings> {
+        // Only a jetwake node sends pulses.
+        let has_pulsed = |peer: &&PeerId| turn.context.pace.fitness.has_pulsed(**peer);
+        self.jetwake_peers.extend(turn.peers.members.iter().filter(has_pulsed));
+        self.leave_out_silent(turn.context.out);
+        let Step::Querying(query) = &self.step else { return None };
+        if query.answers.is_empty() {
+            return self.end_round(turn);
+        }
+        let members = turn.peers.members.len() + 1;
+        let verdict = query.judge(turn.contents, turn.peers.me, members);
+        let (range, messages) = ((query.first, query.last), query.own.messages);
+        match verdict {
+            Verdict::Same => {
+                self.max = self.max.saturating_mul(2).min(turn.context.limits.read_messages);
+            }
+            Verdict::Moved => return self.halve_range(turn, range),
+            Verdict::Differs(_) if messages > 1 => return self.halve_range(turn, range),
+            Verdict::Differs(wrong) => self.differ(range, wrong),
+        }
+        assert_eq!(range.0, self.next, "a round leaves no sequence out");
+        self.next = range.1.next();
+        self.compare_next(turn).or(Some(Findings::through(range.1)))
+    }
+
+    /// Retries with half of a range's messages, or skips the range if it has become empty.
+    fn halve_range(
+        &mut self,
+        turn: &mut Turn<'_, '_>,
+        range: (Sequence, Sequence),
+    ) -> Option<Findings> {
+        let messages = turn.contents.index.count(range.0, range.1);
+        if messages == 0 {
+            self.next = range.1.next();
+        }
+        self.max = usize::try_from(messages / 2).unwrap_or(usize::MAX).max(1);
+        self.compare_next(turn)
+    }
+
+    /// Reports the differences, and has the wrong replicas refetch those ranges.
+    fn end_round(&mut self, turn: &mut Turn<'_, '_>) -> Option<Findings> {
+        let until = turn.context.now + turn.context.timers.comparison_rest;
+        self.step = Step::Idle { until };
+        let differences = core::mem::take(&mut self.differences);
+        let wrong: BTreeSet<_> = differences.iter().flat_map(|run| &run.wrong).copied().collect();
+        let complete = self.next > self.through && !self.open;
+        if complete || !differences.is_empty() {
+            let remains = |run: &&Difference| run.wrong.is_empty() || self.repairing;
+            self.unresolved = differences.iter().rfind(remains).map(|run| (run.first, run.last));
+            self.repairing = !wrong.is_empty();
+        }
+        // Another round verifies the repair.
+        self.open |= !differences.is_empty();
+        for Difference { first, last, wrong } in differences.iter().cloned() {
+            turn.context.out.report(turn.contents.group, Report::Differs { first, last, wrong });
+        }
+        let mut refetch = Vec::new();
+        for peer in wrong {
+            let of_peer = differences.iter().filter(|run| run.wrong.contains(&peer));
+            let runs: Vec<_> = of_peer.map(|run| (run.first, run.last)).collect();
+            match peer == turn.peers.me {
+                true => refetch = runs,
+                false => send_differences(turn, peer, &runs),
+            }
+        }
+        let last = differences.last()?;
+        Some(Findings { through: last.last, difference: Some(last.clone()), refetch })
+    }
+
+    /// Restarts the round after a pause, if the failed `load` is the scrub's read.
+    pub(super) fn handle_read_failed(&mut self, context: &Context<'_>, load: LoadId) {
+        if matches!(&self.step, Step::Reading(reading) if reading.reads(load)) {
+            let until = context.now + context.timers.comparison_rest;
+            (self.step, self.open) = (Step::Idle { until }, true);
+        }
+    }
 }
 
 fn fingerprint(contents: &Contents) -> Fingerprint {
     (contents.index.last(), contents.index.messages())
 }
 
-impl Stream {
-    /// Schedules the first round of a new leadership.
-    pub(in crate::stream) fn begin_scrub(&mut self, context: &Context<'_>) {
-        let pause = context.timers.comparison_rest;
-        let jetwake_peers = self.scrub.jetwake_peers.clone();
-        self.scrub.leading = (!pause.is_zero()).then(|| {
-            Box::new(LeaderScrub { jetwake_peers, ..LeaderScrub::new(context.now + pause) })
-        });
-    }
-
-    /// Stops the scrub when the leadership ends.
-    pub(in crate::stream) fn stop_scrub(&mut self, context: &mut Context<'_>) {
-        let Some(LeaderScrub { step, late, jetwake_peers, .. }) =
-            self.scrub.leading.take().map(|it| *it)
-        else {
-            return;
-        };
-        self.scrub.jetwake_peers = jetwake_peers;
-        if let Step::Querying(query) = step {
-            context.out.unsubscribe(&query.inbox);
-        }
-        if let Some(inbox) = late {
-            context.out.unsubscribe(&inbox);
-        }
-    }
-
-    /// Restarts the scrub after a membership change: the old majority is no longer valid, and new
-    /// members were never queried.
-    pub(in crate::stream) fn restart_scrub(&mut self, context: &mut Context<'_>) {
-        let Some(leading) = &mut self.scrub.leading else { return };
-        let jetwake_peers = core::mem::take(&mut leading.jetwake_peers);
-        self.stop_scrub(context);
-        let until = context.now + context.timers.comparison_rest;
-        self.scrub.leading =
-            Some(Box::new(LeaderScrub { jetwake_peers, ..LeaderScrub::new(until) }));
-    }
-
-    /// A range in which this leader knows the replicas to differ, with no repair in sight.
-    pub fn unresolved_difference(&self) -> Option<(Sequence, Sequence)> {
-        self.scrub.leading.as_ref()?.unresolved
-    }
-
-    /// The scrub's next deadline.
-    pub(in crate::stream) fn scrub_deadline(&self) -> Option<Time> {
-        let leading = self.scrub.leading.as_ref()?;
-        leading.deadline(&self.contents).filter(|_| !self.members.is_empty())
-    }
-
-    /// Handles an expired [`scrub_deadline`](Self::scrub_deadline).
-    pub(in crate::stream) fn advance_scrub(&mut self, context: &mut Context<'_>) {
-        if self.scrub_deadline().is_none_or(|at| at > context.now) {
-            return;
-        }
-        let comparable = self.is_comparable();
-        let Some(leading) = &mut self.scrub.leading else { return };
-        match &mut leading.step {
-            Step::Idle { until } if !comparable => {
-                *until = context.now + context.timers.comparison_rest;
-            }
-            Step::Idle { .. } => {
-                // Start at 1, because other replicas may still have messages before this one's
-                // first.
-                leading.next = Sequence::new(1);
-                leading.through = self.contents.index.last();
-                leading.queried = self.members.clone();
-                leading.max = context.limits.read_messages;
-                (leading.began, leading.open) = (Some(fingerprint(&self.contents)), false);
-                self.take_turn(context);
-            }
-            Step::Waiting { .. } => {
-                leading.left = context.limits.comparison.get().max(1);
-                self.compare_next(context);
-            }
-            Step::Querying(_) => self.judge_answers(context),
-            Step::Reading(_) => {}
-        }
-    }
-
-    /// Reserves the next time slot that the node's other streams leave free.
-    fn take_turn(&mut self, context: &mut Context<'_>) {
-        let Some(leading) = &mut self.scrub.leading else { return };
-        let until = context.pace.turn(context.now, context.timers.comparison_turn);
-        leading.step = Step::Waiting { until };
-        self.advance_scrub(context);
-    }
-
-    /// Reads the next range, if there is one.
-    fn compare_next(&mut self, context: &mut Context<'_>) {
-        let Some(leading) = &mut self.scrub.leading else { return };
-        let over = leading.next > leading.through || leading.differences.len() >= RUNS;
-        if over || leading.queried.is_empty() {
-            return self.end_round(context);
-        }
-        if leading.left == 0 {
-            return self.take_turn(context);
-        }
-        let (first, index) = (leading.next, &self.contents.index);
-        let last = index.reach(first, leading.max, context.limits.load.get());
-        let reading = Reading::new(context, &mut self.contents, (first, last.min(leading.through)));
-        leading.step = Step::Reading(reading);
-    }
-
-    /// Continues the leader's scrub, if `load` is its read.
-    pub(super) fn leader_scrub_read(
-        &mut self,
-        context: &mut Context<'_>,
-        load: LoadId,
-        messages: &[StoredMessage],
-        next: Option<Sequence>,
-    ) {
-        let Some(leading) = &mut self.scrub.leading else { return };
-        let Step::Reading(reading) = &mut leading.step else { return };
-        if !reading.reads(load) {
-            return;
-        }
-        let bytes: usize = messages.iter().map(|message| message.record.len()).sum();
-        let min_cost = context.limits.comparison.get() / MIN_COST_DIVISOR;
-        leading.left = leading.left.saturating_sub((bytes as u64).max(min_cost).max(1));
-        match reading.take(context, &mut self.contents, messages, next) {
-            Read::Part => {}
-            Read::Moved => {
-                let range = (reading.first, reading.last);
-                self.halve_range(context, range);
-            }
-            Read::All(own) => {
-                let range = (reading.first, reading.last);
-                self.request_digests(context, range, own);
-            }
-        }
-    }
-
-    fn request_digests(
-        &mut self,
-        context: &mut Context<'_>,
-        (first, last): (Sequence, Sequence),
-        own: RangeDigest,
-    ) {
-        let Some(leading) = &mut self.scrub.leading else { return };
-        let inbox = subject::sync_reply_subject(context.random);
-        context.out.subscribe(self.group, inbox.clone());
-        let says = ComparisonMessage::Asks { applied: self.contents.applied.index };
-        context.out.push(Command::Send {
-            to: Destination::Peers(leading.queried.clone()),
-            subject: subject::comparison(&self.sync),
-            reply: Some(inbox.clone()),
-            payload: Comparison { sender: self.me, first, last, says }.to_bytes(),
-        });
-        let until = context.now + context.timers.catchup_start;
-        let answers = BTreeMap::new();
-        leading.step = Step::Querying(Query { first, last, own, inbox, until, answers });
-    }
-
-    /// Handles a message on one of the stream's inboxes, if it is a scrub response.
-    pub(in crate::stream) fn handle_digest_response(
-        &mut self,
-        context: &mut Context<'_>,
-        from: Option<PeerId>,
-        at: &Subject,
-        payload: &Bytes,
-    ) {
-        let Some(leading) = &mut self.scrub.leading else { return };
-        let Ok(Comparison { sender, first, last, says }) = Comparison::decode(payload) else {
-            return;
-        };
-        let ComparisonMessage::Has { digest, applied } = says else { return };
-        if leading.late.as_ref() == Some(at) && self.members.contains(&sender) {
-            return leading.handle_late_response(context.out, sender);
-        }
-        let Step::Querying(query) = &mut leading.step else { return };
-        let meant = query.inbox == *at && (query.first, query.last) == (first, last);
-        let known = leading.queried.contains(&sender) && from.is_none_or(|from| from == sender);
-        if !meant || !known {
-            return;
-        }
-        leading.jetwake_peers.insert(sender);
-        query.answers.insert(sender, (digest, applied));
-        if query.answers.len() == leading.queried.len() {
-            self.judge_answers(context);
-        }
-    }
-
-    /// Judges a range once all members have responded or timed out.
-    fn judge_answers(&mut self, context: &mut Context<'_>) {
-        let Some(leading) = &mut self.scrub.leading else { return };
-        // Only a jetwake node sends pulses.
-        leading
-            .jetwake_peers
-            .extend(self.members.iter().filter(|it| context.pace.fitness.has_pulsed(**it)));
-        leading.leave_out_silent(context.out);
-        let Step::Querying(query) = &leading.step else { return };
-        if query.answers.is_empty() {
-            return self.end_round(context);
-        }
-        let members = self.members.len() + 1;
-        let verdict = query.judge(&self.contents, self.me, members);
-        let (range, messages) = ((query.first, query.last), query.own.messages);
-        match verdict {
-            Verdict::Same => {
-                leading.max = leading.max.saturating_mul(2).min(context.limits.read_messages);
-            }
-            Verdict::Moved => return self.halve_range(context, range),
-            Verdict::Differs(_) if messages > 1 => return self.halve_range(context, range),
-            Verdict::Differs(wrong) => leading.differ(range, wrong),
-        }
-        leading.next = range.1.next();
-        self.note_compared(context, range.1, None);
-        self.compare_next(context);
-    }
-
-    /// Retries with half of a range's messages, or skips the range if it has become empty.
-    fn halve_range(&mut self, context: &mut Context<'_>, range: (Sequence, Sequence)) {
-        let messages = self.contents.index.count(range.0, range.1);
-        let Some(leading) = &mut self.scrub.leading else { return };
-        if messages == 0 {
-            leading.next = range.1.next();
-        }
-        leading.max = usize::try_from(messages / 2).unwrap_or(usize::MAX).max(1);
-        self.compare_next(context);
-    }
-
-    /// Restarts the round after a pause, if the failed `load` is the scrub's read.
-    pub(super) fn leader_scrub_read_failed(&mut self, context: &Context<'_>, load: LoadId) {
-        let Some(leading) = &mut self.scrub.leading else { return };
-        if matches!(&leading.step, Step::Reading(reading) if reading.reads(load)) {
-            let until = context.now + context.timers.comparison_rest;
-            (leading.step, leading.open) = (Step::Idle { until }, true);
-        }
-    }
-
-    /// Reports the differences, and has the wrong replicas refetch those ranges.
-    fn end_round(&mut self, context: &mut Context<'_>) {
-        let Some(leading) = &mut self.scrub.leading else { return };
-        let until = context.now + context.timers.comparison_rest;
-        leading.step = Step::Idle { until };
-        let differences = core::mem::take(&mut leading.differences);
-        let wrong: BTreeSet<_> = differences.iter().flat_map(|run| &run.wrong).copied().collect();
-        let complete = leading.next > leading.through && !leading.open;
-        if complete || !differences.is_empty() {
-            let remains = |run: &&Difference| run.wrong.is_empty() || leading.repairing;
-            leading.unresolved = differences.iter().rfind(remains).map(|run| (run.first, run.last));
-            leading.repairing = !wrong.is_empty();
-        }
-        // Another round verifies the repair.
-        leading.open |= !differences.is_empty();
-        for Difference { first, last, wrong } in differences.iter().cloned() {
-            context.out.report(self.group, Report::Differs { first, last, wrong });
-        }
-        for peer in &wrong {
-            let of_peer = differences.iter().filter(|run| run.wrong.contains(peer));
-            let runs: Vec<_> = of_peer.map(|run| (run.first, run.last)).collect();
-            if *peer != self.me {
-                self.send_differences(context, *peer, &runs);
-            }
-        }
-        if let Some(last) = differences.last() {
-            self.note_compared(context, last.last, Some(last.clone()));
-        }
-        if wrong.contains(&self.me) {
-            let own = differences.iter().filter(|run| run.wrong.contains(&self.me));
-            let runs: Vec<_> = own.map(|run| (run.first, run.last)).collect();
-            self.rescan(context, &runs, "they differ from the majority");
-        }
-    }
-
-    fn send_differences(
-        &self,
-        context: &mut Context<'_>,
-        of: PeerId,
-        runs: &[(Sequence, Sequence)],
-    ) {
-        for (place, (first, last)) in (1..).zip(runs) {
-            let says = ComparisonMessage::Differs { of, more: place < runs.len() };
-            let comparison = Comparison { sender: self.me, first: *first, last: *last, says };
-            context.out.push(Command::Send {
-                to: Destination::Peers(Arc::from([of])),
-                subject: subject::comparison(&self.sync),
-                reply: None,
-                payload: comparison.to_bytes(),
-            });
-        }
+fn send_differences(turn: &mut Turn<'_, '_>, of: PeerId, runs: &[(Sequence, Sequence)]) {
+    for (place, &(first, last)) in (1..).zip(runs) {
+        let says = ComparisonMessage::Differs { of, more: place < runs.len() };
+        let comparison = Comparison { sender: turn.peers.me, first, last, says };
+        turn.send(of, subject::comparison(&turn.contents.sync), comparison.to_bytes());
     }
 }

@@ -1,17 +1,16 @@
 //! A member's side of a scrub: responds to the leader's queries, and repairs ranges found wrong.
 
 use alloc::boxed::Box;
-use alloc::sync::Arc;
 
 use bytes::Bytes;
 
 use super::reading::{Read, Reading};
-use super::{Compared, Difference, RUNS};
-use crate::command::{Command, Destination, Report};
+use super::{Difference, Findings, RUNS, Scrubber};
+use crate::command::Report;
 use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{Index, LoadId, PeerId, Sequence};
-use crate::stream::Stream;
+use crate::stream::turn::Turn;
 use crate::subject::Subject;
 use crate::wire::{Comparison, ComparisonMessage, RangeDigest};
 
@@ -26,143 +25,99 @@ pub(super) struct DigestRequest {
     reading: Option<Reading>,
 }
 
-impl Stream {
+impl Scrubber {
     /// Handles a scrub message from another member.
-    pub fn handle_comparison(
+    pub(in crate::stream) fn handle_message(
         &mut self,
-        context: &mut Context<'_>,
+        turn: &mut Turn<'_, '_>,
+        exact: bool,
         from: Option<PeerId>,
         reply: Option<Subject>,
         payload: &Bytes,
-    ) {
-        let Comparison { sender, first, last, says } = match Comparison::decode(payload) {
-            Ok(comparison) => comparison,
-            Err(error) => {
-                let report = Report::Refused { from, why: alloc::format!("{error}") };
-                return context.out.report(self.group, report);
-            }
-        };
+    ) -> Option<Findings> {
+        let refused = |error| Report::Refused { from, why: alloc::format!("{error}") };
+        let Comparison { sender, first, last, says } = Comparison::decode(payload)
+            .map_err(|error| turn.context.out.report(turn.contents.group, refused(error)))
+            .ok()?;
         // Over NATS the sender is unknown, and a node also receives its own messages.
-        if sender == self.me || from.is_some_and(|from| from != sender) || first > last {
-            return;
+        if sender == turn.peers.me || from.is_some_and(|from| from != sender) || first > last {
+            return None;
         }
         match (says, reply) {
             (ComparisonMessage::Asks { applied: min_applied }, Some(inbox)) => {
                 // If this member becomes the leader, it will expect responses from the sender.
-                if self.members.contains(&sender) {
-                    self.scrub.jetwake_peers.insert(sender);
+                if turn.peers.members.contains(&sender) {
+                    self.jetwake_peers.insert(sender);
                 }
                 // A new request replaces the previous one, which the leader has given up.
                 let (by, range) = (sender, (first, last));
                 let request = DigestRequest { by, inbox, range, min_applied, reading: None };
-                self.scrub.request = Some(Box::new(request));
-                self.serve_digest_request(context);
+                self.request = Some(Box::new(request));
+                self.serve(turn, exact);
+                None
             }
             (ComparisonMessage::Differs { of, more }, _)
-                if of == self.me && self.leader == Some(sender) =>
+                if of == turn.peers.me && turn.peers.leader == Some(sender) =>
             {
-                self.handle_difference(context, (first, last), more);
+                self.note_wrong(first, last);
+                let difference = Some(Difference { first, last, wrong: [of].into() });
+                let refetch = (!more).then(|| core::mem::take(&mut self.wrong))?;
+                Some(Findings { through: last, difference, refetch })
             }
-            _ => {}
+            _ => None,
         }
     }
 
     /// Starts to read the requested range, once this replica has applied as much as the leader had.
-    pub(in crate::stream) fn serve_digest_request(&mut self, context: &mut Context<'_>) {
-        let exact = self.is_comparable();
-        let Some(request) = &mut self.scrub.request else { return };
-        if request.reading.is_none() && exact && request.min_applied <= self.contents.applied.index
-        {
-            request.reading = Some(Reading::new(context, &mut self.contents, request.range));
+    pub(in crate::stream) fn serve(&mut self, turn: &mut Turn<'_, '_>, exact: bool) {
+        let Some(request) = self.request.as_mut().filter(|_| exact) else { return };
+        if request.reading.is_none() && request.min_applied <= turn.contents.applied.index {
+            request.reading = Some(Reading::new(turn, request.range));
         }
-    }
-
-    /// Whether this replica's messages are exactly those that its applied log implies.
-    pub(super) const fn is_comparable(&self) -> bool {
-        self.is_current() && self.contents.is_settled() && self.is_between_records()
     }
 
     /// Continues the scrub on either side, if `load` is its read.
-    pub(in crate::stream) fn scrub_read(
+    pub(in crate::stream) fn handle_read(
         &mut self,
-        context: &mut Context<'_>,
+        turn: &mut Turn<'_, '_>,
+        exact: bool,
         load: LoadId,
         messages: &[StoredMessage],
         next: Option<Sequence>,
-    ) {
-        self.leader_scrub_read(context, load, messages, next);
-        let request = self.scrub.request.as_mut().and_then(|request| request.reading.as_mut());
-        let Some(reading) = request.filter(|reading| reading.reads(load)) else { return };
-        match reading.take(context, &mut self.contents, messages, next) {
-            Read::Part => {}
+    ) -> Option<Findings> {
+        let reading = self.request.as_mut().and_then(|request| request.reading.as_mut());
+        let Some(reading) = reading.filter(|reading| reading.reads(load)) else {
+            return self.leading.as_mut()?.handle_read(turn, load, messages, next);
+        };
+        let digest = match reading.take(turn, messages, next) {
+            Read::Part => return None,
             // Messages were removed since the request. The leader will see the same removal.
-            Read::Moved => self.send_digest(context, RangeDigest::default()),
-            Read::All(digest) => self.send_digest(context, digest),
-        }
+            Read::Moved => RangeDigest::default(),
+            Read::All(digest) => digest,
+        };
+        let request = self.request.take().filter(|_| exact)?;
+        let DigestRequest { by, inbox, range: (first, last), .. } = *request;
+        let says = ComparisonMessage::Has { digest, applied: turn.contents.applied.index };
+        turn.send(by, inbox, Comparison { sender: turn.peers.me, first, last, says }.to_bytes());
+        Some(Findings::through(last))
     }
 
     /// Handles a failed `load`, if it is a scrub's read.
-    pub(in crate::stream) fn scrub_read_failed(&mut self, context: &Context<'_>, load: LoadId) {
-        self.leader_scrub_read_failed(context, load);
-        let reads = |request: &mut Box<DigestRequest>| {
-            request.reading.as_ref().is_some_and(|reading| reading.reads(load))
-        };
-        self.scrub.request.take_if(reads);
-    }
-
-    fn send_digest(&mut self, context: &mut Context<'_>, digest: RangeDigest) {
-        let Some(DigestRequest { by, inbox, range, .. }) = self.scrub.request.take().map(|it| *it)
-        else {
-            return;
-        };
-        if !self.is_comparable() {
-            return;
+    pub(in crate::stream) fn handle_read_failed(&mut self, context: &Context<'_>, load: LoadId) {
+        if let Some(leading) = &mut self.leading {
+            leading.handle_read_failed(context, load);
         }
-        let says = ComparisonMessage::Has { digest, applied: self.contents.applied.index };
-        let (first, last) = range;
-        context.out.push(Command::Send {
-            to: Destination::Peers(Arc::from([by])),
-            subject: inbox,
-            reply: None,
-            payload: Comparison { sender: self.me, first, last, says }.to_bytes(),
-        });
-        self.note_compared(context, last, None);
+        self.request.take_if(|request| request.reading.as_ref().is_some_and(|it| it.reads(load)));
     }
 
-    /// Handles the leader's report that this replica differs from the majority in a range.
-    fn handle_difference(
-        &mut self,
-        context: &mut Context<'_>,
-        range: (Sequence, Sequence),
-        more: bool,
-    ) {
-        let wrong = &mut self.scrub.wrong;
-        let behind = wrong.last().is_none_or(|(_, last)| *last < range.0);
-        if !behind {
+    /// Records the leader's report that this replica differs from the majority in a range.
+    fn note_wrong(&mut self, first: Sequence, last: Sequence) {
+        if self.wrong.last().is_some_and(|(_, end)| *end >= first) {
             // The last report of an earlier round was lost.
-            wrong.clear();
+            self.wrong.clear();
         }
-        if wrong.len() < RUNS {
-            wrong.push(range);
+        if self.wrong.len() < RUNS {
+            self.wrong.push((first, last));
         }
-        if !more {
-            let runs = core::mem::take(wrong);
-            let (first, last) = range;
-            let difference = Difference { first, last, wrong: [self.me].into() };
-            self.note_compared(context, last, Some(difference));
-            self.rescan(context, &runs, "they differ from the majority");
-        }
-    }
-
-    /// Records the scrub's progress and any difference.
-    pub(super) fn note_compared(
-        &mut self,
-        context: &Context<'_>,
-        through: Sequence,
-        difference: Option<Difference>,
-    ) {
-        let before = self.scrub.last.take().and_then(|last| last.difference);
-        let difference = difference.or(before);
-        self.scrub.last = Some(Compared { at: context.now, through, difference });
     }
 }

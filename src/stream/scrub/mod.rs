@@ -22,7 +22,13 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use bytes::Bytes;
+
+use super::contents::Contents;
+use super::turn::{Peers, Turn};
+use crate::context::Context;
 use crate::ids::{PeerId, Sequence};
+use crate::subject::Subject;
 use crate::time::Time;
 
 use leader::LeaderScrub;
@@ -31,9 +37,10 @@ use member::DigestRequest;
 /// Maximum differing ranges that a member tracks at once. The next scrub finds any others.
 const RUNS: usize = 1024;
 
-/// A replica's scrub state.
+/// Both sides of a replica's scrubs. Where an input takes `exact`, that is whether the replica's
+/// messages are exactly those that its applied log implies.
 #[derive(Debug, Default)]
-pub(super) struct ScrubState {
+pub(super) struct Scrubber {
     /// The scrub that this replica runs as the leader.
     leading: Option<Box<LeaderScrub>>,
     /// The leader's pending request to this replica.
@@ -43,8 +50,67 @@ pub(super) struct ScrubState {
     jetwake_peers: BTreeSet<PeerId>,
     /// The ranges that the leader has so far reported as wrong on this replica.
     wrong: Vec<(Sequence, Sequence)>,
-    /// The result of the last scrub.
-    pub(super) last: Option<Compared>,
+}
+
+/// The progress that a scrub has made with one input.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Findings {
+    pub(super) through: Sequence,
+    pub(super) difference: Option<Difference>,
+    /// The ranges in which this replica differs from the majority.
+    pub(super) refetch: Vec<(Sequence, Sequence)>,
+}
+
+impl Findings {
+    const fn through(through: Sequence) -> Self {
+        Self { through, difference: None, refetch: Vec::new() }
+    }
+}
+
+impl Scrubber {
+    /// Schedules the first round of a new leadership.
+    pub(super) fn begin(&mut self, context: &Context<'_>) {
+        let new = || Box::new(LeaderScrub::new(context, self.jetwake_peers.clone()));
+        self.leading = (!context.timers.comparison_rest.is_zero()).then(new);
+    }
+
+    /// Stops the scrub when the leadership ends.
+    pub(super) fn stop(&mut self, context: &mut Context<'_>) {
+        if let Some(leading) = self.leading.take() {
+            self.jetwake_peers = leading.stop(context.out);
+        }
+    }
+
+    /// Restarts the scrub after a membership change: the old majority is no longer valid, and new
+    /// members were never queried.
+    pub(super) fn restart(&mut self, context: &mut Context<'_>) {
+        let Some(known) = self.leading.take().map(|it| it.stop(context.out)) else { return };
+        self.leading = Some(Box::new(LeaderScrub::new(context, known)));
+    }
+
+    pub(super) fn unresolved(&self) -> Option<(Sequence, Sequence)> {
+        self.leading.as_ref()?.unresolved()
+    }
+
+    pub(super) fn deadline(&self, contents: &Contents, peers: &Peers) -> Option<Time> {
+        self.leading.as_ref()?.deadline(contents, peers)
+    }
+
+    /// Handles the [`deadline`](Self::deadline), if it has expired.
+    pub(super) fn advance(&mut self, turn: &mut Turn<'_, '_>, exact: bool) -> Option<Findings> {
+        self.leading.as_mut()?.advance(turn, exact)
+    }
+
+    /// Handles a message, if it responds to this leader's query.
+    pub(super) fn handle_response(
+        &mut self,
+        turn: &mut Turn<'_, '_>,
+        from: Option<PeerId>,
+        at: &Subject,
+        payload: &Bytes,
+    ) -> Option<Findings> {
+        self.leading.as_mut()?.handle_response(turn, from, at, payload)
+    }
 }
 
 /// The scrub status of a replica. The leader knows about all replicas, and a follower about itself.

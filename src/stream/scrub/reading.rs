@@ -2,10 +2,9 @@
 
 use alloc::vec::Vec;
 
-use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{LoadId, Sequence};
-use crate::stream::contents::Contents;
+use crate::stream::turn::Turn;
 use crate::wire::{RangeDigest, StreamMessageView};
 
 /// A range that is being read.
@@ -30,13 +29,9 @@ pub(super) enum Read {
 }
 
 impl Reading {
-    pub(super) fn new(
-        context: &mut Context<'_>,
-        contents: &mut Contents,
-        (first, last): (Sequence, Sequence),
-    ) -> Self {
-        let load = load(context, contents, (first, last));
-        let messages = contents.index.count(first, last);
+    pub(super) fn new(turn: &mut Turn<'_, '_>, (first, last): (Sequence, Sequence)) -> Self {
+        let load = load(turn, (first, last));
+        let messages = turn.contents.index.count(first, last);
         Self { first, last, messages, load, sum: RangeDigest::default() }
     }
 
@@ -49,23 +44,24 @@ impl Reading {
     /// since it could not be served either.
     pub(super) fn take(
         &mut self,
-        context: &mut Context<'_>,
-        contents: &mut Contents,
+        turn: &mut Turn<'_, '_>,
         messages: &[StoredMessage],
         next: Option<Sequence>,
     ) -> Read {
         let mut unpacked = Vec::new();
         for StoredMessage { sequence, record } in messages {
-            if let Ok(message) = StreamMessageView::decode(record, &mut unpacked, context.limits) {
+            if let Ok(message) =
+                StreamMessageView::decode(record, &mut unpacked, turn.context.limits)
+            {
                 self.sum.add(*sequence, &message);
             }
         }
-        if contents.index.count(self.first, self.last) != self.messages {
+        if turn.contents.index.count(self.first, self.last) != self.messages {
             return Read::Moved;
         }
         match next.filter(|next| *next <= self.last) {
             Some(next) => {
-                self.load = load(context, contents, (next, self.last));
+                self.load = load(turn, (next, self.last));
                 Read::Part
             }
             // Use the index's count: a message missing from the index would not be served either.
@@ -74,7 +70,7 @@ impl Reading {
     }
 }
 
-fn load(context: &mut Context<'_>, contents: &mut Contents, range: (Sequence, Sequence)) -> LoadId {
-    let limits = context.limits;
-    contents.store.read(context.out, range, limits.read_messages, limits.load)
+fn load(turn: &mut Turn<'_, '_>, range: (Sequence, Sequence)) -> LoadId {
+    let limits = turn.context.limits;
+    turn.contents.store.read(turn.context.out, range, limits.read_messages, limits.load)
 }

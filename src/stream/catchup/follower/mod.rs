@@ -10,10 +10,10 @@
 //! replica that has applied enough can serve. After three failures it waits for `catchup_silence`
 //! and starts again. It never gives up, because it cannot continue without the messages.
 //!
-//! `install` connects the catchup to the stream, and `probe` handles one that is paused at the
+//! `control` starts, retries and ends a catchup, and `probe` handles one that is paused at the
 //! storage limit.
 
-mod install;
+mod control;
 mod probe;
 
 use alloc::boxed::Box;
@@ -39,7 +39,8 @@ use crate::stream::publish::header::Fields;
 use crate::stream::removal::Deletions;
 use crate::stream::repair::incomplete::missing_ranges;
 use crate::stream::space::NoSpace;
-use crate::subject::{self, Subject};
+use crate::stream::turn::Turn;
+use crate::subject::Subject;
 use crate::time::{Duration, Time};
 use crate::wire::{
     CatchupNote, CatchupState, ConfigureStream, DeleteRange, Op, RangeDigest, StreamMessageView,
@@ -61,7 +62,7 @@ const SYNC_WAIT: Duration = Duration::from_millis(20);
 
 /// A catchup in progress.
 #[derive(Debug)]
-pub(in crate::stream) struct Follower {
+pub(crate) struct Follower {
     /// The stream's applied position once the catchup completes.
     position: Applied,
     /// The snapshot's state.
@@ -88,7 +89,16 @@ pub(in crate::stream) struct Follower {
     /// The reason for the last retry, if any.
     retried: Option<String>,
     /// Set while the catchup is paused at the storage limit.
-    pub(in crate::stream) no_space: Option<NoSpace>,
+    no_space: Option<NoSpace>,
+}
+
+/// The end of a catchup.
+#[derive(Debug)]
+pub(crate) enum Outcome {
+    /// All received messages are on disk. The `differing` ranges must be fetched again.
+    Done { progress: CatchupProgress, differing: Vec<(Sequence, Sequence)> },
+    #[cfg(feature = "canaries")]
+    LogGivenUp,
 }
 
 /// The progress of a catchup, or the result of the last one.
@@ -191,7 +201,8 @@ enum CatchupError {
     NoSpace(#[from] NoSpace),
 }
 
-fn sync_request(
+/// The request for the messages of the snapshot of record `index` that a replica is missing.
+pub(in crate::stream) fn sync_request(
     contents: &Contents,
     me: PeerId,
     snapshot_last: Sequence,
@@ -232,7 +243,7 @@ impl Follower {
     }
 
     /// The next timeout or sync time.
-    pub(in crate::stream) fn deadline(&self, contents: &Contents) -> Option<Time> {
+    pub(crate) fn deadline(&self, contents: &Contents) -> Option<Time> {
         let step = match self.step {
             Step::Receiving { until, .. }
             | Step::Backoff { until }
@@ -264,7 +275,7 @@ impl Follower {
         }
     }
 
-    pub(super) fn progress(&self, contents: &Contents, now: Time) -> CatchupProgress {
+    pub(in crate::stream) fn progress(&self, contents: &Contents, now: Time) -> CatchupProgress {
         CatchupProgress {
             phase: self.doing(),
             done: self.done,
@@ -297,62 +308,42 @@ impl Follower {
             return None;
         }
         // A request cannot name sequence zero, whatever the snapshot counts.
-        let request = SyncRequest {
-            peer: Some(me),
-            first: last,
-            last,
-            delete_ranges: true,
-            min_applied: index,
-            ..SyncRequest::default()
-        };
+        let request = SyncRequest { first: last, last, min_applied: index, ..Default::default() };
         (last > Sequence::ZERO).then_some((request, Wanted::State))
     }
 
     /// Removes the snapshot's deleted sequences, both from existing messages and from those sent by
     /// a server that has extra ones. Only then does an equal message count imply equal messages.
     /// Returns whether it has finished. Upstream: `processSnapshotDeletes`.
-    fn remove_deleted(&mut self, context: &mut Context<'_>, contents: &mut Contents) -> bool {
-        self.received.flush(context, contents);
+    fn remove_deleted(&mut self, turn: &mut Turn<'_, '_>) -> bool {
+        self.received.flush(turn);
         if !matches!(self.step, Step::Removing { .. }) {
-            contents.removal.deletions.push_back(Deletions::of(&self.state));
+            turn.contents.removal.deletions.push_back(Deletions::of(&self.state));
         }
-        contents.store_deletions(context)
+        turn.contents.store_deletions(turn.context)
     }
 
     /// Requests the missing messages from `server`. If none are missing, starts the final sync.
-    fn send_request(
-        &mut self,
-        context: &mut Context<'_>,
-        contents: &mut Contents,
-        me: PeerId,
-        server: Option<PeerId>,
-    ) {
-        if !self.remove_deleted(context, contents) {
-            self.step = Step::Removing { until: contents.index.resume_at(context.now), server };
+    fn send_request(&mut self, turn: &mut Turn<'_, '_>, server: Option<PeerId>) {
+        if !self.remove_deleted(turn) {
+            self.step =
+                Step::Removing { until: turn.contents.index.resume_at(turn.context.now), server };
             return;
         }
-        let Some((request, wanted)) = self.request(contents, me) else {
-            return self.finish(context, contents, None);
+        let Some((request, wanted)) = self.request(turn.contents, turn.peers.me) else {
+            return self.finish(turn, None);
         };
-        let Some(server) = server.filter(|server| *server != me) else {
-            let until = context.now + context.timers.catchup_start;
+        let Some(server) = server.filter(|server| *server != turn.peers.me) else {
+            let until = turn.context.now + turn.context.timers.catchup_start;
             self.step = Step::AwaitingLeader { until };
             return;
         };
         self.tries += 1;
         (self.digest, self.requested_from) = (RangeDigest::default(), request.first);
-        let term = self.position.term;
-        let request = SyncRequest { state: true, of: Some(server), term, ..request };
-        let inbox = subject::sync_reply_subject(context.random);
-        context.out.subscribe(contents.group, inbox.clone());
-        context.out.push(Command::Send {
-            to: Destination::Peers(Arc::from([server])),
-            subject: contents.sync.clone(),
-            reply: Some(inbox.clone()),
-            payload: request.to_bytes(),
-        });
-        let until = context.now + context.timers.catchup_start;
-        self.step = Step::Receiving { server, inbox, wanted, requested_at: context.now, until };
+        let inbox = turn.request_sync(server, SyncRequest { term: self.position.term, ..request });
+        let until = turn.context.now + turn.context.timers.catchup_start;
+        self.step =
+            Step::Receiving { server, inbox, wanted, requested_at: turn.context.now, until };
     }
 
     /// Whether a message's inbox and sender match the current request.
@@ -367,77 +358,73 @@ impl Follower {
 
     fn receive(
         &mut self,
-        context: &mut Context<'_>,
-        contents: &mut Contents,
+        turn: &mut Turn<'_, '_>,
         reply: Option<Subject>,
         payload: &Bytes,
     ) -> Result<(), CatchupError> {
         let Step::Receiving { server, until, wanted, .. } = &mut self.step else { return Ok(()) };
-        *until = context.now + context.timers.catchup_silence;
+        *until = turn.context.now + turn.context.timers.catchup_silence;
         let (server, wanted) = (*server, *wanted);
         if wanted == Wanted::Probe {
-            return self.receive_probe(context, contents, payload);
+            return self.receive_probe(turn, payload);
         }
         let ends = CatchupNote::is_done(payload) || CatchupState::is_one(payload);
-        inject_bug!(context.limits, ServesBehindApplies, ends = false);
+        inject_bug!(turn.context.limits, ServesBehindApplies, ends = false);
         if ends {
             // Only messages that the server should not have sent are left to remove.
-            contents.removal.begin_step(context);
-            let left = core::mem::replace(&mut contents.removal.allowance, Allowance::UNLIMITED);
-            self.remove_deleted(context, contents);
-            contents.removal.allowance = left;
+            turn.contents.removal.begin_step(turn.context);
+            let left =
+                core::mem::replace(&mut turn.contents.removal.allowance, Allowance::UNLIMITED);
+            self.remove_deleted(turn);
+            turn.contents.removal.allowance = left;
         }
         if CatchupNote::is_done(payload) {
-            return self.end(context, contents, None);
+            return self.end(turn, None);
         }
         let ack = reply.map(|subject| Ack { to: Destination::Peers(Arc::from([server])), subject });
         if ack.is_some() {
             self.received.last_ack.clone_from(&ack);
         }
         if CatchupState::is_one(payload) {
-            let final_state = CatchupState::decode(payload, context.limits)?;
+            let final_state = CatchupState::decode(payload, turn.context.limits)?;
             // If only the lost end marker was requested again, its digest does not cover the rest.
-            let all = contents.index.last() >= self.state.last;
+            let all = turn.contents.index.last() >= self.state.last;
             let differs = wanted == Wanted::Messages && final_state.served != self.digest;
-            if all && (differs || contents.index.messages() != self.state.messages) {
+            if all && (differs || turn.contents.index.messages() != self.state.messages) {
                 let last = if differs { self.requested_from.previous() } else { self.state.last };
-                self.differing = missing_ranges(&contents.index, &final_state.state, last);
+                self.differing = missing_ranges(&turn.contents.index, &final_state.state, last);
             }
             if all && differs {
                 self.differing.push((self.requested_from, self.state.last));
             }
-            return self.end(context, contents, Some(final_state));
+            return self.end(turn, Some(final_state));
         }
         // A message requested only to get the state is already stored.
         if wanted == Wanted::Messages {
-            self.process(context, contents, payload)?;
+            self.process(turn, payload)?;
         }
-        self.received.queue_ack(context, ack)?;
+        self.received.queue_ack(turn.context, ack)?;
         // A server sends at least one read, however small its window is.
-        let limits = context.limits;
+        let limits = turn.context.limits;
         let limit = limits.stream_catchups_in_flight.max(limits.load).get().saturating_mul(2);
-        if contents.store.bytes() > limit {
+        if turn.contents.store.bytes() > limit {
             return Err(CatchupError::TooMuch { limit });
         }
         Ok(())
     }
 
     /// Handles one message, skip or delete range. Upstream: `processCatchupMsg`.
-    fn process(
-        &mut self,
-        context: &mut Context<'_>,
-        contents: &mut Contents,
-        payload: &Bytes,
-    ) -> Result<(), CatchupError> {
+    fn process(&mut self, turn: &mut Turn<'_, '_>, payload: &Bytes) -> Result<(), CatchupError> {
         match Op::of(payload)? {
             Op::Message | Op::CompressedMessage => {
                 let mut unpacked = Vec::new();
-                let message = StreamMessageView::decode(payload, &mut unpacked, context.limits)?;
-                self.check_sequence(context, contents, message.sequence, message.sequence)?;
-                self.check_space(context, contents, &message)?;
+                let message =
+                    StreamMessageView::decode(payload, &mut unpacked, turn.context.limits)?;
+                self.check_sequence(turn, message.sequence, message.sequence)?;
+                self.check_space(turn, &message)?;
                 self.count(1, payload);
                 if message.is_skip() {
-                    contents.skip_to(message.sequence);
+                    turn.contents.skip_to(message.sequence);
                     return Ok(());
                 }
                 self.digest.add(message.sequence, &message);
@@ -445,19 +432,20 @@ impl Follower {
                 // Flush before indexing the message: a mark must not cover a message that is not
                 // stored.
                 if self.received.block.len() >= BLOCK {
-                    self.received.flush(context, contents);
+                    self.received.flush(turn);
                 }
-                if !contents.add(message.sequence, &message, &fields) {
+                if !turn.contents.add(message.sequence, &message, &fields) {
                     return Err(CatchupError::TooLarge);
                 }
+                assert_eq!(turn.contents.index.last(), message.sequence, "messages are appended");
                 self.received.add(message.sequence, payload)
             }
             Op::DeleteRange => {
-                let range = DeleteRange::decode(payload, context.limits)?;
+                let range = DeleteRange::decode(payload, turn.context.limits)?;
                 let last = range.last().ok_or(CatchupError::Nothing)?;
-                self.check_sequence(context, contents, range.first, last)?;
+                self.check_sequence(turn, range.first, last)?;
                 self.count(range.count, payload);
-                contents.skip_to(last);
+                turn.contents.skip_to(last);
                 Ok(())
             }
             op => Err(CatchupError::Op(op.as_u8())),
@@ -466,22 +454,21 @@ impl Follower {
 
     fn check_space(
         &self,
-        context: &Context<'_>,
-        contents: &Contents,
+        turn: &Turn<'_, '_>,
         message: &StreamMessageView<'_>,
     ) -> Result<(), CatchupError> {
         if message.is_skip() {
             return Ok(());
         }
         let StreamMessageView { subject, header, payload, sequence, .. } = *message;
-        let size = message_size(contents.retention.storage, subject, header, payload);
+        let size = message_size(turn.contents.retention.storage, subject, header, payload);
         let size = size.ok_or(CatchupError::TooLarge)?;
         // A leader accepts a message while it is below the limit. Without the same rule for the
         // last message, a follower could never catch up with a full leader that has the same limit.
-        let last =
-            sequence == self.state.last && context.stored.node < context.limits.stored_bytes.get();
-        NoSpace::check(context, if last { 1 } else { size.into() })?;
-        Ok(NoSpace::check_capacity(context, contents.retention.storage, 0)?)
+        let last = sequence == self.state.last
+            && turn.context.stored.node < turn.context.limits.stored_bytes.get();
+        NoSpace::check(turn.context, if last { 1 } else { size.into() })?;
+        Ok(NoSpace::check_capacity(turn.context, turn.contents.retention.storage, 0)?)
     }
 
     const fn count(&mut self, sequences: u64, payload: &Bytes) {
@@ -491,17 +478,16 @@ impl Follower {
 
     fn check_sequence(
         &self,
-        context: &Context<'_>,
-        contents: &Contents,
+        turn: &Turn<'_, '_>,
         first: Sequence,
         last: Sequence,
     ) -> Result<(), CatchupError> {
-        let expected = contents.index.last().next();
-        inject_bug!(context.limits, SkipOutOfOrder, expected = expected.max(first));
+        let expected = turn.contents.index.last().next();
+        inject_bug!(turn.context.limits, SkipOutOfOrder, expected = expected.max(first));
         if first != expected {
             return Err(CatchupError::Sequence { expected, found: first });
         }
-        inject_bug!(context.limits, PastTheRange, { return Ok(()) });
+        inject_bug!(turn.context.limits, PastTheRange, { return Ok(()) });
         if last > self.state.last {
             return Err(CatchupError::Beyond { last: self.state.last, found: last });
         }
@@ -512,105 +498,92 @@ impl Follower {
     /// snapshot's last sequence has arrived.
     fn end(
         &mut self,
-        context: &mut Context<'_>,
-        contents: &mut Contents,
+        turn: &mut Turn<'_, '_>,
         final_state: Option<CatchupState>,
     ) -> Result<(), CatchupError> {
-        let found = contents.index.last();
-        inject_bug!(context.limits, EarlyEndAccepted, found = self.state.last);
+        let found = turn.contents.index.last();
+        inject_bug!(turn.context.limits, EarlyEndAccepted, found = self.state.last);
         if found < self.state.last {
             return Err(CatchupError::TooEarly { last: self.state.last, found });
         }
-        self.finish(context, contents, final_state);
+        self.finish(turn, final_state);
         Ok(())
     }
 
     /// Starts the final sync. The catchup is complete only once the store is on disk. Upstream:
     /// `flushAllPending`.
-    fn finish(
-        &mut self,
-        context: &mut Context<'_>,
-        contents: &mut Contents,
-        final_state: Option<CatchupState>,
-    ) {
-        self.stop_listening(context);
-        self.received.flush(context, contents);
-        contents.applied = self.position;
-        contents.caught_up(self.position.index, self.state.messages, final_state);
+    fn finish(&mut self, turn: &mut Turn<'_, '_>, final_state: Option<CatchupState>) {
+        self.stop_listening(turn.context);
+        self.received.flush(turn);
+        assert!(turn.contents.applied.index <= self.position.index, "a catchup never goes back");
+        turn.contents.applied = self.position;
+        turn.contents.caught_up(self.position.index, self.state.messages, final_state);
         // Ranges that the final state showed to be missing are fetched next.
-        contents.snapshot_incomplete &= !self.differing.is_empty();
-        if !contents.snapshot_incomplete {
-            contents.persist_schedules_now(context.out, context.now);
+        turn.contents.snapshot_incomplete &= !self.differing.is_empty();
+        if !turn.contents.snapshot_incomplete {
+            turn.contents.persist_schedules_now(turn.context.out, turn.context.now);
         }
-        let change = contents.marking();
-        contents.put(context.out, change, 0);
-        self.received.sync_all(context, contents);
-        self.step = Step::Finishing { through: contents.store.last() };
+        let change = turn.contents.marking();
+        turn.contents.put(turn.context.out, change, 0);
+        self.received.sync_all(turn);
+        self.step = Step::Finishing { through: turn.contents.store.last() };
     }
 
     /// Finishes without the messages that have not arrived, and returns their range. Returns `None`
     /// while the catchup waits only for this node.
-    pub(in crate::stream) fn give_up(
-        &mut self,
-        context: &mut Context<'_>,
-        contents: &mut Contents,
-    ) -> Option<LostMessages> {
+    pub(in crate::stream) fn give_up(&mut self, turn: &mut Turn<'_, '_>) -> Option<LostMessages> {
         if matches!(self.step, Step::Removing { .. } | Step::Finishing { .. }) {
             return None;
         }
-        self.abort(context, contents, "the replica goes on alone");
+        self.abort(turn, "the replica goes on alone");
         // The log supplies the later messages.
         if let Some(base) = self.log_base.take() {
             (self.position, self.state) = base;
         }
-        let (first, last) = (contents.index.last().next(), self.state.last);
-        contents.skip_to(last);
-        self.finish(context, contents, None);
+        let (first, last) = (turn.contents.index.last().next(), self.state.last);
+        turn.contents.skip_to(last);
+        self.finish(turn, None);
         let what = "a catchup was not completed".into();
         let damage = Damage { file: "store".into(), offset: None, what };
         Some(LostMessages { first, last, count: None, damage })
     }
 
     /// Starts a sync for the waiting acks, if one is due.
-    fn sync(&mut self, context: &mut Context<'_>, contents: &mut Contents) {
+    fn sync(&mut self, turn: &mut Turn<'_, '_>) {
         let received = &self.received;
-        let due = if contents.store.syncing() {
+        let due = if turn.contents.store.syncing() {
             received.bytes >= NEXT_SYNC_BYTES
         } else {
-            received.bytes >= SYNC_BYTES || received.sync_at().is_some_and(|at| context.now >= at)
+            received.bytes >= SYNC_BYTES
+                || received.sync_at().is_some_and(|at| turn.context.now >= at)
         };
         if due {
-            self.received.sync_all(context, contents);
+            self.received.sync_all(turn);
         }
     }
 
     /// Sends the acks whose messages are on disk.
-    fn send_acks(&mut self, context: &mut Context<'_>, contents: &Contents) {
-        let synced = |(through, _): &mut (StoreId, _)| contents.store.is_synced(*through);
+    fn send_acks(&mut self, turn: &mut Turn<'_, '_>) {
+        let synced = |(through, _): &mut (StoreId, _)| turn.contents.store.is_synced(*through);
         while let Some((_, Ack { to, subject })) = self.received.syncing.pop_front_if(synced) {
             let payload = CatchupNote::Done.to_bytes();
-            context.out.push(Command::Send { to, subject, reply: None, payload });
+            turn.context.out.push(Command::Send { to, subject, reply: None, payload });
         }
     }
 
     /// Asks the server to stop, and keeps the messages received so far.
-    pub(in crate::stream) fn abort(
-        &mut self,
-        context: &mut Context<'_>,
-        contents: &mut Contents,
-        why: &str,
-    ) {
-        self.stop_listening(context);
-        self.received.flush(context, contents);
+    pub(in crate::stream) fn abort(&mut self, turn: &mut Turn<'_, '_>, why: &str) {
+        self.stop_listening(turn.context);
+        self.received.flush(turn);
         let received = core::mem::take(&mut self.received);
         if let Some(ack) = received.last_ack {
-            ack.abort(context, why);
+            ack.abort(turn.context, why);
         }
     }
 
     /// Asks the server to stop, and drops the messages not yet written. Returns a pending
     /// cancellation if there is no reply subject yet.
-    pub(super) fn cancel(&mut self, context: &mut Context<'_>, why: &str) -> Option<PendingCancel> {
+    fn cancel(&mut self, context: &mut Context<'_>, why: &str) -> Option<PendingCancel> {
         let received = core::mem::take(&mut self.received);
         let Step::Receiving { server, inbox, until, .. } = &self.step else { return None };
         let Some(ack) = received.last_ack else {
@@ -625,6 +598,10 @@ impl Follower {
         if let Step::Receiving { inbox, .. } = &self.step {
             context.out.unsubscribe(inbox);
         }
+    }
+
+    pub(in crate::stream) const fn no_space(&self) -> Option<NoSpace> {
+        self.no_space
     }
 }
 
@@ -663,21 +640,21 @@ impl Received {
     }
 
     /// Passes the received messages to the store.
-    fn flush(&mut self, context: &mut Context<'_>, contents: &mut Contents) {
+    fn flush(&mut self, turn: &mut Turn<'_, '_>) {
         if self.places.is_empty() {
             return;
         }
         let block = core::mem::take(&mut self.block).freeze();
         let places = core::mem::take(&mut self.places);
         let bytes = block.len() as u64;
-        contents.dedupe.expire(context.wall_time().as_timestamp());
-        contents.put(context.out, StoreChange::Messages { block, places }, bytes);
+        turn.contents.dedupe.expire(turn.context.wall_time().as_timestamp());
+        turn.contents.put(turn.context.out, StoreChange::Messages { block, places }, bytes);
     }
 
     /// Starts a sync of everything received.
-    fn sync_all(&mut self, context: &mut Context<'_>, contents: &mut Contents) {
-        self.flush(context, contents);
-        let through = contents.store.sync(context.out);
+    fn sync_all(&mut self, turn: &mut Turn<'_, '_>) {
+        self.flush(turn);
+        let through = turn.contents.store.sync(turn.context.out);
         self.wait_was_useless = !core::mem::take(&mut self.more) && !self.queued_acks.is_empty();
         self.syncing.extend(self.queued_acks.drain(..).map(|ack| (through, ack)));
         self.bytes = 0;

@@ -8,27 +8,21 @@ use alloc::format;
 
 use bytes::Bytes;
 
-use super::skip::Remains;
+use super::catchup::follower::Follower;
+use super::repair::fetch::{Donor, Salvage};
+use super::repair::skip::Remains;
+use super::turn::Turn;
 use crate::context::Context;
 use crate::event::{Damage, LostMessages};
-use crate::ids::{Index, LoadId, PeerId, Sequence};
+use crate::ids::{Index, LoadId, Sequence};
 use crate::raft::Position;
 use crate::stream::index::{Deleted, Filters, Ranges};
 use crate::stream::{Notice, Phase, Stream};
 use crate::wire::DeleteRange;
 use crate::wire::control::recovery::Messages;
 
-/// A replica that is about to be set aside, and has the messages up to `last`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Donor {
-    pub(crate) peer: PeerId,
-    pub(crate) last: Sequence,
-    /// The last record that it can apply once it learns of the commit.
-    pub(crate) log: Index,
-}
-
 /// The notice that lost messages are passed over.
-pub(in crate::stream) fn not_served(lost: &LostMessages) -> Notice {
+fn not_served(lost: &LostMessages) -> Notice {
     let LostMessages { first, last, damage, .. } = lost;
     let what = format!(
         "{}; messages {first} to {last} are not served, because no other replica has them; \
@@ -41,7 +35,7 @@ pub(in crate::stream) fn not_served(lost: &LostMessages) -> Notice {
 impl Stream {
     /// Whether the stream gives up what it cannot read.
     pub(crate) fn is_sole(&self, context: &Context<'_>) -> bool {
-        context.pace.options.repair_logs && self.sole.unwrap_or(self.others.is_empty())
+        context.pace.options.repair_logs && self.sole.unwrap_or(self.peers.others.is_empty())
     }
 
     /// Whether the next record may follow one that was given up. That stays so if the replica
@@ -90,15 +84,22 @@ impl Stream {
     /// Ends a wait for messages or records that no member will send. Returns whether there was one.
     pub(crate) fn do_without_peers(&mut self, context: &mut Context<'_>, donors: &[Donor]) -> bool {
         let is_between_records = self.is_between_records();
+        let turn = &mut Turn { context, contents: &mut self.contents, peers: &self.peers };
         match &mut self.phase {
-            Phase::Restoring(_) => self.give_up_repair(context, donors),
+            Phase::Restoring(restore) => match restore.salvage(turn, donors) {
+                Salvage::Waiting => false,
+                Salvage::Continued => true,
+                Salvage::Lost(lost) => {
+                    self.notices.extend([not_served(&lost), Notice::Renewing]);
+                    self.with_restore(context, |it, turn| it.read_on(turn, Some(lost.last.next())));
+                    true
+                }
+            },
             Phase::CatchingUp(follower) => {
-                let Some(lost) = follower.give_up(context, &mut self.contents) else {
-                    return false;
-                };
+                let Some(lost) = follower.give_up(turn) else { return false };
                 self.notices.extend((lost.first <= lost.last).then(|| not_served(&lost)));
                 self.notices.push_back(Notice::Renewing);
-                self.catchup_went_on(context);
+                self.with_follower(context, Follower::advance);
                 true
             }
             Phase::Current if is_between_records && self.contents.until.take().is_some() => {
@@ -113,10 +114,10 @@ impl Stream {
     pub(crate) fn holdings(&self) -> Option<Messages> {
         let last = match &self.phase {
             Phase::Opening => return None,
-            Phase::Restoring(restore) => restore.repair.as_ref().map(|_| restore.mark().last)?,
+            Phase::Restoring(restore) => restore.is_repairing().then(|| restore.mark().last)?,
             _ => self.contents.index.last(),
         };
-        let waiting = self.snapshot_waiting.as_ref().is_some_and(|it| it.0.index > self.applied());
+        let waiting = self.contents.awaited.as_ref().is_some_and(|it| it.index > self.applied());
         let catches_up = waiting || matches!(self.phase, Phase::CatchingUp(_));
         Some(Messages { count: self.contents.index.messages(), last: last.get(), catches_up })
     }

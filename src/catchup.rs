@@ -1,0 +1,134 @@
+//! Stream catchup on its own: a [`Leader`] sends a [`Follower`] the messages of a [`Snapshot`].
+//!
+//! The two are the state machines that a node's streams run, without Raft. They use nats-server's
+//! subjects and formats. `examples/catchup.rs` connects a pair.
+//!
+//! # The contract
+//!
+//! Neither does I/O or reads a clock. A driver repeats three calls, with a time that never decreases:
+//!
+//! 1. `poll` returns the next [`Command`]. Call it until it returns `None`,
+//!    after `new` and after each input.
+//! 2. `deadline` returns when to send `Event::DeadlineReached`.
+//! 3. `handle` takes one [`Event`](crate::event::Event), and ignores those not named here.
+//!
+//! | Command | The driver | Event |
+//! |---|---|---|
+//! | `Send` | sends the message, or loses it | `Received`, on the peer |
+//! | `Subscribe`, `Unsubscribe` | selects messages, unless it passes on all | |
+//! | `Read` | reads stored messages | `Read`, `LoadFailed` or `MessagesLost` |
+//! | `Store` (follower) | writes a change with its mark, in order | `Stored` or `StoreFailed` |
+//! | `SyncStore` (follower) | makes the changes durable | `StoreSynced` or `StoreFailed` |
+//! | `Report` | logs it | |
+//!
+//! # Guarantees
+//!
+//! * The follower acknowledges only durable messages, and stores only those that it requested.
+//! * It retries until it has them all. After a crash, a new follower continues from the store.
+//! * The leader sends at most one read beyond [`Limits::stream_catchup_bytes`] without an ack.
+//! * The same seed and inputs produce the same commands, and no input causes a panic.
+
+mod follower;
+mod leader;
+
+use alloc::vec::Vec;
+
+use crate::budget::Budget;
+use crate::command::Command;
+use crate::context::Context;
+use crate::ids::{GroupId, GroupName, Index, PeerId, Term};
+use crate::limits::{Limits, Timers};
+use crate::outbox::Outbox;
+use crate::pace::Pace;
+use crate::random::Random;
+use crate::stream::{OpenBatches, sync_subject};
+use crate::subject::Subject;
+use crate::time::Time;
+use crate::usage::Stored;
+use crate::wire::StreamState;
+
+pub use follower::{Follower, Status};
+pub use leader::Leader;
+
+/// The settings of either side.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Config {
+    /// This replica.
+    pub me: PeerId,
+    /// The other replicas. A follower tries them in turn if the leader is unknown or fails.
+    pub peers: Vec<PeerId>,
+    /// The subject of the stream's sync requests.
+    pub sync: Subject,
+    /// The group that disk commands and reports name.
+    pub group: GroupId,
+    /// The source of inbox names. It must differ for each replica and each start.
+    pub seed: u64,
+    /// The limits on reads, decoding and bytes in flight. The store's size is the driver's concern.
+    pub limits: Limits,
+    /// The timeouts, of which those named `catchup_*` apply.
+    pub timers: Timers,
+}
+
+impl Config {
+    /// Creates the default settings, with the sync subject that a node uses for this group.
+    pub fn new(name: &GroupName, me: PeerId, peers: &[PeerId], seed: u64) -> Self {
+        let (limits, timers, sync) = (Limits::default(), Timers::default(), sync_subject(name));
+        Self { me, peers: peers.into(), sync, group: GroupId(0), seed, limits, timers }
+    }
+}
+
+/// A stream's state after a record of its log. Without a log, any rising version serves as the index.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Snapshot {
+    /// The index of the record, from 1 on.
+    pub index: Index,
+    /// Its term.
+    pub term: Term,
+    /// The stream's counters and deleted sequences.
+    pub state: StreamState,
+}
+
+impl Snapshot {
+    /// Creates a snapshot.
+    pub const fn new(index: Index, term: Term, state: StreamState) -> Self {
+        Self { index, term, state }
+    }
+}
+
+/// The state that a node otherwise lends to its streams.
+#[derive(Debug)]
+pub(crate) struct Host {
+    config: Config,
+    random: Random,
+    out: Outbox,
+    budget: Budget,
+    pace: Pace,
+    batches: OpenBatches,
+}
+
+impl Host {
+    pub(crate) fn new(config: Config) -> Self {
+        // A peer has one catchup here, whose window is its share.
+        let budget = Budget::new(config.limits.stream_catchups_in_flight.get(), u64::MAX);
+        let (out, pace, batches) = Default::default();
+        Self { random: Random::new(config.seed), config, out, budget, pace, batches }
+    }
+
+    pub(crate) fn context(&mut self, now: Time) -> Context<'_> {
+        let Self { config: Config { limits, timers, .. }, random, out, budget, pace, batches } =
+            self;
+        let stored = Stored::default();
+        Context { now, limits, timers, random, out, budget, pace, batches, stored }
+    }
+
+    /// The next command. Results need no routing to a group, so the outbox forgets its id.
+    fn poll(&mut self) -> Option<Command> {
+        self.out.pop().inspect(|command| match *command {
+            Command::Read { id, .. } => _ = self.out.take_load(id),
+            Command::Store { id, .. } => _ = self.out.take_store(id),
+            _ => {}
+        })
+    }
+}

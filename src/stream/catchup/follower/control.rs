@@ -1,0 +1,209 @@
+//! A follower's inputs: starts a catchup, retries it with another server, and ends it.
+
+use alloc::format;
+use alloc::string::ToString;
+
+use bytes::Bytes;
+
+use super::{CatchupError, Follower, Outcome, Step, TRIES};
+use crate::canary::inject_bug;
+use crate::context::Context;
+use crate::ids::PeerId;
+use crate::stream::catchup::cancel::Stopped;
+use crate::stream::origins::Origins;
+use crate::stream::repair::incomplete::Target;
+use crate::stream::state::Snapshot;
+use crate::stream::turn::{Peers, Turn};
+use crate::subject::Subject;
+use crate::time::Time;
+use crate::wire::{CatchupState, RangeDigest};
+
+impl Follower {
+    /// Persists a snapshot that [is needed](Target::is_needed), applies its deletes and requests
+    /// its messages. Upstream: `processSnapshot`.
+    pub(crate) fn start(turn: &mut Turn<'_, '_>, origins: &mut Origins, target: Target) -> Self {
+        let (position, Turn { context, contents, .. }) = (target.position(), &mut *turn);
+        let Snapshot { state, configured, ended_schedules } = target.snapshot;
+        // The staged batch is obsolete: its remaining entries precede the snapshot's index.
+        contents.staged = None;
+        contents.failed = state.failed;
+        let served = RangeDigest::default();
+        let snapshot = CatchupState { applied: position.index, served, state };
+        let settings = configured.as_deref().map(|entry| (entry, &ended_schedules[..]));
+        contents.persist_snapshot(context, position.term, settings, &snapshot);
+        contents.schedules.end_all(&ended_schedules);
+        if let Some(configured) = configured.clone() {
+            origins.install(&snapshot.state.sources);
+            contents.persist_configuration(context.out, *configured, origins);
+        }
+        contents.removal.deletions.clear();
+        let mut follower = Self::new(position, snapshot.state, context.now);
+        follower.settings = configured;
+        follower.send_request(turn, turn.peers.leader);
+        turn.report(follower.describe(turn.contents));
+        follower
+    }
+
+    /// Aborts the catchup if another snapshot is newer. Returns whether it did.
+    pub(in crate::stream) fn yield_to(&mut self, turn: &mut Turn<'_, '_>, other: &Target) -> bool {
+        if other.index > self.position.index {
+            self.abort(turn, "a newer snapshot has come");
+            return true;
+        }
+        let Snapshot { state, configured, .. } = &other.snapshot;
+        // Otherwise the records between the two could give their messages other sequences.
+        let is_replayable = state.failed == self.state.failed && *configured == self.settings;
+        self.log_base = is_replayable.then(|| (other.position(), state.clone()));
+        false
+    }
+
+    /// The timeout of the response that is arriving, if one is.
+    pub(in crate::stream) const fn receiving_until(&self) -> Option<Time> {
+        if let Step::Receiving { until, .. } = self.step { Some(until) } else { None }
+    }
+
+    /// Handles a message, if it responds to the current request.
+    pub(crate) fn handle_message(
+        &mut self,
+        turn: &mut Turn<'_, '_>,
+        from: Option<PeerId>,
+        inbox: &Subject,
+        reply: Option<Subject>,
+        payload: &Bytes,
+    ) -> Option<Outcome> {
+        if !self.awaits(from, inbox) {
+            return None;
+        }
+        match self.receive(turn, reply, payload) {
+            Ok(()) => self.advance(turn),
+            Err(CatchupError::NoSpace(why)) => {
+                self.pause(turn, why);
+                None
+            }
+            Err(error) => self.retry(turn, &error),
+        }
+    }
+
+    /// Advances the catchup after a message, a completed sync or a deadline.
+    pub(crate) fn advance(&mut self, turn: &mut Turn<'_, '_>) -> Option<Outcome> {
+        self.send_acks(turn);
+        let Step::Finishing { through } = self.step else {
+            self.sync(turn);
+            // If there was nothing to sync, the acks can be sent at once.
+            self.send_acks(turn);
+            return None;
+        };
+        turn.contents.store.is_synced(through).then(|| self.complete(turn))
+    }
+
+    fn complete(&mut self, turn: &mut Turn<'_, '_>) -> Outcome {
+        let mut progress = self.progress(turn.contents, turn.context.now);
+        progress.phase = "done".into();
+        if self.done > 0 && turn.contents.last_message_id.is_none() {
+            // The last message was already deleted. nats-server replicas also use the current time.
+            turn.contents.last_time = turn.context.wall_time().as_timestamp();
+        }
+        turn.contents.schedules.caught_up(turn.contents.last_time);
+        let (index, done, millis) = (self.position.index, self.done, progress.elapsed.as_millis());
+        turn.report(format!(
+            "caught up to the snapshot of record {index}: {done} sequences in {millis} ms"
+        ));
+        Outcome::Done { progress, differing: core::mem::take(&mut self.differing) }
+    }
+
+    /// Cancels the catchup, because its messages can no longer be stored.
+    pub(crate) fn handle_failure(&mut self, turn: &mut Turn<'_, '_>, why: &str) -> Stopped {
+        let pending_cancel = self.cancel(turn.context, why);
+        turn.report(format!("cancelled: {why}"));
+        Stopped::cancelling(why.into(), pending_cancel)
+    }
+
+    /// Ends the current attempt, and schedules the next.
+    fn retry(&mut self, turn: &mut Turn<'_, '_>, error: &CatchupError) -> Option<Outcome> {
+        let why = error.to_string();
+        let requested_at = match &self.step {
+            Step::Receiving { requested_at, .. } => *requested_at,
+            _ => turn.context.now,
+        };
+        self.abort(turn, &why);
+        self.retried = Some(why.clone());
+        if matches!(error, CatchupError::TooManyAcks { .. }) {
+            // The server works, and longer pauses could keep this replica behind a busy stream for good.
+            self.tries = 0;
+        }
+        let until = if self.tries < TRIES {
+            requested_at + turn.context.timers.catchup_retry
+        } else {
+            self.tries = 0;
+            inject_bug!(turn.context.limits, GivesLogUp, { return Some(Outcome::LogGivenUp) });
+            turn.context.now + turn.context.timers.catchup_silence
+        };
+        // A deadline in the past fires immediately.
+        self.step = Step::Backoff { until };
+        let delay = until.since(turn.context.now).as_millis();
+        turn.report(format!("{why}: retrying in {delay} ms"));
+        None
+    }
+
+    /// Handles an expired [`deadline`](Self::deadline).
+    pub(crate) fn handle_deadline(&mut self, turn: &mut Turn<'_, '_>) -> Option<Outcome> {
+        let (now, Peers { leader, others, .. }) = (turn.context.now, turn.peers);
+        match self.step {
+            Step::Receiving { until, .. } if now >= until => {
+                return self.retry(turn, &CatchupError::Stalled);
+            }
+            Step::Backoff { until } if now >= until => {
+                // The leader may be unable to read messages that another member has.
+                let last_try = self.tries == TRIES - 1;
+                let other = last_try.then(|| self.next_in_turn(others, *leader)).flatten();
+                self.send_request(turn, other.or(*leader));
+                turn.report(self.describe(turn.contents));
+            }
+            Step::Removing { until, server } if now >= until => {
+                match turn.context.pace.work.admit(now) {
+                    Ok(()) => self.send_request(turn, leader.or(server)),
+                    Err(until) => self.step = Step::Removing { until, server },
+                }
+            }
+            Step::AwaitingLeader { until } if now >= until => {
+                let server = leader.or_else(|| self.next_in_turn(others, None));
+                self.send_request(turn, server);
+                turn.report(self.describe(turn.contents));
+            }
+            _ => {}
+        }
+        self.advance(turn)
+    }
+
+    /// Reacts to a change of leader. Returns whether this replica leads, and so must step down.
+    pub(crate) fn leader_changed(&mut self, turn: &mut Turn<'_, '_>) -> bool {
+        if turn.peers.leader == Some(turn.peers.me) {
+            inject_bug!(turn.context.limits, HalfCaughtUpLeads, {
+                self.abort(turn, "this node leads");
+                self.finish(turn, None);
+                return false;
+            });
+            return true;
+        }
+        match &self.step {
+            Step::AwaitingLeader { .. } => {}
+            // The current server may be down. The messages it sent are kept.
+            Step::Receiving { server, .. }
+                if turn.peers.leader.is_some_and(|now| now != *server) =>
+            {
+                self.abort(turn, "another leads now");
+            }
+            _ => return false,
+        }
+        self.tries = 0;
+        self.send_request(turn, turn.peers.leader);
+        // A new nats-server leader subscribes only after applying its backlog, so the first request
+        // may be lost.
+        if let Step::Receiving { until, .. } = &mut self.step {
+            let Context { now, timers, .. } = *turn.context;
+            *until = now + timers.catchup_retry.min(timers.catchup_start);
+        }
+        turn.report(self.describe(turn.contents));
+        false
+    }
+}
