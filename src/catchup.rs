@@ -99,7 +99,7 @@ impl Snapshot {
 
 /// The state that a node otherwise lends to its streams.
 #[derive(Debug)]
-pub(crate) struct Host {
+struct Host {
     config: Config,
     random: Random,
     out: Outbox,
@@ -109,14 +109,14 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    pub(crate) fn new(config: Config) -> Self {
+    fn new(config: Config) -> Self {
         // A peer has one catchup here, whose window is its share.
         let budget = Budget::new(config.limits.stream_catchups_in_flight.get(), u64::MAX);
         let (out, pace, batches) = Default::default();
         Self { random: Random::new(config.seed), config, out, budget, pace, batches }
     }
 
-    pub(crate) fn context(&mut self, now: Time) -> Context<'_> {
+    fn context(&mut self, now: Time) -> Context<'_> {
         let Self { config: Config { limits, timers, .. }, random, out, budget, pace, batches } =
             self;
         let stored = Stored::default();

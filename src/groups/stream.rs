@@ -55,7 +55,8 @@ impl Group {
         match request {
             Request::Publish { subject, header, payload } => {
                 if header.is_empty()
-                    && stream.propose_plain(context, &mut self.raft, id, (&subject, &payload))
+                    && let Some(mut publisher) = stream.publisher()
+                    && publisher.propose_plain(context, &mut self.raft, id, (&subject, &payload))
                 {
                     return;
                 }
@@ -198,9 +199,11 @@ impl Groups {
         }
         let mut is_proposed = false;
         self.run_step(id, &mut |group, context, _| {
-            if let StateMachine::Stream(stream) = &mut group.machine {
-                is_proposed = stream.has_proposed(after)
-                    && stream.propose_plain(context, &mut group.raft, request, message);
+            if let StateMachine::Stream(stream) = &mut group.machine
+                && let Some(mut publisher) = stream.publisher()
+            {
+                is_proposed = publisher.leadership().has_proposed(after)
+                    && publisher.propose_plain(context, &mut group.raft, request, message);
             }
             Effect::Queued
         });

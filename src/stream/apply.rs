@@ -17,17 +17,16 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use thiserror::Error;
 
 use super::catchup::cancel::Stopped;
 use super::changes::{Changes, ranges};
 use super::contents::{Applied, Contents};
 use super::index::Sweep;
-use super::publish::counter::value_of;
 use super::publish::header::{self, Fields};
 use super::publish::header_edit;
-use super::publish::{refusal, refused};
+use super::publish::refused;
 use super::resume::Unfinished;
 use super::staging::StagedMessage;
 use super::{Notice, Phase, Stream, check_assigned};
@@ -36,16 +35,13 @@ use crate::command::{Answer, Place, Report, StoreChange};
 use crate::config::ConfigError;
 use crate::context::Context;
 use crate::event::Damage;
-use crate::ids::{Index, RequestId, Sequence};
+use crate::ids::{Index, Sequence};
 use crate::internal::work::Exhausted;
 use crate::subject_transform::TooLong;
 use crate::wire::{
     ApiError, ApiResponse, AppendEntry, BatchMessage, ConfigureStream, DeleteRange, EntryKind,
     MessageDelete, Op, ResponseType, StorageType, StreamMessageView, StreamPurge, WireError,
 };
-
-/// Bytes allocated at a time for publish acks.
-const ANSWERS: usize = 16 * 1024;
 
 /// The reason why a record cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -337,10 +333,14 @@ impl Stream {
     ) -> Result<bool, ApplyError> {
         let proposed = message.sequence;
         let expected = self.contents.index.last().plus(self.contents.failed);
-        self.report_trace(context, message, proposed == expected);
+        if let Some(mut publisher) = self.publisher() {
+            publisher.report_trace(context, message, proposed == expected);
+        }
         if proposed < expected {
             // It is already stored, or a purge moved past it.
-            self.reject_applied(context, message, &ApiError::STREAM_SEQUENCE_NOT_MATCH);
+            if let Some(mut publisher) = self.publisher() {
+                publisher.rejected(context, message, &ApiError::STREAM_SEQUENCE_NOT_MATCH);
+            }
             return Ok(false);
         }
         if proposed > expected {
@@ -360,14 +360,8 @@ impl Stream {
         if message.is_skip() && message.header.is_empty() && message.payload.is_empty() {
             // The last message id stays known, as in nats-server.
             self.contents.index.skip_to(sequence);
-            if let Some(request) =
-                self.leadership.as_mut().and_then(|own| own.message_applied(proposed))
-            {
-                // The log does not have the id, so only this leader knows it.
-                if let Some(id) = self.deferred().and_then(|it| it.take_skipped(proposed)) {
-                    self.contents.dedupe.store(&id, sequence, context.wall_time().as_timestamp());
-                }
-                self.acknowledge(context, request, sequence, (Fields::NONE, &[]));
+            if let Some(mut publisher) = self.publisher() {
+                publisher.skipped(context, proposed);
             }
             return Ok(false);
         }
@@ -375,7 +369,9 @@ impl Stream {
             self.apply_position(context, changes, record, fields.source);
         } else if let Some(error) = self.contents.wrong_last_message_id(fields) {
             self.contents.failed += 1;
-            self.reject_applied(context, message, &error);
+            if let Some(mut publisher) = self.publisher() {
+                publisher.rejected(context, message, &error);
+            }
             return Ok(false);
         }
         Ok(true)
@@ -433,14 +429,10 @@ impl Stream {
         let rollup = (!ignored).then_some(fields);
         self.contents.enforce_retention(sequence, rollup, &mut changes.removed)?;
         changes.stage = Stage::Start;
+        assert_eq!(self.contents.index.last(), sequence, "evictions leave the last sequence");
         // The message stays in flight until here, so that the leader's checks never overlook it.
-        let Some(leadership) = &mut self.leadership else { return Ok(()) };
-        leadership.firings.applied(fields);
-        if self.config.allow_msg_counter {
-            leadership.counters.applied(message.subject, sequence);
-        }
-        if let Some(request) = leadership.message_applied(message.sequence) {
-            self.acknowledge(context, request, sequence, (fields, message.payload));
+        if let Some(mut publisher) = self.publisher() {
+            publisher.stored(context, &message, fields);
         }
         Ok(())
     }
@@ -463,21 +455,6 @@ impl Stream {
         }
     }
 
-    /// Reports whether a traced message is stored, and at which sequence.
-    fn report_trace(
-        &mut self,
-        context: &mut Context<'_>,
-        message: &StreamMessageView<'_>,
-        in_turn: bool,
-    ) {
-        let trace = self.leadership.as_mut().and_then(|own| own.take_trace(message.sequence));
-        let Some(request) = trace else { return };
-        let fields = Fields::of(message.header);
-        let stored = in_turn && self.contents.wrong_last_message_id(&fields).is_none();
-        let sequence = stored.then(|| self.contents.index.last().next());
-        context.out.report(self.group, Report::Traced { request, sequence });
-    }
-
     /// The subject and header to store, each `None` if it is stored as proposed.
     fn rewritten_parts(
         &self,
@@ -495,60 +472,6 @@ impl Stream {
         let markers = self.contents.lifetimes.markers;
         let longer = markers.lengthened(header.as_deref().unwrap_or(message.header), fields);
         Ok((subject, longer.or(header)))
-    }
-
-    /// Handles a message that is not stored. If this leader proposed it, releases its in-flight
-    /// state and responds to the publisher.
-    fn reject_applied(
-        &mut self,
-        context: &mut Context<'_>,
-        message: &StreamMessageView<'_>,
-        error: &ApiError,
-    ) {
-        let Some(leadership) = &mut self.leadership else { return };
-        let own = leadership.message_applied(message.sequence);
-        let fields = Fields::of(message.header);
-        if let Some(id) = fields.message_id {
-            self.contents.dedupe.withdraw(id);
-        }
-        leadership.firings.applied(&fields);
-        if self.config.allow_msg_counter {
-            let transform = self.contents.transform.as_ref();
-            let stored = transform.map(|by| by.stored(message.subject, message.sequence));
-            let stored = stored.and_then(Result::ok);
-            leadership.counters.rejected(stored.as_deref().unwrap_or(message.subject));
-        }
-        if let Some(request) = own {
-            let answer = refusal(&self.acks, error).silent_if(self.config.no_ack);
-            context.out.answer(request, answer);
-        }
-    }
-
-    fn acknowledge(
-        &mut self,
-        context: &mut Context<'_>,
-        request: RequestId,
-        sequence: Sequence,
-        (fields, payload): (&Fields<'_>, &[u8]),
-    ) {
-        // Many acks share one allocation.
-        let answers = &mut context.out.publish_acks;
-        if answers.capacity() - answers.len() < self.acks.success_len(sequence) {
-            *answers = BytesMut::with_capacity(ANSWERS);
-        }
-        match fields.batch_id {
-            None if self.config.allow_msg_counter => {
-                self.acks.counter(sequence, &value_of(payload), answers);
-            }
-            None => self.acks.success(sequence, answers),
-            Some(id) => {
-                let size = fields.batch_sequence.map_or(0, header::number);
-                let id = String::from_utf8_lossy(id);
-                self.acks.batch(sequence, &id, size, answers);
-            }
-        }
-        let answer = Answer::Json(answers.split().freeze());
-        context.out.answer(request, answer.silent_if(self.config.no_ack));
     }
 
     /// Moves the last sequence past a range that a mirror's origin has deleted. Any part of the

@@ -51,6 +51,8 @@ pub(crate) struct Contents {
     pub(super) transform: Option<SubjectTransform>,
     /// The last configuration in the log, if there was one.
     pub(super) configured: Option<Box<ConfigureStream>>,
+    /// Whether `first_seq` comes from the first configuration in the log, and not this server's.
+    pub(super) first_sequence_from_log: bool,
     /// For a stream in memory, a value that differs each time its log starts over.
     pub(super) incarnation: Option<String>,
     /// How often `configured` was set or cleared since the node started.
@@ -106,6 +108,7 @@ impl Contents {
             schedules: Schedules::new(config.allow_msg_schedules),
             transform: SubjectTransform::of(config),
             configured: None,
+            first_sequence_from_log: false,
             incarnation: None,
             configuration_changes: 0,
             last_message_id: Some(Vec::new()),

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::Stream;
+use super::contents::Contents;
 use super::index::StreamIndex;
 use super::read::decode;
 use crate::command::Message;
@@ -143,7 +144,7 @@ impl Stream {
         let fetch = Fetch { result, wanted, loads: ranges.len(), version: recent.version() };
         self.reads.fetches.waiting.insert(id, fetch);
         for range in ranges {
-            self.read_range(context, id, range);
+            self.reads.fetches.read_range(context, &mut self.contents, id, range);
         }
         id
     }
@@ -156,69 +157,6 @@ impl Stream {
         }
         let done = &mut self.reads.fetches.done;
         done.remove(done.iter().position(|fetched| accepts(fetched.reader))?)
-    }
-
-    fn read_range(&mut self, context: &mut Context<'_>, id: LoadId, range: (Sequence, Sequence)) {
-        let (messages, bytes) = (context.limits.read_messages, context.limits.load);
-        let load = self.contents.store.read(context.out, range, messages, bytes);
-        self.reads.fetches.loads.insert(load, (id, range.1));
-    }
-
-    /// Adds the result of a read to its fetch, if it has one.
-    pub(super) fn fetch_read(
-        &mut self,
-        context: &mut Context<'_>,
-        load: LoadId,
-        messages: &[StoredMessage],
-        next: Option<Sequence>,
-    ) {
-        let (current, fetches) = (self.is_current(), &mut self.reads.fetches);
-        let Some((id, last)) = fetches.loads.remove(&load) else { return };
-        let Some(fetch) = fetches.waiting.get_mut(&id) else { return };
-        let Fetch { result, wanted, loads, version } = fetch;
-        let Fetched { messages: Ok(found), reader, .. } = result else { return };
-        if !current {
-            return fetches.fail(id, ApiError::CLUSTER_NOT_AVAIL);
-        }
-        let messages: Vec<_> =
-            messages.iter().filter(|it| wanted.binary_search(&it.sequence).is_ok()).collect();
-        let copies = messages.iter().map(|it| it.record.len()).sum::<usize>() < COPY_BELOW;
-        let recent = &mut context.out.clients.recent;
-        let is_lookup = *reader == Reader::Get && wanted.len() == 1 && *version == recent.version();
-        for stored in messages {
-            let copy = copies.then(|| StoredMessage {
-                sequence: stored.sequence,
-                record: Bytes::copy_from_slice(&stored.record),
-            });
-            match decode(copy.as_ref().unwrap_or(stored), context.limits) {
-                Ok(message) => {
-                    if is_lookup && self.contents.index.contains(stored.sequence) {
-                        recent.insert(self.group, stored.sequence, &stored.record);
-                    }
-                    found.push(message);
-                }
-                Err(why) => {
-                    return fetches.fail(id, ApiError::STREAM_GENERAL.with(&[("err", &why)]));
-                }
-            }
-        }
-        if let Some(next) = next.filter(|next| *next <= last) {
-            return self.read_range(context, id, (next, last));
-        }
-        *loads -= 1;
-        if *loads == 0 {
-            found.sort_unstable_by_key(|message| message.sequence);
-            let exists = |sequence: Sequence| self.contents.index.contains(sequence);
-            let returned = found.iter().filter(|message| exists(message.sequence)).count();
-            if !matches!(*reader, Reader::Get | Reader::Backup) {
-                found.retain(|message| exists(message.sequence));
-            }
-            if returned != wanted.iter().filter(|sequence| exists(**sequence)).count() {
-                let why = "the store did not return a message that the stream has";
-                return fetches.fail(id, ApiError::STREAM_GENERAL.with(&[("err", &why)]));
-            }
-            fetches.done.extend(fetches.waiting.remove(&id).map(|fetch| fetch.result));
-        }
     }
 }
 
@@ -239,6 +177,76 @@ impl Fetches {
     pub(super) fn close(&mut self) {
         for (id, _) in core::mem::take(&mut self.loads).into_values() {
             self.fail(id, ApiError::CLUSTER_NOT_AVAIL);
+        }
+    }
+
+    fn read_range(
+        &mut self,
+        context: &mut Context<'_>,
+        contents: &mut Contents,
+        id: LoadId,
+        range: (Sequence, Sequence),
+    ) {
+        let (messages, bytes) = (context.limits.read_messages, context.limits.load);
+        let load = contents.store.read(context.out, range, messages, bytes);
+        self.loads.insert(load, (id, range.1));
+    }
+
+    /// Adds the result of a read to its fetch, if it has one.
+    pub(super) fn handle_read(
+        &mut self,
+        context: &mut Context<'_>,
+        contents: &mut Contents,
+        current: bool,
+        load: LoadId,
+        messages: &[StoredMessage],
+        next: Option<Sequence>,
+    ) {
+        let Some((id, last)) = self.loads.remove(&load) else { return };
+        let Some(fetch) = self.waiting.get_mut(&id) else { return };
+        let Fetch { result, wanted, loads, version } = fetch;
+        let Fetched { messages: Ok(found), reader, .. } = result else { return };
+        if !current {
+            return self.fail(id, ApiError::CLUSTER_NOT_AVAIL);
+        }
+        let messages: Vec<_> =
+            messages.iter().filter(|it| wanted.binary_search(&it.sequence).is_ok()).collect();
+        let copies = messages.iter().map(|it| it.record.len()).sum::<usize>() < COPY_BELOW;
+        let recent = &mut context.out.clients.recent;
+        let is_lookup = *reader == Reader::Get && wanted.len() == 1 && *version == recent.version();
+        for stored in messages {
+            let copy = copies.then(|| StoredMessage {
+                sequence: stored.sequence,
+                record: Bytes::copy_from_slice(&stored.record),
+            });
+            match decode(copy.as_ref().unwrap_or(stored), context.limits) {
+                Ok(message) => {
+                    if is_lookup && contents.index.contains(stored.sequence) {
+                        recent.insert(contents.group, stored.sequence, &stored.record);
+                    }
+                    found.push(message);
+                }
+                Err(why) => {
+                    return self.fail(id, ApiError::STREAM_GENERAL.with(&[("err", &why)]));
+                }
+            }
+        }
+        if let Some(next) = next.filter(|next| *next <= last) {
+            return self.read_range(context, contents, id, (next, last));
+        }
+        *loads -= 1;
+        if *loads == 0 {
+            found.sort_unstable_by_key(|message| message.sequence);
+            let exists = |sequence: Sequence| contents.index.contains(sequence);
+            let returned = found.iter().filter(|message| exists(message.sequence)).count();
+            if !matches!(*reader, Reader::Get | Reader::Backup) {
+                found.retain(|message| exists(message.sequence));
+            }
+            if returned != wanted.iter().filter(|sequence| exists(**sequence)).count() {
+                let why = "the store did not return a message that the stream has";
+                return self.fail(id, ApiError::STREAM_GENERAL.with(&[("err", &why)]));
+            }
+            self.done.extend(self.waiting.remove(&id).map(|fetch| fetch.result));
         }
     }
 }

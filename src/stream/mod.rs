@@ -19,8 +19,8 @@
 //!   window and the `store` queue. `staging` holds an atomic batch until it commits. `removal`
 //!   removes many messages in steps, and `resume` continues the record that waits for them.
 //! * Stream features: `origins`, `reconfigure`, `republish`, `retention`, `schedule` and `transform`.
-//! * Leader only: `publish` validates and proposes messages, and `peer_completeness` tracks which
-//!   peers have every message.
+//! * Leader only: `publish` validates and proposes what `requests` passes to it, and
+//!   `peer_completeness` tracks which peers have every message.
 //! * Recovery: `catchup` fetches a snapshot's messages, `repair` rebuilds the index from the store
 //!   and fetches lost or wrong messages, and `scrub` finds replicas that differ. These borrow a
 //!   `turn` and return outcomes, on which `recovery`, `serving` and `sole_replica` act. `space`
@@ -38,7 +38,6 @@ pub(crate) mod duration;
 mod fetch;
 mod from_backup;
 mod invariants;
-mod letters;
 mod origins;
 mod pages;
 mod peer_completeness;
@@ -50,6 +49,7 @@ mod recovery;
 mod removal;
 pub(crate) mod repair;
 mod republish;
+mod requests;
 mod resume;
 mod retention;
 mod schedule;
@@ -92,6 +92,7 @@ use peer_completeness::PeerCompleteness;
 use publish::inflight::Leadership;
 use read::Reads;
 use repair::restore::Restore;
+use retention::remover::Remover;
 use scrub::Scrubber;
 use turn::{Peers, Turn};
 
@@ -105,7 +106,7 @@ pub(crate) use publish::copy::NotCopied;
 pub(crate) use publish::header::Trace;
 #[doc(hidden)]
 pub use publish::header::field as header_field;
-pub(crate) use publish::{without_api_level, without_source};
+pub(crate) use publish::{Publisher, without_api_level, without_source};
 pub(crate) use reconfigure::check_described;
 pub(crate) use repair::fetch::Donor;
 pub use scrub::{Compared, Difference};
@@ -121,8 +122,6 @@ pub struct Stream {
     /// Whether the configuration is replicated through the log, which then determines the effect of
     /// applied messages.
     configured_by_log: bool,
-    /// Whether `first_seq` comes from the first configuration in the log, and not from `config`.
-    first_sequence_from_log: bool,
     /// The number of times the meta group has changed the configuration.
     updates: u64,
     domain: String,
@@ -160,8 +159,7 @@ pub struct Stream {
     snapshot: Option<PendingSnapshot>,
     /// The result of the last catchup.
     last_catchup: Option<CatchupProgress>,
-    /// Proposals that the stream itself originates.
-    proposals: VecDeque<Proposal>,
+    remover: Remover,
     /// Refusals that hold only if a quorum confirms this leadership. The group takes them.
     pub(crate) unconfirmed: VecDeque<(crate::ids::RequestId, Bytes)>,
     notices: VecDeque<Notice>,
@@ -333,7 +331,6 @@ impl Stream {
             contents,
             config,
             configured_by_log: false,
-            first_sequence_from_log: false,
             updates: 0,
             key,
             wall: context.pace.wall,
@@ -356,7 +353,7 @@ impl Stream {
             completeness: PeerCompleteness::default(),
             snapshot: None,
             last_catchup: None,
-            proposals: VecDeque::new(),
+            remover: Remover::default(),
             unconfirmed: VecDeque::new(),
             notices: VecDeque::new(),
         }
@@ -377,7 +374,7 @@ impl Stream {
     /// Closes the replica: fails pending requests with an unknown outcome, and ends all catchups.
     pub fn close(&mut self, context: &mut Context<'_>) {
         self.leadership_lost(context);
-        self.close_reads(context);
+        self.reads.close(context, &self.acks);
         self.server.stop(context);
         match &mut self.phase {
             Phase::CatchingUp(follower) => {
@@ -425,7 +422,7 @@ impl Stream {
 
     /// Whether this replica leads, and its configuration is in effect.
     pub(crate) fn takes_proposals(&self) -> bool {
-        self.leadership.as_ref().is_some_and(|leadership| leadership.unconfigured.is_none())
+        self.leadership().is_some_and(Leadership::is_configured)
     }
 
     /// Whether the store has been read, so that the state is at least as new as the disk's.
@@ -488,12 +485,11 @@ impl Stream {
         if !current {
             return self.notices.push_back(Notice::StepDown("the stream is not current".into()));
         }
-        let staged = self.contents.staged.as_ref().map_or(0, |staged| staged.count());
-        let last = self.contents.index.last().plus(self.contents.failed).plus(staged);
-        let id = self.contents.last_message_id.as_deref().map(Bytes::copy_from_slice);
-        let after = self.contents.applied.index;
-        self.leadership = Some(Box::new(Leadership::new(self.key, after, last, id)));
-        self.begin_configured();
+        // The log's configuration stays if it is newer than what this server has from the meta group.
+        let logged = self.contents.configured.as_deref();
+        let is_configured = !self.configured_by_log
+            || logged.is_some_and(|it| it.updates > self.updates || it.config == self.config);
+        self.leadership = Some(Box::new(Leadership::new(self.key, &self.contents, is_configured)));
         self.scrubber.begin(context);
     }
 
@@ -502,7 +498,7 @@ impl Stream {
     pub fn leadership_lost(&mut self, context: &mut Context<'_>) {
         if let Some(leadership) = self.leadership.take() {
             leadership.lost(&self.acks, self.config.no_ack, context.out);
-            self.proposals.clear();
+            self.remover = Remover::default();
             self.completeness.forget(context.out);
             inject_bug!(context.limits, IdsOutliveLeadership, {
                 return self.scrubber.stop(context);
@@ -588,9 +584,12 @@ impl Stream {
             return self.end_served(context);
         }
         self.with_restore(context, |restore, turn| restore.handle_read(turn, load, messages, next));
-        self.counter_read(context, load, messages);
-        self.schedule_read(context, load, messages);
-        self.client_read(context, load, messages, next);
+        if let Some(mut publisher) = self.publisher() {
+            publisher.handle_read(context, load, messages);
+        }
+        self.reads.handle_read(context, &self.acks, load, messages, next);
+        let current = self.is_current();
+        self.reads.fetches.handle_read(context, &mut self.contents, current, load, messages, next);
         self.with_scrubber(context, |it, turn, exact| {
             it.handle_read(turn, exact, load, messages, next)
         });
@@ -633,19 +632,20 @@ impl Stream {
         }
         self.handle_page(context, load, Err(why));
         self.server.handle_read_failed(context, load, why);
-        self.counter_read_failed(load);
-        self.schedule_read_failed(context, load);
-        self.client_read_failed(context, load, why);
+        if let Some(mut publisher) = self.publisher() {
+            publisher.handle_read_failed(context, load);
+        }
+        self.reads.handle_read_failed(context, &self.acks, load, why);
         self.scrubber.handle_read_failed(context, load);
         self.completeness.own.handle_read_failed(context, load);
     }
 
     /// Frees the queues that only a busy stream needs.
     pub(crate) fn release_memory(&mut self) {
-        self.proposals.shrink_to_fit();
+        self.remover.release_memory();
         self.notices.shrink_to_fit();
         if let Some(leadership) = &mut self.leadership {
-            leadership.pending.shrink_to_fit();
+            leadership.release_memory();
         }
     }
 
@@ -660,12 +660,13 @@ impl Stream {
         };
         let catchup = self.server.deadline().into_iter().chain(follower).min();
         let expiry = self.expiry_deadline().map(|time| (time, Wake::Expiry));
-        let batch = self.batch_deadline().map(|time| (time, Wake::Batch));
-        let schedule = self.schedule_deadline().map(|time| (time, Wake::Schedule));
+        let wall = (!self.is_suspended).then_some(self.wall);
+        let publisher =
+            self.leadership().and_then(|it| it.deadline(&self.contents.schedules, wall));
         let catchup = catchup.map(|time| (time, Wake::Catchup));
         let comparison = self.scrubber.deadline(&self.contents, &self.peers);
         let comparison = comparison.map(|time| (time, Wake::Comparison));
-        let others = expiry.into_iter().chain(batch).chain(schedule).chain(comparison);
+        let others = expiry.into_iter().chain(publisher).chain(comparison);
         let step = self.suspension.until.into_iter().chain(self.suspension.search);
         let step = step.chain(self.contents.index.paging_deadline()).map(|time| (time, Wake::Work));
         catchup.into_iter().chain(others).chain(step).min()
@@ -680,9 +681,15 @@ impl Stream {
         }
         self.with_follower(context, Follower::handle_deadline);
         self.with_restore(context, Restore::handle_deadline);
-        self.remove_ended(context);
-        self.expire_batches(context);
-        self.send_scheduled(context);
+        if let Some(leadership) = &self.leadership
+            && self.expiry_deadline().is_some_and(|at| at <= context.now)
+        {
+            self.remover.expire(context, &self.config, &mut self.contents, leadership);
+        }
+        let wall = (!self.is_suspended).then_some(self.wall);
+        if let Some(mut publisher) = self.publisher() {
+            publisher.handle_deadline(context, wall);
+        }
         self.with_scrubber(context, Scrubber::advance);
     }
 }

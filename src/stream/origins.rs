@@ -18,7 +18,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::Stream;
 use super::contents::Contents;
-use super::publish::header;
+use super::publish::{header, letters};
 use crate::command::StoreChange;
 use crate::event::StoreMark;
 use crate::ids::{PeerId, Sequence};
@@ -115,7 +115,7 @@ impl Origins {
         };
         let (key, sequence) =
             ([origin, filters, destinations].join(&b' '), header::number(sequence));
-        let is_letter = |key: &[u8]| key.starts_with(super::letters::ORIGIN.as_bytes());
+        let is_letter = |key: &[u8]| key.starts_with(letters::ORIGIN.as_bytes());
         if is_letter(&key) && !self.positions.contains_key(&key) {
             // The number of a dead letter is a time, so this forgets the longest idle consumer.
             let senders = || self.positions.iter().filter(|(key, _)| is_letter(key));
@@ -139,7 +139,7 @@ impl Origins {
             self.positions.clear();
         } else if self.positions.len() > MAX_UNCONFIGURED {
             let keys: BTreeSet<Vec<u8>> = config.source_keys().map(String::into_bytes).collect();
-            let letters = super::letters::ORIGIN.as_bytes();
+            let letters = letters::ORIGIN.as_bytes();
             self.positions.retain(|key, _| keys.contains(key) || key.starts_with(letters));
         }
     }

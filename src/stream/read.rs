@@ -1,10 +1,12 @@
 //! Client reads from this replica.
 
+use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::Stream;
+use super::contents::Contents;
 use super::fetch::Fetches;
 use super::publish::refusal;
 use crate::command::{Answer, Message};
@@ -14,7 +16,7 @@ use crate::ids::{ByteCount, LoadId, RequestId, Sequence};
 use crate::limits::Limits;
 use crate::subject;
 use crate::time::Time;
-use crate::wire::{ApiError, StreamMessage, WireError};
+use crate::wire::{ApiError, PublishAckTemplate, StreamMessage, WireError};
 
 /// Maximum client reads waiting for the store. Further reads are rejected.
 const MAX_PENDING_READS: usize = 1024;
@@ -23,131 +25,87 @@ const MAX_PENDING_READS: usize = 1024;
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     requests: BTreeMap<LoadId, (RequestId, ByteCount)>,
-    postponed: Vec<(RequestId, Postponed)>,
+    /// The reads that wait for the rest of a record.
+    postponed: Vec<(RequestId, Query<'static>)>,
     pub(super) fetches: Fetches,
     /// The failure since which the store may be missing changes.
     pub(super) store_failure: Option<String>,
 }
 
-/// A read that waits for the rest of a record.
+/// The messages that a client requests.
 #[derive(Debug)]
-enum Postponed {
-    From(Sequence, (usize, ByteCount)),
-    Last(Vec<u8>),
+pub(super) enum Query<'a> {
+    From(Sequence, usize, ByteCount),
+    Last(Cow<'a, [u8]>),
 }
 
 impl Reads {
     pub(super) fn is_of_client(&self, load: LoadId) -> bool {
         self.requests.contains_key(&load)
     }
-}
 
-impl Stream {
-    /// Reads from `first` on, up to `max` messages and `bytes` bytes, but at least one message if
-    /// there is one. A replica that is not current rejects the read, because missing messages would
-    /// look deleted and a batch might be partly visible.
-    pub fn read(
+    fn postpone(&mut self, request: RequestId, query: Query<'_>) -> Result<(), ApiError> {
+        if self.postponed.len() >= MAX_PENDING_READS {
+            return Err(ApiError::INSUFFICIENT_RESOURCES);
+        }
+        let query = match query {
+            Query::From(first, max, bytes) => Query::From(first, max, bytes),
+            Query::Last(filter) => Query::Last(filter.into_owned().into()),
+        };
+        self.postponed.push((request, query));
+        Ok(())
+    }
+
+    pub(super) fn take_postponed(&mut self) -> Vec<(RequestId, Query<'static>)> {
+        core::mem::take(&mut self.postponed)
+    }
+
+    /// Starts a read from the store, or responds at once if no message matches.
+    fn start(
         &mut self,
         context: &mut Context<'_>,
+        Contents { index, group, .. }: &Contents,
+        is_current: bool,
         request: RequestId,
-        first: Sequence,
-        (max, bytes): (usize, ByteCount),
-    ) {
-        if self.is_applying() {
-            return self.postpone(context, request, Postponed::From(first, (max, bytes)));
-        }
-        let Some(first) = self.contents.index.at_or_after(first) else {
-            return self.answer_nothing(context, request);
+        query: &Query<'_>,
+    ) -> Result<(), ApiError> {
+        let (range, max, bytes) = match query {
+            Query::From(first, max, bytes) => {
+                (index.at_or_after(*first).zip(Some(index.last())), *max.max(&1), *bytes)
+            }
+            Query::Last(filter) => {
+                let filter = if filter.is_empty() { b">" } else { &filter[..] };
+                let last =
+                    subject::is_valid_filter(filter).then(|| index.last_of(filter)).flatten();
+                (last.zip(last), 1, context.limits.load)
+            }
         };
-        let range = (first, self.contents.index.last());
-        self.load_for(context, request, range, (max.max(1), bytes));
-    }
-
-    /// Reads the newest message that matches `filter`. An empty filter matches every subject.
-    pub fn read_last(&mut self, context: &mut Context<'_>, request: RequestId, filter: &[u8]) {
-        if self.is_applying() {
-            return self.postpone(context, request, Postponed::Last(filter.into()));
-        }
-        let index = &self.contents.index;
-        let newest = match filter {
-            b"" => index.last_of(b">"),
-            _ if !subject::is_valid_filter(filter) => None,
-            _ => index.last_of(filter),
-        };
-        let Some(newest) = newest else { return self.answer_nothing(context, request) };
-        self.load_for(context, request, (newest, newest), (1, context.limits.load));
-    }
-
-    fn postpone(&mut self, context: &mut Context<'_>, request: RequestId, read: Postponed) {
-        if self.reads.postponed.len() >= MAX_PENDING_READS {
-            let answer = refusal(&self.acks, &ApiError::INSUFFICIENT_RESOURCES);
-            return context.out.answer(request, answer);
-        }
-        self.reads.postponed.push((request, read));
-    }
-
-    /// Starts the reads that waited for the rest of a record.
-    pub(super) fn resume_reads(&mut self, context: &mut Context<'_>) {
-        self.contents.store.release_reads(context.out);
-        for (request, read) in core::mem::take(&mut self.reads.postponed) {
-            match read {
-                Postponed::From(first, limits) => self.read(context, request, first, limits),
-                Postponed::Last(filter) => self.read_last(context, request, &filter),
+        let (max, bytes) = (max.min(context.limits.read_messages), bytes.min(context.limits.load));
+        match range {
+            _ if !is_current => return Err(ApiError::CLUSTER_NOT_AVAIL),
+            None => {
+                context.out.answer(request, Answer::Messages { messages: Vec::new(), next: None })
+            }
+            Some(_) if self.requests.len() >= MAX_PENDING_READS => {
+                return Err(ApiError::INSUFFICIENT_RESOURCES);
+            }
+            Some(range) => {
+                self.requests.insert(context.out.read(*group, range, max, bytes), (request, bytes));
             }
         }
-    }
-
-    fn load_for(
-        &mut self,
-        context: &mut Context<'_>,
-        request: RequestId,
-        range: (Sequence, Sequence),
-        (max, bytes): (usize, ByteCount),
-    ) {
-        if self.is_not_readable() {
-            return self.answer_nothing(context, request);
-        }
-        if self.reads.requests.len() >= MAX_PENDING_READS {
-            let answer = refusal(&self.acks, &ApiError::INSUFFICIENT_RESOURCES);
-            return context.out.answer(request, answer);
-        }
-        let max = max.min(context.limits.read_messages);
-        let bytes = bytes.min(context.limits.load);
-        let load = context.out.read(self.group, range, max, bytes);
-        self.reads.requests.insert(load, (request, bytes));
-    }
-
-    /// Fails every read that completes from now on: the store may be missing committed messages,
-    /// which would look deleted.
-    pub(crate) fn distrust_reads(&mut self, failure: &Failure) {
-        self.reads.store_failure.get_or_insert_with(|| failure.to_string());
-    }
-
-    const fn is_not_readable(&self) -> bool {
-        !self.is_current()
-    }
-
-    /// Responds with no messages, or with an error if this replica is not current.
-    fn answer_nothing(&self, context: &mut Context<'_>, request: RequestId) {
-        let answer = if self.is_not_readable() {
-            refusal(&self.acks, &ApiError::CLUSTER_NOT_AVAIL)
-        } else {
-            Answer::Messages { messages: Vec::new(), next: None }
-        };
-        context.out.answer(request, answer);
+        Ok(())
     }
 
     /// Responds to a client, if `load` is its read.
-    pub(super) fn client_read(
+    pub(super) fn handle_read(
         &mut self,
         context: &mut Context<'_>,
+        acks: &PublishAckTemplate,
         load: LoadId,
         messages: &[StoredMessage],
         mut next: Option<Sequence>,
     ) {
-        let Some((request, max)) = self.reads.requests.remove(&load) else {
-            return self.fetch_read(context, load, messages, next);
-        };
+        let Some((request, max)) = self.requests.remove(&load) else { return };
         let messages = messages.iter().map(|stored| decode(stored, context.limits));
         // The store has counted compressed bytes.
         let mut total = 0;
@@ -165,36 +123,76 @@ impl Stream {
             Ok(messages) => Answer::Messages { messages, next },
             Err(error) => {
                 let error = ApiError::STREAM_GENERAL.with(&[("err", &error)]);
-                refusal(&self.acks, &error)
+                refusal(acks, &error)
             }
         };
         context.out.answer(request, answer);
     }
 
     /// Fails all pending reads.
-    pub(super) fn close_reads(&mut self, context: &mut Context<'_>) {
-        self.reads.fetches.close();
-        let postponed = self.reads.postponed.drain(..).map(|(request, _)| request);
+    pub(super) fn close(&mut self, context: &mut Context<'_>, acks: &PublishAckTemplate) {
+        self.fetches.close();
+        let postponed = self.postponed.drain(..).map(|(request, _)| request);
         for request in
-            core::mem::take(&mut self.reads.requests).into_values().map(|it| it.0).chain(postponed)
+            core::mem::take(&mut self.requests).into_values().map(|it| it.0).chain(postponed)
         {
-            let answer = refusal(&self.acks, &ApiError::CLUSTER_NOT_AVAIL);
+            let answer = refusal(acks, &ApiError::CLUSTER_NOT_AVAIL);
             context.out.answer(request, answer);
         }
     }
 
     /// Responds with an error, if the failed `load` is a client's read.
-    pub(super) fn client_read_failed(
+    pub(super) fn handle_read_failed(
         &mut self,
         context: &mut Context<'_>,
+        acks: &PublishAckTemplate,
         load: LoadId,
         why: &str,
     ) {
-        let Some((request, _)) = self.reads.requests.remove(&load) else {
-            return self.reads.fetches.read_failed(load, why);
+        let Some((request, _)) = self.requests.remove(&load) else {
+            return self.fetches.read_failed(load, why);
         };
         let error = ApiError::STREAM_GENERAL.with(&[("err", &why)]);
-        context.out.answer(request, refusal(&self.acks, &error));
+        context.out.answer(request, refusal(acks, &error));
+    }
+}
+
+impl Stream {
+    /// Reads from `first` on, up to `max` messages and `bytes` bytes, but at least one message if
+    /// there is one. A replica that is not current rejects the read, because missing messages would
+    /// look deleted and a batch might be partly visible.
+    pub fn read(
+        &mut self,
+        context: &mut Context<'_>,
+        request: RequestId,
+        first: Sequence,
+        (max, bytes): (usize, ByteCount),
+    ) {
+        self.start_read(context, request, Query::From(first, max, bytes));
+    }
+
+    /// Reads the newest message that matches `filter`. An empty filter matches every subject.
+    pub fn read_last(&mut self, context: &mut Context<'_>, request: RequestId, filter: &[u8]) {
+        self.start_read(context, request, Query::Last(filter.into()));
+    }
+
+    /// Fails every read that completes from now on: the store may be missing committed messages,
+    /// which would look deleted.
+    pub(crate) fn distrust_reads(&mut self, failure: &Failure) {
+        self.reads.store_failure.get_or_insert_with(|| failure.to_string());
+    }
+
+    pub(super) fn start_read(
+        &mut self,
+        context: &mut Context<'_>,
+        id: RequestId,
+        query: Query<'_>,
+    ) {
+        let started = match self.is_applying() {
+            true => self.reads.postpone(id, query),
+            false => self.reads.start(context, &self.contents, self.is_current(), id, &query),
+        };
+        started.unwrap_or_else(|error| context.out.answer(id, refusal(&self.acks, &error)));
     }
 }
 

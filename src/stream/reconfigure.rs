@@ -25,8 +25,7 @@ use bytes::Bytes;
 use super::apply::Stage;
 use super::contents::Contents;
 use super::origins::Origins;
-use super::publish::Proposal;
-use super::publish::inflight::{Leadership, Pending, PendingKind};
+use super::publish::inflight::Leadership;
 use super::transform::SubjectTransform;
 use super::{Stream, complete};
 use crate::command::StoreChange;
@@ -36,17 +35,15 @@ use crate::internal::work::Exhausted;
 use crate::limits::Limits;
 use crate::outbox::Outbox;
 use crate::raft::APPEND_ENTRY_OVERHEAD;
-use crate::time::{Duration, Time};
+use crate::time::Time;
 use crate::wire::{ConfigureStream, StorageType, StreamConfig};
 
-/// The delay before a configuration is proposed again after the group rejected the proposal.
-const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The metadata in the first configuration entry of a stream in memory that tells this log from
 /// the stream's earlier ones. It is not part of the configuration.
 const INCARNATION: &str = "_jetwake.incarnation";
 
 /// Marks the first configuration of a log that begins at this wall-clock time.
-fn mark_incarnation(config: &mut StreamConfig, time: Time) {
+pub(super) fn mark_incarnation(config: &mut StreamConfig, time: Time) {
     if config.storage == StorageType::Memory {
         config.metadata.insert(INCARNATION.into(), format!("{:x}", time.as_nanos()));
     }
@@ -89,11 +86,9 @@ impl Stream {
         (self.config, self.configured_by_log, self.updates) = (config, true, updates);
         self.revision += u64::from(changed);
         let Some(leadership) = &mut self.leadership else { return };
-        if !self.config.allow_atomic {
-            leadership.batches.clear();
-        }
+        leadership.drop_forbidden_batches(&self.config);
         if changed && self.contents.updates() <= updates {
-            leadership.unconfigured = Some(Time::ZERO);
+            leadership.configure_at(Some(Time::ZERO));
         }
     }
 
@@ -127,7 +122,7 @@ impl Stream {
     /// Ignores this member's own `first_seq`, so that replicas whose settings differ number their
     /// messages alike. Call it before [`open`](Self::open).
     pub(crate) const fn take_first_sequence_from_log(&mut self) {
-        self.first_sequence_from_log = true;
+        self.contents.first_sequence_from_log = true;
     }
 
     /// Uses the configuration in the log or, as the leader, proposes `change`. A leader refuses
@@ -142,23 +137,12 @@ impl Stream {
             self.revision += 1;
         }
         let Some(leadership) = &mut self.leadership else { return };
-        leadership.unconfigured = match (change, logged) {
+        leadership.configure_at(match (change, logged) {
             (Some(_), _) => Some(Time::ZERO),
             (None, Some(_)) => None,
             (None, None) => Some(Time::from_nanos(u64::MAX)),
-        };
-        if !self.config.allow_atomic {
-            leadership.batches.clear();
-        }
-    }
-
-    /// The sequence of the first message, if `config` is the first configuration in the log and
-    /// sets one.
-    pub(super) fn first_sequence(&self, config: &StreamConfig) -> Option<Sequence> {
-        let is_new =
-            self.contents.configured.is_none() && self.contents.index.last() == Sequence::ZERO;
-        let first = Sequence::new(config.first_seq);
-        (self.first_sequence_from_log && is_new && config.first_seq > 1).then_some(first)
+        });
+        leadership.drop_forbidden_batches(&self.config);
     }
 
     /// Restores the configuration that the store persisted. Call it before [`open`](Self::open). If
@@ -172,37 +156,6 @@ impl Stream {
         }
     }
 
-    /// Starts a leadership from the configuration in the log. That one stays if it is newer than
-    /// what this server has received from the meta group.
-    pub(super) fn begin_configured(&mut self) {
-        let Some(leadership) = &mut self.leadership else { return };
-        leadership.transform.clone_from(&self.contents.transform);
-        let logged = self.contents.configured.as_deref();
-        let is_logged = logged
-            .is_some_and(|logged| logged.updates > self.updates || logged.config == self.config);
-        leadership.unconfigured = (self.configured_by_log && !is_logged).then_some(Time::ZERO);
-    }
-
-    /// The proposal of the configuration, if the log does not have it and the retry delay has
-    /// passed.
-    pub(super) fn configuration_proposal(&self, context: &Context<'_>) -> Option<Proposal> {
-        let leadership = self.leadership.as_ref()?;
-        leadership.unconfigured.filter(|after| *after <= context.now)?;
-        let mut entry = ConfigureStream { config: self.config.clone(), updates: self.updates };
-        if self.contents.configured.is_none() && !leadership.is_configuring() {
-            mark_incarnation(&mut entry.config, context.wall_time());
-        }
-        let pending = Pending { request: None, kind: PendingKind::Configuration };
-        Some(Proposal::json(entry.to_bytes(), pending))
-    }
-
-    /// Schedules a retry after the group rejected the configuration's proposal.
-    pub(super) fn not_configured(&mut self, now: Time) {
-        if let Some(leadership) = &mut self.leadership {
-            leadership.unconfigured = Some(now + RETRY_DELAY);
-        }
-    }
-
     /// Applies a configuration entry and removes the messages that exceed its limits. An entry
     /// older than the current configuration changes nothing.
     pub(super) fn apply_configuration(
@@ -213,7 +166,7 @@ impl Stream {
     ) -> Result<(), Exhausted> {
         let old = configured.updates < self.contents.updates();
         if *stage == Stage::Start {
-            if let Some(first) = self.first_sequence(&configured.config) {
+            if let Some(first) = self.contents.first_sequence(&configured.config) {
                 self.contents.index.compact(first);
             }
             if !old {
@@ -236,18 +189,6 @@ impl Stream {
             leadership.configuration_applied();
         }
         Ok(())
-    }
-}
-
-impl Leadership {
-    /// Whether a configuration is in flight.
-    fn is_configuring(&self) -> bool {
-        self.pending.iter().any(|pending| matches!(pending.kind, PendingKind::Configuration))
-    }
-
-    /// Records that the configuration was proposed, so it governs all later proposals.
-    pub(super) fn configured(&mut self, config: &StreamConfig) {
-        (self.transform, self.unconfigured) = (SubjectTransform::of(config), None);
     }
 }
 
@@ -300,5 +241,13 @@ impl Contents {
         if let Some(change) = origins.persisted_with(self) {
             self.put(out, change, 0);
         }
+    }
+
+    /// The sequence of the first message, if `config` is the first configuration in the log and
+    /// sets one.
+    pub(super) fn first_sequence(&self, config: &StreamConfig) -> Option<Sequence> {
+        let is_new = self.configured.is_none() && self.index.last() == Sequence::ZERO;
+        let first = Sequence::new(config.first_seq);
+        (self.first_sequence_from_log && is_new && config.first_seq > 1).then_some(first)
     }
 }

@@ -197,8 +197,7 @@ impl Stream {
     ) {
         context.out.subscribe(self.group, self.contents.sync.clone());
         context.out.subscribe(self.group, subject::comparison(&self.contents.sync));
-        let first =
-            Sequence::new(if self.first_sequence_from_log { 0 } else { self.config.first_seq });
+        let first = Sequence::new(self.config.first_seq);
         let turn = &mut Turn { context, contents: &mut self.contents, peers: &self.peers };
         match Restore::open(turn, mark, only_adds, spoilt, first) {
             Some(restore) => self.phase = Phase::Restoring(Box::new(restore)),
@@ -345,7 +344,7 @@ impl Stream {
             self.notices.push_back(Notice::StepDown(why.clone()));
         }
         self.server.stop(context);
-        self.close_reads(context);
+        self.reads.close(context, &self.acks);
         self.snapshot = None;
         let turn = &mut Turn { context, contents: &mut self.contents, peers: &self.peers };
         turn.report(why);

@@ -107,7 +107,10 @@ impl Stream {
             self.apply_record(context, (index, &entry, &record), changes);
         }
         if !self.is_applying() {
-            self.resume_reads(context);
+            self.contents.store.release_reads(context.out);
+            for (request, query) in self.reads.take_postponed() {
+                self.start_read(context, request, query);
+            }
         }
     }
 }

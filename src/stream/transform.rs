@@ -6,13 +6,9 @@
 
 use alloc::vec::Vec;
 
-use bytes::Bytes;
-
-use super::Stream;
-use super::publish::checks::Staged;
 use crate::ids::Sequence;
 use crate::subject_transform::{TooLong, Transform};
-use crate::wire::{ApiError, StreamConfig};
+use crate::wire::StreamConfig;
 
 /// A stream's subject transform.
 #[derive(Clone, Debug)]
@@ -30,21 +26,5 @@ impl SubjectTransform {
     pub(super) fn stored(&self, subject: &[u8], proposed: Sequence) -> Result<Vec<u8>, TooLong> {
         let stored = self.0.apply(subject, proposed.get())?;
         Ok(stored.unwrap_or_else(|| subject.to_vec()))
-    }
-}
-
-impl Stream {
-    /// The subject under which a message will be stored if it is proposed after the staged ones.
-    pub(super) fn stored_subject(
-        &self,
-        staged: &Staged,
-        subject: &Bytes,
-    ) -> Result<Bytes, ApiError> {
-        let Some(leadership) = &self.leadership else { return Err(ApiError::CLUSTER_NOT_LEADER) };
-        let Some(transform) = &leadership.transform else { return Ok(subject.clone()) };
-        let proposed = leadership.sequence.plus(staged.messages);
-        let stored =
-            transform.stored(subject, proposed).map_err(|TooLong| ApiError::BAD_REQUEST)?;
-        Ok(Bytes::from(stored))
     }
 }

@@ -173,7 +173,8 @@ fn review_stream(groups: &mut Groups, link: &mut Link, id: GroupId, last: &mut R
 
 fn advise_of_abandoned_batches(groups: &mut Groups, link: &mut Link, id: GroupId) {
     while let Some(stream) = groups.stream_mut(id)
-        && let Some((batch, reason)) = stream.take_abandoned_batch()
+        && let Some((batch, reason)) =
+            stream.publisher().and_then(|mut it| it.take_abandoned_batch())
     {
         let asset = Asset { stream: stream.config().name.clone(), consumer: None };
         let fields = serde_json::json!({ "batch": batch, "reason": reason });

@@ -421,9 +421,10 @@ impl Restore {
         groups.with(self.group, |group, context| {
             let StateMachine::Stream(stream) = &mut group.machine else { return };
             while let Some(message) = self.ready.front() {
-                result = match message {
-                    Some(message) => stream.copy(context, &mut group.raft, message),
-                    None => stream.copy_gap(context, &mut group.raft, self.last),
+                result = match (stream.publisher(), message) {
+                    (None, _) => Err(NotCopied::Busy),
+                    (Some(mut it), Some(message)) => it.copy(context, &mut group.raft, message),
+                    (Some(mut it), None) => it.copy_gap(context, &mut group.raft, self.last),
                 };
                 if result.is_err() {
                     break;

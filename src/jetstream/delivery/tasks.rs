@@ -116,7 +116,8 @@ impl Delivery {
         let mut outcome = None;
         groups.with(id, |group, cx| {
             if let (StateMachine::Stream(stream), Some(_)) = (&mut group.machine, group.leading) {
-                outcome = stream.store_letters((cx, &mut group.raft), names, offer);
+                let Some(mut publisher) = stream.publisher() else { return };
+                outcome = publisher.store_letters((cx, &mut group.raft), names, offer);
             }
         });
         let Some((receipt, refusal)) = outcome else { return false };
@@ -147,7 +148,7 @@ impl Delivery {
         for (names, (mut receipt, is_offer)) in self.letters.remove(&id).unwrap_or_default() {
             let leads = groups.group_at(id).is_some_and(|group| group.leading.is_some());
             let Some(stream) = groups.stream_mut(id).filter(|_| leads) else { return };
-            let (last, gaps) = stream.last_letter(&names);
+            let (last, gaps) = stream.origins.last_letter(&names);
             if last < receipt.last {
                 self.letters.entry(id).or_default().insert(names, (receipt, is_offer));
                 continue;

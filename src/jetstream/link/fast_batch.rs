@@ -520,7 +520,8 @@ impl Link {
         let group = batch.group;
         let request = self.publish(groups, group, message, hop, Some(member));
         let Some(batch) = self.batches.batches.get_mut(&member.batch) else { return };
-        match groups.stream(group).is_some_and(|stream| stream.has_proposed(request)) {
+        let leadership = groups.stream(group).and_then(|stream| stream.leadership());
+        match leadership.is_some_and(|it| it.has_proposed(request)) {
             true => self.batches.run = Run::after(member, request, &batch.reply),
             false => batch.undecided = Some((member, kept)),
         }

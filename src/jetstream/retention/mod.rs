@@ -720,9 +720,11 @@ impl Retention {
                 None => retained.follow(index, consumers),
             }
             let mut awaits = matches!(next, Next::WaitForBarrier);
-            if let Some((own, deferred)) = retained.leading.as_mut().zip(stream.deferred())
+            let mut publisher = stream.publisher();
+            if let Some((own, publisher)) = retained.leading.as_mut().zip(publisher.as_mut())
                 && Some(own.term) == group.leading
             {
+                let deferred = publisher.deferred();
                 if let Some((_, count)) = own.publishes.take_if(|it| barriers.is_passed(it.0)) {
                     deferred.confirm(count);
                 }
@@ -737,11 +739,9 @@ impl Retention {
             let interest = interest.chain(holds.values().map(|hold| &hold.filters));
             let may_differ = !core::mem::replace(&mut retained.is_interest_known, holds.is_empty())
                 || !holds.is_empty();
-            decide_at = stream.retention_stepped(
-                now,
-                (interest, may_differ),
-                matches!(next, Next::Finished),
-            );
+            let finished = matches!(next, Next::Finished);
+            decide_at = publisher
+                .and_then(|mut it| it.retention_stepped(now, (interest, may_differ), finished));
         });
         match next {
             Next::Finished | Next::Wait | Next::WaitForBarrier => {}

@@ -15,7 +15,7 @@ use crate::ids::Sequence;
 use crate::limits::Limits;
 use crate::raft::Raft;
 use crate::stream::index::Filters;
-use crate::stream::{NotCopied, Progress, Stream, source_field, source_key};
+use crate::stream::{NotCopied, Progress, Publisher, Stream, source_field, source_key};
 use crate::subject::is_valid_filter;
 use crate::subject_transform::Transform;
 use crate::time::{Duration, Time};
@@ -282,18 +282,19 @@ impl Link {
 
     /// Proposes queued messages while the stream has room. A refused message stays first.
     pub(super) fn propose(&mut self, stream: &mut Stream, raft: &mut Raft, cx: &mut Context<'_>) {
+        let Some(publisher) = &mut stream.publisher() else { return };
         let (mut messages, mut origin) = (0, Sequence::ZERO);
         while self.has_work(cx.now)
-            && stream.has_room_for_copies(cx.limits)
+            && publisher.leadership().has_room_for_copies(cx.limits)
             && let Some(item) = self.queue.front()
         {
             if self.before_barrier == 0 {
                 self.before_barrier = self.queue.len();
-                self.barrier = stream.deferred().map_or(0, |deferred| deferred.next_barrier());
+                self.barrier = publisher.deferred().next_barrier();
             }
             let result = match item {
-                Item::Message(message) => self.propose_message(message, stream, raft, cx),
-                Item::Gap(through) => stream.copy_gap(cx, raft, *through),
+                Item::Message(message) => self.propose_message(message, publisher, raft, cx),
+                Item::Gap(through) => publisher.copy_gap(cx, raft, *through),
                 Item::Identity(identity) => {
                     self.proposing.clone_from(identity);
                     Ok(())
@@ -301,7 +302,7 @@ impl Link {
                 Item::Confirm(response) => {
                     let acknowledges = !response.header.is_empty();
                     let through =
-                        if acknowledges { stream.copied_through() } else { Sequence::ZERO };
+                        if acknowledges { publisher.copied_through() } else { Sequence::ZERO };
                     self.confirmation = Some((through, response.clone()));
                     Ok(())
                 }
@@ -331,7 +332,7 @@ impl Link {
     fn propose_message(
         &self,
         original: &Message,
-        stream: &mut Stream,
+        publisher: &mut Publisher<'_>,
         raft: &mut Raft,
         context: &mut Context<'_>,
     ) -> Result<(), NotCopied> {
@@ -342,10 +343,10 @@ impl Link {
         let changed = changed.map(|to| Message { subject: to.into(), ..original.clone() });
         let message = changed.as_ref().unwrap_or(original);
         if self.is_mirror {
-            return stream.copy_mirrored(context, raft, message, self.barrier);
+            return publisher.copy_mirrored(context, raft, message, self.barrier);
         }
         let field = source_field(&self.key, *sequence, subject, &self.proposing);
-        stream.copy_sourced(context, raft, message, &field, self.barrier)
+        publisher.copy_sourced(context, raft, message, &field, self.barrier)
     }
 
     /// The state for stream info, given the stream's last stored sequence.

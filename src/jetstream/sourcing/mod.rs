@@ -324,7 +324,8 @@ impl Sourcing {
         }
         if copier.configured {
             let has_work = copier.links.iter().any(|(link, _)| link.has_work(now));
-            if has_work && stream.has_room_for_copies(&groups.config.limits) {
+            let leadership = stream.leadership().filter(|_| has_work);
+            if leadership.is_some_and(|it| it.has_room_for_copies(&groups.config.limits)) {
                 propose_copies(groups, id, &mut copier);
             }
             self.request_copies(groups, clients, id, &key, &mut copier);

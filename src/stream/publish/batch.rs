@@ -14,13 +14,12 @@ use bytes::{Bytes, BytesMut};
 
 use super::checks::{Refusal, Staged};
 use super::counter::Waiting;
-use super::header::{self, Fields};
+use super::header::{self, Fields, Trace};
 use super::header_edit;
-use super::{Part, Proposal};
+use super::{Part, Proposal, Publisher};
 use crate::command::{Answer, Report};
 use crate::context::Context;
 use crate::ids::{GroupId, RequestId, Sequence};
-use crate::stream::Stream;
 use crate::time::Time;
 use crate::wire::{API_LEVEL, ApiError, BatchMessageView, StreamMessageView};
 
@@ -44,7 +43,7 @@ pub(in crate::stream) enum Origin {
 
 impl Origin {
     /// The publisher that has made a request.
-    pub(super) const fn of(context: &Context<'_>, request: RequestId) -> Self {
+    pub(in crate::stream) const fn of(context: &Context<'_>, request: RequestId) -> Self {
         if context.out.clients.owns(request) { Self::Nats } else { Self::Client }
     }
 
@@ -83,6 +82,13 @@ impl Published {
 
     pub(in crate::stream) const fn bytes(&self) -> u64 {
         self.subject.len() as u64 + self.header.len() as u64 + self.payload.len() as u64
+    }
+
+    /// A trace-only message never joins a batch, although nats-server would store it there.
+    pub(super) fn joins_batch(&self) -> bool {
+        self.origin.is_client()
+            && header::field(&self.header, header::BATCH_ID).is_some()
+            && Trace::of(&self.header) != Trace::Only
     }
 }
 
@@ -145,7 +151,7 @@ impl Batches {
     }
 
     /// Abandons the batches that have timed out.
-    fn expire(&mut self, context: &mut Context<'_>, group: GroupId) {
+    pub(super) fn expire(&mut self, context: &mut Context<'_>, group: GroupId) {
         let now = context.now;
         let expired: Vec<_> = self.open.extract_if(.., |_, batch| batch.until <= now).collect();
         expired.iter().for_each(|(id, _)| self.abandon(context, group, id, "timeout"));
@@ -165,6 +171,60 @@ impl Batches {
         if context.out.clients.enabled && self.abandoned.len() < context.limits.node_batches {
             self.abandoned.push_back((id.into(), reason));
         }
+    }
+
+    /// Adds a message to its batch.
+    fn add(
+        &mut self,
+        context: &mut Context<'_>,
+        group: GroupId,
+        mut message: Published,
+    ) -> Result<Outcome, ApiError> {
+        let limits = context.limits;
+        let header = message.header.clone();
+        let fields = Fields::of(&header);
+        let id = fields.batch_id.filter(|id| id.len() <= MAX_ID_BYTES);
+        let id = header.slice_ref(id.ok_or(ApiError::ATOMIC_PUBLISH_INVALID_BATCH_ID)?);
+        let number = fields.batch_sequence.ok_or(ApiError::ATOMIC_PUBLISH_MISSING_SEQ)?;
+        let number = header::number(number);
+        self.expire(context, group);
+        let end = End::of(&fields);
+        // An end marker is not stored, and does not count towards the batch's size.
+        let size = number.saturating_sub(u64::from(end == Ok(End::BeforeThis)));
+        let mut batch = self.take_or_open(context, &id, (number, size))?;
+        // From here on, the batch is dropped unless it is put back.
+        let end = end?;
+        if let Some(level) = fields.required_api_level {
+            if header::number(level) > u64::from(API_LEVEL) {
+                self.abandon(context, group, &id, "unsupported");
+                return Err(ApiError::REQUIRED_API_LEVEL);
+            }
+            message.header = header_edit::remove(&header, header::REQUIRED_API_LEVEL);
+        }
+        if number != batch.messages.len() as u64 + 1 {
+            self.abandon(context, group, &id, "incomplete");
+            return Err(ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH);
+        }
+        batch.bytes = batch.bytes.saturating_add(message.bytes());
+        if size > limits.batch_messages as u64 || batch.bytes > limits.batch_bytes.get() {
+            self.abandon(context, group, &id, "large");
+            return Err(too_large_batch(limits.batch_messages));
+        }
+        if end != End::BeforeThis {
+            batch.messages.push(message);
+        }
+        if end == End::NotYet {
+            self.open.insert(id, batch);
+            return Ok(Outcome::Kept);
+        }
+        let Some(last) = batch.messages.last_mut() else {
+            return Err(ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH);
+        };
+        if end == End::BeforeThis {
+            // The commit header moves to the last stored message.
+            last.header = header_edit::append(&last.header, header::BATCH_COMMIT, b"1");
+        }
+        Ok(Outcome::Committed(batch.messages))
     }
 }
 
@@ -198,91 +258,33 @@ enum Outcome {
     Committed(Vec<Published>),
 }
 
-impl Stream {
+impl Publisher<'_> {
     /// Adds a message to its batch. Returns the batch's proposal if the message commits it.
-    pub(in crate::stream) fn publish_in_batch(
+    pub(super) fn publish_in_batch(
         &mut self,
         context: &mut Context<'_>,
         request: RequestId,
         message: Published,
     ) -> Option<Proposal> {
-        let decided = self
-            .check_message(context, &message)
-            .and_then(|()| self.add_to_batch(context, message));
+        let decided = match self.checks().check_message(context, &message) {
+            Err(error) => Err(error),
+            Ok(()) if !self.config.allow_atomic => Err(ApiError::ATOMIC_PUBLISH_DISABLED),
+            Ok(()) => self.leadership.batches.add(context, self.contents.group, message),
+        };
         let answer = match decided {
             Ok(Outcome::Kept) => Answer::Json(Bytes::new()).silent_if(self.config.no_ack),
             Ok(Outcome::Committed(messages)) => {
-                let complete = Waiting::Batch(request, messages);
-                return self
-                    .await_sums(context, complete)
-                    .and_then(|complete| self.resume(context, complete));
+                let complete = self.await_sums(context, Waiting::Batch(request, messages))?;
+                return self.resume(context, complete);
             }
-            Err(error) => self.refusal_of(&error.into()),
+            Err(error) => self.replies.refusal_of(&error.into()),
         };
         context.out.answer(request, answer);
         None
     }
 
-    fn add_to_batch(
-        &mut self,
-        context: &mut Context<'_>,
-        mut message: Published,
-    ) -> Result<Outcome, ApiError> {
-        let Some(leadership) = &mut self.leadership else {
-            return Err(ApiError::CLUSTER_NOT_LEADER);
-        };
-        if !self.config.allow_atomic {
-            return Err(ApiError::ATOMIC_PUBLISH_DISABLED);
-        }
-        let limits = context.limits;
-        let header = message.header.clone();
-        let fields = Fields::of(&header);
-        let id = fields.batch_id.filter(|id| id.len() <= MAX_ID_BYTES);
-        let id = header.slice_ref(id.ok_or(ApiError::ATOMIC_PUBLISH_INVALID_BATCH_ID)?);
-        let number = fields.batch_sequence.ok_or(ApiError::ATOMIC_PUBLISH_MISSING_SEQ)?;
-        let number = header::number(number);
-        leadership.batches.expire(context, self.group);
-        let end = End::of(&fields);
-        // An end marker is not stored, and does not count towards the batch's size.
-        let size = number.saturating_sub(u64::from(end == Ok(End::BeforeThis)));
-        let mut batch = leadership.batches.take_or_open(context, &id, (number, size))?;
-        // From here on, the batch is dropped unless it is put back.
-        let end = end?;
-        if let Some(level) = fields.required_api_level {
-            if header::number(level) > u64::from(API_LEVEL) {
-                leadership.batches.abandon(context, self.group, &id, "unsupported");
-                return Err(ApiError::REQUIRED_API_LEVEL);
-            }
-            message.header = header_edit::remove(&header, header::REQUIRED_API_LEVEL);
-        }
-        if number != batch.messages.len() as u64 + 1 {
-            leadership.batches.abandon(context, self.group, &id, "incomplete");
-            return Err(ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH);
-        }
-        batch.bytes = batch.bytes.saturating_add(message.bytes());
-        if size > limits.batch_messages as u64 || batch.bytes > limits.batch_bytes.get() {
-            leadership.batches.abandon(context, self.group, &id, "large");
-            return Err(too_large_batch(limits.batch_messages));
-        }
-        if end != End::BeforeThis {
-            batch.messages.push(message);
-        }
-        if end == End::NotYet {
-            leadership.batches.open.insert(id, batch);
-            return Ok(Outcome::Kept);
-        }
-        let Some(last) = batch.messages.last_mut() else {
-            return Err(ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH);
-        };
-        if end == End::BeforeThis {
-            // The commit header moves to the last stored message.
-            last.header = header_edit::append(&last.header, header::BATCH_COMMIT, b"1");
-        }
-        Ok(Outcome::Committed(batch.messages))
-    }
-
     /// Checks a complete batch and prepares its proposal.
-    pub(in crate::stream) fn commit(
+    pub(super) fn commit(
         &mut self,
         context: &Context<'_>,
         request: RequestId,
@@ -300,7 +302,7 @@ impl Stream {
                 let error = ApiError::ATOMIC_PUBLISH_UNSUPPORTED_HEADER_BATCH;
                 return Err(error.with(&[("header", header)]));
             }
-            let checked = match self.check_header(context, &staged, &message) {
+            let checked = match self.checks().check_header(context, &staged, &message) {
                 Ok(checked) => checked,
                 Err(Refusal::Error(error)) => return Err(error),
                 Err(Refusal::Duplicate(_)) => {
@@ -329,21 +331,9 @@ impl Stream {
         proposal.ok_or(ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH)
     }
 
-    /// The earliest timeout of a batch.
-    pub(in crate::stream) fn batch_deadline(&self) -> Option<Time> {
-        self.leadership.as_ref()?.batches.deadline()
-    }
-
     /// The id of the next abandoned batch, and the reason.
     pub(crate) fn take_abandoned_batch(&mut self) -> Option<(String, &'static str)> {
-        self.leadership.as_mut()?.batches.abandoned.pop_front()
-    }
-
-    /// Handles an expired [`batch_deadline`](Self::batch_deadline).
-    pub(in crate::stream) fn expire_batches(&mut self, context: &mut Context<'_>) {
-        if let Some(leadership) = &mut self.leadership {
-            leadership.batches.expire(context, self.group);
-        }
+        self.leadership.batches.abandoned.pop_front()
     }
 }
 

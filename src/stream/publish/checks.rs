@@ -15,18 +15,18 @@ use super::batch::{Origin, Published};
 use super::counter::Sum;
 use super::header::{self, Fields};
 use super::header_edit;
-use super::inflight::Flight;
+use super::inflight::{Flight, Leadership};
 use crate::canary::inject_bug;
 use crate::context::Context;
 use crate::ids::Sequence;
-use crate::stream::Stream;
+use crate::stream::contents::Contents;
 use crate::stream::dedupe::Seen;
 use crate::stream::index::message_size;
 use crate::stream::retention::limits::{RetentionLimits, allows_rollups};
 use crate::stream::retention::ttl::Ttl;
 use crate::stream::space::NoSpace;
 use crate::subject;
-use crate::wire::{ApiError, DiscardPolicy};
+use crate::wire::{ApiError, DiscardPolicy, StreamConfig};
 
 /// The reason why a message is not proposed.
 pub(in crate::stream) enum Refusal {
@@ -115,14 +115,18 @@ pub(in crate::stream) struct Checked {
     pub(in crate::stream) sum: Option<Sum>,
 }
 
-impl Stream {
-    /// Sets whether this leader refuses publishes, because too many followers' disks are full.
-    pub(crate) const fn set_quorum_lacks_room(&mut self, lacks: bool) {
-        self.contents.quorum_lacks_room = lacks;
-    }
+/// What a message is checked against. A check changes nothing, except that old message ids expire.
+pub(in crate::stream) struct Checks<'a> {
+    pub(in crate::stream) config: &'a StreamConfig,
+    pub(in crate::stream) leadership: &'a Leadership,
+    pub(in crate::stream) contents: &'a mut Contents,
+    /// Whether the stream has one replica.
+    pub(super) is_single: bool,
+}
 
+impl Checks<'_> {
     /// The checks that apply to every message, in a batch or not, regardless of its header fields.
-    pub(in crate::stream) fn check_message(
+    pub(super) fn check_message(
         &self,
         context: &Context<'_>,
         message: &Published,
@@ -139,13 +143,11 @@ impl Stream {
         (subject, origin): (&[u8], Origin),
         length: u64,
     ) -> Result<(), ApiError> {
-        self.check_subject(subject, origin)?;
-        match self.check_leading(context) {
-            _ if self.leadership.is_some() && self.config.sealed => {
-                return Err(ApiError::STREAM_SEALED);
-            }
-            result => result?,
+        check_subject(self.config, subject, origin)?;
+        if self.config.sealed {
+            return Err(ApiError::STREAM_SEALED);
         }
+        self.leadership.check_ready(context)?;
         self.check_space(context, length)?;
         self.check_size(context, length)
     }
@@ -159,13 +161,10 @@ impl Stream {
     /// An estimate of the most that the stream holds once its limits have evicted old messages for
     /// those in flight, those staged and one more, which have `added` bytes.
     fn bytes_after_evictions(&self, staged: &Staged, added: u64) -> u64 {
-        let (index, limits) = (&self.contents.index, RetentionLimits::of(&self.config));
-        let (messages, subjects) =
-            self.leadership.as_ref().map_or((0, 0), |it| (it.messages(), it.subject_count()));
-        let (new, subjects) = (
-            messages + staged.messages + 1,
-            index.subjects() + subjects + staged.subjects.len() + 1,
-        );
+        let (index, limits) = (&self.contents.index, RetentionLimits::of(self.config));
+        let new = self.leadership.messages() + staged.messages + 1;
+        let subjects =
+            index.subjects() + self.leadership.subject_count() + staged.subjects.len() + 1;
         let of_subjects = limits.per_subject.map(|each| each.saturating_mul(subjects as u64));
         let kept = limits.messages.into_iter().chain(of_subjects).min().unwrap_or(u64::MAX);
         let share = |bytes: u64, count: u64, kept: u64| {
@@ -186,7 +185,6 @@ impl Stream {
         staged: &Staged,
         length: u64,
     ) -> Result<(), ApiError> {
-        let in_flight = self.leadership.as_ref().map_or(0, |leadership| leadership.bytes());
         let growth = |added| {
             self.bytes_after_evictions(staged, added).saturating_sub(self.contents.index.bytes())
         };
@@ -200,7 +198,7 @@ impl Stream {
         {
             return Err(ApiError::INSUFFICIENT_RESOURCES);
         }
-        let added = (in_flight + staged.bytes).saturating_add(length);
+        let added = (self.leadership.bytes() + staged.bytes).saturating_add(length);
         let exceeds = |bytes| {
             context.stored.account.saturating_add(bytes) > context.limits.account_bytes.get()
         };
@@ -224,35 +222,6 @@ impl Stream {
         }
     }
 
-    #[inline]
-    pub(in crate::stream) fn check_leading(&self, context: &Context<'_>) -> Result<(), ApiError> {
-        let Some(leadership) = &self.leadership else { return Err(ApiError::CLUSTER_NOT_LEADER) };
-        if leadership.unconfigured.is_some() {
-            return Err(ApiError::INSUFFICIENT_RESOURCES);
-        }
-        let waiting = leadership.pending.len() + leadership.counters.waiting();
-        if waiting >= context.limits.publishes_in_flight {
-            return Err(ApiError::INSUFFICIENT_RESOURCES);
-        }
-        Ok(())
-    }
-
-    #[inline]
-    fn check_subject(&self, subject: &[u8], origin: Origin) -> Result<(), ApiError> {
-        // nats-server routes and stores subjects with wildcard tokens and control characters.
-        let valid = origin == Origin::Nats || subject::is_valid_publish(subject);
-        if subject.len() > usize::from(u16::MAX) || !valid {
-            return Err(ApiError::BAD_REQUEST);
-        }
-        let takes = |filter: &alloc::string::String| subject::matches(filter.as_bytes(), subject);
-        // Sourced messages keep their origin's subjects, and so do those that a consumer pushes to
-        // one of the stream's subscriptions. Schedules outlive a change of subjects.
-        match origin != Origin::Client || self.config.subjects.iter().any(takes) {
-            true => Ok(()),
-            false => Err(ApiError::STREAM_NOT_MATCH),
-        }
-    }
-
     /// Checks a message as the successor of those in flight and those staged.
     pub(in crate::stream) fn check_header(
         &mut self,
@@ -261,7 +230,7 @@ impl Stream {
         message: &Published,
     ) -> Result<Checked, Refusal> {
         let Published { header, payload, origin, .. } = message;
-        let stored = self.stored_subject(staged, &message.subject)?;
+        let stored = self.leadership.stored_subject(staged, &message.subject)?;
         let subject = &stored;
         let (fields, increment) = self.check_fields(context, staged, message)?;
         let (mut new_header, mut payload, mut sum) = (header.clone(), payload.clone(), None);
@@ -303,11 +272,8 @@ impl Stream {
         let flight = self.check_capacity(staged, parts, expected, rollup)?;
         // The limit would evict it at once, with all others, although its sender relies on it.
         let must_stay = fields.schedule.is_some() && origin.is_client()
-            || fields
-                .source
-                .is_some_and(|it| it.starts_with(crate::stream::letters::ORIGIN.as_bytes()));
-        if must_stay
-            && RetentionLimits::of(&self.config).bytes.is_some_and(|max| flight.bytes > max)
+            || fields.source.is_some_and(|it| it.starts_with(super::letters::ORIGIN.as_bytes()));
+        if must_stay && RetentionLimits::of(self.config).bytes.is_some_and(|max| flight.bytes > max)
         {
             return Err(ApiError::STREAM_STORE_FAILED
                 .with(&[("err", &"maximum bytes exceeded")])
@@ -395,10 +361,9 @@ impl Stream {
         subject: &[u8],
         fields: &Fields<'_>,
     ) -> Result<Option<(u64, u64)>, ApiError> {
-        let Some(leadership) = &self.leadership else { return Err(ApiError::CLUSTER_NOT_LEADER) };
         if let Some(digits) = fields.expected_last_sequence {
-            let last = leadership.sequence.get() + staged.messages;
-            let last = last.saturating_sub(leadership.failing(&self.contents));
+            let last = self.leadership.sequence.get() + staged.messages;
+            let last = last.saturating_sub(self.leadership.failing(self.contents));
             if header::number(digits) != last {
                 return Err(ApiError::STREAM_WRONG_LAST_SEQUENCE.with(&[("seq", &last)]));
             }
@@ -414,8 +379,8 @@ impl Stream {
             };
         };
         let subject = fields.expected_last_subject.unwrap_or(subject);
-        let hash = leadership.hasher.hash(subject);
-        if staged.subjects.contains_key(&hash) || leadership.is_in_flight(hash) {
+        let hash = self.leadership.hash(subject);
+        if staged.subjects.contains_key(&hash) || self.leadership.is_in_flight(hash) {
             // Its last sequence is about to change.
             return Err(ApiError::STREAM_WRONG_LAST_SEQUENCE_CONSTANT);
         }
@@ -437,14 +402,13 @@ impl Stream {
     ) -> Result<(), ApiError> {
         let Some(rollup) = rollup else { return Ok(()) };
         let failed = |why: &str| Err(ApiError::STREAM_ROLLUP_FAILED.with(&[("err", &why)]));
-        if !allows_rollups(&self.config) {
+        if !allows_rollups(self.config) {
             return failed("rollup not permitted");
         }
         let lower = rollup.to_ascii_lowercase();
         match &*lower {
             header::ROLLUP_SUBJECT => {
-                let hash = self.leadership.as_ref().map(|own| own.hasher.hash(subject));
-                match hash.is_some_and(|hash| staged.subjects.contains_key(&hash)) {
+                match staged.subjects.contains_key(&self.leadership.hash(subject)) {
                     true => failed("batch rollup sub invalid"),
                     false => Ok(()),
                 }
@@ -459,12 +423,8 @@ impl Stream {
     }
 
     fn check_last_message_id(&self, fields: &Fields<'_>) -> Result<(), ApiError> {
-        let (Some(expected), Some(leadership)) =
-            (fields.expected_last_message_id, &self.leadership)
-        else {
-            return Ok(());
-        };
-        let last = leadership.last_message_id.as_deref();
+        let Some(expected) = fields.expected_last_message_id else { return Ok(()) };
+        let last = self.leadership.last_message_id.as_deref();
         if last == Some(expected) {
             return Ok(());
         }
@@ -482,13 +442,12 @@ impl Stream {
         expected: Option<(u64, u64)>,
         rollup: bool,
     ) -> Result<Flight, ApiError> {
-        let Some(leadership) = &self.leadership else { return Err(ApiError::CLUSTER_NOT_LEADER) };
         // The limits that will be in effect when the message is applied.
-        let (index, retention) = (&self.contents.index, RetentionLimits::of(&self.config));
+        let (index, retention) = (&self.contents.index, RetentionLimits::of(self.config));
         let size = message_size(retention.storage, subject, header, payload).map(u64::from);
         let flight = Flight {
-            sequence: leadership.sequence.plus(staged.messages),
-            subject: leadership.hasher.hash(subject),
+            sequence: self.leadership.sequence.plus(staged.messages),
+            subject: self.leadership.hash(subject),
             bytes: size.ok_or(ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM)?,
             expected: expected.map(|(hash, _)| hash),
             adds: true,
@@ -497,13 +456,13 @@ impl Stream {
             return Ok(flight);
         }
         let full = |why: &str| Err(ApiError::STREAM_STORE_FAILED.with(&[("err", &why)]));
-        let messages = index.messages() + leadership.messages() + staged.messages + 1;
-        let bytes = index.bytes() + leadership.bytes() + staged.bytes + flight.bytes;
+        let messages = index.messages() + self.leadership.messages() + staged.messages + 1;
+        let bytes = index.bytes() + self.leadership.bytes() + staged.bytes + flight.bytes;
         // As in nats-server, only a single replica counts the room that a subject's oldest message
         // makes. With other messages of the subject in flight, that one may already be evicted.
-        let single = self.peers.members.is_empty()
+        let single = self.is_single
             && staged.messages == 0
-            && leadership.messages_of(flight.subject) == 0;
+            && self.leadership.messages_of(flight.subject) == 0;
         let evicted = retention.evicted_by(index, subject).filter(|_| single);
         if evicted.is_none() && retention.messages.is_some_and(|max| messages > max) {
             return full("maximum messages exceeded");
@@ -514,14 +473,34 @@ impl Stream {
         }
         // A rollup removes the subject's other messages.
         let per_subject =
-            self.config.discard_new_per_subject && !(rollup && allows_rollups(&self.config));
+            self.config.discard_new_per_subject && !(rollup && allows_rollups(self.config));
         if let Some(max) = retention.per_subject.filter(|_| per_subject) {
             let staged = staged.subjects.get(&flight.subject).copied().unwrap_or(0);
-            let in_flight = leadership.messages_of(flight.subject) + staged + 1;
+            let in_flight = self.leadership.messages_of(flight.subject) + staged + 1;
             if index.messages_of(subject) + in_flight > max {
                 return full("maximum messages per subject exceeded");
             }
         }
         Ok(flight)
+    }
+}
+
+#[inline]
+pub(super) fn check_subject(
+    config: &StreamConfig,
+    subject: &[u8],
+    origin: Origin,
+) -> Result<(), ApiError> {
+    // nats-server routes and stores subjects with wildcard tokens and control characters.
+    let valid = origin == Origin::Nats || subject::is_valid_publish(subject);
+    if subject.len() > usize::from(u16::MAX) || !valid {
+        return Err(ApiError::BAD_REQUEST);
+    }
+    let takes = |filter: &alloc::string::String| subject::matches(filter.as_bytes(), subject);
+    // Sourced messages keep their origin's subjects, and so do those that a consumer pushes to
+    // one of the stream's subscriptions. Schedules outlive a change of subjects.
+    match origin != Origin::Client || config.subjects.iter().any(takes) {
+        true => Ok(()),
+        false => Err(ApiError::STREAM_NOT_MATCH),
     }
 }

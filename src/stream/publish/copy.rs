@@ -9,16 +9,16 @@ use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 
 use super::batch::{Origin, Published};
-use super::checks::{Refusal, Staged};
-use super::inflight::{Flight, Pending, PendingKind};
-use super::{COMPRESS_ABOVE, LAST_FIRST, header, header_edit, prepare};
+use super::checks::{Checks, Refusal, Staged};
+use super::counter::Waiting;
+use super::inflight::{Flight, Leadership, Pending, PendingKind};
+use super::{COMPRESS_ABOVE, LAST_FIRST, Publisher, header, header_edit, letters, prepare};
 use crate::command::Message;
 use crate::context::Context;
-use crate::ids::Sequence;
+use crate::ids::{RequestId, Sequence};
 use crate::limits::Limits;
 use crate::raft::Raft;
 use crate::stream::index::message_size;
-use crate::stream::{Stream, letters};
 use crate::wire::{
     ApiError, DeleteRange, DiscardPolicy, EntryKind, RetentionPolicy, StreamMessageView,
 };
@@ -41,23 +41,10 @@ impl From<ApiError> for NotCopied {
     }
 }
 
-impl Stream {
+impl Publisher<'_> {
     /// The last sequence that this leader has proposed.
     pub(crate) fn copied_through(&self) -> Sequence {
-        let proposed = self.leadership.as_ref().map_or(0, |leadership| {
-            leadership.sequence.get().saturating_sub(leadership.failing(&self.contents))
-        });
-        self.contents.index.last().max(Sequence::new(proposed))
-    }
-
-    /// Whether this replica leads, and its proposals in flight leave room for copies. Half of each
-    /// limit is left to publishers.
-    pub(crate) fn has_room_for_copies(&self, limits: &Limits) -> bool {
-        self.leadership.as_ref().is_some_and(|leadership| {
-            leadership.unconfigured.is_none()
-                && leadership.bytes() <= WINDOW.min(limits.proposals_waiting.get() / 2)
-                && leadership.pending.len() <= limits.publishes_in_flight / 2
-        })
+        self.leadership.last_proposed(self.contents)
     }
 
     /// Proposes a delete range that moves the last sequence up to `through`, unless it is there.
@@ -67,7 +54,7 @@ impl Stream {
         raft: &mut Raft,
         through: Sequence,
     ) -> Result<(), NotCopied> {
-        self.check_leading(context).map_err(|_| NotCopied::Busy)?;
+        self.leadership.check_ready(context).map_err(|_| NotCopied::Busy)?;
         self.catch_up_with_purges();
         let last = self.copied_through();
         if through <= last {
@@ -79,9 +66,7 @@ impl Stream {
         }
         let range = DeleteRange::new(last.next(), through.since(last)).to_bytes();
         submit(context, raft, range.len(), &|buffer| buffer.extend_from_slice(&range))?;
-        if let Some(leadership) = &mut self.leadership {
-            leadership.reached(through.plus(leadership.failing(&self.contents)));
-        }
+        self.leadership.reached(through.plus(self.leadership.failing(self.contents)));
         Ok(())
     }
 
@@ -98,12 +83,11 @@ impl Stream {
         if *sequence <= self.copied_through() {
             return Ok(());
         }
-        self.check_copy(context, subject, header, payload)?;
+        self.checks().check_copy(context, subject, header, payload)?;
         let size = message_size(self.config.storage, subject, header, payload);
-        let leadership = self.leadership.as_mut().ok_or(NotCopied::Busy)?;
         let flight = Flight {
-            sequence: leadership.sequence,
-            subject: leadership.hasher.hash(subject),
+            sequence: self.leadership.sequence,
+            subject: self.leadership.hash(subject),
             bytes: size.map_or(0, u64::from),
             expected: None,
             adds: true,
@@ -128,11 +112,11 @@ impl Stream {
                 .map_err(|_| ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM)?;
             submit(context, raft, data.len(), &|buffer| buffer.extend_from_slice(&data))?;
         }
-        leadership.add_in_flight(&flight);
-        leadership.sequence = flight.sequence.next();
-        let id = header::field(header, header::MESSAGE_ID);
-        leadership.last_message_id = Some(id.map(|id| header.slice_ref(id)).unwrap_or_default());
-        leadership.pending.push_back(Pending { request: None, kind: PendingKind::Message(flight) });
+        let id = header::field(header, header::MESSAGE_ID).map(|id| header.slice_ref(id));
+        self.leadership.message_proposed(&flight, id.unwrap_or_default());
+        self.leadership
+            .pending
+            .push_back(Pending { request: None, kind: PendingKind::Message(flight) });
         Ok(())
     }
 
@@ -153,7 +137,7 @@ impl Stream {
             message = &stripped;
         }
         let Message { subject, header, payload, .. } = message;
-        self.check_configured(header.len() + payload.len())?;
+        self.checks().check_configured(header.len() + payload.len())?;
         if self.config.retention == RetentionPolicy::Interest {
             let [subject, header, payload] = [subject, header, payload].map(Bytes::clone);
             let published = Published { subject, header, payload, origin: Origin::Stream };
@@ -162,10 +146,10 @@ impl Stream {
             }
         }
         if self.config.discard == DiscardPolicy::New {
-            self.check_leading(context).map_err(|_| NotCopied::Busy)?;
-            let stored = self.stored_subject(Staged::NONE, subject)?;
+            self.leadership.check_ready(context).map_err(|_| NotCopied::Busy)?;
+            let stored = self.leadership.stored_subject(Staged::NONE, subject)?;
             let rollup = header::field(header, header::ROLLUP).is_some();
-            self.check_capacity(Staged::NONE, (&stored, header, payload), None, rollup)?;
+            self.checks().check_capacity(Staged::NONE, (&stored, header, payload), None, rollup)?;
         }
         self.copy(context, raft, message)
     }
@@ -180,24 +164,26 @@ impl Stream {
         source: &[u8],
         barrier: u64,
     ) -> Result<(), NotCopied> {
-        self.check_leading(context).map_err(|_| NotCopied::Busy)?;
+        self.leadership.check_ready(context).map_err(|_| NotCopied::Busy)?;
         self.catch_up_with_purges();
         let (subject, payload) = (message.subject.clone(), message.payload.clone());
         let header = with_source(&message.header, source);
-        self.check_configured(header.len() + payload.len() - letters::bytes_of_gaps(source))?;
-        self.check_copy(context, &subject, &header, &payload)?;
+        self.checks()
+            .check_configured(header.len() + payload.len() - letters::bytes_of_gaps(source))?;
+        self.checks().check_copy(context, &subject, &header, &payload)?;
         let message = Published { subject, header, payload, origin: Origin::Stream };
-        if self.config.allow_msg_counter && self.lacks_sum(context, &message) {
+        let waiting = || Waiting::Message(RequestId::new(0), message.clone());
+        if self.config.allow_msg_counter && self.lacks_sums(context, &waiting()) {
             return Err(NotCopied::Busy);
         }
         let sequence = self.copied_through().next();
         // A dead letter is stored even without interest, because its consumer waits for that.
         let is_letter = source.starts_with(letters::ORIGIN.as_bytes());
         let skips = !is_letter && self.skips_copy(&message, sequence, barrier)?;
-        let checked = self.check_header(context, Staged::NONE, &message);
+        let checked = self.checks().check_header(context, Staged::NONE, &message);
         if self.config.allow_msg_counter {
-            let stored = self.stored_subject(Staged::NONE, &message.subject)?;
-            self.forget_sums(&[stored]);
+            let stored = self.leadership.stored_subject(Staged::NONE, &message.subject)?;
+            self.leadership.counters.forget(&stored);
         }
         let proposal = match checked {
             _ if skips && checked.as_ref().err().is_none_or(Refusal::is_full) => {
@@ -215,7 +201,9 @@ impl Stream {
         self.proposed(proposal);
         Ok(())
     }
+}
 
+impl Checks<'_> {
     fn check_configured(&self, length: usize) -> Result<(), ApiError> {
         let max = usize::try_from(self.config.max_msg_size).ok().filter(|max| *max > 0);
         if self.config.sealed {
@@ -254,6 +242,15 @@ impl Stream {
             return Err(ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM);
         }
         self.check_space(context, length)
+    }
+}
+
+impl Leadership {
+    /// Whether the proposals in flight leave room for copies. Half of each limit is left to publishers.
+    pub(crate) fn has_room_for_copies(&self, limits: &Limits) -> bool {
+        self.is_configured()
+            && self.bytes() <= WINDOW.min(limits.proposals_waiting.get() / 2)
+            && self.pending.len() <= limits.publishes_in_flight / 2
     }
 }
 

@@ -17,15 +17,14 @@ use num_bigint::BigInt;
 use serde::Deserialize;
 
 use super::batch::Published;
-use super::checks::Staged;
+use super::checks::{Checks, Staged};
 use super::header::{self, Fields, Trace};
 use super::header_edit;
 use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{LoadId, RequestId, Sequence};
-use crate::stream::Stream;
+use crate::stream::contents::Contents;
 use crate::stream::index::StreamIndex;
-use crate::stream::store::StoreQueue;
 use crate::stream::transform::SubjectTransform;
 use crate::wire::{ApiError, StreamMessageView, go_json};
 
@@ -117,7 +116,7 @@ fn number(text: &[u8]) -> Option<BigInt> {
 }
 
 /// The value in a counter message, for its publish ack.
-pub(in crate::stream) fn value_of(payload: &[u8]) -> String {
+pub(super) fn value_of(payload: &[u8]) -> String {
     go_json::from_slice(payload).map_or_else(|_| String::new(), |value: Value| value.val)
 }
 
@@ -151,14 +150,14 @@ pub(in crate::stream) enum Waiting {
 }
 
 impl Waiting {
-    pub(in crate::stream) const fn request(&self) -> RequestId {
+    pub(super) const fn request(&self) -> RequestId {
         match self {
             Self::Message(request, _) | Self::Batch(request, _) => *request,
         }
     }
 
     /// The tracing that the publisher requested. Only a client's single message can be traced.
-    pub(in crate::stream) fn trace(&self) -> Trace {
+    pub(super) fn trace(&self) -> Trace {
         match self {
             Self::Message(_, Published { header, origin, .. }) if origin.is_client() => {
                 Trace::of(header)
@@ -179,7 +178,10 @@ impl Waiting {
     }
 
     /// The subjects that its messages are stored under.
-    fn subjects(&self, transform: Option<&SubjectTransform>) -> impl Iterator<Item = Bytes> {
+    pub(super) fn subjects(
+        &self,
+        transform: Option<&SubjectTransform>,
+    ) -> impl Iterator<Item = Bytes> {
         self.messages().iter().filter_map(move |message| match transform {
             None => Some(message.subject.clone()),
             // A counter's transform is never random, and a subject that is too long is rejected
@@ -193,12 +195,12 @@ impl Waiting {
 
 impl Counters {
     /// The number of waiting publishes.
-    pub(in crate::stream) fn waiting(&self) -> usize {
+    pub(super) fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
     /// The waiting publishes, to be failed when the leadership ends.
-    pub(in crate::stream) fn into_waiting(self) -> impl Iterator<Item = Waiting> {
+    pub(super) fn into_waiting(self) -> impl Iterator<Item = Waiting> {
         self.waiting.into_iter()
     }
 
@@ -233,7 +235,7 @@ impl Counters {
     }
 
     /// Records that a message with this sum was proposed.
-    pub(in crate::stream) fn proposed(&mut self, subject: &[u8], sum: Sum) {
+    pub(super) fn proposed(&mut self, subject: &[u8], sum: Sum) {
         if let Some(running) = self.running.get_mut(subject) {
             (running.sum, running.in_flight) = (sum, running.in_flight + 1);
             return;
@@ -244,7 +246,7 @@ impl Counters {
     }
 
     /// Records that a message of this leadership was stored.
-    pub(in crate::stream) fn applied(&mut self, subject: &[u8], sequence: Sequence) {
+    pub(super) fn applied(&mut self, subject: &[u8], sequence: Sequence) {
         let full = self.running.len() > MAX_CACHED_SUMS;
         let Some(running) = self.running.get_mut(subject) else { return };
         running.in_flight = running.in_flight.saturating_sub(1);
@@ -256,7 +258,7 @@ impl Counters {
 
     /// Records that a message of this leadership was not stored. Messages in flight already include
     /// its increment. Once none is left, publishes continue from the stored sum.
-    pub(in crate::stream) fn rejected(&mut self, subject: &[u8]) {
+    pub(super) fn rejected(&mut self, subject: &[u8]) {
         let Some(running) = self.running.get_mut(subject) else { return };
         running.in_flight = running.in_flight.saturating_sub(1);
         if running.in_flight == 0 {
@@ -265,11 +267,11 @@ impl Counters {
     }
 
     /// Starts to read the unknown sums that a publish needs. Returns whether it must wait.
-    fn fetch(
+    pub(super) fn fetch(
         &mut self,
         context: &mut Context<'_>,
-        store: &mut StoreQueue,
-        (index, transform): (&StreamIndex, Option<&SubjectTransform>),
+        Contents { index, store, .. }: &mut Contents,
+        transform: Option<&SubjectTransform>,
         waiting: &Waiting,
     ) -> bool {
         let mut missing = false;
@@ -289,85 +291,53 @@ impl Counters {
         }
         missing
     }
-}
 
-impl Stream {
-    /// Queues a publish if it needs an unknown sum or others are already waiting. Otherwise returns
-    /// it.
-    pub(in crate::stream) fn await_sums(
-        &mut self,
-        context: &mut Context<'_>,
-        waiting: Waiting,
-    ) -> Option<Waiting> {
-        let Some(leadership) = self.leadership.as_mut().filter(|_| self.config.allow_msg_counter)
-        else {
-            return Some(waiting);
-        };
-        let counters = &mut leadership.counters;
-        let bytes = waiting.bytes();
-        let capacity = context.limits.proposals_waiting.get().saturating_sub(counters.bytes);
-        if bytes > capacity && !counters.waiting.is_empty() {
-            let answer = self.refusal_of(&ApiError::INSUFFICIENT_RESOURCES.into());
-            self.not_stored(context, (waiting.request(), waiting.trace()), answer);
-            return None;
-        }
-        let place = (&self.contents.index, leadership.transform.as_ref());
-        let missing = counters.fetch(context, &mut self.contents.store, place, &waiting);
-        if !missing && counters.waiting.is_empty() {
+    /// Whether a publish fits into the queue.
+    pub(super) fn has_room(&self, context: &Context<'_>, waiting: &Waiting) -> bool {
+        let capacity = context.limits.proposals_waiting.get().saturating_sub(self.bytes);
+        waiting.bytes() <= capacity || self.waiting.is_empty()
+    }
+
+    /// Queues a publish if a sum is `missing` or others are already waiting. Otherwise returns it.
+    pub(super) fn enqueue(&mut self, waiting: Waiting, missing: bool) -> Option<Waiting> {
+        if !missing && self.waiting.is_empty() {
             return Some(waiting);
         }
-        counters.waiting.push_back(waiting);
-        counters.bytes += bytes;
+        self.bytes += waiting.bytes();
+        self.waiting.push_back(waiting);
         None
     }
 
-    /// Whether a sourced message must wait for its subject's sum, which this starts to read.
-    pub(super) fn lacks_sum(&mut self, context: &mut Context<'_>, message: &Published) -> bool {
-        let Some(leadership) = &mut self.leadership else { return true };
-        let place = (&self.contents.index, leadership.transform.as_ref());
-        let waiting = Waiting::Message(RequestId::new(0), message.clone());
-        leadership.counters.fetch(context, &mut self.contents.store, place, &waiting)
-    }
-
     /// Takes the first waiting publish, if its sums are known.
-    pub(in crate::stream) fn next_waiting(&mut self, context: &mut Context<'_>) -> Option<Waiting> {
-        let leadership = self.leadership.as_mut()?;
-        let counters = &mut leadership.counters;
-        let first = counters.waiting.pop_front()?;
-        let place = (&self.contents.index, leadership.transform.as_ref());
-        if counters.fetch(context, &mut self.contents.store, place, &first) {
-            counters.waiting.push_front(first);
+    pub(super) fn next_waiting(
+        &mut self,
+        context: &mut Context<'_>,
+        contents: &mut Contents,
+        transform: Option<&SubjectTransform>,
+    ) -> Option<Waiting> {
+        let first = self.waiting.pop_front()?;
+        if self.fetch(context, contents, transform, &first) {
+            self.waiting.push_front(first);
             return None;
         }
-        counters.bytes -= first.bytes();
+        self.bytes -= first.bytes();
         Some(first)
     }
 
-    /// The subjects whose sums may have been read for a publish that waited.
-    pub(in crate::stream) fn sums_read(&self, waiting: &Waiting) -> Vec<Bytes> {
-        let transform = self.leadership.as_ref().and_then(|own| own.transform.as_ref());
-        waiting.subjects(transform).collect()
-    }
-
-    /// Drops the sums that were read for a publish, whatever its outcome. The running sums take
-    /// over, and the next publish retries a failed read.
-    pub(in crate::stream) fn forget_sums(&mut self, read: &[Bytes]) {
-        if let Some(leadership) = &mut self.leadership {
-            for subject in read {
-                leadership.counters.read.remove(subject);
-            }
-        }
+    /// Drops a sum that was read for a publish, whatever its outcome. The running sum takes over,
+    /// and the next publish retries a failed read.
+    pub(super) fn forget(&mut self, subject: &[u8]) {
+        self.read.remove(subject);
     }
 
     /// Records a counter's sum, if `load` is the read of its last message.
-    pub(in crate::stream) fn counter_read(
+    pub(super) fn handle_read(
         &mut self,
         context: &Context<'_>,
         load: LoadId,
         messages: &[StoredMessage],
     ) {
-        let Some(counters) = self.leadership.as_mut().map(|own| &mut own.counters) else { return };
-        counters.was_read(load, |wanted| {
+        self.was_read(load, |wanted| {
             // If the message was deleted, the next lookup finds another last message.
             let found = messages.iter().find(|found| found.sequence == wanted)?;
             let mut unpacked = Vec::new();
@@ -378,13 +348,14 @@ impl Stream {
     }
 
     /// Fails the publishes that wait for `load`, if it is the read of a counter's last message.
-    pub(in crate::stream) fn counter_read_failed(&mut self, load: LoadId) {
-        let Some(counters) = self.leadership.as_mut().map(|own| &mut own.counters) else { return };
-        counters.was_read(load, |_| Some(Err(ApiError::MESSAGE_COUNTER_BROKEN)));
+    pub(super) fn handle_read_failed(&mut self, load: LoadId) {
+        self.was_read(load, |_| Some(Err(ApiError::MESSAGE_COUNTER_BROKEN)));
     }
+}
 
+impl Checks<'_> {
     /// Parses the increment header, and runs the checks on it that need only the configuration.
-    pub(in crate::stream) fn check_increment(
+    pub(super) fn check_increment(
         &self,
         fields: &Fields<'_>,
         payload: &[u8],
@@ -419,20 +390,17 @@ impl Stream {
     }
 
     /// Adds an increment to the last sum. Returns the message's header, payload and new sum.
-    pub(in crate::stream) fn count(
-        &mut self,
+    pub(super) fn count(
+        &self,
         context: &Context<'_>,
         staged: &Staged,
         subject: &Bytes,
         (header, payload): (&Bytes, &Bytes),
         increment: BigInt,
     ) -> Result<(Bytes, Bytes, Sum), ApiError> {
-        let Some(leadership) = &mut self.leadership else {
-            return Err(ApiError::CLUSTER_NOT_LEADER);
-        };
         let known = match staged.sums.get(subject) {
             Some(sum) => Some(Ok(sum.clone())),
-            None => leadership.counters.sum(&self.contents.index, subject),
+            None => self.leadership.counters.sum(&self.contents.index, subject),
         };
         // The sum is known here, because a publish waits until it is.
         let Sum { total, sources } = known.unwrap_or(Err(ApiError::MESSAGE_COUNTER_BROKEN))?;

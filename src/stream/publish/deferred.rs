@@ -14,11 +14,10 @@ use super::checks::Staged;
 use super::copy::NotCopied;
 use super::counter::Waiting;
 use super::header::{self, Trace};
-use super::inflight::{Flight, Pending, PendingKind};
-use super::{Entry, Proposal};
+use super::inflight::{Flight, PendingKind};
+use super::{Entry, Proposal, Publisher};
 use crate::context::Context;
 use crate::ids::{RequestId, Sequence};
-use crate::stream::Stream;
 use crate::stream::index::{Filters, message_size};
 use crate::stream::retention::limits::RetentionLimits;
 use crate::stream::schedule::cannot_fire;
@@ -98,7 +97,7 @@ impl Deferred {
     }
 
     /// Takes the message id of a skip that is being applied.
-    pub(in crate::stream) fn take_skipped(&mut self, proposed: Sequence) -> Option<Bytes> {
+    pub(super) fn take_skipped(&mut self, proposed: Sequence) -> Option<Bytes> {
         self.skipped.remove(&proposed).filter(|id| !id.is_empty())
     }
 
@@ -113,10 +112,10 @@ fn is_schedule(message: &Published) -> bool {
     message.origin.is_client() && header::field(&message.header, header::SCHEDULE).is_some()
 }
 
-impl Stream {
-    /// The waiting publishes, if this replica leads.
-    pub(crate) fn deferred(&mut self) -> Option<&mut Deferred> {
-        self.leadership.as_mut().map(|leadership| &mut leadership.deferred)
+impl Publisher<'_> {
+    /// The waiting publishes.
+    pub(crate) const fn deferred(&mut self) -> &mut Deferred {
+        &mut self.leadership.deferred
     }
 
     /// Records a step of retention: the filters that have an interest, whether those may have changed,
@@ -129,11 +128,10 @@ impl Stream {
         (interest, may_differ): (impl Iterator<Item = &'a Filters> + Clone, bool),
         finished: bool,
     ) -> Option<Time> {
-        let leadership = self.leadership.as_mut()?;
         let by_interest = self.config.retention == RetentionPolicy::Interest;
         // A message in flight may turn out to have no interest.
-        let settled = finished && (!by_interest || leadership.messages() == 0);
-        let deferred = &mut leadership.deferred;
+        let settled = finished && (!by_interest || self.leadership.messages() == 0);
+        let deferred = &mut self.leadership.deferred;
         let changed = by_interest
             && (may_differ || deferred.interest.is_empty())
             && !interest.clone().eq(&deferred.interest);
@@ -152,14 +150,15 @@ impl Stream {
     }
 
     /// Validates a publish that needs no counter's sum, or lets it wait.
-    pub(in crate::stream) fn resume(
+    pub(super) fn resume(
         &mut self,
         context: &mut Context<'_>,
         mut waiting: Waiting,
     ) -> Option<Proposal> {
-        let Some(deferred) = self.deferred().filter(|deferred| deferred.enabled) else {
+        let deferred = self.deferred();
+        if !deferred.enabled {
             return self.attempt(context, waiting, false).ok().flatten();
-        };
+        }
         let until = context.now + MAX_WAIT;
         if deferred.queue.is_empty() {
             deferred.settled = false;
@@ -168,7 +167,7 @@ impl Stream {
                 Err(waiting) => waiting,
             };
         }
-        let deferred = self.deferred()?;
+        let deferred = self.deferred();
         let bytes = deferred.bytes + waiting.bytes();
         if deferred.queue.is_empty()
             || deferred.queue.len() < context.limits.publishes_in_flight
@@ -177,7 +176,7 @@ impl Stream {
             deferred.queue.push_back((until, waiting));
             deferred.bytes = bytes;
         } else {
-            self.refuse_waiting(context, &waiting);
+            self.replies.refuse(context, &waiting, ApiError::INSUFFICIENT_RESOURCES);
         }
         None
     }
@@ -185,10 +184,10 @@ impl Stream {
     /// The proposal of the next waiting publish that may go on. Refuses those whose wait is over.
     pub(super) fn next_deferred(&mut self, context: &mut Context<'_>) -> Option<Proposal> {
         loop {
-            let (until, waiting) = self.deferred()?.queue.pop_front()?;
+            let (until, waiting) = self.deferred().queue.pop_front()?;
             let bytes = waiting.bytes();
             let outcome = self.advance(context, waiting, until);
-            let deferred = self.deferred()?;
+            let deferred = self.deferred();
             match outcome {
                 Err(waiting) => {
                     deferred.queue.push_front((until, waiting));
@@ -218,15 +217,14 @@ impl Stream {
             self.weigh(stored, matches!(waiting, Waiting::Message(..))).unwrap_or_default();
         let in_time = context.now < until && self.config.retention != RetentionPolicy::Limits;
         let sequence = self.copied_through().next();
-        let Some(deferred) = self.deferred() else { return self.attempt(context, waiting, false) };
+        let deferred = self.deferred();
         deferred.reason = reason;
         let (settled, confirmed) = (deferred.settled, deferred.confirmed > deferred.decided);
         match (reason, waiting) {
             (Reason::Room, waiting) => {
                 let proposal = self.attempt(context, waiting, in_time && !settled)?;
-                if let (Some(deferred), Some(at), Some(_)) = (self.deferred(), unwanted, &proposal)
-                {
-                    deferred.last_unwanted = Some(sequence.plus(at));
+                if let (Some(at), Some(_)) = (unwanted, &proposal) {
+                    self.deferred().last_unwanted = Some(sequence.plus(at));
                 }
                 Ok(proposal)
             }
@@ -236,8 +234,7 @@ impl Stream {
                     && waiting.messages().iter().any(is_schedule) =>
             {
                 let error = cannot_fire("no consumer of this interest stream would keep it");
-                let answer = self.refusal_of(&error.into());
-                self.not_stored(context, (waiting.request(), waiting.trace()), answer);
+                self.replies.refuse(context, &waiting, error);
                 Ok(None)
             }
             (Reason::Barrier, Waiting::Message(request, message)) if confirmed => {
@@ -245,12 +242,12 @@ impl Stream {
                     Err(refusal) if !refusal.is_full() => {
                         self.attempt(context, Waiting::Message(request, message), false)
                     }
-                    _ => Ok(self.skip(request, &message, context.wall_time().as_timestamp())),
+                    _ => Ok(Some(self.skip(request, &message, context.wall_time().as_timestamp()))),
                 }
             }
             (_, waiting) if in_time => Err(waiting),
             (_, waiting) => {
-                self.refuse_waiting(context, &waiting);
+                self.replies.refuse(context, &waiting, ApiError::INSUFFICIENT_RESOURCES);
                 Ok(None)
             }
         }
@@ -267,7 +264,7 @@ impl Stream {
         let Some((unwanted, reason)) = self.weigh(core::slice::from_ref(message), true) else {
             return Ok(false);
         };
-        let deferred = self.deferred().filter(|it| it.enabled).ok_or(NotCopied::Busy)?;
+        let deferred = Some(self.deferred()).filter(|it| it.enabled).ok_or(NotCopied::Busy)?;
         match reason {
             Reason::Room => {
                 deferred.last_unwanted = unwanted.map(|_| sequence);
@@ -288,11 +285,11 @@ impl Stream {
         if self.config.retention != RetentionPolicy::Interest {
             return None;
         }
-        let (leadership, index) = (self.leadership.as_ref()?, &self.contents.index);
-        let (deferred, limits) = (&leadership.deferred, RetentionLimits::of(&self.config));
+        let index = &self.contents.index;
+        let (deferred, limits) = (&self.leadership.deferred, RetentionLimits::of(self.config));
         let (mut bytes, mut unwanted, mut replaces_all) = (0, None, false);
         for (at, message @ Published { subject, header, payload, .. }) in (0..).zip(messages) {
-            let subject = self.stored_subject(Staged::NONE, subject).ok()?;
+            let subject = self.leadership.stored_subject(Staged::NONE, subject).ok()?;
             bytes += u64::from(message_size(limits.storage, &subject, header, payload)?);
             unwanted = if deferred.wants(&subject) { unwanted } else { Some(at) };
             if unwanted == Some(at) && self.config.allow_msg_schedules && is_schedule(message) {
@@ -302,9 +299,11 @@ impl Stream {
             let rollup = header::field(header, header::ROLLUP);
             replaces_all |= rollup.is_some_and(|it| it.eq_ignore_ascii_case(header::ROLLUP_ALL));
         }
-        let count = index.messages() + leadership.messages() + messages.len() as u64;
+        let count = index.messages() + self.leadership.messages() + messages.len() as u64;
         let full = limits.messages.is_some_and(|max| count > max)
-            || limits.bytes.is_some_and(|max| index.bytes() + leadership.bytes() + bytes > max);
+            || limits
+                .bytes
+                .is_some_and(|max| index.bytes() + self.leadership.bytes() + bytes > max);
         let evicts = full && limits.discard == DiscardPolicy::Old;
         if unwanted.is_some() {
             let reason = if replaces_all || !(evicts || full && may_skip) {
@@ -317,7 +316,7 @@ impl Stream {
             return Some((unwanted, reason));
         }
         let takes_room = |at: Sequence| {
-            at > index.last() && leadership.messages() > 0
+            at > index.last() && self.leadership.messages() > 0
                 || index.require(at).is_ok()
                     && index.subject_of(at).is_some_and(|(subject, _)| !deferred.wants(subject))
         };
@@ -326,22 +325,17 @@ impl Stream {
     }
 
     /// The proposal of an entry that takes a message's sequence and stores nothing.
-    fn skip(&mut self, request: RequestId, message: &Published, time: i64) -> Option<Proposal> {
-        let leadership = self.leadership.as_mut()?;
+    fn skip(&mut self, request: RequestId, message: &Published, time: i64) -> Proposal {
         let id = header::field(&message.header, header::MESSAGE_ID);
-        let (sequence, id) = (leadership.sequence, Bytes::copy_from_slice(id.unwrap_or_default()));
-        leadership.deferred.skipped.insert(sequence, id.clone());
+        let (sequence, id) =
+            (self.leadership.sequence, Bytes::copy_from_slice(id.unwrap_or_default()));
+        self.leadership.deferred.skipped.insert(sequence, id.clone());
         let flight = Flight { sequence, subject: 0, bytes: 0, expected: None, adds: false };
-        let pending = Pending { request: Some(request), kind: PendingKind::Message(flight) };
+        let proposal = Proposal::json(Bytes::new(), Some(request), PendingKind::Message(flight));
         let traced = Trace::of(&message.header) == Trace::WithStore;
         let [subject, header, payload] = [const { Bytes::new() }; 3];
         let message = Published { subject, header, payload, origin: Origin::Client };
         let entry = Entry::Message { message, sequence, timestamp: 0 };
-        Some(Proposal { entry, traced, id, time, ..Proposal::json(Bytes::new(), pending) })
-    }
-
-    fn refuse_waiting(&self, context: &mut Context<'_>, waiting: &Waiting) {
-        let answer = self.refusal_of(&ApiError::INSUFFICIENT_RESOURCES.into());
-        self.not_stored(context, (waiting.request(), waiting.trace()), answer);
+        Proposal { entry, traced, id, time, ..proposal }
     }
 }

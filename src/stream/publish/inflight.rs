@@ -10,19 +10,26 @@ use bytes::Bytes;
 use hashbrown::HashTable;
 use siphasher::sip::SipHasher13;
 
-use super::batch::Batches;
+use super::batch::{Batches, Published};
+use super::checks::Staged;
 use super::counter::Counters;
 use super::deferred::Deferred;
-use super::{refusal, refused};
+use super::{Proposal, refusal, refused};
+use crate::canary::inject_bug;
+use crate::context::Context;
 use crate::ids::{Index, RequestId, Sequence};
 use crate::outbox::Outbox;
 use crate::stream::contents::Contents;
-use crate::stream::retention::markers::Ended;
-use crate::stream::schedule::Firings;
+use crate::stream::schedule::{Firings, Schedules};
 use crate::stream::staging::StagedBatch;
 use crate::stream::transform::SubjectTransform;
-use crate::time::Time;
+use crate::subject_transform::TooLong;
+use crate::time::{Duration, Time, WallClock};
+use crate::wake::Wake;
 use crate::wire::{ApiError, PublishAckTemplate, ResponseType};
+
+/// The delay before a configuration is proposed again after the group rejected the proposal.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// A proposal that was not applied yet.
 #[derive(Debug)]
@@ -72,75 +79,63 @@ struct InFlight {
 
 /// The state of one leadership.
 #[derive(Debug)]
-pub(in crate::stream) struct Leadership {
+pub(crate) struct Leadership {
     /// The last record of earlier leaders.
     after: Index,
     /// The last proposed sequence, counting failed messages.
-    pub(in crate::stream) sequence: Sequence,
-    pub(in crate::stream) pending: VecDeque<Pending>,
-    pub(in crate::stream) hasher: SipHasher13,
+    pub(super) sequence: Sequence,
+    pub(super) pending: VecDeque<Pending>,
+    hasher: SipHasher13,
     /// Only looked up, never iterated, which keeps the core deterministic.
     subjects: HashTable<InFlight>,
     /// Messages in flight, and their bytes.
     messages: u64,
     bytes: u64,
     /// The id of the last proposed message, or `None` if it is unknown.
-    pub(in crate::stream) last_message_id: Option<Bytes>,
+    pub(super) last_message_id: Option<Bytes>,
     /// Batches that their publishers have not committed yet.
-    pub(in crate::stream) batches: Batches,
+    pub(super) batches: Batches,
     /// The sums of counters.
-    pub(in crate::stream) counters: Counters,
+    pub(super) counters: Counters,
     /// Publishes that wait for retention to make room.
-    pub(in crate::stream) deferred: Deferred,
+    pub(super) deferred: Deferred,
     /// Dead letters in flight.
-    pub(in crate::stream) letters: crate::stream::letters::Proposed,
+    pub(super) letters: super::letters::Proposed,
     /// Schedules that are firing.
-    pub(in crate::stream) firings: Firings,
+    pub(super) firings: Firings,
     /// Traced messages in flight, by proposed sequence.
     traces: BTreeMap<Sequence, RequestId>,
     /// Removals of expired messages in flight.
-    pub(in crate::stream) expiring: u32,
-    /// Subjects that are due a delete marker.
-    pub(in crate::stream) ended: VecDeque<Ended>,
-    /// The earliest time for the next expiry proposal.
-    pub(in crate::stream) expire_after: Time,
-    /// The index's count of removals at the last expiry step that left more to do.
-    pub(in crate::stream) removals_at_expiry: Option<u64>,
+    pub(super) expiring: u32,
     /// The subject transform that will apply to messages proposed now.
-    pub(in crate::stream) transform: Option<SubjectTransform>,
+    pub(super) transform: Option<SubjectTransform>,
     /// Set while the configuration has yet to be proposed: the earliest time to propose it. All
     /// other proposals are rejected meanwhile.
-    pub(in crate::stream) unconfigured: Option<Time>,
+    pub(super) unconfigured: Option<Time>,
 }
 
 impl Leadership {
-    pub(in crate::stream) fn new(
-        key: u64,
-        after: Index,
-        sequence: Sequence,
-        last_message_id: Option<Bytes>,
-    ) -> Self {
+    /// Starts a leadership once every record of earlier leaders is applied.
+    pub(in crate::stream) fn new(key: u64, contents: &Contents, is_configured: bool) -> Self {
+        let staged = contents.staged.as_ref().map_or(0, StagedBatch::count);
         Self {
-            after,
-            sequence,
+            after: contents.applied.index,
+            sequence: contents.index.last().plus(contents.failed).plus(staged),
             pending: VecDeque::new(),
             hasher: SipHasher13::new_with_keys(key, 2),
             subjects: HashTable::new(),
             messages: 0,
             bytes: 0,
-            last_message_id,
+            last_message_id: contents.last_message_id.as_deref().map(Bytes::copy_from_slice),
             batches: Batches::default(),
             counters: Counters::default(),
             deferred: Deferred::default(),
             letters: BTreeMap::new(),
             firings: Firings::default(),
-            removals_at_expiry: None,
             traces: BTreeMap::new(),
             expiring: 0,
-            ended: VecDeque::new(),
-            expire_after: Time::ZERO,
-            transform: None,
-            unconfigured: None,
+            transform: contents.transform.clone(),
+            unconfigured: (!is_configured).then_some(Time::ZERO),
         }
     }
 
@@ -225,7 +220,9 @@ impl Leadership {
     }
 
     /// Counts a proposed message as in flight.
-    pub(in crate::stream) fn add_in_flight(&mut self, flight: &Flight) {
+    pub(super) fn message_proposed(&mut self, flight: &Flight, id: Bytes) {
+        debug_assert_eq!(flight.sequence, self.sequence, "each message takes the next sequence");
+        (self.sequence, self.last_message_id) = (flight.sequence.next(), Some(id));
         if flight.adds {
             self.messages += 1;
             self.bytes += flight.bytes;
@@ -289,6 +286,94 @@ impl Leadership {
     /// Bytes of the messages in flight.
     pub(in crate::stream) const fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Checks that the leader takes another proposal.
+    #[inline]
+    pub(in crate::stream) fn check_ready(&self, context: &Context<'_>) -> Result<(), ApiError> {
+        if self.unconfigured.is_some() {
+            return Err(ApiError::INSUFFICIENT_RESOURCES);
+        }
+        let waiting = self.pending.len() + self.counters.waiting();
+        if waiting >= context.limits.publishes_in_flight {
+            return Err(ApiError::INSUFFICIENT_RESOURCES);
+        }
+        Ok(())
+    }
+
+    /// The subject under which a message will be stored if it is proposed after the staged ones.
+    pub(in crate::stream) fn stored_subject(
+        &self,
+        staged: &Staged,
+        subject: &Bytes,
+    ) -> Result<Bytes, ApiError> {
+        let Some(transform) = &self.transform else { return Ok(subject.clone()) };
+        let proposed = self.sequence.plus(staged.messages);
+        let stored =
+            transform.stored(subject, proposed).map_err(|TooLong| ApiError::BAD_REQUEST)?;
+        Ok(Bytes::from(stored))
+    }
+
+    pub(in crate::stream) fn hash(&self, subject: &[u8]) -> u64 {
+        self.hasher.hash(subject)
+    }
+
+    /// The sequence with which the next message is proposed.
+    pub(in crate::stream) const fn sequence(&self) -> Sequence {
+        self.sequence
+    }
+
+    /// The stream's last sequence once everything in flight is applied.
+    pub(in crate::stream) fn last_proposed(&self, contents: &Contents) -> Sequence {
+        let proposed = self.sequence.get().saturating_sub(self.failing(contents));
+        contents.index.last().max(Sequence::new(proposed))
+    }
+
+    /// Whether the last proposal in flight is that of this request.
+    pub(crate) fn has_proposed(&self, request: RequestId) -> bool {
+        self.pending.back().is_some_and(|last| last.request == Some(request))
+    }
+
+    /// Whether removals that no client has requested are in flight.
+    pub(in crate::stream) const fn is_removing(&self) -> bool {
+        self.expiring > 0
+    }
+
+    /// Schedules a retry of a firing or a configuration that the group rejected.
+    pub(in crate::stream) fn not_proposed(&mut self, context: &Context<'_>, proposal: &Proposal) {
+        if let Some(schedule) = &proposal.schedule {
+            self.firings.not_proposed(schedule, context.now);
+        }
+        if matches!(proposal.pending.kind, PendingKind::Configuration) {
+            self.unconfigured = Some(context.now + RETRY_DELAY);
+        }
+        inject_bug!(context.limits, RefusedProposalCounts, {
+            if matches!(proposal.pending.kind, PendingKind::Message(_)) {
+                self.sequence = self.sequence.next();
+            }
+        });
+    }
+
+    pub(super) fn next_firing(&mut self, schedules: &Schedules) -> Option<(Bytes, Published)> {
+        self.firings.next(schedules, |subject| {
+            let hash = self.hasher.hash(subject);
+            self.subjects.find(hash, |found| found.hash == hash).is_some_and(|it| it.messages > 0)
+        })
+    }
+
+    /// The next timeout of a batch or firing of a schedule. Without a clock, no schedule fires.
+    pub(in crate::stream) fn deadline(
+        &self,
+        schedules: &Schedules,
+        wall: Option<WallClock>,
+    ) -> Option<(Time, Wake)> {
+        let batch = self.batches.deadline().map(|time| (time, Wake::Batch));
+        let firing = wall.and_then(|wall| self.firings.deadline(schedules, wall));
+        batch.into_iter().chain(firing.map(|time| (time, Wake::Schedule))).min()
+    }
+
+    pub(in crate::stream) fn release_memory(&mut self) {
+        self.pending.shrink_to_fit();
     }
 }
 

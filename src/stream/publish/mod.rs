@@ -4,37 +4,41 @@
 //! changes no state. It counts as in flight only once the group has accepted it, so a rejected
 //! proposal uses up no sequence. nats-server counts it and skips one.
 
+mod applied;
 pub(super) mod batch;
 pub(super) mod checks;
+mod configure;
 pub(super) mod copy;
 pub(super) mod counter;
 mod deferred;
 pub(super) mod header;
 pub(super) mod header_edit;
 pub(super) mod inflight;
+pub(super) mod letters;
 mod plain;
+mod removals;
+pub(super) mod replies;
 
-use alloc::string::String;
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use bytes::{Bytes, BytesMut};
 
-use self::batch::{Origin, Published};
-use self::checks::{Checked, Refusal, Staged};
+use self::batch::Published;
+use self::checks::{Checked, Checks, Refusal, Staged};
 use self::counter::{Sum, Waiting};
 use self::header::Trace;
-use self::inflight::{Flight, Pending, PendingKind};
-use super::Stream;
-use super::reconfigure::longest_json;
-use super::retention::limits::allows_rollups;
-use crate::canary::inject_bug;
-use crate::command::{Answer, Report};
+use self::inflight::{Flight, Leadership, Pending, PendingKind};
+use self::replies::Replies;
+use super::contents::Contents;
+use super::origins::Origins;
+use crate::command::Answer;
 use crate::context::Context;
-use crate::ids::{RequestId, Sequence};
-use crate::subject;
+use crate::event::StoredMessage;
+use crate::ids::{LoadId, RequestId, Sequence};
+use crate::time::WallClock;
 use crate::wire::{
-    ApiError, ApiResponse, Buffer, DiscardPolicy, MessageDelete, PublishAckTemplate, PurgeRequest,
-    ResponseType, StorageType, StreamPurge,
+    ApiError, ApiResponse, Buffer, DiscardPolicy, PublishAckTemplate, ResponseType, StreamConfig,
 };
 
 /// Bytes of subject, header and payload above which nats-server compresses a message.
@@ -44,7 +48,8 @@ const COMPRESS_ABOVE: u64 = 8192;
 pub(super) const LAST_FIRST: Sequence = Sequence::new(1 << 63);
 
 /// Consecutive entries that are ready to be proposed. No state depends on them yet. Call
-/// [`Stream::proposed`] if the group accepts them, and [`Stream::not_proposed`] otherwise.
+/// [`proposed`](super::Stream::proposed) if the group accepts them, and
+/// [`not_proposed`](super::Stream::not_proposed) otherwise.
 #[derive(Debug)]
 pub struct Proposal {
     /// The messages of a batch, except the last.
@@ -84,11 +89,11 @@ pub(super) struct Part {
 }
 
 impl Proposal {
-    pub(super) const fn json(data: Bytes, pending: Pending) -> Self {
+    pub(super) const fn json(data: Bytes, request: Option<RequestId>, kind: PendingKind) -> Self {
         Self {
             earlier: Vec::new(),
             entry: Entry::Encoded(data),
-            pending,
+            pending: Pending { request, kind },
             id: Bytes::new(),
             sum: None,
             time: 0,
@@ -101,10 +106,8 @@ impl Proposal {
     /// applied.
     pub(super) fn batch(request: RequestId, mut parts: Vec<Part>, time: i64) -> Option<Self> {
         let Part { data, flight, id, sum } = parts.pop()?;
-        let pending = Pending { request: Some(request), kind: PendingKind::Message(flight) };
-        let entry = Entry::Encoded(data);
-        let traced = false;
-        Some(Self { earlier: parts, entry, pending, id, sum, time, schedule: None, traced })
+        let last = Self::json(data, Some(request), PendingKind::Message(flight));
+        Some(Self { earlier: parts, id, sum, time, ..last })
     }
 
     /// The number of entries.
@@ -143,73 +146,60 @@ impl Proposal {
     }
 }
 
-impl Stream {
-    /// Validates a client's message and returns its proposal. Returns `None` if the client already
-    /// has its response, or if the message waits for a counter's sum.
-    pub fn publish(
-        &mut self,
-        context: &mut Context<'_>,
-        request: RequestId,
-        (subject, header, payload): (Bytes, Bytes, Bytes),
-    ) -> Option<Proposal> {
-        // A trace-only message never joins a batch, although nats-server would store it there.
-        let in_batch =
-            header::field(&header, header::BATCH_ID).is_some() && Trace::of(&header) != Trace::Only;
-        let message = Published { subject, header, payload, origin: Origin::of(context, request) };
-        self.catch_up_with_purges();
-        if in_batch {
-            return self.publish_in_batch(context, request, message);
-        }
-        self.publish_alone(context, request, message)
+/// Turns messages into proposals, and completes those that are applied. Only a leader has one.
+pub(crate) struct Publisher<'a> {
+    leadership: &'a mut Leadership,
+    config: &'a StreamConfig,
+    contents: &'a mut Contents,
+    origins: &'a Origins,
+    replies: Replies<'a>,
+    /// Refusals that hold only if a quorum confirms this leadership.
+    unconfirmed: &'a mut VecDeque<(RequestId, Bytes)>,
+    is_single: bool,
+}
+
+impl<'a> Publisher<'a> {
+    pub(super) const fn new(
+        leadership: &'a mut Leadership,
+        contents: &'a mut Contents,
+        origins: &'a Origins,
+        replies: Replies<'a>,
+        unconfirmed: &'a mut VecDeque<(RequestId, Bytes)>,
+        is_single: bool,
+    ) -> Self {
+        let config = replies.config;
+        Self { leadership, config, contents, origins, replies, unconfirmed, is_single }
     }
 
-    /// Like [`publish`](Self::publish), for a message sourced from another stream. The message is
-    /// stored as it was there: headers that a publisher may not use are accepted, and a counter
-    /// merges the other stream's sum. A rollup that this stream forbids has no effect.
-    pub fn publish_sourced(
-        &mut self,
-        context: &mut Context<'_>,
-        request: RequestId,
-        (subject, mut header, payload): (Bytes, Bytes, Bytes),
-    ) -> Option<Proposal> {
-        if !self.config.has_origins() && !allows_rollups(&self.config) {
-            // In such a stream, replicas of the first release obey these fields.
-            let removes = [header::ROLLUP, header::SCHEDULE_NEXT].map(str::as_bytes);
-            header = header_edit::remove_lines(&header, |name| removes.contains(&name));
-        }
-        let message = Published { subject, header, payload, origin: Origin::Stream };
-        self.catch_up_with_purges();
-        self.publish_alone(context, request, message)
+    pub(crate) const fn leadership(&self) -> &Leadership {
+        self.leadership
     }
 
-    fn publish_alone(
+    const fn checks(&mut self) -> Checks<'_> {
+        let Self { config, leadership, contents, .. } = self;
+        Checks { config, leadership, contents, is_single: self.is_single }
+    }
+
+    /// Returns the proposal of a message, unless it waits or its client already has the response.
+    pub(super) fn publish(
         &mut self,
         context: &mut Context<'_>,
         request: RequestId,
         message: Published,
     ) -> Option<Proposal> {
+        self.catch_up_with_purges();
+        if message.joins_batch() {
+            return self.publish_in_batch(context, request, message);
+        }
         // A message that would be rejected anyway does not wait for its sum.
         let waits = self.config.allow_msg_counter
-            && self.check_message(context, &message).is_ok()
-            && self.check_fields(context, Staged::NONE, &message).is_ok();
+            && self.checks().check_message(context, &message).is_ok()
+            && self.checks().check_fields(context, Staged::NONE, &message).is_ok();
         let mut waiting = Waiting::Message(request, message);
         if waits {
             waiting = self.await_sums(context, waiting)?;
         }
         self.resume(context, waiting)
-    }
-
-    /// Whether the last proposal in flight is that of this request.
-    pub(crate) fn has_proposed(&self, request: RequestId) -> bool {
-        let last = self.leadership.as_ref().and_then(|own| own.pending.back());
-        last.is_some_and(|last| last.request == Some(request))
-    }
-
-    fn catch_up_with_purges(&mut self) {
-        if let Some(leadership) = &mut self.leadership {
-            // A purge may have moved the last sequence up.
-            leadership.reached(self.contents.index.last().plus(self.contents.failed));
-        }
     }
 
     /// Validates a publish, and returns its proposal or responds to the client. With `may_wait`, a
@@ -241,7 +231,7 @@ impl Stream {
                 proposal.traced = trace != Trace::None;
                 return Ok(Some(proposal));
             }
-            Err(refused) => match self.refusal_of(&refused) {
+            Err(refused) => match self.replies.refusal_of(&refused) {
                 // A deposed leader may still receive a NATS client's message, which its successor
                 // receives too, and stores.
                 Answer::Json(json)
@@ -255,37 +245,8 @@ impl Stream {
                 answer => answer,
             },
         };
-        self.not_stored(context, (request, trace), answer);
+        self.replies.not_stored(context, (request, trace), answer);
         Ok(None)
-    }
-
-    /// Responds to the client of a message that is not proposed, and reports its trace, if any.
-    pub(super) fn not_stored(
-        &self,
-        context: &mut Context<'_>,
-        (request, trace): (RequestId, Trace),
-        answer: Answer,
-    ) {
-        if trace != Trace::None {
-            context.out.report(self.group, Report::Traced { request, sequence: None });
-        }
-        context.out.answer(request, answer);
-    }
-
-    /// The response to a rejected message.
-    pub(super) fn refusal_of(&self, refused: &Refusal) -> Answer {
-        match refused {
-            Refusal::Error(error) => {
-                // nats-server sends the sealed error even with `no_ack`, as it does for duplicates.
-                let silent = self.config.no_ack && !error.is(&ApiError::STREAM_SEALED);
-                refusal(&self.acks, error).silent_if(silent)
-            }
-            Refusal::Duplicate(sequence) => {
-                let mut json = BytesMut::with_capacity(self.acks.duplicate_len(*sequence));
-                self.acks.duplicate(*sequence, &mut json);
-                Answer::Json(json.freeze())
-            }
-        }
     }
 
     /// Validates and prepares a message that is not part of a batch.
@@ -295,225 +256,134 @@ impl Stream {
         request: Option<RequestId>,
         message: Published,
     ) -> Result<Proposal, Refusal> {
-        self.check_message(context, &message)?;
-        let checked = self.check_header(context, Staged::NONE, &message)?;
+        self.checks().check_message(context, &message)?;
+        let checked = self.checks().check_header(context, Staged::NONE, &message)?;
         Ok(prepare(context, request, message, checked)?)
     }
 
-    /// Returns the next proposal that the stream itself originates or that waited for a store read.
-    /// Treat it like the result of [`publish`](Self::publish), and call this until it returns
-    /// `None`.
-    pub fn next_proposal(&mut self, context: &mut Context<'_>) -> Option<Proposal> {
-        if let Some(configuration) = self.configuration_proposal(context) {
-            return Some(configuration);
-        }
-        if let Some(own) = self.proposals.pop_front() {
-            return Some(own);
-        }
-        if let Some(marker) = self.next_marker(context) {
-            return Some(marker);
-        }
-        if let Some(deferred) = self.next_deferred(context) {
-            return Some(deferred);
-        }
-        while let Some(waiting) = self.next_waiting(context) {
-            let read = self.sums_read(&waiting);
-            let proposal = self.resume(context, waiting);
-            self.forget_sums(&read);
-            if proposal.is_some() {
-                return proposal;
-            }
-        }
-        while let Some((schedule, message)) = self.next_firing() {
-            match self.decide(context, None, message) {
-                Ok(proposal) => return Some(Proposal { schedule: Some(schedule), ..proposal }),
-                Err(_) => self.schedule_refused(context, &schedule),
-            }
-        }
-        None
-    }
-
-    /// Validates a message delete and returns its proposal, or `None` after responding to the
-    /// client. With `no_erase`, the message's bytes may stay on disk.
-    pub fn delete(
-        &mut self,
-        context: &mut Context<'_>,
-        request: RequestId,
-        (sequence, no_erase): (Sequence, bool),
-    ) -> Option<Proposal> {
-        let kind = ResponseType::MessageDelete;
-        let refuse = |context: &mut Context<'_>, error| {
-            context.out.answer(request, refused(kind, error));
-            None
-        };
-        if let Err(error) = self.check_leading(context) {
-            return refuse(context, error);
-        }
-        if self.config.sealed {
-            return refuse(context, ApiError::STREAM_SEALED);
-        }
-        if self.config.deny_delete {
-            let why = &"message delete not permitted";
-            return refuse(context, ApiError::STREAM_MSG_DELETE_FAILED.with(&[("err", why)]));
-        }
-        let stream = self.config.name.clone();
-        let delete = MessageDelete { stream, sequence, no_erase, ..MessageDelete::default() };
-        let pending = Pending { request: Some(request), kind: PendingKind::Delete };
-        Some(Proposal::json(delete.to_bytes(), pending))
-    }
-
-    /// Validates a purge and returns its proposal, or `None` after responding to the client. The
-    /// purge removes messages that match `filter` (all if empty) below `before` (all if zero),
-    /// except the newest `keep`.
-    pub fn purge(
-        &mut self,
-        context: &mut Context<'_>,
-        request: RequestId,
-        filter: &[u8],
-        before: Sequence,
-        keep: u64,
-    ) -> Option<Proposal> {
-        let kind = ResponseType::StreamPurge;
-        // No subject is longer.
-        let filter = Some(filter).filter(|filter| filter.len() <= usize::from(u16::MAX));
-        let filter = filter.and_then(|filter| core::str::from_utf8(filter).ok());
-        let filter =
-            filter.filter(|text| text.is_empty() || subject::is_valid_filter(text.as_bytes()));
-        let error = match (self.check_leading(context), filter) {
-            (Err(error), _) => Some(error),
-            _ if self.config.sealed => Some(ApiError::STREAM_SEALED),
-            _ if self.config.deny_purge => {
-                let why = &"stream purge not permitted";
-                Some(ApiError::STREAM_PURGE_FAILED.with(&[("err", why)]))
-            }
-            // nats-server accepts only one of the two.
-            _ if keep > 0 && before > Sequence::ZERO => Some(ApiError::BAD_REQUEST),
-            // This would leave too few sequences for later messages.
-            _ if before > LAST_FIRST => Some(ApiError::BAD_REQUEST),
-            (Ok(()), None) => Some(ApiError::BAD_REQUEST),
-            (Ok(()), Some(_)) => None,
-        };
-        if let Some(error) = error {
-            context.out.answer(request, refused(kind, error));
-            return None;
-        }
-        let all = matches!(filter, None | Some("" | ">"));
-        // Older replicas in memory count sequences for `keep`, and would keep too few messages.
-        let (before, keep) = if all && keep > 0 && self.config.storage == StorageType::Memory {
-            (self.contents.index.cut_to_keep(keep).unwrap_or(Sequence::new(1)), 0)
-        } else {
-            (before, keep)
-        };
-        if before == Sequence::new(1) {
-            // No message is below 1, and nats-server replicas would read 1 as "no limit".
-            context.out.answer(request, Answer::Json(ApiResponse::purged(0).to_bytes()));
-            return None;
-        }
-        let end = if all { before.previous() } else { Sequence::ZERO };
-        let purge = StreamPurge {
-            stream: self.config.name.clone(),
-            last: self.contents.index.last(),
-            request: Some(PurgeRequest {
-                before,
-                filter: String::from(filter.unwrap_or("")),
-                keep,
-                ..PurgeRequest::default()
-            }),
-            ..StreamPurge::default()
-        };
-        let purge = purge.to_bytes();
-        if purge.len() as u64 > longest_json(context.limits) {
-            context.out.answer(request, refused(kind, ApiError::BAD_REQUEST));
-            return None;
-        }
-        let pending = Pending { request: Some(request), kind: PendingKind::Purge { end } };
-        Some(Proposal::json(purge, pending))
-    }
-
     /// Records that the group accepted a proposal of this leadership.
-    pub fn proposed(&mut self, proposal: Proposal) {
+    pub(super) fn proposed(&mut self, proposal: Proposal) {
         let Proposal { earlier, pending, id, sum, time, traced, .. } = proposal;
-        if let (true, Some(request), PendingKind::Message(flight), Some(leadership)) =
-            (traced, pending.request, &pending.kind, &mut self.leadership)
+        if let (true, Some(request), PendingKind::Message(flight)) =
+            (traced, pending.request, &pending.kind)
         {
-            leadership.trace(flight.sequence, request);
+            self.leadership.trace(flight.sequence, request);
         }
         for Part { flight, id, sum, .. } in earlier {
             let kind = PendingKind::Message(flight);
-            self.entry_proposed(Pending { request: None, kind }, id, time);
-            self.counted(sum);
+            self.entry_proposed(Pending { request: None, kind }, id, sum, time);
         }
-        self.entry_proposed(pending, id, time);
-        self.counted(sum);
+        self.entry_proposed(pending, id, sum, time);
     }
 
-    fn counted(&mut self, sum: Option<(Bytes, Sum)>) {
-        if let (Some(leadership), Some((subject, sum))) = (&mut self.leadership, sum) {
-            leadership.counters.proposed(&subject, sum);
-        }
-    }
-
-    fn entry_proposed(&mut self, pending: Pending, id: Bytes, time: i64) {
-        let configures = matches!(pending.kind, PendingKind::Configuration);
-        let first = configures.then(|| self.first_sequence(&self.config)).flatten();
-        let Some(leadership) = &mut self.leadership else { return };
+    fn entry_proposed(
+        &mut self,
+        pending: Pending,
+        id: Bytes,
+        sum: Option<(Bytes, Sum)>,
+        time: i64,
+    ) {
         match &pending.kind {
             PendingKind::Message(flight) => {
                 if !id.is_empty() {
                     self.contents.dedupe.propose(&id, time);
                 }
-                leadership.last_message_id = Some(id);
-                leadership.add_in_flight(flight);
-                leadership.sequence = flight.sequence.next();
+                self.leadership.message_proposed(flight, id);
             }
             PendingKind::Delete | PendingKind::Purge { .. } if pending.request.is_none() => {
-                leadership.expiring += 1;
+                self.leadership.expiring += 1;
             }
             // Messages proposed after the purge get sequences after its end.
             PendingKind::Purge { end } => {
-                leadership.reached(end.plus(leadership.failing(&self.contents)));
+                self.leadership.reached(end.plus(self.leadership.failing(self.contents)));
             }
             PendingKind::Delete => {}
             PendingKind::Configuration => {
-                leadership.configured(&self.config);
-                leadership.reached(first.map_or(Sequence::ZERO, Sequence::previous));
+                let first = self.contents.first_sequence(self.config);
+                self.leadership.configured(self.config);
+                self.leadership.reached(first.map_or(Sequence::ZERO, Sequence::previous));
             }
         }
-        leadership.pending.push_back(pending);
+        self.leadership.pending.push_back(pending);
+        if let Some((subject, sum)) = sum {
+            self.leadership.counters.proposed(&subject, sum);
+        }
     }
 
-    /// Responds to the client of a proposal that the group rejected. The stream's state is
-    /// unchanged.
-    pub fn not_proposed(
+    fn catch_up_with_purges(&mut self) {
+        // A purge may have moved the last sequence up.
+        self.leadership.reached(self.contents.index.last().plus(self.contents.failed));
+    }
+
+    /// Returns a publish, unless it must wait for counters' sums.
+    fn await_sums(&mut self, context: &mut Context<'_>, waiting: Waiting) -> Option<Waiting> {
+        if !self.config.allow_msg_counter {
+            return Some(waiting);
+        }
+        if !self.leadership.counters.has_room(context, &waiting) {
+            self.replies.refuse(context, &waiting, ApiError::INSUFFICIENT_RESOURCES);
+            return None;
+        }
+        let missing = self.lacks_sums(context, &waiting);
+        self.leadership.counters.enqueue(waiting, missing)
+    }
+
+    /// Whether a publish needs unknown sums, which this starts to read.
+    fn lacks_sums(&mut self, context: &mut Context<'_>, waiting: &Waiting) -> bool {
+        let Leadership { counters, transform, .. } = self.leadership;
+        counters.fetch(context, self.contents, transform.as_ref(), waiting)
+    }
+
+    /// The proposal of the next publish that has waited, or of the next schedule that has fired.
+    pub(super) fn next_proposal(&mut self, context: &mut Context<'_>) -> Option<Proposal> {
+        if let Some(deferred) = self.next_deferred(context) {
+            return Some(deferred);
+        }
+        while let Leadership { counters, transform, .. } = self.leadership
+            && let Some(waiting) = counters.next_waiting(context, self.contents, transform.as_ref())
+        {
+            let read: Vec<_> = waiting.subjects(transform.as_ref()).collect();
+            let proposal = self.resume(context, waiting);
+            read.iter().for_each(|subject| self.leadership.counters.forget(subject));
+            if proposal.is_some() {
+                return proposal;
+            }
+        }
+        loop {
+            let (schedule, message) = self.leadership.next_firing(&self.contents.schedules)?;
+            if let Ok(proposal) = self.decide(context, None, message) {
+                return Some(Proposal { schedule: Some(schedule), ..proposal });
+            }
+            let schedules = &mut self.contents.schedules;
+            self.leadership.firings.refused(schedules, &schedule, context.wall_time());
+        }
+    }
+
+    /// Handles the result of a read, if it is that of a counter or a schedule.
+    pub(super) fn handle_read(
         &mut self,
         context: &mut Context<'_>,
-        proposal: &Proposal,
-        error: ApiError,
+        load: LoadId,
+        messages: &[StoredMessage],
     ) {
-        if let (Some(schedule), Some(leadership)) = (&proposal.schedule, &mut self.leadership) {
-            leadership.firings.not_proposed(schedule, context.now);
+        self.leadership.counters.handle_read(context, load, messages);
+        self.leadership.firings.handle_read(context, self.contents, load, messages);
+    }
+
+    pub(super) fn handle_read_failed(&mut self, context: &Context<'_>, load: LoadId) {
+        let Leadership { counters, firings, .. } = self.leadership;
+        counters.handle_read_failed(load);
+        firings.read_failed(&mut self.contents.schedules, load, context.wall_time());
+    }
+
+    /// Handles an expired [`deadline`](Leadership::deadline).
+    pub(super) fn handle_deadline(&mut self, context: &mut Context<'_>, wall: Option<WallClock>) {
+        let Leadership { batches, firings, .. } = self.leadership;
+        batches.expire(context, self.contents.group);
+        let due = wall.and_then(|wall| firings.deadline(&self.contents.schedules, wall));
+        if due.is_some_and(|at| at <= context.now) {
+            firings.start_due(context, self.contents);
         }
-        if matches!(proposal.pending.kind, PendingKind::Configuration) {
-            return self.not_configured(context.now);
-        }
-        inject_bug!(context.limits, RefusedProposalCounts, {
-            if matches!(proposal.pending.kind, PendingKind::Message(_))
-                && let Some(own) = &mut self.leadership
-            {
-                own.sequence = own.sequence.next();
-            }
-        });
-        let Some(request) = proposal.pending.request else { return };
-        if proposal.traced {
-            context.out.report(self.group, Report::Traced { request, sequence: None });
-        }
-        let answer = match proposal.pending.kind {
-            PendingKind::Message(_) => refusal(&self.acks, &error).silent_if(self.config.no_ack),
-            PendingKind::Delete => refused(ResponseType::MessageDelete, error),
-            PendingKind::Purge { .. } => refused(ResponseType::StreamPurge, error),
-            PendingKind::Configuration => return,
-        };
-        context.out.answer(request, answer);
     }
 }
 

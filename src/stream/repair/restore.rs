@@ -81,7 +81,7 @@ impl Restore {
     ) -> Option<Self> {
         let known = incomplete::opened(mark, only_adds, turn.context.limits);
         let Some((mark, persisted)) = known else {
-            if first > Sequence::new(1) {
+            if first > Sequence::new(1) && !turn.contents.first_sequence_from_log {
                 turn.contents.index.compact(first);
             }
             if spoilt || mark.is_some() {

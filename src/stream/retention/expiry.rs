@@ -1,22 +1,11 @@
-//! Removes expired messages while no new ones arrive. The leader proposes the removal, so that
-//! every replica removes the same messages at the same log position.
-//!
-//! nats-server does this only for streams with subject delete markers, with one delete per message.
-//! jetwake uses one purge for a run at the front. nats-server replicas understand both operations.
+//! When a stream's messages count as expired, and when its leader may remove more.
 
+use super::remover::STEP_INTERVAL;
 use crate::command::Message;
 use crate::context::Context;
 use crate::ids::Sequence;
 use crate::stream::Stream;
-use crate::stream::publish::Proposal;
-use crate::stream::publish::inflight::{Leadership, Pending, PendingKind};
-use crate::time::{Duration, Time};
-use crate::wire::{MessageDelete, PurgeRequest, StreamPurge};
-
-/// Maximum messages examined in one step.
-const MAX_EXPIRED_PER_STEP: usize = 4096;
-/// The pause after a step that left nothing. A message that arrives meanwhile makes the next unnecessary.
-const STEP_INTERVAL: Duration = Duration::from_millis(250);
+use crate::time::Time;
 
 /// The time within which a leader normally removes an expired message.
 const GRACE: i64 = 2 * STEP_INTERVAL.as_nanos() as i64;
@@ -64,57 +53,21 @@ impl Stream {
 
     /// The time of the leader's next expiry step. `None` while earlier removals are still pending.
     pub(in crate::stream) fn expiry_deadline(&self) -> Option<Time> {
-        let idle =
-            |own: &&Leadership| own.expiring == 0 && own.ended.is_empty() && !self.is_applying();
-        let leadership = self.leadership.as_deref().filter(idle)?;
-        let next = self.wall.reaches(self.contents.lifetimes.next()?);
-        Some(next.max(leadership.expire_after))
+        self.leadership().filter(|own| !own.is_removing() && !self.is_applying())?;
+        self.remover.deadline(&self.contents, self.wall)
     }
 
-    /// Handles an expired [`expiry_deadline`](Self::expiry_deadline).
-    pub(in crate::stream) fn remove_ended(&mut self, context: &Context<'_>) {
-        let due = self.expiry_deadline().is_some_and(|at| at <= context.now);
-        let Some(leadership) = self.leadership.as_mut().filter(|_| due) else { return };
-        leadership.expire_after = context.now + STEP_INTERVAL;
-        let marked = self.contents.lifetimes.markers.enabled();
-        if leadership.messages() > 0 && !marked {
-            // The messages in flight will remove whatever has expired by their timestamps.
-            return;
-        }
-        let now = context.wall_time().as_timestamp();
-        let ended = self.contents.lifetimes.ended(&self.contents.index, now, MAX_EXPIRED_PER_STEP);
-        if let Some(below) = ended.below {
-            self.propose_purge_below(below);
-        }
-        match marked {
-            true => self.end_with_markers(&ended.single),
-            false => ended.single.into_iter().for_each(|sequence| self.propose_end(sequence)),
-        }
-        // A leader whose proposals are rejected keeps its pause.
-        let removals = Some(self.contents.index.removals());
-        if let Some(leadership) = self.leadership.as_mut().filter(|_| ended.has_more)
-            && core::mem::replace(&mut leadership.removals_at_expiry, removals) != removals
-        {
-            leadership.expire_after =
-                leadership.expire_after.min(self.contents.index.resume_at(context.now));
-        }
+    /// Whether this replica leads, and its earlier removals are all applied or rejected. Expiry
+    /// goes first, because it waits for the same condition.
+    pub(crate) fn may_release(&self, now: Time) -> bool {
+        self.leadership().is_some_and(|own| !own.is_removing() && own.is_configured())
+            && !self.is_applying()
+            && !self.remover.has_proposals()
+            && self.expiry_deadline().is_none_or(|at| at > now)
     }
 
-    pub(in crate::stream) fn propose_end(&mut self, sequence: Sequence) {
-        let stream = self.config.name.clone();
-        let delete = MessageDelete { stream, sequence, no_erase: true, ..MessageDelete::default() };
-        let pending = Pending { request: None, kind: PendingKind::Delete };
-        self.proposals.push_back(Proposal::json(delete.to_bytes(), pending));
-    }
-
-    pub(super) fn propose_purge_below(&mut self, before: Sequence) {
-        let purge = StreamPurge {
-            stream: self.config.name.clone(),
-            last: self.contents.index.last(),
-            request: Some(PurgeRequest { before, ..PurgeRequest::default() }),
-            ..StreamPurge::default()
-        };
-        let pending = Pending { request: None, kind: PendingKind::Purge { end: Sequence::ZERO } };
-        self.proposals.push_back(Proposal::json(purge.to_bytes(), pending));
+    /// Proposes to remove messages that consumers no longer need, given in ascending order.
+    pub(crate) fn release(&mut self, sequences: &[Sequence]) {
+        self.remover.release(&self.config, &self.contents.index, sequences);
     }
 }

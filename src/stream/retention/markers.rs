@@ -6,7 +6,6 @@
 //!
 //! Upstream: `handleRemovalOrSdm` in `server/filestore.go` and `server/sdm.go`.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::ToString;
 
@@ -14,14 +13,12 @@ use bytes::Bytes;
 
 use super::ttl::Ttl;
 use crate::context::Context;
-use crate::ids::Sequence;
-use crate::stream::Stream;
 use crate::stream::duration;
 use crate::stream::publish::batch::{Origin, Published};
-use crate::stream::publish::checks::{Checked, Staged};
+use crate::stream::publish::checks::Checked;
 use crate::stream::publish::header::{self, Fields};
 use crate::stream::publish::header_edit;
-use crate::stream::publish::inflight::Flight;
+use crate::stream::publish::inflight::{Flight, Leadership};
 use crate::stream::publish::{Proposal, prepare};
 use crate::wire::StreamConfig;
 
@@ -35,9 +32,6 @@ pub(in crate::stream) struct Markers {
     /// The minimum per-message TTL, in seconds.
     pub(super) min_ttl: i64,
 }
-
-/// A subject whose last message has expired, and its newest sequence at that time.
-pub(in crate::stream) type Ended = (Bytes, Sequence);
 
 impl Markers {
     pub(in crate::stream) fn of(config: &StreamConfig) -> Self {
@@ -70,91 +64,34 @@ impl Markers {
             _ => None,
         }
     }
+
+    /// The proposal of a marker as the leader's next message.
+    pub(super) fn proposal(
+        &self,
+        context: &Context<'_>,
+        leadership: &Leadership,
+        subject: Bytes,
+    ) -> Option<Proposal> {
+        let header = Bytes::from(format!(
+            "NATS/1.0\r\n{}: MaxAge\r\n{}: {}\r\n{}: sub\r\n\r\n",
+            header::MARKER_REASON,
+            header::TTL,
+            duration::of_seconds(self.ttl?),
+            header::ROLLUP,
+        ));
+        let (sequence, hash) = (leadership.sequence(), leadership.hash(&subject));
+        // `expected` rejects publishes that expect this subject's last sequence meanwhile.
+        let flight =
+            Flight { sequence, subject: hash, bytes: 0, expected: Some(hash), adds: false };
+        let (stored, payload, id) = (subject.clone(), Bytes::new(), Bytes::new());
+        let origin = Origin::Marker;
+        let message = Published { subject, header: header.clone(), payload: Bytes::new(), origin };
+        let checked = Checked { stored, header, payload, id, flight, expected: None, sum: None };
+        prepare(context, None, message, checked).ok()
+    }
 }
 
 /// Whether a message is a delete marker or the purge of a key.
 pub(in crate::stream) fn is_marker(fields: &Fields<'_>) -> bool {
     fields.marker_reason.is_some() || fields.key_operation == Some(b"PURGE")
-}
-
-impl Stream {
-    /// Proposes a delete or queues a marker for each of these expired messages, given in order.
-    pub(in crate::stream) fn end_with_markers(&mut self, ended: &[Sequence]) {
-        let mut ending = BTreeMap::new();
-        for sequence in ended {
-            if self.contents.index.require(*sequence).is_err() {
-                return;
-            }
-            let Some((subject, messages)) = self.contents.index.subject_of(*sequence) else {
-                continue;
-            };
-            let subject = Bytes::copy_from_slice(subject);
-            let before = ending.entry(subject.clone()).or_insert(0);
-            *before += 1;
-            let last = *before == messages;
-            // A counter stream gets no markers, because each of its messages must hold a sum.
-            let none =
-                self.config.allow_msg_counter || self.contents.lifetimes.is_marker(*sequence);
-            if !last || none || !self.takes(&subject) {
-                self.propose_end(*sequence);
-                continue;
-            }
-            let newest = self.contents.index.last_of(&subject);
-            let (Some(leadership), Some(newest)) = (&mut self.leadership, newest) else { return };
-            leadership.ended.push_back((subject, newest));
-        }
-    }
-
-    /// Whether the subject transform would leave a marker's subject unchanged.
-    fn takes(&self, subject: &Bytes) -> bool {
-        let stored = self.stored_subject(Staged::NONE, subject);
-        stored.is_ok_and(|stored| stored == *subject)
-    }
-
-    /// The proposal of the next queued marker. A subject is skipped if it has a newer message,
-    /// stored or in flight.
-    pub(in crate::stream) fn next_marker(&mut self, context: &Context<'_>) -> Option<Proposal> {
-        self.check_leading(context).ok()?;
-        loop {
-            let leadership = self.leadership.as_mut()?;
-            let Some(ttl) = self.contents.lifetimes.markers.ttl else {
-                // Markers were disabled. The next expiry step finds these messages again.
-                leadership.ended.clear();
-                return None;
-            };
-            let (subject, newest) = leadership.ended.pop_front()?;
-            let hash = leadership.hasher.hash(&subject);
-            if leadership.is_in_flight(hash)
-                || self.contents.index.last_of(&subject) != Some(newest)
-            {
-                continue;
-            }
-            let header = Bytes::from(format!(
-                "NATS/1.0\r\n{}: MaxAge\r\n{}: {}\r\n{}: sub\r\n\r\n",
-                header::MARKER_REASON,
-                header::TTL,
-                duration::of_seconds(ttl),
-                header::ROLLUP,
-            ));
-            let flight = Flight {
-                sequence: leadership.sequence,
-                subject: hash,
-                bytes: 0,
-                // Rejects publishes that expect this subject's last sequence while the marker is in
-                // flight.
-                expected: Some(hash),
-                adds: false,
-            };
-            let (header, payload, id) = (header, Bytes::new(), Bytes::new());
-            let message = Published {
-                subject: subject.clone(),
-                header: header.clone(),
-                payload: payload.clone(),
-                origin: Origin::Marker,
-            };
-            let (stored, expected, sum) = (subject, None, None);
-            let checked = Checked { stored, header, payload, id, flight, expected, sum };
-            return prepare(context, None, message, checked).ok();
-        }
-    }
 }

@@ -4,5 +4,5 @@
 pub(super) mod expiry;
 pub(super) mod limits;
 pub(super) mod markers;
-mod release;
+pub(super) mod remover;
 pub(super) mod ttl;

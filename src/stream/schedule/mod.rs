@@ -19,12 +19,11 @@ use bytes::Bytes;
 use self::cron::{Cron, Zone};
 use self::persist::{PersistTimer, PersistedSchedules};
 use self::recall::Recall;
-use super::Stream;
 use super::contents::Contents;
 use super::duration;
 use super::index::StreamIndex;
 use super::publish::batch::{Origin, Published};
-use super::publish::checks::Staged;
+use super::publish::checks::{Checks, Staged};
 use super::publish::header::{self, Fields};
 use super::publish::header_edit;
 use super::retention::ttl::Ttl;
@@ -33,7 +32,7 @@ use crate::event::StoredMessage;
 use crate::ids::{LoadId, Sequence};
 use crate::internal::work::Scheduler;
 use crate::subject;
-use crate::time::{Duration, Time};
+use crate::time::{Duration, Time, WallClock};
 use crate::wire::{ApiError, GoTime, StreamMessage, StreamMessageView};
 
 const SECOND: i64 = 1_000_000_000;
@@ -319,38 +318,30 @@ impl Firings {
             self.busy.remove(scheduler);
         }
     }
-}
 
-impl Stream {
     /// The time at which the next schedule fires.
-    pub(super) fn schedule_deadline(&self) -> Option<Time> {
-        let firings = &self.leadership.as_ref().filter(|_| !self.is_suspended)?.firings;
-        if firings.busy.len() > MAX_BUSY {
+    pub(super) fn deadline(&self, schedules: &Schedules, wall: WallClock) -> Option<Time> {
+        if self.busy.len() > MAX_BUSY {
             return None;
         }
-        let schedules = &self.contents.schedules;
-        let idle = |(_, subject): &&(i64, Bytes)| !firings.busy.contains(subject);
-        let (next, _) = schedules.by_time.iter().take(firings.busy.len() + 1).find(idle)?;
-        Some(self.wall.reaches(*next).max(firings.after))
+        let idle = |(_, subject): &&(i64, Bytes)| !self.busy.contains(subject);
+        let (next, _) = schedules.by_time.iter().take(self.busy.len() + 1).find(idle)?;
+        Some(wall.reaches(*next).max(self.after))
     }
 
-    /// Handles an expired [`schedule_deadline`](Self::schedule_deadline).
-    pub(super) fn send_scheduled(&mut self, context: &mut Context<'_>) {
-        let due = self.schedule_deadline().is_some_and(|at| at <= context.now);
-        let Some(leadership) = self.leadership.as_mut().filter(|_| due) else { return };
-        let firings = &mut leadership.firings;
-        firings.after = context.now + STEP_INTERVAL;
+    /// Handles an expired [`deadline`](Self::deadline).
+    pub(super) fn start_due(&mut self, context: &mut Context<'_>, contents: &mut Contents) {
+        self.after = context.now + STEP_INTERVAL;
         let now = context.wall_time().as_timestamp();
-        let contents = &mut self.contents;
         let all = contents.schedules.by_time.iter().take_while(|(next, _)| *next <= now);
-        let idle = all.filter(|(_, subject)| !firings.busy.contains(subject));
+        let idle = all.filter(|(_, subject)| !self.busy.contains(subject));
         let count = (context.limits.publishes_in_flight / 2).clamp(1, MAX_FIRINGS_PER_STEP);
         let due: Vec<_> = idle.take(count + 1).map(|(_, subject)| subject.clone()).collect();
-        firings.since.get_or_insert(now);
+        self.since.get_or_insert(now);
         let mut bytes = 0;
         for (taken, subject) in due.into_iter().enumerate() {
             if taken == count || bytes >= MAX_BYTES_PER_STEP {
-                return firings.after = Scheduler::after_step(context.now);
+                return self.after = Scheduler::after_step(context.now);
             }
             let Some(schedule) = contents.schedules.by_subject.get(&subject).cloned() else {
                 continue;
@@ -360,95 +351,95 @@ impl Stream {
                 continue;
             }
             bytes += contents.index.max_size_of(schedule.sequence).map_or(0, u64::from);
-            firings.busy.insert(subject.clone());
+            self.busy.insert(subject.clone());
             let range = (schedule.sequence, schedule.sequence);
             let load = contents.store.read(context.out, range, 1, context.limits.load);
-            firings.reads.insert(load, Firing { subject, schedule, found: None });
+            self.reads.insert(load, Firing { subject, schedule, found: None });
         }
     }
 
     /// Continues a firing, if `load` is the read of a schedule or of its source message.
-    pub(super) fn schedule_read(
+    pub(super) fn handle_read(
         &mut self,
         context: &mut Context<'_>,
+        contents: &mut Contents,
         load: LoadId,
         messages: &[StoredMessage],
     ) {
-        let Some(leadership) = &mut self.leadership else { return };
-        let firings = &mut leadership.firings;
-        let Some(firing) = firings.reads.remove(&load) else { return };
+        let Some(firing) = self.reads.remove(&load) else { return };
         let Firing { subject, schedule, found } = firing;
         let message = messages.first();
         let message =
             message.and_then(|found| StreamMessage::decode(&found.record, context.limits).ok());
         let Some(message) = message else {
             // The message was deleted. A schedule that still exists is tried again.
-            firings.busy.remove(&subject);
+            self.busy.remove(&subject);
             if found.is_none() {
-                self.contents.schedules.end(&subject, &schedule);
+                contents.schedules.end(&subject, &schedule);
             }
             return;
         };
         let (is_source, header) = (found.is_some(), message.share(message.header()));
         let now = context.wall_time().as_timestamp();
-        let Contents { lifetimes, index, .. } = &self.contents;
+        let Contents { lifetimes, index, .. } = &*contents;
         if let Some(stored) = messages.first().filter(|_| is_source)
             && lifetimes.has_ended(index, (stored.sequence, message.timestamp(), &header), now)
         {
             // A later step finds the source without this message.
-            firings.busy.remove(&subject);
+            self.busy.remove(&subject);
             return;
         }
         let is_made_up =
-            schedule.next >= firings.since.unwrap_or(now).max(now.saturating_sub(MAX_DELAY));
+            schedule.next >= self.since.unwrap_or(now).max(now.saturating_sub(MAX_DELAY));
         let now = if is_made_up { schedule.next } else { now };
         let Some(found) = found.or_else(|| read_schedule(&header, schedule.next, now)) else {
-            firings.busy.remove(&subject);
-            return self.contents.schedules.end(&subject, &schedule);
+            self.busy.remove(&subject);
+            return contents.schedules.end(&subject, &schedule);
         };
         // While its source subject has no message, a schedule sends its own.
         let source = found.source.as_ref().filter(|_| !is_source);
-        if let Some(last) = source.and_then(|source| self.contents.index.last_of(source)) {
-            let load = self.contents.store.read(context.out, (last, last), 1, context.limits.load);
-            firings.reads.insert(load, Firing { subject, schedule, found: Some(found) });
+        if let Some(last) = source.and_then(|source| contents.index.last_of(source)) {
+            let load = contents.store.read(context.out, (last, last), 1, context.limits.load);
+            self.reads.insert(load, Firing { subject, schedule, found: Some(found) });
             return;
         }
         let sent = sent(&subject, &found, &header, message.share(message.payload()));
-        firings.ready.push_back((subject, schedule, sent));
+        self.ready.push_back((subject, schedule, sent));
     }
 
     /// Retries a schedule later, if the failed `load` is its read.
-    pub(super) fn schedule_read_failed(&mut self, context: &Context<'_>, load: LoadId) {
-        let Some(firings) = self.leadership.as_mut().map(|own| &mut own.firings) else { return };
-        if let Some(Firing { subject, .. }) = firings.reads.remove(&load) {
-            self.schedule_refused(context, &subject);
+    pub(super) fn read_failed(&mut self, schedules: &mut Schedules, load: LoadId, wall_time: Time) {
+        if let Some(Firing { subject, .. }) = self.reads.remove(&load) {
+            self.refused(schedules, &subject, wall_time);
         }
     }
 
     /// Retries a schedule later, because its message was rejected or unreadable. Other schedules
     /// are not delayed.
-    pub(super) fn schedule_refused(&mut self, context: &Context<'_>, subject: &Bytes) {
-        if let Some(leadership) = &mut self.leadership {
-            leadership.firings.busy.remove(subject);
-        }
-        self.contents.schedules.retry_later(subject, context.wall_time());
+    pub(super) fn refused(&mut self, schedules: &mut Schedules, subject: &Bytes, wall_time: Time) {
+        self.busy.remove(subject);
+        schedules.retry_later(subject, wall_time);
     }
 
     /// The next produced message and its schedule's subject. Skips a schedule that was replaced, or
     /// has a replacement in flight: the produced message would follow the replacement in the log,
     /// and its headers would apply to that.
-    pub(super) fn next_firing(&mut self) -> Option<(Bytes, Published)> {
-        let leadership = self.leadership.as_mut()?;
-        while let Some((subject, schedule, message)) = leadership.firings.ready.pop_front() {
-            let followed = leadership.messages_of(leadership.hasher.hash(&subject)) > 0;
-            if !followed && self.contents.schedules.by_subject.get(&subject) == Some(&schedule) {
+    pub(super) fn next(
+        &mut self,
+        schedules: &Schedules,
+        is_in_flight: impl Fn(&[u8]) -> bool,
+    ) -> Option<(Bytes, Published)> {
+        while let Some((subject, schedule, message)) = self.ready.pop_front() {
+            if !is_in_flight(&subject) && schedules.by_subject.get(&subject) == Some(&schedule) {
                 return Some((subject, message));
             }
-            leadership.firings.busy.remove(&subject);
+            self.busy.remove(&subject);
         }
         None
     }
+}
 
+impl Checks<'_> {
     /// Validates a published schedule. If it has no rollup header, returns the header with one
     /// added, which keeps one schedule per subject.
     pub(super) fn check_schedule(
@@ -481,7 +472,8 @@ impl Stream {
             subject::is_valid_publish(target) && *target != subject
         });
         let target = target.ok_or(ApiError::MESSAGE_SCHEDULES_TARGET_INVALID)?;
-        if self.stored_subject(Staged::NONE, &Bytes::copy_from_slice(target))? == subject {
+        if self.leadership.stored_subject(Staged::NONE, &Bytes::copy_from_slice(target))? == subject
+        {
             // Purging the finished schedule would also remove the message that it produced.
             return Err(ApiError::MESSAGE_SCHEDULES_TARGET_INVALID);
         }
@@ -525,9 +517,7 @@ impl Stream {
             Some(_) => Err(ApiError::MESSAGE_SCHEDULES_ROLLUP_INVALID),
         }
     }
-}
 
-impl Stream {
     /// Rejects the scheduler headers in a client's message, except for their use to remove a
     /// schedule.
     pub(super) fn check_scheduler(
@@ -548,10 +538,10 @@ impl Stream {
         if !self.config.allow_msg_schedules {
             return Err(ApiError::MESSAGE_SCHEDULES_DISABLED);
         }
-        let own = self.leadership.as_ref().map(|own| own.is_in_flight(own.hasher.hash(scheduler)));
+        let in_flight = self.leadership.is_in_flight(self.leadership.hash(scheduler));
         let other = self.contents.index.last_of(scheduler).is_some()
             && !self.contents.schedules.by_subject.contains_key(scheduler);
-        match own == Some(true) || other {
+        match in_flight || other {
             true => Err(ApiError::MESSAGE_SCHEDULES_SCHEDULER_INVALID),
             false => Ok(()),
         }

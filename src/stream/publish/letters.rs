@@ -11,18 +11,20 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::{NotCopied, Stream, source_field};
+use super::Publisher;
+use super::copy::NotCopied;
 use crate::command::Message;
 use crate::context::Context;
 use crate::event::ClientMessage;
 use crate::ids::Sequence;
 use crate::raft::Raft;
+use crate::stream::origins::{Origins, source_field};
 use crate::time::Time;
 use crate::wire::ApiError;
 use crate::wire::control::{LetterOffer, LetterReceipt};
 
 /// Starts the origin of a dead letter. No stream's name contains a dot.
-pub(super) const ORIGIN: &str = "$DEAD.";
+pub(in crate::stream) const ORIGIN: &str = "$DEAD.";
 
 /// Maximum gaps of a position. Each stays until the consumer has parked its letters.
 const MAX_GAPS: usize = 16;
@@ -53,17 +55,7 @@ fn key(names: &str) -> String {
     format!("{ORIGIN}{names} > >")
 }
 
-impl Stream {
-    /// A consumer's committed position.
-    pub(crate) fn last_letter(&self, names: &str) -> Position {
-        let (last, gaps) = self.origins.position(&key(names));
-        let gaps = gaps.split(',').filter_map(|gap| {
-            let (from, to) = gap.split_once('-')?;
-            from.parse().ok().zip(to.parse().ok())
-        });
-        (last.get(), gaps.collect())
-    }
-
+impl Publisher<'_> {
     /// Proposes the letters after the position, up to the first that must wait. Returns the receipt to
     /// send once its last letter is committed, and the last refusal.
     pub(crate) fn store_letters(
@@ -72,11 +64,12 @@ impl Stream {
         names: &str,
         offer: &LetterOffer,
     ) -> Option<(LetterReceipt, Option<ApiError>)> {
-        let (key, committed) = (key(names), self.last_letter(names));
+        let (key, committed) = (key(names), self.origins.last_letter(names));
         // A stream without a logged configuration keeps no positions.
-        let leadership = self.leadership.as_mut().filter(|_| self.contents.configured.is_some())?;
-        leadership.letters.retain(|key, (last, _)| *last > self.origins.position(key).0.get());
-        let (last, mut gaps) = leadership.letters.remove(&key).unwrap_or(committed);
+        self.contents.configured.as_ref()?;
+        let proposed = &mut self.leadership.letters;
+        proposed.retain(|key, (last, _)| *last > self.origins.position(key).0.get());
+        let (last, mut gaps) = proposed.remove(&key).unwrap_or(committed);
         gaps.retain(|(_, to)| Some(*to) >= offer.floor);
         let (mut receipt, mut refusal) = (LetterReceipt { last, gaps, ..Default::default() }, None);
         for (number, ClientMessage { subject, header, payload, .. }) in &offer.letters {
@@ -86,7 +79,7 @@ impl Stream {
             }
             let (mut gaps, skipped) = (receipt.gaps.clone(), offer.after.max(receipt.refused));
             gaps.extend((skipped > receipt.last).then_some((receipt.last + 1, skipped)));
-            if gaps.len() > MAX_GAPS || !self.has_room_for_copies(context.limits) {
+            if gaps.len() > MAX_GAPS || !self.leadership.has_room_for_copies(context.limits) {
                 break;
             }
             let [subject, header, payload] = [subject, header, payload].map(Clone::clone);
@@ -107,7 +100,19 @@ impl Stream {
                 }
             }
         }
-        self.leadership.as_mut()?.letters.insert(key, (receipt.last, receipt.gaps.clone()));
+        self.leadership.letters.insert(key, (receipt.last, receipt.gaps.clone()));
         Some((receipt, refusal))
+    }
+}
+
+impl Origins {
+    /// A consumer's committed position.
+    pub(crate) fn last_letter(&self, names: &str) -> Position {
+        let (last, gaps) = self.position(&key(names));
+        let gaps = gaps.split(',').filter_map(|gap| {
+            let (from, to) = gap.split_once('-')?;
+            from.parse().ok().zip(to.parse().ok())
+        });
+        (last.get(), gaps.collect())
     }
 }
