@@ -75,9 +75,9 @@ impl Conversion {
         let keys = store.keys(&key(b"t", old, None))?;
         let firsts: Vec<u64> =
             keys.iter().filter_map(|key| Some(u64::from_be_bytes(*key.first_chunk()?))).collect();
-        let (mut collected, mut bytes) = (Vec::new(), 0);
+        let (mut collected, mut bytes, mut previous) = (Vec::new(), 0, 0);
         for (at, &first) in firsts.iter().enumerate() {
-            let lost = match read_block(store, old, first)? {
+            let lost = match read_block(store, old, first, &mut previous)? {
                 Old::Intact(messages) => {
                     bytes += messages.iter().map(|message| message.record.len()).sum::<usize>();
                     collected.extend(messages);
@@ -85,14 +85,15 @@ impl Conversion {
                 }
                 Old::Corrupt(places) => Some(Block::new(Extent::LOST, Extent::LOST, &places)),
                 Old::Unknown => {
-                    let live =
-                        vec![(first, firsts.get(at + 1).map_or(last, |next| next - 1).max(first))];
-                    Some(Block {
+                    let end = firsts.get(at + 1).map_or(last, |next| next.saturating_sub(1));
+                    let start = previous.checked_add(1).map(|next| next.max(first));
+                    previous = previous.max(end).max(first);
+                    start.map(|start| Block {
                         data: Extent::LOST,
                         table: Extent::LOST,
                         count: 0,
                         bytes: 0,
-                        live: live.into(),
+                        live: vec![(start, previous)].into(),
                     })
                 }
             };
@@ -108,7 +109,8 @@ impl Conversion {
     }
 }
 
-fn read_block(store: &Database, group: u32, first: u64) -> Result<Old, Failure> {
+/// Reads a block whose messages must follow the sequence `last`, which it advances.
+fn read_block(store: &Database, group: u32, first: u64, last: &mut u64) -> Result<Old, Failure> {
     let table = store.small(&key(b"t", group, Some(first)))?.flatten();
     let Some((sum, places)) = table.and_then(|table| decode_table(&table, first)) else {
         return Ok(Old::Unknown);
@@ -120,6 +122,9 @@ fn read_block(store: &Database, group: u32, first: u64) -> Result<Old, Failure> 
     let is_live = |at: usize| removed.get(at / 8).is_none_or(|byte| byte & (1 << (at % 8)) == 0);
     let live = places.into_iter().enumerate().filter(|(at, _)| is_live(*at));
     let live: Vec<Place> = live.map(|(_, place)| place).collect();
+    let ascend = |last, place: &Place| Some(place.sequence.get()).filter(|next| *next > last);
+    let Some(end) = live.iter().try_fold(*last, ascend) else { return Ok(Old::Unknown) };
+    *last = end;
     let data =
         store.large(&key(b"", group, Some(first)))?.filter(|data| crc32c::crc32c(data) == sum);
     let message = |place: &Place| {
