@@ -73,7 +73,9 @@ fn every_check_has_a_target_of_its_name() {
     for (target, _) in checks::CHECKS {
         assert!(targets.contains(&format!("{target}.rs")), "fuzz/fuzz_targets/{target}.rs");
     }
+    let manifest = include_str!("../fuzz/Cargo.toml");
     for target in &targets {
+        assert!(manifest.contains(&format!("fuzz_targets/{target}")), "{target} is not built");
         let corpus = target.trim_end_matches(".rs");
         assert!(corpora.contains(corpus), "fuzz/corpus/{corpus} is missing");
     }

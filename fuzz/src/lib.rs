@@ -1,11 +1,13 @@
 //! What the fuzz targets check.
 //!
-//! [`checks`], [`frames`] and [`nats`] take bytes as somebody else wrote them; [`structured`] makes values of
-//! them first. [`documents`] helps the fuzzer to inputs that are JSON.
+//! [`checks`] covers the core with raw bytes, and [`structured`] with generated values. [`documents`]
+//! mutates JSON. The other modules cover the drivers and tools. `decoders.txt` names each decoder's target.
 
 pub mod checks;
 pub mod conf;
 pub mod documents;
+pub mod driver;
+pub mod format_2;
 pub mod frames;
 pub mod nats;
 pub mod router;

@@ -1,7 +1,9 @@
 //! The router of `jetwake serve`: arbitrary input from clients and routes.
 
 use jetwake::Time;
-use jetwake_router::{ConnectionId, Identity, Limits, Router};
+use jetwake::command::ClientCommand;
+use jetwake::event::{ClientEvent, ClientMessage};
+use jetwake_router::{ConnectionId, Identity, Limits, Router, User};
 
 /// A router with small limits, a client that subscribes to everything, and a route.
 fn start() -> (Router, ConnectionId, ConnectionId) {
@@ -39,9 +41,44 @@ fn check(input: &[u8], is_client: bool) {
     assert_eq!(peer.connection(route).and_then(|it| it.closed()), None);
 }
 
+/// Checks that a user can neither publish to a denied subject nor send dead letters there. JetStream
+/// responds to each message with its payload.
+fn check_restricted(input: &[u8]) {
+    let (mut identity, mut user) = (Identity::default(), User::default());
+    identity.checks_logins = true;
+    user.permissions.publish.deny = vec!["secret".into()];
+    let mut router = Router::new(identity, Limits::default(), 1);
+    for subject in ["$JS.API.>", "stream", "secret"] {
+        router.perform(
+            Time::ZERO,
+            &ClientCommand::Subscribe { subject: subject.into(), queue: "".into() },
+        );
+    }
+    let client = router.accept(Time::ZERO, None, String::new());
+    router.receive(Time::ZERO, client, b"CONNECT {\"headers\":true}\r\n");
+    assert!(router.take_login(client).is_some());
+    router.admit(Time::ZERO, client, Some(user.into()));
+    router.receive(Time::ZERO, client, input);
+    for event in std::iter::from_fn(|| router.node_event(0)).collect::<Vec<_>>() {
+        let ClientEvent::Message(message) = event else { continue };
+        assert_ne!(message.subject, "secret");
+        if message.subject.starts_with(b"$JS.API.CONSUMER.CREATE.") {
+            let json: serde_json::Value =
+                serde_json::from_slice(&message.payload).unwrap_or_default();
+            assert_ne!(json["config"]["metadata"]["jetwake.dead_letter"], "secret");
+        }
+        let header = String::from_utf8_lossy(&message.header);
+        let trace = header.lines().find_map(|line| line.strip_prefix("Nats-Trace-Dest: "));
+        let subject = trace.map_or(message.reply, |to| to.to_owned().into());
+        let response = ClientMessage { subject, reply: "".into(), header: "".into(), ..message };
+        router.perform(Time::ZERO, &ClientCommand::Publish(response));
+    }
+}
+
 /// The input comes from a client.
 pub fn client(input: &[u8]) {
     check(input, true);
+    check_restricted(input);
 }
 
 /// The input comes from a route.

@@ -9,7 +9,7 @@ use crate::engine::{Engine, Outputs, Sizes};
 use crate::segment::{self, Header, Position, Seed};
 use crate::simulated::{Files, Simulated};
 use crate::state::State;
-use crate::{index, parity, volume::Volume};
+use crate::{blocks, index, parity, volume::Volume, watermark};
 
 /// Sizes at which a few kilobytes exercise every part of the engine.
 pub(crate) const TINY: Sizes = Sizes { segment: 4096, block: 2048, reserve: 512, headroom: 8192 };
@@ -19,9 +19,14 @@ pub(crate) const TINY: Sizes = Sizes { segment: 4096, block: 2048, reserve: 512,
 ///
 /// The first byte of `input` says what the rest is: a segment, the changes of a batch, or the state
 /// in an index. The last two get valid checksums, which a fuzzer would not find. The same
-/// bytes are also the segment's parity.
+/// bytes are also the segment's parity and, if the first byte is 128 or more, the watermark.
 pub fn read_files(input: &[u8]) {
     let Some((kind, bytes)) = input.split_first() else { return };
+    // Tables have checksums of their own, so no input would reach their decoders through a file.
+    let places = blocks::decode_table(bytes, 4096).unwrap_or_default();
+    assert!(places.is_sorted_by(|a, b| a.sequence < b.sequence));
+    assert!(places.iter().all(|place| place.offset + place.length <= 4096));
+    assert!(blocks::decode_summary(&bytes.to_vec().into()).is_none_or(|it| !it.is_empty()));
     let (seed, start) = (Seed(0), Position { segment: 1, offset: 0 });
     let volume = Simulated::new(Files::default());
     let _ = index::write(&volume, start, &State::default());
@@ -51,6 +56,10 @@ pub fn read_files(input: &[u8]) {
     slot.resize(8 + 4 * parity::SECTORS + volume.sector(), 0);
     slot.extend(Seed(start.segment.into()).sum(&slot).to_le_bytes());
     volume.files().put(&parity::name(1), slot.repeat(usize::from(kind / 3 % 3) + 1));
+    if let Some(fields) = bytes.last_chunk::<12>().filter(|_| *kind >= 128) {
+        let copy = [&watermark::MAGIC[..], fields, &seed.0.to_le_bytes()].concat();
+        volume.files().put(watermark::NAME, [&copy[..], &seed.sum(&copy).to_le_bytes()].concat());
+    }
 
     let volume: Arc<dyn Volume> = Arc::new(volume);
     let (jobs, queued) = std::sync::mpsc::channel();

@@ -15,7 +15,7 @@ use crate::segment::{Position, Seed};
 use crate::volume::{File, Volume};
 
 pub(crate) const NAME: &str = "synced";
-const MAGIC: &[u8; 4] = b"jws3";
+pub(crate) const MAGIC: &[u8; 4] = b"jws3";
 /// The size of a copy, in bytes. The file has one at the start of each of its two sectors.
 const COPY: usize = 32;
 

@@ -1,7 +1,11 @@
-//! Replays the committed inputs of the fuzz targets for connections and for the configuration.
+//! Replays the committed inputs of the fuzz targets for the drivers and tools.
 
 #[path = "../../../fuzz/src/conf.rs"]
 pub mod conf;
+#[path = "../../../fuzz/src/driver.rs"]
+pub mod driver;
+#[path = "../../../fuzz/src/format_2.rs"]
+pub mod format_2;
 #[path = "../../../fuzz/src/frames.rs"]
 pub mod frames;
 #[path = "../../../fuzz/src/nats.rs"]
@@ -14,11 +18,18 @@ mod transport;
 #[test]
 fn every_committed_input_passes_its_check() {
     for (target, check) in [
-        ("frame", frames::frame as fn(&[u8])),
+        ("certificates", driver::certificates as fn(&[u8])),
+        ("disk_format_2", format_2::convert),
+        ("frame", frames::frame),
         ("nats_conf", conf::read),
         ("nats_protocol", nats::protocol),
+        ("nats_server", driver::nats_server),
+        ("nats_urls", driver::nats_urls),
+        ("network_message", driver::network_message),
         ("router_client", router::client),
         ("router_route", router::route),
+        ("settings", driver::settings),
+        ("tools", driver::tools),
     ] {
         let corpus = format!("{}/../../fuzz/corpus/{target}", env!("CARGO_MANIFEST_DIR"));
         for file in std::fs::read_dir(corpus).unwrap() {

@@ -5,6 +5,7 @@
 //! * `!wait N` lets N tenths of a second pass, up to a minute in all;
 //! * `!connect N` connects anew with a `max_payload` of N, and `!disconnect` disconnects;
 //! * `!listen SUBJECT` and `!leave SUBJECT` change the interest of clients;
+//! * `!reply SUBJECT` sets the reply subject of the next publish, as a fast batch needs;
 //! * `!restart` restarts the node.
 //!
 //! A subject that begins with a capital letter is below `$JS.API.`.
@@ -38,7 +39,7 @@ struct Server {
 /// sends, that it responds to every API request about streams, and that its backlog drains.
 pub fn client_messages(input: &[u8]) {
     let mut server = Server::start(MemoryDisk::new(), Time::from_nanos(1 << 60));
-    let mut time_left = MAX_WAIT;
+    let (mut time_left, mut next_reply) = (MAX_WAIT, None);
     for (number, line) in input.split(|byte| *byte == b'\n').enumerate() {
         let mut parts = line.split(|byte| *byte == b'\t');
         let mut words = parts.next().unwrap_or_default().splitn(2, |byte| *byte == b' ');
@@ -52,6 +53,7 @@ pub fn client_messages(input: &[u8]) {
             }
             b"!connect" => server.connect(Some(u64::from(argument).max(256))),
             b"!disconnect" => server.connect(None),
+            b"!reply" if is_token(rest) => next_reply = Some(Bytes::copy_from_slice(rest)),
             b"!restart" => {
                 server.disk.restart();
                 server = Server::start(server.disk, server.now);
@@ -63,7 +65,8 @@ pub fn client_messages(input: &[u8]) {
             _ if is_token(first) && server.max_payload.is_some() => {
                 let prefix = if first[0].is_ascii_uppercase() { &b"$JS.API."[..] } else { b"" };
                 let subject = Bytes::from([prefix, first].concat());
-                let reply = Bytes::from(format!("_INBOX.{number}"));
+                let reply = next_reply.take_if(|_| !subject.starts_with(b"$JS.API."));
+                let reply = reply.unwrap_or_else(|| format!("_INBOX.{number}").into());
                 if subject.starts_with(b"$JS.API.STREAM.") {
                     server.unanswered.insert(reply.clone());
                 }

@@ -4,6 +4,7 @@
 use std::fmt::Debug;
 
 use bytes::{Bytes, BytesMut};
+use jetwake::cluster::meta;
 use jetwake::ids::{ByteCount, GroupName};
 use jetwake::limits::Limits;
 use jetwake::stream::decode_snapshot;
@@ -12,7 +13,7 @@ use jetwake::wire::{
     AccountUsage, ApiResponse, AppendEntry, AppendResponse, AssignmentReport, BatchMessage,
     CatchupNote, CatchupState, ClusterInfo, Comparison, ConsumerAssignment, ConsumerConfig,
     ConsumerInfo, ConsumerInfoResponse, ConsumerOp, ConsumerState, DeleteBlock, DeleteRange,
-    GoTime, LegacyStreamState, MessageDelete, MetaSnapshot, NamedPeer, Op, PeerState,
+    GoTime, LegacyStreamState, MessageDelete, MetaOp, MetaSnapshot, NamedPeer, Op, PeerState,
     PublishAckResponse, RaftSnapshot, RecordRequest, SequenceSet, SnapshotHash, SnapshotHead,
     SnapshotReader, SnapshotRequest, SnapshotTransfer, StreamAlternate, StreamAssignment,
     StreamConfig, StreamInfo, StreamInfoResponse, StreamMessage, StreamMessageView, StreamOp,
@@ -465,7 +466,10 @@ pub fn stream_assignment(input: &[u8]) {
         StreamAssignment::encode_update,
         StreamAssignment::encode_remove,
     ];
-    settles(input, StreamAssignment::decode, &encoders);
+    let assignment = settles(input, StreamAssignment::decode, &encoders);
+    if let Ok(MetaOp::AssignStream(entry)) = meta::decode(&input.to_vec().into(), &limits()) {
+        assert_eq!(Some(*entry), assignment);
+    }
 }
 
 /// What a stream is like, alone, as an answer, or only how it is meant to be.
@@ -524,6 +528,14 @@ pub fn stream_message(input: &[u8]) {
     round_trip(input, &decode, encode, StreamMessage::encoded_len);
     let decoded = decode(&Bytes::copy_from_slice(input));
     looks_like(input, decoded.as_ref());
+    if let [4, body @ ..] = input {
+        let message = StreamMessage::decode_body(&body.to_vec().into()).ok();
+        assert_eq!(message.as_ref(), decoded.as_ref().ok());
+        assert_eq!(
+            StreamMessageView::decode_body(body).ok(),
+            message.as_ref().map(StreamMessage::view)
+        );
+    }
     if let Ok(message) = decoded {
         let mut buffer = BytesMut::new();
         message.encode_allow_compress(&mut buffer);

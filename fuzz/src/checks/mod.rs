@@ -5,10 +5,12 @@
 pub mod backups;
 pub mod catchups;
 pub mod clients;
+pub mod cluster;
 pub mod delivery;
 mod draws;
 pub mod formats;
 pub mod lives;
+pub mod machines;
 mod memory;
 pub mod publishes;
 pub mod subjects;
@@ -43,6 +45,7 @@ pub const CHECKS: &[(&str, Check)] = &[
     ("legacy_stream_state", formats::legacy_stream_state),
     ("message_delete", formats::message_delete),
     ("meta_snapshot", formats::meta_snapshot),
+    ("peer_messages", cluster::peer_messages),
     ("peer_state", formats::peer_state),
     ("publish", publishes::publish),
     ("publish_ack", formats::publish_ack),
@@ -54,12 +57,15 @@ pub const CHECKS: &[(&str, Check)] = &[
     ("s2_stream", formats::s2_stream),
     ("sequence_set", formats::sequence_set),
     ("snapshot_transfer", formats::snapshot_transfer),
+    ("state_machine", machines::state_machine),
+    ("stored_state", cluster::stored_state),
     ("stream_assignment", formats::stream_assignment),
     ("stream_info", formats::stream_info),
     ("stream_message", formats::stream_message),
     ("stream_op", formats::stream_op),
     ("stream_state", formats::stream_state),
     ("subject", subjects::subject),
+    ("subject_transform", subjects::subject_transform),
     ("sync_request", formats::sync_request),
     ("term_and_vote", formats::term_and_vote),
     ("trace", traces::trace),

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use jetwake::subject::{self, Kind, Subject};
+use jetwake::subject_transform::Transform;
 
 /// A subject taken apart must be the one that its parts make; and what a filter takes must agree
 /// with the rule said plainly.
@@ -80,4 +81,18 @@ fn takes(wanted: &[Vec<u8>], has: &[Vec<u8>]) -> bool {
         }
         _ => false,
     }
+}
+
+/// Takes three lines: a transform's source, its destination and a subject. The transform applies to
+/// the subjects that match its source, and only a random one depends on the seed.
+pub fn subject_transform(input: &[u8]) {
+    let mut lines = input.splitn(3, |byte| *byte == b'\n');
+    let [source, destination, name] = [(); 3].map(|()| lines.next().unwrap_or_default());
+    let [source, destination] = [source, destination].map(String::from_utf8_lossy);
+    let Ok(Some(transform)) = Transform::new(&source, &destination) else { return };
+    let result = transform.apply(name, 0);
+    assert!(transform.apply(name, u64::MAX) == result || transform.is_random());
+    let source = if source.is_empty() { ">" } else { &source };
+    let is_identity = source == ">" && destination == ">";
+    assert_eq!(result != Ok(None), subject::matches(source.as_bytes(), name) && !is_identity);
 }

@@ -1,0 +1,4 @@
+//! The fuzz target `tools`.
+#![no_main]
+
+jetwake_fuzz::target!(driver::tools);
