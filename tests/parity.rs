@@ -356,8 +356,8 @@ fn check_test(row: &Row<'_>, sources: &Sources, faults: &mut Vec<String>) {
     {
         faults.push(format!("row {}: expected test {name}, found {port}", row.id));
     }
-    if !sources.test(port, &["tests", "driver"]) {
-        faults.push(format!("row {}: test {port} is not in tests/ or driver/", row.id));
+    if !sources.test(port, &["tests"]) {
+        faults.push(format!("row {}: test {port} is not in tests/", row.id));
     }
 }
 
@@ -611,5 +611,9 @@ mod spoilt {
         assert_fault(730, &renamed, "row 730: expected test jetstream_atomic_batch_publish_encode");
         let absent = format!("| 730 | `{upstream}` | `no_such_test` | same | - |");
         assert_fault(730, &absent, "row 730: test no_such_test is not in tests/");
+        let on_files = "a_closed_group_keeps_its_data_under_its_name";
+        assert!(Sources::read().test(on_files, &["driver"]));
+        let misplaced = format!("| 730 | `{upstream}` | `{on_files}` | same | - |");
+        assert_fault(730, &misplaced, &format!("test {on_files} is not in tests/"));
     }
 }

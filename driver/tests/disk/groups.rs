@@ -157,17 +157,6 @@ fn a_memory_group_costs_no_file_and_no_fsync_and_is_blank_after_a_restart() {
     assert_eq!(open(&Rig::open(dir.path()), C, &name, StorageType::Memory), blank());
 }
 
-/// nats-server's `TestNRGMemoryWALEmptiesSnapshotsDir`.
-#[test]
-fn nrg_memory_wal_empties_snapshots_dir() {
-    let dir = tempdir();
-    let (mut rig, name) = (Rig::open(dir.path()), name("S-R3M-memory"));
-    open(&rig, C, &name, StorageType::Memory);
-    assert!(populate(&mut rig, C).snapshot.is_some());
-    rig.disk.close();
-    assert_eq!(open(&Rig::open(dir.path()), C, &name, StorageType::Memory).snapshot, None);
-}
-
 #[test]
 fn a_group_that_is_set_aside_is_empty_and_its_files_keep_the_data() {
     let dir = tempdir();
