@@ -22,7 +22,7 @@ use crate::wire::{CatchupState, StreamConfig, WireError};
 /// Brings a store up to one snapshot. See [the contract](super).
 ///
 /// It reads the store, removes what the snapshot has deleted, and requests the rest. It also fetches
-/// messages again that the store has lost, or that do not match the leader's digest.
+/// messages again that do not match the leader's digest or, given [`Config::peers`], that are lost.
 #[derive(Debug)]
 pub struct Follower {
     host: Host,

@@ -13,7 +13,7 @@ use crate::wire::CatchupState;
 
 /// Serves a store's messages to several followers at once. See [the contract](super).
 ///
-/// A request for a later snapshot waits for [`advance`](Self::advance). An invalid one gets no response.
+/// A request for a later snapshot waits for [`advance`](Self::advance). An invalid one is dropped.
 #[derive(Debug)]
 pub struct Leader {
     host: Host,

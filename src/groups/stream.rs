@@ -185,7 +185,7 @@ impl Group {
 }
 
 impl Groups {
-    /// Calls [`Stream::propose_plain`] for a message of a fast batch, if the stream's last proposal
+    /// Calls `Publisher::propose_plain` for a message of a fast batch, if the stream's last proposal
     /// is that of the request `after`. A new configuration is a proposal too, so the stream still
     /// allows batches then. Returns whether the message was proposed.
     pub(crate) fn propose_next_in_batch(

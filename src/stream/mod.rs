@@ -60,6 +60,8 @@ mod space;
 mod staging;
 mod state;
 mod store;
+#[cfg(test)]
+mod tests;
 mod transform;
 pub(crate) mod turn;
 
@@ -90,6 +92,7 @@ use catchup::peers::CatchupPeers;
 use contents::{Applied, Contents};
 use peer_completeness::PeerCompleteness;
 use publish::inflight::Leadership;
+use publish::replies::Replies;
 use read::Reads;
 use repair::restore::Restore;
 use retention::remover::Remover;
@@ -497,7 +500,7 @@ impl Stream {
     /// the next leader.
     pub fn leadership_lost(&mut self, context: &mut Context<'_>) {
         if let Some(leadership) = self.leadership.take() {
-            leadership.lost(&self.acks, self.config.no_ack, context.out);
+            leadership.lost(&Replies::new(self.group, &self.config, &self.acks), context.out);
             self.remover = Remover::default();
             self.completeness.forget(context.out);
             inject_bug!(context.limits, IdsOutliveLeadership, {

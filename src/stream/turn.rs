@@ -29,6 +29,7 @@ impl Peers {
     }
 }
 
+/// The node and the replica, borrowed for one input.
 pub(crate) struct Turn<'a, 'b> {
     pub(crate) context: &'a mut Context<'b>,
     pub(crate) contents: &'a mut Contents,

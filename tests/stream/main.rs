@@ -5,6 +5,7 @@ mod apply;
 mod batch;
 mod bounds;
 mod catchup;
+mod catchup_pair;
 mod catchup_room;
 mod compared_meanwhile;
 mod configuration;

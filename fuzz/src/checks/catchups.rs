@@ -1,18 +1,24 @@
 //! Both sides of a stream's catchup, each against a peer that sends whatever it likes: nothing stops
 //! them, nothing is taken that was not asked for, what is in flight stays bounded, and when the peer
 //! is honest again the catchup comes to its end.
+//!
+//! Each input runs against `jetwake::catchup`, and then against a node, which adds Raft and the stream.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use jetwake::catchup::{self, Snapshot, Status};
+use jetwake::command::Command;
 use jetwake::config::{Config, GroupKind};
-use jetwake::event::Request;
+use jetwake::event::{Event, Opened, Request, StoreMark};
 use jetwake::ids::{ByteCount, Index, PeerId, Sequence, Term};
+use jetwake::memory::Store;
 use jetwake::stream::sync_subject;
 use jetwake::subject::{Kind, Subject};
-use jetwake::time::Duration;
+use jetwake::time::{Duration, Time};
 use jetwake::wire::{
-    CatchupState, DeleteRange, Op, StreamConfig, StreamMessageView, StreamState, SyncRequest,
+    CatchupState, DeleteBlocksBuilder, DeleteRange, Op, StreamConfig, StreamMessageView,
+    StreamState, SyncRequest,
 };
 use jetwake_sim::lone::{Append, Lone, LoneDisk, Message, Sent, config};
 
@@ -70,18 +76,301 @@ fn play(input: &[u8], mut take: impl FnMut(u8, &mut Draws<'_>)) {
     }
 }
 
+// ---- the replica under test
+
+trait Replica {
+    fn config(&self) -> &Config;
+    fn receive(&mut self, from: Option<PeerId>, at: Subject, reply: Option<Subject>, data: Bytes);
+    fn wait(&mut self, duration: Duration);
+    fn sent(&mut self) -> Vec<Sent>;
+    fn messages(&self) -> &BTreeMap<Sequence, Bytes>;
+    fn mark(&self) -> Option<StoreMark>;
+    fn describe(&mut self) -> String;
+}
+
+/// A replica that must catch up to [`snapshot`], with n2 as its leader.
+trait Receiving: Replica {
+    fn follow(settings: Config) -> Self;
+    fn heartbeat(&mut self);
+    fn restart(&mut self);
+}
+
+trait Serving: Replica {
+    fn lead(settings: Config) -> Self;
+    fn publish(&mut self, payload: &[u8]);
+    fn delete(&mut self, sequence: Sequence);
+    fn commit(&mut self) {}
+    fn in_flight(&self) -> u64;
+}
+
+fn snapshot() -> Snapshot {
+    let [first, last] = [1, LAST].map(Sequence::new);
+    let state = StreamState { first, last, messages: LAST, ..StreamState::default() };
+    Snapshot::new(Index::new(COVERED), Term::new(1), state)
+}
+
+/// The contract that both sides of `jetwake::catchup` have.
+trait Side: std::fmt::Debug {
+    fn handle(&mut self, now: Time, event: Event);
+    fn poll(&mut self) -> Option<Command>;
+    fn deadline(&self) -> Option<Time>;
+}
+
+impl Side for catchup::Leader {
+    fn handle(&mut self, now: Time, event: Event) {
+        self.handle(now, event);
+    }
+    fn poll(&mut self) -> Option<Command> {
+        self.poll()
+    }
+    fn deadline(&self) -> Option<Time> {
+        self.deadline()
+    }
+}
+
+impl Side for catchup::Follower {
+    fn handle(&mut self, now: Time, event: Event) {
+        self.handle(now, event);
+        assert!(!matches!(self.status(), Status::Failed(_)), "{:?}", self.status());
+    }
+    fn poll(&mut self) -> Option<Command> {
+        self.poll()
+    }
+    fn deadline(&self) -> Option<Time> {
+        self.deadline()
+    }
+}
+
+/// One side with its store, and what a crash leaves of that.
+struct Alone<S> {
+    side: S,
+    settings: Config,
+    now: Time,
+    store: Store,
+    durable: Store,
+    sent: Vec<Sent>,
+    starts: u64,
+}
+
+fn side_config(settings: &Config, seed: u64) -> catchup::Config {
+    let [me, peers @ ..] = MEMBERS.map(PeerId::from_name);
+    let mut config = catchup::Config::new(&settings.groups[0].name, me, &peers, seed);
+    config.limits = settings.limits.clone();
+    config
+}
+
+impl<S: Side> Alone<S> {
+    fn new(side: S, settings: Config) -> Self {
+        let (store, durable, sent) = Default::default();
+        Self { side, settings, now: Time::ZERO, store, durable, sent, starts: 0 }
+    }
+
+    fn drain(&mut self) {
+        while let Some(command) = self.side.poll() {
+            let event = match command {
+                Command::Send { to, subject, reply, payload } => {
+                    self.sent.push(Sent { to, subject, reply, message: Message::Other(payload) });
+                    continue;
+                }
+                Command::Read { id, first, last, messages, bytes, .. } => {
+                    let (messages, next) = self.store.read(first, last, messages, bytes);
+                    Event::Read { load: id, messages, next }
+                }
+                Command::Store { id, change, mark, .. } => {
+                    self.store.check(&change, &mark).expect("a valid change");
+                    self.store.apply(&change, &mark);
+                    Event::Stored { through: id }
+                }
+                Command::SyncStore { group, through } => {
+                    self.durable = self.store.clone();
+                    Event::StoreSynced { group, through }
+                }
+                Command::Subscribe(_) | Command::Unsubscribe(_) | Command::Report { .. } => {
+                    continue;
+                }
+                other => panic!("{other:?} is not in the contract"),
+            };
+            self.side.handle(self.now, event);
+        }
+    }
+}
+
+impl<S: Side> Replica for Alone<S> {
+    fn config(&self) -> &Config {
+        &self.settings
+    }
+    fn receive(&mut self, from: Option<PeerId>, at: Subject, reply: Option<Subject>, data: Bytes) {
+        self.side.handle(self.now, Event::Received { from, subject: at, reply, payload: data });
+        self.drain();
+    }
+    fn wait(&mut self, duration: Duration) {
+        let (end, mut spins) = (self.now + duration, 0);
+        while let Some(at) = self.side.deadline().filter(|at| *at <= end) {
+            spins = if at > self.now { 0 } else { spins + 1 };
+            assert!(spins < 100, "it is in a busy loop");
+            self.now = self.now.max(at);
+            self.side.handle(self.now, Event::DeadlineReached);
+            self.drain();
+        }
+        self.now = end;
+    }
+    fn sent(&mut self) -> Vec<Sent> {
+        std::mem::take(&mut self.sent)
+    }
+    fn messages(&self) -> &BTreeMap<Sequence, Bytes> {
+        &self.store.messages
+    }
+    fn mark(&self) -> Option<StoreMark> {
+        self.store.mark
+    }
+    fn describe(&mut self) -> String {
+        format!("{:?}", self.side)
+    }
+}
+
+fn open(now: Time, config: catchup::Config, store: &Store) -> catchup::Follower {
+    let disk =
+        Opened { store: store.mark, only_adds: store.only_adds.clone(), ..Opened::default() };
+    catchup::Follower::new(now, config, &disk, &snapshot()).expect("a valid snapshot")
+}
+
+impl Receiving for Alone<catchup::Follower> {
+    fn follow(settings: Config) -> Self {
+        let side = open(Time::ZERO, side_config(&settings, 0), &Store::default());
+        let mut alone = Self::new(side, settings);
+        alone.heartbeat();
+        alone
+    }
+    fn heartbeat(&mut self) {
+        self.side.set_leader(self.now, Some(PeerId::from_name("n2")));
+        self.drain();
+    }
+    fn restart(&mut self) {
+        (self.store, self.starts) = (self.durable.clone(), self.starts + 1);
+        self.side = open(self.now, side_config(&self.settings, self.starts), &self.store);
+        self.drain();
+    }
+}
+
+impl Alone<catchup::Leader> {
+    /// Tells the leader of a record that has changed the store.
+    fn advance(&mut self) {
+        let (mark, stored) = (self.store.mark.get_or_insert_default(), &self.store.messages);
+        mark.applied = mark.applied.next();
+        let (first, last) = (stored.keys().next().copied().unwrap_or(mark.last.next()), mark.last);
+        let (mut blocks, mut deleted_count) = (DeleteBlocksBuilder::new(), 0);
+        let all = (first.get()..=last.get()).map(Sequence::new);
+        for sequence in all.filter(|it| !stored.contains_key(it)) {
+            blocks.push_run(sequence, 1).expect("a low sequence");
+            deleted_count += 1;
+        }
+        let (messages, deleted) = (stored.len() as u64, blocks.finish());
+        let state =
+            StreamState { first, last, messages, deleted, deleted_count, ..Default::default() };
+        self.side.advance(self.now, Snapshot::new(mark.applied, Term::new(1), state));
+        self.drain();
+    }
+}
+
+impl Serving for Alone<catchup::Leader> {
+    fn lead(settings: Config) -> Self {
+        let empty = Snapshot::new(Index::ZERO, Term::ZERO, StreamState::default());
+        Self::new(catchup::Leader::new(side_config(&settings, 0), empty), settings)
+    }
+    fn publish(&mut self, payload: &[u8]) {
+        let mark = self.store.mark.get_or_insert_default();
+        mark.last = mark.last.next();
+        self.store.messages.insert(mark.last, message(mark.last.get(), payload));
+        self.advance();
+    }
+    fn delete(&mut self, sequence: Sequence) {
+        self.store.messages.remove(&sequence);
+        self.advance();
+    }
+    fn in_flight(&self) -> u64 {
+        self.side.bytes_in_flight()
+    }
+}
+
+impl Replica for Lone {
+    fn config(&self) -> &Config {
+        self.config()
+    }
+    fn receive(&mut self, from: Option<PeerId>, at: Subject, reply: Option<Subject>, data: Bytes) {
+        self.receive(from, at, reply, data);
+    }
+    fn wait(&mut self, duration: Duration) {
+        self.wait(duration);
+    }
+    fn sent(&mut self) -> Vec<Sent> {
+        self.sent()
+    }
+    fn messages(&self) -> &BTreeMap<Sequence, Bytes> {
+        self.disk.store().messages()
+    }
+    fn mark(&self) -> Option<StoreMark> {
+        self.disk.store().mark()
+    }
+    fn describe(&mut self) -> String {
+        format!("{:?}, {:?}", self.status(), self.reports())
+    }
+}
+
+impl Receiving for Lone {
+    fn follow(settings: Config) -> Self {
+        let mut node = Self::start(settings, LoneDisk::default());
+        let leader = Append::by("n2", 1).after(1, COVERED).commit(COVERED);
+        node.hear(&leader);
+        node.feed(&leader.snapshot(snapshot().state.to_bytes(), &MEMBERS));
+        node
+    }
+    fn heartbeat(&mut self) {
+        let term = self.status().term.max(Term::new(1)).get();
+        self.hear(&Append::by("n2", term).after(1, COVERED).commit(COVERED));
+    }
+    fn restart(&mut self) {
+        self.restart();
+    }
+}
+
+impl Serving for Lone {
+    fn lead(settings: Config) -> Self {
+        let mut node = Self::start(settings, LoneDisk::default());
+        node.elect(&["n2"]);
+        node
+    }
+    fn publish(&mut self, payload: &[u8]) {
+        let payload = Bytes::copy_from_slice(payload);
+        self.request(Request::Publish { subject: "s.1".into(), header: Bytes::new(), payload });
+    }
+    fn delete(&mut self, sequence: Sequence) {
+        self.request(Request::Delete { sequence, no_erase: false });
+    }
+    fn commit(&mut self) {
+        for _ in 0..4 {
+            let status = self.status();
+            if status.role != Some(jetwake::command::Role::Leader) {
+                break;
+            }
+            self.acknowledge("n2", status.term.get(), status.last.index.get());
+        }
+    }
+    fn in_flight(&self) -> u64 {
+        self.node().catchup_bytes()
+    }
+}
+
 // ---- the follower
 
 /// A follower that has to catch up with a snapshot, and a peer that serves it: each step is a message
 /// or some time.
 pub fn catchup_follower(input: &[u8]) {
-    let mut follower = Follower::begin();
-    play(input, |step, draws| follower.take(step, draws));
-    follower.end();
+    Follower::<Alone<catchup::Follower>>::run(input);
+    Follower::<Lone>::run(input);
 }
 
-struct Follower {
-    node: Lone,
+struct Follower<R> {
+    node: R,
     /// Where it listened at last, and whom it had asked.
     inbox: Option<(Subject, PeerId)>,
     asked: Option<SyncRequest>,
@@ -90,24 +379,16 @@ struct Follower {
     count: u64,
 }
 
-impl Follower {
-    fn begin() -> Self {
+impl<R: Receiving> Follower<R> {
+    fn run(input: &[u8]) {
         let mut settings = settings();
         settings.limits.stream_catchups_in_flight = ByteCount::new(20_000);
-        let node = Lone::start(settings, LoneDisk::default());
+        let node = R::follow(settings);
         let mut follower =
             Self { node, inbox: None, asked: None, replies: BTreeMap::new(), count: 0 };
-        let state = StreamState {
-            first: Sequence::new(1),
-            last: Sequence::new(LAST),
-            messages: LAST,
-            ..StreamState::default()
-        };
-        let leader = Append::by("n2", 1).after(1, COVERED).commit(COVERED);
-        follower.node.hear(&leader);
-        follower.node.feed(&leader.snapshot(state.to_bytes(), &MEMBERS));
         follower.look();
-        follower
+        play(input, |step, draws| follower.take(step, draws));
+        follower.end();
     }
 
     /// Looks at what it sent, and at its store.
@@ -133,8 +414,7 @@ impl Follower {
                 _ => {}
             }
         }
-        let store = self.node.disk.store();
-        let last = store.messages().last_key_value().map_or(0, |(last, _)| last.get());
+        let last = self.node.messages().last_key_value().map_or(0, |(last, _)| last.get());
         assert!(last <= LAST, "it has message {last}");
     }
 
@@ -156,7 +436,7 @@ impl Follower {
 
     fn take(&mut self, step: u8, draws: &mut Draws<'_>) {
         let next = self.asked.as_ref().map_or(1, |asked| asked.first.get());
-        let have = self.node.disk.store().messages().last_key_value();
+        let have = self.node.messages().last_key_value();
         let next = have.map_or(next, |(last, _)| next.max(last.get() + 1));
         let (server, any) = (self.inbox.as_ref().map(|(_, server)| *server), draws.byte());
         let any = u64::from(any.unwrap_or(0));
@@ -176,7 +456,7 @@ impl Follower {
                 state.into()
             }
             11 => {
-                self.node.hear(&self.heartbeat());
+                self.node.heartbeat();
                 return self.look();
             }
             12 | 13 => {
@@ -196,19 +476,13 @@ impl Follower {
         self.send(server, reply, payload);
     }
 
-    fn heartbeat(&self) -> Append {
-        let status = self.node.status();
-        let term = status.term.max(Term::new(1)).get();
-        Append::by("n2", term).after(1, COVERED).commit(COVERED)
-    }
-
     /// The peer is honest from now on: the follower gets all, and stops asking.
     fn end(mut self) {
         for _ in 0..400 {
             if self.caught_up() {
                 return;
             }
-            self.node.hear(&self.heartbeat());
+            self.node.heartbeat();
             self.look();
             if let Some(asked) = self.asked.take() {
                 self.serve(&asked);
@@ -216,11 +490,11 @@ impl Follower {
             self.node.wait(Duration::from_millis(500));
             self.look();
         }
-        panic!("it does not catch up: {:?}, {:?}", self.node.status(), self.node.reports());
+        panic!("it does not catch up: {}", self.node.describe());
     }
 
     fn caught_up(&self) -> bool {
-        let mark = self.node.disk.store().mark();
+        let mark = self.node.mark();
         mark.is_some_and(|mark| mark.applied == Index::new(COVERED) && mark.last.get() == LAST)
     }
 
@@ -237,13 +511,12 @@ impl Follower {
 
 /// A leader with a stream, and peers that ask for catchups of it, acknowledge and abort as they like.
 pub fn catchup_leader(input: &[u8]) {
-    let mut leader = Leader::begin();
-    play(input, |step, draws| leader.take(step, draws));
-    leader.end();
+    Leader::<Alone<catchup::Leader>>::run(input);
+    Leader::<Lone>::run(input);
 }
 
-struct Leader {
-    node: Lone,
+struct Leader<R> {
+    node: R,
     /// What may be sent to each inbox, and what came.
     asked: BTreeMap<Bytes, Asked>,
     /// Where acks are awaited.
@@ -258,48 +531,32 @@ struct Asked {
     ended: bool,
 }
 
-impl Leader {
-    fn begin() -> Self {
+impl<R: Serving> Leader<R> {
+    fn run(input: &[u8]) {
         let mut settings = settings();
         settings.limits.load = ByteCount::new(200);
         settings.limits.message = ByteCount::new(2_000);
         settings.limits.stream_catchup_bytes = ByteCount::new(500);
         settings.limits.stream_catchups_in_flight = ByteCount::new(900);
-        let mut node = Lone::start(settings, LoneDisk::default());
-        node.elect(&["n2"]);
+        let node = R::lead(settings);
         let mut leader = Self { node, asked: BTreeMap::new(), replies: Vec::new(), count: 0 };
         leader.agree();
         for _ in 0..LAST {
-            leader.publish(b"some payload");
+            leader.node.publish(b"some payload");
         }
         leader.agree();
         for sequence in [5, 9, 10, 11] {
-            leader
-                .node
-                .request(Request::Delete { sequence: Sequence::new(sequence), no_erase: false });
+            leader.node.delete(Sequence::new(sequence));
         }
         leader.agree();
-        assert_eq!(leader.node.disk.store().messages().len() as u64, LAST - 4);
-        leader
-    }
-
-    fn publish(&mut self, payload: &[u8]) {
-        self.node.request(Request::Publish {
-            subject: Bytes::from_static(b"s.1"),
-            header: Bytes::new(),
-            payload: Bytes::copy_from_slice(payload),
-        });
+        assert_eq!(leader.node.messages().len() as u64, LAST - 4);
+        play(input, |step, draws| leader.take(step, draws));
+        leader.end();
     }
 
     /// The others have all that it has, as long as it leads.
     fn agree(&mut self) {
-        for _ in 0..4 {
-            let status = self.node.status();
-            if status.role != Some(jetwake::command::Role::Leader) {
-                break;
-            }
-            self.node.acknowledge("n2", status.term.get(), status.last.index.get());
-        }
+        self.node.commit();
         self.look();
     }
 
@@ -331,7 +588,7 @@ impl Leader {
             };
             assert!(first >= asked.range.0 && last <= asked.range.1, "{first}..={last}");
         }
-        let in_flight = self.node.node().catchup_bytes();
+        let in_flight = self.node.in_flight();
         // One read, and what it becomes, goes beyond what there is room for.
         assert!(in_flight <= 900 + 4 * 2_200, "{in_flight} bytes are in flight");
     }
@@ -386,11 +643,8 @@ impl Leader {
                 self.node.receive(peer(draws.byte().unwrap_or(3)), lie, None, Bytes::new());
             }
             9 => self.node.wait(Duration::from_millis(any * any)),
-            10 => self.publish(draws.rest(any as usize)),
-            _ => {
-                let sequence = Sequence::new(any % (LAST + 4));
-                self.node.request(Request::Delete { sequence, no_erase: false });
-            }
+            10 => self.node.publish(draws.rest(any as usize)),
+            _ => self.node.delete(Sequence::new(any % (LAST + 4))),
         }
         self.look();
         self.agree();
@@ -403,9 +657,9 @@ impl Leader {
             self.node.wait(silence);
             self.look();
         }
-        assert_eq!(self.node.node().catchup_bytes(), 0, "nobody is served");
-        let last = self.node.disk.store().mark().map_or(0, |mark| mark.last.get());
-        let me = self.node.me();
+        assert_eq!(self.node.in_flight(), 0, "nobody is served");
+        let last = self.node.mark().map_or(0, |mark| mark.last.get());
+        let me = PeerId::from_name(MEMBERS[0]);
         let request = format!(
             "{{\"peer\":\"{}\",\"first_seq\":1,\"last_seq\":{last},\"delete_ranges\":true,\
              \"min_applied\":0,\"jetwake_of\":\"{me}\"}}",
@@ -420,8 +674,8 @@ impl Leader {
             self.look();
         }
         let Asked { messages, ended, .. } = &self.asked[&inbox];
-        assert!(ended, "{:?}", self.node.reports());
-        let mut kept: Vec<_> = self.node.disk.store().messages().keys().map(|s| s.get()).collect();
+        assert!(ended, "{}", self.node.describe());
+        let mut kept: Vec<_> = self.node.messages().keys().map(|s| s.get()).collect();
         kept.retain(|sequence| *sequence <= last);
         let live = |sequence: &u64| kept.contains(sequence);
         assert!(messages.iter().copied().filter(live).eq(kept.iter().copied()));

@@ -38,7 +38,7 @@ impl Ack {
     /// Sends the server a request to stop.
     pub(super) fn abort(self, context: &mut Context<'_>, why: &str) {
         let payload = CatchupNote::stop(why).to_bytes();
-        let Self { to, subject } = self;
+        let (to, subject) = (Destination::Peers(Arc::from([self.to])), self.subject);
         context.out.push(Command::Send { to, subject, reply: None, payload });
     }
 }
@@ -79,8 +79,7 @@ impl Stopped {
         if inbox != at || from.is_some_and(|from| from != *server) {
             return;
         }
-        let to = Destination::Peers(Arc::from([*server]));
-        let ack = reply.map(|subject| Ack { to, subject });
+        let ack = reply.map(|subject| Ack { to: *server, subject });
         // After its end marker, the server holds no more budget.
         if ack.is_some() || CatchupNote::is_done(payload) {
             self.stop_listening(context);

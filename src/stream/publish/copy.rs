@@ -246,7 +246,7 @@ impl Checks<'_> {
 }
 
 impl Leadership {
-    /// Whether the proposals in flight leave room for copies. Half of each limit is left to publishers.
+    /// Whether there is room in flight for copies. Half of each limit is left to publishers.
     pub(crate) fn has_room_for_copies(&self, limits: &Limits) -> bool {
         self.is_configured()
             && self.bytes() <= WINDOW.min(limits.proposals_waiting.get() / 2)

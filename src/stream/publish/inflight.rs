@@ -14,7 +14,8 @@ use super::batch::{Batches, Published};
 use super::checks::Staged;
 use super::counter::Counters;
 use super::deferred::Deferred;
-use super::{Proposal, refusal, refused};
+use super::replies::Replies;
+use super::{Proposal, refused};
 use crate::canary::inject_bug;
 use crate::context::Context;
 use crate::ids::{Index, RequestId, Sequence};
@@ -26,7 +27,7 @@ use crate::stream::transform::SubjectTransform;
 use crate::subject_transform::TooLong;
 use crate::time::{Duration, Time, WallClock};
 use crate::wake::Wake;
-use crate::wire::{ApiError, PublishAckTemplate, ResponseType};
+use crate::wire::{ApiError, ResponseType};
 
 /// The delay before a configuration is proposed again after the group rejected the proposal.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -201,8 +202,8 @@ impl Leadership {
 
     /// Fails all pending requests when the leadership ends. The next leader may or may not store
     /// them. With `no_ack`, publishers get no response.
-    pub(in crate::stream) fn lost(self, acks: &PublishAckTemplate, no_ack: bool, out: &mut Outbox) {
-        let refusal = refusal(acks, &NOT_AVAILABLE).silent_if(no_ack);
+    pub(in crate::stream) fn lost(self, replies: &Replies<'_>, out: &mut Outbox) {
+        let refusal = replies.failure(&NOT_AVAILABLE);
         for Pending { request, kind } in self.pending {
             let Some(request) = request else { continue };
             let answer = match kind {

@@ -440,3 +440,49 @@ pub(super) fn refusal(acks: &PublishAckTemplate, error: &ApiError) -> Answer {
 pub(super) fn refused(kind: ResponseType, error: ApiError) -> Answer {
     Answer::Json(ApiResponse::error(kind, error).to_bytes())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::batch::Origin;
+    use super::*;
+    use crate::stream::tests::{config, with_replica};
+
+    const REQUEST: RequestId = RequestId::new(1);
+
+    /// Runs a test on a stream that has two messages, and room for one more.
+    fn with_publisher(test: impl FnOnce(&mut Publisher<'_>, &mut Context<'_>)) {
+        with_replica(2, |turn| {
+            let config = StreamConfig { max_msgs: 3, discard: DiscardPolicy::New, ..config() };
+            let (acks, origins) = (PublishAckTemplate::new("S", None), Origins::default());
+            let replies = Replies::new(turn.contents.group, &config, &acks);
+            let (own, queue) = (&mut Leadership::new(1, turn.contents, true), &mut VecDeque::new());
+            let mut publisher = Publisher::new(own, turn.contents, &origins, replies, queue, false);
+            test(&mut publisher, turn.context);
+        });
+    }
+
+    fn message() -> Published {
+        let [subject, header, payload] = ["s", "", "x"].map(Bytes::from);
+        Published { subject, header, payload, origin: Origin::Client }
+    }
+
+    #[test]
+    fn a_proposal_takes_a_sequence_and_room_only_once_it_is_accepted() {
+        with_publisher(|publisher, context| {
+            assert!(publisher.publish(context, REQUEST, message()).is_some());
+            let proposal = publisher.publish(context, REQUEST, message()).unwrap();
+            publisher.proposed(proposal);
+            assert_eq!(publisher.copied_through(), Sequence::new(3));
+            assert!(publisher.decide(context, None, message()).is_err_and(|it| it.is_full()));
+        });
+    }
+
+    #[test]
+    fn a_purge_beyond_the_end_moves_the_next_sequence() {
+        with_publisher(|publisher, context| {
+            let purge = publisher.purge(context, REQUEST, b"", Sequence::new(10), 0);
+            publisher.proposed(purge.unwrap().unwrap());
+            assert_eq!(publisher.copied_through(), Sequence::new(9));
+        });
+    }
+}

@@ -18,6 +18,7 @@ use crate::wire::{ApiError, PublishAckTemplate, ResponseType, StreamConfig};
 /// Bytes allocated at a time for publish acks.
 const ANSWERS: usize = 16 * 1024;
 
+/// What a response depends on, on a leader or a follower.
 pub(in crate::stream) struct Replies<'a> {
     group: GroupId,
     pub(super) config: &'a StreamConfig,

@@ -1,4 +1,4 @@
-//! Repair of a replica whose store is missing messages or holds damaged ones.
+//! Reads a replica's store, and repairs it if it is missing messages or holds damaged ones.
 
 pub(super) mod fetch;
 pub(crate) mod incomplete;

@@ -491,3 +491,59 @@ fn index_summary(contents: &mut Contents, stored: &StoredSummary, last: Sequence
     }
     Some(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::event::Damage;
+    use crate::stream::tests::{commands, next_read, next_request, stored, with_replica};
+
+    /// Rescans a store that has lost its first message.
+    fn damaged(turn: &mut Turn<'_, '_>) -> Restore {
+        let mut restore = Restore::rescan(turn.context, turn.contents, SuspectRanges::default());
+        let damage = Damage { file: "store".into(), offset: None, what: "bad".into() };
+        let first = Sequence::new(1);
+        let lost = LostMessages { first, last: first, count: Some(1), damage };
+        assert_eq!(restore.handle_lost(turn, lost), Ok(Restored::Partly));
+        restore
+    }
+
+    #[test]
+    fn a_store_that_contradicts_its_mark_is_refused() {
+        with_replica(2, |turn| {
+            let mut restore = Restore::rescan(turn.context, turn.contents, Default::default());
+            restore.read(turn);
+            let load = next_read(turn);
+            let why = "the store begins at message 2, but its mark at 1";
+            assert_eq!(restore.handle_read(turn, load, &[stored(2)], None), Err(why.into()));
+        });
+    }
+
+    #[test]
+    fn a_repaired_range_is_written_and_synced_once_it_is_complete() {
+        with_replica(1, |turn| {
+            let (mut restore, (inbox, _)) = (damaged(turn), next_request(turn));
+            restore.handle_message(turn, None, &inbox, &stored(1).record).unwrap();
+            assert!(commands(turn).is_empty());
+            let outcome = restore.handle_message(turn, None, &inbox, &Bytes::new());
+            assert_eq!((outcome, turn.contents.index.messages()), (Ok(Restored::Fully), 1));
+            let written = commands(turn);
+            assert!(matches!(written[1], Command::Store { change: StoreChange::Mend(_), .. }));
+            assert!(matches!(written[2], Command::SyncStore { .. }));
+        });
+    }
+
+    #[test]
+    fn a_range_is_given_up_after_each_donor_was_asked_once() {
+        with_replica(1, |turn| {
+            let (mut restore, peer) = (damaged(turn), PeerId::from_name("n3"));
+            let donors = [Donor { peer, last: Sequence::new(1), log: Index::ZERO }];
+            assert!(matches!(restore.salvage(turn, &donors), Salvage::Continued));
+            assert!(matches!(restore.salvage(turn, &donors), Salvage::Waiting));
+            turn.context.now = restore.deadline().unwrap();
+            restore.handle_deadline(turn).unwrap();
+            assert!(matches!(restore.salvage(turn, &donors), Salvage::Lost(_)));
+            assert_eq!(restore.read_on(turn, None), Ok(Restored::Fully));
+        });
+    }
+}

@@ -157,3 +157,26 @@ impl Remover {
         self.proposals.shrink_to_fit();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stream::tests::{config, with_replica};
+
+    #[test]
+    fn one_purge_releases_the_front_and_deletes_release_the_rest() {
+        with_replica(5, |turn| {
+            let (mut remover, limits) = (Remover::default(), turn.context.limits);
+            remover.release(&config(), &turn.contents.index, &[1, 2, 4].map(Sequence::new));
+            let [purge, delete] = [(); 2].map(|()| {
+                let mut data = alloc::vec::Vec::new();
+                remover.next(turn.context, turn.contents, None).unwrap().encode(0, &mut data);
+                Bytes::from(data)
+            });
+            let purge = StreamPurge::decode(&purge, limits).unwrap().request.unwrap();
+            let delete = MessageDelete::decode(&delete, limits).unwrap();
+            assert_eq!([purge.before, delete.sequence], [3, 4].map(Sequence::new));
+            assert!(!remover.has_proposals());
+        });
+    }
+}

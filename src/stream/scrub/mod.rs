@@ -135,3 +135,48 @@ pub struct Difference {
     /// majority.
     pub wrong: Vec<PeerId>,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::Index;
+    use crate::stream::tests::{next_read, next_request, stored, with_replica};
+    use crate::wire::{Comparison, ComparisonMessage, RangeDigest};
+
+    const ONE: Sequence = Sequence::new(1);
+
+    fn message(sender: &str, says: ComparisonMessage) -> Bytes {
+        Comparison { sender: PeerId::from_name(sender), first: ONE, last: ONE, says }.to_bytes()
+    }
+
+    #[test]
+    fn an_outvoted_leader_refetches_its_own_messages() {
+        with_replica(1, |turn| {
+            let mut scrubber = Scrubber::default();
+            scrubber.begin(turn.context);
+            turn.context.now = scrubber.deadline(turn.contents, turn.peers).unwrap();
+            scrubber.advance(turn, true);
+            let load = next_read(turn);
+            scrubber.handle_read(turn, true, load, &[stored(1)], None);
+            let ((inbox, _), digest) = (next_request(turn), RangeDigest::default());
+            let [first, second] = ["n2", "n3"].map(|peer| {
+                let has = message(peer, ComparisonMessage::Has { digest, applied: Index::ZERO });
+                scrubber.handle_response(turn, None, &inbox, &has)
+            });
+            assert_eq!(first, None);
+            assert_eq!(second.unwrap().refetch, [(ONE, ONE)]);
+        });
+    }
+
+    #[test]
+    fn only_the_leader_makes_a_member_refetch() {
+        with_replica(1, |turn| {
+            let [other, leader] = ["n3", "n2"].map(|peer| {
+                let says = ComparisonMessage::Differs { of: turn.peers.me, more: false };
+                Scrubber::default().handle_message(turn, true, None, None, &message(peer, says))
+            });
+            assert_eq!(other, None);
+            assert_eq!(leader.unwrap().refetch, [(ONE, ONE)]);
+        });
+    }
+}

@@ -207,3 +207,46 @@ impl Follower {
         false
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{Index, Sequence, Term};
+    use crate::stream::tests::{next_request, stored, with_replica};
+    use crate::wire::{StreamState, SyncRequest};
+
+    fn start(turn: &mut Turn<'_, '_>) -> Follower {
+        let state = StreamState { messages: 2, last: Sequence::new(2), ..turn.contents.state() };
+        let snapshot = Snapshot::new(None, state, turn.context.limits).unwrap();
+        let target = Target { index: Index::new(5), term: Term::new(1), snapshot };
+        Follower::start(turn, &mut Origins::default(), target)
+    }
+
+    #[test]
+    fn a_catchup_is_done_only_after_the_final_sync() {
+        with_replica(1, |turn| {
+            let (mut follower, (inbox, _)) = (start(turn), next_request(turn));
+            for payload in [stored(2).record, Bytes::new()] {
+                assert!(follower.handle_message(turn, None, &inbox, None, &payload).is_none());
+            }
+            turn.contents.store.synced(turn.contents.store.last());
+            assert!(matches!(follower.advance(turn), Some(Outcome::Done { .. })));
+            assert_eq!(turn.contents.applied.index, Index::new(5));
+        });
+    }
+
+    #[test]
+    fn the_third_attempt_goes_to_another_member() {
+        with_replica(1, |turn| {
+            let mut follower = start(turn);
+            for server in ["n2", "n2", "n3"] {
+                let request = SyncRequest::decode(&next_request(turn).1, turn.context.limits);
+                assert_eq!(request.unwrap().of, Some(PeerId::from_name(server)));
+                turn.context.now = follower.receiving_until().unwrap();
+                // The timeout, and the end of the backoff.
+                follower.handle_deadline(turn);
+                follower.handle_deadline(turn);
+            }
+        });
+    }
+}

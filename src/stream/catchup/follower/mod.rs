@@ -20,7 +20,6 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::{String, ToString};
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::{Bytes, BytesMut};
@@ -28,7 +27,7 @@ use thiserror::Error;
 
 use super::cancel::PendingCancel;
 use crate::canary::inject_bug;
-use crate::command::{Command, Destination, Place, StoreChange};
+use crate::command::{Place, StoreChange};
 use crate::context::Context;
 use crate::event::{Damage, LostMessages};
 use crate::ids::{Index, PeerId, Sequence, StoreId};
@@ -170,7 +169,7 @@ struct Received {
 /// The address at which a server awaits an ack.
 #[derive(Clone, Debug)]
 pub(super) struct Ack {
-    pub(super) to: Destination,
+    pub(super) to: PeerId,
     pub(super) subject: Subject,
 }
 
@@ -381,7 +380,7 @@ impl Follower {
         if CatchupNote::is_done(payload) {
             return self.end(turn, None);
         }
-        let ack = reply.map(|subject| Ack { to: Destination::Peers(Arc::from([server])), subject });
+        let ack = reply.map(|subject| Ack { to: server, subject });
         if ack.is_some() {
             self.received.last_ack.clone_from(&ack);
         }
@@ -564,10 +563,9 @@ impl Follower {
 
     /// Sends the acks whose messages are on disk.
     fn send_acks(&mut self, turn: &mut Turn<'_, '_>) {
-        let synced = |(through, _): &mut (StoreId, _)| turn.contents.store.is_synced(*through);
-        while let Some((_, Ack { to, subject })) = self.received.syncing.pop_front_if(synced) {
-            let payload = CatchupNote::Done.to_bytes();
-            turn.context.out.push(Command::Send { to, subject, reply: None, payload });
+        let waiting = &mut self.received.syncing;
+        while let Some((_, ack)) = waiting.pop_front_if(|it| turn.contents.store.is_synced(it.0)) {
+            turn.send(ack.to, ack.subject, CatchupNote::Done.to_bytes());
         }
     }
 

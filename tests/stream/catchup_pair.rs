@@ -1,0 +1,170 @@
+//! The public pair of catchup state machines, without a node.
+
+#[path = "../../examples/catchup.rs"]
+mod example;
+
+use bytes::Bytes;
+use jetwake::catchup::{Config, Follower, Leader, Snapshot, Status};
+use jetwake::event::{Damage, Failure, Opened};
+use jetwake::ids::{ByteCount, Index, PeerId, Sequence, Term};
+use jetwake::memory::Store;
+use jetwake::wire::{StreamMessageView, StreamState};
+use jetwake::{Command, Event, GroupId, GroupName, Time};
+
+const LAST: u64 = 40;
+
+fn message(sequence: u64, payload: &[u8]) -> Bytes {
+    let (subject, sequence) = (b"s", Sequence::new(sequence));
+    let view = StreamMessageView { subject, payload, sequence, timestamp: 1, ..Default::default() };
+    view.to_bytes().unwrap()
+}
+
+fn snapshot(index: u64, first: u64) -> Snapshot {
+    let (messages, [first, last]) = (LAST + 1 - first, [first, LAST].map(Sequence::new));
+    let state = StreamState { messages, first, last, ..StreamState::default() };
+    Snapshot::new(Index::new(index), Term::new(1), state)
+}
+
+/// One read of ten messages fills the window.
+fn config(me: &str, seed: u64) -> Config {
+    let mut config = Config::new(&GroupName::new("S").unwrap(), PeerId::from_name(me), &[], seed);
+    (config.limits.read_messages, config.limits.stream_catchup_bytes) = (10, ByteCount::new(1));
+    config
+}
+
+fn follower(now: Time, store: &Store) -> Follower {
+    let disk =
+        Opened { store: store.mark, only_adds: store.only_adds.clone(), ..Opened::default() };
+    let config = config("n2", now.as_nanos());
+    let mut follower = Follower::new(now, config, &disk, &snapshot(5, 1)).unwrap();
+    follower.set_leader(now, Some(PeerId::from_name("n1")));
+    follower
+}
+
+fn perform(store: &mut Store, command: Command) -> Option<Event> {
+    match command {
+        Command::Read { id, first, last, messages, bytes, .. } => {
+            let (messages, next) = store.read(first, last, messages, bytes);
+            Some(Event::Read { load: id, messages, next })
+        }
+        Command::Store { id, change, mark, .. } => {
+            store.check(&change, &mark).unwrap();
+            store.apply(&change, &mark);
+            Some(Event::Stored { through: id })
+        }
+        Command::SyncStore { group, through } => Some(Event::StoreSynced { group, through }),
+        _ => None,
+    }
+}
+
+struct Pair {
+    now: Time,
+    leader: Leader,
+    follower: Follower,
+    original: Store,
+    replica: Store,
+    /// The leader's payloads, and one that the network alters once.
+    sent: Vec<Bytes>,
+    altered: Option<u64>,
+}
+
+impl Pair {
+    fn new(current: Snapshot) -> Self {
+        let (now, mut original, replica) = (Time::ZERO, Store::default(), Store::default());
+        let stored = |sequence| (Sequence::new(sequence), message(sequence, b"right"));
+        original.messages = (current.state.first.get()..=LAST).map(stored).collect();
+        let (leader, follower) = (Leader::new(config("n1", 1), current), follower(now, &replica));
+        Self { now, leader, follower, original, replica, sent: Vec::new(), altered: None }
+    }
+
+    /// Runs both sides until they wait for a deadline.
+    fn exchange(&mut self) {
+        let (now, from) = (self.now, None);
+        loop {
+            if let Some(command) = self.follower.poll() {
+                if let Command::Send { subject, reply, payload, .. } = command {
+                    self.leader.handle(now, Event::Received { from, subject, reply, payload });
+                } else if let Some(event) = perform(&mut self.replica, command) {
+                    self.follower.handle(now, event);
+                }
+                continue;
+            }
+            let Some(command) = self.leader.poll() else { return };
+            if let Command::Send { subject, reply, payload, .. } = command {
+                self.sent.push(payload.clone());
+                let altered = self.altered.take_if(|at| payload == message(*at, b"right"));
+                let payload = altered.map_or(payload, |at| message(at, b"wrong"));
+                self.follower.handle(now, Event::Received { from, subject, reply, payload });
+            } else if let Some(event) = perform(&mut self.original, command) {
+                self.leader.handle(now, event);
+            }
+        }
+    }
+
+    fn finish(&mut self) -> Status<'_> {
+        self.exchange();
+        for _ in 0..20 {
+            self.now = self.now.max(self.follower.deadline().unwrap_or(self.now));
+            self.follower.handle(self.now, Event::DeadlineReached);
+            self.exchange();
+        }
+        assert_eq!(self.replica.messages, self.original.messages);
+        self.follower.status()
+    }
+}
+
+#[test]
+fn the_example_catches_up() {
+    example::main().unwrap();
+}
+
+#[test]
+fn a_restarted_follower_requests_only_the_rest() {
+    let mut pair = Pair::new(snapshot(5, 1));
+    pair.exchange();
+    pair.now = pair.follower.deadline().unwrap();
+    pair.follower.handle(pair.now, Event::DeadlineReached);
+    // It crashes before it learns of the sync.
+    while let Some(command) = pair.follower.poll() {
+        perform(&mut pair.replica, command);
+    }
+    assert_eq!(pair.replica.messages.len(), 10);
+    (pair.follower, pair.sent) = (follower(pair.now, &pair.replica), Vec::new());
+    assert_eq!(pair.finish(), Status::Done);
+    assert_eq!(pair.sent[0], message(11, b"right"));
+}
+
+#[test]
+fn an_altered_message_is_fetched_again() {
+    let mut pair = Pair { altered: Some(17), ..Pair::new(snapshot(5, 1)) };
+    assert_eq!(pair.finish(), Status::Done);
+    assert_eq!((pair.altered, pair.replica.only_adds), (None, None));
+}
+
+#[test]
+fn a_follower_learns_that_the_leader_has_removed_messages_since() {
+    let mut pair = Pair::new(snapshot(8, 4));
+    assert!(matches!(pair.finish(), Status::Overtaken(it) if it.applied == Index::new(8)));
+}
+
+#[test]
+fn a_request_waits_until_the_leader_has_the_snapshot() {
+    let mut pair = Pair::new(snapshot(4, 1));
+    pair.exchange();
+    assert_eq!(pair.sent.len(), 0);
+    pair.leader.advance(pair.now, snapshot(5, 1));
+    pair.exchange();
+    assert_eq!(pair.sent.len(), 10);
+}
+
+#[test]
+fn a_failed_store_frees_the_window_of_the_leader() {
+    let mut pair = Pair::new(snapshot(5, 1));
+    pair.exchange();
+    assert!(pair.leader.bytes_in_flight() > 0);
+    let failure = Failure::Full(Damage { file: "store".into(), offset: None, what: "full".into() });
+    pair.follower.handle(pair.now, Event::StoreFailed { group: GroupId(0), failure });
+    pair.exchange();
+    assert!(matches!(pair.follower.status(), Status::Failed(why) if why.contains("no space")));
+    assert_eq!((pair.leader.bytes_in_flight(), pair.leader.deadline()), (0, None));
+}
