@@ -28,6 +28,7 @@ use crate::event::{Damaged, Failure, Opened, Request, StoreMark};
 use crate::ids::{GroupId, GroupName, Index, LoadId, PeerId, RequestId, Term};
 use crate::limits::Limits;
 use crate::raft::{self, Change, Raft, StateForm, Status};
+use crate::stream::repair::incomplete::stored_target;
 use crate::stream::{Stream, decode_snapshot};
 use crate::subject::{Kind, Subject};
 use crate::time::Time;
@@ -299,6 +300,7 @@ impl Group {
                 stream.remember_schedules(disk.schedules.as_ref());
                 stream.expect_log(applied);
                 let configured = disk.configured.clone();
+                self.raft.store_target = stored_target(&disk, context.limits);
                 self.raft.open(context, disk, applied);
                 stream.remember_configuration(context.limits, configured.as_ref());
                 stream.open(context, mark, only_adds.as_ref(), store_damaged);

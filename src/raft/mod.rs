@@ -169,6 +169,8 @@ pub struct Raft {
     started_empty: bool,
     /// The record that a snapshot must cover to replace corrupt data.
     pub(crate) corrupt_through: Option<Index>,
+    /// The snapshot to which the store was catching up before this start. The log has reached it.
+    pub(crate) store_target: Index,
     room: room::Room,
     sleep: Option<sleep::Sleep>,
     state: State,
@@ -316,6 +318,7 @@ impl Raft {
             lost_only_log_end: false,
             started_empty: false,
             corrupt_through: None,
+            store_target: Index::ZERO,
             room: room::Room::default(),
             sleep: None,
             state: State::Startup(Startup::default()),

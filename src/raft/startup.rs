@@ -298,7 +298,8 @@ impl Raft {
             // The log is complete from its first record, so the snapshot is not needed.
             self.note_damage(context, Damaged::Snapshot(damage));
         }
-        let begun = startup.machine.begun();
+        let target = if self.is_intact() { self.store_target } else { Index::ZERO };
+        let begun = startup.machine.begun().max(target);
         if !missing && begun > last.max(covered.index) {
             let what = format!(
                 "the store has applied {begun}, but the log ends at {last}: records are missing"

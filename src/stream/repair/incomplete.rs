@@ -32,7 +32,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::canary::inject_bug;
 use crate::command::StoreChange;
 use crate::context::Context;
-use crate::event::StoreMark;
+use crate::event::{Opened, StoreMark};
 use crate::ids::{Index, Sequence, Term};
 use crate::internal::work::Exhausted;
 use crate::limits::Limits;
@@ -103,6 +103,14 @@ pub(in crate::stream) fn opened(
         return Some((mark, None));
     }
     Some((mark, Some(PersistedCatchup::decode(only_adds?, limits)?)))
+}
+
+/// The index of the snapshot to which a store is catching up, or zero.
+pub(crate) fn stored_target(disk: &Opened, limits: &Limits) -> Index {
+    match opened(disk.store, disk.only_adds.as_ref(), limits) {
+        Some((_, Some(PersistedCatchup::Snapshot(target)))) => target.index,
+        _ => Index::ZERO,
+    }
 }
 
 impl Contents {
