@@ -71,8 +71,19 @@ const PARTS: &[&str] = &[
     "accounts",
 ];
 
-/// `Node` has the contract and the queries. All other behaviour belongs to a lower layer.
-const MAX_NODE_METHODS: usize = 60;
+/// The most methods of each central type. New behaviour belongs in a type with its own state.
+const MAX_METHODS: [(&str, usize); 5] =
+    [("Node", 60), ("Raft", 282), ("Stream", 166), ("Group", 117), ("Groups", 106)];
+
+/// Each central type, its directory, and the parts in that which must not name it.
+const OWNERS: [(&str, &str, &str); 2] = [
+    (
+        "Raft",
+        "raft",
+        "apply_progress catchup loads log membership read_index recovery replica_reads snapshot term view",
+    ),
+    ("Stream", "stream", "catchup publish repair scrub"),
+];
 
 /// The path below `src/` and the text of each Rust file in a directory.
 fn sources(directory: &Path) -> Vec<(PathBuf, String)> {
@@ -154,10 +165,32 @@ fn the_central_types_have_methods_only_in_their_own_modules() {
 }
 
 #[test]
-fn the_node_has_few_methods() {
+fn the_central_types_have_few_methods() {
     let sources = sources(Path::new(""));
-    let blocks = sources.iter().flat_map(|(_, source)| source.split("\nimpl Node {").skip(1));
-    let lines = blocks.flat_map(|block| block.lines().take_while(|line| *line != "}"));
-    let methods = lines.filter(|line| !line.contains("//") && line.contains(" fn ")).count();
-    assert!((1..=MAX_NODE_METHODS).contains(&methods), "`Node` has {methods} methods");
+    for (name, max) in MAX_METHODS {
+        let head = format!("\nimpl {name} {{");
+        let blocks = sources.iter().flat_map(|(_, source)| source.split(&head).skip(1));
+        let lines = blocks.flat_map(|block| block.lines().take_while(|line| *line != "}"));
+        let methods = lines.filter(|line| !line.contains("//") && line.contains(" fn ")).count();
+        assert!((1..=max).contains(&methods), "`{name}` has {methods} methods");
+    }
+}
+
+#[test]
+fn parts_do_not_name_their_owner() {
+    for (name, directory, parts) in OWNERS {
+        let sources = sources(Path::new(directory));
+        for part in parts.split(' ').map(|part| Path::new(directory).join(part)) {
+            let is_own = |file: &Path| file.with_extension("").starts_with(&part);
+            let own: Vec<_> = sources.iter().filter(|(file, _)| is_own(file)).collect();
+            assert!(!own.is_empty(), "{} does not exist", part.display());
+            for (file, source) in own {
+                let code = source.lines().filter(|line| !line.trim_start().starts_with("//"));
+                // Header names contain hyphens.
+                let is_boundary = |c: char| !c.is_alphanumeric() && !"_-".contains(c);
+                let mut words = code.flat_map(|line| line.split(is_boundary));
+                assert!(!words.any(|word| word == name), "{} names `{name}`", file.display());
+            }
+        }
+    }
 }

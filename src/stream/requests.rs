@@ -59,7 +59,7 @@ impl Stream {
             let removes = [header::ROLLUP, header::SCHEDULE_NEXT].map(str::as_bytes);
             header = header_edit::remove_lines(&header, |name| removes.contains(&name));
         }
-        let message = Published { subject, header, payload, origin: Origin::Stream };
+        let message = Published { subject, header, payload, origin: Origin::Source };
         self.submit(context, request, message)
     }
 

@@ -34,7 +34,7 @@ pub(in crate::stream) enum Origin {
     /// A NATS client, whose subject the NATS server has accepted.
     Nats,
     /// Another stream, through a source.
-    Stream,
+    Source,
     /// A schedule of this stream.
     Schedule,
     /// This stream, as a subject delete marker.
@@ -75,7 +75,7 @@ impl Published {
             payload: &self.payload,
             sequence,
             timestamp,
-            sourced: self.origin == Origin::Stream,
+            sourced: self.origin == Origin::Source,
             ..StreamMessageView::default()
         }
     }

@@ -243,7 +243,7 @@ impl Checks<'_> {
         if !header.is_empty() {
             expected = self.check_expected(staged, subject, &fields)?;
             // The origin has checked a sourced message's schedule and rollup.
-            let sourced = *origin == Origin::Stream;
+            let sourced = *origin == Origin::Source;
             let schedule = match sourced {
                 true => None,
                 false => self.check_schedule(context, subject, (&new_header, &payload), &fields)?,
@@ -294,7 +294,7 @@ impl Checks<'_> {
         message: &'a Published,
     ) -> Result<(Fields<'a>, Option<BigInt>), Refusal> {
         let Published { header, payload, origin, .. } = message;
-        let sourced = *origin == Origin::Stream;
+        let sourced = *origin == Origin::Source;
         let fields = Fields::of(header);
         let mut increment = None;
         if !header.is_empty() {

@@ -140,7 +140,7 @@ impl Publisher<'_> {
         self.checks().check_configured(header.len() + payload.len())?;
         if self.config.retention == RetentionPolicy::Interest {
             let [subject, header, payload] = [subject, header, payload].map(Bytes::clone);
-            let published = Published { subject, header, payload, origin: Origin::Stream };
+            let published = Published { subject, header, payload, origin: Origin::Source };
             if self.skips_copy(&published, message.sequence, barrier)? {
                 return self.copy_gap(context, raft, message.sequence);
             }
@@ -171,7 +171,7 @@ impl Publisher<'_> {
         self.checks()
             .check_configured(header.len() + payload.len() - letters::bytes_of_gaps(source))?;
         self.checks().check_copy(context, &subject, &header, &payload)?;
-        let message = Published { subject, header, payload, origin: Origin::Stream };
+        let message = Published { subject, header, payload, origin: Origin::Source };
         let waiting = || Waiting::Message(RequestId::new(0), message.clone());
         if self.config.allow_msg_counter && self.lacks_sums(context, &waiting()) {
             return Err(NotCopied::Busy);
