@@ -1,5 +1,5 @@
 //! Sends the same requests to a cluster of real JetStream servers and to jetwake, and compares the
-//! responses field by field. `docs/interop.md` lists the intended differences.
+//! responses field by field. `docs/differences.md` lists the intended differences.
 //!
 //! Each file in `differential/` is a script with one request a line:
 //!

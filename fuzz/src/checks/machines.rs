@@ -4,17 +4,27 @@ use bytes::Bytes;
 use jetwake::ids::Index;
 use jetwake::machine::{Directory, DurableMachine, OutputCodec};
 use jetwake::machine::{SessionId, SessionOutput, SessionTable, Sessions};
+use jetwake::node::addresses::Addresses;
 use serde_json::Value;
 
 type Machine = Sessions<Directory>;
 
-/// Takes the input as an output and as a snapshot, and its lines as rows and as entries. Whatever is
-/// accepted must be the same after it is written and read again.
+/// Takes the input as an output, as addresses and as a snapshot, and its lines as rows and as entries.
+/// Whatever is accepted must be the same after it is written and read again.
 pub fn state_machine(input: &[u8]) {
     let codec = OutputCodec::<SessionOutput<Value>>::serde();
     if let Ok(output) = codec.decode(input) {
         let encoded = codec.encode(&output).expect("a decoded value can be encoded");
         assert_eq!(codec.decode(&encoded).ok(), Some(output));
+    }
+
+    let passed_on = |copy: &[u8]| {
+        let mut addresses = Addresses::default();
+        addresses.follow(&Directory::default());
+        addresses.receive(copy).then(|| addresses.copy())?
+    };
+    if let Some(copy) = passed_on(input) {
+        assert_eq!(passed_on(&copy), Some(copy));
     }
 
     let lines: Vec<_> = input.split(|byte| *byte == b'\n').map(Bytes::copy_from_slice).collect();
