@@ -507,7 +507,10 @@ async fn peers_change_without_disturbing_the_others() {
     assert!(matches!(next(&mut from_old).await, Inbound::Connected(_)));
     assert_eq!(first.changed_peers(), Some(vec!["n2".into(), "n3".into()]));
 
+    add(&old);
+    assert_eq!(first.changed_peers(), None);
     add(&new);
+    assert!(first.changed_peers().is_some(), "a replicated address may have to be restored");
     assert!(matches!(next(&mut inbound).await, Inbound::Disconnected(peer) if peer == id));
     assert!(matches!(next(&mut inbound).await, Inbound::Connected(peer) if peer == id));
     first.send(&Destination::Subscribers, &Subject::from_static("s"), None, &Bytes::new());

@@ -24,7 +24,7 @@ impl Transport {
         Reloader(Arc::downgrade(&self.shared))
     }
 
-    /// Returns the names of all peers on the first call, and whenever they have changed since.
+    /// Returns the names of all peers on the first call, and whenever a name or address has changed since.
     pub fn changed_peers(&mut self) -> Option<Vec<String>> {
         let changed = self.peer_names.has_changed().unwrap_or(false);
         changed.then(|| self.peer_names.borrow_and_update().clone())
@@ -66,10 +66,12 @@ impl Shared {
         if !self.dials_peers {
             return;
         }
+        let mut has_moved = false;
         self.peers.send_modify(|links| {
             let mut before = std::mem::take(links);
             for (name, address) in peers {
                 let id = PeerId::from_name(&name);
+                has_moved |= before.get(&id).is_some_and(|link| link.address != address);
                 let kept = before.remove(&id).filter(|link| link.address == address);
                 let outbox = Outbox::new(self.bounds.peer_queue);
                 let dialed_in = tokio::sync::Notify::new();
@@ -77,6 +79,7 @@ impl Shared {
                 links.insert(id, kept.unwrap_or_else(link));
             }
         });
+        self.peer_names.send_if_modified(|_| has_moved);
     }
 
     /// Checks that a certificate belongs to the server `name`. Plain TCP has no certificate.
