@@ -173,13 +173,18 @@ impl Builder {
     /// every group, also for the configured ones.
     ///
     /// # Errors
-    /// [`StartError`] names the field, file or address that prevents the start.
+    /// [`StartError`] names the field, file or address that prevents the start. NATS clients are not
+    /// available.
     pub async fn start_with_storage<S: Storage>(
         self,
         storage: S,
         events: mpsc::UnboundedReceiver<Event>,
     ) -> Result<StorageServer<S>, StartError> {
         let Self { config, hub, .. } = self.finish();
+        if config.service().is_some() {
+            let why = "not available with the application's own storage".into();
+            return Err(ConfigError { field: "nats_leaf or nats_clients".into(), why }.into());
+        }
         StorageServer::assemble(&config, hub, Extension::default(), Some((storage, events))).await
     }
 

@@ -9,6 +9,7 @@ use super::{
 use crate::transport::nats::NatsAccess;
 
 /// A settings file and the values that override it, as the flags of `jetwake node` do.
+// New keys belong here, because `RawSettings` is exhaustive.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Sources {
