@@ -298,13 +298,15 @@ impl Raft {
             // The log is complete from its first record, so the snapshot is not needed.
             self.note_damage(context, Damaged::Snapshot(damage));
         }
-        let target = if self.is_intact() { self.store_target } else { Index::ZERO };
-        let begun = startup.machine.begun().max(target);
+        let begun = startup.machine.begun();
         if !missing && begun > last.max(covered.index) {
             let what = format!(
                 "the store has applied {begun}, but the log ends at {last}: records are missing"
             );
             self.recovery.lose_records(lend!(self, context), found("log", what));
+        } else if self.is_intact() && self.store_target > last.max(covered.index) {
+            let what = format!("the snapshot of record {} is missing", self.store_target);
+            self.recovery.lose_records(lend!(self, context), found("snapshot", what));
         }
         if keeps_log || !missing && first <= last {
             startup.load = Some(context.out.load(self.group, first, last, context.limits.load));
@@ -320,7 +322,8 @@ impl Raft {
         }
     }
 
-    /// Discards such a log once a leader can replace it, because it does not show the members.
+    /// Discards a log whose snapshot is missing once a leader can replace it, because it does not
+    /// show the members.
     pub(super) fn discard_log_without_snapshot(&mut self, context: &mut Context<'_>) {
         if self.snapshots.is_missing(&self.log) && !self.is_intact() {
             self.revert_changes(Index::ZERO);
