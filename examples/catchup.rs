@@ -50,7 +50,7 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (name, [n1, n2]) = (GroupName::new("ORDERS")?, ["n1", "n2"].map(PeerId::from_name));
     let (mut now, mut sent, empty) = (Time::ZERO, 0, Opened::default());
     let mut follower = Follower::new(now, Config::new(&name, n2, &[n1], 2), &empty, &snapshot)?;
-    let mut leader = Leader::new(Config::new(&name, n1, &[n2], 1), snapshot);
+    let mut leader = Leader::new(Config::new(&name, n1, &[n2], 1), snapshot)?;
     follower.set_leader(now, Some(n1));
 
     while follower.status() == Status::CatchingUp {

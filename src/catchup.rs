@@ -27,6 +27,9 @@
 //! * It retries until it has them all. After a crash, a new follower continues from the store.
 //! * The leader sends at most one read beyond [`Limits::stream_catchup_bytes`] without an ack.
 //! * The same seed and inputs produce the same commands, and no input causes a panic.
+//!
+//! The transport must not alter messages. The leader's digest covers only the follower's last
+//! request, and a crash forgets a mismatch.
 
 mod follower;
 mod leader;
@@ -35,8 +38,9 @@ use alloc::vec::Vec;
 
 use crate::budget::Budget;
 use crate::command::Command;
+use crate::config::{ConfigError, check_nonzero};
 use crate::context::Context;
-use crate::ids::{GroupId, GroupName, Index, PeerId, Term};
+use crate::ids::{ByteCount, GroupId, GroupName, Index, PeerId, Term};
 use crate::limits::{Limits, Timers};
 use crate::outbox::Outbox;
 use crate::pace::Pace;
@@ -109,11 +113,17 @@ struct Host {
 }
 
 impl Host {
-    fn new(config: Config) -> Self {
+    fn new(mut config: Config) -> Result<Self, ConfigError> {
+        check_nonzero(&config.limits, &config.timers)?;
+        if config.limits.members == 0 {
+            let why = "found 0, expected at least 1".into();
+            return Err(ConfigError { field: "limits.members".into(), why });
+        }
+        config.limits.stored_bytes = ByteCount::MAX;
         // A peer has one catchup here, whose window is its share.
         let budget = Budget::new(config.limits.stream_catchups_in_flight.get(), u64::MAX);
         let (out, pace, batches) = Default::default();
-        Self { random: Random::new(config.seed), config, out, budget, pace, batches }
+        Ok(Self { random: Random::new(config.seed), config, out, budget, pace, batches })
     }
 
     fn context(&mut self, now: Time) -> Context<'_> {

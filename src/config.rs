@@ -1,12 +1,13 @@
 //! The configuration that a node is created with.
 
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::ids::GroupName;
+use crate::ids::{ByteCount, GroupName};
 use crate::limits::{Limits, Timers};
 use crate::wire::{ConsumerConfig, StreamConfig};
 
@@ -94,4 +95,38 @@ pub struct ConfigError {
     pub field: String,
     /// The value found, and what was expected.
     pub why: String,
+}
+
+/// Rejects zero for timers and limits at which work waits or is retried, because it would never progress.
+pub(crate) fn check_nonzero(limits: &Limits, timers: &Timers) -> Result<(), ConfigError> {
+    for (field, interval) in [
+        ("timers.election_min", timers.election_min),
+        ("timers.heartbeat", timers.heartbeat),
+        ("timers.lost_quorum", timers.lost_quorum),
+        ("timers.log_catchup_stall", timers.log_catchup_stall),
+        ("timers.catchup_start", timers.catchup_start),
+        ("timers.catchup_silence", timers.catchup_silence),
+        ("timers.catchup_retry", timers.catchup_retry),
+        ("timers.comparison_turn", timers.comparison_turn),
+    ] {
+        if interval.is_zero() {
+            let why = "found zero, expected a positive duration".into();
+            return Err(ConfigError { field: field.into(), why });
+        }
+    }
+    for (name, is_zero) in [
+        ("peer_message", limits.peer_message == ByteCount::ZERO),
+        ("append_entries_in_flight", limits.append_entries_in_flight == 0),
+        ("read_messages", limits.read_messages == 0),
+        ("store_in_flight", limits.store_in_flight == ByteCount::ZERO),
+        ("stream_catchup_messages", limits.stream_catchup_messages == 0),
+        ("stream_catchup_acks", limits.stream_catchup_acks == 0),
+        ("publishes_in_flight", limits.publishes_in_flight == 0),
+    ] {
+        if is_zero {
+            let (field, why) = (format!("limits.{name}"), "found 0, expected at least 1".into());
+            return Err(ConfigError { field, why });
+        }
+    }
+    Ok(())
 }

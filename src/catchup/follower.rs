@@ -6,8 +6,9 @@ use alloc::string::{String, ToString};
 
 use super::{Config, Host, Snapshot};
 use crate::command::Command;
+use crate::config::ConfigError;
 use crate::event::{Event, Opened};
-use crate::ids::{PeerId, Sequence};
+use crate::ids::{Index, PeerId, Sequence};
 use crate::stream::catchup::cancel::Stopped;
 use crate::stream::catchup::follower::{Follower as Transfer, Outcome};
 use crate::stream::contents::Contents;
@@ -17,7 +18,7 @@ use crate::stream::repair::restore::{Restore, Restored};
 use crate::stream::turn::{Peers, Turn};
 use crate::stream::{Origins, decode_snapshot};
 use crate::time::Time;
-use crate::wire::{CatchupState, StreamConfig, WireError};
+use crate::wire::{CatchupState, StreamConfig};
 
 /// Brings a store up to one snapshot. See [the contract](super).
 ///
@@ -29,6 +30,15 @@ pub struct Follower {
     contents: Contents,
     peers: Peers,
     phase: Phase,
+    expected: Expected,
+}
+
+/// The snapshot's counters.
+#[derive(Debug)]
+struct Expected {
+    index: Index,
+    messages: u64,
+    last: Sequence,
 }
 
 /// The state of a [`Follower`].
@@ -42,6 +52,9 @@ pub enum Status<'a> {
     /// Like `Done`, but the leader had reached this later state, and had removed some of the
     /// messages. Evict none by count or size before that record, or the replicas will differ.
     Overtaken(&'a CatchupState),
+    /// The transfer has ended, but the store's count or last sequence is not the snapshot's. One of
+    /// the two stores is incomplete or of another stream, or a nats-server has removed messages since.
+    Differs,
     /// The store cannot be read or written, for this reason.
     Failed(&'a str),
 }
@@ -59,32 +72,40 @@ impl Follower {
     /// Of `disk` it uses `store` and `only_adds`; the default describes an empty store.
     ///
     /// # Errors
-    /// [`WireError`] if the snapshot's state is inconsistent or exceeds the limits.
+    /// [`ConfigError`] if a limit or timer is zero, or the snapshot is invalid or exceeds the limits.
     pub fn new(
         now: Time,
         config: Config,
         disk: &Opened,
         snapshot: &Snapshot,
-    ) -> Result<Self, WireError> {
+    ) -> Result<Self, ConfigError> {
         let Snapshot { index, term, ref state } = *snapshot;
-        let snapshot = decode_snapshot(&state.to_bytes(), &config.limits)?;
+        let invalid = |why| ConfigError { field: "snapshot".into(), why };
+        if index == Index::ZERO || state.last == Sequence::MAX {
+            return Err(invalid(
+                "expected an index from 1 on, and a sequence after the last".into(),
+            ));
+        }
+        let expected = Expected { index, messages: state.messages, last: state.last };
+        let snapshot = decode_snapshot(&state.to_bytes(), &config.limits)
+            .map_err(|error| invalid(error.to_string()))?;
         let (peers, stream) = (Peers::new(config.me, &config.peers), StreamConfig::default());
         let mut contents =
             Contents::new(config.group, config.sync.clone(), config.seed, &stream, 1);
         contents.await_store(Target { index, term, snapshot });
-        let (mut host, only_adds) = (Host::new(config), disk.only_adds.as_ref());
+        let (mut host, only_adds) = (Host::new(config)?, disk.only_adds.as_ref());
         let turn =
             &mut Turn { context: &mut host.context(now), contents: &mut contents, peers: &peers };
         let phase = match Restore::open(turn, disk.store, only_adds, false, Sequence::ZERO) {
             Some(restore) => Phase::Reading(Box::new(restore)),
             None => Phase::indexed(turn),
         };
-        Ok(Self { host, contents, peers, phase })
+        Ok(Self { host, contents, peers, phase, expected })
     }
 
     /// Names the replica to request from, or `None` if it is unknown, as it is at first.
     pub fn set_leader(&mut self, now: Time, leader: Option<PeerId>) {
-        let Self { host, contents, peers, phase } = self;
+        let Self { host, contents, peers, phase, .. } = self;
         if core::mem::replace(&mut peers.leader, leader) != leader
             && let Phase::Receiving(transfer) = phase
         {
@@ -94,7 +115,7 @@ impl Follower {
 
     /// Handles a message, the result of a disk command, or the deadline.
     pub fn handle(&mut self, now: Time, event: Event) {
-        let Self { host, contents, peers, phase } = self;
+        let Self { host, contents, peers, phase, .. } = self;
         match event {
             Event::Stored { through } => return contents.store.stored(through),
             Event::StoreSynced { through, .. } => contents.store.synced(through),
@@ -139,7 +160,13 @@ impl Follower {
     pub fn status(&self) -> Status<'_> {
         match &self.phase {
             Phase::Done if !self.contents.store.syncing() => {
-                self.contents.until.as_ref().map_or(Status::Done, Status::Overtaken)
+                let Expected { index, messages, last } = self.expected;
+                let differs = self.contents.differs_at(index, messages, last);
+                match &self.contents.until {
+                    Some(later) => Status::Overtaken(later),
+                    None if differs => Status::Differs,
+                    None => Status::Done,
+                }
             }
             Phase::Failed(stopped) => Status::Failed(stopped.why()),
             _ => Status::CatchingUp,

@@ -4,6 +4,7 @@ use alloc::string::ToString;
 
 use super::{Config, Host, Snapshot};
 use crate::command::Command;
+use crate::config::ConfigError;
 use crate::event::Event;
 use crate::ids::Index;
 use crate::stream::catchup::leader::{Reach, Server};
@@ -23,13 +24,17 @@ pub struct Leader {
 
 impl Leader {
     /// Creates a leader whose store has the messages of `current`.
-    pub fn new(config: Config, current: Snapshot) -> Self {
-        let mut host = Host::new(config);
+    ///
+    /// # Errors
+    /// [`ConfigError`] names a limit or timer that is zero.
+    pub fn new(config: Config, current: Snapshot) -> Result<Self, ConfigError> {
+        let mut host = Host::new(config)?;
         host.out.subscribe(host.config.group, host.config.sync.clone());
-        Self { server: Server::new(host.config.group), host, current }
+        Ok(Self { server: Server::new(host.config.group), host, current })
     }
 
-    /// Records that messages were added or removed. Call it before a read's result shows that.
+    /// Records that messages were added or removed, under a higher index.
+    /// Call it before a read's result shows that.
     pub fn advance(&mut self, now: Time, current: Snapshot) {
         self.current = current;
         self.server.applied(&mut self.host.context(now), reach(&self.current));

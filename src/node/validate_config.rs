@@ -4,7 +4,7 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 
-use crate::config::{Config, ConfigError, GroupKind};
+use crate::config::{Config, ConfigError, GroupKind, check_nonzero};
 use crate::ids::{ByteCount, PeerId};
 use crate::limits::Limits;
 use crate::raft::APPEND_ENTRY_OVERHEAD;
@@ -19,22 +19,7 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
     if config.name.is_empty() {
         return error("name".into(), "found nothing, expected a server name".into());
     }
-    let timers = &config.timers;
-    for (field, interval) in [
-        ("timers.election_min", timers.election_min),
-        ("timers.heartbeat", timers.heartbeat),
-        ("timers.lost_quorum", timers.lost_quorum),
-        ("timers.log_catchup_stall", timers.log_catchup_stall),
-        ("timers.catchup_start", timers.catchup_start),
-        ("timers.catchup_silence", timers.catchup_silence),
-        ("timers.catchup_retry", timers.catchup_retry),
-        ("timers.comparison_turn", timers.comparison_turn),
-    ] {
-        if interval.is_zero() {
-            return error(field.into(), "found zero, expected a positive duration".into());
-        }
-    }
-    check_nonzero(&config.limits)?;
+    check_nonzero(&config.limits, &config.timers)?;
     let (mut names, mut meta) = (BTreeSet::new(), false);
     for (index, group) in config.groups.iter().enumerate() {
         if !names.insert(&group.name) {
@@ -78,25 +63,6 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
         if peers.len() != group.members.len() {
             let why = "two members have the same name or peer id".into();
             return error(format!("groups[{index}].members"), why);
-        }
-    }
-    Ok(())
-}
-
-/// Rejects zero for limits at which work waits or is retried, because it would never progress.
-fn check_nonzero(limits: &Limits) -> Result<(), ConfigError> {
-    for (name, is_zero) in [
-        ("peer_message", limits.peer_message == ByteCount::ZERO),
-        ("append_entries_in_flight", limits.append_entries_in_flight == 0),
-        ("read_messages", limits.read_messages == 0),
-        ("store_in_flight", limits.store_in_flight == ByteCount::ZERO),
-        ("stream_catchup_messages", limits.stream_catchup_messages == 0),
-        ("stream_catchup_acks", limits.stream_catchup_acks == 0),
-        ("publishes_in_flight", limits.publishes_in_flight == 0),
-    ] {
-        if is_zero {
-            let (field, why) = (format!("limits.{name}"), "found 0, expected at least 1".into());
-            return Err(ConfigError { field, why });
         }
     }
     Ok(())

@@ -8,7 +8,7 @@ use jetwake::catchup::{Config, Follower, Leader, Snapshot, Status};
 use jetwake::event::{Damage, Failure, Opened};
 use jetwake::ids::{ByteCount, Index, PeerId, Sequence, Term};
 use jetwake::memory::Store;
-use jetwake::wire::{StreamMessageView, StreamState};
+use jetwake::wire::{StreamMessageView, StreamState, SyncRequest};
 use jetwake::{Command, Event, GroupId, GroupName, Time};
 
 const LAST: u64 = 40;
@@ -29,6 +29,8 @@ fn snapshot(index: u64, first: u64) -> Snapshot {
 fn config(me: &str, seed: u64) -> Config {
     let mut config = Config::new(&GroupName::new("S").unwrap(), PeerId::from_name(me), &[], seed);
     (config.limits.read_messages, config.limits.stream_catchup_bytes) = (10, ByteCount::new(1));
+    // The pair ignores this limit.
+    config.limits.stored_bytes = ByteCount::ZERO;
     config
 }
 
@@ -73,7 +75,8 @@ impl Pair {
         let (now, mut original, replica) = (Time::ZERO, Store::default(), Store::default());
         let stored = |sequence| (Sequence::new(sequence), message(sequence, b"right"));
         original.messages = (current.state.first.get()..=LAST).map(stored).collect();
-        let (leader, follower) = (Leader::new(config("n1", 1), current), follower(now, &replica));
+        let (leader, follower) =
+            (Leader::new(config("n1", 1), current).unwrap(), follower(now, &replica));
         Self { now, leader, follower, original, replica, sent: Vec::new(), altered: None }
     }
 
@@ -167,4 +170,52 @@ fn a_failed_store_frees_the_window_of_the_leader() {
     pair.exchange();
     assert!(matches!(pair.follower.status(), Status::Failed(why) if why.contains("no space")));
     assert_eq!((pair.leader.bytes_in_flight(), pair.leader.deadline()), (0, None));
+}
+
+#[test]
+fn a_follower_is_not_done_if_the_leader_lacks_a_message_of_its_snapshot() {
+    let mut pair = Pair::new(snapshot(5, 1));
+    pair.original.messages.remove(&Sequence::new(17));
+    assert_eq!(pair.finish(), Status::Differs);
+}
+
+#[test]
+fn settings_and_snapshots_that_allow_no_progress_are_refused() {
+    type Change = fn(&mut Config, &mut Snapshot);
+    let changes: [(&str, Change); 5] = [
+        ("limits.read_messages", |config, _| config.limits.read_messages = 0),
+        ("limits.members", |config, _| config.limits.members = 0),
+        ("timers.catchup_start", |config, _| config.timers.catchup_start *= 0),
+        ("snapshot", |_, snapshot| snapshot.index = Index::ZERO),
+        ("snapshot", |_, snapshot| snapshot.state.last = Sequence::MAX),
+    ];
+    for (field, change) in changes {
+        let (mut config, mut snapshot) = (config("n2", 1), snapshot(5, 1));
+        change(&mut config, &mut snapshot);
+        let follower = Follower::new(Time::ZERO, config.clone(), &Opened::default(), &snapshot);
+        assert_eq!(follower.err().map(|error| error.field).as_deref(), Some(field));
+        assert_eq!(Leader::new(config, snapshot).is_ok(), field == "snapshot");
+    }
+}
+
+#[test]
+fn a_leader_without_limits_serves_every_request_that_can_end() {
+    let (mut config, mut current) = (config("n1", 1), snapshot(5, 1));
+    (config.limits.load, config.limits.stream_catchups_in_flight) =
+        (ByteCount::MAX, ByteCount::MAX);
+    current.state.last = Sequence::MAX;
+    let mut leader = Leader::new(config.clone(), current).unwrap();
+    for (peer, last, reads) in [("n2", LAST, 1), ("n3", LAST, 1), ("n4", u64::MAX, 0)] {
+        let [first, last] = [1, last].map(Sequence::new);
+        let payload = SyncRequest { first, last, ..SyncRequest::default() }.to_bytes();
+        let (from, reply) = (Some(PeerId::from_name(peer)), Some(peer.to_owned().into()));
+        let subject = config.sync.clone();
+        leader.handle(Time::ZERO, Event::Received { from, subject, reply, payload });
+        let commands = std::iter::from_fn(|| leader.poll());
+        assert_eq!(
+            commands.filter(|it| matches!(it, Command::Read { .. })).count(),
+            reads,
+            "{peer}"
+        );
+    }
 }

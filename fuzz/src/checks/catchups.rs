@@ -275,7 +275,8 @@ impl Alone<catchup::Leader> {
 impl Serving for Alone<catchup::Leader> {
     fn lead(settings: Config) -> Self {
         let empty = Snapshot::new(Index::ZERO, Term::ZERO, StreamState::default());
-        Self::new(catchup::Leader::new(side_config(&settings, 0), empty), settings)
+        let leader = catchup::Leader::new(side_config(&settings, 0), empty);
+        Self::new(leader.expect("valid limits"), settings)
     }
     fn publish(&mut self, payload: &[u8]) {
         let mark = self.store.mark.get_or_insert_default();

@@ -22,7 +22,7 @@ use crate::canary::inject_bug;
 use crate::command::{Command, Destination, Report};
 use crate::context::Context;
 use crate::event::StoredMessage;
-use crate::ids::{GroupId, Index, LoadId, PeerId, Sequence};
+use crate::ids::{ByteCount, GroupId, Index, LoadId, PeerId, Sequence};
 use crate::stream::repair::fetch::{QUEUED, SALVAGE};
 use crate::subject::{self, Subject, Token};
 use crate::time::Time;
@@ -32,6 +32,8 @@ use crate::wire::{
 
 /// Bytes after which a message requests an ack.
 const ACK_EVERY: u64 = 64 * 1024;
+/// Maximum bytes that a read reserves, so that the budget's sums cannot overflow.
+const MAX_READ: ByteCount = ByteCount::new(1 << 40);
 /// The op byte of an uncompressed message. Its sequence follows.
 const PLAIN: u8 = 4;
 
@@ -208,7 +210,8 @@ impl Server {
             .collect();
         for token in ready {
             let Some(serving) = self.serving.get_mut(&token) else { continue };
-            if serving.last > reach.last {
+            // No sequence follows the highest, so a catchup up to it would never end.
+            if serving.last > reach.last || serving.last == Sequence::MAX {
                 verdict = Verdict::Behind;
                 self.end(context, token, "requested messages beyond the last sequence");
                 continue;
@@ -337,7 +340,7 @@ impl Server {
             serving.until = context.now + context.timers.catchup_start;
         }
         let limits = context.limits;
-        let (bytes, in_flight) = (limits.load, serving.charge.bytes());
+        let (bytes, in_flight) = (limits.load.min(MAX_READ), serving.charge.bytes());
         let share = limits.stream_catchup_bytes.get();
         inject_bug!(limits, CatchupTakesWholeBudget, share = u64::MAX);
         let full = in_flight > 0 && in_flight.saturating_add(bytes.get()) > share

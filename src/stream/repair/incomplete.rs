@@ -121,6 +121,12 @@ impl Contents {
         }
     }
 
+    /// Whether the replica is at this record, and has another count or last sequence.
+    pub(crate) fn differs_at(&self, index: Index, messages: u64, last: Sequence) -> bool {
+        self.applied.index == index
+            && (self.index.messages(), self.index.last()) != (messages, last)
+    }
+
     /// Whether the replica is in add-only mode.
     pub(in crate::stream) const fn only_adds(&self) -> bool {
         self.until.is_some()
