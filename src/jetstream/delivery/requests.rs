@@ -203,8 +203,10 @@ impl Dispatcher {
         if !is_own_message(turn, &ack) {
             return None;
         }
-        let last = turn.consumer.projected().delivered.stream;
-        let accepted = ack.stream > Sequence::ZERO && ack.stream <= last && turn.has_room();
+        let state = turn.consumer.projected();
+        // A later leader may have delivered a message that is still deferred here.
+        let is_delivered = ack.stream <= state.delivered.stream && !state.is_deferred(ack.stream);
+        let accepted = ack.stream > Sequence::ZERO && is_delivered && turn.has_room();
         self.active = turn.context.now;
         match kind {
             _ if !accepted => {}

@@ -53,11 +53,11 @@ fn a_key_has_one_message_at_a_time_and_delays_no_other() {
             wait 600 => a:5 #4 +0"#,
         ),
         (
-            "an ack of a deferred message is ignored, and a reset to the floor keeps it",
+            "an ack of a deferred message is not confirmed, and a reset to the floor keeps it",
             r#"consumer {"metadata":{"jetwake.order_by":"subject"}}
             publish a a b
             pull a 2 => a:1 #1 +2, a:3 #2 +1
-            send $JS.ACK.S.C.1.2.2.0.0 => a:confirmed
+            send $JS.ACK.S.C.1.2.2.0.0
             ack 1
             ack 3
             api CONSUMER.RESET.S.C => {"reset_seq":2}"#,
