@@ -194,7 +194,8 @@ async fn ask(client: &Client, line: &str) -> Value {
     match client.send_request(format!("{prefix}{subject}"), request).await {
         Ok(response) => normalized(content(&response)),
         Err(error) if error.kind() == RequestErrorKind::NoResponders => json!("no responders"),
-        Err(error) => panic!("{line}: {error}"),
+        Err(error) if client.server_info().jetstream => panic!("JetStream: {line}: {error}"),
+        Err(error) => panic!("jetwake: {line}: {error}"),
     }
 }
 

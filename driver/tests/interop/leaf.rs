@@ -167,7 +167,7 @@ impl Rig {
 
     /// Starts a server, and waits until it listens.
     pub(crate) fn run_server(&mut self, server: usize) {
-        let Layout { servers, config, leafnodes, .. } = &self.layout;
+        let Layout { servers, nodes, config, leafnodes, .. } = &self.layout;
         let store = format!("{:?}", self.servers.dir(server));
         let mut text = format!(
             "server_name: {}\nlisten: {:?}\nlog_file: {:?}\n{}\nleafnodes {{\nlisten: {:?}\n{leafnodes}\n}}\n",
@@ -180,7 +180,11 @@ impl Rig {
         if *servers > 1 {
             let routes = (0..*servers).map(|other| format!("nats://{}", self.route_address(other)));
             let (listen, routes) = (self.route_address(server), routes.collect::<Vec<_>>());
-            text += &format!("cluster {{ name: HUB, listen: {listen:?}, routes: {routes:?} }}\n");
+            // A cluster without nodes is a reference. On pooled routes, JetStream's response to an
+            // update can overtake the change of its subscriptions, and the next request is lost.
+            let pool = if *nodes == 0 { ", pool_size: -1" } else { "" };
+            text +=
+                &format!("cluster {{ name: HUB, listen: {listen:?}, routes: {routes:?}{pool} }}\n");
         }
         let file = self.servers.file(server, "conf");
         std::fs::write(&file, text).expect("a writable directory");
