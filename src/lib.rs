@@ -178,7 +178,9 @@ pub mod cluster;
 pub mod command;
 pub mod config;
 pub mod consumer;
+mod coordinator;
 pub mod event;
+mod exchange;
 #[cfg(feature = "arbitrary")]
 mod generate;
 mod groups;
@@ -193,6 +195,7 @@ pub mod options;
 #[doc(hidden)]
 pub mod raft;
 mod relay;
+mod shard;
 pub mod status;
 #[doc(hidden)]
 pub mod stream;

@@ -26,23 +26,19 @@ mod rig;
 mod setup;
 mod validate_config;
 
-use alloc::format;
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
 
-use bytes::Bytes;
-
-use crate::command::{Command, Report};
+use crate::command::{Command, RequestError};
 use crate::config::{Config, ConfigError};
-use crate::event::{Event, StateMachineEvent};
+use crate::coordinator::{Coordinator, Share};
+use crate::event::Event;
+use crate::exchange::PeerMessage;
 use crate::groups::Groups;
-use crate::groups::control::NO_GROUP;
-use crate::groups::machines::is_of_machine;
-use crate::groups::watch::Watch;
-use crate::ids::PeerId;
-use crate::jetstream::Accounts;
-use crate::relay::Relay;
-use crate::subject::Subject;
+use crate::groups::group::Group;
+use crate::ids::GroupId;
+use crate::shard::Shard;
 use crate::time::Time;
-use crate::wire::control::Channel;
 
 pub use crate::internal::client_link::ClientCounters;
 pub use crate::wake::Wake;
@@ -55,9 +51,10 @@ pub use setup::Setup;
 /// contract.
 #[derive(Debug)]
 pub struct Node {
-    groups: Groups,
-    jetstream: Accounts,
-    relay: Option<Relay>,
+    coordinator: Box<Coordinator>,
+    shard: Shard,
+    /// The commands from before the end of the coordinator's last step.
+    commands: VecDeque<Command>,
 }
 
 impl Node {
@@ -79,7 +76,10 @@ impl Node {
     /// [`ConfigError`] names the first invalid field.
     pub fn new(config: Config) -> Result<Self, ConfigError> {
         validate_config::check(&config)?;
-        Ok(Self { groups: Groups::new(config), jetstream: Accounts::new(), relay: None })
+        let coordinator = Box::new(Coordinator::new(config.clone()));
+        let mut node = Self { coordinator, shard: Shard::new(config), commands: VecDeque::new() };
+        node.exchange();
+        Ok(node)
     }
 
     /// Handles one event that happened at `now`.
@@ -87,168 +87,91 @@ impl Node {
     /// Time never runs backwards: a `now` earlier than that of a previous event counts as the
     /// previous event's time. An event that breaks the contract causes a [`Report::Misuse`].
     pub fn handle(&mut self, now: Time, mut event: Event) {
-        self.groups.now = self.groups.now.max(now);
-        self.groups.started.get_or_insert(self.groups.now);
+        self.shard.groups.set_time(now);
+        self.coordinator.host.groups.set_time(now);
         if !self.admit(&mut event) {
             return;
         }
-        let Self { groups, jetstream, relay } = self;
-        match event {
-            Event::StartRelay => _ = relay.get_or_insert_with(|| Relay::start(groups)),
-            Event::Relay { id, to, task } => {
-                relay.get_or_insert_with(|| Relay::start(groups)).begin(groups, id, to, task);
+        if let Event::Received { from, subject, reply, payload } = event {
+            from.into_iter().for_each(|peer| self.coordinator.note_message(peer));
+            if let Some(message) = self.shard.receive(PeerMessage { from, subject, reply, payload })
+            {
+                self.coordinate(|coordinator| coordinator.receive(message));
             }
-            Event::CancelRelay(id) => relay.iter_mut().for_each(|it| it.cancel(groups, id)),
-            Event::Machine { group, says: StateMachineEvent::Served { id, ref result } } => {
-                relay.iter_mut().for_each(|it| it.served(groups, id, result.clone()));
-                if groups.group_at(group).is_some_and(|it| it.is_behind()) {
-                    groups.handle(event);
-                }
-            }
-            Event::Disconnected(peer) => {
-                relay.iter_mut().for_each(|it| it.disconnected(groups, peer));
-                groups.handle(event);
-            }
-            Event::Received { from, subject, reply, payload } => {
-                self.receive(from, &subject, reply, &payload);
-            }
-            Event::Request { id, group, request } => jetstream.request(groups, id, group, request),
-            Event::Submit { id, group, request } => {
-                groups.out.submitted.insert(id, group, &request);
-                jetstream.request(groups, id, group, request);
-            }
-            Event::DeadlineReached => {
-                jetstream.deadline_reached(groups);
-                groups.deadline_reached();
-                relay.iter_mut().for_each(|it| it.deadline_reached(groups));
-            }
-            Event::Options(options) => {
-                groups.pace.options = *options;
-                jetstream.start(groups);
-            }
-            Event::Client(event) => jetstream.handle(groups, event),
-            event => groups.handle(event),
+            return self.exchange();
         }
-        self.settle();
-        while self.step_relay(Relay::run) {}
+        match self.coordinator.share_in(&event) {
+            Share::None => self.shard.handle(event),
+            Share::All => self.coordinate(|coordinator| coordinator.handle(event)),
+            Share::Part => {
+                self.coordinate(|coordinator| coordinator.handle(event.clone()));
+                self.exchange();
+                self.shard.handle(event);
+            }
+        }
+        self.exchange();
     }
 
     /// Returns the next command. Call it until it returns `None`.
     pub fn poll(&mut self) -> Option<Command> {
-        loop {
-            while self.groups.out.is_empty() {
-                if self.jetstream.run(&mut self.groups) {
-                    self.settle();
-                } else if self.groups.flush_next() {
-                    self.jetstream.follow(&mut self.groups);
-                } else if !(self.groups.read_pages()
-                    || self.step_relay(Relay::run)
-                    || self.step_relay(Relay::review))
-                {
-                    return None;
-                }
+        let mut command = loop {
+            if let Some(command) = self.commands.pop_front().or_else(|| self.shard.next_command()) {
+                break command;
+            } else if self.coordinator.is_due() {
+                self.coordinate(Coordinator::run);
+            } else if !self.shard.run() {
+                return None;
             }
-            let groups = &mut self.groups;
-            let mut command = groups.out.pop()?;
-            if let (Some(relay), Command::Outcome { .. } | Command::Client(_)) =
-                (&mut self.relay, &command)
-            {
-                let Some(other) = relay.intercept(groups, command) else { continue };
-                command = other;
-            }
-            groups.name_leader(&mut command);
-            groups.ledger.issued(&command, groups.now);
-            return Some(command);
+            self.exchange();
+        };
+        if let Command::Outcome {
+            group, outcome: Err(RequestError::NotLeader { leader }), ..
+        } = &mut command
+        {
+            *leader = self.group_at(*group).and_then(|group| group.raft.other_leader().ok());
         }
-    }
-
-    /// Runs a step of the relay, and returns whether it had work.
-    fn step_relay(
-        &mut self,
-        step: impl Fn(&mut Relay, &mut Groups, &mut Accounts) -> bool,
-    ) -> bool {
-        let has_run =
-            self.relay.as_mut().is_some_and(|it| step(it, &mut self.groups, &mut self.jetstream));
-        if has_run {
-            self.settle();
-        }
-        has_run
+        self.coordinator.ledger.issued(&command, self.shard.groups.now);
+        Some(command)
     }
 
     /// Returns when to send [`Event::DeadlineReached`], and why; `None` if no timer is running.
     /// While commands are waiting to be polled, the deadline is the time of the last event.
     pub fn deadline(&self) -> Option<(Time, Wake)> {
-        let Self { groups, jetstream, relay } = self;
-        if !groups.out.is_empty()
-            || relay.as_ref().is_some_and(Relay::is_due)
-            || jetstream.is_due(groups)
-            || groups.pace.work.meter.has_fault()
-            || groups.next_flush() == Some(groups.now)
-        {
-            return Some((groups.now, Wake::Commands));
+        if !self.commands.is_empty() || self.shard.is_due() || self.coordinator.is_due() {
+            return Some((self.shard.groups.now, Wake::Commands));
         }
-        let relay = relay.as_ref().and_then(Relay::deadline).map(|time| (time, Wake::Request));
-        groups.deadline().into_iter().chain(jetstream.deadline()).chain(relay).min()
+        self.shard.deadline().into_iter().chain(self.coordinator.deadline()).min()
     }
 
-    /// Passes a message from another node, or from this one, to the subscriber of its subject.
-    fn receive(
-        &mut self,
-        from: Option<PeerId>,
-        subject: &Subject,
-        reply: Option<Subject>,
-        payload: &Bytes,
-    ) {
-        let Self { groups, jetstream, relay } = self;
-        if let Some(from) = from {
-            groups.pace.pairs.note_message(from);
-        }
-        let Some(id) = groups.out.subscriber(subject) else { return };
-        let (found, limit) = (payload.len() as u64, groups.config.limits.peer_message.get());
-        if found > limit {
-            let why = format!("{subject}: message of {found} bytes exceeds the limit of {limit}");
-            return groups.out.report(id, Report::Refused { from, why });
-        }
-        if (id == NO_GROUP || Some(id) == groups.meta)
-            && let Some(channel) = Channel::of(subject.as_bytes())
-        {
-            if let Some(control) = groups.admit_control(channel, from, subject, payload) {
-                jetstream.receive(groups, control);
+    /// Delivers the messages between the two parts until none is left.
+    fn exchange(&mut self) {
+        loop {
+            while let Some(message) = self.coordinator.next_message() {
+                self.shard.hear(message);
             }
-        } else if let Some(relay) =
-            relay.as_mut().filter(|it| id == NO_GROUP && it.listens_to(subject))
-        {
-            relay.receive(groups, from, payload);
-        } else if groups.is_info_request(id, subject) {
-            jetstream.refresh_consumer(groups, id);
-            groups.receive_info_request(id, reply);
-        } else {
-            groups.receive(id, from, subject, reply, payload);
+            let Some(message) = self.shard.next_message() else { return };
+            self.coordinate(|coordinator| coordinator.hear(message));
         }
     }
 
-    /// Runs the work that an event causes between groups, including their messages to each other.
-    fn settle(&mut self) {
-        while let Some((subject, reply, payload)) = self.groups.out.next_own() {
-            self.receive(Some(self.groups.me), &subject, reply, &payload);
-        }
-        let Self { groups, jetstream, .. } = self;
-        let follows_meta = groups.must_follow_meta();
-        if follows_meta {
-            while let Some(changes) = groups.take_changes() {
-                jetstream.follow(groups);
-                for change in &changes.changes {
-                    groups.follow_change(change);
-                    if !is_of_machine(change) {
-                        jetstream.follow_change(groups, change);
-                    }
-                }
-                changes.gone.into_iter().for_each(|name| groups.erase_deleted(name));
-            }
-            groups.follow_meta();
-        }
-        Watch::review(groups, follows_meta);
-        groups.wake_catchups();
-        jetstream.follow(groups);
+    /// Runs a step of the coordinator. The driver gets the commands of both parts in the order of
+    /// their steps, and with ascending ids.
+    fn coordinate(&mut self, step: impl FnOnce(&mut Coordinator)) {
+        let Self { coordinator, shard, commands } = self;
+        commands.extend(core::iter::from_fn(|| shard.next_command()));
+        coordinator.host.groups.out.number_after(&shard.groups.out);
+        step(coordinator);
+        shard.groups.out.number_after(&coordinator.host.groups.out);
+        commands.extend(core::iter::from_fn(|| coordinator.next_command()));
+    }
+
+    /// The groups of the part that runs this one.
+    fn part(&self, group: GroupId) -> &Groups {
+        let of_shard = &self.shard.groups;
+        if Some(group) == of_shard.meta { &self.coordinator.host.groups } else { of_shard }
+    }
+
+    fn group_at(&self, id: GroupId) -> Option<&Group> {
+        self.part(id).group_at(id)
     }
 }

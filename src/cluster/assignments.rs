@@ -8,10 +8,12 @@
 //! `processConsumerAssignment`, `processConsumerRemoval` and `applyMetaSnapshot` in
 //! `server/jetstream_cluster.go`.
 
-use alloc::boxed::Box;
+pub(crate) mod delta;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
@@ -50,7 +52,7 @@ pub struct Assigned {
     /// The stream's configuration and group.
     pub assignment: StreamAssignment,
     /// Its consumers by name.
-    consumers: BTreeMap<String, Box<AssignedConsumer>>,
+    consumers: BTreeMap<String, Arc<AssignedConsumer>>,
     offline: Option<String>,
     /// The stream's size in a snapshot, in bytes, excluding its consumers.
     pub(super) bytes: usize,
@@ -77,12 +79,12 @@ impl Assigned {
 
     /// Looks up a consumer by name.
     pub fn consumer(&self, name: &str) -> Option<&AssignedConsumer> {
-        self.consumers.get(name).map(Box::as_ref)
+        self.consumers.get(name).map(Arc::as_ref)
     }
 
     /// The consumers in name order. Counting them is O(1).
     pub fn consumers(&self) -> impl ExactSizeIterator<Item = &AssignedConsumer> {
-        self.consumers.values().map(Box::as_ref)
+        self.consumers.values().map(Arc::as_ref)
     }
 
     /// The consumers from this name on.
@@ -123,12 +125,24 @@ pub enum Change {
     ConsumerRemoved(StreamKey, String),
 }
 
+impl Change {
+    /// The stream that changed, or whose consumer did.
+    pub(crate) const fn stream(&self) -> &StreamKey {
+        let (Self::StreamAssigned(key)
+        | Self::StreamUpdated(key)
+        | Self::StreamRemoved(key)
+        | Self::ConsumerAssigned(key, _)
+        | Self::ConsumerRemoved(key, _)) = self;
+        key
+    }
+}
+
 /// Every stream and consumer that the meta group has assigned.
 ///
 /// Memory is proportional to the assignments; each change is O(log n) in their number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Assignments {
-    streams: BTreeMap<StreamKey, Box<Assigned>>,
+    streams: BTreeMap<StreamKey, Arc<Assigned>>,
     /// The number of assignments that use each group name: one, unless a name was reused.
     groups: BTreeMap<String, usize>,
     /// The total size of the assignments in a snapshot, in bytes.
@@ -139,7 +153,7 @@ pub struct Assignments {
 impl Assignments {
     /// Looks up a stream by account and name.
     pub fn stream(&self, key: &StreamKey) -> Option<&Assigned> {
-        self.streams.get(key).map(Box::as_ref)
+        self.streams.get(key).map(Arc::as_ref)
     }
 
     /// All streams, by account and name.
@@ -192,7 +206,7 @@ impl Assignments {
     #[doc(hidden)]
     pub fn assign_stream(&mut self, assignment: StreamAssignment) -> Change {
         let key = StreamKey::of_stream(&assignment);
-        let before = self.streams.remove(&key).map(|before| *before);
+        let before = self.streams.remove(&key).map(Arc::unwrap_or_clone);
         self.put_stream(key.clone(), assignment, before);
         Change::StreamAssigned(key)
     }
@@ -202,7 +216,7 @@ impl Assignments {
     pub fn update_stream(&mut self, assignment: StreamAssignment) -> Option<Change> {
         let key = StreamKey::of_stream(&assignment);
         let before = self.streams.remove(&key)?;
-        self.put_stream(key.clone(), assignment, Some(*before));
+        self.put_stream(key.clone(), assignment, Some(Arc::unwrap_or_clone(before)));
         Some(Change::StreamUpdated(key))
     }
 
@@ -213,13 +227,13 @@ impl Assignments {
         let stream = replace_stream(stream, before);
         self.index.add(&key, &stream);
         self.bytes += stream.bytes;
-        self.streams.insert(key, Box::new(stream));
+        self.streams.insert(key, Arc::new(stream));
     }
 
     /// Marks a stream offline on this server. An earlier reason takes precedence.
     #[doc(hidden)]
     pub fn stop_stream(&mut self, key: &StreamKey, why: String) {
-        if let Some(stream) = self.streams.get_mut(key) {
+        if let Some(stream) = self.streams.get_mut(key).map(Arc::make_mut) {
             self.index.remove(key, stream);
             stream.offline.get_or_insert(why);
             self.index.add(key, stream);
@@ -244,9 +258,9 @@ impl Assignments {
     #[doc(hidden)]
     pub fn assign_consumer(&mut self, assignment: ConsumerAssignment) -> Option<Change> {
         let key = StreamKey::of_consumer(&assignment);
-        let stream = self.streams.get_mut(&key)?;
+        let stream = Arc::make_mut(self.streams.get_mut(&key)?);
         let name = assignment.name.clone();
-        let before = stream.consumers.remove(&name);
+        let before = stream.consumers.remove(&name).map(Arc::unwrap_or_clone);
         self.bytes -= before.as_ref().map_or(0, |before| before.bytes);
         let (before, old_reason) =
             before.map(|before| (before.assignment.group, before.offline)).unzip();
@@ -264,7 +278,7 @@ impl Assignments {
         self.bytes += bytes;
         stream
             .consumers
-            .insert(name.clone(), Box::new(AssignedConsumer { assignment, offline, bytes }));
+            .insert(name.clone(), Arc::new(AssignedConsumer { assignment, offline, bytes }));
         self.replace_group(before.as_ref(), &group);
         Some(Change::ConsumerAssigned(key, name))
     }
@@ -274,7 +288,7 @@ impl Assignments {
     #[doc(hidden)]
     pub fn remove_consumer(&mut self, removal: &ConsumerAssignment) -> Option<Change> {
         let key = StreamKey::of_consumer(removal);
-        let stream = self.streams.get_mut(&key)?;
+        let stream = Arc::make_mut(self.streams.get_mut(&key)?);
         let existing = stream.consumers.get(&removal.name)?;
         if existing.assignment.group.name != removal.group.name {
             return None;
@@ -290,7 +304,7 @@ impl Assignments {
     #[doc(hidden)]
     pub fn resize_stream(&mut self, resized: &StreamAssignment) -> Option<Change> {
         let key = StreamKey::of_stream(resized);
-        let existing = self.streams.get_mut(&key)?;
+        let existing = Arc::make_mut(self.streams.get_mut(&key)?);
         self.index.remove(&key, existing);
         let changed = resize(&mut existing.assignment.group, &resized.group);
         self.index.add(&key, existing);
@@ -307,8 +321,8 @@ impl Assignments {
     #[doc(hidden)]
     pub fn resize_consumer(&mut self, resized: &ConsumerAssignment) -> Option<Change> {
         let key = StreamKey::of_consumer(resized);
-        let stream = self.streams.get_mut(&key)?;
-        let existing = stream.consumers.get_mut(&resized.name)?;
+        let stream = Arc::make_mut(self.streams.get_mut(&key)?);
+        let existing = Arc::make_mut(stream.consumers.get_mut(&resized.name)?);
         if !resize(&mut existing.assignment.group, &resized.group) {
             return None;
         }
@@ -355,7 +369,7 @@ impl Assignments {
             stream: assigned.assignment.clone(),
             consumers: assigned.consumers().map(|consumer| consumer.assignment.clone()).collect(),
         };
-        MetaSnapshot { streams: self.streams.values().map(Box::as_ref).map(stream).collect() }
+        MetaSnapshot { streams: self.streams.values().map(Arc::as_ref).map(stream).collect() }
     }
 
     /// Installs a snapshot and returns the resulting changes: removed streams first, then each

@@ -48,6 +48,11 @@ impl Meta {
         self.new_groups.initial_members.get(group)?.as_deref()
     }
 
+    /// The [`founders`](Self::founders) of all groups.
+    pub(crate) fn all_founders(&self) -> BTreeMap<String, Option<Vec<PeerId>>> {
+        self.new_groups.initial_members.clone()
+    }
+
     pub(super) fn is_after_lost_records(&self, index: Index) -> bool {
         self.new_groups.lost_through.is_some_and(|lost_through| index > lost_through)
     }

@@ -8,7 +8,7 @@ use super::meta::Meta;
 use crate::ids::PeerId;
 use crate::internal::filter_tree::any_collide;
 use crate::options::{AccountOptions, ConfiguredStream};
-use crate::wire::{ApiError, ClientInfo, MetaOp, RaftGroup, StorageType, StreamConfig};
+use crate::wire::{ApiError, MetaOp, RaftGroup, StorageType, StreamConfig};
 
 /// A change to a stream or consumer of which this server is a member.
 #[derive(Debug)]
@@ -68,18 +68,8 @@ impl Meta {
         }
     }
 
-    /// Whether there is a change in this account, or in one without a connection.
-    pub(crate) fn has_committed(&self, account: &str) -> bool {
-        let is_served =
-            |name: &str| name == ClientInfo::GLOBAL_ACCOUNT || self.account(name).is_some();
-        let mut all = self.clients.iter().flat_map(|clients| &clients.committed);
-        all.any(|one| one.account == account || !is_served(&one.account))
-    }
-
-    /// Takes the changes in the accounts that `select` chooses.
-    pub(crate) fn take_committed(&mut self, select: impl Fn(&str) -> bool) -> Vec<Committed> {
-        let all = self.clients.iter_mut().map(|all| &mut all.committed);
-        all.flat_map(|all| all.extract_if(.., |one| select(&one.account))).collect()
+    pub(crate) fn take_committed(&mut self) -> Vec<Committed> {
+        self.clients.as_mut().map(|all| core::mem::take(&mut all.committed)).unwrap_or_default()
     }
 
     /// Sets the further accounts, whose limits apply while this server leads.

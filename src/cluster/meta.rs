@@ -26,6 +26,7 @@ use super::requests::Waiting;
 use super::servers::{Resources, Server, Servers};
 use super::snapshot_steps::SnapshotSteps;
 use super::stream_check::fixed;
+use crate::cluster::assignments::Assigned;
 use crate::config::MetaConfig;
 use crate::ids::{ByteCount, Index, PeerId};
 use crate::limits::Limits;
@@ -89,6 +90,10 @@ pub struct Meta {
     applied: Index,
     /// The last record whose entries are reflected in the assignments.
     settled: Index,
+    /// Whether the shard has yet to confirm changes. Only the log may name the groups that those erase.
+    pub(crate) awaits_shard: bool,
+    /// The requests that the last step has committed, each with its stream right after its record.
+    pub(crate) finished: Vec<(Waiting, Option<Box<Assigned>>)>,
     /// The snapshot in progress, for which later records wait.
     pub(crate) snapshotting: Option<Box<SnapshotSteps>>,
 }
@@ -150,6 +155,8 @@ impl Meta {
             clients: None,
             applied: Index::ZERO,
             settled: Index::ZERO,
+            awaits_shard: false,
+            finished: Vec::new(),
             snapshotting: None,
         }
     }
@@ -168,8 +175,8 @@ impl Meta {
     }
 
     /// Has this server act on an unchanged assignment again.
-    pub(crate) fn repeat(&mut self, change: Option<Change>) {
-        self.changes.changes.extend(change);
+    pub(crate) fn repeat(&mut self, change: Change) {
+        self.changes.changes.push(change);
     }
 
     /// The configuration given at startup.
@@ -283,7 +290,7 @@ impl Meta {
 
     /// Whether no replica of a removed group remains on disk.
     pub(crate) fn may_snapshot(&self) -> bool {
-        self.groups_on_disk.is_empty() && self.changes.gone.is_empty()
+        self.groups_on_disk.is_empty() && self.changes.gone.is_empty() && !self.awaits_shard
     }
 
     /// Replaces all applied state with a leader's snapshot that is about to replace the log. Groups

@@ -17,14 +17,13 @@ use super::group::{Group, NewGroup, StateMachine};
 use super::journal::Entry;
 use super::recovery::Superseded;
 use super::replica_gc::RemovedReplicas;
-use super::watch::Watch;
 use crate::cluster::assignments::{self, Assignments, Change, StreamKey};
 use crate::cluster::consumer_group::wanted_peers;
 use crate::cluster::info_request::Topic;
-use crate::cluster::meta::{Changes, Meta};
-use crate::command::{Command, Report};
+use crate::command::Command;
 use crate::config::GroupKind;
 use crate::event::Opened;
+use crate::exchange::ToCoordinator;
 use crate::ids::{GroupId, GroupName, PeerId};
 use crate::internal::hashed::HashMap;
 use crate::raft::Founding;
@@ -42,9 +41,6 @@ pub(crate) struct Assigned {
     /// Groups with an empty disk, held back until their assignment is confirmed. Otherwise a
     /// deleted group would be bootstrapped again.
     blank: Vec<(GroupId, Opened)>,
-    /// Streams that conflict with this server's settings, held back until their assignment is
-    /// confirmed. A later entry may delete or update them.
-    conflicting: BTreeSet<StreamKey>,
 }
 
 /// An open group.
@@ -66,7 +62,7 @@ impl Assigned {
         Some((key, consumer.as_deref()?))
     }
 
-    pub(super) fn has_streams(&self) -> bool {
+    pub(crate) fn has_streams(&self) -> bool {
         !self.streams.is_empty()
     }
 
@@ -112,7 +108,7 @@ impl Groups {
     /// The meta group's assignments, as far as this node has applied them; `None` if the node has
     /// no meta group.
     pub(crate) fn assignments(&self) -> Option<&Assignments> {
-        Some(self.meta_group()?.meta()?.assignments())
+        self.meta.map(|_| &self.view.assignments)
     }
 
     /// The assignment of a stream, and those of its consumers.
@@ -123,7 +119,7 @@ impl Groups {
     /// Handles [`Event::Opened`](crate::event::Event::Opened).
     pub(super) fn opened(&mut self, group: GroupId, disk: Opened) {
         let fixed = (group.0 as usize) < self.config.groups.len();
-        match !fixed && disk.is_blank() && !self.knows_assignments() {
+        match !fixed && disk.is_blank() && !self.pace.cluster.knows_assignments {
             true => self.assigned.blank.push((group, disk)),
             false => Superseded::open(self, group, disk),
         }
@@ -131,32 +127,10 @@ impl Groups {
 
     /// Starts the groups with an empty disk once the assignments are confirmed.
     pub(super) fn open_blank(&mut self) {
-        if !self.assigned.blank.is_empty() && self.knows_assignments() {
+        if !self.assigned.blank.is_empty() && self.pace.cluster.knows_assignments {
             for (group, disk) in core::mem::take(&mut self.assigned.blank) {
                 Superseded::open(self, group, disk);
             }
-        }
-    }
-
-    /// Whether this server has caught up with a meta leader, and its disk holds those assignments.
-    /// After a rescue, only the renumbered log shows which of them may be outdated.
-    pub(super) fn knows_assignments(&self) -> bool {
-        let group = self.meta_group();
-        group.is_some_and(|group| {
-            group.meta().is_some_and(Meta::was_current)
-                && !group.raft.receiving_snapshot()
-                && group.raft.renumbers_to().is_none()
-        })
-    }
-
-    /// Lets a received meta snapshot replace the log. Call it after the groups that the snapshot
-    /// does not name were erased, because the log may hold the last reference to them.
-    pub(super) fn replace_meta_log(&mut self) {
-        let meta = self.meta.filter(|meta| {
-            self.group_at(*meta).is_some_and(|group| group.raft.received().is_some())
-        });
-        if let Some(meta) = meta {
-            self.with(meta, |group, cx| group.raft.let_log_go(cx));
         }
     }
 
@@ -187,39 +161,6 @@ impl Groups {
         }
     }
 
-    /// Reports the streams that conflict with the settings, once the assignments are confirmed.
-    pub(super) fn report_conflicts(&mut self) {
-        if let Some(meta) = self.meta
-            && !self.assigned.conflicting.is_empty()
-            && self.knows_assignments()
-        {
-            for key in core::mem::take(&mut self.assigned.conflicting) {
-                if let Some(why) = self.settings_conflict(&key) {
-                    self.out.report(meta, Report::SettingsConflict(why));
-                }
-            }
-        }
-    }
-
-    /// Describes the conflict between an assigned stream and this server's settings, if any.
-    fn settings_conflict(&self, key: &StreamKey) -> Option<String> {
-        let meta = self.group_at(self.meta?)?.meta()?;
-        let meta = Some(meta).filter(|_| self.out.account_number(&key.account) == 0)?;
-        let configured =
-            meta.configured_like(&meta.assignments().stream(key)?.assignment.config)?;
-        let what = if configured.name == key.name { "the name" } else { "a subject" };
-        Some(format!(
-            "stream {:?} in the settings has {what} of stream {:?}, which a client created or \
-             restored: remove it from the settings",
-            configured.name, key.name
-        ))
-    }
-
-    /// Takes the assignment changes that this server must act on.
-    pub(crate) fn take_changes(&mut self) -> Option<Changes> {
-        self.slots.get_mut(self.meta?)?.meta_mut()?.take_changes()
-    }
-
     /// Whether a stream is offline, and it or one of its consumers runs here.
     fn has_to_stop(&self, key: &StreamKey) -> bool {
         let assigned = self.assignment(key);
@@ -230,11 +171,6 @@ impl Groups {
 
     /// Reconciles a stream's group, and those of its running consumers, with the assignment.
     fn settle_stream(&mut self, key: &StreamKey) {
-        if self.settings_conflict(key).is_some() {
-            self.assigned.conflicting.insert(key.clone());
-        } else {
-            self.assigned.conflicting.remove(key);
-        }
         if let Err(why) = self.check_described(key) {
             self.stop_stream(key, format!("stopped - {why}"));
         }
@@ -355,7 +291,9 @@ impl Groups {
 
     /// Takes a stream offline that is assigned here but cannot run.
     fn stop_stream(&mut self, key: &StreamKey, why: String) {
-        self.with_meta(|meta| meta.stop_stream(key, why));
+        let Some(created) = self.assignment(key).map(|it| it.assignment.created) else { return };
+        self.view.assignments.stop_stream(key, why.clone());
+        self.tell(ToCoordinator::Stop(key.clone(), created, why));
     }
 
     fn open_stream(&mut self, key: &StreamKey, stream: StreamAssignment) -> Result<(), String> {
@@ -374,8 +312,11 @@ impl Groups {
         let id = running.group;
         self.assigned.removed.note(id, &stream.group, self.me);
         self.assigned.put(key.clone(), None, running);
-        Watch::hold(self, id, key, &stream.config);
-        self.with(id, |group, _| group.follow_assignment(&stream));
+        let is_held = self.view.openings.held.contains(&stream.group.name);
+        self.with(id, |group, _| {
+            group.has_predecessor = is_held;
+            group.follow_assignment(&stream);
+        });
         Ok(())
     }
 
@@ -386,7 +327,8 @@ impl Groups {
         topic: Topic,
         sync: Option<Subject>,
     ) -> Result<Running, String> {
-        let (members, founding) = match (self.founders(&group.name), group.founded_by()) {
+        let founders = self.view.openings.founders.get(&group.name).and_then(Option::as_deref);
+        let (members, founding) = match (founders, group.founded_by()) {
             (Some(founders), _) => (founders.to_vec(), Founding::New),
             (None, []) => (group.peers.clone(), Founding::Unknown),
             (None, founders) if founders.contains(&self.me) => {
@@ -411,19 +353,13 @@ impl Groups {
         let topic = Some(Topic { created, ..topic });
         let new = NewGroup { name: name.clone(), members, kind, topic, sync, preferred, founding };
         self.add_group(group, new);
-        let meta = self.meta_group();
-        if meta.is_some_and(|meta| meta.raft.is_self_managed()) {
+        if self.view.meta.as_ref().is_some_and(|meta| meta.is_self_managed) {
             self.with(group, |group, _| {
                 group.raft.set_assigned();
                 group.in_memory = storage == StorageType::Memory;
             });
         }
         Ok(Running { group, name })
-    }
-
-    /// A group's initial members, if it is new to this server's disk.
-    fn founders(&self, group: &str) -> Option<&[PeerId]> {
-        self.group_at(self.meta?)?.meta()?.founders(group)
     }
 
     pub(super) fn close_group(&mut self, id: GroupId) {

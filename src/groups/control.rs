@@ -3,12 +3,10 @@
 use alloc::format;
 use alloc::sync::Arc;
 
-use bytes::Bytes;
-
 use super::Groups;
 use crate::command::{Command, Destination, Report};
+use crate::exchange::PeerMessage;
 use crate::ids::{GroupId, PeerId};
-use crate::subject::Subject;
 use crate::wire::control::{Channel, Control};
 
 /// The owner of the subscriptions that belong to no group. No group has this id.
@@ -47,14 +45,25 @@ impl Groups {
         self.out.push(Command::Send { to, subject, reply: None, payload });
     }
 
+    /// Whether a message for the subscriber `id` is within the size limit. If not, it is reported.
+    pub(crate) fn admit_size(&mut self, id: GroupId, message: &PeerMessage) -> bool {
+        let (found, limit) = (message.payload.len() as u64, self.config.limits.peer_message.get());
+        if found > limit {
+            let why = format!(
+                "{}: message of {found} bytes exceeds the limit of {limit}",
+                message.subject
+            );
+            self.out.report(id, Report::Refused { from: message.from, why });
+        }
+        found <= limit
+    }
+
     /// Decodes a message, and returns it if it is from this cluster and for this node. Other
     /// clusters may use the same NATS server for their peers.
     pub(crate) fn admit_control(
         &mut self,
         channel: Channel,
-        from: Option<PeerId>,
-        subject: &Subject,
-        payload: &Bytes,
+        &PeerMessage { from, ref subject, ref payload, .. }: &PeerMessage,
     ) -> Option<Control> {
         let group = self.owner(channel).filter(|owner| *owner != NO_GROUP);
         let mut refuse = |why| {
@@ -72,7 +81,10 @@ impl Groups {
             return None;
         }
         let is_known = || self.peers.contains_key(&sender);
-        let is_member = || self.meta_group().is_some_and(|meta| meta.has(sender));
+        let is_member = || match &self.view.meta {
+            Some(meta) => meta.presence.members.contains(&sender),
+            None => self.meta.and_then(|id| self.group_at(id)).is_some_and(|it| it.has(sender)),
+        };
         let admitted = match control {
             Control::Service(..) | Control::Recovery(..) => sender != self.me && is_known(),
             // Only the pulse of a watched peer has an effect.

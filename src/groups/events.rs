@@ -1,26 +1,18 @@
 //! Passes each event to the groups that it concerns.
 
-use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use bytes::Bytes;
-
 use super::group::{Group, StateMachine};
-use super::leader_lookup::LeaderLookups;
-use super::meta::ApiChange;
-use super::recovery::Rescues;
 use super::step::Effect;
-use super::watch::Watch;
-use super::{Groups, error_answer, names_of_peers};
-use crate::cluster::api::ApiRequest;
-use crate::command::Answer;
-use crate::event::{Event, Request, Routed, StateMachineEvent};
-use crate::ids::{GroupId, PeerId, RequestId};
+use super::view::View;
+use super::{Groups, error_answer};
+use crate::event::{Event, Failure, Request, Routed, StateMachineEvent};
+use crate::exchange::{PeerMessage, ToCoordinator};
+use crate::ids::{GroupId, RequestId};
 use crate::subject::Subject;
 use crate::time::Duration;
 use crate::wire::ApiError;
-use crate::wire::control::{Channel, Unfit};
 
 /// The number of consecutive times that a handled deadline may recur before it counts as a bug.
 const MAX_DEADLINE_REPEATS: u32 = 8;
@@ -41,8 +33,6 @@ impl Groups {
             Event::Opened { group, disk } => self.opened(group, disk),
             Event::Connected(peer) => self.peer_connected(peer),
             Event::Disconnected(peer) => {
-                self.pace.fitness.disconnected(peer);
-                self.watch.is_due = true;
                 if self.pace.options.quick_rejoin {
                     self.suspect(peer, Duration::ZERO);
                 }
@@ -72,11 +62,11 @@ impl Groups {
                 }
             }
             Event::WriteFailed { group, failure, .. } => {
-                Watch::write_failed(self, group, &failure);
+                self.write_failed(group, &failure);
                 self.with(group, |group, cx| group.handle_failure(cx, &failure));
             }
             Event::StoreFailed { group, failure } => {
-                Watch::write_failed(self, group, &failure);
+                self.write_failed(group, &failure);
                 self.with(group, |group, cx| group.handle_store_failure(cx, &failure));
             }
             Event::Stored { through } => {
@@ -122,18 +112,13 @@ impl Groups {
                 self.with_load(load, |group, cx| group.raft.handle_snapshot_loaded(cx, load, part));
             }
             Event::DiskFull(full) => {
-                (self.pace.disk_full, self.watch.is_due) = (full, true);
+                self.pace.disk_full = full;
                 if full {
                     self.wake_followers();
                 }
             }
-            Event::WatchPeers { silence } => self.watch_peers(silence),
-            Event::WatchFitness => Watch::start(self),
-            Event::LameDuck => {
-                self.watch.leave(Unfit::LameDuck);
-                super::recovery::prepare_to_stop(self);
-            }
-            Event::Stopping => self.watch.leave(Unfit::Stopped),
+            Event::LameDuck => super::recovery::prepare_to_stop(self),
+            Event::Options(options) => self.pace.options = *options,
             Event::DiskExhausted(exhausted) => self.pace.disk_exhausted = exhausted,
             Event::EraseRanges => self.pace.erases_ranges = true,
             Event::WorkPerStep(visits) => self.pace.work.set_step(visits),
@@ -152,26 +137,26 @@ impl Groups {
             Event::CompactLog(group) => {
                 self.with(group, |group, _| group.compaction_requested = true)
             }
-            Event::RecoverGroups => {
-                self.pace.cluster.recovers = true;
-                self.name_servers(self.peers.values().cloned().collect());
-                self.listen(Channel::Recovery);
-            }
+
             Event::SelfManaged { group } => self.with(group, Group::set_self_managed),
-            Event::ServersNamed(names) => self.name_servers(names),
-            Event::ServerTold { peer, server } => self.handle_server_report(peer, *server),
+
             Event::WallClockBehind { by } => {
                 self.pace.wall.behind = by;
                 for group in self.ids().collect::<Vec<_>>() {
                     self.with_stream(group, |stream, cx| stream.wall_clock_changed(cx));
                 }
             }
-            // The node routes these, because they also concern JetStream.
+            // The coordinator or the shard handles these itself.
             Event::Received { .. }
             | Event::Request { .. }
             | Event::Submit { .. }
             | Event::DeadlineReached
-            | Event::Options(_)
+            | Event::WatchPeers { .. }
+            | Event::WatchFitness
+            | Event::Stopping
+            | Event::RecoverGroups
+            | Event::ServersNamed(_)
+            | Event::ServerTold { .. }
             | Event::StartRelay
             | Event::Relay { .. }
             | Event::CancelRelay(_)
@@ -179,15 +164,19 @@ impl Groups {
         }
     }
 
-    /// Replaces the known names of servers, but keeps those of current members.
-    fn name_servers(&mut self, names: Vec<String>) {
-        let groups = self.slots.iter();
-        self.peers.retain(|peer, _| groups.clone().any(|group| group.has(*peer)));
-        self.peers.extend(names_of_peers(&self.config));
-        let names = names.into_iter().chain([self.config.name.clone()]);
-        self.peers.extend(names.map(|name| (PeerId::from_name(&name), name)));
-        self.pace.cluster.servers =
-            self.peers.keys().copied().filter(|it| *it != self.me).collect();
+    /// Reports a write that has failed for good. An idle group would not find out until its next one.
+    fn write_failed(&mut self, id: GroupId, failure: &Failure) {
+        let is_on_disk = self.group_at(id).is_some_and(|group| !group.in_memory);
+        if is_on_disk && !matches!(failure, Failure::Damaged(_)) {
+            self.tell(ToCoordinator::DiskFailed);
+        }
+    }
+
+    /// The known names of the groups' members.
+    pub(crate) fn member_names(&self) -> impl Iterator<Item = String> {
+        let members =
+            self.peers.iter().filter(|(peer, _)| self.slots.iter().any(|it| it.has(**peer)));
+        members.map(|(_, name)| name.clone())
     }
 
     /// Whether a message is on the subject of a group's info requests.
@@ -204,21 +193,9 @@ impl Groups {
     }
 
     /// Handles any other message on a subject that the group `id` subscribes to.
-    pub(crate) fn receive(
-        &mut self,
-        id: GroupId,
-        from: Option<PeerId>,
-        subject: &Subject,
-        mut reply: Option<Subject>,
-        payload: &Bytes,
-    ) {
-        if self.lookups.awaits(subject) {
-            return LeaderLookups::receive(self, subject, payload);
-        }
-        if self.group_at(id).is_some_and(|group| group.info.fanouts.await_at(subject)) {
-            return self
-                .with(id, |group, cx| group.handle_info_response(cx, from, subject, payload));
-        }
+    pub(crate) fn receive(&mut self, id: GroupId, message: PeerMessage) {
+        let PeerMessage { from, ref subject, mut reply, ref payload } = message;
+
         self.run_step(id, &mut |group, cx, _| {
             let before = group.raft.idle_with(cx, from, subject).filter(|_| group.meta().is_none());
             let Some(before) = before else {
@@ -232,48 +209,20 @@ impl Groups {
         });
     }
 
-    /// Handles a request. A change to the assignments is returned instead, for the caller to complete
-    /// and pass to [`propose_change`](Self::propose_change).
-    #[must_use]
-    pub(crate) fn request(
-        &mut self,
-        id: RequestId,
-        group: GroupId,
-        request: Request,
-    ) -> Option<Box<ApiChange>> {
-        let Some(is_meta) = self.group_at(group).map(|group| group.meta().is_some()) else {
-            self.out.answer(id, error_answer(ApiError::STREAM_NOT_FOUND));
-            return None;
-        };
-        if request.is_rescue() {
-            Rescues::begin(self, id, request);
-            return None;
+    /// Passes a request to one of these groups.
+    pub(crate) fn request(&mut self, id: RequestId, group: GroupId, request: Request) {
+        if self.group_at(group).is_none() {
+            return self.out.answer(id, error_answer(ApiError::STREAM_NOT_FOUND));
         }
-        if Watch::is_fenced(self, group)
+        if View::is_fenced(self, group)
             && needs_lease(&request)
             && self.group_at(group).is_some_and(|it| it.raft.leads())
         {
-            self.out.answer(id, error_answer(ApiError::CLUSTER_NOT_AVAIL));
-            return None;
+            return self.out.answer(id, error_answer(ApiError::CLUSTER_NOT_AVAIL));
         }
         if let Request::Linearizable(query) = request {
             let max = self.pace.options.linearizable_reads;
-            self.with(group, |group, cx| group.begin_query(cx, (id, query), max));
-            return None;
-        }
-        if let Request::Api { client, subject, payload } = &request {
-            match ApiRequest::parse(subject, payload, &self.config.limits) {
-                Ok(query) if query.is_question() => {
-                    self.handle_api_query(id, group, client, query);
-                    return None;
-                }
-                Ok(change) if is_meta => return self.prepare_change(id, client, subject, change),
-                Err(refused) if is_meta => {
-                    self.out.answer(id, Answer::Json(refused.to_bytes()));
-                    return None;
-                }
-                _ => {}
-            }
+            return self.with(group, |group, cx| group.begin_query(cx, (id, query), max));
         }
         let only_proposes = match &request {
             Request::Publish { header, .. } => header.is_empty(),
@@ -298,15 +247,12 @@ impl Groups {
                 false => Effect::Any,
             }
         });
-        None
     }
 
     /// Handles the expired deadlines of all groups.
     pub(crate) fn deadline_reached(&mut self) {
-        self.tick_pairs();
-        LeaderLookups::expire(self);
         self.pace.work.free(self.now);
-        Rescues::finish_due(self);
+
         let mut repeats = 0;
         while let Some((time, group, wake)) = self.timers.first()
             && time <= self.now
@@ -317,7 +263,6 @@ impl Groups {
                 }
                 group.handle_deadline(cx);
                 group.answer_due(cx, names);
-                group.retry_fanouts(cx);
             });
             // A deadline that never moves is a bug, and would loop forever. It may recur a few
             // times, because several timers of one group can expire at the same time.

@@ -6,7 +6,6 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::evacuation::Evacuation;
 use super::info::Names;
 use super::info_requests::PendingInfoRequests;
 use super::linearizable::Queries;
@@ -60,13 +59,13 @@ pub(crate) struct Group {
     pub(crate) account: AccountNumber,
     /// Pending membership requests.
     pub(super) changes: Changes,
-    pub(super) routing: Routing,
+    pub(crate) routing: Routing,
     /// The membership that the meta group has assigned.
     pub(super) wanted: Option<ResizeTarget>,
     /// The members' settings, if this is a self-managed stream.
     pub(super) settings: Option<Box<MemberSettings>>,
-    /// In the meta group, the progress in moving replicas off former members.
-    pub(super) evacuation: Evacuation,
+    /// The time until which servers may still join again after a rescue, and keep their replicas.
+    pub(crate) rejoins_until: Time,
     /// The state of the other replicas, while the group has no leader.
     pub(super) census: Option<Box<Census>>,
     /// Whether the group was opened with this member alone.
@@ -189,7 +188,7 @@ impl Group {
             routing: Routing::default(),
             wanted: None,
             settings: None,
-            evacuation: Evacuation::default(),
+            rejoins_until: Time::ZERO,
             census: None,
             configured_alone: members == [me],
             in_memory: false,
@@ -541,8 +540,7 @@ impl Group {
         }
         self.settle_queries(context);
         self.settle_routed(context);
-        self.evacuate(context);
-        self.propose_consumer_remaps(context);
+
         self.replace_snapshot(context);
         self.compact_log(context);
         self.answer_snapshots(context);

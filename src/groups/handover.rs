@@ -20,7 +20,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(300);
 
 /// The transfers since this server became unfit.
 #[derive(Debug, Default)]
-pub(super) struct Handover {
+pub(crate) struct Handover {
     /// The last group that was tried.
     cursor: Option<GroupId>,
     offers: BTreeMap<(GroupId, PeerId), Offer>,
@@ -35,7 +35,7 @@ struct Offer {
 }
 
 impl Handover {
-    pub(super) fn tick(&mut self, groups: &mut Groups) {
+    pub(crate) fn tick(&mut self, groups: &mut Groups) {
         let fitness = &groups.pace.fitness;
         if fitness.own.unfit.is_none() {
             return *self = Self::default();

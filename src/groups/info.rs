@@ -17,7 +17,7 @@ use crate::consumer::Consumer;
 use crate::context::Context;
 use crate::event::RecoveryStatus;
 use crate::ids::{LogSize, PeerId};
-use crate::internal::pairs::Pairs;
+use crate::internal::contacts::Contacts;
 use crate::limits::Timers;
 use crate::raft::{Health, Lacking, Raft, Status};
 use crate::stream::Stream;
@@ -93,7 +93,7 @@ impl Group {
     }
 
     /// The health that operators see. Replicas that differ need their attention, but go on serving.
-    pub(super) fn reported_health(&self, now: Time, timers: &Timers, pairs: &Pairs) -> Health {
+    pub(super) fn reported_health(&self, now: Time, timers: &Timers, pairs: &Contacts) -> Health {
         let late = self.raft.late_partners(pairs, now, timers.heartbeat * 2);
         match (&self.machine, late.unwrap_or_else(|| self.health(now, timers))) {
             (StateMachine::Stream(stream), Health::Healthy) => stream

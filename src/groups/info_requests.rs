@@ -1,11 +1,10 @@
-//! Info requests that other servers send to all members of a stream or consumer, and the state of
-//! the meta leader's fan-outs.
+//! Info requests that other servers send to all members of a stream or consumer.
 
 use super::group::{Group, StateMachine};
 use super::info::{Names, consumer_info, stream_info};
-use crate::cluster::info_fanout::Gatherings;
 use crate::cluster::info_request::{InfoRequests, Standing, Topic};
 use crate::context::Context;
+use crate::exchange::Presence;
 use crate::subject::Subject;
 use crate::time::Time;
 use crate::wire::{ConsumerInfo, StreamInfo};
@@ -22,10 +21,6 @@ pub(crate) struct PendingInfoRequests {
     pub(crate) opened: Time,
     /// Whether the group has had a leader since then.
     pub(crate) had_leader: bool,
-    /// In the meta group, the fan-outs that clients are waiting for.
-    pub(super) fanouts: Gatherings,
-    /// In the meta group, the last step's changes that shrink plain groups, and must keep their leaders.
-    pub(super) shrinking: alloc::vec::Vec<super::meta::ApiChange>,
 }
 
 impl PendingInfoRequests {
@@ -40,9 +35,9 @@ impl PendingInfoRequests {
         self.topic.created.unix_nanos().filter(|nanos| *nanos > 0)
     }
 
-    /// The time at which the next response or retry is due.
+    /// The time at which the next response is due.
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.requests.deadline().into_iter().chain(self.fanouts.deadline()).min()
+        self.requests.deadline()
     }
 }
 
@@ -111,7 +106,13 @@ impl Group {
             }
             StateMachine::Meta(_) => return,
         };
-        context.out.publish(reply, None, payload);
+        context.out.publish_across(reply, None, payload);
+    }
+
+    pub(crate) fn presence(&self) -> Presence {
+        let (members, leader) = (self.raft.members().clone(), self.raft.leader());
+        let opened = (!self.raft.is_opening()).then_some(self.info.opened);
+        Presence { members, leader, opened, had_leader: self.info.had_leader }
     }
 
     /// Whether this is the subject of the group's info requests.

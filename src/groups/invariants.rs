@@ -59,8 +59,9 @@ impl Groups {
                 return Err(format!("group {} sleeps without pulses from {peer}", group.id));
             }
         }
-        self.check_open("a name", self.names.values().copied())?;
-        self.check_open("a subscription", self.out.subscribers().filter(|id| *id != NO_GROUP))
+        let is_own = |id: &GroupId| *id != NO_GROUP && Some(*id) != self.meta;
+        self.check_open("a name", self.names.values().copied().filter(is_own))?;
+        self.check_open("a subscription", self.out.subscribers().filter(is_own))
     }
 
     /// Checks that the groups in an index are open.

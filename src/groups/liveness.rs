@@ -4,18 +4,16 @@ use alloc::vec::Vec;
 
 use super::Groups;
 use super::group::{Group, StateMachine};
-use super::watch::{VITALS_BYTES, Watch};
 use crate::canary::inject_bug;
+use crate::exchange::{Liveness, ToCoordinator};
 use crate::ids::{GroupId, PeerId};
-use crate::internal::pairs::Outcome;
-use crate::random::Random;
+use crate::internal::contacts::Contacts;
+use crate::internal::fitness::Fitness;
 use crate::time::Duration;
-use crate::wire::control::{Channel, Pulse, SleepChange, Vitals};
+use crate::wire::control::SleepChange;
 
 /// The interval between the campaigns of the groups whose leader seems to be down.
 const CAMPAIGN_SPACING: Duration = Duration::from_micros(200);
-/// The changes that may wait for a peer's acknowledgement: this many for each group, and for 256 more.
-const UNACKED_PER_GROUP: usize = 8;
 
 impl Group {
     /// Whether no part of the group besides Raft relies on heartbeats to make progress. The meta
@@ -32,27 +30,7 @@ impl Group {
 }
 
 impl Groups {
-    /// Handles [`Event::WatchPeers`](crate::event::Event::WatchPeers).
-    pub(super) fn watch_peers(&mut self, silence: Duration) {
-        self.pace.pairs.start(
-            silence,
-            &self.config.timers,
-            Random::salt(self.config.seed, &self.config.name),
-        );
-        self.listen(Channel::Pulse);
-    }
-
-    /// Sends the pulses that are due, and acts on the silence of peers.
-    pub(super) fn tick_pairs(&mut self) {
-        self.watch.has_ticked |= self.pace.pairs.deadline().is_some_and(|due| due <= self.now);
-        let max_message = self.config.limits.peer_message.get().saturating_sub(VITALS_BYTES);
-        let max_unacked = (self.slots.len() + 256) * UNACKED_PER_GROUP;
-        let outcome = self.pace.pairs.tick(self.now, max_message, max_unacked);
-        self.follow_pairs(outcome);
-    }
-
     pub(super) fn peer_connected(&mut self, peer: PeerId) {
-        Watch::connected(self, peer);
         super::recovery::peer_connected(self, peer);
         if self.pace.options.quick_rejoin {
             let me = self.me;
@@ -62,56 +40,8 @@ impl Groups {
         }
     }
 
-    pub(crate) fn receive_pulse(&mut self, from: PeerId, pulse: Pulse, vitals: Option<Vitals>) {
-        let mut outcome = self.pace.pairs.receive(self.now, from, pulse);
-        let changes = core::mem::take(&mut outcome.received);
-        self.follow_pairs(outcome);
-        Watch::receive(self, from, vitals);
-        for SleepChange { group, asleep_at } in changes {
-            let id = self.names.get(&group).copied();
-            match (id, asleep_at) {
-                (Some(id), Some(at)) => self.with(id, |group, cx| {
-                    let is_idle = group.may_sleep() && !cx.pace.disk_full;
-                    group.raft.leader_sleeps(cx, from, at, is_idle);
-                }),
-                (None, Some(_)) => {
-                    self.pace.pairs.announce(from, SleepChange { group, asleep_at: None });
-                }
-                (Some(id), None) if self.group_at(id).is_some_and(|it| it.raft.is_asleep()) => {
-                    inject_bug!(self.config.limits, PartnerSleepsOn, { continue });
-                    self.with(id, |group, cx| group.raft.wake(cx));
-                }
-                (_, None) => {}
-            }
-        }
-    }
-
-    fn follow_pairs(&mut self, outcome: Outcome) {
-        for (to, pulse) in outcome.send {
-            Watch::send_pulse(self, to, pulse);
-        }
-        for peer in outcome.changed {
-            for id in self.select(|Group { raft, .. }| {
-                raft.is_asleep()
-                    && (raft.leader() == Some(peer)
-                        || raft.leads() && raft.others().contains(&peer))
-            }) {
-                self.with(id, |group, cx| group.raft.pairing_changed(cx, peer));
-            }
-        }
-        for peer in outcome.silent {
-            // A NATS server does not name the senders of the groups' messages, but the groups do.
-            self.suspect(peer, self.pace.pairs.silence() / 4 * 3);
-        }
-        for peer in outcome.absent {
-            if !self.slots.iter().any(|group| group.has(peer)) {
-                self.pace.pairs.forget(peer);
-            }
-        }
-    }
-
     /// Suspects `peer` in the groups that it leads, unless they had contact within `silence`.
-    pub(super) fn suspect(&mut self, peer: PeerId, silence: Duration) {
+    pub(crate) fn suspect(&mut self, peer: PeerId, silence: Duration) {
         let mut later = Duration::ZERO;
         for id in self.select(|group| group.raft.leader() == Some(peer)) {
             self.with(id, |group, cx| {
@@ -131,5 +61,53 @@ impl Groups {
 
     pub(super) fn select(&self, wanted: impl Fn(&Group) -> bool) -> Vec<GroupId> {
         self.slots.iter().filter(|group| wanted(group)).map(|group| group.id).collect()
+    }
+}
+
+/// Applies the coordinator's view of the peers to a shard's groups.
+pub(crate) fn follow(groups: &mut Groups, Liveness { contacts, fitness, fence, news }: Liveness) {
+    let readers =
+        |it: &Fitness| it.fitter_peers().filter(|_| it.avoids_reads()).collect::<Vec<_>>();
+    let moves_reads = readers(&fitness) != readers(&groups.pace.fitness);
+    groups.pace.pairs = Contacts { news: core::mem::take(&mut groups.pace.pairs.news), ..contacts };
+    (groups.pace.fitness, groups.view.fence) = (fitness, fence);
+    for peer in news.changed {
+        for id in groups.select(|Group { raft, .. }| {
+            raft.is_asleep()
+                && (raft.leader() == Some(peer) || raft.leads() && raft.others().contains(&peer))
+        }) {
+            groups.with(id, |group, cx| group.raft.pairing_changed(cx, peer));
+        }
+    }
+    news.suspects.into_iter().for_each(|(peer, silence)| groups.suspect(peer, silence));
+    let gone = news.absent.into_iter().filter(|peer| !groups.slots.iter().any(|it| it.has(*peer)));
+    groups.mail.extend(gone.map(ToCoordinator::Forget));
+    news.sleep.into_iter().for_each(|(from, change)| follow_sleep(groups, from, change));
+    if moves_reads || !news.clocks.is_empty() {
+        // A step renews a stream's subscriptions for direct gets, and the time of its next expiry.
+        for id in groups.select(|group| {
+            group.stream().is_some_and(|it| {
+                moves_reads && (it.config().allow_direct || it.config().mirror_direct)
+                    || it.may_expire()
+                        && group.raft.leader().is_some_and(|of| news.clocks.contains(&of))
+            })
+        }) {
+            groups.with(id, |_, _| {});
+        }
+    }
+}
+
+fn follow_sleep(groups: &mut Groups, from: PeerId, SleepChange { group, asleep_at }: SleepChange) {
+    match (groups.names.get(&group).copied(), asleep_at) {
+        (Some(id), Some(at)) => groups.with(id, |group, cx| {
+            let is_idle = group.may_sleep() && !cx.pace.disk_full;
+            group.raft.leader_sleeps(cx, from, at, is_idle);
+        }),
+        (None, Some(_)) => groups.pace.pairs.announce(from, SleepChange { group, asleep_at: None }),
+        (Some(id), None) if groups.group_at(id).is_some_and(|it| it.raft.is_asleep()) => {
+            inject_bug!(groups.config.limits, PartnerSleepsOn, { return });
+            groups.with(id, |group, cx| group.raft.wake(cx));
+        }
+        (_, None) => {}
     }
 }

@@ -6,10 +6,11 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::group::Group;
+use crate::cluster::assignments::Assignments;
+use crate::cluster::servers::Servers;
 use crate::command::Answer;
 use crate::context::Context;
 use crate::ids::{PeerId, RequestId};
-use crate::limits::Timers;
 use crate::raft::{Change, ChangeError, ChangeState, Raft};
 use crate::time::Time;
 use crate::wire::{ApiError, ApiResponse, ResponseType};
@@ -114,7 +115,9 @@ impl Group {
     ) {
         if let Change::Remove(peer) = change
             && self.raft.is_self_managed()
-            && let Err(error) = check_server_removal(self, peer, context.now, context.timers)
+            && let Some(meta) = self.meta()
+            && let servers = self.raft.leads().then(|| self.servers(context.now, context.timers))
+            && let Err(error) = check_server_removal(meta.assignments(), servers.as_ref(), peer)
         {
             return context.out.answer(id, super::error_answer(error));
         }
@@ -129,18 +132,16 @@ impl Group {
 
 /// Refuses to remove a running server from the meta group while it has a stream's only replica. A
 /// server outside the meta group receives no assignments, so nothing could move off it.
+/// Only the leader knows which `servers` run.
 pub(crate) fn check_server_removal(
-    group: &Group,
+    assignments: &Assignments,
+    servers: Option<&Servers>,
     peer: PeerId,
-    now: Time,
-    timers: &Timers,
 ) -> Result<(), ApiError> {
-    let mut streams = group.meta().into_iter().flat_map(|meta| meta.assignments().streams());
-    match streams.find(|(_, stream)| stream.assignment.group.peers == [peer]) {
+    match assignments.streams().find(|(_, stream)| stream.assignment.group.peers == [peer]) {
         None => Ok(()),
-        // Only the leader knows which servers run.
-        Some(_) if !group.raft.leads() => Err(ApiError::CLUSTER_NOT_LEADER),
-        Some(_) if group.servers(now, timers).is_lost(&peer) => Ok(()),
+        Some(_) if servers.is_none() => Err(ApiError::CLUSTER_NOT_LEADER),
+        Some(_) if servers.is_some_and(|it| it.is_lost(&peer)) => Ok(()),
         Some((key, _)) => {
             let description = format!(
                 "the server has the only replica of stream {:?}: remove it from that stream first",

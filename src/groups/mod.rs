@@ -1,4 +1,5 @@
-//! A node's Raft groups, each connected to its state machine, and the state that they share.
+//! Raft groups, each connected to its state machine, and the state that they share. The coordinator
+//! has one set of them, with only the meta group, and the shard has another.
 //!
 //! Nothing here calls JetStream. It acts on a group through [`Groups::with`], and learns of changes
 //! from the [`Journal`].
@@ -6,36 +7,31 @@
 // `group` connects one Raft instance to its state machine: `plain` (with `state_machine_events` and `lag`),
 // `stream`, `consumer` or `meta`. `events` finds the groups that an event concerns, and `step` runs
 // them. `assigned` opens and closes the groups that the meta group assigns here, and `replica_gc`
-// erases removed replicas. `resizing`, `scale_up` and `membership` change members. `api` responds
-// to clients and `info_requests` to other servers. `routing` passes requests to leaders, and
+// erases removed replicas. `resizing`, `scale_up` and `membership` change members. `info_requests`
+// responds to other servers. `routing` passes requests to leaders, and
 // `machines` has the plain groups that are created at run time. `liveness` follows the peers.
 // `disk_repair` and `recovery` bring damaged groups back into service.
-// `watch` judges fitness with `disk_watch`, acts on it with `handover`, and keeps the `lease`.
-pub(crate) mod api;
+// `view` follows the coordinator, and `handover` passes on the leaderships of an unfit server.
 mod assigned;
 pub(crate) mod consumer;
 pub(crate) mod control;
 mod disk_repair;
-mod disk_watch;
-mod evacuation;
 mod events;
 mod flushes;
 pub(crate) mod group;
-mod handover;
+pub(crate) mod handover;
 mod info;
 mod info_requests;
 pub(crate) mod invariants;
 pub(crate) mod journal;
 mod lag;
-mod leader_lookup;
-mod lease;
-mod ledger;
 mod linearizable;
-mod liveness;
+pub(crate) mod liveness;
 pub(crate) mod machines;
 mod member_settings;
 pub(crate) mod membership;
-mod meta;
+pub(crate) mod meta;
+pub(crate) mod meta_host;
 mod outcomes;
 mod plain;
 pub(crate) mod recovery;
@@ -43,7 +39,6 @@ mod replica_gc;
 mod resizing;
 pub(crate) mod routing;
 mod scale_up;
-mod server_report;
 pub(crate) mod slots;
 mod state_machine_events;
 mod step;
@@ -51,9 +46,9 @@ mod stream;
 mod stretch;
 mod sweep;
 pub(crate) mod timers;
-pub(crate) mod watch;
+pub(crate) mod view;
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -61,23 +56,23 @@ use self::assigned::Assigned;
 use self::flushes::Flushes;
 use self::group::{Group, NewGroup, StateMachine};
 use self::journal::Journal;
-use self::ledger::Ledger;
 use self::slots::Slots;
-use self::step::Steps;
 use self::stretch::Stretch;
 use self::timers::Timers;
+use self::view::View;
 use crate::budget::Budget;
 use crate::canary::inject_bug;
 use crate::command::Answer;
 use crate::config::{Config, GroupKind};
 use crate::consumer::Consumer;
 use crate::context::Context;
+use crate::exchange::ToCoordinator;
 use crate::ids::{GroupId, GroupName, PeerId};
 use crate::internal::open_batches::OpenBatches;
 use crate::limits::Limits;
 use crate::outbox::Outbox;
 use crate::pace::Pace;
-use crate::raft::ProposeError;
+use crate::raft::{Health, ProposeError};
 use crate::random::Random;
 use crate::stream::Stream;
 use crate::time::Time;
@@ -104,7 +99,7 @@ macro_rules! borrow_context {
 }
 use borrow_context;
 
-/// One server's replicas of all its Raft groups.
+/// The replicas of one part of a node.
 #[derive(Debug)]
 pub(crate) struct Groups {
     pub(crate) config: Config,
@@ -114,7 +109,8 @@ pub(crate) struct Groups {
     pub(crate) started: Option<Time>,
     pub(crate) random: Random,
     pub(crate) out: Outbox,
-    pub(crate) ledger: Ledger,
+    /// The messages for the coordinator.
+    pub(crate) mail: VecDeque<ToCoordinator>,
     budget: Budget,
     pub(crate) pace: Pace,
     batches: OpenBatches,
@@ -122,27 +118,27 @@ pub(crate) struct Groups {
     pub(crate) slots: Slots,
     /// The number of groups ever opened, which is the id of the next one.
     pub(crate) groups_opened: u64,
+    /// The open groups, and the configured ones of the other part.
     pub(crate) names: BTreeMap<GroupName, GroupId>,
     /// The names of all servers that are members of a group.
     pub(crate) peers: BTreeMap<PeerId, String>,
     timers: Timers,
     stretch: Stretch,
-    watch: watch::Watch,
-    lookups: leader_lookup::LeaderLookups,
+    pub(crate) view: View,
     /// The meta group, if the node is a member of one.
     pub(crate) meta: Option<GroupId>,
     /// The name of the meta group's cluster; empty without one.
     pub(crate) cluster: String,
     pub(crate) assigned: Assigned,
-    /// This server's last report to the meta group.
-    reported: Option<server_report::Reported>,
+
     /// Groups that have reached their target membership, which must be reported to the meta group.
     resized: Vec<GroupId>,
     /// Groups with something to flush once the commands are drained.
     flushes: Flushes,
-    steps: Steps,
-    rescues: recovery::Rescues,
-    superseded: recovery::Superseded,
+    /// Whether a step had an effect on which the assignments may depend.
+    has_changed: bool,
+    tickets: recovery::Tickets,
+    pub(crate) superseded: recovery::Superseded,
     pub(crate) journal: Journal,
 }
 
@@ -156,36 +152,40 @@ fn budget(limits: &Limits) -> Budget {
 }
 
 impl Groups {
-    /// Creates the groups of a valid configuration.
-    pub(crate) fn new(config: Config) -> Self {
+    /// Creates the meta group of a valid configuration, or else all its other groups.
+    pub(crate) fn new(config: Config, is_coordinator: bool) -> Self {
+        let seed = Random::salt(config.seed, &config.name);
         let me = PeerId::from_name(&config.name);
         let mut groups = Self {
             me,
             now: Time::ZERO,
             started: None,
-            random: Random::new(Random::salt(config.seed, &config.name)),
+            random: Random::new(if is_coordinator {
+                Random::salt(seed, "coordinator")
+            } else {
+                seed
+            }),
             out: Outbox::new(),
-            ledger: Ledger::new(config.groups.len()),
+            mail: VecDeque::new(),
             budget: budget(&config.limits),
             pace: Pace::default(),
             batches: OpenBatches::default(),
             usage: Usage::default(),
             slots: Slots::default(),
-            groups_opened: 0,
+            groups_opened: config.groups.len() as u64,
             names: BTreeMap::new(),
             peers: names_of_peers(&config),
             timers: Timers::default(),
             stretch: Stretch::default(),
-            watch: watch::Watch::default(),
-            lookups: leader_lookup::LeaderLookups::default(),
+            view: View::default(),
             flushes: Flushes::default(),
-            steps: Steps::None,
-            rescues: recovery::Rescues::default(),
+            has_changed: false,
+            tickets: recovery::Tickets::default(),
             superseded: recovery::Superseded::default(),
             meta: None,
             cluster: String::new(),
             assigned: Assigned::default(),
-            reported: None,
+
             resized: Vec::new(),
             journal: Journal::default(),
             config,
@@ -199,7 +199,10 @@ impl Groups {
                 groups.meta = Some(GroupId(index));
                 groups.cluster.clone_from(&meta.cluster);
             }
-            groups.add_group(GroupId(index), NewGroup::from(&config));
+            groups.names.insert(config.name.clone(), GroupId(index));
+            if matches!(config.kind, GroupKind::Meta(_)) == is_coordinator {
+                groups.add_group(GroupId(index), NewGroup::from(&config));
+            }
         }
         groups
     }
@@ -237,8 +240,15 @@ impl Groups {
         self.slots.iter().map(|group| group.id)
     }
 
-    pub(crate) fn meta_group(&self) -> Option<&Group> {
-        self.group_at(self.meta?)
+    /// Sends a message to the coordinator.
+    pub(crate) fn tell(&mut self, message: ToCoordinator) {
+        self.mail.push_back(message);
+    }
+
+    /// Advances the time. It never runs backwards.
+    pub(crate) fn set_time(&mut self, now: Time) {
+        self.now = self.now.max(now);
+        self.started.get_or_insert(self.now);
     }
 
     pub(crate) fn stream(&self, id: GroupId) -> Option<&Stream> {
@@ -264,14 +274,13 @@ impl Groups {
         self.budget.total()
     }
 
-    /// The earliest deadline of a group or a pulse, or the time at which the next group may flush.
+    /// The earliest deadline of a group, or the time at which the next group may flush.
     pub(crate) fn deadline(&self) -> Option<(Time, Wake)> {
         let flush = self.next_flush().map(|time| (time, Wake::Commands));
-        let tick = self.pace.pairs.deadline().map(|time| (time, Wake::Heartbeat));
+
         let free = self.pace.work.deadline().map(|time| (time, Wake::Work));
-        let survey = self.rescues.deadline().map(|time| (time, Wake::Request));
-        let lookup = self.lookups.deadline().map(|time| (time, Wake::Info));
-        [flush, tick, free, survey, lookup, self.timers.deadline()].into_iter().flatten().min()
+
+        [flush, free, self.timers.deadline()].into_iter().flatten().min()
     }
 
     /// When the next group may flush, unless a write completes earlier; `None` if none waits.
@@ -279,27 +288,19 @@ impl Groups {
         self.flushes.due(self.now, self.pace.options.flushes_in_flight)
     }
 
-    /// Whether the steps since the last call may have left work for the meta group's followers:
-    /// [`take_changes`](Self::take_changes) and [`follow_meta`](Self::follow_meta).
-    pub(crate) fn must_follow_meta(&mut self) -> bool {
-        self.meta.is_some() && core::mem::replace(&mut self.steps, Steps::None) != Steps::Small
+    /// Does the work for the assignments that the steps since the last call may have left.
+    pub(crate) fn follow_steps(&mut self) {
+        if self.meta.is_some() && !self.view.is_changing && core::mem::take(&mut self.has_changed) {
+            self.report_resized();
+            self.open_blank();
+            self.erase_removed_replicas();
+        }
     }
 
-    /// Does the work between the meta group and the others, after the assignment changes.
-    pub(crate) fn follow_meta(&mut self) {
-        let meta = self.meta.and_then(|id| self.slots.get_mut(id));
-        for change in meta.map(|it| core::mem::take(&mut it.info.shrinking)).unwrap_or_default() {
-            change.begin(self);
-        }
-        self.stretch_timers();
-        self.report_conflicts();
-        self.follow_meta_membership();
-        self.report_resized();
-        self.replace_meta_log();
-        recovery::follow_meta(self);
-        self.open_blank();
-        self.erase_removed_replicas();
-        self.report_server();
+    /// Whether a replica is current at `now`, and if not, why. Only the node knows overdue commands.
+    pub(crate) fn health(&self, id: GroupId, now: Time) -> Option<Health> {
+        let group = self.group_at(id)?;
+        Some(group.reported_health(now, self.timers_of(group), &self.pace.pairs))
     }
 
     /// Continues the catchups for which the budget has room again.
@@ -311,7 +312,7 @@ impl Groups {
 }
 
 /// An error response without a stream name: `{"error":{…}}`.
-fn error_answer(error: ApiError) -> Answer {
+pub(crate) fn error_answer(error: ApiError) -> Answer {
     Answer::Json(PublishAckResponse { error: Some(error), ..Default::default() }.to_bytes())
 }
 
@@ -324,7 +325,7 @@ fn refusal(error: ProposeError) -> ApiError {
     }
 }
 
-fn names_of_peers(config: &Config) -> BTreeMap<PeerId, String> {
+pub(crate) fn names_of_peers(config: &Config) -> BTreeMap<PeerId, String> {
     let members = config.groups.iter().flat_map(|group| &group.members);
     members.map(|name| (PeerId::from_name(name), name.clone())).collect()
 }

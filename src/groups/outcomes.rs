@@ -1,22 +1,8 @@
-//! The leadership of each group, in typed outcomes and in notifications.
+//! The leadership of each group, in queries and in notifications.
 
-use super::Groups;
 use super::group::{Group, StateMachine};
-use crate::command::{Command, Leadership, RequestError};
+use crate::command::{Command, Leadership};
 use crate::outbox::Outbox;
-
-impl Groups {
-    /// Adds the current leader to an outcome that sends its client elsewhere.
-    pub(crate) fn name_leader(&self, command: &mut Command) {
-        if let Command::Outcome {
-            group, outcome: Err(RequestError::NotLeader { leader }), ..
-        } = command
-        {
-            let known = self.group_at(*group).and_then(|group| group.raft.leader());
-            *leader = known.filter(|known| *known != self.me);
-        }
-    }
-}
 
 impl Group {
     pub(crate) fn leadership(&self) -> Leadership {

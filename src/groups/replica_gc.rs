@@ -62,7 +62,7 @@ impl Groups {
         let needed = |id: GroupId, at: Position| {
             // The records that a replica has lost may have added it back.
             self.group_at(id).is_some_and(|Group { raft, .. }| {
-                raft.may_be_needed(at) || !raft.is_intact() && !self.knows_assignments()
+                raft.may_be_needed(at) || !raft.is_intact() && !self.pace.cluster.knows_assignments
             })
         };
         let idle: Vec<_> =

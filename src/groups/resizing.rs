@@ -16,6 +16,7 @@ use crate::canary::inject_bug;
 use crate::cluster::consumer_group::wanted_peers;
 use crate::context::Context;
 use crate::event::Opened;
+use crate::exchange::ToCoordinator;
 use crate::ids::{GroupId, PeerId};
 use crate::limits::Limits;
 use crate::raft::{Change, ChangeState, Incarnation, Members, Position, Raft};
@@ -336,10 +337,7 @@ impl Groups {
             let resized = self.resized_stream(group);
             let resized = resized.map(|stream| stream.to_bytes(StreamChange::Resized));
             let consumer = || Some(self.resized_consumer(group)?.to_bytes(ConsumerChange::Resized));
-            if let (Some(meta), Some(resized)) = (self.meta, resized.or_else(consumer)) {
-                // If no leader accepts it now, the report is repeated later.
-                self.with(meta, |meta, cx| _ = meta.forward_assignment(cx, &resized));
-            }
+            self.mail.extend(resized.or_else(consumer).map(ToCoordinator::Propose));
         }
     }
 

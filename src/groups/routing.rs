@@ -39,10 +39,12 @@ pub(super) const NEVER: Time = Time::from_nanos(u64::MAX);
 
 /// A group's routed requests.
 #[derive(Debug, Default)]
-pub(super) struct Routing {
+pub(crate) struct Routing {
     /// The requests that wait for a leader.
     queued: VecDeque<Pending>,
     reads: VecDeque<(Pending, ReadIndex)>,
+    /// On the meta leader, the changes to plain groups. The API takes them after each step.
+    pub(crate) managed: Vec<Pending>,
     /// The requests that were sent, by serial number, with the term in which they are valid.
     sent: BTreeMap<u64, (Pending, Term)>,
     serial: u64,
@@ -61,9 +63,9 @@ pub(super) struct Routing {
 }
 
 #[derive(Debug)]
-struct Pending {
-    id: RequestId,
-    request: Routed,
+pub(crate) struct Pending {
+    pub(crate) id: RequestId,
+    pub(crate) request: Routed,
     until: Time,
 }
 
@@ -110,6 +112,20 @@ impl Routing {
         }
         (self.bytes == 0 || self.bytes + bytes <= max)
             && self.len() < context.limits.publishes_in_flight
+    }
+
+    fn retry(&mut self, context: &Context<'_>, pending: Pending) {
+        self.retry_at = Some(context.now + context.timers.heartbeat / 8);
+        self.sweep.include(pending.until);
+        self.queued.push_back(pending);
+    }
+
+    /// Ends an attempt that had no effect. Another replica's request has no deadline, and its sender retries.
+    pub(crate) fn refuse(&mut self, context: &mut Context<'_>, pending: Pending, error: ApiError) {
+        match error.is(&ApiError::CLUSTER_NOT_LEADER) && pending.until != NEVER {
+            true => self.retry(context, pending),
+            false => context.out.answer(pending.id, error_answer(error)),
+        }
     }
 
     /// Fails the requests whose time ends by `now`.
@@ -202,8 +218,9 @@ impl Group {
             (StateMachine::Plain(plain), Routed::Propose { entry }) => {
                 plain.propose(context, &mut self.raft, (id, until), entry)
             }
-            (StateMachine::Meta(_), Routed::Manage { kind, name, change }) => {
-                self.manage(context, id, (kind, name), change)
+            (StateMachine::Meta(_), Routed::Manage { .. }) => {
+                self.routing.managed.push(Pending { id, request: request.clone(), until });
+                Ok(())
             }
             (_, Routed::AddMember(peer)) => self.change_once(context, id, Change::Add(*peer)),
             (_, Routed::RemoveMember(peer)) => self.change_once(context, id, Change::Remove(*peer)),
@@ -243,7 +260,7 @@ impl Group {
                 self.take_call(context, Caller { peer, inbox, serial }, term, &request);
             }
             (Some(Call::Response { serial, json }), _) => match self.routing.sent.remove(&serial) {
-                Some((pending, _)) if is_not_leader(&json) => self.retry(context, pending),
+                Some((pending, _)) if is_not_leader(&json) => self.routing.retry(context, pending),
                 Some((pending, _)) => context.out.answer(pending.id, Answer::Json(json)),
                 None => {}
             },
@@ -295,11 +312,6 @@ impl Group {
             false => Err(ApiError::CLUSTER_NOT_LEADER),
         };
         begun.unwrap_or_else(|error| context.out.answer(id, error_answer(error)));
-    }
-
-    fn retry(&mut self, context: &Context<'_>, pending: Pending) {
-        self.routing.retry_at = Some(context.now + context.timers.heartbeat / 8);
-        self.routing.queued.push_back(pending);
     }
 
     /// Sends the requests that have a leader, and completes the reads that are ready.
@@ -360,7 +372,7 @@ impl Group {
             request if !follows => {
                 match self.perform_routed(context, (pending.id, pending.until), request) {
                     Err(error) if error.is(&ApiError::CLUSTER_NOT_LEADER) => {
-                        self.retry(context, pending);
+                        self.routing.retry(context, pending);
                         return None;
                     }
                     begun => begun,

@@ -79,7 +79,7 @@ impl Slots {
     }
 
     /// The number of open groups.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.order.len()
     }
 }

@@ -4,7 +4,6 @@ use super::group::{Group, StateMachine};
 use super::info::Names;
 use super::journal::Entry;
 use super::{Groups, borrow_context};
-use crate::cluster::meta::Meta;
 use crate::context::Context;
 use crate::ids::{GroupId, LoadId, Sequence};
 use crate::stream::{Reader, Stream};
@@ -22,15 +21,6 @@ pub(super) enum Effect {
     Contact,
     /// A stream added a catchup message to the block that it writes later, and only its size changed.
     Buffered,
-    Any,
-}
-
-/// The largest effect of the steps since the node last did the work between its groups.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Steps {
-    None,
-    /// No step had an effect on which another group or the assignments depend.
-    Small,
     Any,
 }
 
@@ -119,13 +109,6 @@ impl Groups {
         }
     }
 
-    /// Like `with`, for a step of the meta group's state machine, if there is one.
-    pub(crate) fn with_meta(&mut self, step: impl FnOnce(&mut Meta)) {
-        if let Some(id) = self.meta {
-            self.with(id, |group, _| group.meta_mut().map_or((), step));
-        }
-    }
-
     /// Like `with`, for a step that needs the names of servers.
     pub(crate) fn with_names(
         &mut self,
@@ -154,7 +137,7 @@ impl Groups {
         group.raft.count_pulses(&context.pace.pairs);
         let was_asleep = group.raft.is_asleep();
         let effect = step(group, &mut context, names);
-        self.steps = self.steps.max(Steps::Small);
+
         match effect {
             Effect::Queued => {
                 if group.raft.has_to_flush(&self.config.limits) {
@@ -180,7 +163,7 @@ impl Groups {
         if effect == Effect::Buffered {
             return;
         }
-        self.steps = Steps::Any;
+        self.has_changed = true;
         if group.resize(&mut context) {
             self.resized.push(id);
         }
@@ -207,10 +190,7 @@ impl Groups {
         if group.raft.has_to_flush(&self.config.limits) {
             self.flushes.insert(id);
         }
-        match Some(id) == self.meta {
-            true => self.journal.push(Entry::Stepped(id)),
-            false => self.journal.push_for(group.account, Entry::Stepped(id)),
-        }
+        self.journal.push_for(group.account, Entry::Stepped(id));
         self.set_timer(id, deadline);
     }
 
@@ -218,7 +198,7 @@ impl Groups {
         // Each message postpones a follower's election. A node that sends pulses wakes often anyway,
         // so the earlier timer may stay, and find nothing due.
         let is_postponed = |(set, _): (Time, Wake)| matches!(deadline, Some((new, Wake::Election)) if self.now < set && set <= new);
-        if self.pace.pairs.deadline().is_none() || !self.timers.get(id).is_some_and(is_postponed) {
+        if self.pace.pairs.peers.is_empty() || !self.timers.get(id).is_some_and(is_postponed) {
             self.timers.set(id, deadline);
         }
     }

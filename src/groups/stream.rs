@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use super::group::{Group, StateMachine};
 use super::step::Effect;
-use super::watch::Watch;
+use super::view::View;
 use super::{Groups, error_answer, refusal};
 use crate::command::Report;
 use crate::context::Context;
@@ -90,7 +90,7 @@ impl Group {
     }
 
     /// Bytes of messages in the group's store.
-    pub(super) fn stored_bytes(&self) -> u64 {
+    pub(crate) fn stored_bytes(&self) -> u64 {
         match &self.machine {
             StateMachine::Stream(stream) => stream.stored_bytes(),
             StateMachine::Plain(_) | StateMachine::Consumer(_) | StateMachine::Meta(_) => 0,
@@ -194,7 +194,7 @@ impl Groups {
         (after, request): (RequestId, RequestId),
         message: (&[u8], &[u8]),
     ) -> bool {
-        if Watch::is_fenced(self, id) {
+        if View::is_fenced(self, id) {
             return false;
         }
         let mut is_proposed = false;

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use crate::ids::PeerId;
 
 /// The facts that do not come from a group's own disk.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterFacts {
     /// See [`Event::RecoverGroups`](crate::event::Event::RecoverGroups).
     pub(crate) recovers: bool,

@@ -20,7 +20,7 @@ const DEAF_TICKS: u32 = 4;
 pub(crate) const SLOW_WRITE: Duration = Duration::from_millis(100);
 
 /// The fitness of this server and of its peers. All are fit unless the node watches them.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Fitness {
     /// See [`Event::WatchFitness`](crate::event::Event::WatchFitness).
     pub(crate) is_watched: bool,
@@ -32,7 +32,7 @@ pub(crate) struct Fitness {
     pub(crate) clocks: BTreeMap<PeerId, ClockLead>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Peer {
     reported: Condition,
     /// The ticks since it began to say that it misses this node's messages.

@@ -5,6 +5,7 @@ pub mod budget;
 pub(crate) mod client_link;
 pub(crate) mod clock_lead;
 pub(crate) mod cluster_facts;
+pub(crate) mod contacts;
 pub mod context;
 pub(crate) mod filter_tree;
 pub(crate) mod fitness;

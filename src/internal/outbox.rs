@@ -1,7 +1,7 @@
-//! A node's queue of commands waiting to be polled, and the ids assigned to them.
+//! A queue of commands waiting to be polled, and the ids assigned to them.
 //!
-//! Every module pushes into the node's single outbox, so commands leave in the order in which they
-//! were issued, and ids increase across all groups of the node.
+//! The coordinator and the shard each have one. Its commands leave in the order in which they were
+//! issued, and their ids increase across its groups.
 
 mod clients;
 
@@ -33,6 +33,8 @@ pub struct Outbox {
     listening: BTreeMap<GroupId, Vec<Subject>>,
     /// Messages published to subjects that this node itself subscribes to.
     loopback: VecDeque<(Subject, Option<Subject>, Bytes)>,
+    /// Messages to which the other part of the node may subscribe.
+    pub(crate) for_other_part: VecDeque<(Subject, Option<Subject>, Bytes)>,
     loads: BTreeMap<LoadId, GroupId>,
     /// For each read that was held back: the id that the driver knows, and the one that its reader does.
     renumbered: BTreeMap<LoadId, LoadId>,
@@ -123,6 +125,31 @@ impl Outbox {
         }
         let to = Destination::Subscribers;
         self.push(Command::Send { to, subject, reply, payload });
+    }
+
+    /// Like [`publish`](Self::publish), for a subject of the coordinator in a shard, or the reverse.
+    pub(crate) fn publish_across(
+        &mut self,
+        subject: Subject,
+        reply: Option<Subject>,
+        payload: Bytes,
+    ) {
+        self.for_other_part.push_back((subject.clone(), reply.clone(), payload.clone()));
+        self.publish(subject, reply, payload);
+    }
+
+    /// Skips the ids that another outbox has used, so that one driver can serve both.
+    pub(crate) fn number_after(&mut self, other: &Self) {
+        self.last_write = self.last_write.max(other.last_write);
+        self.last_load = self.last_load.max(other.last_load);
+    }
+
+    pub(crate) fn awaits_load(&self, id: LoadId) -> bool {
+        self.loads.contains_key(&id)
+    }
+
+    pub(crate) fn awaits_write(&self, through: WriteId) -> bool {
+        self.writing.front().is_some_and(|(id, _)| *id <= through)
     }
 
     /// Takes the next message that the node published to itself.

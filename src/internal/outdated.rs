@@ -17,7 +17,7 @@ pub(crate) const CURRENT: &str = "_jetwake.level:5";
 /// The tag before that one, from release 0.3.0 on.
 pub(crate) const SKIPS_LETTERS: &str = "_jetwake.letters:2";
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Outdated {
     /// The names of the servers of release 0.1.0.
     names: BTreeMap<PeerId, String>,

@@ -6,9 +6,9 @@ use core::time::Duration;
 
 use crate::ids::GroupId;
 use crate::internal::cluster_facts::ClusterFacts;
+use crate::internal::contacts::Contacts;
 use crate::internal::fitness::Fitness;
 use crate::internal::outdated::Outdated;
-use crate::internal::pairs::Pairs;
 use crate::internal::work::Scheduler;
 use crate::options::Options;
 use crate::time::{Time, WallClock};
@@ -20,7 +20,7 @@ pub struct Pace {
     next: Time,
     pub(crate) wall: WallClock,
     pub(crate) options: Options,
-    pub(crate) pairs: Pairs,
+    pub(crate) pairs: Contacts,
     pub(crate) fitness: Fitness,
     /// See [`Event::DiskFull`](crate::event::Event::DiskFull).
     pub(crate) disk_full: bool,

@@ -10,6 +10,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use crate::ids::PeerId;
+use crate::internal::contacts::{Contact, Contacts};
 use crate::limits::Timers;
 use crate::random::Random;
 use crate::time::{Duration, Time};
@@ -160,19 +161,14 @@ impl Pairs {
         (self.ticks_alone || !self.peers.is_empty()).then_some(self.next_tick)
     }
 
-    pub(crate) fn is_paired(&self, peer: PeerId) -> bool {
-        self.peers.get(&peer).is_some_and(|pair| pair.paired)
-    }
-
-    /// Whether a peer was paired, and has fallen silent. Its return will begin a pairing.
-    pub(crate) fn is_down(&self, peer: PeerId) -> bool {
-        let is_down = |it: &Pair| !it.paired && it.heard.is_some() && it.quiet >= self.limit;
-        self.peers.get(&peer).is_some_and(is_down)
-    }
-
-    /// The time of the last pulse from a peer.
-    pub(crate) fn heard(&self, peer: PeerId) -> Option<Time> {
-        self.peers.get(&peer)?.heard
+    /// Copies the state of the pairs, for a shard.
+    pub(crate) fn contacts(&self) -> Contacts {
+        let mut contacts = Contacts { silence: self.silence(), ..Contacts::default() };
+        for (peer, &Pair { paired, heard, quiet, .. }) in &self.peers {
+            let is_down = !paired && heard.is_some() && quiet >= self.limit;
+            contacts.peers.insert(*peer, Contact { is_paired: paired, is_down, heard });
+        }
+        contacts
     }
 
     /// Takes any message as a sign of life, because a flood may displace pulses.
@@ -187,7 +183,7 @@ impl Pairs {
         self.peers.get_mut(&to).filter(|pair| pair.session != 0).map(|pair| pair.pulse(0))
     }
 
-    /// Queues a change for the next tick. An unpaired peer needs none: its groups wake anyway.
+    /// Queues a change for the next tick, if the peer is paired.
     pub(crate) fn announce(&mut self, to: PeerId, change: SleepChange) {
         if let Some(pair) = self.peers.get_mut(&to).filter(|pair| pair.paired) {
             pair.unacked.push_back(change);

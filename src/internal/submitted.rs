@@ -81,6 +81,16 @@ struct Response {
 }
 
 impl Submitted {
+    /// For the coordinator, which also takes requests with the ids that the shard draws.
+    pub(crate) fn of_coordinator() -> Self {
+        Self { drawn: 1 << 59, ..Self::default() }
+    }
+
+    /// Leaves a request to the coordinator. Returns whether it was pending here.
+    pub(crate) fn pass_on(&mut self, id: RequestId) -> bool {
+        self.pending.remove(&id).is_some()
+    }
+
     /// Records a request.
     pub(crate) fn insert(&mut self, id: RequestId, group: GroupId, request: &Request) {
         let effect = match request {

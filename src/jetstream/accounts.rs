@@ -14,13 +14,14 @@ use super::link::{Link, account_of};
 use crate::cluster::assignments::Change;
 use crate::command::{Command, Report};
 use crate::event::{ClientEvent, Request};
+use crate::exchange::{ToCoordinator, ToShard};
 use crate::groups::Groups;
 use crate::ids::{GroupId, RequestId};
 use crate::options::AccountOptions;
 use crate::time::Time;
 use crate::wake::Wake;
 use crate::wire::ClientInfo;
-use crate::wire::control::{Control, Exchange, MetaRead, Notice};
+use crate::wire::control::{Control, Exchange, Notice};
 
 /// The state of JetStream on one node.
 #[derive(Debug)]
@@ -151,7 +152,10 @@ impl Accounts {
                 self.add(groups, name, number);
             }
         }
-        groups.with_meta(|meta| meta.serve_accounts(accounts.clone()));
+        for (account, limits) in self.further.iter_mut().zip(&accounts) {
+            account.parts.link.limits = Some(limits.clone());
+        }
+        groups.tell(ToCoordinator::ServeAccounts(accounts));
         Ok(())
     }
 
@@ -253,18 +257,22 @@ impl Accounts {
                     number_of(groups, GroupId(ticket.group))
                 }
             },
-            // Only the account that has chosen its nonce acts on it.
-            Control::MetaRead(_, _, MetaRead::Response { .. }) => {
-                return self
-                    .with_each(groups, |account, groups| account.receive(groups, control.clone()));
-            }
-            Control::MetaRead(..)
-            | Control::Server(_)
-            | Control::Pulse(..)
-            | Control::Recovery(..)
-            | Control::Vitals(..) => 0,
+            _ => return,
         };
         self.with(groups, number, |account, groups| account.receive(groups, control));
+    }
+
+    /// Passes a message from the coordinator to the account that it concerns.
+    pub(crate) fn hear(&mut self, groups: &mut Groups, message: ToShard) {
+        let name = match &message {
+            ToShard::Committed(change) => &change.account,
+            ToShard::Inquire(inquiry) => &inquiry.stream.account,
+            ToShard::RestoreRefused(change, _) => &change.stream.account,
+            ToShard::Passed(account) => account,
+            _ => ClientInfo::GLOBAL_ACCOUNT,
+        };
+        let number = groups.out.account_number(name);
+        self.with(groups, number, |account, groups| account.hear(groups, message));
     }
 
     /// Lets every part note the changes to groups, and those that lower parts have made.
@@ -291,12 +299,7 @@ impl Accounts {
 
     /// Follows a change of assignments, for which the local groups were just opened and closed.
     pub(crate) fn follow_change(&mut self, groups: &mut Groups, change: &Change) {
-        let (Change::StreamAssigned(key)
-        | Change::StreamUpdated(key)
-        | Change::StreamRemoved(key)
-        | Change::ConsumerAssigned(key, _)
-        | Change::ConsumerRemoved(key, _)) = change;
-        let number = groups.out.account_number(&key.account);
+        let number = groups.out.account_number(&change.stream().account);
         self.with(groups, number, |account, groups| account.follow_change(groups, change));
         self.follow(groups);
     }

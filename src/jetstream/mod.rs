@@ -10,7 +10,7 @@
 
 mod accounts;
 mod agenda;
-mod api;
+pub(crate) mod api;
 mod backup;
 mod delivery;
 mod get;
@@ -28,9 +28,11 @@ use self::link::{Hop, Link, refuse_discarded, send_notice};
 use self::parts::Parts;
 use crate::cluster::assignments::Change;
 use crate::event::{ClientEvent, ClientMessage};
+use crate::exchange::{ToCoordinator, ToShard};
 use crate::groups::Groups;
 use crate::ids::{GroupId, PeerId};
 use crate::internal::client_link::Route;
+use crate::options::ServerOptions;
 use crate::stream::Trace;
 use crate::time::Time;
 use crate::wake::Wake;
@@ -126,6 +128,7 @@ impl JetStream {
             }
             ClientEvent::Capacity(server) => {
                 groups.pace.options.server.iter_mut().for_each(|own| own.clone_from(&server));
+                groups.tell(ToCoordinator::Capacity(ServerOptions::clone(&server)));
             }
         }
     }
@@ -204,13 +207,27 @@ impl JetStream {
             Control::Source(_, exchange, messages) => {
                 sourcing.handle_exchange(groups, sender, exchange, messages);
             }
-            Control::MetaRead(_, _, exchange) => {
-                self.parts.retention.handle_exchange(groups, sender, exchange)
+            // The coordinator subscribes to the other channels.
+            _ => {}
+        }
+    }
+
+    /// Handles those messages of the coordinator that concern an account.
+    fn hear(&mut self, groups: &mut Groups, message: ToShard) {
+        let Parts { link, retention, .. } = &mut self.parts;
+        match message {
+            ToShard::Committed(it) if it.account == link.account => {
+                self.api.note_committed(groups, *it)
             }
-            Control::Recovery(_, step) => crate::groups::recovery::receive(groups, sender, step),
-            Control::Server(server) => groups.handle_server_report(sender, server),
-            Control::Pulse(_, pulse) => groups.receive_pulse(sender, pulse, None),
-            Control::Vitals(_, pulse, vitals) => groups.receive_pulse(sender, pulse, Some(vitals)),
+            ToShard::Inquire(it) => {
+                groups.tell(ToCoordinator::Found(api::inquire(groups, link, *it)))
+            }
+            ToShard::RestoreRefused(it, error) => backup::restore_refused(groups, link, *it, error),
+            ToShard::Passed(_) => retention.barrier_passed(groups),
+            ToShard::Advisory { subject, kind, fields } if groups.out.clients.enabled => {
+                link.advise_operators(groups, subject, kind, fields)
+            }
+            _ => {}
         }
     }
 
@@ -277,7 +294,7 @@ impl JetStream {
             self.parts.sourcing.follow(groups);
         }
         while let Some(origin) = self.parts.sourcing.released.pop() {
-            self.parts.retention.note(groups, origin);
+            self.parts.retention.note(origin);
         }
         while let Some(mirror) = self.parts.sourcing.changed.pop() {
             self.api.note(groups, mirror);

@@ -14,9 +14,12 @@ impl Node {
     /// Returns the commands of a group that the driver has polled and not completed, oldest first.
     /// Of a long backlog of records to apply, it lists the oldest and the last.
     pub fn awaited(&self, group: GroupId) -> Vec<Awaited> {
-        let started = self.groups.started.unwrap_or(self.groups.now);
-        let mut awaited: Vec<_> =
-            self.groups.ledger.of(group, started, (self.groups.now, usize::MAX)).collect();
+        let started = self.shard.groups.started.unwrap_or(self.shard.groups.now);
+        let mut awaited: Vec<_> = self
+            .coordinator
+            .ledger
+            .of(group, started, (self.shard.groups.now, usize::MAX))
+            .collect();
         awaited.sort_by_key(|awaited| awaited.since);
         awaited
     }
@@ -33,7 +36,8 @@ impl Node {
         use AwaitedCommand::{Load, LoadSnapshot, Read};
         match *event {
             Event::Request { id, .. } | Event::Submit { id, .. }
-                if self.groups.out.submitted.contains(id) =>
+                if self.shard.groups.out.submitted.contains(id)
+                    || self.coordinator.host.groups.out.submitted.contains(id) =>
             {
                 Err(Misuse::RepeatedRequest(id))
             }
@@ -82,7 +86,10 @@ impl Node {
     /// event, which it may have corrected.
     pub(super) fn admit(&mut self, event: &mut Event) -> bool {
         if let Err(misuse) = self.check_event(event) {
-            self.groups.out.push(Command::Report { group: None, report: Report::Misuse(misuse) });
+            self.shard
+                .groups
+                .out
+                .push(Command::Report { group: None, report: Report::Misuse(misuse) });
             match (misuse, &mut *event) {
                 (_, Event::WrittenAhead(_)) => return false,
                 // Otherwise later writes would count as durable from the moment they are issued.
@@ -100,14 +107,14 @@ impl Node {
                 _ => return false,
             }
         }
-        self.groups.ledger.completed(event, self.groups.now);
+        self.coordinator.ledger.completed(event, self.shard.groups.now);
         true
     }
 
     /// The group, or `None` if it was closed.
     fn known(&self, id: GroupId) -> Result<Option<&Group>, Misuse> {
-        match u64::from(id.0) < self.groups.groups_opened {
-            true => Ok(self.groups.group_at(id)),
+        match u64::from(id.0) < self.shard.groups.groups_opened {
+            true => Ok(self.group_at(id)),
             false => Err(Misuse::UnknownGroup(id)),
         }
     }
@@ -115,35 +122,36 @@ impl Node {
     fn opened_group(&self, id: GroupId) -> Result<Option<&Group>, Misuse> {
         match self.known(id)? {
             Some(it)
-                if it.applied() == Index::ZERO && self.groups.ledger.set_aside.contains(&id) =>
+                if it.applied() == Index::ZERO
+                    && self.part(id).superseded.configured.contains(&id) =>
             {
                 Ok(None)
             }
-            Some(_) if self.groups.ledger.is_opening(id) => Err(Misuse::NotOpened(id)),
+            Some(_) if self.coordinator.ledger.is_opening(id) => Err(Misuse::NotOpened(id)),
             group => Ok(group),
         }
     }
 
     fn check_not_opened(&self, id: GroupId, late: fn(GroupId) -> Misuse) -> Result<(), Misuse> {
         match self.known(id)? {
-            Some(_) if !self.groups.ledger.is_opening(id) => Err(late(id)),
+            Some(_) if !self.coordinator.ledger.is_opening(id) => Err(late(id)),
             _ => Ok(()),
         }
     }
 
     fn check_write(&self, found: WriteId) -> Result<(), Misuse> {
-        let issued = self.groups.ledger.last_write;
+        let issued = self.coordinator.ledger.last_write;
         if found <= issued { Ok(()) } else { Err(Misuse::WriteNotIssued { found, issued }) }
     }
 
     fn check_store(&self, found: StoreId) -> Result<(), Misuse> {
-        let issued = self.groups.ledger.last_store;
+        let issued = self.coordinator.ledger.last_store;
         if found <= issued { Ok(()) } else { Err(Misuse::StoreNotIssued { found, issued }) }
     }
 
     /// Checks that the load is pending and, if `kind` is given, that it is of this kind.
     fn check_load(&self, id: LoadId, kind: Option<AwaitedCommand>) -> Result<(), Misuse> {
-        match self.groups.ledger.load(id) {
+        match self.coordinator.ledger.load(id) {
             None => Err(Misuse::UnknownLoad(id)),
             Some(load) if kind.is_some_and(|kind| kind != load) => Err(Misuse::WrongCompletion(id)),
             Some(_) => Ok(()),

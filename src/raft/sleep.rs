@@ -11,7 +11,7 @@ use super::failover::short_timeout;
 use super::{Context, Health, Raft, State, Status};
 use crate::canary::inject_bug;
 use crate::ids::{Index, PeerId, Term};
-use crate::internal::pairs::Pairs;
+use crate::internal::contacts::Contacts;
 use crate::time::{Duration, Time};
 use crate::wire::control::SleepChange;
 
@@ -63,12 +63,12 @@ impl Raft {
         let pairs = &mut context.pace.pairs;
         let is_partner = |peer: &PeerId| {
             let contact = leader.peers.get(peer).and_then(|progress| progress.idle_since(at.1));
-            pairs.is_paired(*peer) && contact >= Some(leader.last_sent)
+            pairs.of(*peer).is_paired && contact >= Some(leader.last_sent)
         };
         let is_down = |peer: &PeerId| {
-            let is_silent = |at| context.now.since(at) >= pairs.silence();
+            let is_silent = |at| context.now.since(at) >= pairs.silence;
             let progress = leader.peers.get(peer);
-            pairs.is_down(*peer)
+            pairs.of(*peer).is_down
                 && progress
                     .is_none_or(|it| it.session.is_none() && it.last_contact.is_none_or(is_silent))
         };
@@ -149,7 +149,7 @@ impl Raft {
         inject_bug!(context.limits, SleepOutlivesPairing, { return });
         let (leads, quorum) = (self.leads(), self.members().quorum());
         let Some(Sleep { partners, .. }) = &mut self.sleep else { return };
-        if leads && context.pace.pairs.is_down(peer) && partners.len() >= quorum {
+        if leads && context.pace.pairs.of(peer).is_down && partners.len() >= quorum {
             *partners = partners.iter().copied().filter(|partner| *partner != peer).collect();
         } else {
             self.wake(context);
@@ -157,7 +157,7 @@ impl Raft {
     }
 
     /// Counts the partners' pulses as contact. Call it before each step of a sleeping member.
-    pub(crate) fn count_pulses(&mut self, pairs: &Pairs) {
+    pub(crate) fn count_pulses(&mut self, pairs: &Contacts) {
         let Some(sleep) = &self.sleep else { return };
         for (peer, heard) in sleep.contacts(pairs) {
             match &mut self.state {
@@ -175,7 +175,7 @@ impl Raft {
     }
 
     /// The [`status`](Self::status) between two steps.
-    pub(crate) fn status_with(&self, pairs: &Pairs) -> Status {
+    pub(crate) fn status_with(&self, pairs: &Contacts) -> Status {
         let mut status = self.status();
         if let (Some(sleep), State::Leader(_)) = (&self.sleep, &self.state) {
             for (peer, heard) in sleep.contacts(pairs) {
@@ -193,7 +193,7 @@ impl Raft {
     /// cannot see.
     pub(crate) fn late_partners(
         &self,
-        pairs: &Pairs,
+        pairs: &Contacts,
         now: Time,
         too_long: Duration,
     ) -> Option<Health> {
@@ -204,18 +204,18 @@ impl Raft {
     }
 
     /// A partner of this sleeping member with which its node is not paired, which is a bug.
-    pub(crate) fn unpaired_partner(&self, pairs: &Pairs) -> Option<PeerId> {
-        self.sleep.as_ref()?.partners.iter().copied().find(|peer| !pairs.is_paired(*peer))
+    pub(crate) fn unpaired_partner(&self, pairs: &Contacts) -> Option<PeerId> {
+        self.sleep.as_ref()?.partners.iter().copied().find(|peer| !pairs.of(*peer).is_paired)
     }
 }
 
 impl Sleep {
-    fn contacts(&self, pairs: &Pairs) -> impl Iterator<Item = (PeerId, Time)> {
-        self.partners.iter().filter_map(|peer| Some((*peer, pairs.heard(*peer)?)))
+    fn contacts(&self, pairs: &Contacts) -> impl Iterator<Item = (PeerId, Time)> {
+        self.partners.iter().filter_map(|peer| Some((*peer, pairs.of(*peer).heard?)))
     }
 
     /// The last time at which `needed` partners had sent pulses.
-    fn heard(&self, pairs: &Pairs, needed: usize) -> Option<Time> {
+    fn heard(&self, pairs: &Contacts, needed: usize) -> Option<Time> {
         let times = || self.contacts(pairs).map(|(_, heard)| heard);
         times().filter(|at| times().filter(|other| other >= at).count() >= needed).max()
     }

@@ -59,7 +59,7 @@ impl Callee {
         group: &GroupName,
         search: u64,
     ) {
-        if named(groups, group.as_str()).is_some_and(is_ready) {
+        if named(groups, group.as_str()).is_some_and(|it| it.is_ready) {
             post.send(groups, from, Message::Leads { search, run: self.run });
         }
     }
@@ -98,8 +98,9 @@ impl Callee {
         group: &GroupName,
         task: Task,
     ) -> Result<(), RequestError> {
-        let group = named(groups, group.as_str()).filter(|it| is_ready(it)).ok_or(NOT_LEADER)?;
-        let (id, is_plain) = (group.id, matches!(group.machine, StateMachine::Plain(_)));
+        let id = named(groups, group.as_str()).filter(|it| it.is_ready).ok_or(NOT_LEADER)?.id;
+        let is_plain =
+            groups.group_at(id).is_some_and(|it| matches!(it.machine, StateMachine::Plain(_)));
         if self.backlogs.get(&id).map(|it| it.0) >= Some(groups.config.limits.publishes_in_flight) {
             return Err(RequestError::Refused(ApiError::INSUFFICIENT_RESOURCES));
         }

@@ -5,7 +5,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-use super::lookup::{Found, find, is_ready};
+use super::lookup::{Found, find};
 use super::message::{Message, NOT_LEADER, Order, Post, Ticket, size};
 use crate::command::{Command, Relayed, RequestError};
 use crate::event::{Address, Request, Routed, Task};
@@ -86,7 +86,7 @@ impl Caller {
         task: Task,
     ) {
         // A local leader applies its own limits.
-        let leads = find(groups, &to).is_ok_and(|it| it.replica().is_some_and(is_ready));
+        let leads = find(groups, &to).is_ok_and(|it| it.replica().is_some_and(|it| it.is_ready));
         let (limits, bytes) = (&groups.config.limits, if leads { 0 } else { size(&task) as u64 });
         let is_full = self.calls.len() >= limits.publishes_in_flight
             || self.bytes > 0 && self.bytes + bytes > limits.proposals_waiting.get();
@@ -139,14 +139,14 @@ impl Caller {
         }
         let Some((group, search)) = route.group.clone() else { return self.pause(groups, to) };
         let is_fresh = groups.now.since(route.confirmed) < groups.config.timers.heartbeat;
-        let own = found.replica().filter(|it| is_ready(it)).map(|_| (groups.me, 0));
+        let own = found.replica().filter(|it| it.is_ready).map(|_| (groups.me, 0));
         if let Some(leader) = own.or(route.leader.filter(|_| is_fresh)) {
             for number in core::mem::take(&mut route.queued) {
                 self.send(groups, post, number, (leader, group.clone()));
             }
             return;
         }
-        let known = found.replica().and_then(|it| it.raft.other_leader().ok());
+        let known = found.replica().and_then(|it| it.other_leader);
         let mut servers = BTreeSet::from_iter(found.servers().into_iter().chain(known));
         // A server that is not a member does not learn of new members.
         servers.extend(groups.peers.keys().filter(|_| matches!(found, Found::Configured(_))));
@@ -254,7 +254,7 @@ impl Caller {
             route.queued.remove(&number);
         }
         if let Err(RequestError::NotLeader { leader }) = &mut result {
-            *leader = find(groups, &to).ok().and_then(|it| it.replica()?.raft.other_leader().ok());
+            *leader = find(groups, &to).ok().and_then(|it| it.replica()?.other_leader);
         }
         groups.out.push(Command::Relayed { id, result });
     }

@@ -8,18 +8,46 @@ use crate::config::GroupKind;
 use crate::event::Address;
 use crate::groups::group::Group;
 use crate::groups::{Groups, machines};
-use crate::ids::{GroupId, PeerId};
+use crate::ids::{GroupId, GroupName, PeerId};
 use crate::machine::ACCOUNT;
+use crate::raft::Members;
 use crate::wire::{ApiError, ClientInfo, RaftGroup};
 
+/// A replica on this node: in the shard, or the meta group's.
+#[derive(Clone, Copy)]
+pub(crate) struct Replica<'a> {
+    pub(crate) id: GroupId,
+    name: &'a GroupName,
+    members: &'a Members,
+    pub(super) is_ready: bool,
+    pub(super) other_leader: Option<PeerId>,
+}
+
+fn replica(groups: &Groups, id: GroupId) -> Option<Replica<'_>> {
+    let (name, members, is_ready, leader) = match groups.group_at(id) {
+        Some(it @ Group { raft, .. }) => (raft.name(), raft.members(), is_ready(it), raft.leader()),
+        None => {
+            let it = groups.view.meta.as_ref().filter(|meta| meta.id == id)?;
+            (&it.name, &it.presence.members, it.leading.is_some(), it.presence.leader)
+        }
+    };
+    Some(Replica {
+        id,
+        name,
+        members,
+        is_ready,
+        other_leader: leader.filter(|it| *it != groups.me),
+    })
+}
+
 pub(crate) enum Found<'a> {
-    Configured(&'a Group),
+    Configured(Replica<'a>),
     /// The assignment, and this node's replica.
-    Assigned(&'a RaftGroup, Option<&'a Group>),
+    Assigned(&'a RaftGroup, Option<Replica<'a>>),
 }
 
 impl<'a> Found<'a> {
-    pub(crate) const fn replica(&self) -> Option<&'a Group> {
+    pub(crate) const fn replica(&self) -> Option<Replica<'a>> {
         match *self {
             Self::Configured(group) => Some(group),
             Self::Assigned(_, replica) => replica,
@@ -28,21 +56,21 @@ impl<'a> Found<'a> {
 
     pub(super) fn name(&self) -> &'a str {
         match *self {
-            Self::Configured(group) => group.raft.name().as_str(),
+            Self::Configured(group) => group.name.as_str(),
             Self::Assigned(assigned, _) => &assigned.name,
         }
     }
 
     pub(crate) fn servers(&self) -> Vec<PeerId> {
         match self {
-            Self::Configured(group) => group.raft.members().iter().collect(),
+            Self::Configured(group) => group.members.iter().collect(),
             Self::Assigned(assigned, _) => assigned.peers.clone(),
         }
     }
 }
 
 pub(crate) fn find<'a>(groups: &'a Groups, address: &Address) -> Result<Found<'a>, ApiError> {
-    let configured = |id| groups.group_at(id).map(Found::Configured);
+    let configured = |id| replica(groups, id).map(Found::Configured);
     let assigned = |group: &'a RaftGroup| Found::Assigned(group, named(groups, &group.name));
     let stream = |name: &str| {
         let (account, name) = name.split_once('/').unwrap_or((ClientInfo::GLOBAL_ACCOUNT, name));
@@ -77,8 +105,8 @@ pub(crate) fn find<'a>(groups: &'a Groups, address: &Address) -> Result<Found<'a
 }
 
 /// This node's replica of the group with this name.
-pub(super) fn named<'a>(groups: &'a Groups, name: &str) -> Option<&'a Group> {
-    groups.group_at(*groups.names.get(name)?)
+pub(super) fn named<'a>(groups: &'a Groups, name: &str) -> Option<Replica<'a>> {
+    replica(groups, *groups.names.get(name)?)
 }
 
 /// Whether a replica leads, and takes tasks.

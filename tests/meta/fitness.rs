@@ -270,7 +270,14 @@ fn scaling_down_keeps_the_leader_wherever_the_meta_leader_is() {
     for round in 0..8 {
         let name = &format!("S{round}");
         configure(&mut servers, "CREATE", name, 3);
+        // A meta leader with a replica gives the consumer its stream's leader, so neither has to move.
+        servers.transfer_meta(servers.hosts(name)[0]);
         servers.js_consumer(name, "d", json!({}));
+        assert_eq!(
+            servers.consumer_leader(name, "d"),
+            servers.stream_leader(name),
+            "round {round}"
+        );
         let is_host = |at: &usize| servers.hosts(name).contains(at) == (round % 2 == 0);
         servers.transfer_meta((0..5).find(is_host).unwrap());
         servers.elections.clear();

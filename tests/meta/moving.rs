@@ -161,6 +161,7 @@ fn a_permanently_lost_server_does_not_block_its_replacement() {
 fn a_silent_server_stays_while_those_that_are_to_come_say_nothing() {
     let mut servers = on_low_servers(8, 5);
     (5..8).for_each(|at| servers.tag(at, &["gone"]));
+    servers.transfer_meta(0);
     servers.stop_each(5..8);
     ok(place(&mut servers, 3, "gone"));
     let leads = servers.stream_leader("S").expect("it is led");

@@ -530,6 +530,8 @@ fn a_former_member_keeps_its_data_in_place_while_the_rescued_group_may_need_it()
 fn an_only_member_that_was_rescued_while_its_group_grew_does_not_lead_again() {
     let mut servers = cluster(3, 1, "file");
     let host = servers.hosts("S")[0];
+    // The notice that the stream responds to the update would not reach another meta leader.
+    servers.transfer_meta(host);
     servers.loses_catchups = true;
     servers.js_configure("UPDATE", &json!({ "name": "S", "num_replicas": 3 }));
     servers.stop(host);

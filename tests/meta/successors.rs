@@ -24,6 +24,8 @@ fn with_stream(count: usize, replicas: usize, linearizable: bool) -> (Servers, u
     servers.request("k", ID, "old").unwrap();
     let (leader, hosts) = (servers.stream_leader("K").unwrap(), servers.hosts("K"));
     let other = servers.others(leader).into_iter().min_by_key(|at| hosts.contains(at));
+    // A new leader's record shows a server that restarts that the creation is committed.
+    servers.transfer_meta(leader);
     servers.transfer_meta(other.unwrap());
     servers.wait(SECOND);
     (servers, leader)

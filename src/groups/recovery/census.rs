@@ -220,7 +220,7 @@ impl Census {
         let is_applied = || raft.may_snapshot(true).is_ok_and(|it| it.index == raft.last_index());
         if raft.renumbers_to().is_some() && now >= self.snapshot_at && is_applied() {
             self.snapshot_at = now + timers.heartbeat;
-            group.evacuation.paused_until = now + timers.lost_quorum;
+            group.rejoins_until = now + timers.lost_quorum;
             group.begin_snapshot(context);
             return true;
         }

@@ -16,8 +16,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 pub(super) use self::census::{Census, STUCK};
-pub(super) use self::rescue::Rescues;
-pub(super) use self::set_aside::Superseded;
+pub(crate) use self::rescue::{MAX_LISTED, MAX_OPEN, Tickets, assigned_name, server_name};
+pub(crate) use self::set_aside::Superseded;
 use super::Groups;
 use super::group::{Group, StateMachine};
 use crate::command::{Command, Destination};
@@ -31,7 +31,7 @@ use crate::stream::Stream;
 use crate::wire::control::recovery::{Condition, Poll, Replica, Step};
 use crate::wire::control::{Channel, Control, RecoveryMessage};
 
-fn send(out: &mut Outbox, me: PeerId, to: PeerId, step: Step) {
+pub(crate) fn send(out: &mut Outbox, me: PeerId, to: PeerId, step: Step) {
     out.push(Command::Send {
         to: Destination::Peers(Arc::from([to])),
         subject: Channel::Recovery.subject(to),
@@ -172,28 +172,13 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
     has_acted
 }
 
-/// Publishes what the groups need to know about the cluster, and wakes those that wait for it.
-pub(super) fn follow_meta(groups: &mut Groups) {
-    let knows = groups.knows_assignments();
-    if let Some(Group { raft, .. }) = groups.meta.and_then(|id| groups.slots.get(id))
-        && raft.census.enabled
-    {
-        let (cluster, applied) = (&mut groups.pace.cluster, raft.handed().index);
-        cluster.first_update = Incarnation::of_index(applied).first_index().get();
-        cluster.meta_members.clear();
-        cluster.meta_members.extend(raft.membership().at(applied).iter().filter(|_| knows));
+/// Wakes the groups that have waited until this server knows its assignments.
+pub(super) fn assignments_known(groups: &mut Groups) {
+    for id in groups.select(|it| it.wanted.is_some() && !it.raft.is_intact() || is_overtaken(it)) {
+        groups.with(id, |_, _| {});
     }
-    if !core::mem::replace(&mut groups.pace.cluster.knows_assignments, knows) && knows {
-        let waiting = groups
-            .slots
-            .iter()
-            .filter(|it| it.wanted.is_some() && !it.raft.is_intact() || is_overtaken(it));
-        for id in waiting.map(|group| group.id).collect::<Vec<_>>() {
-            groups.with(id, |_, _| {});
-        }
-        Superseded::report_unassigned(groups);
-        Rescues::meta_serves(groups);
-    }
+    Superseded::report_unassigned(groups);
+    Tickets::meta_serves(groups);
 }
 
 /// Has the configured groups ask a server that is not their member whether it has rescued them.
@@ -235,7 +220,7 @@ pub(crate) fn is_needed(groups: &Groups) -> bool {
     })
 }
 
-/// Handles another node's message.
+/// Handles another node's message about one group.
 pub(crate) fn receive(groups: &mut Groups, sender: PeerId, RecoveryMessage(step): RecoveryMessage) {
     match step {
         Step::Poll(poll) => answer_poll(groups, sender, poll),
@@ -259,13 +244,7 @@ pub(crate) fn receive(groups: &mut Groups, sender: PeerId, RecoveryMessage(step)
                 }
             });
         }
-        Step::Survey { nonce, only } => Rescues::answer_survey(groups, sender, nonce, only),
-        Step::Stuck { nonce, ticket, list } => {
-            if let Ok(list) = serde_json::from_str(&list) {
-                Rescues::collect(groups, sender, nonce, ticket, list);
-            }
-        }
-        Step::Confirm { ticket } => Rescues::confirm(groups, ticket),
+        Step::Survey { .. } | Step::Stuck { .. } | Step::Confirm { .. } => {}
     }
 }
 
@@ -293,7 +272,8 @@ fn review_consumers(groups: &mut Groups, id: GroupId) -> Option<()> {
 
 fn answer_poll(groups: &mut Groups, sender: PeerId, poll: Poll) {
     find(groups, &poll.group).and_then(|id| review_consumers(groups, id));
-    let awaits_meta = poll.assigned && groups.meta.is_some() && !groups.knows_assignments();
+    let awaits_meta =
+        poll.assigned && groups.meta.is_some() && !groups.pace.cluster.knows_assignments;
     let replica = match named(groups, &poll.group) {
         Some(group) if !(awaits_meta && group.raft.is_opening()) => describe(group),
         _ if awaits_meta => Replica { condition: Condition::AwaitsMetaGroup, ..Replica::default() },
@@ -317,7 +297,7 @@ fn answer_poll(groups: &mut Groups, sender: PeerId, poll: Poll) {
 
 /// Adds a server again whose membership a rescue has ended. It repeats its request until then.
 fn readmit(group: &mut Group, context: &mut Context<'_>, peer: PeerId) {
-    group.evacuation.paused_until = context.now + context.timers.lost_quorum;
+    group.rejoins_until = context.now + context.timers.lost_quorum;
     match (group.raft.change_members(context, Change::Add(peer)), group.stream_mut()) {
         (Ok(()), Some(stream)) => stream.forget_of(context, peer),
         // A busy stream grows during each catchup, so the server does not wait for its turn to copy it.

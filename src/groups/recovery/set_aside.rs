@@ -3,16 +3,16 @@
 //!
 //! Invariant: a replica of an older incarnation is set aside, never erased, while its group exists.
 
-use alloc::collections::BTreeMap;
-use alloc::format;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
-use alloc::vec;
 use alloc::vec::Vec;
+use alloc::{format, vec};
 
 use super::census;
 use crate::cluster::assignments::Change;
 use crate::command::{Command, LogChange, Report, SnapshotRefusal};
 use crate::event::{Damage, Impairment, Loss, Opened, RecoveryStatus, TermAndVote};
+use crate::exchange::{MetaStatus, ToCoordinator};
 use crate::groups::Groups;
 use crate::groups::group::{Group, NewGroup, StateMachine};
 use crate::ids::{GroupId, GroupName, Index};
@@ -24,7 +24,9 @@ const FORMER_MEMBER: &str = "empty, because the group was rescued without this m
 
 /// The replicas of this node that were set aside.
 #[derive(Debug, Default)]
-pub(in crate::groups) struct Superseded {
+pub(crate) struct Superseded {
+    /// The configured groups among them. Their predecessors' events may still arrive.
+    pub(crate) configured: BTreeSet<GroupId>,
     /// Those whose empty successors are being opened.
     opening: BTreeMap<GroupName, Successor>,
     /// The groups and names of the streams that ran here under the previous meta group.
@@ -64,7 +66,7 @@ impl Superseded {
         groups.superseded.opening.insert(old.raft.name().clone(), successor);
         if let Some(config) = groups.config.groups.get(id.0 as usize) {
             groups.add_group(id, NewGroup::from(config));
-            groups.ledger.set_aside.insert(id);
+            groups.superseded.configured.insert(id);
             channels.into_iter().for_each(|channel| groups.listen(channel));
             return Self::inherit(groups, *old);
         }
@@ -74,18 +76,20 @@ impl Superseded {
             None => groups.assigned.stream_of(id).cloned().map(Change::StreamUpdated),
         };
         groups.assigned.take(id);
-        groups.with_meta(|meta| meta.repeat(change));
+        groups.mail.extend(change.map(ToCoordinator::Repeat));
+    }
+
+    /// Notes the streams that run here, before a new replica of the meta group closes them.
+    pub(crate) fn note_streams(groups: &mut Groups) {
+        let stream = |group: &Group| {
+            let key = groups.assigned.stream_of(group.id).filter(|_| !group.in_memory)?;
+            Some((group.raft.name().clone(), key.name.clone()))
+        };
+        groups.superseded.streams = groups.slots.iter().filter_map(stream).collect();
     }
 
     /// Gives a configured group what the driver had told its predecessor.
     fn inherit(groups: &mut Groups, old: Group) {
-        if old.meta().is_some() {
-            let stream = |group: &Group| {
-                let key = groups.assigned.stream_of(group.id).filter(|_| !group.in_memory)?;
-                Some((group.raft.name().clone(), key.name.clone()))
-            };
-            groups.superseded.streams = groups.slots.iter().filter_map(stream).collect();
-        }
         groups.with(old.id, |group, context| {
             group.set_self_managed(context);
             group.raft.set_observer(context, old.raft.status().observer);
@@ -165,10 +169,9 @@ fn has_lost_replica(groups: &Groups, group: &Group, disk: &Opened) -> bool {
     let started = groups.started.map(|started| groups.pace.wall.at(started).as_timestamp());
     // An emptied server may have stopped just after it recovered the meta group's log. Only another
     // replica would still show that.
-    let may_be_emptied = |meta: &Group| {
-        meta.raft.recovery().was_impaired() || !is_replicated && !meta.raft.others().is_empty()
-    };
+    let may_be_emptied =
+        |meta: &MetaStatus| meta.was_impaired || !is_replicated && !meta.others.is_empty();
     (is_replicated || !matches!(group.machine, StateMachine::Consumer(_)))
         && group.info.created() < started
-        && groups.meta_group().is_some_and(may_be_emptied)
+        && groups.view.meta.as_ref().is_some_and(may_be_emptied)
 }

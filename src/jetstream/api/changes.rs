@@ -20,8 +20,8 @@ use super::responder::unapplied_commit;
 use super::streams::respond_with_consumer_info;
 use crate::cluster::committed::{Committed, Operation};
 use crate::groups::Groups;
-use crate::groups::group::{Group, StateMachine};
-use crate::ids::{GroupId, GroupName};
+use crate::groups::group::StateMachine;
+use crate::ids::GroupId;
 use crate::jetstream::link::{Asset, Deferred, Link, send_notice};
 use crate::jetstream::parts::Parts;
 use crate::time::{Duration, Time};
@@ -123,30 +123,15 @@ impl Api {
         }
     }
 
-    /// Takes the meta group's newly applied changes to the groups of this server.
-    pub(super) fn collect_changes(&mut self, groups: &mut Groups) {
-        let mut all = Vec::new();
-        if groups
-            .meta_group()
-            .and_then(Group::meta)
-            .is_some_and(|meta| meta.has_committed(groups.out.clients.account()))
-        {
-            let own = String::from(groups.out.clients.account());
-            let served: Vec<String> = groups.out.links().map(|it| it.account().into()).collect();
-            let is_other = |account: &str| account != own && served.iter().any(|it| it == account);
-            groups.with_meta(|meta| all = meta.take_committed(|account| !is_other(account)));
-            all.retain(|change| change.account == own);
+    /// Takes a change to one of this server's groups that the meta group has applied.
+    pub(crate) fn note_committed(&mut self, groups: &Groups, committed: Committed) {
+        self.changed.extend(groups.names.get(committed.group.as_str()));
+        let unreported = &mut self.unreported;
+        let changes = unreported.changes.entry(committed.group.clone()).or_default();
+        if changes.len() < groups.config.limits.meta_requests {
+            changes.push(Change { committed, since: groups.now, claimed: false });
         }
-        for committed in all {
-            let name = GroupName::new(committed.group.as_str()).ok();
-            self.changed.extend(name.and_then(|name| groups.names.get(&name)));
-            let unreported = &mut self.unreported;
-            let changes = unreported.changes.entry(committed.group.clone()).or_default();
-            if changes.len() < groups.config.limits.meta_requests {
-                changes.push(Change { committed, since: groups.now, claimed: false });
-            }
-            unreported.next_check.get_or_insert(groups.now + CHECK_INTERVAL);
-        }
+        unreported.next_check.get_or_insert(groups.now + CHECK_INTERVAL);
     }
 
     /// Reports the changes to an open group, if that is up to this node.
@@ -272,8 +257,8 @@ fn report_change(groups: &mut Groups, parts: &mut Parts, id: GroupId, change: &C
         ResponseType::ConsumerCreate => respond_with_consumer_info(groups, parts, id, &reply, kind),
         _ => parts.link.stream_info_for_clients(groups, id).map(|mut info| {
             // A standalone nats-server omits it too.
-            let meta = groups.meta_group();
-            info.cluster.take_if(|_| meta.is_some_and(|meta| meta.raft.others().is_empty()));
+            let meta = groups.view.meta.as_ref();
+            info.cluster.take_if(|_| meta.is_some_and(|meta| meta.others.is_empty()));
             let mut response = StreamInfoResponse::info(kind, info);
             response.did_create = change.operation == Operation::Create;
             parts.link.respond(groups, &reply, kind, response.to_bytes());

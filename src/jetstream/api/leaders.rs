@@ -3,20 +3,24 @@
 
 use alloc::format;
 use alloc::string::String;
-use alloc::vec::Vec;
 
 use serde::Deserialize;
 
 use super::Api;
 use crate::cluster::api::{read_optional, read_required};
+use crate::cluster::assignments::StreamKey;
 use crate::cluster::placement::has_tag;
 use crate::command::Report;
+use crate::context::Context;
 use crate::event::{ClientMessage, Request};
+use crate::exchange::{ChangeInquiry, Findings, ToCoordinator};
 use crate::groups::Groups;
+use crate::groups::group::Group;
 use crate::groups::membership::check_server_removal;
 use crate::ids::{GroupId, PeerId};
 use crate::internal::client_link::API;
-use crate::jetstream::link::{Link, send_notice};
+use crate::jetstream::link::{Captured, Link, send_notice};
+use crate::raft::Health;
 use crate::time::Duration;
 use crate::wire::control::{Notice, Unfit};
 use crate::wire::{ApiError, ApiResponse, Placement, ResponseType, null_as_default};
@@ -70,35 +74,57 @@ impl Api {
     pub(super) fn update_disconnected(&mut self, groups: &mut Groups) {
         self.disconnected.retain(|_, until| *until > groups.now);
         let peers = self.disconnected.keys().copied().collect();
-        groups.with_meta(|meta| meta.set_disconnected(peers));
-    }
-
-    /// The replicated groups that this node leads and that NATS clients depend on.
-    fn groups_for_clients(&self, groups: &Groups) -> impl Iterator<Item = GroupId> {
-        self.led_groups().filter(|id| {
-            groups.group_at(*id).is_some_and(|group| {
-                // Accounts that reach different nodes would pass the meta group back and forth.
-                let used = group.info.subject.is_some()
-                    || group.meta().is_some() && groups.out.clients.number == 0;
-                used && !group.raft.others().is_empty()
-            })
-        })
+        groups.tell(ToCoordinator::Disconnected(peers));
     }
 
     /// Transfers leadership to a node with a connection, in every group in which it is up to date.
     pub(crate) fn hand_over(&self, groups: &mut Groups, to: PeerId) {
-        for id in self.groups_for_clients(groups).collect::<Vec<_>>() {
-            groups.with(id, |group, context| {
-                if group.has(to)
-                    && group.raft.keeps_up(context, to)
-                    && context.pace.fitness.is_responsive(to)
-                {
-                    group.raft.transfer(context, Some(to));
-                    context.out.report(id, Report::ClientsUnreachable { to });
-                }
-            });
+        for id in self.led_groups() {
+            // Accounts that reach different nodes would pass the meta group back and forth.
+            if Some(id) == groups.meta && groups.out.clients.number == 0 {
+                groups.tell(ToCoordinator::HandOver(to));
+            } else if groups.group_at(id).is_some_and(|it| it.info.subject.is_some() && it.has(to))
+            {
+                groups.with(id, |group, context| hand_over_group(group, context, to));
+            }
         }
     }
+}
+
+pub(crate) fn hand_over_group(group: &mut Group, context: &mut Context<'_>, to: PeerId) {
+    if group.has(to) && group.raft.keeps_up(context, to) && context.pace.fitness.is_responsive(to) {
+        group.raft.transfer(context, Some(to));
+        context.out.report(group.id, Report::ClientsUnreachable { to });
+    }
+}
+
+pub(crate) fn step_down(group: &mut Group, context: &mut Context<'_>, to: Option<PeerId>) {
+    group.raft.flush(context);
+    _ = group.raft.step_down(context, to);
+}
+
+/// Tells the meta leader what this server's replicas and clients know about the subject of a change.
+pub(crate) fn inquire(groups: &Groups, link: &Link, inquiry: ChangeInquiry) -> Findings {
+    let (key, to) = (&inquiry.stream, inquiry.deliver_subject.as_bytes());
+    let is_bound = !to.is_empty()
+        && (link.interest.hears(to) || link.captured(groups, key, to) != Captured::No);
+    let Some(subject) = inquiry.shrinks else {
+        let leader = inquiry.consumer.and_then(|name| leader_of_consumer(groups, key, &name));
+        return Findings { is_bound, leader, ask: None };
+    };
+    let replica = groups.out.subscriber(&subject).and_then(|id| groups.group_at(id));
+    let leader = replica.filter(|group| group.has(groups.me)).map(|group| group.raft.leader());
+    Findings { is_bound, leader: leader.flatten(), ask: leader.is_none().then_some(subject) }
+}
+
+/// The leader of a consumer, or of the stream of a new one that will deliver to NATS clients, if this
+/// server has a healthy replica. A leader without recent contact may be gone.
+fn leader_of_consumer(groups: &Groups, key: &StreamKey, name: &str) -> Option<PeerId> {
+    let is_new = groups.assignment(key)?.consumer(name).is_none();
+    let of_stream = groups.assigned_stream(key).filter(|_| is_new && groups.out.clients.enabled);
+    let group = groups.assigned_consumer(key, name).or(of_stream)?;
+    groups.health(group, groups.now).filter(Health::is_healthy)?;
+    groups.group_at(group)?.status().leader
 }
 
 pub(super) fn serve_step_down(
@@ -109,7 +135,9 @@ pub(super) fn serve_step_down(
     message: &ClientMessage,
 ) -> Result<(), ApiError> {
     let StepDown { placement } = read_optional(&message.payload, &groups.config.limits)?;
-    let others = groups.group_at(id).map(|group| group.raft.others().clone()).unwrap_or_default();
+    let of_meta = groups.view.meta.as_ref().filter(|meta| meta.id == id).map(|meta| &meta.others);
+    let others =
+        groups.group_at(id).map(|it| it.raft.others()).or(of_meta).cloned().unwrap_or_default();
     // A single replica has nobody to step down for.
     if !others.is_empty() {
         let to = placement.map(|placement| successor(groups, &others, &placement)).transpose()?;
@@ -123,10 +151,10 @@ pub(super) fn serve_step_down(
         }
         // Repeated requests pass the leadership round, so that every member has a turn.
         let to = to.or(others.iter().copied().max_by_key(|peer| (*peer < groups.me, *peer)));
-        groups.with(id, |group, context| {
-            group.raft.flush(context);
-            _ = group.raft.step_down(context, to);
-        });
+        match Some(id) == groups.meta {
+            true => groups.tell(ToCoordinator::StepDown(to)),
+            false => groups.with(id, |group, context| step_down(group, context, to)),
+        }
     }
     link.respond(groups, &message.reply, kind, ApiResponse::success(kind).to_bytes());
     Ok(())
@@ -149,9 +177,9 @@ fn successor(
             _ => Err(no_peer(format!("preferred server {preferred:?} not known"))),
         };
     }
-    let meta = groups.meta_group();
-    let servers = meta.map(|meta| meta.servers(groups.now, &groups.config.timers));
-    let fits = |peer: &&PeerId| match servers.as_ref().and_then(|all| all.get(peer)) {
+
+    let fits = |peer: &&PeerId| match groups.view.meta.as_ref().and_then(|it| it.servers.get(peer))
+    {
         Some(server) => {
             (cluster.is_empty() || *cluster == server.cluster)
                 && tags.iter().all(|tag| has_tag(server, tag))
@@ -169,8 +197,9 @@ fn named_server(groups: &Groups, message: &ClientMessage) -> Result<PeerId, ApiE
         true => Some(PeerId::from_name(&name)),
         false => peer_id.as_bytes().try_into().ok().and_then(PeerId::from_wire),
     };
-    let meta = groups.meta_group().ok_or(ApiError::CLUSTER_NOT_AVAIL)?;
-    peer.filter(|peer| meta.has(*peer)).ok_or(ApiError::CLUSTER_SERVER_NOT_MEMBER)
+    let meta = groups.view.meta.as_ref().ok_or(ApiError::CLUSTER_NOT_AVAIL)?;
+    peer.filter(|peer| meta.presence.members.contains(peer))
+        .ok_or(ApiError::CLUSTER_SERVER_NOT_MEMBER)
 }
 
 pub(super) fn serve_server_removal(
@@ -179,13 +208,14 @@ pub(super) fn serve_server_removal(
     meta: GroupId,
     message: &ClientMessage,
 ) -> Result<(), ApiError> {
-    let group = groups.group_at(meta).ok_or(ApiError::CLUSTER_NOT_AVAIL)?;
+    let (status, assignments) =
+        groups.view.meta.as_ref().zip(groups.assignments()).ok_or(ApiError::CLUSTER_NOT_AVAIL)?;
     // The members already reflect a change that may yet be reverted.
-    if group.status().change.is_some() {
+    if status.changes_members {
         return Err(ApiError::CLUSTER_SERVER_MEMBER_CHANGE_INFLIGHT);
     }
     let peer = named_server(groups, message)?;
-    check_server_removal(group, peer, groups.now, &groups.config.timers)?;
+    check_server_removal(assignments, Some(&status.servers), peer)?;
     let call = (message, ResponseType::MetaServerRemove);
     link.forward_to_group(groups, meta, call, Request::RemovePeer { peer });
     Ok(())

@@ -5,21 +5,24 @@
 //! Commands reach the NATS server in order, so a client that uses a stream or consumer right after
 //! the response finds it.
 //!
-//! * `review` follows the local groups, and sets their subscriptions. `servers` follows the servers.
+//! * `review` follows the local groups, and sets their subscriptions.
 //! * `route` routes requests, and `responder` selects the node that responds. `streams` and
 //!   `leaders` serve them. `changes` responds to committed changes of the meta group.
+//! * `meta` is the meta leader's side, in the coordinator. The shard runs all the others.
 
 mod changes;
 mod leaders;
+pub(crate) mod meta;
 mod responder;
 mod review;
 mod route;
-mod servers;
 mod streams;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use self::changes::Unreported;
+pub(super) use self::leaders::inquire;
+pub(crate) use self::leaders::{hand_over_group, step_down};
 use self::responder::Standby;
 use self::review::Reviewed;
 pub(super) use self::route::subscribe_to_api;
@@ -36,7 +39,7 @@ use crate::wake::Wake;
 pub(super) struct Api {
     standby: Standby,
     unreported: Unreported,
-    servers: servers::Servers,
+
     /// The state of each open group at its last review.
     reviewed: BTreeMap<GroupId, Reviewed>,
     /// The groups that had an event since their last review.
@@ -81,10 +84,7 @@ impl Api {
                 self.await_group_response(groups, deferred);
             }
         }
-        if parts.link.number == 0 {
-            self.servers.review_disk(groups, &mut parts.link);
-        }
-        self.collect_changes(groups);
+
         self.follow(groups);
         let mut leaders_changed = false;
         for group in core::mem::take(&mut self.changed) {

@@ -21,8 +21,9 @@ use bytes::Bytes;
 use super::Api;
 use crate::cluster::call::Call;
 use crate::event::ClientMessage;
+use crate::exchange::Presence;
 use crate::groups::Groups;
-use crate::groups::group::{Group, StateMachine};
+use crate::groups::group::Group;
 use crate::groups::invariants::check_sum;
 use crate::ids::{GroupId, Index, PeerId};
 use crate::jetstream::link::{Link, weight};
@@ -175,7 +176,7 @@ impl Api {
 }
 
 fn applied_assignments(groups: &Groups) -> Index {
-    groups.meta_group().map_or(Index::ZERO, Group::applied)
+    groups.view.meta.as_ref().map_or(Index::ZERO, |meta| meta.applied)
 }
 
 /// Selects the responder to a request that arrived now, or at the given time.
@@ -197,7 +198,7 @@ pub(super) fn responder(
 
 /// The meta group's commit index, if this node leads the group and has not applied that record.
 pub(super) fn unapplied_commit(groups: &Groups) -> Option<Index> {
-    let status = groups.group_at(groups.meta?).filter(|meta| meta.leading.is_some())?.status();
+    let status = groups.view.meta.as_ref().filter(|meta| meta.leading.is_some())?;
     (status.applied < status.commit).then_some(status.commit)
 }
 
@@ -243,27 +244,36 @@ fn member_responder(
     if link.is_serving(group) {
         return Responder::This(Some(group.id));
     }
-    if group.raft.leader().is_some_and(|leader| leader != groups.me) {
-        return Responder::Other;
-    }
-    // A member that has just started has not heard the leader's heartbeat yet.
-    let settled = group.info.opened + groups.config.timers.heartbeat * 2;
-    let (open, give_up) = (!group.raft.is_opening(), arrived + MAX_WAIT);
+
     // After a restart, only a leader can tell whether the last records were acknowledged.
     let informs = informs && (group.info.had_leader || group.applied() >= group.raft.last_index());
     // A replica that has lost its data would report an empty stream.
     let informs = informs && group.raft.is_intact();
-    let earliest = match group.info.had_leader {
-        true => arrived,
-        false if open => settled.max(arrived).min(give_up),
-        false => give_up,
+    let informs = informs && group.stream().is_none_or(|stream| stream.is_open());
+    follower_responder(groups, &group.presence(), arrived, informs.then_some(group.id))
+}
+
+/// Decides for a member that does not serve. Without a leader, it responds from its `replica` or refuses.
+fn follower_responder(
+    groups: &Groups,
+    own: &Presence,
+    arrived: Time,
+    replica: Option<GroupId>,
+) -> Responder {
+    if own.leader.is_some_and(|leader| leader != groups.me) {
+        return Responder::Other;
+    }
+    let give_up = arrived + MAX_WAIT;
+    let earliest = match own.opened {
+        _ if own.had_leader => arrived,
+        // A member that has just started has not heard the leader's heartbeat yet.
+        Some(opened) => (opened + groups.config.timers.heartbeat * 2).clamp(arrived, give_up),
+        None => give_up,
     };
-    match turn(groups, group.raft.members().iter(), earliest) {
+    match turn(groups, own.members.iter(), earliest) {
         Some(due) => Responder::Unknown { due },
-        None if !open => Responder::Other,
-        None if informs && !matches!(&group.machine, StateMachine::Stream(s) if !s.is_open()) => {
-            Responder::This(Some(group.id))
-        }
+        None if own.opened.is_none() => Responder::Other,
+        None if replica.is_some() => Responder::This(replica),
         None => Responder::Refusal(ApiError::CLUSTER_NOT_AVAIL),
     }
 }
@@ -283,7 +293,7 @@ fn outside_responder(
     arrived: Time,
 ) -> Responder {
     let configured = link.configured_streams().iter().any(|s| s.name == call.stream);
-    let meta = groups.meta_group();
+    let meta = groups.view.meta.as_ref();
     let Some(meta) = meta.filter(|_| !configured) else { return Responder::Other };
     let stream = groups.assignment(&link.stream_key(call.stream));
     let consumer = stream.and_then(|stream| stream.consumer(call.consumer));
@@ -307,7 +317,7 @@ fn outside_responder(
             let due = arrived + LEADER_WAIT;
             return match cluster_responder(groups, link, arrived) {
                 Responder::This(_) => Responder::Refusal(missing),
-                Responder::Other if !meta.raft.is_current() && due > groups.now => {
+                Responder::Other if !meta.is_current && due > groups.now => {
                     Responder::Unknown { due }
                 }
                 other => other,
@@ -324,17 +334,16 @@ fn outside_responder(
         None if group.storage == StorageType::Memory && group.peers.iter().any(lacks_disk) => {
             Responder::Other
         }
-        None if meta.servers(groups.now, &groups.config.timers).all_offline(&group.peers) => {
-            Responder::Refusal(errors.1)
-        }
+        None if meta.servers.all_offline(&group.peers) => Responder::Refusal(errors.1),
         None => Responder::Other,
     }
 }
 
 fn cluster_responder(groups: &Groups, link: &Link, arrived: Time) -> Responder {
-    if let Some(meta) = groups.meta_group() {
-        return match meta.has(groups.me) {
-            true => member_responder(groups, link, meta, arrived, false),
+    if let Some(meta) = groups.view.meta.as_ref() {
+        return match meta.presence.members.contains(&groups.me) {
+            true if meta.leading.is_some() => Responder::This(Some(meta.id)),
+            true => follower_responder(groups, &meta.presence, arrived, None),
             false => Responder::Other,
         };
     }

@@ -48,7 +48,7 @@ impl Api {
         let Some(group) = groups.group_at(id) else { return };
         let (name, leading) = (String::from(group.raft.name().as_str()), group.leading);
         parts.link.serving.insert(id, leading.unwrap_or_default());
-        self.collect_changes(groups);
+
         self.report_changes(groups, parts, id, &name);
         self.retry_standby(groups, parts);
     }
@@ -66,6 +66,14 @@ impl Api {
         parts: &mut Parts,
         id: GroupId,
     ) -> bool {
+        if let Some(meta) = groups.view.meta.as_ref().filter(|meta| meta.id == id) {
+            let last = self.reviewed.entry(id).or_default();
+            if last.leading < meta.leading || last.leader != meta.presence.leader {
+                parts.link.schedule_usage_announcement(groups);
+            }
+            (last.leading, last.leader) = (meta.leading, meta.presence.leader);
+            return true;
+        }
         parts.gets.advance(groups, &mut parts.link, id);
         let mut last = core::mem::take(self.reviewed.entry(id).or_default());
         let Some(group) = groups.group_at(id) else {
@@ -85,8 +93,7 @@ impl Api {
             last.name = group.raft.name().as_str().into();
         }
         let (leading, leader) = (group.leading, group.raft.leader());
-        let (elected, is_meta) =
-            (leading.is_some() && leading != last.leading, Some(id) == groups.meta);
+        let elected = leading.is_some() && leading != last.leading;
         let (changed, replicated) =
             (elected || leader != last.leader, !group.raft.others().is_empty());
         if last.leading.is_some() && leading != last.leading {
@@ -114,16 +121,11 @@ impl Api {
         if elected && !groups.out.clients.leaf && groups.consumer(id).is_some() {
             self.consumer_serving(groups, parts, id);
         }
-        if is_meta && parts.link.number == 0 {
-            self.servers.review_meta(groups, &mut parts.link, id, elected);
-        }
-        if is_meta && changed {
-            parts.link.schedule_usage_announcement(groups);
-        }
+
         if elected && replicated || lost_quorum {
             advise_of_leader(groups, &mut parts.link, id, elected);
         }
-        changed || is_meta
+        changed
     }
 }
 

@@ -9,10 +9,10 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::Deserialize;
 
+use super::meta::queries::{MAX_LIST_ITEMS, MAX_LIST_NAMES, captures, page};
 use crate::cluster::api::{Part, read_optional, read_required};
 use crate::event::{ClientMessage, Request};
 use crate::groups::Groups;
-use crate::groups::api::{MAX_LIST_ITEMS, MAX_LIST_NAMES, captures, page};
 use crate::groups::group::Group;
 use crate::ids::{GroupId, Sequence};
 use crate::jetstream::link::{Link, bad_request, identity_header};

@@ -5,10 +5,12 @@
 
 use super::Transfers;
 use super::consumers::{install_consumer_state, send_consumer_state};
-use super::meta::{create_restored_consumer, end_restored_stream};
+use super::meta::ask_meta;
+use crate::exchange::RestoreStep;
 use crate::groups::Groups;
 use crate::ids::PeerId;
 use crate::jetstream::link::Link;
+use crate::wire::ConsumerConfig;
 use crate::wire::control::{Channel, Control, Transfer};
 
 /// The id of a transfer, and the name of its stream.
@@ -29,10 +31,13 @@ impl Transfers {
         match (exchange, restore) {
             (Transfer::Renew, _) => self.renew_lease(groups, &key, id),
             (Transfer::Create(config), _) => {
-                create_restored_consumer(groups, link, sender, topic, &config)
+                if let Ok(config) = ConsumerConfig::decode(&config, &groups.config.limits) {
+                    let step = RestoreStep::Consumer { config: config.into(), leader: sender };
+                    ask_meta(groups, key, id.into(), step);
+                }
             }
-            (Transfer::Finish, _) => end_restored_stream(groups, &key, id, true),
-            (Transfer::Cancel, _) => end_restored_stream(groups, &key, id, false),
+            (Transfer::Finish, _) => ask_meta(groups, key, id.into(), RestoreStep::Finish),
+            (Transfer::Cancel, _) => ask_meta(groups, key, id.into(), RestoreStep::Cancel),
             (Transfer::Install { consumer, state }, _) => {
                 install_consumer_state(groups, link, topic, consumer, &state);
             }

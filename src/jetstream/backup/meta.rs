@@ -1,37 +1,25 @@
-//! The meta leader's part in a restore: it assigns the marked stream and its consumers, and then
-//! either removes the mark or the stream.
-//!
-//! Invariant: every change names the restore's id, and is made only while the stream's latest
-//! assignment has that mark. A late or repeated request therefore cannot affect a complete stream.
+//! Asks the meta leader for a restore's changes, and follows the streams that have a restore's mark.
 
 use alloc::boxed::Box;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 
-use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::exchange::{Topic, send_for_transfer};
+use super::exchange::send_for_transfer;
 use super::{Transfers, new_transfer_id};
-use crate::cluster::api::{ApiRequest, read_required};
+use crate::cluster::api::read_required;
 use crate::cluster::assignments::{Change, StreamKey};
-use crate::cluster::consumer_request::Action;
-use crate::cluster::meta::Meta;
-use crate::cluster::requests::{Asked, Decided};
 use crate::event::ClientMessage;
+use crate::exchange::{RestoreChange, RestoreStep, ToCoordinator};
 use crate::groups::Groups;
-use crate::groups::group::StateMachine;
-use crate::ids::{GroupId, PeerId, RequestId};
+use crate::ids::GroupId;
 use crate::jetstream::link::Link;
-use crate::random::Random;
-use crate::stream::RESTORE_MARK;
 use crate::time::Duration;
 use crate::wire::control::Transfer;
-use crate::wire::{
-    ApiError, ConsumerConfig, DiscardPolicy, GoTime, StreamAssignment, StreamChange, StreamConfig,
-};
+use crate::wire::{ApiError, ResponseType, StreamConfig};
 
 /// The time without a sign of its restore after which a marked stream is removed.
 const LEASE: Duration = Duration::from_secs(5);
@@ -45,10 +33,6 @@ struct RestoreRequest {
     #[serde(rename = "state")]
     _state: Option<Box<RawValue>>,
 }
-
-/// Decides on a proposal; `None` if there is nothing to do.
-type Decide<'a> =
-    &'a mut dyn FnMut(&Meta, Asked<'_>, &mut Random) -> Result<Option<Decided>, ApiError>;
 
 impl Transfers {
     /// Whether a stream is being restored, so that clients must not see it.
@@ -96,7 +80,7 @@ impl Transfers {
         }
         for key in abandoned {
             if let Some(id) = restore_id(groups, &key).map(String::from) {
-                end_restored_stream(groups, &key, &id, false);
+                ask_meta(groups, key, id, RestoreStep::Cancel);
             }
         }
     }
@@ -127,27 +111,10 @@ impl Transfers {
             let description = format!("{}: another restore is in progress", taken.description);
             return Err(ApiError { description: description.into(), ..taken });
         }
-        // A new stream cannot be sealed, so the seal is set after the checks.
-        let (sealed, discard) = (core::mem::take(&mut config.sealed), config.discard);
-        if sealed && config.allow_msg_schedules | config.allow_msg_counter {
-            config.discard = DiscardPolicy::Old;
-        }
-        let (id, subject) = (new_transfer_id(groups), format!("$JS.API.STREAM.RESTORE.{name}"));
-        propose_for_restore(groups, None, &mut |meta, asked, random| {
-            let request =
-                ApiRequest::CreateStream { config: Box::new(config.clone()), pedantic: false };
-            let mut decided = match meta.decide(request, asked, random) {
-                Ok((decided, waiting)) if waiting.new => decided,
-                Err(error) if !error.is(&ApiError::STREAM_NAME_EXIST) => return Err(error),
-                _ => return Err(taken.clone()),
-            };
-            if let Decided::Stream(_, stream) = &mut decided {
-                (stream.config.sealed, stream.config.discard) = (sealed, discard);
-                stream.config.metadata.insert(RESTORE_MARK.into(), id.clone());
-            }
-            decided.set_requester(&subject, reply.into());
-            Ok(Some(decided))
-        })
+        let id = new_transfer_id(groups);
+        let step = RestoreStep::Begin { config: config.into(), reply: reply.into() };
+        ask_meta(groups, link.stream_key(name), id, step);
+        Ok(())
     }
 }
 
@@ -159,85 +126,29 @@ pub(super) fn is_restore(groups: &Groups, key: &StreamKey, id: &str) -> bool {
     restore_id(groups, key) == Some(id)
 }
 
-/// Proposes a consumer of a marked stream, whose leader is `sender`, unless it exists.
-pub(super) fn create_restored_consumer(
+/// Has the coordinator make a change, if this node is the meta leader.
+pub(super) fn ask_meta(groups: &mut Groups, stream: StreamKey, id: String, step: RestoreStep) {
+    let change = RestoreChange { client: groups.out.clients.client(), stream, id, step };
+    groups.tell(ToCoordinator::Restore(change.into()));
+}
+
+/// Passes the coordinator's refusal on, unless the sender of the request should try again.
+pub(crate) fn restore_refused(
     groups: &mut Groups,
-    link: &Link,
-    sender: PeerId,
-    (id, stream): Topic<'_>,
-    config: &Bytes,
+    link: &mut Link,
+    change: RestoreChange,
+    error: ApiError,
 ) {
-    let Ok(config) = ConsumerConfig::decode(config, &groups.config.limits) else { return };
-    let result = propose_for_restore(groups, Some(sender), &mut |meta, asked, random| {
-        let (key, foresight) = (link.stream_key(stream), meta.foresight());
-        let marked = foresight.stream(&key).and_then(|stream| stream.config.restore_id());
-        if marked != Some(id) || foresight.consumer(&key, &config.name).is_some() {
-            return Ok(None);
+    match change.step {
+        RestoreStep::Begin { reply, .. } => {
+            link.refuse(groups, &reply.into(), ResponseType::StreamRestore, error)
         }
-        let (stream, config) = (stream.into(), Box::new(config.clone()));
-        let request =
-            ApiRequest::CreateConsumer { stream, config, action: Action::Create, pedantic: false };
-        meta.decide(request, asked, random).map(|(decided, _)| Some(decided))
-    });
-    // The sender tries again after a temporary error.
-    if let Some(error) = result.err().filter(|error| !is_temporary(error)) {
-        let why = format!("consumer {:?}: {}", config.name, error.description);
-        send_for_transfer(groups, (id, stream), Transfer::Refused(why));
+        RestoreStep::Consumer { config, .. } if !is_temporary(&error) => {
+            let why = format!("consumer {:?}: {}", config.name, error.description);
+            send_for_transfer(groups, (&change.id, &change.stream.name), Transfer::Refused(why));
+        }
+        _ => {}
     }
-}
-
-/// Proposes to remove the mark from a `complete` stream, or else to remove the stream.
-pub(super) fn end_restored_stream(groups: &mut Groups, key: &StreamKey, id: &str, complete: bool) {
-    // The request is repeated after any error.
-    let _ = propose_for_restore(groups, None, &mut |meta, _, _| {
-        let marked = |stream: &&StreamAssignment| stream.config.restore_id() == Some(id);
-        let Some(stream) = meta.foresight().stream(key).filter(marked) else { return Ok(None) };
-        let mut stream = Box::new(StreamAssignment { reply: String::new(), ..stream.clone() });
-        if !complete {
-            return Ok(Some(Decided::Stream(StreamChange::Remove, stream)));
-        }
-        stream.config.metadata.remove(RESTORE_MARK);
-        stream.group.updates += 1;
-        Ok(Some(Decided::Stream(StreamChange::Update, stream)))
-    });
-}
-
-/// Decides and proposes, if this node is the meta leader. `leader` is that of the stream.
-fn propose_for_restore(
-    groups: &mut Groups,
-    leader: Option<PeerId>,
-    decide: Decide<'_>,
-) -> Result<(), ApiError> {
-    let leads = |id: &GroupId| groups.group_at(*id).is_some_and(|group| group.leading.is_some());
-    let id = groups.meta.filter(leads).ok_or(ApiError::CLUSTER_NOT_AVAIL)?;
-    let mut result = Err(ApiError::CLUSTER_NOT_AVAIL);
-    let client = groups.out.clients.client();
-    groups.with(id, |group, context| {
-        let members: Vec<_> = group.raft.members().iter().collect();
-        let asked = Asked {
-            request: RequestId::ZERO,
-            client: &client,
-            subject: "",
-            members: &members,
-            servers: &group.servers(context.now, context.timers),
-            leader,
-            now: GoTime::from_time(context.wall_time()),
-        };
-        let Some(meta) = group.meta().filter(|meta| meta.may_remap()) else { return };
-        result = match decide(meta, asked, context.random) {
-            Ok(Some(decided)) if !meta.has_room_for(&decided, context.limits) => {
-                let why = "the meta group has no room for another assignment".to_string();
-                Err(ApiError::STREAM_GENERAL.with(&[("err", &why)]))
-            }
-            Ok(Some(decided)) => group.propose_assignment(context, &decided.to_bytes()).map(|()| {
-                if let StateMachine::Meta(meta) = &mut group.machine {
-                    meta.proposed_for_nobody(decided);
-                }
-            }),
-            other => other.map(drop),
-        };
-    });
-    result
 }
 
 fn is_temporary(error: &ApiError) -> bool {

@@ -3,7 +3,7 @@
 //! * `send` streams a backup from the stream's leader.
 //! * `restore` receives one on the leader of a new stream. Clients do not see that stream until the
 //!   meta group has removed the mark from its assignment.
-//! * `meta` makes the meta leader's changes for a restore, and removes the stream of one that
+//! * `meta` asks for the meta leader's changes for a restore, and removes the stream of one that
 //!   nobody continues.
 //! * `exchange` carries the requests to the meta leader and to the leaders of consumers, and
 //!   `consumers` serves the latter.
@@ -22,6 +22,7 @@ use alloc::string::String;
 
 use bytes::Bytes;
 
+pub(super) use self::meta::restore_refused;
 use self::restore::Restore;
 use self::send::Backup;
 use super::link::Link;

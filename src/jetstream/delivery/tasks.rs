@@ -12,6 +12,7 @@ use super::dispatcher::Dispatcher;
 use super::requests::with_reset_seq;
 use super::turn::{Advisory, Task};
 use crate::event::ClientMessage;
+use crate::exchange::ToCoordinator;
 use crate::groups::Groups;
 use crate::groups::group::StateMachine;
 use crate::ids::{GroupId, Sequence};
@@ -78,10 +79,8 @@ impl Delivery {
                     let (subject, reply) = (String::new(), String::new());
                     ConsumerAssignment { subject, reply, ..assignment.clone() }.encode_remove()
                 });
-                if let (Some(meta), Some(removal)) = (groups.meta, removal) {
-                    // The dispatcher asks again for as long as the consumer exists.
-                    groups.with(meta, |group, cx| _ = group.forward_assignment(cx, &removal));
-                }
+                // The dispatcher asks again for as long as the consumer exists.
+                groups.mail.extend(removal.map(ToCoordinator::Propose));
             }
             Task::StepDown => groups.with(id, |group, cx| _ = group.raft.step_down(cx, None)),
         }

@@ -27,7 +27,7 @@ use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
 use crate::groups::invariants::check_sum;
-use crate::groups::watch::Watch;
+use crate::groups::view::View;
 use crate::ids::{GroupId, Index, LoadId, Sequence};
 use crate::internal::client_link::NotSent;
 use crate::internal::outbox::Outbox;
@@ -335,7 +335,7 @@ impl Gets {
 
     fn begin_read(&mut self, groups: &mut Groups, link: &mut Link, get: Get) {
         let (id, mut read) = (get.group, None);
-        if !Watch::is_fenced(groups, id) {
+        if !View::is_fenced(groups, id) {
             groups.with(id, |group, context| read = group.raft.begin_replica_read(context).ok());
         }
         let Some(read) = read else {

@@ -9,6 +9,7 @@ use alloc::collections::BTreeMap;
 use serde_json::json;
 
 use super::{Link, send_notice};
+use crate::config::GroupKind;
 use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::ids::PeerId;
@@ -83,9 +84,10 @@ impl Link {
         groups: &mut Groups,
         message: &ClientMessage,
     ) -> Result<(), ApiError> {
-        let meta = groups.meta_group();
+        let meta = groups.view.meta.as_ref();
         let others = self.accounting.others.iter();
-        let others = others.filter(|(peer, _)| meta.is_none_or(|meta| meta.has(**peer)));
+        let others =
+            others.filter(|(peer, _)| meta.is_none_or(|meta| meta.presence.members.contains(peer)));
         let all = others.map(|(_, usage)| *usage).chain([self.own_usage()]);
         let sum = |part: fn(Usage) -> u64| all.clone().map(part).fold(0, u64::saturating_add);
         let (mut streams, mut consumers) = (self.configured_streams().len(), 0);
@@ -98,7 +100,10 @@ impl Link {
             streams += 1;
             consumers += stream.consumers().len();
         }
-        let bounds = meta.and_then(|meta| meta.meta()).map(|meta| meta.config().consumers);
+        let bounds = groups.config.groups.iter().find_map(|group| match &group.kind {
+            GroupKind::Meta(meta) => Some(meta.consumers),
+            _ => None,
+        });
         let bounds = bounds.unwrap_or_default();
         let limit = |limit: i64| if (1..i64::MAX).contains(&limit) { limit } else { -1 };
         let bytes = limit(i64::try_from(groups.config.limits.account_bytes.get()).unwrap_or(-1));
@@ -127,7 +132,7 @@ impl Link {
                 "errors": sum(|usage| usage.errors),
             },
         });
-        if let Some(own) = meta.and_then(|meta| meta.meta()?.account(&self.account)) {
+        if let Some(own) = &self.limits {
             let limits = [
                 ("max_memory", own.max_bytes),
                 ("max_storage", own.max_bytes),

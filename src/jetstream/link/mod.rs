@@ -34,10 +34,11 @@ use crate::cluster::assignments::StreamKey;
 use crate::cluster::info::add_joining;
 use crate::command::Destination;
 use crate::config::GroupKind;
+use crate::exchange::ToCoordinator;
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
 use crate::ids::{GroupId, PeerId, Term};
-use crate::options::{ClientOptions, ConfiguredStream};
+use crate::options::{AccountOptions, ClientOptions, ConfiguredStream};
 use crate::stream::header_field;
 use crate::time::Time;
 use crate::wire::control::{Control, Notice};
@@ -107,6 +108,8 @@ pub(crate) struct Link {
     /// The account's number; zero for the global one.
     pub(super) number: usize,
     pub(super) options: ClientOptions,
+    /// The limits of a further account.
+    pub(super) limits: Option<AccountOptions>,
     /// The local replicas of configured streams, by stream name.
     pub(super) configured: BTreeMap<String, GroupId>,
     pub(super) interest: Interest,
@@ -131,6 +134,7 @@ impl Link {
             account: account.into(),
             number,
             options: ClientOptions::default(),
+            limits: None,
             configured: BTreeMap::new(),
             interest: Interest::default(),
             congested: false,
@@ -176,9 +180,7 @@ impl Link {
         }
         match groups.meta {
             None => groups.cluster.clone_from(&options.cluster),
-            Some(_) => {
-                groups.with_meta(|meta| meta.serve_clients(options.configured_streams.clone()))
-            }
+            Some(_) => groups.tell(ToCoordinator::ServeClients(options.configured_streams.clone())),
         }
         self.options = options;
         true

@@ -9,10 +9,11 @@ use bytes::Bytes;
 use serde::Deserialize;
 
 use super::fast_batch::{Member, batch_reply};
-use super::{Captured, Hop, Link};
+use super::{Hop, Link};
 use crate::cluster::api::refusal;
 use crate::command::Answer;
 use crate::event::{ClientMessage, Request};
+use crate::exchange::{MetaRequest, ToCoordinator};
 use crate::groups::Groups;
 use crate::groups::invariants::check_sum;
 use crate::ids::{GroupId, RequestId};
@@ -162,7 +163,7 @@ impl Link {
         }
     }
 
-    /// Passes a request of the driver or of a NATS client to a group.
+    /// Passes a request of the driver or of a NATS client to a group, or to the coordinator.
     pub(crate) fn request(
         &self,
         groups: &mut Groups,
@@ -170,12 +171,14 @@ impl Link {
         group: GroupId,
         request: Request,
     ) {
-        let Some(mut change) = groups.request(id, group, request) else { return };
-        change.reply = self.reply_in_assignment(id);
-        change.bound = groups.deliver_subject(&change).is_some_and(|(stream, subject)| {
-            self.interest.hears(subject) || self.captured(groups, &stream, subject) != Captured::No
-        });
-        groups.propose_change(*change);
+        let is_of_server = matches!(request, Request::Api { .. } | Request::Rescue { .. });
+        if Some(group) == groups.meta || is_of_server && groups.group_at(group).is_some() {
+            let (is_typed, reply) =
+                (groups.out.submitted.pass_on(id), self.reply_in_assignment(id));
+            let request = MetaRequest { id, group, request, is_typed, reply };
+            return groups.tell(ToCoordinator::Request(request.into()));
+        }
+        groups.request(id, group, request);
     }
 
     /// The reply subject to put into the assignment that a request proposes. It is empty unless a

@@ -66,7 +66,7 @@ pub(super) struct Retention {
     streams: BTreeMap<GroupId, Retained>,
     /// The stream of each of their local consumers.
     consumers: BTreeMap<GroupId, GroupId>,
-    /// The streams that need a step, and the meta group if the barriers do.
+    /// The streams that need a step.
     due: BTreeSet<GroupId>,
     /// The streams that wait for a barrier.
     confirming: BTreeSet<GroupId>,
@@ -510,14 +510,14 @@ impl Retention {
 
     pub(super) fn deadline(&self) -> Option<(Time, Wake)> {
         let paused = self.paused.first().map(|(time, _)| *time);
-        paused.into_iter().chain(self.barriers.deadline()).min().map(|time| (time, Wake::Expiry))
+        paused.map(|time| (time, Wake::Expiry))
     }
 
     /// Notes the groups that had an event, or were closed.
     pub(super) fn follow(&mut self, groups: &Groups) {
         for entry in groups.journal.read(&mut self.bookmark) {
             match entry {
-                Entry::Stepped(id) => self.note(groups, *id),
+                Entry::Stepped(id) => self.note(*id),
                 Entry::Closed(id, acked) => self.closed(*id, acked),
             }
         }
@@ -529,14 +529,14 @@ impl Retention {
     }
 
     /// Notes that a group had an event, or that its links need fewer messages.
-    pub(super) fn note(&mut self, groups: &Groups, id: GroupId) {
-        let Retention { streams, consumers, due, barriers, .. } = self;
+    pub(super) fn note(&mut self, id: GroupId) {
+        let Retention { streams, consumers, due, .. } = self;
         if let Some(stream) = consumers.get(&id) {
             if let Some(retained) = streams.get_mut(stream) {
                 retained.releasing.insert(id);
                 due.insert(*stream);
             }
-        } else if streams.contains_key(&id) || groups.meta == Some(id) && barriers.is_active() {
+        } else if streams.contains_key(&id) {
             due.insert(id);
         }
     }
@@ -544,11 +544,7 @@ impl Retention {
     /// Follows a change to the assignment of a stream or of one of its consumers. Call it after the
     /// local groups were opened and closed.
     pub(super) fn follow_change(&mut self, groups: &mut Groups, change: &Change) {
-        let (Change::StreamAssigned(key)
-        | Change::StreamUpdated(key)
-        | Change::StreamRemoved(key)
-        | Change::ConsumerAssigned(key, _)
-        | Change::ConsumerRemoved(key, _)) = change;
+        let key = change.stream();
         let Some(assigned) = groups.assignment(key) else { return };
         let (policy, id) = (assigned.assignment.config.retention, groups.assigned_stream(key));
         let (limits, known) = (
@@ -579,9 +575,7 @@ impl Retention {
             }
             self.consumers.extend(id.filter(|_| !limits).map(|id| (replica, id)));
         }
-        if !limits {
-            self.subscribe_to_barriers(groups);
-        }
+
         let Some(id) = id else { return };
         if limits {
             self.streams.remove(&id);
@@ -616,15 +610,13 @@ impl Retention {
         }
     }
 
-    /// Marks the streams and the barrier whose time has come as due.
+    /// Marks the streams whose time has come as due.
     pub(super) fn deadline_reached(&mut self, groups: &Groups) {
-        let Retention { paused, due, barriers, .. } = self;
+        let Retention { paused, due, .. } = self;
         while let Some(&(_, id)) = paused.first().filter(|(time, _)| *time <= groups.now) {
             paused.pop_first();
             due.insert(id);
         }
-        barriers.expire(groups.now);
-        due.extend(groups.meta.filter(|_| barriers.is_active()));
     }
 
     /// Runs a step for each stream that is due. It runs when the driver polls, so the
@@ -633,21 +625,22 @@ impl Retention {
     pub(super) fn run(&mut self, groups: &mut Groups, sourcing: &Sourcing) -> bool {
         let mut has_settled = false;
         for id in core::mem::take(&mut self.due) {
-            if groups.meta != Some(id) {
-                self.review_inquiries(groups, id);
-                self.step(groups, sourcing, id);
-                if self.streams.get_mut(&id).is_some_and(|it| core::mem::take(&mut it.has_settled))
-                {
-                    // Later requests may need a round of their own.
-                    self.due.insert(id);
-                    has_settled = true;
-                }
-            } else if self.advance_barriers(groups, id) {
-                let Retention { due, confirming, .. } = self;
-                due.append(confirming);
+            self.review_inquiries(groups, id);
+            self.step(groups, sourcing, id);
+            if self.streams.get_mut(&id).is_some_and(|it| core::mem::take(&mut it.has_settled)) {
+                // Later requests may need a round of their own.
+                self.due.insert(id);
+                has_settled = true;
             }
         }
+        self.barriers.begin(groups);
         has_settled
+    }
+
+    pub(super) fn barrier_passed(&mut self, groups: &mut Groups) {
+        self.barriers.pass();
+        self.barriers.begin(groups);
+        self.due.append(&mut self.confirming);
     }
 
     /// Whether a stream that this node leads has applied the removals that were due when a request
@@ -659,7 +652,8 @@ impl Retention {
         arrived: Option<Time>,
     ) -> bool {
         let Some(retained) = self.streams.get_mut(&id) else { return true };
-        let has_meta_leader = groups.meta_group().is_some_and(|meta| meta.raft.leader().is_some());
+        let has_meta_leader =
+            groups.view.meta.as_ref().is_some_and(|it| it.presence.leader.is_some());
         if !has_meta_leader || groups.stream(id).is_none_or(|it| it.index().messages() == 0) {
             return true;
         }
@@ -687,13 +681,13 @@ impl Retention {
                 by_replica.keys().filter_map(last).collect(),
             )
         });
-        if inquiries.review(&self.barriers, is_unapplied) && self.confirming.insert(id) {
-            self.due.extend(groups.meta);
+        if inquiries.review(&self.barriers, is_unapplied) {
+            self.confirming.insert(id);
         }
     }
 
     fn step(&mut self, groups: &mut Groups, sourcing: &Sourcing, id: GroupId) {
-        let Retention { streams, barriers, confirming, due, .. } = self;
+        let Retention { streams, barriers, confirming, .. } = self;
         let Some((retained, key)) = streams.get_mut(&id).zip(groups.assigned.stream_of(id)) else {
             return;
         };
@@ -732,8 +726,8 @@ impl Retention {
                 own.publishes = own.publishes.or_else(begin);
                 awaits |= own.publishes.is_some();
             }
-            if awaits && confirming.insert(id) {
-                due.extend(groups.meta);
+            if awaits {
+                confirming.insert(id);
             }
             let interest = retained.consumers.values().map(|it| &it.filters);
             let interest = interest.chain(holds.values().map(|hold| &hold.filters));

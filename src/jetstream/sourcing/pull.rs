@@ -16,9 +16,7 @@ use crate::cluster::assignments::StreamKey;
 use crate::command::Message;
 use crate::groups::Groups;
 use crate::ids::{GroupId, PeerId};
-use crate::jetstream::link::Link as AccountLink;
-use crate::jetstream::link::identity;
-use crate::raft::Health;
+use crate::jetstream::link::{Link as AccountLink, identity};
 use crate::stream::index::Filters;
 use crate::time::{Duration, Time};
 use crate::wire::control::{Batch, Control, Exchange, Request, Ticket};
@@ -79,8 +77,9 @@ impl Sourcing {
         };
         if identity != assigned_part(&link.identity) {
             // Outdated assignments could lead back to an origin that was deleted.
-            let meta = groups.meta.and_then(|meta| groups.health(meta, groups.now));
-            if !link.identity.is_empty() && meta != Some(Health::Healthy) {
+            if !link.identity.is_empty()
+                && !groups.view.meta.as_ref().is_some_and(|it| it.is_healthy)
+            {
                 return;
             }
             link.identify(&identity);

@@ -7,15 +7,18 @@ use alloc::string::{String, ToString};
 
 use serde_json::{Value, json};
 
+use crate::exchange::ToShard;
 use crate::groups::Groups;
-use crate::ids::{GroupId, PeerId};
-use crate::jetstream::link::Link;
+use crate::groups::group::Group;
+use crate::groups::meta_host::MetaHost;
+use crate::ids::{PeerId, Term};
 
 /// The state of the servers at the last review.
 #[derive(Debug, Default)]
 pub(super) struct Servers {
     /// The members of the meta group, with their names.
     members: BTreeMap<PeerId, String>,
+    leading: Option<Term>,
     disk_full: bool,
 }
 
@@ -24,29 +27,15 @@ fn describe(groups: &Groups, id: PeerId, name: &str) -> Value {
 }
 
 impl Servers {
-    pub(super) fn review_disk(&mut self, groups: &mut Groups, link: &mut Link) {
+    pub(super) fn review(&mut self, MetaHost { groups, mail, .. }: &mut MetaHost) {
+        let mut advise =
+            |subject, kind, fields| mail.push_back(ToShard::Advisory { subject, kind, fields });
         let was_full = core::mem::replace(&mut self.disk_full, groups.pace.disk_full);
         if self.disk_full && !was_full {
             let fields = describe(groups, groups.me, &groups.config.name);
-            link.advise_operators(groups, "SERVER.OUT_OF_STORAGE", "server_out_of_space", fields);
+            advise("SERVER.OUT_OF_STORAGE", "server_out_of_space", fields);
         }
-    }
-
-    /// Reviews the meta group, which may just have `elected` this node.
-    pub(super) fn review_meta(
-        &mut self,
-        groups: &mut Groups,
-        link: &mut Link,
-        id: GroupId,
-        elected: bool,
-    ) {
-        if elected {
-            let cluster = groups.inspect(id, |group, cx, names| group.cluster_info(cx, names));
-            let replicas = cluster.map(|cluster| cluster.replicas).unwrap_or_default();
-            let fields = json!({ "leader": groups.config.name, "replicas": replicas, "cluster": groups.cluster });
-            link.advise_operators(groups, "DOMAIN.LEADER_ELECTED", "domain_leader_elected", fields);
-        }
-        let Some(meta) = groups.group_at(id) else { return };
+        let Some(meta) = groups.meta.and_then(|id| groups.group_at(id)) else { return };
         for (peer, name) in groups.peers.iter().filter(|(peer, _)| meta.has(**peer)) {
             self.members.entry(*peer).or_insert_with(|| name.clone());
         }
@@ -56,8 +45,13 @@ impl Servers {
             && let Some(name) = self.members.remove(&peer)
             && (meta.leading.is_some() || meta.raft.leader().is_none() && peer == groups.me)
         {
-            let fields = describe(groups, peer, &name);
-            link.advise_operators(groups, "SERVER.REMOVED", "server_removed", fields);
+            advise("SERVER.REMOVED", "server_removed", describe(groups, peer, &name));
+        }
+        if core::mem::replace(&mut self.leading, meta.leading) < meta.leading {
+            let cluster = groups.inspect(meta.id, Group::cluster_info);
+            let replicas = cluster.map(|cluster| cluster.replicas).unwrap_or_default();
+            let fields = json!({ "leader": groups.config.name, "replicas": replicas, "cluster": groups.cluster });
+            advise("DOMAIN.LEADER_ELECTED", "domain_leader_elected", fields);
         }
     }
 }

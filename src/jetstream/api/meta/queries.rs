@@ -9,21 +9,23 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::Groups;
-use super::group::Group;
-use super::meta::{assigned_consumer, assigned_stream, read_client};
-use crate::cluster::api::{self, ApiRequest, Part};
+use super::responses::{assigned_consumer, assigned_stream};
+use crate::cluster::api::{ApiRequest, Part};
 use crate::cluster::assignments::{Assigned, AssignedConsumer, StreamKey};
 use crate::cluster::info::offline_cluster_info;
-use crate::cluster::info_fanout::{Gathering, Told};
-use crate::cluster::levels::needs_upgrade;
+use crate::cluster::info_fanout::{Gathering, Gatherings, Told};
 use crate::cluster::meta::Meta;
 use crate::cluster::servers::Servers;
 use crate::command::{Answer, Report};
-use crate::context::Context;
-use crate::ids::{GroupId, PeerId, RequestId};
+use crate::exchange::PeerMessage;
+use crate::groups::Groups;
+use crate::groups::group::Group;
+use crate::groups::meta_host::MetaHost;
+use crate::ids::RequestId;
 use crate::options::ConfiguredStream;
+use crate::outbox::Outbox;
 use crate::subject::{Subject, collide, info_reply_subject};
+use crate::time::Time;
 use crate::wire::{
     ApiError, ClientInfo, ClusterInfo, ConsumerList, GoTime, Page, RaftGroup, ResponseType,
     StreamList, Untold,
@@ -54,150 +56,120 @@ enum Outcome {
     FanOut(Box<Gathering>),
 }
 
-impl Groups {
-    /// Refuses a change that names a server elsewhere, or that a server's release cannot run.
-    pub(super) fn check_servers(
-        &self,
-        request: &ApiRequest,
-        client: Option<&ClientInfo>,
-    ) -> Result<(), ApiError> {
-        if let ApiRequest::MoveStream { cluster, domain, .. } = request {
-            let names_other = |named: &String, own: &String| !named.is_empty() && named != own;
-            if names_other(cluster, &self.cluster) || names_other(domain, &self.config.domain) {
-                return Err(ApiError::CLUSTER_SERVER_NOT_MEMBER);
-            }
-        }
-        self.pace.outdated.check(|| needs_upgrade(request, ClientInfo::account_of(client)))
-    }
+/// The queries that wait for replicas.
+#[derive(Debug, Default)]
+pub(super) struct Queries(Gatherings);
 
-    /// Responds to a read-only API request, or starts a fan-out for it.
-    pub(super) fn handle_api_query(
+impl Queries {
+    /// Responds to a read-only request, or asks the replicas that it concerns.
+    pub(super) fn begin(
         &mut self,
+        host: &mut MetaHost,
         id: RequestId,
-        group: GroupId,
-        client: &Bytes,
-        api_request: ApiRequest,
-    ) {
-        let kind = api_request.response_type();
-        let client = read_client(client, &self.config.limits);
-        let outcome = client
-            .and_then(|client| self.answer_to(id, group, client.unwrap_or_default(), api_request));
-        match outcome {
-            Ok(Outcome::Answer(answer)) => self.out.answer(id, Answer::Json(answer)),
-            Ok(Outcome::FanOut(fanout)) => {
-                self.with(group, |group, cx| group.fan_out(cx, *fanout));
-            }
-            Err(error) => self.out.answer(id, Answer::Json(api::refusal(kind, error))),
-        }
-    }
-
-    fn answer_to(
-        &self,
-        request: RequestId,
-        group: GroupId,
         client: ClientInfo,
-        api_request: ApiRequest,
-    ) -> Result<Outcome, ApiError> {
-        let group = self.group_at(group).ok_or(ApiError::BAD_REQUEST)?;
-        let meta = group.meta().ok_or(ApiError::BAD_REQUEST)?;
-        if !group.raft.leads() {
-            return Err(ApiError::CLUSTER_NOT_LEADER);
+        request: ApiRequest,
+    ) -> Result<(), ApiError> {
+        let meta = host.group().ok_or(ApiError::BAD_REQUEST)?;
+        let (owner, outcome) = (meta.id, answer_to(&host.groups, id, meta, client, request)?);
+        let Groups { out, random, config, now, .. } = &mut host.groups;
+        match outcome {
+            Outcome::Answer(answer) => out.answer(id, Answer::Json(answer)),
+            Outcome::FanOut(fanout) if fanout.is_complete() => answer_fanout(host, *fanout),
+            Outcome::FanOut(fanout) if self.0.have_room(&fanout, config.limits.meta_requests) => {
+                let inbox = info_reply_subject(random);
+                out.subscribe(owner, inbox.clone());
+                send_info_requests(out, &inbox, &fanout);
+                self.0.begin(*now, inbox, *fanout);
+            }
+            Outcome::FanOut(_) => return Err(ApiError::INSUFFICIENT_RESOURCES),
         }
-        let servers = group.servers(self.now, &self.config.timers);
-        let (kind, now) = (api_request.response_type(), GoTime::from_time(self.wall_time()));
-        let configured = match client.service_account() == ClientInfo::GLOBAL_ACCOUNT {
-            true => meta.configured_streams(),
-            false => &[],
+        Ok(())
+    }
+
+    /// Handles a replica's info response. Returns whether the message is one.
+    pub(super) fn receive(&mut self, host: &mut MetaHost, message: &PeerMessage) -> bool {
+        let &PeerMessage { from, ref subject, ref payload, .. } = message;
+        let Some(meta) = host.groups.meta.filter(|_| self.0.await_at(subject)) else {
+            return false;
         };
-        let cluster = &self.cluster;
-        let query = Query { request, meta, servers, cluster, configured, client, kind, now };
-        let fan_out = |fanout| Outcome::FanOut(Box::new(fanout));
-        match api_request {
-            ApiRequest::StreamInfo(name) => query.one_stream(&name).map(fan_out),
-            ApiRequest::StreamNames(part) => Ok(Outcome::Answer(query.stream_names(&part))),
-            ApiRequest::StreamList(part) => Ok(fan_out(query.list_streams(&part))),
-            ApiRequest::ConsumerInfo { stream, consumer } => {
-                query.one_consumer(stream, consumer).map(fan_out)
-            }
-            ApiRequest::ConsumerNames(stream, part) => {
-                query.consumer_names(&stream, &part).map(Outcome::Answer)
-            }
-            ApiRequest::ConsumerList(stream, part) => {
-                query.list_consumers(stream, &part).map(fan_out)
-            }
-            _ => Err(ApiError::BAD_REQUEST),
-        }
-    }
-}
-
-impl Group {
-    /// Queries the replicas of the streams or consumers that a client asked about.
-    fn fan_out(&mut self, context: &mut Context<'_>, fanout: Gathering) {
-        if fanout.is_complete() {
-            return self.answer_fanout(context, fanout);
-        }
-        if !self.info.fanouts.have_room(&fanout, context.limits.meta_requests) {
-            let refused = api::refusal(fanout.kind, ApiError::INSUFFICIENT_RESOURCES);
-            return context.out.answer(fanout.request, Answer::Json(refused));
-        }
-        let inbox = info_reply_subject(context.random);
-        context.out.subscribe(self.id, inbox.clone());
-        send_info_requests(context, &inbox, &fanout);
-        self.info.fanouts.begin(context.now, inbox, fanout);
-    }
-
-    /// Handles a replica's info response.
-    pub(super) fn handle_info_response(
-        &mut self,
-        context: &mut Context<'_>,
-        from: Option<PeerId>,
-        inbox: &Subject,
-        payload: &Bytes,
-    ) {
-        match self.info.fanouts.hear(inbox, payload, context.limits) {
+        match self.0.hear(subject, payload, &host.groups.config.limits) {
             Ok(false) => {}
-            Ok(true) => self.finish_fanout(context, inbox),
-            Err(error) => {
-                context.out.report(self.id, Report::Refused { from, why: format!("{error}") });
+            Ok(true) => self.finish(host, subject),
+            Err(why) => {
+                host.groups.out.report(meta, Report::Refused { from, why: format!("{why}") })
             }
         }
+        true
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.0.deadline()
     }
 
     /// Finishes the fan-outs that timed out, and resends the unanswered requests of the others.
-    pub(super) fn retry_fanouts(&mut self, context: &mut Context<'_>) {
-        let Some(overdue) = self.info.fanouts.overdue(context.now) else { return };
-        for inbox in overdue {
-            self.finish_fanout(context, &inbox);
-        }
-        for (inbox, fanout) in self.info.fanouts.iter() {
-            send_info_requests(context, inbox, fanout);
-        }
+    pub(super) fn retry(&mut self, host: &mut MetaHost) {
+        let Some(overdue) = self.0.overdue(host.groups.now) else { return };
+        overdue.iter().for_each(|inbox| self.finish(host, inbox));
+        self.0.iter().for_each(|(inbox, it)| send_info_requests(&mut host.groups.out, inbox, it));
     }
 
-    fn finish_fanout(&mut self, context: &mut Context<'_>, inbox: &Subject) {
-        context.out.unsubscribe(inbox);
-        if let Some(fanout) = self.info.fanouts.end(inbox) {
-            self.answer_fanout(context, fanout);
-        }
-    }
-
-    fn answer_fanout(&self, context: &mut Context<'_>, mut fanout: Gathering) {
-        let Some(meta) = self.meta() else { return };
-        if let Told::Streams(responses) = &fanout.told {
-            // A configured stream has no assignment, and would pass for deleted.
-            let silent = |name: &&String| responses.get(*name).is_some_and(Option::is_none);
-            let names = meta.configured_streams().iter().map(|stream| &stream.name);
-            names.filter(silent).for_each(|name| fanout.untold.add(name, None));
-        }
-        let request = fanout.request;
-        context.out.answer(request, Answer::Json(fanout.answer(meta.assignments())));
+    fn finish(&mut self, host: &mut MetaHost, inbox: &Subject) {
+        host.groups.out.unsubscribe(inbox);
+        self.0.end(inbox).into_iter().for_each(|fanout| answer_fanout(host, fanout));
     }
 }
 
+fn answer_to(
+    groups: &Groups,
+    request: RequestId,
+    group: &Group,
+    client: ClientInfo,
+    api_request: ApiRequest,
+) -> Result<Outcome, ApiError> {
+    let meta = group.meta().ok_or(ApiError::BAD_REQUEST)?;
+    if !group.raft.leads() {
+        return Err(ApiError::CLUSTER_NOT_LEADER);
+    }
+    let servers = group.servers(groups.now, &groups.config.timers);
+    let (kind, now) = (api_request.response_type(), GoTime::from_time(groups.wall_time()));
+    let configured = match client.service_account() == ClientInfo::GLOBAL_ACCOUNT {
+        true => meta.configured_streams(),
+        false => &[],
+    };
+    let cluster = &groups.cluster;
+    let query = Query { request, meta, servers, cluster, configured, client, kind, now };
+    let fan_out = |fanout| Outcome::FanOut(Box::new(fanout));
+    match api_request {
+        ApiRequest::StreamInfo(name) => query.one_stream(&name).map(fan_out),
+        ApiRequest::StreamNames(part) => Ok(Outcome::Answer(query.stream_names(&part))),
+        ApiRequest::StreamList(part) => Ok(fan_out(query.list_streams(&part))),
+        ApiRequest::ConsumerInfo { stream, consumer } => {
+            query.one_consumer(stream, consumer).map(fan_out)
+        }
+        ApiRequest::ConsumerNames(stream, part) => {
+            query.consumer_names(&stream, &part).map(Outcome::Answer)
+        }
+        ApiRequest::ConsumerList(stream, part) => query.list_consumers(stream, &part).map(fan_out),
+        _ => Err(ApiError::BAD_REQUEST),
+    }
+}
+
+fn answer_fanout(host: &mut MetaHost, mut fanout: Gathering) {
+    let Some(meta) = host.meta() else { return };
+    if let Told::Streams(responses) = &fanout.told {
+        // A configured stream has no assignment, and would pass for deleted.
+        let silent = |name: &&String| responses.get(*name).is_some_and(Option::is_none);
+        let names = meta.configured_streams().iter().map(|stream| &stream.name);
+        names.filter(silent).for_each(|name| fanout.untold.add(name, None));
+    }
+    let (request, answer) = (fanout.request, fanout.answer(meta.assignments()));
+    host.groups.out.answer(request, Answer::Json(answer));
+}
+
 /// Sends an info request for each item that has no response yet.
-fn send_info_requests(context: &mut Context<'_>, inbox: &Subject, fanout: &Gathering) {
+fn send_info_requests(out: &mut Outbox, inbox: &Subject, fanout: &Gathering) {
     for subject in fanout.subjects() {
-        context.out.publish(subject, Some(inbox.clone()), Bytes::new());
+        out.publish_across(subject, Some(inbox.clone()), Bytes::new());
     }
 }
 

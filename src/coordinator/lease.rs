@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 
 use crate::cluster::deletions::Deletion;
 use crate::cluster::meta::Meta;
+use crate::exchange::Fence;
 use crate::ids::{Index, PeerId};
 use crate::raft::{Members, Raft};
 use crate::time::{Duration, Time};
@@ -83,15 +84,20 @@ impl Lease {
         in_contact.any(|peer| last(&peer.progress) > self.own.applied)
     }
 
-    /// Whether a peer has such a deletion, or has not had time to say so.
-    pub(super) fn is_in_doubt(&self, now: Time, in_memory: bool) -> bool {
-        self.was_paused(now)
-            || self.is_behind(in_memory)
-            || self.peers.values().any(|it| !it.patience.is_zero())
+    /// Without the lease, a stream must stop if a peer has such a deletion, or has not had time to say so.
+    pub(super) fn fence(&self) -> Fence {
+        let is_asking = self.peers.values().any(|it| !it.patience.is_zero());
+        let [in_memory, in_files] =
+            [true, false].map(|in_memory| match is_asking || self.is_behind(in_memory) {
+                true => self.until,
+                false => self.until.map(|until| until.max(self.paused_from())),
+            });
+        Fence { linearizable: self.until, in_memory, in_files }
     }
 
-    fn was_paused(&self, now: Time) -> bool {
-        now.since(self.reviewed) >= DURATION / 2
+    /// The time from which the lack of a review shows that this server was paused.
+    fn paused_from(&self) -> Time {
+        self.reviewed + DURATION / 2
     }
 
     /// Waits for the response of a peer that may have news.
@@ -156,7 +162,7 @@ impl Lease {
                 peer.granted_until = peer.granted_until.max(grant.until);
             }
         }
-        if self.was_paused(now) {
+        if now >= self.paused_from() {
             raft.others().iter().for_each(|peer| self.ask(*peer, now));
         }
         self.reviewed = now;

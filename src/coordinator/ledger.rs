@@ -1,12 +1,12 @@
 //! The commands that the driver has polled and not completed.
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, VecDeque};
 
-use super::Groups;
 use super::disk_watch::{DiskWatch, Oldest};
-use super::group::Group;
 use crate::command::{Command, LogChange, PageOperation, StoreChange};
 use crate::event::{Event, StateMachineEvent};
+use crate::groups::Groups;
+use crate::groups::group::Group;
 use crate::ids::{GroupId, Index, LoadId, StoreId, WriteId};
 use crate::internal::outbox::remove_sorted;
 use crate::raft::{Awaited, AwaitedCommand, Health};
@@ -30,8 +30,6 @@ pub(crate) struct Ledger {
     /// The groups that wait for `Opened`, and since when; `None` for a configured group, which
     /// waits since the node's first event.
     opening: BTreeMap<GroupId, Option<Time>>,
-    /// The configured groups that were set aside. Their predecessors' events may still arrive.
-    pub(crate) set_aside: BTreeSet<GroupId>,
     writes: VecDeque<(WriteId, GroupId, Time)>,
     stores: VecDeque<(StoreId, GroupId, Time)>,
     syncs: BTreeMap<(GroupId, StoreId), Time>,
@@ -229,33 +227,26 @@ impl Ledger {
             .chain(self.parts.get(&group).copied())
             .filter(move |awaited| awaited.group == group && is_old(awaited))
     }
-}
-
-impl Groups {
-    /// Returns whether this replica of a group is current at `now`, and if not, why; `None` if
-    /// there is no such group. A `now` before the last event counts as that event's time.
-    pub(crate) fn health(&self, group: GroupId, now: Time) -> Option<Health> {
-        let (group, now) = (self.group_at(group)?, now.max(self.now));
-        Some(self.unless_overdue(
-            group,
-            now,
-            group.reported_health(now, self.timers_of(group), &self.pace.pairs),
-        ))
-    }
 
     /// Replaces `health` if a command is overdue, which is then the cause of any other fault.
-    fn unless_overdue(&self, group: &Group, now: Time, health: Health) -> Health {
-        let (Some(started), false) = (self.started, matches!(health, Health::Aside(_))) else {
+    pub(crate) fn unless_overdue(
+        &self,
+        groups: &Groups,
+        group: &Group,
+        now: Time,
+        health: Health,
+    ) -> Health {
+        let (Some(started), false) = (groups.started, matches!(health, Health::Aside(_))) else {
             return health;
         };
-        let limit = self.pace.options.overdue_after;
+        let limit = groups.pace.options.overdue_after;
         let Some(age) = now.since(Time::ZERO).checked_sub(limit) else { return health };
         // A paused state machine has announced that it will be late.
         let excused = |awaited: &Awaited| {
             group.raft.applies().paused() && matches!(awaited.command, AwaitedCommand::Apply(_))
         };
-        let max = MAX_HEALTH_VISITS / self.slots.len().max(1);
-        let overdue = self.ledger.of(group.id, started, (Time::ZERO + age, max.max(1)));
+        let max = MAX_HEALTH_VISITS / groups.slots.len().max(1);
+        let overdue = self.of(group.id, started, (Time::ZERO + age, max.max(1)));
         match overdue.filter(|awaited| !excused(awaited)).min_by_key(|awaited| awaited.since) {
             Some(Awaited { command, since, .. }) => {
                 Health::Overdue { command, waited: now.since(since) }

@@ -1,0 +1,79 @@
+//! Keeps a copy of the assignments equal to the original.
+//!
+//! Invariant: a delta holds the state after all changes of its batch, so the copy is consistent only
+//! once it has the whole batch.  The two share the memory of what neither has changed since.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::sync::Arc;
+
+use super::{Assigned, AssignedConsumer, Assignments, Change, StreamKey};
+
+/// The most consumers with which a stream is shared after a consumer's change. The next change then
+/// copies their list.
+const MAX_SHARED_CONSUMERS: usize = 32;
+
+/// The part of the assignments that one [`Change`] names.
+#[derive(Debug)]
+pub(crate) enum Delta {
+    Stream(Option<Arc<Assigned>>),
+    Consumer { name: String, state: Option<Arc<AssignedConsumer>>, stream_offline: Option<String> },
+}
+
+impl Assigned {
+    /// A copy with no consumer but this one.
+    pub(crate) fn excerpt(&self, consumer: Option<&String>) -> Box<Self> {
+        let mut consumers = BTreeMap::new();
+        consumers
+            .extend(consumer.and_then(|it| Some((it.clone(), self.consumers.get(it)?.clone()))));
+        let (assignment, offline) = (self.assignment.clone(), self.offline.clone());
+        Box::new(Self { assignment, consumers, offline, bytes: self.bytes })
+    }
+}
+
+impl Assignments {
+    pub(crate) fn delta(&self, change: &Change) -> Delta {
+        match (change, self.streams.get(change.stream())) {
+            (
+                Change::ConsumerAssigned(_, name) | Change::ConsumerRemoved(_, name),
+                Some(stream),
+            ) if stream.consumers.len() > MAX_SHARED_CONSUMERS => Delta::Consumer {
+                name: name.clone(),
+                state: stream.consumers.get(name).cloned(),
+                stream_offline: stream.offline.clone(),
+            },
+            (_, stream) => Delta::Stream(stream.cloned()),
+        }
+    }
+
+    pub(crate) fn apply(&mut self, key: &StreamKey, delta: Delta) {
+        match delta {
+            Delta::Stream(stream) => {
+                self.remove_stream(key);
+                let Some(stream) = stream else { return };
+                self.index.add(key, &stream);
+                let consumers = stream.consumers().map(|it| (&it.assignment.group, it.bytes));
+                for (group, bytes) in consumers.chain([(&stream.assignment.group, stream.bytes)]) {
+                    self.replace_group(None, group);
+                    self.bytes += bytes;
+                }
+                self.streams.insert(key.clone(), stream);
+            }
+            Delta::Consumer { name, state, stream_offline } => {
+                let Some(stream) = self.streams.get_mut(key).map(Arc::make_mut) else { return };
+                let before = stream.consumers.remove(&name);
+                if let Some(state) = state {
+                    stream.consumers.insert(name, state.clone());
+                    self.replace_group(None, &state.assignment.group);
+                    self.bytes += state.bytes;
+                }
+                if let Some(before) = before {
+                    self.drop_group(&before.assignment.group);
+                    self.bytes -= before.bytes;
+                }
+                stream_offline.into_iter().for_each(|why| self.stop_stream(key, why));
+            }
+        }
+    }
+}

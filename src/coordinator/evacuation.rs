@@ -1,0 +1,97 @@
+//! Moves replicas off the servers that have left the meta group.
+//!
+//! Invariant: the proposals are derived from the assignments and the members, so a new meta leader
+//! continues where the previous one stopped. A stream for which no server is free keeps its
+//! assignment until one joins. A stream without a replica on any member is left alone, because no
+//! server could supply its messages.
+//!
+//! Upstream: `processRemovePeer` and `processAddPeer` in `server/jetstream_cluster.go`.
+
+use alloc::vec::Vec;
+
+use crate::cluster::assignments::StreamKey;
+use crate::cluster::requests::Asked;
+use crate::context::Context;
+use crate::groups::group::{Group, StateMachine};
+use crate::ids::{PeerId, RequestId, Term};
+use crate::time::Time;
+use crate::wire::GoTime;
+
+/// The meta leader's progress in moving replicas.
+#[derive(Debug, Default)]
+pub(super) struct Evacuation {
+    /// The leadership and the members for which `streams` was collected.
+    scanned: Option<(Term, Vec<PeerId>)>,
+    /// The streams with a replica on a server that is not a member.
+    streams: Vec<StreamKey>,
+    /// The time at which to scan again, because a stream could not be moved.
+    retry_at: Option<Time>,
+}
+
+impl Evacuation {
+    /// Runs after each step of the meta leader. It also moves consumers to their streams' servers. A
+    /// proposal that does not fit now is retried later.
+    pub(super) fn follow(&mut self, group: &mut Group, context: &mut Context<'_>) {
+        self.evacuate(group, context);
+        while let Some(decided) = group.meta_mut().and_then(|it| it.next_to_follow(context.random))
+            && group.propose_assignment(context, &decided.to_bytes()).is_ok()
+            && let Some(meta) = group.meta_mut()
+        {
+            meta.follows(decided);
+        }
+    }
+
+    /// Proposes new servers for the streams that have a replica on a former member.
+    fn evacuate(&mut self, group: &mut Group, context: &mut Context<'_>) {
+        let (StateMachine::Meta(meta), Some(term)) = (&mut group.machine, group.leading) else {
+            return;
+        };
+        let current = group.raft.members();
+        let same = |(scanned, members): &(Term, Vec<PeerId>)| {
+            *scanned == term && current.iter().eq(members.iter().copied())
+        };
+        let retry = self.retry_at.take_if(|due| *due <= context.now).is_some();
+        if retry || !self.scanned.as_ref().is_some_and(same) {
+            if context.now < group.rejoins_until || group.raft.status().change.is_some() {
+                meta.set_stranded(&[], current);
+                return self.scanned = None;
+            }
+            let stranded = meta.assignments().streams().filter(|(_, stream)| {
+                let peers = stream.assignment.group.staying(stream.assignment.config.num_replicas);
+                let members = peers.iter().filter(|peer| current.contains(peer)).count();
+                stream.offline().is_none() && (1..peers.len()).contains(&members)
+            });
+            self.streams = stranded.map(|(key, _)| key.clone()).collect();
+            meta.set_stranded(&self.streams, current);
+            self.scanned = Some((term, current.iter().collect()));
+        }
+        if self.streams.is_empty() {
+            return;
+        }
+        let members: Vec<_> = current.iter().collect();
+        let servers = group.servers(context.now, context.timers);
+        let asked = Asked {
+            request: RequestId::ZERO,
+            client: &None,
+            subject: "",
+            members: &members,
+            servers: &servers,
+            leader: None,
+            now: GoTime::from_time(context.wall_time()),
+        };
+        while let Some(meta) = group.meta().filter(|meta| meta.may_remap())
+            && let Some(key) = self.streams.last()
+        {
+            let decided = meta.evacuate(key, asked, context.random);
+            self.streams.pop();
+            // The stream may have further replicas to move, and a free server may come online.
+            self.retry_at = Some(context.now + context.timers.lost_quorum);
+            if let Some(decided) = decided
+                && group.propose_assignment(context, &decided.to_bytes()).is_ok()
+                && let StateMachine::Meta(meta) = &mut group.machine
+            {
+                meta.follows(decided);
+            }
+        }
+    }
+}

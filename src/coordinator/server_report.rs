@@ -1,0 +1,103 @@
+//! Sends this server's name, tags and free capacity to the other members of the meta group, so that
+//! whichever of them leads can place streams.
+//!
+//! A report is an ordinary peer message in JSON. A server without a meta group does not subscribe to
+//! it. The reports need no timer, because the meta group's heartbeats cause events on all members.
+//!
+//! Upstream: the `STATSZ` events of `server/events.go`.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::cluster::placement::{NO_FILES, NO_MEMORY};
+use crate::command::Destination;
+use crate::event::{Resources, Server};
+use crate::exchange::{ShardStatus, ToShard};
+use crate::groups::Groups;
+use crate::groups::meta_host::MetaHost;
+use crate::ids::{ByteCount, Index, PeerId};
+use crate::internal::outdated::{CURRENT, SKIPS_LETTERS};
+use crate::time::{Duration, Time};
+use crate::wire::control::{Channel, Control};
+
+/// A report takes time for each open group, so the free capacity is counted at most this often per group.
+const PAUSE_PER_GROUP: Duration = Duration::from_micros(100);
+
+#[derive(Debug, Default)]
+pub(super) struct ServerReport {
+    sent: Option<Time>,
+    /// The shard's resources, the time at which it was asked for them, and the last meta record then.
+    used: Resources,
+    measured: Time,
+    applied: Index,
+    is_measuring: bool,
+}
+
+impl ServerReport {
+    /// Reports this server after the assignments have changed, and every two heartbeats.
+    pub(super) fn review(&mut self, host: &mut MetaHost, shard: ShardStatus) {
+        let Groups { now, pace, config, .. } = &host.groups;
+        let is_idle = pace.options.server.is_some() && !self.is_measuring;
+        let Some(meta) = host.group().filter(|it| is_idle && !it.raft.is_opening()) else { return };
+        let pause = PAUSE_PER_GROUP * u32::try_from(shard.groups).unwrap_or(u32::MAX);
+        let may_measure = self.sent.is_none() || now.since(self.measured) >= pause;
+        let is_due = self.sent.is_none_or(|sent| now.since(sent) >= config.timers.heartbeat * 2);
+        if may_measure && (is_due || meta.applied() != self.applied) {
+            (self.measured, self.applied, self.is_measuring) = (*now, meta.applied(), true);
+            host.tell(ToShard::Measure);
+        } else if is_due {
+            self.send(host, self.used);
+        }
+    }
+
+    pub(super) fn send(&mut self, host: &mut MetaHost, used: Resources) {
+        (self.used, self.is_measuring) = (used, false);
+        let (others, groups) = (host.group().map(|it| it.raft.others().clone()), &mut host.groups);
+        let Some(own) = &groups.pace.options.server else { return };
+        let marks = [
+            (own.memory.get() == 0).then_some(NO_MEMORY),
+            (own.disk.get() == 0).then_some(NO_FILES),
+            Some(SKIPS_LETTERS),
+            Some(CURRENT),
+        ];
+        let marks = marks.into_iter().flatten().map(Into::into);
+        let [memory, disk] = [(own.memory, used.memory), (own.disk, used.disk)]
+            .map(|(all, used)| ByteCount::new(all.get().saturating_sub(used.get())));
+        let server = Server {
+            name: groups.config.name.clone(),
+            cluster: groups.cluster.clone(),
+            offline: false,
+            tags: own.tags.iter().cloned().chain(marks).collect(),
+            resources: Some(Resources { memory, disk, ..used }),
+        };
+        if self.sent.replace(groups.now).is_none() {
+            groups.listen(Channel::Server);
+        }
+        if let Some(others) = others.filter(|it| !it.is_empty()) {
+            groups.broadcast_control(Destination::Peers(others), &Control::Server(server.clone()));
+        }
+        receive(host, host.groups.me, server);
+    }
+}
+
+/// Passes a server's report to the meta group, if the server is a member of it.
+pub(super) fn receive(host: &mut MetaHost, peer: PeerId, mut server: Server) {
+    if let Some(meta) = host.group().filter(|meta| meta.has(peer)) {
+        let members: Vec<_> = meta.raft.members().iter().collect();
+        host.groups.pace.outdated.note(peer, &mut server, &members);
+        host.groups.peers.insert(peer, server.name.clone());
+        host.with_meta(|meta| meta.told(peer, server));
+    }
+}
+
+/// Replaces the known names of servers, but keeps those of the meta group's members.
+pub(super) fn name_servers(host: &mut MetaHost, names: Vec<String>) {
+    let groups = &mut host.groups;
+    groups.peers.retain(|peer, _| groups.slots.iter().any(|group| group.has(*peer)));
+    groups.peers.extend(crate::groups::names_of_peers(&groups.config));
+    let names = names.into_iter().chain([groups.config.name.clone()]);
+    groups.peers.extend(names.map(|name| (PeerId::from_name(&name), name)));
+    groups.pace.cluster.servers =
+        groups.peers.keys().copied().filter(|it| *it != groups.me).collect();
+    host.is_view_stale = true;
+}

@@ -1,0 +1,263 @@
+//! Asks all servers for their stuck groups on behalf of an operator, and sends them the consent.
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::api::read_required;
+use crate::command::Answer;
+use crate::event::Request;
+use crate::exchange::{Listing, ToShard};
+use crate::groups::Groups;
+use crate::groups::meta_host::MetaHost;
+use crate::groups::recovery::{
+    self, MAX_LISTED, MAX_OPEN, Tickets, assigned_name, send, server_name,
+};
+use crate::ids::{PeerId, RequestId};
+use crate::time::Time;
+use crate::wire::control::RecoveryMessage;
+use crate::wire::control::recovery::Step;
+use crate::wire::control::recovery::{Poll, StuckList};
+use crate::wire::{ApiError, ResponseType};
+
+/// The requests that wait for the servers, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Surveys(VecDeque<Survey>);
+
+/// Maximum bytes of a group's name in a request.
+const MAX_NAME: usize = 1024;
+
+#[derive(Debug)]
+struct Survey {
+    request: RequestId,
+    confirm: bool,
+    nonce: u64,
+    until: Time,
+    awaited: BTreeSet<PeerId>,
+    tickets: BTreeMap<PeerId, u64>,
+    list: StuckList,
+}
+
+/// The payload of `META.RESCUE`. A misspelt `dry_run` must not start a rescue, so unknown fields are
+/// refused.
+///
+/// Upstream: `JSApiMetaRescueRequest` in `server/jetstream_api.go`, which has only the first field.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Parameters {
+    quorum_needed: i64,
+    dry_run: bool,
+    group: Option<String>,
+}
+
+impl Parameters {
+    fn read(host: &MetaHost, request: Request, pending: usize) -> Result<Self, ApiError> {
+        let groups = &host.groups;
+        let read = match request {
+            Request::Rescue { confirm, group } => {
+                Self { quorum_needed: 1, dry_run: !confirm, group }
+            }
+            Request::Api { payload, .. } => read_required(&payload, &groups.config.limits)?,
+            _ => return Err(ApiError::BAD_REQUEST),
+        };
+        let quorum = host.group().map_or(1, |meta| meta.raft.members().quorum());
+        let why = if !read.dry_run && !(1..=quorum as i64).contains(&read.quorum_needed) {
+            "raft: rescue quorum must be between 1 and current quorum"
+        } else if read.group.as_ref().is_some_and(|name| name.len() > MAX_NAME) {
+            "the group's name is too long"
+        } else if !groups.pace.cluster.recovers {
+            "this server's driver does not support it"
+        } else if pending >= MAX_OPEN {
+            "too many requests are pending"
+        } else {
+            return Ok(read);
+        };
+        Err(ApiError::CLUSTER_RESCUE.with(&[("err", &why)]))
+    }
+}
+
+/// nats-server's response to `META.RESCUE`, with the list.
+#[derive(Serialize)]
+struct Response<'a> {
+    #[serde(rename = "type")]
+    kind: ResponseType,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<ApiError>,
+    server: &'a str,
+    server_id: String,
+    #[serde(flatten)]
+    list: &'a StuckList,
+    unreachable: Vec<String>,
+    /// The streams and consumers without a replica on any server that responds.
+    offline: Vec<String>,
+}
+
+impl<'a> Response<'a> {
+    fn new(groups: &'a Groups, error: Option<ApiError>, list: &'a StuckList) -> Self {
+        Self {
+            kind: ResponseType::MetaRescue,
+            error,
+            server: &groups.config.name,
+            server_id: groups.me.to_string(),
+            list,
+            unreachable: Vec::new(),
+            offline: Vec::new(),
+        }
+    }
+
+    fn encode(self) -> Answer {
+        Answer::Json(serde_json::to_vec(&self).unwrap_or_default().into())
+    }
+}
+
+impl Surveys {
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.0.front().map(|survey| survey.until)
+    }
+
+    /// Starts the survey for a request that [is a rescue](Request::is_rescue).
+    pub(super) fn begin(&mut self, host: &mut MetaHost, request: RequestId, body: Request) {
+        let (read, groups) = (Parameters::read(host, body, self.0.len()), &mut host.groups);
+        let (confirm, only) = match read {
+            Ok(Parameters { dry_run, group, .. }) => (!dry_run, group),
+            Err(error) => {
+                let refusal = Response::new(groups, Some(error), &StuckList::default()).encode();
+                return groups.out.answer(request, refusal);
+            }
+        };
+        let (me, nonce, servers) = (groups.me, groups.random.bits(), &groups.pace.cluster.servers);
+        for server in servers {
+            send(&mut groups.out, me, *server, Step::Survey { nonce, only: only.clone() });
+        }
+        self.0.push_back(Survey {
+            request,
+            confirm,
+            nonce,
+            until: groups.now + groups.config.timers.heartbeat * 2,
+            awaited: servers.iter().copied().chain([me]).collect(),
+            tickets: BTreeMap::new(),
+            list: StuckList::default(),
+        });
+        list(host, me, nonce, only);
+    }
+
+    /// Takes one server's response to a survey.
+    fn collect(
+        &mut self,
+        host: &mut MetaHost,
+        from: PeerId,
+        nonce: u64,
+        ticket: u64,
+        list: StuckList,
+    ) {
+        let survey = self.0.iter_mut().find(|survey| survey.nonce == nonce);
+        let Some(survey) = survey.filter(|survey| survey.awaited.contains(&from)) else { return };
+        survey.awaited.remove(&from);
+        survey.tickets.insert(from, ticket);
+        let all = &mut survey.list;
+        all.groups.extend(list.groups);
+        all.groups.sort_by(|a, b| (a.kind != "meta", &a.name).cmp(&(b.kind != "meta", &b.name)));
+        let surplus = all.groups.len().saturating_sub(MAX_LISTED) as u64;
+        all.groups.truncate(MAX_LISTED);
+        all.omitted = all.omitted.saturating_add(list.omitted).saturating_add(surplus);
+        all.matched = all.matched.saturating_add(list.matched);
+        all.undecided = all.undecided.saturating_add(list.undecided);
+        all.waiting = all.waiting.saturating_add(list.waiting);
+        self.finish_due(host);
+    }
+
+    /// Responds to the requests whose surveys are complete or out of time.
+    pub(super) fn finish_due(&mut self, host: &mut MetaHost) {
+        let (now, me) = (host.groups.now, host.groups.me);
+        let is_due = |survey: &mut Survey| survey.awaited.is_empty() || survey.until <= now;
+        while let Some(mut survey) = self.0.pop_front_if(is_due) {
+            let (list, groups) = (&mut survey.list, &host.groups);
+            if list.groups.is_empty() {
+                // Their survivor has stopped, or has not told them of its rescue yet.
+                list.undecided = list.undecided.saturating_add(core::mem::take(&mut list.waiting));
+            }
+            let is_futile = survey.confirm && survey.list.groups.is_empty();
+            let why = match host.group().and_then(|meta| meta.raft.leader()) {
+                Some(_) => "raft: leader is known, and no group is stuck",
+                None => "no group is stuck",
+            };
+            let error = is_futile.then(|| ApiError::CLUSTER_RESCUE.with(&[("err", &why)]));
+            let response = Response {
+                offline: offline(host, &survey),
+                unreachable: survey.awaited.iter().map(|it| server_name(groups, it)).collect(),
+                ..Response::new(groups, error, &survey.list)
+            };
+            let response = response.encode();
+            host.groups.out.answer(survey.request, response);
+            for (server, ticket) in survey.tickets.into_iter().filter(|_| survey.confirm) {
+                match server == me {
+                    true => confirm(host, ticket),
+                    false => send(&mut host.groups.out, me, server, Step::Confirm { ticket }),
+                }
+            }
+        }
+    }
+
+    /// Handles another node's message, or passes it to the part that has its group.
+    pub(super) fn receive(&mut self, host: &mut MetaHost, from: PeerId, message: RecoveryMessage) {
+        match message.0 {
+            Step::Survey { nonce, only } => list(host, from, nonce, only),
+            Step::Stuck { nonce, ticket, list } => {
+                if let Ok(list) = serde_json::from_str(&list) {
+                    self.collect(host, from, nonce, ticket, list);
+                }
+            }
+            Step::Confirm { ticket } => confirm(host, ticket),
+            Step::Poll(Poll { ref group, .. })
+            | Step::State { ref group, .. }
+            | Step::Campaign { ref group }
+            | Step::Superseded { ref group, .. } => {
+                match host.group().is_some_and(|meta| meta.raft.name().as_str() == group) {
+                    true => recovery::receive(&mut host.groups, from, message),
+                    false => host.tell(ToShard::Recovery(from, message.into())),
+                }
+            }
+        }
+    }
+
+    /// Responds to a survey, once the shard has added its groups.
+    pub(super) fn respond(
+        &mut self,
+        host: &mut MetaHost,
+        Listing { to, nonce, ticket, list, .. }: Listing,
+    ) {
+        if to == host.groups.me {
+            return self.collect(host, to, nonce, ticket, list);
+        }
+        let list = serde_json::to_string(&list).unwrap_or_default();
+        send(&mut host.groups.out, host.groups.me, to, Step::Stuck { nonce, ticket, list });
+    }
+}
+
+fn list(host: &mut MetaHost, to: PeerId, nonce: u64, only: Option<String>) {
+    let ticket = host.groups.random.bits();
+    let mut listing = Listing { to, nonce, ticket, only, list: StuckList::default() };
+    Tickets::list(&mut host.groups, &mut listing);
+    host.tell(ToShard::Survey(listing.into()));
+}
+
+fn confirm(host: &mut MetaHost, ticket: u64) {
+    let includes_meta = Tickets::confirm(&mut host.groups, ticket, false);
+    host.tell(ToShard::Rescue { ticket, includes_meta });
+}
+
+fn offline(host: &MetaHost, survey: &Survey) -> Vec<String> {
+    let streams = host.meta().into_iter().flat_map(|meta| meta.assignments().streams());
+    let all = streams.flat_map(|(key, stream)| {
+        let consumers = stream
+            .consumers()
+            .map(move |it| (key, Some(&*it.assignment.name), &it.assignment.group));
+        [(key, None, &stream.assignment.group)].into_iter().chain(consumers)
+    });
+    all.filter(|(.., group)| !group.peers.iter().any(|peer| survey.tickets.contains_key(peer)))
+        .take(MAX_LISTED)
+        .map(|(key, consumer, _)| assigned_name(key, consumer))
+        .collect()
+}

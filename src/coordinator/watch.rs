@@ -1,0 +1,268 @@
+//! Exchanges pulses, and keeps the view of the servers' fitness and this server's lease current.
+//!
+//! Invariant: a review runs only after the groups of deleted streams were closed, and the pulses
+//! say only what the last review found.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::lease::Lease;
+use super::ledger::Ledger;
+use crate::cluster::assignments::StreamKey;
+use crate::command::{Command, Report};
+use crate::event::Event;
+use crate::exchange::{Liveness, PeerNews, ShardStatus, ToShard};
+use crate::groups::Groups;
+use crate::groups::group::{Group, StateMachine};
+use crate::groups::handover::Handover;
+use crate::groups::meta_host::MetaHost;
+use crate::ids::{Index, PeerId};
+use crate::internal::pairs::{Outcome, Pairs};
+use crate::random::Random;
+use crate::time::Duration;
+use crate::wire::StreamAssignment;
+use crate::wire::control::{Channel, Condition, Control, Pulse, Unfit, Vitals};
+
+/// An upper limit on the bytes that [`Vitals`] add to a pulse.
+const VITALS_BYTES: u64 = 212;
+/// The changes that may wait for a peer's acknowledgement: this many for each group, and for 256 more.
+const UNACKED_PER_GROUP: usize = 8;
+
+/// The state behind [`Event::WatchPeers`] and [`Event::WatchFitness`].
+#[derive(Debug, Default)]
+pub(super) struct Watch {
+    pub(super) pairs: Pairs,
+    /// What the shard has yet to learn. If there is any, a review is due.
+    news: Option<PeerNews>,
+    /// Whether the pairs have ticked since the last review.
+    has_ticked: bool,
+    /// What the driver has announced about the server's end.
+    leaving: Option<Unfit>,
+    /// Whether the disk has failed a write.
+    has_failed: bool,
+    /// The last [`Report::Fitness`].
+    reported: Option<Unfit>,
+    handover: Handover,
+    lease: Lease,
+    /// The time for which the server's streams have waited for the meta group.
+    lapsed_for: Duration,
+    /// The groups of the new streams that wait, each with the records that delete its predecessors.
+    successors: BTreeMap<String, BTreeSet<Index>>,
+}
+
+/// Whether the meta group's members send pulses: no nats-server or outdated node is among them.
+fn has_lease(host: &MetaHost) -> bool {
+    host.groups.pace.fitness.is_watched
+        && host.groups.pace.outdated.peers().next().is_none()
+        && host.group().is_some_and(|meta| meta.raft.is_self_managed())
+}
+
+impl Watch {
+    fn schedule_review(&mut self) -> &mut PeerNews {
+        self.news.get_or_insert_default()
+    }
+
+    /// Notes what an event says about this server or a peer.
+    pub(super) fn note(&mut self, groups: &mut Groups, event: &Event) {
+        let seed = || Random::salt(groups.config.seed, &groups.config.name);
+        match *event {
+            Event::WatchPeers { silence } => {
+                self.pairs.start(silence, &groups.config.timers, seed());
+                groups.listen(Channel::Pulse);
+            }
+            Event::WatchFitness if !self.pairs.silence().is_zero() && !self.pairs.ticks_alone => {
+                self.lease = Lease::new(Random::new(seed() ^ groups.now.as_nanos()).bits());
+                (self.pairs.ticks_alone, groups.pace.fitness.is_watched) = (true, true);
+            }
+            Event::Connected(peer) => {
+                self.lease.ask(peer, groups.now);
+                self.greet(groups, peer);
+            }
+            Event::Disconnected(peer) => groups.pace.fitness.disconnected(peer),
+            Event::LameDuck => self.leaving = self.leaving.max(Some(Unfit::LameDuck)),
+            Event::Stopping => self.leaving = self.leaving.max(Some(Unfit::Stopped)),
+            Event::DiskFull(_) => {}
+            _ => return,
+        }
+        self.schedule_review();
+    }
+
+    pub(super) fn disk_failed(&mut self) {
+        self.has_failed = true;
+        self.schedule_review();
+    }
+
+    pub(super) fn forget(&mut self, peer: PeerId) {
+        self.pairs.forget(peer);
+        self.schedule_review();
+    }
+
+    pub(super) const fn is_leaving(&self) -> bool {
+        self.leaving.is_some()
+    }
+
+    /// Whether a stream that opens now must wait for its release, because a predecessor may serve.
+    pub(super) fn hold(
+        &mut self,
+        host: &MetaHost,
+        key: &StreamKey,
+        stream: &StreamAssignment,
+    ) -> bool {
+        let meta =
+            host.meta().filter(|_| has_lease(host) && stream.group.may_be_on(host.groups.me));
+        let deleted = meta.map(|meta| meta.deletions.predecessors(key, &stream.config.subjects));
+        let Some(deleted) = deleted.filter(|deleted| !deleted.is_empty()) else { return false };
+        self.successors.entry(stream.group.name.clone()).or_default().extend(deleted);
+        self.schedule_review();
+        true
+    }
+
+    /// Sends the pulses and counts the silence of peers, if a tick is due. Returns whether it was.
+    pub(super) fn tick(&mut self, groups: &mut Groups, shard: ShardStatus) -> bool {
+        if self.pairs.deadline().is_none_or(|due| groups.now < due) {
+            return false;
+        }
+        let max_message = groups.config.limits.peer_message.get().saturating_sub(VITALS_BYTES);
+        let outcome =
+            self.pairs.tick(groups.now, max_message, (shard.groups + 256) * UNACKED_PER_GROUP);
+        self.follow_pairs(groups, outcome);
+        groups.pace.fitness.tick(&self.pairs);
+        self.has_ticked = true;
+        true
+    }
+
+    pub(super) fn receive(
+        &mut self,
+        groups: &mut Groups,
+        from: PeerId,
+        pulse: Pulse,
+        vitals: Option<Vitals>,
+    ) {
+        let mut outcome = self.pairs.receive(groups.now, from, pulse);
+        let changes = core::mem::take(&mut outcome.received);
+        self.follow_pairs(groups, outcome);
+        self.schedule_review().sleep.extend(changes.into_iter().map(|change| (from, change)));
+        if !groups.pace.fitness.is_watched || !self.pairs.is_watched(from) {
+            return;
+        }
+        if groups.pace.fitness.receive(from, vitals.as_ref()) {
+            self.schedule_review().suspects.push((from, Duration::ZERO));
+        }
+        if let Some(age) = vitals.as_ref().map(|it| groups.wall_time().since(it.wall))
+            && groups.pace.fitness.clocks.entry(from).or_default().note(age)
+        {
+            self.schedule_review().clocks.push(from);
+        }
+        if self.lease.receive(from, vitals) {
+            self.greet(groups, from);
+        }
+    }
+
+    fn follow_pairs(
+        &mut self,
+        groups: &mut Groups,
+        Outcome { send, changed, silent, absent, .. }: Outcome,
+    ) {
+        send.into_iter().for_each(|(to, pulse)| self.send_pulse(groups, to, pulse));
+        // A NATS server does not name the senders of the groups' messages, but the groups do.
+        let (silence, news) = (self.pairs.silence() / 4 * 3, self.schedule_review());
+        news.suspects.extend(silent.into_iter().map(|peer| (peer, silence)));
+        news.absent
+            .extend(absent.into_iter().filter(|it| !groups.slots.iter().any(|meta| meta.has(*it))));
+        news.sleep.retain(|(peer, _)| !changed.contains(peer));
+        news.changed.extend(changed);
+    }
+
+    fn send_pulse(&self, groups: &mut Groups, to: PeerId, pulse: Pulse) {
+        let control = if groups.pace.fitness.is_watched {
+            let (condition, misses_recipient) = (groups.pace.fitness.own, self.pairs.is_quiet(to));
+            let (wall, lease) = (groups.wall_time(), self.lease.vitals(to, groups.now));
+            Control::Vitals(groups.me, pulse, Vitals { condition, misses_recipient, wall, ..lease })
+        } else {
+            Control::Pulse(groups.me, pulse)
+        };
+        groups.send_control(to, &control);
+    }
+
+    /// Sends a pulse without waiting for the next tick.
+    fn greet(&mut self, groups: &mut Groups, to: PeerId) {
+        if let Some(pulse) = self.pairs.greeting(to) {
+            self.send_pulse(groups, to, pulse);
+        }
+    }
+
+    /// Reviews fitness and lease if needed, and applies both to the meta group and the shard.
+    pub(super) fn review(&mut self, host: &mut MetaHost, ledger: &mut Ledger, shard: ShardStatus) {
+        if host.meta().is_some_and(|it| it.applied() != self.lease.applied()) && has_lease(host) {
+            self.schedule_review();
+        }
+        let Some(mut news) = self.news.take() else { return };
+        news.hands_over = host.groups.pace.fitness.is_watched && self.judge(host, ledger, shard);
+        news.suspects.iter().for_each(|(peer, silence)| host.groups.suspect(*peer, *silence));
+        if news.hands_over {
+            self.handover.tick(&mut host.groups);
+        }
+        let (contacts, fitness) = (self.pairs.contacts(), host.groups.pace.fitness.clone());
+        let liveness = Liveness { contacts, fitness, fence: self.lease.fence(), news };
+        host.tell(ToShard::Liveness(liveness.into()));
+        let meta = host.meta().filter(|_| has_lease(host));
+        let is_pending = |index: &Index| meta.is_some_and(|it| it.deletions.is_pending(*index));
+        let free = self.successors.extract_if(.., |_, deleted| !deleted.iter().any(is_pending));
+        let releases: Vec<_> = free.map(|(group, _)| ToShard::Release(group)).collect();
+        host.mail.extend(releases);
+    }
+
+    /// Returns whether a tick has ended, or this server's own reason to be unfit has changed.
+    fn judge(&mut self, host: &mut MetaHost, ledger: &mut Ledger, shard: ShardStatus) -> bool {
+        let (now, has_ticked) = (host.groups.now, core::mem::take(&mut self.has_ticked));
+        let elapsed = if has_ticked { self.pairs.interval() } else { Duration::ZERO };
+        if has_ticked {
+            let has_others = host.group().is_some_and(|meta| !meta.raft.others().is_empty());
+            host.groups.pace.fitness.is_isolated &= has_others || shard.is_cut_off;
+            ledger.disk.tick(now, elapsed, ledger.oldest());
+            ledger.disk.compare(host.groups.pace.fitness.peer_latency());
+        }
+        let mut has_news = false;
+        if has_lease(host)
+            && let Some(Group { raft, machine: StateMachine::Meta(meta), .. }) = host.group_mut()
+        {
+            has_news = self.lease.review(raft, meta, now, elapsed);
+        } else {
+            self.lease.suspend();
+        }
+        let has_lapsed =
+            !self.lease.is_valid(now) && self.lease.is_behind(false) && shard.has_streams;
+        self.lapsed_for = if has_lapsed { self.lapsed_for + elapsed } else { Duration::ZERO };
+        let reasons = [
+            self.leaving,
+            self.has_failed.then_some(Unfit::FailedDisk),
+            ledger.disk.unfit(),
+            host.groups.pace.disk_full.then_some(Unfit::FullDisk),
+            (self.lapsed_for >= self.pairs.silence()).then_some(Unfit::StaleMeta),
+        ];
+        let (unfit, latency) = (reasons.into_iter().flatten().max(), ledger.disk.latency());
+        let own = Condition { unfit, latency, disconnected: shard.disconnected };
+        let has_changed = core::mem::replace(&mut host.groups.pace.fitness.own, own).unfit != unfit;
+        if has_news || has_changed {
+            let peers: Vec<_> = self.pairs.watched().collect();
+            peers.into_iter().for_each(|peer| self.greet(&mut host.groups, peer));
+        }
+        self.publish(host);
+        has_ticked || has_changed
+    }
+
+    /// Passes the view on to the driver, and to placement.
+    fn publish(&mut self, host: &mut MetaHost) {
+        let Groups { pace, out, me, .. } = &mut host.groups;
+        let (fitness, unfit) = (&pace.fitness, pace.fitness.unfit());
+        if core::mem::replace(&mut self.reported, unfit) != unfit {
+            out.push(Command::Report { group: None, report: Report::Fitness(unfit) });
+        }
+        let all = fitness.unfit_peers().chain(fitness.own.unfit.map(|it| (*me, it))).collect();
+        if let Some(meta) = host.meta_mut().filter(|meta| meta.unfit != all) {
+            meta.unfit = all;
+            host.is_view_stale = true;
+        }
+    }
+}

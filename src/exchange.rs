@@ -1,0 +1,305 @@
+//! The messages between a node's coordinator and its shard, which share no mutable state.
+//!
+//! Messages arrive once and in order. The commands that a part has issued before a message reach the
+//! driver before those that the message causes. These rules rely on that:
+//!
+//! * A group opens after the meta record that assigns it, and is erased before that record is compacted.
+//! * A pulse reports a deletion only once the shard has [confirmed](ToShard::Confirm) it.
+//! * A passed barrier, or the answer to a read, follows the assignments that it covers.
+//!
+//! The node delivers all messages before it returns to the driver, which bounds their number.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use serde_json::Value;
+
+use crate::cluster::assignments::delta::Delta;
+use crate::cluster::assignments::{Change, StreamKey};
+use crate::cluster::committed::Committed;
+use crate::cluster::meta::Changes;
+use crate::cluster::servers::{Resources, Servers};
+use crate::command::Command;
+use crate::event::Request;
+use crate::ids::{GroupId, GroupName, Index, PeerId, RequestId, Term};
+use crate::internal::cluster_facts::ClusterFacts;
+use crate::internal::contacts::Contacts;
+use crate::internal::fitness::Fitness;
+use crate::internal::outdated::Outdated;
+use crate::options::{AccountOptions, ConfiguredStream, ServerOptions};
+use crate::raft::Members;
+use crate::subject::Subject;
+use crate::time::{Duration, Time};
+use crate::wire::control::recovery::StuckList;
+use crate::wire::control::{RecoveryMessage, SleepChange};
+use crate::wire::{ApiError, ClientInfo, ConsumerConfig, GoTime, StreamConfig};
+
+#[derive(Debug)]
+pub(crate) enum ToShard {
+    /// The next [`Cluster`](Self::Cluster) completes it.
+    Assignments(Box<Reassignment>),
+    /// A change that a NATS client may wait for.
+    Committed(Box<Committed>),
+    Cluster(Box<ClusterView>),
+    Liveness(Box<Liveness>),
+    /// No predecessor of the stream with this group serves any more.
+    Release(String),
+    /// The meta group's replica was set aside. The removal of all its streams follows.
+    MetaReplaced,
+    /// Asks for [`ToCoordinator::Confirmed`].
+    Confirm {
+        is_isolated: bool,
+    },
+    /// Asks for [`ToCoordinator::Measured`].
+    Measure,
+    /// Asks for [`ToCoordinator::Found`].
+    Inquire(Box<ChangeInquiry>),
+    /// Has the shard add its groups, for [`ToCoordinator::Surveyed`].
+    Survey(Box<Listing>),
+    /// An operator's consent to a listing, which may have included the meta group.
+    Rescue {
+        ticket: u64,
+        includes_meta: bool,
+    },
+    /// A peer's message about the recovery of one group.
+    Recovery(PeerId, Box<RecoveryMessage>),
+    /// This account's barrier is passed.
+    Passed(String),
+    /// The answer to a [`ToCoordinator::Request`], or its outcome.
+    Response(Box<Command>),
+    RestoreRefused(Box<RestoreChange>, ApiError),
+    /// An advisory for operators.
+    Advisory {
+        subject: &'static str,
+        kind: &'static str,
+        fields: Value,
+    },
+    Published(Box<PeerMessage>),
+}
+
+#[derive(Debug)]
+pub(crate) enum ToCoordinator {
+    /// The shard has acted on all earlier messages.
+    Confirmed(ShardStatus),
+    /// What the shard's streams have stored or reserved.
+    Measured(Resources),
+    Found(Findings),
+    Surveyed(Box<Listing>),
+    Request(Box<MetaRequest>),
+    Restore(Box<RestoreChange>),
+    /// An entry for the meta leader. The shard repeats it until it sees the effect.
+    Propose(Bytes),
+    /// This account must learn of all consumers that exist now.
+    Barrier(String),
+    /// The stream that was created at this time cannot run here, for this reason.
+    Stop(StreamKey, GoTime, String),
+    /// Asks for an unchanged assignment again, because its replica was set aside.
+    Repeat(Change),
+    /// A client has asked the meta leader to step down.
+    StepDown(Option<PeerId>),
+    /// This peer has the connection for clients that this node lacks.
+    HandOver(PeerId),
+    /// The peers without such a connection.
+    Disconnected(Vec<PeerId>),
+    ServeClients(Vec<ConfiguredStream>),
+    ServeAccounts(Vec<AccountOptions>),
+    Capacity(ServerOptions),
+    /// The servers that the driver has named, and the members of the shard's groups.
+    ServersNamed(Vec<String>),
+    /// See [`Contacts::news`].
+    Contacts(Vec<(PeerId, Option<SleepChange>)>),
+    /// This [absent](PeerNews::absent) peer is in none of the shard's groups.
+    Forget(PeerId),
+    DiskFailed,
+    Published(Box<PeerMessage>),
+}
+
+/// A message from another node, or from the other part of this one.
+#[derive(Debug)]
+pub(crate) struct PeerMessage {
+    pub(crate) from: Option<PeerId>,
+    pub(crate) subject: Subject,
+    pub(crate) reply: Option<Subject>,
+    pub(crate) payload: Bytes,
+}
+
+impl PeerMessage {
+    pub(crate) fn own(
+        me: PeerId,
+        (subject, reply, payload): (Subject, Option<Subject>, Bytes),
+    ) -> Self {
+        Self { from: Some(me), subject, reply, payload }
+    }
+}
+
+/// A batch of changes to the assignments.
+#[derive(Debug)]
+pub(crate) struct Reassignment {
+    pub(crate) changes: Changes,
+    /// One for each change.
+    pub(crate) deltas: Vec<Delta>,
+    pub(crate) openings: Openings,
+}
+
+/// What the meta log says about the groups that a batch may open, by their names.
+#[derive(Debug, Default)]
+pub(crate) struct Openings {
+    /// The initial members of those that are new to this server's disk.
+    pub(crate) founders: BTreeMap<String, Option<Vec<PeerId>>>,
+    /// Those that must not serve before their [`ToShard::Release`].
+    pub(crate) held: BTreeSet<String>,
+}
+
+/// What the coordinator knows about the cluster, after each step of the meta group.
+#[derive(Debug)]
+pub(crate) struct ClusterView {
+    pub(crate) peers: BTreeMap<PeerId, String>,
+    pub(crate) facts: ClusterFacts,
+    pub(crate) outdated: Outdated,
+    pub(crate) meta: Option<MetaStatus>,
+}
+
+/// This server's replica of the meta group.
+#[derive(Debug)]
+pub(crate) struct MetaStatus {
+    pub(crate) id: GroupId,
+    pub(crate) name: GroupName,
+    pub(crate) presence: Presence,
+    pub(crate) others: Arc<[PeerId]>,
+    pub(crate) servers: Servers,
+    /// The term in which it leads, and takes requests.
+    pub(crate) leading: Option<Term>,
+    pub(crate) applied: Index,
+    pub(crate) commit: Index,
+    pub(crate) is_current: bool,
+    pub(crate) is_healthy: bool,
+    pub(crate) is_alone: bool,
+    pub(crate) is_self_managed: bool,
+    pub(crate) changes_members: bool,
+    pub(crate) was_impaired: bool,
+    /// Whether this server has been a member, and is none now.
+    pub(crate) has_left: bool,
+}
+
+/// What decides whether a replica responds to a request that all members receive.
+#[derive(Debug)]
+pub(crate) struct Presence {
+    pub(crate) members: Members,
+    pub(crate) leader: Option<PeerId>,
+    /// When the group was opened here, unless it is still opening.
+    pub(crate) opened: Option<Time>,
+    pub(crate) had_leader: bool,
+}
+
+/// The state after a tick or a pulse.
+#[derive(Debug)]
+pub(crate) struct Liveness {
+    pub(crate) contacts: Contacts,
+    pub(crate) fitness: Fitness,
+    pub(crate) fence: Fence,
+    pub(crate) news: PeerNews,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct PeerNews {
+    /// The peers whose pairing began or ended.
+    pub(crate) changed: Vec<PeerId>,
+    /// The leaders to suspect, unless a group had contact within this time.
+    pub(crate) suspects: Vec<(PeerId, Duration)>,
+    /// The peers to forget unless they share a group.
+    pub(crate) absent: Vec<PeerId>,
+    /// The peers for whose clocks there is a new estimate.
+    pub(crate) clocks: Vec<PeerId>,
+    pub(crate) sleep: Vec<(PeerId, SleepChange)>,
+    /// Whether an unfit server should transfer further leaderships.
+    pub(crate) hands_over: bool,
+}
+
+/// The times from which streams must refuse requests, because they may have successors. They pass
+/// without a further message. `None` stands for never.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Fence {
+    /// The end of the server's lease. It is the earliest of the three.
+    pub(crate) linearizable: Option<Time>,
+    pub(crate) in_memory: Option<Time>,
+    pub(crate) in_files: Option<Time>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ShardStatus {
+    pub(crate) groups: usize,
+    pub(crate) has_streams: bool,
+    /// Whether the server is isolated, and that cuts a group off from other members.
+    pub(crate) is_cut_off: bool,
+    /// A bit for each account without a connection.
+    pub(crate) disconnected: u64,
+}
+
+/// A request to the meta group, an API request, or a rescue.
+#[derive(Debug)]
+pub(crate) struct MetaRequest {
+    pub(crate) id: RequestId,
+    pub(crate) group: GroupId,
+    pub(crate) request: Request,
+    /// Whether it gets a typed outcome.
+    pub(crate) is_typed: bool,
+    /// The reply subject of a NATS client that the assigned group responds to, or empty.
+    pub(crate) reply: String,
+}
+
+/// A stream or consumer that the meta leader is about to change.
+#[derive(Debug)]
+pub(crate) struct ChangeInquiry {
+    pub(crate) stream: StreamKey,
+    pub(crate) consumer: Option<String>,
+    /// Empty unless it is a push consumer that exists, or whose creation is in flight.
+    pub(crate) deliver_subject: String,
+    /// The subject of its info requests, if the change lowers its number of replicas.
+    pub(crate) shrinks: Option<Subject>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    /// Whether the deliver subject has a subscriber.
+    pub(crate) is_bound: bool,
+    /// The leader that the change should keep.
+    pub(crate) leader: Option<PeerId>,
+    /// The subject on which to ask for that, because no replica here knows it.
+    pub(crate) ask: Option<Subject>,
+}
+
+/// This server's response to a survey of stuck groups.
+#[derive(Debug)]
+pub(crate) struct Listing {
+    pub(crate) to: PeerId,
+    pub(crate) nonce: u64,
+    pub(crate) ticket: u64,
+    /// The name in the operator's request.
+    pub(crate) only: Option<String>,
+    pub(crate) list: StuckList,
+}
+
+/// A change of the assignments for the restore with this id.
+#[derive(Debug)]
+pub(crate) struct RestoreChange {
+    pub(crate) client: Option<ClientInfo>,
+    pub(crate) stream: StreamKey,
+    pub(crate) id: String,
+    pub(crate) step: RestoreStep,
+}
+
+#[derive(Debug)]
+pub(crate) enum RestoreStep {
+    /// Creates the stream with the restore's mark.
+    Begin { config: Box<StreamConfig>, reply: String },
+    /// Creates a consumer unless it exists. The leader is the stream's.
+    Consumer { config: Box<ConsumerConfig>, leader: PeerId },
+    /// Removes the mark.
+    Finish,
+    /// Removes the stream.
+    Cancel,
+}

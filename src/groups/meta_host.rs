@@ -1,0 +1,61 @@
+//! What the parts of the coordinator act on: the meta group, and the queue of messages for the shard.
+
+use alloc::collections::VecDeque;
+
+use super::Groups;
+use super::group::Group;
+use crate::cluster::meta::Meta;
+use crate::config::Config;
+use crate::context::Context;
+use crate::exchange::ToShard;
+use crate::internal::submitted::Submitted;
+
+#[derive(Debug)]
+pub(crate) struct MetaHost {
+    /// It has no group if the node has no meta group.
+    pub(crate) groups: Groups,
+    pub(crate) mail: VecDeque<ToShard>,
+    /// Whether the shard needs a new [`ToShard::Cluster`].
+    pub(crate) is_view_stale: bool,
+}
+
+impl MetaHost {
+    pub(crate) fn new(config: Config) -> Self {
+        let mut groups = Groups::new(config, true);
+        groups.out.submitted = Submitted::of_coordinator();
+        Self { groups, mail: VecDeque::new(), is_view_stale: true }
+    }
+
+    pub(crate) fn tell(&mut self, message: ToShard) {
+        self.mail.push_back(message);
+    }
+
+    pub(crate) fn group(&self) -> Option<&Group> {
+        self.groups.group_at(self.groups.meta?)
+    }
+
+    pub(crate) fn meta(&self) -> Option<&Meta> {
+        self.group()?.meta()
+    }
+
+    /// The group, for a change after which it need not settle.
+    pub(crate) fn group_mut(&mut self) -> Option<&mut Group> {
+        self.groups.slots.get_mut(self.groups.meta?)
+    }
+
+    pub(crate) fn meta_mut(&mut self) -> Option<&mut Meta> {
+        self.group_mut()?.meta_mut()
+    }
+
+    /// Runs a step of the group, if there is one.
+    pub(crate) fn with(&mut self, step: impl FnOnce(&mut Group, &mut Context<'_>)) {
+        if let Some(id) = self.groups.meta {
+            self.groups.with(id, step);
+        }
+    }
+
+    /// Like `with`, for a step of the state machine.
+    pub(crate) fn with_meta(&mut self, step: impl FnOnce(&mut Meta)) {
+        self.with(|group, _| group.meta_mut().map_or((), step));
+    }
+}

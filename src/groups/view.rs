@@ -1,0 +1,80 @@
+//! A shard's view of the meta group and of the server's lease, as the coordinator last sent it.
+
+use super::journal::Entry;
+use super::{Groups, recovery};
+use crate::cluster::assignments::Assignments;
+use crate::exchange::{ClusterView, Fence, MetaStatus, Openings, Reassignment};
+use crate::ids::GroupId;
+use crate::time::Time;
+use crate::wire::StorageType;
+
+#[derive(Debug, Default)]
+pub(crate) struct View {
+    pub(super) assignments: Assignments,
+    pub(crate) meta: Option<MetaStatus>,
+    pub(super) fence: Fence,
+    /// For the batch of changes in progress.
+    pub(super) openings: Openings,
+    /// Whether the assignments are newer than `meta`, which says how far they can be trusted.
+    pub(super) is_changing: bool,
+}
+
+impl View {
+    /// Updates the assignments, and returns the changes that the groups must follow.
+    pub(crate) fn reassign(
+        groups: &mut Groups,
+        batch: Reassignment,
+    ) -> crate::cluster::meta::Changes {
+        let (view, Reassignment { changes, deltas, openings }) = (&mut groups.view, batch);
+        for (change, delta) in changes.changes.iter().zip(deltas) {
+            view.assignments.apply(change.stream(), delta);
+        }
+        (view.openings, view.is_changing) = (openings, true);
+        groups.meta.into_iter().for_each(|id| groups.journal.push(Entry::Stepped(id)));
+        changes
+    }
+
+    pub(crate) fn update(
+        groups: &mut Groups,
+        ClusterView { peers, facts, outdated, meta }: ClusterView,
+    ) {
+        let has_learned = facts.knows_assignments && !groups.pace.cluster.knows_assignments;
+        (groups.peers, groups.pace.cluster, groups.pace.outdated) = (peers, facts, outdated);
+        let Some(meta @ MetaStatus { id, has_left, .. }) = meta else { return };
+        let had_left = groups.view.meta.replace(meta).is_some_and(|it| it.has_left);
+        (groups.view.openings, groups.view.is_changing) = (Openings::default(), false);
+        groups.has_changed = true;
+        groups.journal.push(Entry::Stepped(id));
+        groups.stretch_timers();
+        if has_left != had_left {
+            // A server outside the meta group learns no assignments, so as a leader it would never move.
+            for id in groups.select(|group| group.wanted.is_some()) {
+                groups.with(id, |group, context| {
+                    group.raft.set_observer(context, has_left && !group.raft.others().is_empty());
+                });
+            }
+        }
+        if has_learned {
+            recovery::assignments_known(groups);
+        }
+    }
+
+    /// Handles [`ToShard::Release`](crate::exchange::ToShard::Release).
+    pub(crate) fn release(groups: &mut Groups, name: &str) {
+        if let Some(&id) = groups.names.get(name) {
+            groups.with(id, |group, _| group.has_predecessor = false);
+        }
+    }
+
+    /// Whether a group is a stream that may have a successor, and must refuse requests.
+    pub(crate) fn is_fenced(groups: &Groups, id: GroupId) -> bool {
+        let Fence { linearizable, in_memory, in_files } = groups.view.fence;
+        let has_come = |time: Option<Time>| time.is_some_and(|it| it <= groups.now);
+        has_come(linearizable)
+            && groups.assigned.stream_of(id).and(groups.stream(id)).is_some_and(|stream| {
+                let is_in_memory = stream.config().storage == StorageType::Memory;
+                stream.config().is_linearizable()
+                    || has_come(if is_in_memory { in_memory } else { in_files })
+            })
+    }
+}

@@ -1,0 +1,265 @@
+//! Proposes the changes that clients request, once it knows the leaders that they should keep.
+//!
+//! Invariant: changes are decided in their order of arrival, except one that must ask other servers.
+//!
+//! Upstream: `jsClusteredStreamUpdateRequest` in `server/jetstream_cluster.go`.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use serde::Deserialize;
+
+use crate::cluster::api::{ApiRequest, refusal};
+use crate::cluster::assignments::StreamKey;
+use crate::cluster::consumer_group::replicas;
+use crate::cluster::info_request::Topic;
+use crate::cluster::levels::needs_upgrade;
+use crate::cluster::meta::Meta;
+use crate::cluster::requests::{Asked, DeliveryFacts};
+use crate::command::Answer;
+use crate::config::GroupKind;
+use crate::context::Context;
+use crate::exchange::{ChangeInquiry, Findings, ToShard};
+use crate::groups::Groups;
+use crate::groups::group::{Group, StateMachine};
+use crate::groups::meta::check_readable;
+use crate::groups::meta_host::MetaHost;
+use crate::ids::{ByteCount, PeerId, RequestId};
+use crate::jetstream::link::bad_request;
+use crate::limits::Limits;
+use crate::machine::ACCOUNT;
+use crate::subject::{Subject, info_reply_subject};
+use crate::time::{Duration, Time};
+use crate::wire::{ApiError, ClientInfo, ClusterInfo, GoTime, ResponseType, read_json};
+
+/// The time after which a change goes on without a response from its group.
+const LOOKUP_TIME: Duration = Duration::from_secs(1);
+
+/// An API request for a change, and its origin.
+#[derive(Debug)]
+pub(super) struct ApiChange {
+    pub(super) id: RequestId,
+    pub(super) request: ApiRequest,
+    pub(super) client: Option<ClientInfo>,
+    /// Empty unless it arrived on an API subject.
+    pub(super) subject: Bytes,
+    /// The reply subject of a NATS client that the assigned group responds to, or empty.
+    pub(super) reply: String,
+}
+
+/// The changes that are not proposed yet. `Limits::meta_requests` limits each kind.
+#[derive(Debug, Default)]
+pub(super) struct Proposals {
+    /// The first one waits for the shard's findings.
+    queue: VecDeque<ApiChange>,
+    /// Those that wait for their group's info, by inbox.
+    lookups: BTreeMap<Subject, Lookup>,
+}
+
+#[derive(Debug)]
+struct Lookup {
+    change: ApiChange,
+    findings: Findings,
+    until: Time,
+}
+
+#[derive(Deserialize)]
+struct Info {
+    cluster: ClusterInfo,
+}
+
+impl ApiChange {
+    /// Refuses a change that would reach a plain group or take its name, that names a server
+    /// elsewhere, or that a server's release cannot run.
+    pub(super) fn check(&self, groups: &Groups) -> Result<(), ApiError> {
+        let account = ClientInfo::account_of(self.client.as_ref());
+        let is_other = |named: &String, own: &String| !named.is_empty() && named != own;
+        let mut plain = groups.config.groups.iter().filter(|it| it.kind == GroupKind::Plain);
+        match &self.request {
+            _ if account == ACCOUNT => {
+                Err(bad_request(format!("the account {ACCOUNT} is reserved")))
+            }
+            ApiRequest::CreateStream { config, .. }
+                if plain.any(|it| it.name.as_str() == config.name) =>
+            {
+                Err(ApiError::STREAM_NAME_EXIST)
+            }
+            ApiRequest::MoveStream { cluster, domain, .. }
+                if is_other(cluster, &groups.cluster)
+                    || is_other(domain, &groups.config.domain) =>
+            {
+                Err(ApiError::CLUSTER_SERVER_NOT_MEMBER)
+            }
+            request => groups.pace.outdated.check(|| needs_upgrade(request, account)),
+        }
+    }
+
+    /// What the decision needs to know of the shard, if anything.
+    fn inquiry(&self, meta: &Meta) -> Option<ChangeInquiry> {
+        let account = String::from(ClientInfo::account_of(self.client.as_ref()));
+        let key = |name: &String| StreamKey { account: account.clone(), name: name.clone() };
+        let (stream, consumer, shrinks) = match &self.request {
+            ApiRequest::UpdateStream { config, .. } => {
+                let before = &meta.assignments().stream(&key(&config.name))?.assignment.config;
+                (config.num_replicas.max(1) < before.num_replicas).then_some((
+                    &config.name,
+                    None,
+                    true,
+                ))?
+            }
+            ApiRequest::CreateConsumer { stream, config, .. } => {
+                let name = if config.name.is_empty() { &config.durable_name } else { &config.name };
+                let shrinks = meta.assignments().stream(&key(stream)).is_some_and(|stream| {
+                    let count = |config| replicas(config, &stream.assignment.config);
+                    stream
+                        .consumer(name)
+                        .is_some_and(|it| count(config) < count(&it.assignment.config))
+                });
+                (stream, Some(name.clone()), shrinks)
+            }
+            _ => return None,
+        };
+        let existing = consumer.as_ref().and_then(|it| meta.foresight().consumer(&key(stream), it));
+        let topic = Topic {
+            account: account.clone(),
+            stream: stream.clone(),
+            consumer,
+            ..Topic::default()
+        };
+        Some(ChangeInquiry {
+            stream: key(stream),
+            deliver_subject: existing
+                .map(|it| it.config.deliver_subject.clone())
+                .unwrap_or_default(),
+            shrinks: shrinks.then(|| topic.subject()),
+            consumer: topic.consumer,
+        })
+    }
+
+    /// Proposes or refuses the change.
+    fn propose(self, host: &mut MetaHost, findings: &Findings) {
+        let (id, kind) = (self.id, self.request.response_type());
+        host.with(|group, cx| {
+            if let Err(error) = decide(group, cx, self, findings) {
+                cx.out.answer(id, Answer::Json(refusal(kind, error)));
+            }
+        });
+    }
+}
+
+impl Proposals {
+    pub(super) fn begin(&mut self, host: &mut MetaHost, change: ApiChange) -> Result<(), ApiError> {
+        if self.queue.len() > host.groups.config.limits.meta_requests {
+            return Err(ApiError::INSUFFICIENT_RESOURCES);
+        }
+        self.queue.push_back(change);
+        if self.queue.len() == 1 {
+            self.advance(host);
+        }
+        Ok(())
+    }
+
+    fn advance(&mut self, host: &mut MetaHost) {
+        while let Some(change) = self.queue.pop_front() {
+            if let Some(inquiry) = host.meta().and_then(|meta| change.inquiry(meta)) {
+                self.queue.push_front(change);
+                return host.tell(ToShard::Inquire(inquiry.into()));
+            }
+            change.propose(host, &Findings::default());
+        }
+    }
+
+    /// Takes the shard's findings about the first change.
+    pub(super) fn found(&mut self, host: &mut MetaHost, mut findings: Findings) {
+        let (Some(change), groups) = (self.queue.pop_front(), &mut host.groups) else { return };
+        let has_room = self.lookups.len() < groups.config.limits.meta_requests;
+        if let Some((subject, meta)) = findings.ask.take().filter(|_| has_room).zip(groups.meta) {
+            let inbox = info_reply_subject(&mut groups.random);
+            groups.out.subscribe(meta, inbox.clone());
+            groups.out.publish_across(subject, Some(inbox.clone()), Bytes::new());
+            self.lookups
+                .insert(inbox, Lookup { change, findings, until: groups.now + LOOKUP_TIME });
+        } else {
+            change.propose(host, &findings);
+        }
+        self.advance(host);
+    }
+
+    /// Ends the lookup with this inbox. Returns whether there is one.
+    pub(super) fn receive(&mut self, host: &mut MetaHost, inbox: &Subject, info: &Bytes) -> bool {
+        let Some(Lookup { change, findings, .. }) = self.lookups.remove(inbox) else {
+            return false;
+        };
+        let info: Option<Info> = read_json("info", info, &host.groups.config.limits).ok();
+        let leader = info.map(|info| info.cluster.leader).filter(|name| !name.is_empty());
+        host.groups.out.unsubscribe(inbox);
+        change.propose(
+            host,
+            &Findings { leader: leader.map(|it| PeerId::from_name(&it)), ..findings },
+        );
+        true
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.lookups.values().map(|lookup| lookup.until).min()
+    }
+
+    pub(super) fn expire(&mut self, host: &mut MetaHost) {
+        let due = self.lookups.iter().filter(|(_, lookup)| lookup.until <= host.groups.now);
+        for inbox in due.map(|(inbox, _)| inbox.clone()).collect::<Vec<_>>() {
+            self.receive(host, &inbox, &Bytes::new());
+        }
+    }
+}
+
+pub(super) fn decide(
+    group: &mut Group,
+    context: &mut Context<'_>,
+    change: ApiChange,
+    &Findings { leader, is_bound, .. }: &Findings,
+) -> Result<(), ApiError> {
+    if !group.raft.leads() {
+        return Err(ApiError::CLUSTER_NOT_LEADER);
+    }
+    let servers = group.servers(context.now, context.timers);
+    let members: Vec<_> = group.raft.members().iter().collect();
+    let StateMachine::Meta(meta) = &group.machine else { return Err(ApiError::BAD_REQUEST) };
+    if meta.wishes_in_flight() >= context.limits.meta_requests {
+        return Err(ApiError::INSUFFICIENT_RESOURCES);
+    }
+    let input = Asked {
+        request: change.id,
+        client: &change.client,
+        subject: core::str::from_utf8(&change.subject).unwrap_or_default(),
+        members: &members,
+        servers: &servers,
+        leader,
+        now: GoTime::from_time(context.wall_time()),
+    };
+    let max_pending = context.limits.consumer_pending;
+    let delivery = DeliveryFacts { bound: is_bound, max_pending };
+    let (mut decided, waiting) =
+        meta.decide_with(change.request, input, delivery, context.random)?;
+    decided.set_requester(input.subject, change.reply);
+    if waiting.new || waiting.kind == ResponseType::StreamUpdate {
+        decided.count_updates_from(context.pace.cluster.first_update);
+    }
+    let entry = decided.to_bytes();
+    if !decided.is_removal() {
+        // Leave headroom: later entries for the same asset add its new servers or the deleting
+        // client.
+        let json = ByteCount::new(context.limits.json.get() / 16 * 15);
+        check_readable(&entry, &Limits { json, ..context.limits.clone() })?;
+        if !meta.has_room_for(&decided, context.limits) {
+            return Err(ApiError::INSUFFICIENT_RESOURCES);
+        }
+    }
+    group.propose_assignment(context, &entry)?;
+    if let StateMachine::Meta(meta) = &mut group.machine {
+        meta.proposed(decided, waiting);
+    }
+    Ok(())
+}

@@ -1,0 +1,102 @@
+//! The meta leader's part in a restore: it assigns the marked stream and its consumers, and then
+//! either removes the mark or the stream.
+//!
+//! Invariant: every change names the restore's id, and is made only while the stream's latest
+//! assignment has that mark. A late or repeated request therefore cannot affect a complete stream.
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::cluster::api::ApiRequest;
+use crate::cluster::consumer_request::Action;
+use crate::cluster::meta::Meta;
+use crate::cluster::requests::{Asked, Decided};
+use crate::context::Context;
+use crate::exchange::{RestoreChange, RestoreStep, ToShard};
+use crate::groups::group::Group;
+use crate::groups::meta_host::MetaHost;
+use crate::ids::RequestId;
+use crate::random::Random;
+use crate::stream::RESTORE_MARK;
+use crate::wire::{ApiError, DiscardPolicy, GoTime, StreamAssignment, StreamChange, StreamConfig};
+
+/// Proposes a change, or returns it to the shard with the error.
+pub(crate) fn propose(host: &mut MetaHost, change: Box<RestoreChange>) {
+    let mut result = Err(ApiError::CLUSTER_NOT_AVAIL);
+    if host.group().is_some_and(|group| group.leading.is_some()) {
+        host.with(|group, context| result = propose_as_leader(group, context, &change));
+    }
+    result.unwrap_or_else(|error| host.tell(ToShard::RestoreRefused(change, error)));
+}
+
+fn propose_as_leader(
+    group: &mut Group,
+    context: &mut Context<'_>,
+    change: &RestoreChange,
+) -> Result<(), ApiError> {
+    let asked = Asked {
+        request: RequestId::ZERO,
+        client: &change.client,
+        subject: "",
+        members: &group.raft.members().iter().collect::<Vec<_>>(),
+        servers: &group.servers(context.now, context.timers),
+        leader: None,
+        now: GoTime::from_time(context.wall_time()),
+    };
+    let meta = group.meta().filter(|meta| meta.may_remap()).ok_or(ApiError::CLUSTER_NOT_AVAIL)?;
+    let Some(decided) = decide(meta, change, asked, context.random)? else { return Ok(()) };
+    if !meta.has_room_for(&decided, context.limits) {
+        let why = "the meta group has no room for another assignment";
+        return Err(ApiError::STREAM_GENERAL.with(&[("err", &why)]));
+    }
+    group.propose_assignment(context, &decided.to_bytes())?;
+    group.meta_mut().map(|meta| meta.proposed_for_nobody(decided)).ok_or(ApiError::BAD_REQUEST)
+}
+
+/// Returns `None` if there is nothing to do.
+fn decide(
+    meta: &Meta,
+    RestoreChange { stream: key, id, step, .. }: &RestoreChange,
+    asked: Asked<'_>,
+    random: &mut Random,
+) -> Result<Option<Decided>, ApiError> {
+    let marked = meta.foresight().stream(key).filter(|it| it.config.restore_id() == Some(id));
+    let marked = marked.map(|it| Box::new(StreamAssignment { reply: String::new(), ..it.clone() }));
+    Ok(Some(match (step, marked) {
+        (RestoreStep::Begin { config, reply }, _) => {
+            // A new stream cannot be sealed, so the seal is set after the checks.
+            let mut open = Box::new(StreamConfig { sealed: false, ..(**config).clone() });
+            if config.sealed && config.allow_msg_schedules | config.allow_msg_counter {
+                open.discard = DiscardPolicy::Old;
+            }
+            let request = ApiRequest::CreateStream { config: open, pedantic: false };
+            let mut decided = match meta.decide(request, asked, random) {
+                Ok((decided, waiting)) if waiting.new => decided,
+                Err(error) if !error.is(&ApiError::STREAM_NAME_EXIST) => return Err(error),
+                _ => return Err(ApiError::STREAM_NAME_EXIST_RESTORE_FAILED),
+            };
+            if let Decided::Stream(_, stream) = &mut decided {
+                (stream.config.sealed, stream.config.discard) = (config.sealed, config.discard);
+                stream.config.metadata.insert(RESTORE_MARK.into(), id.clone());
+            }
+            decided.set_requester(&format!("$JS.API.STREAM.RESTORE.{}", key.name), reply.clone());
+            decided
+        }
+        (RestoreStep::Consumer { config, leader }, Some(_))
+            if meta.foresight().consumer(key, &config.name).is_none() =>
+        {
+            let (stream, config, action) = (key.name.clone(), config.clone(), Action::Create);
+            let request = ApiRequest::CreateConsumer { stream, config, action, pedantic: false };
+            meta.decide(request, Asked { leader: Some(*leader), ..asked }, random)?.0
+        }
+        (RestoreStep::Finish, Some(mut stream)) => {
+            stream.config.metadata.remove(RESTORE_MARK);
+            stream.group.updates += 1;
+            Decided::Stream(StreamChange::Update, stream)
+        }
+        (RestoreStep::Cancel, Some(stream)) => Decided::Stream(StreamChange::Remove, stream),
+        _ => return Ok(None),
+    }))
+}

@@ -1,0 +1,267 @@
+//! A shard: streams with their consumers, plain groups, and the service to their clients.
+//!
+//! It knows the meta group and the other servers only from the coordinator's [messages](crate::exchange).
+
+use crate::cluster::servers::Resources;
+use crate::command::Command;
+use crate::config::Config;
+use crate::event::{Event, StateMachineEvent};
+use crate::exchange::{PeerMessage, ShardStatus, ToCoordinator, ToShard};
+use crate::groups::control::NO_GROUP;
+use crate::groups::handover::Handover;
+use crate::groups::machines::is_of_machine;
+use crate::groups::recovery::{self, Superseded, Tickets};
+use crate::groups::view::View;
+use crate::groups::{Groups, liveness};
+use crate::ids::ByteCount;
+use crate::jetstream::Accounts;
+use crate::relay::Relay;
+use crate::time::Time;
+use crate::wake::Wake;
+use crate::wire::StorageType;
+use crate::wire::control::Channel;
+
+#[derive(Debug)]
+pub(crate) struct Shard {
+    pub(crate) groups: Groups,
+    pub(crate) jetstream: Accounts,
+    relay: Option<Relay>,
+    handover: Handover,
+}
+
+impl Shard {
+    pub(crate) fn new(config: Config) -> Self {
+        let (groups, handover) = (Groups::new(config, false), Handover::default());
+        Self { groups, jetstream: Accounts::new(), relay: None, handover }
+    }
+
+    /// Handles an event of the driver, other than a peer's message.
+    pub(crate) fn handle(&mut self, event: Event) {
+        let Self { groups, jetstream, relay, .. } = self;
+        match event {
+            Event::StartRelay => _ = relay.get_or_insert_with(|| Relay::start(groups)),
+            Event::Relay { id, to, task } => {
+                relay.get_or_insert_with(|| Relay::start(groups)).begin(groups, id, to, task);
+            }
+            Event::CancelRelay(id) => relay.iter_mut().for_each(|it| it.cancel(groups, id)),
+            Event::Machine { group, says: StateMachineEvent::Served { id, ref result } } => {
+                relay.iter_mut().for_each(|it| it.served(groups, id, result.clone()));
+                if groups.group_at(group).is_some_and(|it| it.is_behind()) {
+                    groups.handle(event);
+                }
+            }
+            Event::Disconnected(peer) => {
+                relay.iter_mut().for_each(|it| it.disconnected(groups, peer));
+                groups.handle(event);
+            }
+            Event::ServersNamed(mut names) => {
+                names.extend(groups.member_names());
+                groups.tell(ToCoordinator::ServersNamed(names));
+            }
+            Event::Request { id, group, request } => jetstream.request(groups, id, group, request),
+            Event::Submit { id, group, request } => {
+                groups.out.submitted.insert(id, group, &request);
+                jetstream.request(groups, id, group, request);
+            }
+            Event::DeadlineReached => {
+                jetstream.deadline_reached(groups);
+                groups.deadline_reached();
+                relay.iter_mut().for_each(|it| it.deadline_reached(groups));
+            }
+            Event::Options(_) => {
+                groups.handle(event);
+                jetstream.start(groups);
+            }
+            Event::Client(event) => jetstream.handle(groups, event),
+            event => groups.handle(event),
+        }
+        self.finish();
+    }
+
+    /// Handles a peer's message, or returns it if nothing here subscribes to its subject.
+    pub(crate) fn receive(&mut self, message: PeerMessage) -> Option<PeerMessage> {
+        let other = self.dispatch(message);
+        self.finish();
+        other
+    }
+
+    /// Handles a message of the coordinator.
+    pub(crate) fn hear(&mut self, message: ToShard) {
+        let Self { groups, jetstream, handover, .. } = self;
+        match message {
+            ToShard::Assignments(batch) => {
+                let changes = View::reassign(groups, *batch);
+                jetstream.follow(groups);
+                for change in &changes.changes {
+                    groups.follow_change(change);
+                    if !is_of_machine(change) {
+                        jetstream.follow_change(groups, change);
+                    }
+                }
+                changes.gone.into_iter().for_each(|name| groups.erase_deleted(name));
+            }
+            ToShard::Cluster(view) => View::update(groups, *view),
+            ToShard::Liveness(view) => {
+                let hands_over = view.news.hands_over;
+                liveness::follow(groups, *view);
+                if hands_over {
+                    handover.tick(groups);
+                }
+            }
+            ToShard::Release(group) => View::release(groups, &group),
+            ToShard::MetaReplaced => Superseded::note_streams(groups),
+            ToShard::Confirm { is_isolated } => {
+                groups.tell(ToCoordinator::Confirmed(status(groups, is_isolated)))
+            }
+            ToShard::Measure => groups.tell(ToCoordinator::Measured(used_resources(groups))),
+            ToShard::Survey(mut listing) => {
+                Tickets::list(groups, &mut listing);
+                groups.tell(ToCoordinator::Surveyed(listing));
+            }
+            ToShard::Rescue { ticket, includes_meta } => {
+                _ = Tickets::confirm(groups, ticket, includes_meta)
+            }
+            ToShard::Recovery(from, message) => recovery::receive(groups, from, *message),
+            ToShard::Response(command) => match *command {
+                Command::Answer { id, answer } => groups.out.answer(id, answer),
+                outcome => groups.out.push(outcome),
+            },
+            ToShard::Published(message) => _ = self.dispatch(*message),
+            ToShard::Committed(_)
+            | ToShard::Inquire(_)
+            | ToShard::Passed(_)
+            | ToShard::RestoreRefused(..)
+            | ToShard::Advisory { .. } => jetstream.hear(groups, message),
+        }
+        self.finish();
+    }
+
+    /// Does one step of the work that waits until no command is left. Returns whether there was one.
+    pub(crate) fn run(&mut self) -> bool {
+        if self.jetstream.run(&mut self.groups) {
+            self.settle();
+        } else if self.groups.flush_next() {
+            self.jetstream.follow(&mut self.groups);
+        } else {
+            return self.groups.read_pages()
+                || self.step_relay(Relay::run)
+                || self.step_relay(Relay::review);
+        }
+        true
+    }
+
+    pub(crate) fn next_command(&mut self) -> Option<Command> {
+        loop {
+            let command = self.groups.out.pop()?;
+            let (Some(relay), Command::Outcome { .. } | Command::Client(_)) =
+                (&mut self.relay, &command)
+            else {
+                return Some(command);
+            };
+            if let Some(other) = relay.intercept(&mut self.groups, command) {
+                return Some(other);
+            }
+        }
+    }
+
+    pub(crate) fn next_message(&mut self) -> Option<ToCoordinator> {
+        let Groups { pace, out, mail, me, .. } = &mut self.groups;
+        if !pace.pairs.news.is_empty() {
+            return Some(ToCoordinator::Contacts(core::mem::take(&mut pace.pairs.news)));
+        }
+        let published = |message| ToCoordinator::Published(PeerMessage::own(*me, message).into());
+        mail.pop_front().or_else(|| out.for_other_part.pop_front().map(published))
+    }
+
+    /// Whether it has a command, or [`run`](Self::run) has work.
+    pub(crate) fn is_due(&self) -> bool {
+        let Self { groups, jetstream, relay, .. } = self;
+        !groups.out.is_empty()
+            || relay.as_ref().is_some_and(Relay::is_due)
+            || jetstream.is_due(groups)
+            || groups.pace.work.meter.has_fault()
+            || groups.next_flush() == Some(groups.now)
+    }
+
+    pub(crate) fn deadline(&self) -> Option<(Time, Wake)> {
+        let relay = self.relay.as_ref().and_then(Relay::deadline).map(|time| (time, Wake::Request));
+        self.groups.deadline().into_iter().chain(self.jetstream.deadline()).chain(relay).min()
+    }
+
+    /// Runs a step of the relay, and returns whether it had work.
+    fn step_relay(
+        &mut self,
+        step: impl Fn(&mut Relay, &mut Groups, &mut Accounts) -> bool,
+    ) -> bool {
+        let has_run =
+            self.relay.as_mut().is_some_and(|it| step(it, &mut self.groups, &mut self.jetstream));
+        if has_run {
+            self.settle();
+        }
+        has_run
+    }
+
+    /// Passes a message to the subscriber of its subject, or returns it.
+    fn dispatch(&mut self, message: PeerMessage) -> Option<PeerMessage> {
+        let (Self { groups, jetstream, relay, .. }, subject) = (self, &message.subject);
+        let Some(id) = groups.out.subscriber(subject) else { return Some(message) };
+        if !groups.admit_size(id, &message) {
+            return None;
+        }
+        if (id == NO_GROUP || Some(id) == groups.meta)
+            && let Some(channel) = Channel::of(subject.as_bytes())
+        {
+            let control = groups.admit_control(channel, &message)?;
+            jetstream.receive(groups, control);
+        } else if let Some(relay) =
+            relay.as_mut().filter(|it| id == NO_GROUP && it.listens_to(subject))
+        {
+            relay.receive(groups, message.from, &message.payload);
+        } else if groups.is_info_request(id, subject) {
+            jetstream.refresh_consumer(groups, id);
+            groups.receive_info_request(id, message.reply);
+        } else {
+            groups.receive(id, message);
+        }
+        None
+    }
+
+    fn finish(&mut self) {
+        self.settle();
+        while self.step_relay(Relay::run) {}
+    }
+
+    /// Runs the work that a step causes between groups, including their messages to each other.
+    fn settle(&mut self) {
+        while let Some(message) = self.groups.out.next_own() {
+            self.dispatch(PeerMessage::own(self.groups.me, message));
+        }
+        self.groups.follow_steps();
+        self.groups.wake_catchups();
+        self.jetstream.follow(&mut self.groups);
+    }
+}
+
+fn status(Groups { slots, assigned, out, .. }: &Groups, is_isolated: bool) -> ShardStatus {
+    let disconnected = out.links().filter(|link| link.enabled && !link.is_connected());
+    ShardStatus {
+        groups: slots.len(),
+        has_streams: assigned.has_streams(),
+        is_cut_off: is_isolated && slots.iter().any(|group| !group.raft.others().is_empty()),
+        disconnected: disconnected.fold(0, |bits, link| bits | 1 << (link.number % 64)),
+    }
+}
+
+/// Adds up what each stream has stored or reserved with `max_bytes`, whichever is more.
+fn used_resources(groups: &Groups) -> Resources {
+    let mut used = Resources::default();
+    for group in groups.slots.iter() {
+        used.replicated_assets += u64::from(!group.raft.others().is_empty());
+        let Some(config) = group.stream().map(|stream| stream.config()) else { continue };
+        let reserved = u64::try_from(config.max_bytes).unwrap_or_default();
+        let sum =
+            if config.storage == StorageType::File { &mut used.disk } else { &mut used.memory };
+        *sum = ByteCount::new(sum.get().saturating_add(reserved.max(group.stored_bytes())));
+    }
+    used
+}
