@@ -98,6 +98,7 @@ pub use api::stream_info::{
 pub use backup::reader::{BackupEntry, BackupError, BackupReader};
 pub use backup::writer::BackupWriter;
 pub use codec::buffer::Buffer;
+use codec::buffer::encoded;
 pub(crate) use codec::go_json::{null_as_default, read_json, read_json_allowing};
 pub use codec::go_time::{BadTime, GoTime};
 pub use codec::newer_fields::NewerFields;

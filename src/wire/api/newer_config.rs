@@ -14,7 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::consumer_config::ConsumerConfig;
 use super::stream_config::{StreamConfig, StreamSource};
-use crate::wire::codec::extra_fields::{ExtraFields, WithExtra};
+use crate::wire::codec::extra_fields::{ExtraFields, Key, with_extra};
 use crate::wire::codec::go_json::{self, is_zero, null_as_default};
 
 /// The prefix of the reserved keys.
@@ -114,7 +114,7 @@ impl StreamConfig {
 
     pub(super) fn from_json<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut extra = OfStream::default();
-        let mut config = Self::deserialize(WithExtra(deserializer, &mut extra))?;
+        let mut config = Self::deserialize(with_extra(deserializer, &mut extra))?;
         config.metadata = without_reserved(config.metadata);
         config.set_allow_batched(extra.allow_batched);
         for (position, source) in extra.mirror.iter().chain(&extra.sources).enumerate() {
@@ -136,8 +136,8 @@ struct OfStream {
 }
 
 impl ExtraFields for OfStream {
-    fn read<'de, A: MapAccess<'de>>(&mut self, name: &str, map: &mut A) -> Result<bool, A::Error> {
-        match name {
+    fn read<'de, A: MapAccess<'de>>(&mut self, key: &Key, map: &mut A) -> Result<bool, A::Error> {
+        match key.name() {
             "allow_batched" => self.allow_batched = map.next_value::<Option<_>>()? == Some(true),
             "mirror" => self.mirror = map.next_value()?,
             "sources" => self.sources = map.next_value::<Option<_>>()?.unwrap_or_default(),
@@ -159,17 +159,17 @@ struct Source {
 impl<'de> Deserialize<'de> for Source {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut consumer = None;
-        let older = StreamSource::deserialize(WithExtra(deserializer, &mut consumer))?;
+        let older = StreamSource::deserialize(with_extra(deserializer, &mut consumer))?;
         Ok(Self { older, consumer })
     }
 }
 
 impl ExtraFields for Option<Box<SourceConsumer>> {
-    fn read<'de, A: MapAccess<'de>>(&mut self, name: &str, map: &mut A) -> Result<bool, A::Error> {
-        if name == "consumer" {
+    fn read<'de, A: MapAccess<'de>>(&mut self, key: &Key, map: &mut A) -> Result<bool, A::Error> {
+        if key.name() == "consumer" {
             *self = map.next_value()?;
         }
-        Ok(name == "consumer")
+        Ok(key.name() == "consumer")
     }
 }
 
@@ -182,10 +182,6 @@ impl ConsumerConfig {
     /// Whether the consumer is exempt from a stream's rules for those of applications.
     pub(crate) fn serves_origin_link(&self) -> bool {
         self.direct || self.sourcing()
-    }
-
-    fn set_sourcing(&mut self, sourcing: bool) {
-        set_flag(&mut self.metadata, SOURCING, sourcing);
     }
 
     pub(super) fn to_json<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -204,9 +200,9 @@ impl ConsumerConfig {
 
     pub(super) fn from_json<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut sourcing = Sourcing(false);
-        let mut config = Self::deserialize(WithExtra(deserializer, &mut sourcing))?;
+        let mut config = Self::deserialize(with_extra(deserializer, &mut sourcing))?;
         config.metadata = without_reserved(config.metadata);
-        config.set_sourcing(sourcing.0);
+        set_flag(&mut config.metadata, SOURCING, sourcing.0);
         Ok(config)
     }
 }
@@ -214,10 +210,10 @@ impl ConsumerConfig {
 struct Sourcing(bool);
 
 impl ExtraFields for Sourcing {
-    fn read<'de, A: MapAccess<'de>>(&mut self, name: &str, map: &mut A) -> Result<bool, A::Error> {
-        if name == "sourcing" {
+    fn read<'de, A: MapAccess<'de>>(&mut self, key: &Key, map: &mut A) -> Result<bool, A::Error> {
+        if key.name() == "sourcing" {
             self.0 = map.next_value::<Option<_>>()? == Some(true);
         }
-        Ok(name == "sourcing")
+        Ok(key.name() == "sourcing")
     }
 }

@@ -5,7 +5,7 @@
 
 use alloc::vec::Vec;
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
 /// A `BytesMut` or a `Vec<u8>`.
 pub trait Buffer: BufMut + AsRef<[u8]> {
@@ -38,4 +38,12 @@ impl Buffer for Vec<u8> {
     fn extend_from_slice(&mut self, bytes: &[u8]) {
         Self::extend_from_slice(self, bytes);
     }
+}
+
+/// What `encode` appends to a new buffer of the given capacity.
+#[inline]
+pub(in crate::wire) fn encoded(capacity: usize, encode: impl FnOnce(&mut BytesMut)) -> Bytes {
+    let mut buffer = BytesMut::with_capacity(capacity);
+    encode(&mut buffer);
+    buffer.freeze()
 }

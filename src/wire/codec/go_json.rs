@@ -7,9 +7,9 @@ use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
-use super::buffer::Buffer;
+use super::buffer::{Buffer, encoded};
 use serde::de::{Deserialize, DeserializeOwned, Deserializer};
 use serde::ser::{Serialize, Serializer};
 use serde_ignored::Path;
@@ -17,6 +17,7 @@ use serde_json::value::RawValue;
 
 use super::go_shapes::GoShapes;
 use super::json_path::path_at;
+use super::reader::Reader;
 use crate::limits::Limits;
 use crate::wire::error::{Fault, WireError};
 
@@ -48,26 +49,13 @@ pub(crate) fn open<'a>(
     bytes: &'a Bytes,
     limits: &Limits,
 ) -> Result<&'a [u8], WireError> {
-    let document = match (framing.operation(), bytes.split_first()) {
-        (None, _) => bytes,
-        (Some(expected), Some((found, document))) if *found == expected => document,
-        (Some(_), Some((found, _))) => {
-            let fault =
-                Fault::Value { expected: "the op byte of this format", found: u64::from(*found) };
-            return Err(WireError { format, field: "operation", offset: 0, fault });
-        }
-        (Some(_), None) => {
-            let fault = Fault::Short { expected: 1, found: 0 };
-            return Err(WireError { format, field: "operation", offset: 0, fault });
-        }
-    };
-    check(document, limits).map_err(|fault| WireError {
-        format,
-        field: "document",
-        offset: 0,
-        fault,
-    })?;
-    Ok(document)
+    let mut reader = Reader::new(format, bytes);
+    if let Some(operation) = framing.operation() {
+        reader.constant("operation", operation, "the op byte of this format")?;
+    }
+    let error = |fault| WireError { format, field: "document", offset: 0, fault };
+    check(reader.as_slice(), limits).map_err(error)?;
+    Ok(reader.as_slice())
 }
 
 /// Decodes a framed document, ignoring unknown fields.
@@ -279,9 +267,7 @@ pub(crate) fn encoded_len<T: Serialize>(framing: Framing, value: &T) -> usize {
 
 /// Like [`encode`], but into a new buffer of the exact size.
 pub(crate) fn to_bytes<T: Serialize>(framing: Framing, value: &T) -> Bytes {
-    let mut out = BytesMut::new();
-    encode(framing, value, &mut out);
-    out.freeze()
+    encoded(0, |out| encode(framing, value, out))
 }
 
 /// Serializes a value to a JSON string, as Go writes it.
@@ -358,16 +344,8 @@ fn put(framing: Framing, document: &[u8], out: &mut impl Buffer) {
     while let Some(position) = next_special(rest) {
         let (before, found) = rest.split_at(position);
         out.put_slice(before);
-        let length = match escape(found) {
-            Some((escape, length)) => {
-                out.put_slice(escape);
-                length
-            }
-            None => {
-                out.put_u8(found[0]);
-                1
-            }
-        };
+        let (text, length) = escape(found).map_or((&found[..1], 1), |(to, from)| (to, from));
+        out.put_slice(text);
         rest = found.get(length..).unwrap_or_default();
     }
     out.put_slice(rest);
@@ -522,7 +500,7 @@ mod tests {
             .iter()
             .flat_map(|text| [Framing::Bare, Framing::Operation(5)].map(|framing| (text, framing)))
         {
-            let mut out = BytesMut::from(&b"before"[..]);
+            let mut out = bytes::BytesMut::from(&b"before"[..]);
             encode(framing, text, &mut out);
             assert_eq!(out.split_to(6), b"before"[..]);
             assert_eq!(out.len(), encoded_len(framing, text), "{text:?}");

@@ -1,6 +1,5 @@
 //! Timestamps as Go writes them in JSON: RFC 3339, with nanoseconds and no trailing zeros.
 
-use alloc::string::String;
 use core::fmt;
 
 use jiff::SignedDuration;
@@ -206,9 +205,6 @@ impl<'de> Deserialize<'de> for GoTime {
             }
             fn visit_str<E: Error>(self, text: &str) -> Result<GoTime, E> {
                 GoTime::parse(text).map_err(E::custom)
-            }
-            fn visit_string<E: Error>(self, text: String) -> Result<GoTime, E> {
-                self.visit_str(&text)
             }
         }
         deserializer.deserialize_str(Text)

@@ -6,7 +6,7 @@ use alloc::borrow::Cow;
 use alloc::vec::Vec;
 
 use serde::de::{Deserialize, Deserializer, Error};
-use serde::ser::{SerializeSeq, Serializer};
+use serde::ser::{Serialize, Serializer};
 
 use crate::ids::PeerId;
 
@@ -16,17 +16,8 @@ pub(crate) fn serialize<S: Serializer>(
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
     match peer {
-        Some(peer) => write(peer, serializer),
+        Some(peer) => Text(*peer).serialize(serializer),
         None => serializer.serialize_str(""),
-    }
-}
-
-/// Writes the id unescaped: JSON has its own escapes, and a reader reverses only those.
-fn write<S: Serializer>(peer: &PeerId, serializer: S) -> Result<S::Ok, S::Error> {
-    match core::str::from_utf8(peer.as_bytes()) {
-        Ok(text) => serializer.serialize_str(text),
-        // No real server has such an id, but the binary formats can carry one.
-        Err(_) => serializer.collect_str(peer),
     }
 }
 
@@ -62,11 +53,7 @@ pub(crate) mod list {
         if peers.is_empty() {
             return serializer.serialize_none();
         }
-        let mut list = serializer.serialize_seq(Some(peers.len()))?;
-        for peer in peers {
-            list.serialize_element(&Text(*peer))?;
-        }
-        list.end()
+        serializer.collect_seq(peers.iter().copied().map(Text))
     }
 
     /// Reads the ids.
@@ -81,9 +68,14 @@ pub(crate) mod list {
 /// One id in a list, where the empty string is not allowed.
 struct Text(PeerId);
 
-impl serde::Serialize for Text {
+/// Writes the id unescaped: JSON has its own escapes, and a reader reverses only those.
+impl Serialize for Text {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        write(&self.0, serializer)
+        match core::str::from_utf8(self.0.as_bytes()) {
+            Ok(text) => serializer.serialize_str(text),
+            // No real server has such an id, but the binary formats can carry one.
+            Err(_) => serializer.collect_str(&self.0),
+        }
     }
 }
 

@@ -89,28 +89,14 @@ impl<'a, S: AsRef<[u8]> + ?Sized> Reader<'a, S> {
 
     /// Reads an eight-byte peer id that must not be all zeros.
     pub(crate) fn required_peer(&mut self, field: &'static str) -> Result<PeerId, WireError> {
-        let start = self.offset;
-        self.peer(field)?.ok_or(WireError {
-            format: self.format,
-            field,
-            offset: start,
-            fault: Fault::Text("a peer id, found eight zero bytes"),
-        })
+        let zeros = self.error(field, Fault::Text("a peer id, found eight zero bytes"));
+        self.peer(field)?.ok_or(zeros)
     }
 
     /// Reads a byte that must be 0 or 1.
     pub(crate) fn bool(&mut self, field: &'static str) -> Result<bool, WireError> {
-        let start = self.offset;
-        match self.u8(field)? {
-            0 => Ok(false),
-            1 => Ok(true),
-            found => Err(WireError {
-                format: self.format,
-                field,
-                offset: start,
-                fault: Fault::Value { expected: "0 or 1", found: u64::from(found) },
-            }),
-        }
+        let value = self.peek() == Some(1);
+        self.constant(field, u8::from(value), "0 or 1").map(|()| value)
     }
 
     /// Reads a byte that must equal `wanted`.

@@ -5,10 +5,10 @@
 //! `removeClusterPendingRequest` and `resetStartingSeq` in `server/consumer.go`. Ops 7 and 8 carry
 //! varints, 10 and 18 an eight-byte little-endian sequence, 12 and 13 a subject.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::ids::Sequence;
-use crate::wire::codec::buffer::Buffer;
+use crate::wire::codec::buffer::{Buffer, encoded};
 use crate::wire::codec::reader::Reader;
 use crate::wire::codec::varint;
 use crate::wire::error::{Fault, WireError};
@@ -121,16 +121,17 @@ impl ConsumerOp {
     fn read(data: &[u8], keep: impl Fn(&[u8]) -> Bytes) -> Result<Self, WireError> {
         let mut reader = Reader::new("consumer_op", data);
         let op = Op::from_u8(reader.u8("op")?);
+        let stream = |it: &mut Reader<'_, [u8]>| it.uvarint("stream sequence").map(Sequence::new);
         let step = match op {
             Op::Delivered => Self::Delivered {
                 consumer: Sequence::new(reader.uvarint("consumer sequence")?),
-                stream: Sequence::new(reader.uvarint("stream sequence")?),
+                stream: stream(&mut reader)?,
                 count: reader.uvarint("count")?,
                 timestamp: varint::unzigzag(reader.uvarint("time")?),
             },
             Op::Acks => Self::Acks {
                 consumer: Sequence::new(reader.uvarint("consumer sequence")?),
-                stream: Sequence::new(reader.uvarint("stream sequence")?),
+                stream: stream(&mut reader)?,
             },
             Op::Skip => Self::Skip { stream: Sequence::new(reader.u64("stream sequence")?) },
             Op::AddPendingRequest => {
@@ -144,17 +145,11 @@ impl ConsumerOp {
                 let reply = reader.borrow("reply", reader.left() as u64)?;
                 Self::ResetSequence { stream, reply: keep(reply) }
             }
-            Op::Unknown(DEFER) => {
-                Self::Defer { stream: Sequence::new(reader.uvarint("stream sequence")?) }
-            }
-            Op::Unknown(PARK_LETTER) => {
-                Self::ParkLetter { stream: Sequence::new(reader.uvarint("stream sequence")?) }
-            }
-            Op::Unknown(DROP_LETTER) => {
-                Self::DropLetter { stream: Sequence::new(reader.uvarint("stream sequence")?) }
-            }
+            Op::Unknown(DEFER) => Self::Defer { stream: stream(&mut reader)? },
+            Op::Unknown(PARK_LETTER) => Self::ParkLetter { stream: stream(&mut reader)? },
+            Op::Unknown(DROP_LETTER) => Self::DropLetter { stream: stream(&mut reader)? },
             Op::Unknown(DEAD_LETTER) => {
-                let stream = Sequence::new(reader.uvarint("stream sequence")?);
+                let stream = stream(&mut reader)?;
                 let timestamp = reader.uvarint("time")?;
                 let terminated = match reader.left() {
                     0 => None,
@@ -265,8 +260,6 @@ impl ConsumerOp {
 
     /// Encodes the entry's data into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
-        let mut buffer = BytesMut::with_capacity(self.encoded_len());
-        self.encode(&mut buffer);
-        buffer.freeze()
+        encoded(self.encoded_len(), |buffer| self.encode(buffer))
     }
 }

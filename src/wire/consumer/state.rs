@@ -59,6 +59,6 @@ fn by_text<S: Serializer, V: Serialize>(
 ) -> Result<S::Ok, S::Error> {
     let mut entries: Vec<(String, &V)> =
         map.iter().map(|(sequence, value)| (sequence.to_string(), value)).collect();
-    entries.sort_by(|(a, _), (b, _)| a.cmp(b));
+    entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
     serializer.collect_map(entries)
 }

@@ -5,11 +5,11 @@
 //! pending messages, redelivered messages. Times are in seconds, and sequences are relative to the
 //! ack floor.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::state::{ConsumerState, Pending, SequencePair};
 use crate::ids::Sequence;
-use crate::wire::codec::buffer::Buffer;
+use crate::wire::codec::buffer::{Buffer, encoded};
 use crate::wire::codec::reader::Reader;
 use crate::wire::codec::varint;
 use crate::wire::error::{Fault, WireError};
@@ -127,9 +127,7 @@ impl ConsumerState {
 
     /// Like [`encode`](Self::encode), but into a new buffer.
     pub fn to_bytes(&self, base_seconds: i64) -> Bytes {
-        let mut buffer = BytesMut::with_capacity(self.encoded_len(base_seconds));
-        self.encode(base_seconds, &mut buffer);
-        buffer.freeze()
+        encoded(self.encoded_len(base_seconds), |buffer| self.encode(base_seconds, buffer))
     }
 
     /// Calls `take` with every number after the version, in wire order.

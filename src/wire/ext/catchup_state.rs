@@ -5,12 +5,12 @@
 //! the snapshot format of nats-server 2.10 and later. A follower receives it only on request (see
 //! [`SyncRequest::state`](crate::wire::SyncRequest::state)), and its store persists the same bytes.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::range_digest::RangeDigest;
 use crate::ids::Index;
 use crate::limits::Limits;
-use crate::wire::codec::buffer::Buffer;
+use crate::wire::codec::buffer::{Buffer, encoded};
 use crate::wire::codec::reader::Reader;
 use crate::wire::error::{Fault, WireError};
 use crate::wire::stream::state::StreamState;
@@ -76,9 +76,7 @@ impl CatchupState {
 
     /// Encodes the message into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
-        let mut buffer = BytesMut::with_capacity(self.encoded_len());
-        self.encode(&mut buffer);
-        buffer.freeze()
+        encoded(self.encoded_len(), |buffer| self.encode(buffer))
     }
 }
 

@@ -2,13 +2,13 @@
 //! [`Envelope`] holds a postcard value without variable-length fields, so decoding does not
 //! allocate.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::envelope::Envelope;
 use super::range_digest::RangeDigest;
 use crate::ids::{Index, PeerId, Sequence};
-use crate::wire::codec::buffer::Buffer;
+use crate::wire::codec::buffer::{Buffer, encoded};
 use crate::wire::error::WireError;
 
 const ENVELOPE: Envelope = Envelope {
@@ -76,9 +76,7 @@ impl Comparison {
 
     /// Encodes the message into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
-        let mut buffer = BytesMut::new();
-        self.encode(&mut buffer);
-        buffer.freeze()
+        encoded(0, |buffer| self.encode(buffer))
     }
 
     /// Decodes a message. Makes one pass for the checksum and does not allocate.

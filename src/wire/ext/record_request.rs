@@ -1,6 +1,6 @@
 //! A member's request for a log record that is corrupt on its own disk. The response is the record.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::envelope::Envelope;
@@ -31,9 +31,7 @@ impl RecordRequest {
     /// Encodes the request. It shares a subject with vote requests, so it is padded to exceed their
     /// length: no other version may take it for one.
     pub fn to_bytes(self) -> Bytes {
-        let mut buffer = BytesMut::new();
-        ENVELOPE.seal(&self, &[0; 16], &mut buffer);
-        buffer.freeze()
+        crate::wire::encoded(0, |buffer| ENVELOPE.seal(&self, &[0; 16], buffer))
     }
 
     /// Whether a message on the subject for votes is a record request.

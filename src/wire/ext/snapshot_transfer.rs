@@ -2,12 +2,12 @@
 //!
 //! The [`Envelope`] holds a postcard value, followed by the bytes of the part, if any.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::envelope::Envelope;
 use crate::ids::{Index, PeerId, Term};
-use crate::wire::codec::buffer::Buffer;
+use crate::wire::codec::buffer::{Buffer, encoded};
 use crate::wire::error::WireError;
 use crate::wire::raft::snapshot_parts::SnapshotSeal;
 
@@ -120,9 +120,7 @@ impl SnapshotTransfer {
     /// # Panics
     /// As [`encode`](Self::encode).
     pub fn to_bytes(&self) -> Bytes {
-        let mut buffer = BytesMut::new();
-        self.encode(&mut buffer);
-        buffer.freeze()
+        encoded(0, |buffer| self.encode(buffer))
     }
 
     /// Splits the message into the postcard value and the bytes that follow it.

@@ -8,10 +8,10 @@
 
 use alloc::vec::Vec;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::limits::Limits;
-use crate::wire::codec::buffer::Buffer;
+use crate::wire::codec::buffer::{Buffer, encoded};
 use crate::wire::codec::reader::Reader;
 use crate::wire::error::{Fault, WireError};
 
@@ -100,9 +100,7 @@ impl AccountUsage {
 
     /// Encodes the report into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
-        let mut buffer = BytesMut::with_capacity(self.encoded_len());
-        self.encode(&mut buffer);
-        buffer.freeze()
+        encoded(self.encoded_len(), |buffer| self.encode(buffer))
     }
 }
 

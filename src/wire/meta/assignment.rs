@@ -327,9 +327,7 @@ impl ConsumerAssignment {
     /// Encodes the assignment as an S2 stream, including the op byte. The decompressed bytes equal
     /// nats-server's; the compressed bytes may differ.
     pub fn encode_assign_compressed(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        self.encode_assign_compressed_into(&mut out);
-        out.freeze()
+        crate::wire::encoded(0, |out| self.encode_assign_compressed_into(out))
     }
 
     /// Appends the result of [`encode_assign_compressed`](Self::encode_assign_compressed). Grows

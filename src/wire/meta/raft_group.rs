@@ -105,21 +105,16 @@ impl RaftGroup {
 
 /// Represents the default (nameless) group as `null`, like a nil pointer in Go.
 pub(super) mod group_or_null {
-    use serde::{Deserializer, Serialize, Serializer};
+    use serde::{Serialize, Serializer};
 
     use super::RaftGroup;
-    use crate::wire::codec::go_json::{is_zero, null_as_default};
+    use crate::wire::codec::go_json::is_zero;
+    pub(crate) use crate::wire::codec::go_json::null_as_default as deserialize;
 
     pub(crate) fn serialize<S: Serializer>(
         group: &RaftGroup,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
         if is_zero(group) { serializer.serialize_none() } else { group.serialize(serializer) }
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
-        deserializer: D,
-    ) -> Result<RaftGroup, D::Error> {
-        null_as_default(deserializer)
     }
 }

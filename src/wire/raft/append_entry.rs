@@ -7,10 +7,10 @@
 
 use alloc::vec::Vec;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 
 use crate::ids::{Index, PeerId, Term};
-use crate::wire::codec::buffer::Buffer;
+use crate::wire::codec::buffer::{Buffer, encoded};
 use crate::wire::codec::reader::Reader;
 use crate::wire::codec::varint;
 use crate::wire::error::{Fault, WireError};
@@ -304,7 +304,9 @@ impl AppendEntry {
     /// Appends the message. The entries are copied in one piece.
     pub fn encode(&self, buffer: &mut impl Buffer) {
         buffer.reserve(self.encoded_len());
-        buffer.put_slice(&self.head());
+        let Self { leader, term, commit, previous_term, previous_index, .. } = *self;
+        let count = self.entries.count;
+        buffer.put_slice(&head(leader, term, commit, previous_term, previous_index, count));
         buffer.put_slice(&self.entries.region);
         if self.has_leader_term {
             varint::put(buffer, self.leader_term.get());
@@ -313,20 +315,7 @@ impl AppendEntry {
 
     /// Encodes the message into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
-        let mut buffer = BytesMut::with_capacity(self.encoded_len());
-        self.encode(&mut buffer);
-        buffer.freeze()
-    }
-
-    fn head(&self) -> [u8; HEAD] {
-        head(
-            self.leader,
-            self.term,
-            self.commit,
-            self.previous_term,
-            self.previous_index,
-            self.entries.count,
-        )
+        encoded(self.encoded_len(), |buffer| self.encode(buffer))
     }
 }
 

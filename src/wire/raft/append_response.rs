@@ -2,10 +2,10 @@
 //!
 //! Upstream: `appendEntryResponse` in `server/raft.go`; 25 bytes, little-endian.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::ids::{Index, PeerId, Term};
-use crate::wire::codec::buffer::Buffer;
+use crate::wire::codec::buffer::{Buffer, encoded};
 use crate::wire::codec::reader::Reader;
 use crate::wire::error::WireError;
 
@@ -60,8 +60,6 @@ impl AppendResponse {
 
     /// Encodes the response into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
-        let mut buffer = BytesMut::with_capacity(Self::LEN);
-        self.encode(&mut buffer);
-        buffer.freeze()
+        encoded(Self::LEN, |buffer| self.encode(buffer))
     }
 }

@@ -4,12 +4,12 @@
 //! last index, length of the peer state, peer state, data, and the `HighwayHash-64` of all
 //! preceding bytes, keyed with the SHA-256 of the group's name.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use highway::{HighwayHash, HighwayHasher, Key};
 use sha2::{Digest, Sha256};
 
 use crate::ids::{GroupName, Index, Term};
-use crate::wire::codec::buffer::Buffer;
+use crate::wire::codec::buffer::{Buffer, encoded};
 use crate::wire::codec::reader::Reader;
 use crate::wire::error::{Fault, WireError};
 
@@ -86,9 +86,7 @@ impl RaftSnapshot {
     /// # Panics
     /// As [`encode`](Self::encode).
     pub fn to_bytes(&self, group: &GroupName) -> Bytes {
-        let mut buffer = BytesMut::with_capacity(self.encoded_len());
-        self.encode(group, &mut buffer);
-        buffer.freeze()
+        encoded(self.encoded_len(), |buffer| self.encode(group, buffer))
     }
 }
 

@@ -3,10 +3,10 @@
 //! Upstream (since 2.15.3): `appendEntryResponse` in `server/raft.go` without its last byte, which
 //! makes older servers reject it; 24 bytes, little-endian.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::ids::{Index, PeerId, Term};
-use crate::wire::codec::buffer::Buffer;
+use crate::wire::codec::buffer::{Buffer, encoded};
 use crate::wire::codec::reader::Reader;
 use crate::wire::error::WireError;
 
@@ -59,8 +59,6 @@ impl SnapshotRequest {
 
     /// Encodes the request into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
-        let mut buffer = BytesMut::with_capacity(Self::LEN);
-        self.encode(&mut buffer);
-        buffer.freeze()
+        encoded(Self::LEN, |buffer| self.encode(buffer))
     }
 }

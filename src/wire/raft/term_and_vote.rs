@@ -3,10 +3,10 @@
 //! Upstream: `writeTermVote` in `server/raft.go`, file `tav.idx`: the term, followed by the peer
 //! voted for, if any.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::ids::{PeerId, Term};
-use crate::wire::codec::buffer::Buffer;
+use crate::wire::codec::buffer::{Buffer, encoded};
 use crate::wire::codec::reader::Reader;
 use crate::wire::error::WireError;
 
@@ -53,8 +53,6 @@ impl TermAndVote {
 
     /// Encodes the file into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
-        let mut buffer = BytesMut::with_capacity(self.encoded_len());
-        self.encode(&mut buffer);
-        buffer.freeze()
+        encoded(self.encoded_len(), |buffer| self.encode(buffer))
     }
 }

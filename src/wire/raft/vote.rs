@@ -3,10 +3,10 @@
 //! Upstream: `voteRequest` and `voteResponse` in `server/raft.go`; 32 and 17 bytes,
 //! little-endian.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::ids::{Index, PeerId, Term};
-use crate::wire::codec::buffer::Buffer;
+use crate::wire::codec::buffer::{Buffer, encoded};
 use crate::wire::codec::reader::Reader;
 use crate::wire::error::{Fault, WireError};
 
@@ -59,9 +59,7 @@ impl VoteRequest {
 
     /// Encodes the request into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
-        let mut buffer = BytesMut::with_capacity(Self::LEN);
-        self.encode(&mut buffer);
-        buffer.freeze()
+        encoded(Self::LEN, |buffer| self.encode(buffer))
     }
 }
 
@@ -124,8 +122,6 @@ impl VoteResponse {
 
     /// Encodes the response into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
-        let mut buffer = BytesMut::with_capacity(Self::LEN);
-        self.encode(&mut buffer);
-        buffer.freeze()
+        encoded(Self::LEN, |buffer| self.encode(buffer))
     }
 }

@@ -119,15 +119,9 @@ impl BatchMessage {
     /// [`WireError`] as for [`decode_body`](Self::decode_body), and for any other op.
     pub fn decode(message: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         let mut reader = Reader::new(FORMAT, message);
-        let commit = match Op::from_u8(reader.u8("op")?) {
-            Op::Batch => false,
-            Op::BatchCommit => true,
-            other => {
-                let found = u64::from(other.as_u8());
-                let fault = Fault::Value { expected: "16 or 17", found };
-                return Err(WireError { format: FORMAT, field: "op", offset: 0, fault });
-            }
-        };
+        let commit = reader.peek() == Some(Op::BatchCommit.as_u8());
+        let op = if commit { Op::BatchCommit } else { Op::Batch };
+        reader.constant("op", op.as_u8(), "16 or 17")?;
         Self::read(&mut reader, message, commit, limits)
     }
 

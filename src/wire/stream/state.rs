@@ -11,7 +11,7 @@ use super::sequence_set::{self, SequenceSet};
 use super::source_states::SourceStates;
 use crate::ids::{ByteCount, Sequence};
 use crate::limits::Limits;
-use crate::wire::codec::buffer::Buffer;
+use crate::wire::codec::buffer::{Buffer, encoded};
 use crate::wire::codec::reader::Reader;
 use crate::wire::codec::varint;
 use crate::wire::error::{Fault, WireError};
@@ -119,9 +119,7 @@ impl StreamState {
 
     /// Encodes the state into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
-        let mut buffer = BytesMut::with_capacity(self.encoded_len());
-        self.encode(&mut buffer);
-        buffer.freeze()
+        encoded(self.encoded_len(), |buffer| self.encode(buffer))
     }
 
     /// The numbers that precede the source states.

@@ -52,7 +52,7 @@ pub struct SyncRequest {
     pub of: Option<PeerId>,
     /// The term of the record at `min_applied` if that record is known to be committed, or else
     /// zero. A peer that has the same record need not wait for a leader to confirm the commit.
-    #[serde(default, rename = "jetwake_term", skip_serializing_if = "is_unknown")]
+    #[serde(default, rename = "jetwake_term", skip_serializing_if = "go_json::is_zero")]
     pub term: Term,
     /// Unknown fields from newer servers, preserved for re-encoding.
     #[serde(flatten, skip_deserializing)]
@@ -71,11 +71,6 @@ impl SyncRequest {
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         go_json::decode(FORMAT, Framing::Bare, bytes, limits)
     }
-}
-
-/// Whether the term is omitted from the JSON.
-fn is_unknown(term: &Term) -> bool {
-    *term == Term::ZERO
 }
 
 json_encoders!(SyncRequest, Framing::Bare);

@@ -204,9 +204,8 @@ fn insert_all(encoded: &Encoded<'_>) -> Result<SequenceSet, WireError> {
     for (position, bytes) in bitmaps.enumerate() {
         let mut start = Some(base(bytes));
         for bits in words(bytes) {
-            let word = Word { start, bits };
             let offset = HEAD + position * node;
-            word.insert(&mut set).ok_or_else(|| {
+            insert_unaligned(&mut set, start, bits).ok_or_else(|| {
                 error("base", offset, Fault::Text("sequences of at most 64 bits"))
             })?;
             start = start.and_then(|start| start.checked_add(64));
@@ -215,26 +214,19 @@ fn insert_all(encoded: &Encoded<'_>) -> Result<SequenceSet, WireError> {
     Ok(set)
 }
 
-/// A bitmap of 64 consecutive sequences that need not start at a multiple of 64.
-struct Word {
-    start: Option<u64>,
-    bits: u64,
-}
-
-impl Word {
-    /// Inserts the sequences. Returns `None` if one overflows `u64`.
-    fn insert(&self, set: &mut SequenceSet) -> Option<()> {
-        if self.bits == 0 {
-            return Some(());
-        }
-        let start = self.start?;
-        let shift = start % 64;
-        set.insert_word(start - shift, self.bits << shift);
-        if shift > 0 && self.bits >> (64 - shift) != 0 {
-            set.insert_word((start - shift).checked_add(64)?, self.bits >> (64 - shift));
-        }
-        Some(())
+/// Inserts a bitmap of 64 consecutive sequences that need not start at a multiple of 64. Returns
+/// `None` if one overflows `u64`.
+fn insert_unaligned(set: &mut SequenceSet, start: Option<u64>, bits: u64) -> Option<()> {
+    if bits == 0 {
+        return Some(());
     }
+    let start = start?;
+    let shift = start % 64;
+    set.insert_word(start - shift, bits << shift);
+    if shift > 0 && bits >> (64 - shift) != 0 {
+        set.insert_word((start - shift).checked_add(64)?, bits >> (64 - shift));
+    }
+    Some(())
 }
 
 impl SequenceSet {

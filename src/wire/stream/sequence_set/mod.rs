@@ -177,17 +177,11 @@ impl SequenceSet {
         let mut tree = Tree::new();
         tree.reserve(self.tree.node_count() as usize);
         for node in self.tree.root_first() {
-            insert_node(&mut tree, node);
+            tree.set_all(node.base, &node.words);
         }
         self.tree = tree;
         self.balanced = true;
     }
-}
-
-/// Inserts a node's sequences, and returns how many are new.
-fn insert_node(tree: &mut Tree, node: &Node) -> u64 {
-    let starts = (node.base..).step_by(64);
-    starts.zip(&node.words).map(|(start, bits)| u64::from(tree.set(start, *bits))).sum()
 }
 
 impl PartialEq for SequenceSet {

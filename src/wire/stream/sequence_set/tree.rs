@@ -122,11 +122,9 @@ impl Tree {
         let (left, right) = (node.left, node.right);
         let before = self.live;
         if base < self.at(index).base {
-            let left = self.insert(left, start, bits, added);
-            self.at_mut(index).left = left;
+            self.at_mut(index).left = self.insert(left, start, bits, added);
         } else {
-            let right = self.insert(right, start, bits, added);
-            self.at_mut(index).right = right;
+            self.at_mut(index).right = self.insert(right, start, bits, added);
         }
         // Without a new node no height has changed.
         if self.live == before { index } else { self.balance(index) }
@@ -173,11 +171,9 @@ impl Tree {
             return self.unlink(index);
         }
         if base < node.base {
-            let left = self.remove(left, start, bits);
-            self.at_mut(index).left = left;
+            self.at_mut(index).left = self.remove(left, start, bits);
         } else {
-            let right = self.remove(right, start, bits);
-            self.at_mut(index).right = right;
+            self.at_mut(index).right = self.remove(right, start, bits);
         }
         self.balance(index)
     }
@@ -208,8 +204,7 @@ impl Tree {
             *first = index;
             return right;
         }
-        let left = self.take_first(left, first);
-        self.at_mut(index).left = left;
+        self.at_mut(index).left = self.take_first(left, first);
         self.balance(index)
     }
 
@@ -246,15 +241,13 @@ impl Tree {
         let (left, right) = (self.at(index).left, self.at(index).right);
         if balance_factor > 1 {
             if self.balance_factor(left) < 0 {
-                let left = self.rotate_left(left);
-                self.at_mut(index).left = left;
+                self.at_mut(index).left = self.rotate_left(left);
             }
             return self.rotate_right(index);
         }
         if balance_factor < -1 {
             if self.balance_factor(right) > 0 {
-                let right = self.rotate_right(right);
-                self.at_mut(index).right = right;
+                self.at_mut(index).right = self.rotate_right(right);
             }
             return self.rotate_left(index);
         }
@@ -289,10 +282,19 @@ impl Tree {
     }
 
     /// Iterates over the nodes in wire order (pre-order): node, left subtree, right subtree.
-    pub(super) fn root_first(&self) -> RootFirst<'_> {
-        let mut nodes = RootFirst { tree: self, stack: [NONE; HEIGHT_MAX], depth: 0 };
-        nodes.push(self.root);
-        nodes
+    pub(super) fn root_first(&self) -> impl Iterator<Item = &Node> {
+        // The right subtrees still to visit, with the next node on top. At most one is pending per
+        // level, and the height is limited.
+        let (mut stack, mut depth) = ([self.root; HEIGHT_MAX], 1_usize);
+        core::iter::from_fn(move || {
+            depth = depth.checked_sub(1)?;
+            let node = self.node(stack[depth])?;
+            for child in [node.right, node.left].into_iter().filter(|child| *child != NONE) {
+                stack[depth] = child;
+                depth += 1;
+            }
+            Some(node)
+        })
     }
 }
 
@@ -324,37 +326,6 @@ impl<'a> Iterator for Ascending<'a> {
         self.depth = self.depth.checked_sub(1)?;
         let node = self.tree.node(self.stack[self.depth])?;
         self.descend(node.right);
-        Some(node)
-    }
-}
-
-/// Iterates over the nodes in wire order.
-#[derive(Debug)]
-pub(super) struct RootFirst<'a> {
-    tree: &'a Tree,
-    /// The right subtrees still to visit, with the next node on top.
-    stack: [u32; HEIGHT_MAX],
-    depth: usize,
-}
-
-impl RootFirst<'_> {
-    fn push(&mut self, index: u32) {
-        if index != NONE {
-            // At most one right subtree is pending per level, and the height is limited.
-            self.stack[self.depth] = index;
-            self.depth += 1;
-        }
-    }
-}
-
-impl<'a> Iterator for RootFirst<'a> {
-    type Item = &'a Node;
-
-    fn next(&mut self) -> Option<&'a Node> {
-        self.depth = self.depth.checked_sub(1)?;
-        let node = self.tree.node(self.stack[self.depth])?;
-        self.push(node.right);
-        self.push(node.left);
         Some(node)
     }
 }
