@@ -7,12 +7,9 @@ use jetwake::wire::{
 };
 use serde_json::{Value, json};
 
-use super::DecodeError;
 use super::fields::{Decoded, list, peer, text};
-use super::kinds::Message;
+use super::kinds::{Message, Outcome};
 use super::limits::limits;
-
-type Outcome = Result<Decoded, DecodeError>;
 
 pub(super) fn stream(message: &Message) -> Outcome {
     let assignment = StreamAssignment::decode(&message.bytes, &limits())?;
@@ -22,17 +19,12 @@ pub(super) fn stream(message: &Message) -> Outcome {
         Op::StreamResized => ("resized", assignment.to_bytes(StreamChange::Resized)),
         _ => ("assign", assignment.encode_assign()),
     };
-    let mut decoded = Decoded::new(
-        [
-            ("action", action.into()),
-            ("stream", assignment.config.name.into()),
-            ("sync", assignment.sync.into()),
-            ("json", json_document(&message.bytes)),
-        ],
-        reencoded,
-    );
-    add_group(&mut decoded, &assignment.group, assignment.unsupported.as_ref());
-    Ok(decoded)
+    let decoded = Decoded::new(reencoded)
+        .with("action", action)
+        .with("stream", assignment.config.name)
+        .with("sync", assignment.sync)
+        .with("json", json_document(&message.bytes));
+    Ok(with_group(decoded, &assignment.group, assignment.unsupported.as_ref()))
 }
 
 pub(super) fn consumer(message: &Message) -> Outcome {
@@ -52,17 +44,12 @@ pub(super) fn consumer(message: &Message) -> Outcome {
         }
         _ => json_document(&message.bytes),
     };
-    let mut decoded = Decoded::new(
-        [
-            ("action", action.into()),
-            ("stream", assignment.stream.into()),
-            ("consumer", assignment.name.into()),
-            ("json", json),
-        ],
-        reencoded,
-    );
-    add_group(&mut decoded, &assignment.group, assignment.unsupported.as_ref());
-    Ok(decoded)
+    let decoded = Decoded::new(reencoded)
+        .with("action", action)
+        .with("stream", assignment.stream)
+        .with("consumer", assignment.name)
+        .with("json", json);
+    Ok(with_group(decoded, &assignment.group, assignment.unsupported.as_ref()))
 }
 
 /// A server's report on a stream or consumer. A compressed report is re-encoded uncompressed.
@@ -70,14 +57,12 @@ pub(super) fn report(message: &Message) -> Outcome {
     let report = AssignmentReport::decode(&message.bytes, &limits())?;
     let document = report.to_bytes();
     let error = report.error().map_or(Value::Null, |error| error.to_string().into());
-    let fields = [
-        ("account", report.account.into()),
-        ("stream", report.stream.into()),
-        ("consumer", report.consumer.map_or(Value::Null, Value::from)),
-        ("error", error),
-        ("json", text(&document)),
-    ];
-    Ok(Decoded::new(fields, document))
+    Ok(Decoded::new(document.clone())
+        .with("account", report.account)
+        .with("stream", report.stream)
+        .with("consumer", report.consumer)
+        .with("error", error)
+        .with("json", text(&document)))
 }
 
 pub(super) fn meta_snapshot(message: &Message) -> Outcome {
@@ -96,7 +81,7 @@ pub(super) fn meta_snapshot(message: &Message) -> Outcome {
         0 => Value::Null,
         _ => text(&s2::decode_block(&message.bytes, limits().decompressed.get())?),
     };
-    Ok(Decoded::new([("streams", list(streams)), ("json", document)], snapshot.encode()?))
+    Ok(Decoded::new(snapshot.encode()?).with("streams", list(streams)).with("json", document))
 }
 
 /// The JSON document after the op byte.
@@ -104,13 +89,11 @@ fn json_document(bytes: &Bytes) -> Value {
     text(bytes.get(1..).unwrap_or_default().trim_ascii())
 }
 
-fn add_group(decoded: &mut Decoded, group: &RaftGroup, unsupported: Option<&Unsupported>) {
+fn with_group(decoded: Decoded, group: &RaftGroup, unsupported: Option<&Unsupported>) -> Decoded {
     let unsupported = unsupported.map(|unsupported| unsupported.reason.clone());
-    let fields = [
-        ("group", group.name.clone().into()),
-        ("peers", list(group.peers.iter().map(|id| peer(Some(*id))))),
-        ("preferred", peer(group.preferred)),
-        ("unsupported", unsupported.map_or(Value::Null, Value::from)),
-    ];
-    decoded.fields.extend(fields.map(|(name, value)| (name.to_owned(), value)));
+    decoded
+        .with("group", group.name.clone())
+        .with("peers", list(group.peers.iter().map(|id| peer(Some(*id)))))
+        .with("preferred", peer(group.preferred))
+        .with("unsupported", unsupported)
 }

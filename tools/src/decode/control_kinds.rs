@@ -9,7 +9,7 @@ use super::kinds::Message;
 /// Shows the sender, and the whole message as the core describes it.
 pub(super) fn control(channel: Channel, message: &Message) -> Result<Decoded, DecodeError> {
     let control = Control::decode(channel, &message.bytes)?;
-    let fields =
-        [("sender", peer(Some(control.sender()))), ("message", format!("{control:?}").into())];
-    Ok(Decoded::new(fields, control.to_bytes()))
+    Ok(Decoded::new(control.to_bytes())
+        .with("sender", peer(Some(control.sender())))
+        .with("message", format!("{control:?}")))
 }

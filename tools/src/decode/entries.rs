@@ -51,42 +51,27 @@ impl EntryDescriber {
     /// Describes the data of a normal entry.
     pub(super) fn data(&mut self, data: &Bytes) -> String {
         let limits = limits();
-        match Op::of(data) {
-            Ok(
-                op @ (Op::AssignStream | Op::UpdateStream | Op::RemoveStream | Op::StreamResized),
-            ) => {
-                match StreamAssignment::decode(data, &limits) {
-                    Ok(assignment) => self.stream_assignment(op, assignment),
-                    // Groups outside JetStream have their own entry formats.
-                    Err(_) => format!("{} bytes", data.len()),
-                }
+        let Ok(op) = Op::of(data) else { return "empty entry".to_owned() };
+        let described = match op {
+            Op::AssignStream | Op::UpdateStream | Op::RemoveStream | Op::StreamResized => {
+                StreamAssignment::decode(data, &limits).map(|it| self.stream_assignment(op, it))
             }
-            Ok(
-                Op::AssignConsumer
-                | Op::AssignCompressedConsumer
-                | Op::RemoveConsumer
-                | Op::ConsumerResized,
-            ) => match ConsumerAssignment::decode(data, &limits) {
-                Ok(assignment) => consumer_assignment(data, &assignment),
-                Err(_) => format!("{} bytes", data.len()),
-            },
-            Ok(
-                Op::Delivered
-                | Op::Acks
-                | Op::Skip
-                | Op::AddPendingRequest
-                | Op::RemovePendingRequest
-                | Op::ResetSequence,
-            ) => match ConsumerOp::decode(data) {
-                Ok(step) => consumer_step(&step),
-                Err(_) => format!("{} bytes", data.len()),
-            },
-            Ok(_) => match StreamOp::decode(data, &limits) {
-                Ok(op) => operation(&op),
-                Err(_) => format!("{} bytes", data.len()),
-            },
-            Err(_) => "empty entry".to_owned(),
-        }
+            Op::AssignConsumer
+            | Op::AssignCompressedConsumer
+            | Op::RemoveConsumer
+            | Op::ConsumerResized => {
+                ConsumerAssignment::decode(data, &limits).map(|it| consumer_assignment(data, &it))
+            }
+            Op::Delivered
+            | Op::Acks
+            | Op::Skip
+            | Op::AddPendingRequest
+            | Op::RemovePendingRequest
+            | Op::ResetSequence => ConsumerOp::decode(data).map(|step| consumer_step(&step)),
+            _ => StreamOp::decode(data, &limits).map(|op| operation(&op)),
+        };
+        // Groups outside JetStream have their own entry formats.
+        described.unwrap_or_else(|_| format!("{} bytes", data.len()))
     }
 
     fn stream_assignment(&mut self, op: Op, assignment: StreamAssignment) -> String {

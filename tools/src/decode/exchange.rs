@@ -109,84 +109,95 @@ impl Exchange {
             };
         };
         let mut observed = Observation { kind: kind_on(&kind, bytes), ..Observation::default() };
-        let result = match kind {
-            Kind::AppendEntry(group) => {
-                observed.group = Some(group.as_str().to_owned());
-                observed.to = Some("all".into());
-                self.append_entry(&mut observed, envelope, bytes, true)
-            }
-            Kind::RaftCatchup(_) | Kind::RaftCatchupInParts(_) => {
-                self.to_inbox(&mut observed, envelope.subject);
-                match observed.kind {
-                    "snapshot_transfer" => self.snapshot_transfer(&mut observed, envelope, bytes),
-                    _ => self.append_entry(&mut observed, envelope, bytes, false),
-                }
-            }
-            Kind::Vote(group) => {
-                observed.group = Some(group.as_str().to_owned());
-                match observed.kind {
-                    "record_request" => RecordRequest::decode(bytes).map(|request| {
-                        observed.what = format!("requests log record {}", request.index);
-                    }),
-                    _ => self.vote_request(&mut observed, envelope, bytes),
-                }
-            }
-            Kind::RaftReply(_) | Kind::CatchupProgress(_) => {
-                self.to_inbox(&mut observed, envelope.subject);
-                match observed.kind {
-                    "append_entry_response" => self.append_response(&mut observed, envelope, bytes),
-                    "snapshot_request" => self.snapshot_request(&mut observed, envelope, bytes),
-                    "snapshot_transfer" => self.snapshot_transfer(&mut observed, envelope, bytes),
-                    // The response to a snapshot request.
-                    "append_entry" => self.append_entry(&mut observed, envelope, bytes, false),
-                    _ => vote_response(&mut observed, bytes),
-                }
-            }
-            Kind::Proposal(group) => {
-                self.to_leader(&mut observed, group.as_str());
-                observed.what = format!("forwards proposal: {}", self.entries.data(bytes));
-                Ok(())
-            }
-            Kind::RemovePeer(group) => {
-                self.to_leader(&mut observed, group.as_str());
-                observed.what = format!("requests removal of peer {}", bytes.escape_ascii());
-                Ok(())
-            }
-            Kind::Sync(_) => self.sync_request(&mut observed, envelope, bytes),
-            Kind::SyncReply(_) | Kind::ApiReply { .. } => {
-                self.catchup_message(&mut observed, envelope, bytes)
-            }
-            Kind::SyncAck { token, .. } => {
-                self.catchup_ack(&mut observed, token, bytes);
-                Ok(())
-            }
-            Kind::Comparison(_) => comparison(&mut observed, bytes),
-            Kind::StreamInfo { stream, .. } => {
-                broadcast_request(
-                    &mut observed,
-                    format!("requests info for stream {}", printable(&stream)),
-                );
-                Ok(())
-            }
-            Kind::ConsumerInfo { stream, consumer, .. } => {
-                let (stream, consumer) = (printable(&stream), printable(&consumer));
-                broadcast_request(
-                    &mut observed,
-                    format!("requests info for consumer {consumer} of {stream}"),
-                );
-                Ok(())
-            }
-            Kind::AccountUsage { account, server } => {
-                observed.from = Some(server.to_string());
-                account_usage(&mut observed, &account, bytes)
-            }
-            Kind::Report(report) => assignment_report(&mut observed, report, bytes),
-        };
-        if let Err(error) = result {
+        if let Err(error) = self.interpret(&mut observed, kind, envelope, bytes) {
             observed.what = error.to_string();
             (observed.alarming, observed.malformed) = (true, true);
         }
         observed
+    }
+
+    fn interpret(
+        &mut self,
+        observed: &mut Observation,
+        kind: Kind,
+        envelope: Envelope<'_>,
+        bytes: &Bytes,
+    ) -> Result<(), WireError> {
+        match kind {
+            Kind::AppendEntry(group) => {
+                observed.group = Some(group.as_str().to_owned());
+                observed.to = Some("all".into());
+                self.append_entry(observed, &AppendEntry::decode(bytes)?, true);
+                self.note_reply(envelope, observed, None);
+            }
+            Kind::Vote(group) => {
+                observed.group = Some(group.as_str().to_owned());
+                self.raft_message(observed, envelope, bytes)?;
+            }
+            Kind::RaftCatchup(_)
+            | Kind::RaftCatchupInParts(_)
+            | Kind::RaftReply(_)
+            | Kind::CatchupProgress(_) => {
+                self.to_inbox(observed, envelope.subject);
+                self.raft_message(observed, envelope, bytes)?;
+            }
+            Kind::Proposal(group) => {
+                self.to_leader(observed, group.as_str());
+                observed.what = format!("forwards proposal: {}", self.entries.data(bytes));
+            }
+            Kind::RemovePeer(group) => {
+                self.to_leader(observed, group.as_str());
+                observed.what = format!("requests removal of peer {}", bytes.escape_ascii());
+            }
+            Kind::Sync(_) => self.sync_request(observed, envelope, bytes)?,
+            Kind::SyncReply(_) | Kind::ApiReply { .. } => {
+                self.catchup_message(observed, envelope, bytes)?
+            }
+            Kind::SyncAck { token, .. } => self.catchup_ack(observed, token, bytes),
+            Kind::Comparison(_) => comparison(observed, bytes)?,
+            Kind::StreamInfo { stream, .. } => {
+                broadcast(observed, format!("requests info for stream {}", printable(&stream)))
+            }
+            Kind::ConsumerInfo { stream, consumer, .. } => {
+                let (stream, consumer) = (printable(&stream), printable(&consumer));
+                broadcast(observed, format!("requests info for consumer {consumer} of {stream}"));
+            }
+            Kind::AccountUsage { account, server } => {
+                observed.from = Some(server.to_string());
+                account_usage(observed, &account, &AccountUsage::decode(bytes, &limits())?);
+            }
+            Kind::Report(report) => {
+                assignment_report(observed, report, &AssignmentReport::decode(bytes, &limits())?)
+            }
+        }
+        Ok(())
+    }
+
+    /// Interprets a message to a group's voters or to a member's inbox.
+    fn raft_message(
+        &mut self,
+        observed: &mut Observation,
+        envelope: Envelope<'_>,
+        bytes: &Bytes,
+    ) -> Result<(), WireError> {
+        match observed.kind {
+            // Part of a catchup, or the response to a snapshot request.
+            "append_entry" => self.append_entry(observed, &AppendEntry::decode(bytes)?, false),
+            "append_entry_response" => {
+                self.append_response(observed, AppendResponse::decode(bytes)?, envelope.reply)
+            }
+            "snapshot_request" => snapshot_request(observed, SnapshotRequest::decode(bytes)?),
+            "snapshot_transfer" => snapshot_transfer(observed, SnapshotTransfer::decode(bytes)?),
+            "vote_request" => vote_request(observed, VoteRequest::decode(bytes)?),
+            "record_request" => {
+                let request = RecordRequest::decode(bytes)?;
+                observed.what = format!("requests log record {}", request.index);
+                return Ok(());
+            }
+            _ => return vote_response(observed, bytes),
+        }
+        self.note_reply(envelope, observed, None);
+        Ok(())
     }
 
     fn to_inbox(&self, observed: &mut Observation, subject: &str) {
@@ -215,14 +226,7 @@ impl Exchange {
         }
     }
 
-    fn append_entry(
-        &mut self,
-        observed: &mut Observation,
-        envelope: Envelope<'_>,
-        bytes: &Bytes,
-        to_all: bool,
-    ) -> Result<(), WireError> {
-        let entry = AppendEntry::decode(bytes)?;
+    fn append_entry(&mut self, observed: &mut Observation, entry: &AppendEntry, to_all: bool) {
         let heartbeat = entry.entries.is_empty();
         let previous = entry.previous_index.get();
         let index = if heartbeat { previous } else { previous.saturating_add(1) };
@@ -235,7 +239,7 @@ impl Exchange {
         observed.what = if self.terse
             && to_all
             && !observed.significant
-            && self.is_routine(observed, &entry)
+            && self.is_routine(observed, entry)
         {
             String::new()
         } else if heartbeat {
@@ -251,8 +255,6 @@ impl Exchange {
             group.term = entry.term.get();
             group.newest = group.newest.max(index);
         }
-        self.note_reply(envelope, observed, None);
-        Ok(())
     }
 
     /// Whether the leader and term are known, and there is no stream assignment to remember.
@@ -267,13 +269,7 @@ impl Exchange {
             && !entry.entries.iter().any(assigns)
     }
 
-    fn append_response(
-        &mut self,
-        observed: &mut Observation,
-        envelope: Envelope<'_>,
-        bytes: &Bytes,
-    ) -> Result<(), WireError> {
-        let response = AppendResponse::decode(bytes)?;
+    fn append_response(&self, observed: &mut Observation, response: AppendResponse, reply: &str) {
         observed.from = Some(response.peer.to_string());
         observed.term = Some(response.term.get());
         observed.index = Some(response.index.get());
@@ -281,74 +277,11 @@ impl Exchange {
         observed.gap = newest.map(|group| group.newest.saturating_sub(response.index.get()));
         observed.routine = response.success;
         observed.alarming = !response.success;
-        observed.what = match (response.success, envelope.reply.is_empty()) {
+        observed.what = match (response.success, reply.is_empty()) {
             (true, _) => "acknowledges".into(),
             (false, true) => "rejects".into(),
             (false, false) => "rejects and requests catchup".into(),
         };
-        self.note_reply(envelope, observed, None);
-        Ok(())
-    }
-
-    fn snapshot_request(
-        &mut self,
-        observed: &mut Observation,
-        envelope: Envelope<'_>,
-        bytes: &Bytes,
-    ) -> Result<(), WireError> {
-        let request = SnapshotRequest::decode(bytes)?;
-        observed.from = Some(request.peer.to_string());
-        observed.term = Some(request.term.get());
-        observed.index = Some(request.index.get());
-        observed.alarming = true;
-        observed.what = "requests a newer snapshot to compact its log".into();
-        self.note_reply(envelope, observed, None);
-        Ok(())
-    }
-
-    /// A jetwake leader sends a large snapshot in chunks, which the follower requests.
-    fn snapshot_transfer(
-        &mut self,
-        observed: &mut Observation,
-        envelope: Envelope<'_>,
-        bytes: &Bytes,
-    ) -> Result<(), WireError> {
-        let SnapshotTransfer { sender, term, snapshot, says } = SnapshotTransfer::decode(bytes)?;
-        observed.from = Some(sender.to_string());
-        observed.term = Some(term.get());
-        observed.significant = matches!(says, TransferMessage::Offer { .. });
-        observed.routine = !observed.significant;
-        observed.what = match says {
-            TransferMessage::Offer { .. } => {
-                format!("offers snapshot at index {}, {} bytes", snapshot.index, snapshot.length)
-            }
-            TransferMessage::Ask { bytes: 0, .. } => "continues the snapshot transfer".into(),
-            TransferMessage::Ask { offset, bytes } => {
-                format!("requests {bytes} snapshot bytes at offset {offset}")
-            }
-            TransferMessage::Part { offset, bytes } => {
-                let (sent, length) = (bytes.len(), snapshot.length);
-                format!("sends {sent} of {length} snapshot bytes at offset {offset}")
-            }
-        };
-        self.note_reply(envelope, observed, None);
-        Ok(())
-    }
-
-    fn vote_request(
-        &mut self,
-        observed: &mut Observation,
-        envelope: Envelope<'_>,
-        bytes: &Bytes,
-    ) -> Result<(), WireError> {
-        let request = VoteRequest::decode(bytes)?;
-        observed.from = Some(request.candidate.to_string());
-        observed.to = Some("all".into());
-        observed.term = Some(request.term.get());
-        observed.index = Some(request.last_index.get());
-        observed.what = format!("requests votes; last log term {}", request.last_term);
-        self.note_reply(envelope, observed, None);
-        Ok(())
     }
 
     fn sync_request(
@@ -435,6 +368,44 @@ impl Exchange {
     }
 }
 
+fn snapshot_request(observed: &mut Observation, request: SnapshotRequest) {
+    observed.from = Some(request.peer.to_string());
+    observed.term = Some(request.term.get());
+    observed.index = Some(request.index.get());
+    observed.alarming = true;
+    observed.what = "requests a newer snapshot to compact its log".into();
+}
+
+/// A jetwake leader sends a large snapshot in chunks, which the follower requests.
+fn snapshot_transfer(observed: &mut Observation, transfer: SnapshotTransfer) {
+    let SnapshotTransfer { sender, term, snapshot, says } = transfer;
+    observed.from = Some(sender.to_string());
+    observed.term = Some(term.get());
+    observed.significant = matches!(says, TransferMessage::Offer { .. });
+    observed.routine = !observed.significant;
+    observed.what = match says {
+        TransferMessage::Offer { .. } => {
+            format!("offers snapshot at index {}, {} bytes", snapshot.index, snapshot.length)
+        }
+        TransferMessage::Ask { bytes: 0, .. } => "continues the snapshot transfer".into(),
+        TransferMessage::Ask { offset, bytes } => {
+            format!("requests {bytes} snapshot bytes at offset {offset}")
+        }
+        TransferMessage::Part { offset, bytes } => {
+            let (sent, length) = (bytes.len(), snapshot.length);
+            format!("sends {sent} of {length} snapshot bytes at offset {offset}")
+        }
+    };
+}
+
+fn vote_request(observed: &mut Observation, request: VoteRequest) {
+    observed.from = Some(request.candidate.to_string());
+    observed.to = Some("all".into());
+    observed.term = Some(request.term.get());
+    observed.index = Some(request.last_index.get());
+    observed.what = format!("requests votes; last log term {}", request.last_term);
+}
+
 fn vote_response(observed: &mut Observation, bytes: &Bytes) -> Result<(), WireError> {
     let response = VoteResponse::decode(bytes)?;
     observed.from = Some(response.peer.to_string());
@@ -466,34 +437,21 @@ fn comparison(observed: &mut Observation, bytes: &Bytes) -> Result<(), WireError
     Ok(())
 }
 
-/// A request to all servers. It does not name its sender.
-fn broadcast_request(observed: &mut Observation, what: String) {
+/// A routine message to all servers. Its payload does not name its sender.
+fn broadcast(observed: &mut Observation, what: String) {
     (observed.to, observed.what, observed.routine) = (Some("all".into()), what, true);
 }
 
-fn account_usage(
-    observed: &mut Observation,
-    account: &str,
-    bytes: &Bytes,
-) -> Result<(), WireError> {
-    let usage = AccountUsage::decode(bytes, &limits())?;
+fn account_usage(observed: &mut Observation, account: &str, usage: &AccountUsage) {
     let tiers = || std::iter::once(&usage.first).chain(&usage.others);
     let sum = |of: fn(&TierUsage) -> i64| tiers().map(of).fold(0, i64::saturating_add);
     let (memory, storage) = (sum(|tier| tier.memory), sum(|tier| tier.storage));
     let account = printable(account);
-    observed.to = Some("all".into());
-    observed.what = format!("{account} uses {memory} bytes of memory, {storage} of storage");
-    observed.routine = true;
-    Ok(())
+    broadcast(observed, format!("{account} uses {memory} bytes of memory, {storage} of storage"));
 }
 
 /// A server's report to the meta leader on one of its assignments.
-fn assignment_report(
-    observed: &mut Observation,
-    report: Report,
-    bytes: &Bytes,
-) -> Result<(), WireError> {
-    let decoded = AssignmentReport::decode(bytes, &limits())?;
+fn assignment_report(observed: &mut Observation, report: Report, decoded: &AssignmentReport) {
     let of = match &decoded.consumer {
         Some(name) => format!("consumer {} of {}", printable(name), printable(&decoded.stream)),
         None => format!("stream {}", printable(&decoded.stream)),
@@ -511,7 +469,6 @@ fn assignment_report(
         (Report::ConsumerDelete, None) => format!("requests removal of {of}"),
     };
     observed.alarming = decoded.error().is_some();
-    Ok(())
 }
 
 #[cfg(test)]

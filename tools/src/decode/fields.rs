@@ -22,10 +22,15 @@ pub struct Decoded {
 }
 
 impl Decoded {
-    /// Combines the fields with their encoding.
-    pub(super) fn new<const N: usize>(fields: [(&str, Value); N], reencoded: Bytes) -> Self {
-        let fields = fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-        Self { fields, reencoded }
+    /// A message with this encoding and no fields yet.
+    pub(super) fn new(reencoded: Bytes) -> Self {
+        Self { fields: Map::new(), reencoded }
+    }
+
+    /// Adds or replaces a field.
+    pub(super) fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
+        self.fields.insert(name.into(), value.into());
+        self
     }
 }
 

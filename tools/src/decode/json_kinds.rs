@@ -8,19 +8,16 @@ use jetwake::wire::{
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::DecodeError;
 use super::fields::{Decoded, number, peer, sequence, text};
-use super::kinds::Message;
+use super::kinds::{Message, Outcome};
 use super::limits::limits;
-
-type Outcome = Result<Decoded, DecodeError>;
 
 /// Defines a function that decodes a type and encodes it again.
 macro_rules! document {
     ($name:ident, $type:ty) => {
         pub(super) fn $name(message: &Message) -> Outcome {
             let value = <$type>::decode(&message.bytes, &limits())?;
-            Ok(Decoded::new([("json", text(&message.bytes))], value.to_bytes()))
+            Ok(Decoded::new(value.to_bytes()).with("json", text(&message.bytes)))
         }
     };
 }
@@ -63,23 +60,19 @@ pub(super) fn answer(message: &Message) -> Outcome {
 
 pub(super) fn stream_alternates(message: &Message) -> Outcome {
     let alternates = StreamAlternate::decode_list(&message.bytes, &limits())?;
-    Ok(Decoded::new([("json", text(&message.bytes))], StreamAlternate::list_to_bytes(&alternates)))
+    Ok(Decoded::new(StreamAlternate::list_to_bytes(&alternates)).with("json", text(&message.bytes)))
 }
 
 pub(super) fn sync_request(message: &Message) -> Outcome {
     let request = SyncRequest::decode(&message.bytes, &limits())?;
-    Ok(Decoded::new(
-        [
-            ("json", text(&message.bytes)),
-            ("peer", peer(request.peer)),
-            ("first_seq", sequence(request.first)),
-            ("last_seq", sequence(request.last)),
-            ("delete_ranges", request.delete_ranges.into()),
-            ("min_applied", number(request.min_applied.get())),
-            ("jetwake_state", request.state.into()),
-            ("jetwake_of", peer(request.of)),
-            ("jetwake_term", number(request.term.get())),
-        ],
-        request.to_bytes(),
-    ))
+    Ok(Decoded::new(request.to_bytes())
+        .with("json", text(&message.bytes))
+        .with("peer", peer(request.peer))
+        .with("first_seq", sequence(request.first))
+        .with("last_seq", sequence(request.last))
+        .with("delete_ranges", request.delete_ranges)
+        .with("min_applied", number(request.min_applied.get()))
+        .with("jetwake_state", request.state)
+        .with("jetwake_of", peer(request.of))
+        .with("jetwake_term", number(request.term.get())))
 }

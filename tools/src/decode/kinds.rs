@@ -23,10 +23,11 @@ pub struct Kind {
     pub name: &'static str,
     /// A one-line description.
     pub about: &'static str,
-    decode: fn(&Message) -> Result<Decoded, DecodeError>,
+    decode: Decode,
 }
 
-type Decode = fn(&Message) -> Result<Decoded, DecodeError>;
+pub(super) type Outcome = Result<Decoded, DecodeError>;
+type Decode = fn(&Message) -> Outcome;
 
 const fn kind(name: &'static str, about: &'static str, decode: Decode) -> Kind {
     Kind { name, about, decode }

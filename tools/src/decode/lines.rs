@@ -42,6 +42,13 @@ struct GroupField {
 #[derive(Serialize)]
 struct OutputLine<'a> {
     kind: Option<Cow<'a, str>>,
+    #[serde(flatten)]
+    result: JsonResult,
+}
+
+/// The fields that end each line of JSON.
+#[derive(Default, Serialize)]
+pub(super) struct JsonResult {
     ok: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     fields: Option<Map<String, Value>>,
@@ -49,6 +56,18 @@ struct OutputLine<'a> {
     reencoded: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
+}
+
+impl From<Result<Decoded, String>> for JsonResult {
+    fn from(decoded: Result<Decoded, String>) -> Self {
+        match decoded {
+            Ok(Decoded { fields, reencoded }) => {
+                let (fields, reencoded) = (Some(fields), Some(hex(&reencoded)));
+                Self { ok: true, fields, reencoded, error: None }
+            }
+            Err(error) => Self { error: Some(error), ..Self::default() },
+        }
+    }
 }
 
 /// Writes one output line per input line, and fails at the end if any line did not decode.
@@ -97,25 +116,11 @@ pub(super) fn write_result(
     decoded: Result<Decoded, DecodeError>,
 ) -> io::Result<bool> {
     let kind = kind.map(|kind| shorten(kind, MAX_QUOTE));
-    let output = match decoded {
-        Ok(decoded) => OutputLine {
-            kind,
-            ok: true,
-            fields: Some(decoded.fields),
-            reencoded: Some(hex(&decoded.reencoded)),
-            error: None,
-        },
-        Err(error) => OutputLine {
-            kind,
-            ok: false,
-            fields: None,
-            reencoded: None,
-            error: Some(shorten(&error.to_string(), MAX_QUOTE).into_owned()),
-        },
-    };
+    let decoded = decoded.map_err(|error| shorten(&error.to_string(), MAX_QUOTE).into_owned());
+    let output = OutputLine { kind, result: decoded.into() };
     serde_json::to_writer(&mut *out, &output)?;
     out.write_all(b"\n")?;
-    Ok(output.ok)
+    Ok(output.result.ok)
 }
 
 fn too_long() -> DecodeError {

@@ -3,7 +3,7 @@
 use clap::builder::styling::{AnsiColor, Style};
 
 /// Styles text, or passes it through if colours are off.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Paint {
     colours: bool,
 }

@@ -12,30 +12,21 @@ use serde_json::{Value, json};
 use super::DecodeError;
 use super::entries::EntryDescriber;
 use super::fields::{Decoded, binary, list, number, peer, text};
-use super::kinds::Message;
+use super::kinds::{Message, Outcome};
 use super::limits::limits;
-
-type Outcome = Result<Decoded, DecodeError>;
 
 pub(super) fn append_entry(message: &Message) -> Outcome {
     let entry = AppendEntry::decode(&message.bytes)?;
     let entries: Vec<Value> = entry.entries.iter().map(|entry| entry_fields(&entry)).collect();
-    Ok(Decoded::new(
-        [
-            ("leader", peer(entry.leader)),
-            ("term", number(entry.term.get())),
-            ("commit", number(entry.commit.get())),
-            ("pterm", number(entry.previous_term.get())),
-            ("pindex", number(entry.previous_index.get())),
-            ("entries", entries.into()),
-            // Servers before 2.11 omit this field.
-            (
-                "lterm",
-                if entry.has_leader_term { number(entry.leader_term.get()) } else { Value::Null },
-            ),
-        ],
-        entry.to_bytes(),
-    ))
+    Ok(Decoded::new(entry.to_bytes())
+        .with("leader", peer(entry.leader))
+        .with("term", number(entry.term.get()))
+        .with("commit", number(entry.commit.get()))
+        .with("pterm", number(entry.previous_term.get()))
+        .with("pindex", number(entry.previous_index.get()))
+        .with("entries", entries)
+        // Servers before 2.11 omit this field.
+        .with("lterm", entry.has_leader_term.then(|| number(entry.leader_term.get()))))
 }
 
 fn entry_fields(entry: &Entry) -> Value {
@@ -73,109 +64,83 @@ fn entry_type(kind: EntryKind) -> String {
 
 pub(super) fn append_response(message: &Message) -> Outcome {
     let response = AppendResponse::decode(&message.bytes)?;
-    Ok(Decoded::new(
-        [
-            ("term", number(response.term.get())),
-            ("index", number(response.index.get())),
-            ("peer", peer(Some(response.peer))),
-            ("success", response.success.into()),
-        ],
-        response.to_bytes(),
-    ))
+    Ok(Decoded::new(response.to_bytes())
+        .with("term", number(response.term.get()))
+        .with("index", number(response.index.get()))
+        .with("peer", peer(Some(response.peer)))
+        .with("success", response.success))
 }
 
 pub(super) fn snapshot_request(message: &Message) -> Outcome {
     let request = SnapshotRequest::decode(&message.bytes)?;
-    Ok(Decoded::new(
-        [
-            ("term", number(request.term.get())),
-            ("index", number(request.index.get())),
-            ("peer", peer(Some(request.peer))),
-        ],
-        request.to_bytes(),
-    ))
+    Ok(Decoded::new(request.to_bytes())
+        .with("term", number(request.term.get()))
+        .with("index", number(request.index.get()))
+        .with("peer", peer(Some(request.peer))))
 }
 
 pub(super) fn snapshot_transfer(message: &Message) -> Outcome {
     let transfer = SnapshotTransfer::decode(&message.bytes)?;
-    let mut decoded = Decoded::new(
-        [
-            ("sender", peer(Some(transfer.sender))),
-            ("term", number(transfer.term.get())),
-            ("snapshot_index", number(transfer.snapshot.index.get())),
-            ("snapshot_term", number(transfer.snapshot.term.get())),
-            ("snapshot_bytes", number(transfer.snapshot.length)),
-            ("snapshot_seal", binary(&transfer.snapshot.seal)),
-        ],
-        transfer.to_bytes(),
-    );
-    let says = match &transfer.says {
-        TransferMessage::Offer { part } => vec![("says", "offers".into()), ("part", number(*part))],
-        TransferMessage::Ask { offset, bytes } => {
-            vec![("says", "asks".into()), ("offset", number(*offset)), ("bytes", number(*bytes))]
+    let decoded = Decoded::new(transfer.to_bytes())
+        .with("sender", peer(Some(transfer.sender)))
+        .with("term", number(transfer.term.get()))
+        .with("snapshot_index", number(transfer.snapshot.index.get()))
+        .with("snapshot_term", number(transfer.snapshot.term.get()))
+        .with("snapshot_bytes", number(transfer.snapshot.length))
+        .with("snapshot_seal", binary(&transfer.snapshot.seal));
+    Ok(match &transfer.says {
+        TransferMessage::Offer { part } => {
+            decoded.with("says", "offers").with("part", number(*part))
         }
-        TransferMessage::Part { offset, bytes } => {
-            vec![("says", "sends".into()), ("offset", number(*offset)), ("data", binary(bytes))]
-        }
-    };
-    decoded.fields.extend(says.into_iter().map(|(name, value)| (name.to_owned(), value)));
-    Ok(decoded)
+        TransferMessage::Ask { offset, bytes } => decoded
+            .with("says", "asks")
+            .with("offset", number(*offset))
+            .with("bytes", number(*bytes)),
+        TransferMessage::Part { offset, bytes } => decoded
+            .with("says", "sends")
+            .with("offset", number(*offset))
+            .with("data", binary(bytes)),
+    })
 }
 
 pub(super) fn vote_request(message: &Message) -> Outcome {
     let request = VoteRequest::decode(&message.bytes)?;
-    Ok(Decoded::new(
-        [
-            ("term", number(request.term.get())),
-            ("last_term", number(request.last_term.get())),
-            ("last_index", number(request.last_index.get())),
-            ("candidate", peer(Some(request.candidate))),
-        ],
-        request.to_bytes(),
-    ))
+    Ok(Decoded::new(request.to_bytes())
+        .with("term", number(request.term.get()))
+        .with("last_term", number(request.last_term.get()))
+        .with("last_index", number(request.last_index.get()))
+        .with("candidate", peer(Some(request.candidate))))
 }
 
 pub(super) fn record_request(message: &Message) -> Outcome {
     let request = RecordRequest::decode(&message.bytes)?;
-    Ok(Decoded::new(
-        [
-            ("sender", peer(Some(request.sender))),
-            ("index", number(request.index.get())),
-            ("anchor_index", number(request.anchor_index.get())),
-            ("anchor_term", number(request.anchor_term.get())),
-        ],
-        request.to_bytes(),
-    ))
+    Ok(Decoded::new(request.to_bytes())
+        .with("sender", peer(Some(request.sender)))
+        .with("index", number(request.index.get()))
+        .with("anchor_index", number(request.anchor_index.get()))
+        .with("anchor_term", number(request.anchor_term.get())))
 }
 
 pub(super) fn vote_response(message: &Message) -> Outcome {
     let response = VoteResponse::decode(&message.bytes)?;
-    Ok(Decoded::new(
-        [
-            ("term", number(response.term.get())),
-            ("peer", peer(Some(response.peer))),
-            ("granted", response.granted.into()),
-            ("empty", response.empty.into()),
-        ],
-        response.to_bytes(),
-    ))
+    Ok(Decoded::new(response.to_bytes())
+        .with("term", number(response.term.get()))
+        .with("peer", peer(Some(response.peer)))
+        .with("granted", response.granted)
+        .with("empty", response.empty))
 }
 
 pub(super) fn remove_peer(message: &Message) -> Outcome {
     let removed = NamedPeer::decode(&message.bytes)?;
-    Ok(Decoded::new([("peer", peer(Some(removed.0)))], removed.to_bytes()))
+    Ok(Decoded::new(removed.to_bytes()).with("peer", peer(Some(removed.0))))
 }
 
 pub(super) fn peer_state(message: &Message) -> Outcome {
     let state = PeerState::decode(&message.bytes, &limits())?;
-    Ok(Decoded::new(
-        [
-            ("cluster_size", state.cluster_size.into()),
-            ("domain_ext", state.domain.as_u16().into()),
-            ("peers", list(state.peers.iter().map(|id| peer(Some(*id))))),
-        ],
-        state.to_bytes(),
-    ))
+    Ok(Decoded::new(state.to_bytes())
+        .with("cluster_size", state.cluster_size)
+        .with("domain_ext", state.domain.as_u16())
+        .with("peers", list(state.peers.iter().map(|id| peer(Some(*id))))))
 }
 
 pub(super) fn snapshot(message: &Message) -> Outcome {
@@ -185,25 +150,20 @@ pub(super) fn snapshot(message: &Message) -> Outcome {
     let group = GroupName::new(name.as_str())
         .map_err(|error| DecodeError::Input(format!("raft_snapshot: {error}")))?;
     let snapshot = RaftSnapshot::decode(&message.bytes, &group)?;
-    Ok(Decoded::new(
-        [
-            ("group", name.as_str().into()),
-            ("hash_key_is_sha256_of", name.as_str().into()),
-            ("last_term", number(snapshot.last_term.get())),
-            ("last_index", number(snapshot.last_index.get())),
-            ("peer_state", binary(&snapshot.peer_state)),
-            ("data", binary(&snapshot.data)),
-        ],
-        snapshot.to_bytes(&group),
-    ))
+    Ok(Decoded::new(snapshot.to_bytes(&group))
+        .with("group", name.as_str())
+        .with("hash_key_is_sha256_of", name.as_str())
+        .with("last_term", number(snapshot.last_term.get()))
+        .with("last_index", number(snapshot.last_index.get()))
+        .with("peer_state", binary(&snapshot.peer_state))
+        .with("data", binary(&snapshot.data)))
 }
 
 pub(super) fn term_and_vote(message: &Message) -> Outcome {
     let file = TermAndVote::decode(&message.bytes)?;
-    Ok(Decoded::new(
-        [("term", number(file.term.get())), ("vote", peer(file.vote))],
-        file.to_bytes(),
-    ))
+    Ok(Decoded::new(file.to_bytes())
+        .with("term", number(file.term.get()))
+        .with("vote", peer(file.vote)))
 }
 
 pub(super) fn raft_file(message: &Message) -> Outcome {
@@ -227,59 +187,40 @@ pub(super) fn subject(message: &Message) -> Outcome {
         )));
     };
     use subject::Kind;
-    let (role, part, value) = match kind {
-        Kind::AppendEntry(group) => ("append_entry", "group", group.as_str().into()),
-        Kind::Vote(group) => ("vote", "group", group.as_str().into()),
-        Kind::Proposal(group) => ("proposal", "group", group.as_str().into()),
-        Kind::RemovePeer(group) => ("remove_peer", "group", group.as_str().into()),
-        Kind::RaftReply(token) => ("raft_reply", "token", text_of(token)),
-        Kind::RaftCatchup(token) => ("raft_catchup", "token", text_of(token)),
-        Kind::RaftCatchupInParts(token) => ("raft_catchup_in_parts", "token", text_of(token)),
-        Kind::CatchupProgress(token) => ("catchup_progress", "token", text_of(token)),
-        Kind::Sync(token) => ("sync", "token", text_of(token)),
-        Kind::SyncReply(token) => ("sync_reply", "token", text_of(token)),
-        Kind::Comparison(token) => ("comparison", "token", text_of(token)),
+    let role = |role: &str| Decoded::new(message.bytes.clone()).with("role", role);
+    Ok(match kind {
+        Kind::AppendEntry(group) => role("append_entry").with("group", group.as_str()),
+        Kind::Vote(group) => role("vote").with("group", group.as_str()),
+        Kind::Proposal(group) => role("proposal").with("group", group.as_str()),
+        Kind::RemovePeer(group) => role("remove_peer").with("group", group.as_str()),
+        Kind::RaftReply(token) => role("raft_reply").with("token", text_of(token)),
+        Kind::RaftCatchup(token) => role("raft_catchup").with("token", text_of(token)),
+        Kind::RaftCatchupInParts(token) => {
+            role("raft_catchup_in_parts").with("token", text_of(token))
+        }
+        Kind::CatchupProgress(token) => role("catchup_progress").with("token", text_of(token)),
+        Kind::Sync(token) => role("sync").with("token", text_of(token)),
+        Kind::SyncReply(token) => role("sync_reply").with("token", text_of(token)),
+        Kind::Comparison(token) => role("comparison").with("token", text_of(token)),
         Kind::SyncAck { token, bytes } => {
-            let bytes = bytes.map_or(Value::Null, number);
-            return Ok(Decoded::new(
-                [("role", "sync_ack".into()), ("token", text_of(token)), ("bytes", bytes)],
-                message.bytes.clone(),
-            ));
+            role("sync_ack").with("token", text_of(token)).with("bytes", bytes.map(number))
         }
         Kind::StreamInfo { account, stream } => {
-            let parts = [("account", account.into()), ("stream", stream.into())];
-            return Ok(of_account("stream_info", parts, message));
+            role("stream_info").with("account", account).with("stream", stream)
         }
-        Kind::ConsumerInfo { account, stream, consumer } => {
-            let parts = [
-                ("account", account.into()),
-                ("stream", stream.into()),
-                ("consumer", consumer.into()),
-            ];
-            return Ok(of_account("consumer_info", parts, message));
-        }
-        Kind::ApiReply { domain, account, stream, consumer, token } => {
-            let parts = [
-                ("domain", domain.into()),
-                ("account_hash", text_of(account)),
-                ("stream", stream.into()),
-                ("consumer", consumer.into()),
-                ("token", text_of(token)),
-            ];
-            return Ok(of_account("api_reply", parts, message));
-        }
+        Kind::ConsumerInfo { account, stream, consumer } => role("consumer_info")
+            .with("account", account)
+            .with("stream", stream)
+            .with("consumer", consumer),
+        Kind::ApiReply { domain, account, stream, consumer, token } => role("api_reply")
+            .with("domain", domain)
+            .with("account_hash", text_of(account))
+            .with("stream", stream)
+            .with("consumer", consumer)
+            .with("token", text_of(token)),
         Kind::AccountUsage { account, server } => {
-            let parts = [("account", account.into()), ("server", peer(Some(server)))];
-            return Ok(of_account("account_usage", parts, message));
+            role("account_usage").with("account", account).with("server", peer(Some(server)))
         }
-        Kind::Report(report) => ("assignment_report", "report", format!("{report:?}").into()),
-    };
-    Ok(Decoded::new([("role", role.into()), (part, value)], message.bytes.clone()))
-}
-
-/// The fields of a subject that names an account.
-fn of_account<const N: usize>(role: &str, parts: [(&str, Value); N], message: &Message) -> Decoded {
-    let mut decoded = Decoded::new(parts, message.bytes.clone());
-    decoded.fields.insert("role".into(), role.into());
-    decoded
+        Kind::Report(report) => role("assignment_report").with("report", format!("{report:?}")),
+    })
 }

@@ -12,11 +12,9 @@ use jetwake::wire::{
 use serde_json::{Value, json};
 
 use super::fields::{Decoded, binary, list, number, peer, plain, sequence, signed, text};
-use super::kinds::Message;
+use super::kinds::{Message, Outcome};
 use super::limits::limits;
-use super::{DecodeError, assignment_kinds, json_kinds};
-
-type Outcome = Result<Decoded, DecodeError>;
+use super::{assignment_kinds, json_kinds};
 
 /// Maximum sequences to list individually. Larger sets are shown only as blocks or runs.
 const MAX_LISTED: u64 = 1_000_000;
@@ -41,10 +39,7 @@ pub(super) fn entry(message: &Message) -> Outcome {
         | Op::AddPendingRequest
         | Op::RemovePendingRequest
         | Op::ResetSequence => consumer_op(message),
-        op => Ok(Decoded::new(
-            [("op", op.as_u8().into()), ("unknown", true.into())],
-            message.bytes.clone(),
-        )),
+        op => Ok(Decoded::new(message.bytes.clone()).with("op", op.as_u8()).with("unknown", true)),
     }
 }
 
@@ -66,9 +61,7 @@ pub(super) fn message(message: &Message) -> Outcome {
         }
     };
     let batch = batch.as_ref().map(BatchMessage::view);
-    let mut decoded = message_fields(inner.view(), batch, reencoded.freeze());
-    decoded.fields.insert("op".into(), op.as_u8().into());
-    Ok(decoded)
+    Ok(message_fields(inner.view(), batch, reencoded.freeze()).with("op", op.as_u8()))
 }
 
 pub(super) fn message_body(message: &Message) -> Outcome {
@@ -91,47 +84,38 @@ fn message_fields(
     batch: Option<BatchMessageView<'_>>,
     reencoded: Bytes,
 ) -> Decoded {
-    Decoded::new(
-        [
-            ("lseq", sequence(message.sequence)),
-            ("ts", signed(message.timestamp)),
-            ("subject", text(message.subject)),
-            ("subject_hex", binary(message.subject)),
-            ("reply", text(message.reply)),
-            ("hdr", binary(message.header)),
-            ("msg", binary(message.payload)),
-            ("sourced", message.sourced.into()),
-            ("batch_id", text(batch.map_or(&[], |batch| batch.batch_id))),
-            ("batch_seq", number(batch.map_or(0, |batch| batch.batch_sequence))),
-            ("batch_commit", batch.is_some_and(|batch| batch.commit).into()),
-        ],
-        reencoded,
-    )
+    Decoded::new(reencoded)
+        .with("lseq", sequence(message.sequence))
+        .with("ts", signed(message.timestamp))
+        .with("subject", text(message.subject))
+        .with("subject_hex", binary(message.subject))
+        .with("reply", text(message.reply))
+        .with("hdr", binary(message.header))
+        .with("msg", binary(message.payload))
+        .with("sourced", message.sourced)
+        .with("batch_id", text(batch.map_or(&[], |batch| batch.batch_id)))
+        .with("batch_seq", number(batch.map_or(0, |batch| batch.batch_sequence)))
+        .with("batch_commit", batch.is_some_and(|batch| batch.commit))
 }
 
 pub(super) fn delete_range(message: &Message) -> Outcome {
     let range = DeleteRange::decode(&message.bytes, &limits())?;
-    Ok(Decoded::new(
-        [("first", sequence(range.first)), ("num", number(range.count))],
-        range.to_bytes(),
-    ))
+    Ok(Decoded::new(range.to_bytes())
+        .with("first", sequence(range.first))
+        .with("num", number(range.count)))
 }
 
 pub(super) fn message_delete(message: &Message) -> Outcome {
     let delete = MessageDelete::decode(&message.bytes, &limits())?;
     let reencoded = delete.to_bytes();
     let account = delete.client.map_or(Value::Null, |client| client.account.into());
-    Ok(Decoded::new(
-        [
-            ("account", account),
-            ("stream", delete.stream.into()),
-            ("seq", sequence(delete.sequence)),
-            ("no_erase", delete.no_erase.into()),
-            ("subject", delete.subject.into()),
-            ("reply", delete.reply.into()),
-        ],
-        reencoded,
-    ))
+    Ok(Decoded::new(reencoded)
+        .with("account", account)
+        .with("stream", delete.stream)
+        .with("seq", sequence(delete.sequence))
+        .with("no_erase", delete.no_erase)
+        .with("subject", delete.subject)
+        .with("reply", delete.reply))
 }
 
 pub(super) fn purge(message: &Message) -> Outcome {
@@ -139,66 +123,61 @@ pub(super) fn purge(message: &Message) -> Outcome {
     let reencoded = purge.to_bytes();
     let account = purge.client.map_or(Value::Null, |client| client.account.into());
     let request = purge.request.unwrap_or_default();
-    Ok(Decoded::new(
-        [
-            ("account", account),
-            ("stream", purge.stream.into()),
-            ("last_seq", sequence(purge.last)),
-            ("req_seq", sequence(request.before)),
-            ("req_filter", request.filter.into()),
-            ("req_keep", number(request.keep)),
-            ("subject", purge.subject.into()),
-            ("reply", purge.reply.into()),
-        ],
-        reencoded,
-    ))
+    Ok(Decoded::new(reencoded)
+        .with("account", account)
+        .with("stream", purge.stream)
+        .with("last_seq", sequence(purge.last))
+        .with("req_seq", sequence(request.before))
+        .with("req_filter", request.filter)
+        .with("req_keep", number(request.keep))
+        .with("subject", purge.subject)
+        .with("reply", purge.reply))
 }
 
 pub(super) fn configure_stream(message: &Message) -> Outcome {
     let entry = ConfigureStream::decode(&message.bytes, &limits())?;
-    Ok(Decoded::new([("json", text(message.bytes[1..].trim_ascii_end()))], entry.to_bytes()))
+    Ok(Decoded::new(entry.to_bytes()).with("json", text(message.bytes[1..].trim_ascii_end())))
 }
 
 pub(super) fn consumer_op(message: &Message) -> Outcome {
     let step = ConsumerOp::decode(&message.bytes)?;
-    let reencoded = step.to_bytes();
     let op = Op::of(&message.bytes)?.as_u8();
-    let fields = match step {
-        ConsumerOp::Delivered { consumer, stream, count, timestamp } => vec![
-            ("step", "delivered".into()),
-            ("dseq", sequence(consumer)),
-            ("sseq", sequence(stream)),
-            ("dc", number(count)),
-            ("ts", signed(timestamp)),
-        ],
-        ConsumerOp::Acks { consumer, stream } => {
-            vec![("step", "acks".into()), ("dseq", sequence(consumer)), ("sseq", sequence(stream))]
+    let decoded = Decoded::new(step.to_bytes()).with("op", op);
+    Ok(match step {
+        ConsumerOp::Delivered { consumer, stream, count, timestamp } => decoded
+            .with("step", "delivered")
+            .with("dseq", sequence(consumer))
+            .with("sseq", sequence(stream))
+            .with("dc", number(count))
+            .with("ts", signed(timestamp)),
+        ConsumerOp::Acks { consumer, stream } => decoded
+            .with("step", "acks")
+            .with("dseq", sequence(consumer))
+            .with("sseq", sequence(stream)),
+        ConsumerOp::Skip { stream } => decoded.with("step", "skip").with("sseq", sequence(stream)),
+        ConsumerOp::Defer { stream } => {
+            decoded.with("step", "defer").with("sseq", sequence(stream))
         }
-        ConsumerOp::Skip { stream } => vec![("step", "skip".into()), ("sseq", sequence(stream))],
-        ConsumerOp::Defer { stream } => vec![("step", "defer".into()), ("sseq", sequence(stream))],
         ConsumerOp::ParkLetter { stream } => {
-            vec![("step", "park_letter".into()), ("sseq", sequence(stream))]
+            decoded.with("step", "park_letter").with("sseq", sequence(stream))
         }
         ConsumerOp::DropLetter { stream } => {
-            vec![("step", "drop_letter".into()), ("sseq", sequence(stream))]
+            decoded.with("step", "drop_letter").with("sseq", sequence(stream))
         }
         ConsumerOp::DeadLetter { stream, .. } => {
-            vec![("step", "dead_letter".into()), ("sseq", sequence(stream))]
+            decoded.with("step", "dead_letter").with("sseq", sequence(stream))
         }
         ConsumerOp::AddPendingRequest { reply } => {
-            vec![("step", "add_pending_request".into()), ("reply", text(&reply))]
+            decoded.with("step", "add_pending_request").with("reply", text(&reply))
         }
         ConsumerOp::RemovePendingRequest { reply } => {
-            vec![("step", "remove_pending_request".into()), ("reply", text(&reply))]
+            decoded.with("step", "remove_pending_request").with("reply", text(&reply))
         }
         ConsumerOp::ResetSequence { stream, reply } => {
-            vec![("step", "reset".into()), ("sseq", sequence(stream)), ("reply", text(&reply))]
+            decoded.with("step", "reset").with("sseq", sequence(stream)).with("reply", text(&reply))
         }
-        _ => vec![("unknown", true.into())],
-    };
-    let mut decoded = Decoded::new([("op", op.into())], reencoded);
-    decoded.fields.extend(fields.into_iter().map(|(name, value)| (name.to_owned(), value)));
-    Ok(decoded)
+        _ => decoded.with("unknown", true),
+    })
 }
 
 pub(super) fn consumer_state(message: &Message) -> Outcome {
@@ -211,16 +190,12 @@ pub(super) fn consumer_state(message: &Message) -> Outcome {
     });
     let redelivered =
         state.redelivered.iter().map(|(key, count)| (key.to_string(), number(*count)));
-    let mut decoded = Decoded::new(
-        [
-            ("delivered", pair(state.delivered)),
-            ("ack_floor", pair(state.ack_floor)),
-            ("pending", Value::Object(pending.collect())),
-            ("redelivered", Value::Object(redelivered.collect())),
-            ("base_seconds", signed(base_seconds)),
-        ],
-        [prefix, &state.to_bytes(base_seconds)].concat().into(),
-    );
+    let mut decoded = Decoded::new([prefix, &state.to_bytes(base_seconds)].concat().into())
+        .with("delivered", pair(state.delivered))
+        .with("ack_floor", pair(state.ack_floor))
+        .with("pending", Value::Object(pending.collect()))
+        .with("redelivered", Value::Object(redelivered.collect()))
+        .with("base_seconds", signed(base_seconds));
     if !prefix.is_empty() {
         decoded.fields.insert("acknowledged".into(), list(acked.into_iter().map(sequence)));
     }
@@ -234,40 +209,32 @@ pub(super) fn stream_state(message: &Message) -> Outcome {
 
 pub(super) fn catchup_state(message: &Message) -> Outcome {
     let end = CatchupState::decode(&message.bytes, &limits())?;
-    let mut decoded = state_fields(&end.state, end.to_bytes());
-    decoded.fields.insert("applied".into(), number(end.applied.get()));
-    decoded.fields.insert("served".into(), number(end.served.messages));
-    decoded.fields.insert("sum".into(), number(end.served.sum));
-    Ok(decoded)
+    Ok(state_fields(&end.state, end.to_bytes())
+        .with("applied", number(end.applied.get()))
+        .with("served", number(end.served.messages))
+        .with("sum", number(end.served.sum)))
 }
 
 pub(super) fn comparison(message: &Message) -> Outcome {
     let comparison = Comparison::decode(&message.bytes)?;
     let Comparison { sender, first, last, says } = comparison;
-    let mut decoded = Decoded::new(
-        [
-            ("sender", peer(Some(sender))),
-            ("first_seq", sequence(first)),
-            ("last_seq", sequence(last)),
-        ],
-        comparison.to_bytes(),
-    );
-    let says = match says {
+    let decoded = Decoded::new(comparison.to_bytes())
+        .with("sender", peer(Some(sender)))
+        .with("first_seq", sequence(first))
+        .with("last_seq", sequence(last));
+    Ok(match says {
         ComparisonMessage::Asks { applied } => {
-            vec![("says", "asks".into()), ("applied", number(applied.get()))]
+            decoded.with("says", "asks").with("applied", number(applied.get()))
         }
-        ComparisonMessage::Has { digest, applied } => vec![
-            ("says", "has".into()),
-            ("applied", number(applied.get())),
-            ("msgs", number(digest.messages)),
-            ("sum", number(digest.sum)),
-        ],
+        ComparisonMessage::Has { digest, applied } => decoded
+            .with("says", "has")
+            .with("applied", number(applied.get()))
+            .with("msgs", number(digest.messages))
+            .with("sum", number(digest.sum)),
         ComparisonMessage::Differs { of, more } => {
-            vec![("says", "differs".into()), ("of", peer(Some(of))), ("more", more.into())]
+            decoded.with("says", "differs").with("of", peer(Some(of))).with("more", more)
         }
-    };
-    decoded.fields.extend(says.into_iter().map(|(name, value)| (name.into(), value)));
-    Ok(decoded)
+    })
 }
 
 fn state_fields(state: &StreamState, reencoded: Bytes) -> Decoded {
@@ -277,20 +244,16 @@ fn state_fields(state: &StreamState, reencoded: Bytes) -> Decoded {
         let seen = [sequence(source.sequence), text(source.identity)];
         (String::from_utf8_lossy(source.name).into_owned(), Value::from(seen.to_vec()))
     });
-    Decoded::new(
-        [
-            ("msgs", number(state.messages)),
-            ("bytes", number(state.bytes.get())),
-            ("first_seq", sequence(state.first)),
-            ("last_seq", sequence(state.last)),
-            ("failed", number(state.failed)),
-            ("num_deleted", number(state.deleted.sequences())),
-            ("blocks", list(state.deleted.iter().map(|block| block_fields(&block)))),
-            ("deleted", deleted),
-            ("sources", Value::Object(sources.collect())),
-        ],
-        reencoded,
-    )
+    Decoded::new(reencoded)
+        .with("msgs", number(state.messages))
+        .with("bytes", number(state.bytes.get()))
+        .with("first_seq", sequence(state.first))
+        .with("last_seq", sequence(state.last))
+        .with("failed", number(state.failed))
+        .with("num_deleted", number(state.deleted.sequences()))
+        .with("blocks", list(state.deleted.iter().map(|block| block_fields(&block))))
+        .with("deleted", deleted)
+        .with("sources", Value::Object(sources.collect()))
 }
 
 /// A list, or a placeholder if it has too many elements.
@@ -330,22 +293,18 @@ pub(super) fn sequence_set(message: &Message) -> Outcome {
     let runs = set.runs().map(|(first, count)| json!([sequence(first), number(count)]));
     let runs = list_if_short(set.runs().count() as u64, runs);
     let edge = |edge: Option<Sequence>| edge.map_or(Value::Null, |edge| plain(edge.get()));
-    Ok(Decoded::new(
-        [
-            ("size", plain(set.len())),
-            ("nodes", nodes.map_or(0, u32::from_le_bytes).into()),
-            ("first", edge(set.first())),
-            ("last", edge(set.last())),
-            ("members", members),
-            ("runs", runs),
-        ],
-        set.to_bytes()?,
-    ))
+    Ok(Decoded::new(set.to_bytes()?)
+        .with("size", plain(set.len()))
+        .with("nodes", nodes.map_or(0, u32::from_le_bytes))
+        .with("first", edge(set.first()))
+        .with("last", edge(set.last()))
+        .with("members", members)
+        .with("runs", runs))
 }
 
 pub(super) fn catchup_message(message: &Message) -> Outcome {
     match message.bytes.first() {
-        None => Ok(Decoded::new([("end", true.into())], Bytes::new())),
+        None => Ok(Decoded::new(Bytes::new()).with("end", true)),
         Some(_) if CatchupState::is_one(&message.bytes) => catchup_state(message),
         Some(_) if Comparison::is_one(&message.bytes) => comparison(message),
         // Stream and consumer info responses arrive on inboxes of the same form.
@@ -360,18 +319,18 @@ pub(super) fn catchup_ack(message: &Message) -> Outcome {
         CatchupNote::Done => Value::Null,
         CatchupNote::Stop(why) => text(why),
     };
-    Ok(Decoded::new([("abort", abort)], note.to_bytes()))
+    Ok(Decoded::new(note.to_bytes()).with("abort", abort))
 }
 
 pub(super) fn s2_block(message: &Message) -> Outcome {
     let raw = s2::decode_block(&message.bytes, limits().decompressed.get())?;
     let reencoded = s2::encode_block(&raw)?;
-    Ok(Decoded::new([("raw", binary(&raw))], reencoded.into()))
+    Ok(Decoded::new(reencoded.into()).with("raw", binary(&raw)))
 }
 
 pub(super) fn s2_stream(message: &Message) -> Outcome {
     let raw = s2_stream::decode_stream(&message.bytes, limits().decompressed.get())?;
     let mut reencoded = BytesMut::new();
     s2_stream::encode_stream(&raw, &mut reencoded);
-    Ok(Decoded::new([("raw", binary(&raw))], reencoded.freeze()))
+    Ok(Decoded::new(reencoded.freeze()).with("raw", binary(&raw)))
 }

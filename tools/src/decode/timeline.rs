@@ -6,13 +6,12 @@ use std::io::{self, BufRead, Write};
 use bytes::Bytes;
 use clap::builder::styling::AnsiColor;
 use serde::Serialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::DecodeError;
 use super::exchange::{Envelope, Exchange, Observation, UNKNOWN};
-use super::fields::{Decoded, hex};
 use super::kinds::{self, Message};
-use super::lines::{Recorded, RecordingReader};
+use super::lines::{JsonResult, Recorded, RecordingReader};
 use super::paint::Paint;
 use crate::text::printable;
 
@@ -46,13 +45,8 @@ struct JsonLine<'a> {
     what: &'a str,
     subject: &'a str,
     reply: &'a str,
-    ok: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    fields: Option<Map<String, Value>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    reencoded: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<String>,
+    #[serde(flatten)]
+    result: JsonResult,
 }
 
 /// Prints a recording while reading it. Only the [`Exchange`] state is kept in memory.
@@ -85,7 +79,7 @@ pub(super) fn print(
         if json {
             write_json(&mut out, &recorded, &bytes, &observed)?;
         } else {
-            write_text(&mut out, &recorded, &observed, paint)?;
+            writeln!(out, "{}", line(recorded.us, &observed, paint))?;
         }
     }
     if let Some(group) = unseen.first() {
@@ -109,10 +103,6 @@ fn write_json(
         UNKNOWN => Err("not a message between peers".to_owned()),
         kind => kinds::decode(kind, &message).map_err(|error| error.to_string()),
     };
-    let (fields, reencoded, error) = match decoded {
-        Ok(Decoded { fields, reencoded }) => (Some(fields), Some(hex(&reencoded)), None),
-        Err(error) => (None, None, Some(error)),
-    };
     let json_line = JsonLine {
         us: recorded.us,
         kind: observed.kind,
@@ -125,10 +115,7 @@ fn write_json(
         what: &observed.what,
         subject: &recorded.subject,
         reply: &recorded.reply,
-        ok: error.is_none(),
-        fields,
-        reencoded,
-        error,
+        result: decoded.into(),
     };
     serde_json::to_writer(&mut *out, &json_line)?;
     out.write_all(b"\n")
@@ -141,15 +128,6 @@ pub(crate) fn header(out: &mut impl Write, paint: &Paint) -> io::Result<()> {
         "seconds", "group", "from", "to", "term", "index", "gap"
     );
     writeln!(out, "{}", paint.quiet(&header))
-}
-
-fn write_text(
-    out: &mut impl Write,
-    recorded: &Recorded,
-    observed: &Observation,
-    paint: &Paint,
-) -> io::Result<()> {
-    writeln!(out, "{}", line(recorded.us, observed, paint))
 }
 
 /// A message in columns. Its texts come from the network, so control characters are escaped.

@@ -61,6 +61,7 @@ pub fn run(
     Ok(replay.groups.values().map(Group::broken).sum())
 }
 
+#[derive(Default)]
 struct Replay<'a> {
     options: ReplayOptions<'a>,
     paint: Paint,
@@ -76,16 +77,8 @@ struct Replay<'a> {
 
 impl<'a> Replay<'a> {
     fn new(options: ReplayOptions<'a>) -> Self {
-        Self {
-            options,
-            paint: Paint::new(options.colours && !options.json),
-            exchange: Exchange::default(),
-            groups: BTreeMap::new(),
-            messages: 0,
-            malformed: 0,
-            us: 0,
-            has_header: options.json,
-        }
+        let paint = Paint::new(options.colours && !options.json);
+        Self { options, paint, has_header: options.json, ..Self::default() }
     }
 
     fn play(
