@@ -138,8 +138,7 @@ pub fn main() -> ExitCode {
         Command::Serve(_) if serving.as_ref().is_some_and(|it| it.debug) => {
             (LevelFilter::DEBUG, true)
         }
-        Command::Serve(_) => (LevelFilter::INFO, true),
-        Command::Node(_) => (LevelFilter::INFO, true),
+        Command::Serve(_) | Command::Node(_) => (LevelFilter::INFO, true),
         #[cfg(feature = "nats")]
         Command::Adopt(_) => (LevelFilter::INFO, true),
         #[cfg(feature = "nats")]

@@ -208,19 +208,8 @@ fn stream(text: &str) -> Result<StreamFlag, String> {
     }
     let (name, subjects) =
         name_and_value(text).map_err(|error| format!("{error}, or a JSON file"))?;
-    Ok(StreamFlag::Inline(Box::new(RawStream {
-        name,
-        subjects: subjects.split(',').map(str::to_owned).collect(),
-        subject_transform: None,
-        duplicate_window: None,
-        max_msg_size: None,
-        max_msgs: None,
-        max_bytes: None,
-        max_msgs_per_subject: None,
-        allow_atomic: false,
-        servers: Vec::new(),
-        joins: false,
-    })))
+    let subjects = subjects.split(',').map(str::to_owned).collect();
+    Ok(StreamFlag::Inline(Box::new(RawStream { name, subjects, ..RawStream::default() })))
 }
 
 pub(super) fn timer(text: &str) -> Result<(String, Span), String> {

@@ -105,7 +105,9 @@ impl Bounded<'_> {
         for round in 0..ROUNDS {
             self.gate.wait_for_percent(round).await;
             if round == SNAPSHOT_ROUND {
-                self.snapshot(&mut client).await?;
+                // The leader compacts its log, so the stopped follower needs a stream catchup.
+                let step = "taking a snapshot of the second stream";
+                self.request_leader(&mut client, step, &Request::Snapshot).await?;
             } else if round == PURGE_ROUND {
                 self.purge(&mut client, &mut expected).await?;
             }
@@ -188,13 +190,6 @@ impl Bounded<'_> {
             Some(client) => Ok(client),
             None => leader(self.nodes, STREAM, step).await,
         }
-    }
-
-    /// Makes the leader compact its log, so that the stopped follower needs a stream catchup.
-    async fn snapshot(&self, client: &mut Option<Client>) -> Result<(), DemoError> {
-        self.request_leader(client, "taking a snapshot of the second stream", &Request::Snapshot)
-            .await?;
-        Ok(())
     }
 
     /// Purges one subject up to the last acknowledged message.

@@ -9,7 +9,7 @@ use super::workload::SUBJECTS;
 pub(super) const DELETED_EVERY: u64 = 97;
 
 /// The state of every message sent, indexed by message number.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Ledger {
     entries: Vec<Entry>,
     acked: u64,
@@ -34,15 +34,9 @@ pub(super) struct Entry {
 impl Ledger {
     /// Creates an empty ledger with capacity for `messages` entries.
     pub(super) fn new(messages: u64) -> Self {
-        Self {
-            // A count that does not fit in memory fails here, before publishing starts.
-            entries: Vec::with_capacity(usize::try_from(messages).unwrap_or(usize::MAX)),
-            acked: 0,
-            highest: 0,
-            repeated: 0,
-            deleted_through: 0,
-            purged: None,
-        }
+        // A count that does not fit in memory fails here, before publishing starts.
+        let entries = Vec::with_capacity(usize::try_from(messages).unwrap_or(usize::MAX));
+        Self { entries, ..Self::default() }
     }
 
     /// Records that the next message was sent.

@@ -331,8 +331,11 @@ impl Demo<'_> {
             readback::settle(self.clock, self.reporter, nodes, stream, last).await?;
         }
         let mut replicas = Vec::new();
-        for node in 0..SERVERS.len() {
-            replicas.push(readback::read_replica(self.reporter, nodes, node, ledger).await?);
+        for (node, server) in SERVERS.into_iter().enumerate() {
+            let mut check = verify::ReplicaCheck::new(ledger);
+            let take = |message| check.take(&message);
+            let view = readback::read_all(self.reporter, nodes, node, STREAM, take).await?;
+            replicas.push(check.finish(server, view));
         }
         let mut verdict = verify::compare(ledger, &replicas);
         let mut bounded = Vec::new();

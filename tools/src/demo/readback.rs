@@ -8,18 +8,12 @@ use jetwake::ids::{ByteCount, Sequence};
 use tokio::time::{sleep, timeout};
 
 use super::DemoError;
-use super::faults::{ready, view};
-use super::ledger::Ledger;
+use super::faults::{STEP_TIMEOUT, client_error, hung, ready, view};
 use super::nodes::{Nodes, SERVERS};
 use super::replica::View;
 use super::reporter::Reporter;
-use super::verify::{ReplicaCheck, ReplicaFindings};
-use super::workload::STREAM;
-use crate::client::Client;
 use crate::clock::Clock;
 
-/// Time limit for a read, and for replicas that differ without making progress.
-const TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between polls of the replicas.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum messages per read.
@@ -36,10 +30,16 @@ pub(super) async fn settle(
     stream: &str,
     highest: u64,
 ) -> Result<(), DemoError> {
-    let mut clients = connect(nodes).await?;
+    let mut clients = Vec::new();
+    for node in 0..SERVERS.len() {
+        clients.push(ready(nodes, node).await?);
+    }
     let (mut seen, mut changed) = (Vec::new(), clock.now());
     loop {
-        let views = views(&mut clients, stream).await?;
+        let mut views = Vec::new();
+        for client in &mut clients {
+            views.push(view(client, stream, "waiting for the replicas to converge").await?);
+        }
         let same = |one: &View| {
             views.iter().all(|other| one.agrees_with(other) && !other.is_catching_up())
         };
@@ -52,41 +52,13 @@ pub(super) async fn settle(
         }
         if views != seen {
             (seen, changed) = (views, clock.now());
-        } else if clock.now().since(changed) > TIMEOUT {
+        } else if clock.now().since(changed) > STEP_TIMEOUT {
             reporter
                 .line(&format!("the replicas of {stream} did not converge; reading them anyway"));
             return Ok(());
         }
         sleep(POLL_INTERVAL).await;
     }
-}
-
-async fn connect(nodes: &Nodes) -> Result<Vec<Client>, DemoError> {
-    let mut clients = Vec::new();
-    for node in 0..SERVERS.len() {
-        clients.push(ready(nodes, node).await?);
-    }
-    Ok(clients)
-}
-
-async fn views(clients: &mut [Client], stream: &str) -> Result<Vec<View>, DemoError> {
-    let mut views = Vec::new();
-    for client in clients {
-        views.push(view(client, stream, "waiting for the replicas to converge").await?);
-    }
-    Ok(views)
-}
-
-/// Reads one replica of the main stream, and checks each message against the ledger.
-pub(super) async fn read_replica(
-    reporter: &Reporter,
-    nodes: &Nodes,
-    node: usize,
-    ledger: &Ledger,
-) -> Result<ReplicaFindings, DemoError> {
-    let mut check = ReplicaCheck::new(ledger);
-    let view = read_all(reporter, nodes, node, STREAM, |message| check.take(&message)).await?;
-    Ok(check.finish(SERVERS[node], view))
 }
 
 /// Passes every message of a node's replica to `take`, in order. Returns the state that the node
@@ -106,16 +78,10 @@ pub(super) async fn read_all(
     let (mut from, mut read) = (Some(Sequence::new(1)), 0);
     while let Some(first) = from {
         let response =
-            timeout(TIMEOUT, client.read(stream, first, READ_MESSAGES, READ_BYTES)).await;
-        let (messages, next) = match response {
-            Ok(answered) => {
-                answered.map_err(|why| DemoError::Client { step: step.clone(), why })?
-            }
-            Err(_) => {
-                let how = format!("{server} did not respond to a read at sequence {first}");
-                return Err(DemoError::Hung { step, patience: TIMEOUT, how });
-            }
-        };
+            timeout(STEP_TIMEOUT, client.read(stream, first, READ_MESSAGES, READ_BYTES)).await;
+        let silent =
+            |_| hung(&step, format!("{server} did not respond to a read at sequence {first}"));
+        let (messages, next) = response.map_err(silent)?.map_err(|why| client_error(&step, why))?;
         read += messages.len() as u64;
         messages.into_iter().for_each(&mut take);
         bar.set(read);

@@ -1,8 +1,7 @@
 //! The temporary directory that holds the data of a demo run.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use tempfile::TempDir;
 

@@ -164,12 +164,8 @@ pub(super) fn compare(ledger: &Ledger, replicas: &[ReplicaFindings]) -> Verdict 
     for replica in replicas {
         replica.check(kept as u64, ledger, &mut verdict);
     }
-    let seen_everywhere = |number: u64| {
-        let bit = |replica: &ReplicaFindings| replica.seen[(number / 64) as usize] >> (number % 64);
-        replicas.iter().all(|replica| bit(replica) & 1 == 1)
-    };
     for (number, entry) in ledger.all() {
-        if ledger.is_kept(number, entry) && !seen_everywhere(number) {
+        if ledger.is_kept(number, entry) && !replicas.iter().all(|replica| replica.has(number)) {
             verdict.lost += 1;
             if verdict.lost <= MAX_EXAMPLES {
                 let sequence = entry.sequence;

@@ -11,10 +11,9 @@ mod replica;
 mod source;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::future::Future;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 use async_nats::{Event, ServerError};
 use jetwake::command::Message;

@@ -194,15 +194,15 @@ impl Watch {
             }
             // A snapshot requested by a follower that is not in a catchup.
             "append_entry" if envelope.subject.starts_with("$NRG.R.") => true,
-            "append_entry" => self.catchup_of_log(us, envelope, bytes, &observed),
+            "append_entry" => self.catchup_of_log(us, envelope.subject, bytes, &observed),
             "snapshot_transfer" if envelope.subject.starts_with("$NRG.CR.") => {
-                self.catchup_of_log(us, envelope, bytes, &observed)
+                self.catchup_of_log(us, envelope.subject, bytes, &observed)
             }
             "append_entry_response" => self.append_response(us, envelope, &observed),
             "vote_request" => self.vote_request(us, &mut observed),
             "vote_response" => true,
             "sync_request" => self.sync_request(us, envelope, &observed),
-            "catchup_message" => self.catchup_message(us, envelope, bytes, &observed),
+            "catchup_message" => self.catchup_message(us, envelope.subject, bytes, &observed),
             _ => observed.alarming,
         };
         for peer in [&mut observed.from, &mut observed.to].into_iter().flatten() {
@@ -281,15 +281,9 @@ impl Watch {
         true
     }
 
-    fn catchup_of_log(
-        &mut self,
-        us: u64,
-        envelope: Envelope<'_>,
-        bytes: u64,
-        observed: &Observation,
-    ) -> bool {
+    fn catchup_of_log(&mut self, us: u64, to: &str, bytes: u64, observed: &Observation) -> bool {
         let without_request = || Catchup::without_request("log", us, observed);
-        let catchup = self.catchups.get_or_insert_with(envelope.subject, without_request);
+        let catchup = self.catchups.get_or_insert_with(to, without_request);
         catchup.messages += 1;
         catchup.bytes += bytes;
         catchup.heard_us = us;
@@ -320,22 +314,13 @@ impl Watch {
         self.catchups.insert(inbox.to_owned(), catchup);
     }
 
-    fn catchup_message(
-        &mut self,
-        us: u64,
-        envelope: Envelope<'_>,
-        bytes: u64,
-        observed: &Observation,
-    ) -> bool {
+    fn catchup_message(&mut self, us: u64, to: &str, bytes: u64, observed: &Observation) -> bool {
         // Responses to other requests arrive on inboxes of the same form.
-        if !observed.ends
-            && observed.index.is_none()
-            && self.catchups.get(envelope.subject).is_none()
-        {
+        if !observed.ends && observed.index.is_none() && self.catchups.get(to).is_none() {
             return false;
         }
         let without_request = || Catchup::without_request("stream", us, observed);
-        let catchup = self.catchups.get_or_insert_with(envelope.subject, without_request);
+        let catchup = self.catchups.get_or_insert_with(to, without_request);
         catchup.heard_us = us;
         if observed.ends {
             catchup.done = true;

@@ -78,7 +78,7 @@ fn kind(key: &str) -> Option<Kind> {
 }
 
 /// The basic options of one stream, before validation.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawStream {
     /// The stream's name.
