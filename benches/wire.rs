@@ -6,26 +6,16 @@ use std::hint::black_box;
 
 use bytes::{Bytes, BytesMut};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use jetwake::ids::{ByteCount, Index, PeerId, Sequence, Term};
 use jetwake::limits::Limits;
 use jetwake::wire::{
-    AppendEntry, AppendEntryBuilder, DeleteBlock, DeleteBlocksBuilder, EntryKind, SequenceSet,
-    StreamMessage, StreamMessageView, StreamState,
+    AppendEntry, DeleteBlock, EntryKind, StreamMessage, StreamMessageView, StreamState,
 };
 
-/// Entries in the append entry, and bytes of data in each.
-const ENTRIES: usize = 64;
-const ENTRY: usize = 128;
+use inputs::{ENTRY, append_entry, compressible, deletes, message, state};
 
-fn append_entry(data: &[u8]) -> Bytes {
-    let room = ENTRIES * AppendEntryBuilder::entry_len(ENTRY);
-    let mut builder = AppendEntryBuilder::with_capacity(room);
-    for _ in 0..ENTRIES {
-        assert!(builder.push(EntryKind::Normal, data));
-    }
-    let (leader, term) = (PeerId::from_wire(*b"S1abcdef"), Term::new(3));
-    builder.finish(leader, term, Index::new(900), term, Index::new(901), term)
-}
+#[path = "instructions/src/lib.rs"]
+#[allow(unreachable_pub, reason = "it is also the library of the instruction counts")]
+mod inputs;
 
 /// Bytes with an owner beside, as those of a network buffer have.
 fn shared(bytes: &Bytes) -> (Bytes, Bytes) {
@@ -67,16 +57,6 @@ fn append_entries(criterion: &mut Criterion) {
     group.finish();
 }
 
-fn message(payload: &[u8]) -> StreamMessageView<'_> {
-    StreamMessageView {
-        subject: b"orders.eu.new",
-        payload,
-        sequence: Sequence::new(12_345),
-        timestamp: 1_700_000_000_000_000_000,
-        ..StreamMessageView::default()
-    }
-}
-
 fn stream_messages(criterion: &mut Criterion) {
     let limits = Limits::default();
     let small = message(&[7; 128]);
@@ -102,8 +82,8 @@ fn stream_messages(criterion: &mut Criterion) {
     });
     group.finish();
 
-    let text = b"jetstream replicated message body ".repeat(482);
-    let large = message(&text[..16 * 1024]);
+    let text = compressible();
+    let large = message(&text);
     let mut group = criterion.benchmark_group("stream message of 16 KiB, compressible");
     group.throughput(Throughput::Bytes(16 * 1024));
     let mut buffer = BytesMut::with_capacity(32 * 1024);
@@ -118,25 +98,6 @@ fn stream_messages(criterion: &mut Criterion) {
         bencher.iter(|| StreamMessage::decode(black_box(&packed), &limits).expect("our own bytes"));
     });
     group.finish();
-}
-
-/// Every second sequence of 200,000.
-fn deletes() -> SequenceSet {
-    (1..=100_000).map(|place| Sequence::new(2 * place)).collect()
-}
-
-fn state(set: &SequenceSet) -> StreamState {
-    let mut blocks = DeleteBlocksBuilder::new();
-    blocks.push_set(set).expect("it fits");
-    StreamState {
-        messages: 100_000,
-        bytes: ByteCount::new(12_800_000),
-        first: Sequence::new(1),
-        last: Sequence::new(200_001),
-        deleted_count: set.len(),
-        deleted: blocks.finish(),
-        ..StreamState::default()
-    }
 }
 
 fn stream_states(criterion: &mut Criterion) {

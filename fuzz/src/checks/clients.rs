@@ -95,21 +95,26 @@ fn is_token(bytes: &[u8]) -> bool {
     !bytes.is_empty() && !bytes.iter().any(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n'))
 }
 
+/// A single server with a meta group, and the event that makes it serve clients.
+pub(super) fn single_node(disk: &mut MemoryDisk, seed: u64) -> (Node, Event) {
+    let meta = GroupConfig {
+        name: GroupName::new("_meta_").expect("a valid name"),
+        members: vec!["n1".into()],
+        kind: GroupKind::Meta(MetaConfig { cluster: "C".into(), ..MetaConfig::default() }),
+    };
+    let (domain, limits, timers) = Default::default();
+    let config = Config { name: "n1".into(), domain, seed, limits, timers, groups: vec![meta] };
+    disk.start(&config);
+    let node = Node::new(config).expect("a valid configuration");
+    let mut options = Options::default();
+    options.clients = Some(ClientOptions::default());
+    (node, Event::Options(Box::new(options)))
+}
+
 impl Server {
     fn start(mut disk: MemoryDisk, now: Time) -> Self {
-        let meta = GroupConfig {
-            name: GroupName::new("_meta_").expect("a valid name"),
-            members: vec!["n1".into()],
-            kind: GroupKind::Meta(MetaConfig { cluster: "C".into(), ..MetaConfig::default() }),
-        };
-        let (name, domain, seed) = ("n1".into(), String::new(), now.as_nanos());
-        let (limits, timers) = Default::default();
-        let config = Config { name, domain, seed, limits, timers, groups: vec![meta] };
-        disk.start(&config);
-        let mut node = Node::new(config).expect("a valid configuration");
-        let mut options = Options::default();
-        options.clients = Some(ClientOptions::default());
-        node.handle(now, Event::Options(Box::new(options)));
+        let (mut node, options) = single_node(&mut disk, now.as_nanos());
+        node.handle(now, options);
         let (subscriptions, unanswered) = Default::default();
         let mut server = Self { node, disk, now, max_payload: None, subscriptions, unanswered };
         server.connect(Some(1 << 20));

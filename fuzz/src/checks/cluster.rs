@@ -19,8 +19,7 @@ use jetwake::machine::{Adapter, Directory, SessionId, Sessions};
 use jetwake::memory::MemoryDisk;
 use jetwake::options::{AccountOptions, ClientOptions};
 use jetwake::time::Duration;
-use jetwake::wire::summarize;
-use jetwake::wire::{RaftSnapshot, StreamConfig};
+use jetwake::wire::{RaftSnapshot, StreamConfig, summarize};
 use jetwake::{Command, Config, Event, GroupConfig, GroupId, GroupKind, GroupName};
 use jetwake::{Node, Request, RequestId, Setup, Time};
 

@@ -16,12 +16,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use jetwake::command::{ClientCommand, Command};
-use jetwake::config::{Config, GroupConfig, GroupKind, MetaConfig};
 use jetwake::event::{ClientEvent, ClientMessage, Event};
-use jetwake::ids::{GroupName, Sequence};
+use jetwake::ids::Sequence;
 use jetwake::memory::MemoryDisk;
 use jetwake::node::Node;
-use jetwake::options::{ClientOptions, Options};
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{Ack, AckSubject};
 
@@ -41,28 +39,12 @@ struct Server {
 
 impl Server {
     fn new() -> Self {
-        let meta = GroupConfig {
-            name: GroupName::new("_meta_").expect("the name is valid"),
-            members: vec!["n1".into()],
-            kind: GroupKind::Meta(MetaConfig { cluster: "C".into(), ..MetaConfig::default() }),
-        };
-        let config = Config {
-            name: "n1".into(),
-            domain: String::new(),
-            seed: 1,
-            limits: Default::default(),
-            timers: Default::default(),
-            groups: vec![meta],
-        };
         let mut disk = MemoryDisk::new();
-        disk.start(&config);
-        let node = Node::new(config).expect("the configuration is valid");
+        let (node, options) = super::clients::single_node(&mut disk, 1);
         let now = Time::from_nanos(1_767_225_600_000_000_000);
         let (last, confirmed) = Default::default();
         let mut server = Self { node, disk, now, last, confirmed, got_confirmation: false };
-        let mut options = Options::default();
-        options.clients = Some(ClientOptions::default());
-        server.handle(Event::Options(Box::new(options)));
+        server.handle(options);
         server.handle(Event::Client(ClientEvent::Connected { max_payload: 1 << 20 }));
         let (subject, queue) = ("inbox".into(), Bytes::new());
         server.handle(Event::Client(ClientEvent::Interest { subject, queue, present: true }));

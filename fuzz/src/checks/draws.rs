@@ -12,9 +12,7 @@ impl<'a> Draws<'a> {
 
     /// The next byte, if there is one.
     pub(super) fn byte(&mut self) -> Option<u8> {
-        let (first, rest) = self.0.split_first()?;
-        self.0 = rest;
-        Some(*first)
+        self.0.split_off_first().copied()
     }
 
     /// The next so many bytes, or as many as are left.

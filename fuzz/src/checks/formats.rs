@@ -12,8 +12,8 @@ use jetwake::wire::control::{Channel, Control};
 use jetwake::wire::{
     AccountUsage, ApiResponse, AppendEntry, AppendResponse, AssignmentReport, BatchMessage,
     CatchupNote, CatchupState, ClusterInfo, Comparison, ConsumerAssignment, ConsumerConfig,
-    ConsumerInfo, ConsumerInfoResponse, ConsumerOp, ConsumerState, DeleteBlock, DeleteRange,
-    GoTime, LegacyStreamState, MessageDelete, MetaOp, MetaSnapshot, NamedPeer, Op, PeerState,
+    ConsumerInfo, ConsumerInfoResponse, ConsumerOp, ConsumerState, DeleteRange, GoTime,
+    LegacyStreamState, MessageDelete, MetaOp, MetaSnapshot, NamedPeer, Op, PeerState,
     PublishAckResponse, RaftSnapshot, RecordRequest, SequenceSet, SnapshotHash, SnapshotHead,
     SnapshotReader, SnapshotRequest, SnapshotTransfer, StreamAlternate, StreamAssignment,
     StreamConfig, StreamInfo, StreamInfoResponse, StreamMessage, StreamMessageView, StreamOp,
@@ -197,7 +197,7 @@ pub fn catchup_state(input: &[u8]) {
         assert!(CatchupState::is_one(input));
         assert!(end.state.first <= end.state.last.next());
         assert_eq!(
-            end.state.deleted.iter().map(sequences_of).fold(0, u64::saturating_add),
+            end.state.deleted.iter().map(|block| block.len()).fold(0, u64::saturating_add),
             end.state.deleted.sequences()
         );
     }
@@ -490,20 +490,13 @@ pub fn stream_state(input: &[u8]) {
     let decode = Memory::SET.bounds(|bytes| StreamState::decode(bytes, &limits));
     round_trip(input, &decode, StreamState::encode, StreamState::encoded_len);
     if let Ok(state) = decode(&Bytes::copy_from_slice(input)) {
-        let sequences: u64 = state.deleted.iter().map(sequences_of).fold(0, u64::saturating_add);
+        let sequences: u64 =
+            state.deleted.iter().map(|block| block.len()).fold(0, u64::saturating_add);
         assert_eq!(sequences, state.deleted.sequences());
     }
     // As a snapshot, it may stand behind the stream's configuration.
     if let Ok(read) = decode_snapshot(&Bytes::copy_from_slice(input), &limits) {
         assert!(read.state.first <= read.state.last.next());
-    }
-}
-
-/// How many sequences a block holds.
-fn sequences_of(block: DeleteBlock) -> u64 {
-    match block {
-        DeleteBlock::Run { count, .. } => count,
-        DeleteBlock::Set(set) => set.len(),
     }
 }
 
