@@ -134,7 +134,11 @@ impl Raft {
         });
         self.report_role(context.out, Role::Candidate);
         let voters = self.others().clone();
-        inject_bug!(context.limits, RemovedMemberVotes, voters = self.voters_with_removed());
+        inject_bug!(
+            context.limits,
+            RemovedMemberVotes,
+            voters = self.membership.ever().filter(|peer| *peer != self.me).collect()
+        );
         if !voters.is_empty() {
             self.request_votes(context.out, voters);
         }

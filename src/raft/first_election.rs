@@ -52,9 +52,8 @@ impl Raft {
     /// Announces a member that has restarted, so that its leader need not wait for the next
     /// heartbeat. Only jetwake nodes understand that.
     pub(super) fn rejoin(&self, context: &mut Context<'_>) {
-        let is_ours = self.assigned || self.self_managed;
         let has_run = self.terms.promised() > Term::ZERO && !self.others().is_empty();
-        if context.pace.options.quick_rejoin && is_ours && has_run {
+        if context.pace.options.quick_rejoin && self.has_only_jetwake_members() && has_run {
             self.announce(context);
         }
     }

@@ -202,7 +202,7 @@ impl Raft {
         inject_bug!(
             context.limits,
             OldLeaderHeardAfterVote,
-            stale = stale && !self.voted_without_leader()
+            stale = stale && (self.terms.hard_state().vote.is_none() || self.leader().is_some())
         );
         if stale {
             self.reject(context, leader, reply);
@@ -236,7 +236,13 @@ impl Raft {
             }
         }
         self.take_live(context, entry, payload.clone());
-        self.request_leader_end(context);
+        // An impaired member requests a catchup even without a gap, because the end marker of a
+        // catchup reports where the leader's log ends.
+        if self.recovery.awaits_leader_end(&self.log)
+            && self.state.follower().is_some_and(|follower| follower.catchup.is_none())
+        {
+            self.request_catchup(context, None);
+        }
         self.end_catchup_if_joined(context);
         self.try_finish_recovery(context);
         if one_way && let State::Follower(follower) = &mut self.state {
@@ -302,7 +308,9 @@ impl Raft {
             last = last.previous().max(self.log.base().index)
         );
         self.log.truncate(last, context.out);
-        inject_bug!(context.limits, TruncationLowersTerm, { self.lower_term_to_log() });
+        inject_bug!(context.limits, TruncationLowersTerm, {
+            self.terms.restore(crate::event::TermAndVote { term: self.log.last().term, vote: None })
+        });
         self.revert_changes(last);
         if let State::Follower(follower) = &mut self.state {
             follower.matched = follower.matched.min(last);
@@ -396,16 +404,6 @@ impl Raft {
             && !self.recovery.awaits_leader_end(&self.log)
         {
             self.end_catchup(context.out);
-        }
-    }
-
-    /// Makes an impaired member request a catchup even without a gap, because the end marker of a
-    /// catchup reports where the leader's log ends.
-    fn request_leader_end(&mut self, context: &mut Context<'_>) {
-        if self.recovery.awaits_leader_end(&self.log)
-            && matches!(&self.state, State::Follower(follower) if follower.catchup.is_none())
-        {
-            self.request_catchup(context, None);
         }
     }
 

@@ -1,8 +1,6 @@
 //! The longer bodies of the bugs that `inject_bug!` injects into Raft. This code is wrong on
 //! purpose, and is compiled only with the feature `canaries`.
 
-use alloc::sync::Arc;
-
 use bytes::Bytes;
 
 use super::log::admission::LogMatch;
@@ -10,8 +8,7 @@ use super::snapshot::is_snapshot;
 use super::{Context, Members, Position, Raft, State};
 use crate::canary::Canary;
 use crate::command::SnapshotRefusal;
-use crate::event::TermAndVote;
-use crate::ids::{Index, PeerId};
+use crate::ids::Index;
 use crate::wire::{AppendEntry, EntryKind};
 
 impl Raft {
@@ -20,21 +17,11 @@ impl Raft {
         self.canary == Some(canary)
     }
 
-    /// [`Canary::TruncationLowersTerm`]: resets the term to that of the last record.
-    pub(super) fn lower_term_to_log(&mut self) {
-        self.terms.restore(TermAndVote { term: self.log.last().term, vote: None });
-    }
-
     /// [`Canary::UnknownTermConflicts`]: resolves a conflict by removing committed records too.
     pub(super) fn drop_entire_log(&mut self, context: &mut Context<'_>) -> bool {
         self.log.restore_commit(self.log.commit().min(self.log.base().index));
         self.truncate(context, self.log.base().index);
         true
-    }
-
-    /// [`Canary::OldLeaderHeardAfterVote`]: the state in which an old leader is still accepted.
-    pub(super) fn voted_without_leader(&self) -> bool {
-        self.terms.hard_state().vote.is_some() && self.leader().is_none()
     }
 
     /// [`Canary::DeposedLeaderFeeds`]: stores an entry that was sent for an earlier catchup.
@@ -84,11 +71,6 @@ impl Raft {
             self.membership.append(last, members);
             self.members_changed();
         }
-    }
-
-    /// [`Canary::RemovedMemberVotes`]: the other members, including removed ones.
-    pub(super) fn voters_with_removed(&self) -> Arc<[PeerId]> {
-        self.membership.ever().filter(|peer| *peer != self.me).collect()
     }
 
     /// [`Canary::GivesLogUp`]: deletes the log and forgets the snapshot.

@@ -186,9 +186,7 @@ impl Membership {
     /// Reverts the changes after `last`, and returns whether there were any.
     pub(super) fn truncate(&mut self, last: Index) -> bool {
         let before = self.changes.len();
-        while self.changes.back().is_some_and(|(index, _)| *index > last) {
-            self.changes.pop_back();
-        }
+        while self.changes.pop_back_if(|(index, _)| *index > last).is_some() {}
         (self.changes.len() < before).then(|| self.refresh()).is_some()
     }
 

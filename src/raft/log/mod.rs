@@ -17,7 +17,7 @@ use crate::canary::inject_bug;
 use crate::command::LogChange;
 use crate::ids::{ByteCount, GroupId, Index, LogSize, Term, WriteId};
 use crate::outbox::Outbox;
-use size::{Sizes, size};
+use size::Sizes;
 
 /// A log index and the term of the record at that index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,7 +58,7 @@ pub(crate) struct Log {
 
 impl Log {
     /// Creates an empty log after `base`, with a cache of up to `cache_bytes`.
-    pub(crate) const fn new(group: GroupId, base: Position, cache_bytes: u64) -> Self {
+    pub(crate) fn new(group: GroupId, base: Position, cache_bytes: u64) -> Self {
         Self {
             group,
             base,
@@ -70,7 +70,7 @@ impl Log {
             cache: Cache::new(cache_bytes),
             loaded: Cache::new(u64::MAX),
             replaced: BTreeMap::new(),
-            sizes: Sizes::new(),
+            sizes: Sizes::default(),
         }
     }
 
@@ -119,7 +119,8 @@ impl Log {
 
     /// The size that a compaction through this record would free.
     pub(crate) fn size_through(&self, index: Index) -> LogSize {
-        size(&self.sizes, self.base.index, index.min(self.last))
+        let index = index.min(self.last);
+        LogSize { records: index.since(self.base.index), bytes: self.sizes.through(index) }
     }
 
     /// The term of a record or of the base; `None` for any other index. Logarithmic in the number
@@ -181,12 +182,8 @@ impl Log {
             return;
         }
         out.write(self.group, LogChange::Truncate { last });
-        while self.terms.back().is_some_and(|run| run.index > last) {
-            self.terms.pop_back();
-        }
-        while self.writing.back().is_some_and(|(_, index)| *index > last) {
-            self.writing.pop_back();
-        }
+        while self.terms.pop_back_if(|run| run.index > last).is_some() {}
+        while self.writing.pop_back_if(|(_, index)| *index > last).is_some() {}
         self.sizes.truncate(last);
         self.replaced.retain(|index, _| *index <= last);
         self.last = last;

@@ -6,7 +6,7 @@
 
 use alloc::collections::VecDeque;
 
-use crate::ids::{Index, LogSize};
+use crate::ids::Index;
 
 /// Maximum bytes of one run, unless a single record is larger.
 const RUN: u64 = 64 * 1024;
@@ -38,10 +38,6 @@ impl Run {
 }
 
 impl Sizes {
-    pub(super) const fn new() -> Self {
-        Self { runs: VecDeque::new(), end: 0, base: 0 }
-    }
-
     pub(super) fn shrink_to_fit(&mut self) {
         self.runs.shrink_to_fit();
     }
@@ -63,9 +59,7 @@ impl Sizes {
 
     /// Accounts for the removal of every record after `last`.
     pub(super) fn truncate(&mut self, last: Index) {
-        while self.runs.back().is_some_and(|run| run.first > last) {
-            self.runs.pop_back();
-        }
+        while self.runs.pop_back_if(|run| run.first > last).is_some() {}
         match self.runs.back_mut() {
             Some(run) => {
                 let records = run.records.min(last.since(run.first) + 1);
@@ -79,9 +73,7 @@ impl Sizes {
     /// Accounts for the removal of every record up to `through`.
     pub(super) fn compact(&mut self, through: Index) {
         self.base = self.bytes_through(through);
-        while self.runs.front().is_some_and(|run| run.first.plus(run.records - 1) <= through) {
-            self.runs.pop_front();
-        }
+        while self.runs.pop_front_if(|run| run.first.plus(run.records - 1) <= through).is_some() {}
     }
 
     /// Bytes of all records after the base.
@@ -107,17 +99,12 @@ impl Sizes {
     }
 }
 
-/// The size of the records after `base`, up to `index`.
-pub(super) fn size(sizes: &Sizes, base: Index, index: Index) -> LogSize {
-    LogSize { records: index.since(base), bytes: sizes.through(index) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn sizes(bytes: &[u64]) -> Sizes {
-        let mut sizes = Sizes::new();
+        let mut sizes = Sizes::default();
         for (index, bytes) in (1..).map(Index::new).zip(bytes) {
             sizes.push(index, *bytes);
         }

@@ -28,11 +28,10 @@ pub(super) use log_repair::RecordServer;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
-use alloc::vec;
 use alloc::vec::Vec;
+use alloc::{format, vec};
 
 use super::{Env, Log, Position, View};
 use crate::command::{LogChange, Report};
