@@ -25,8 +25,7 @@ use super::changes::{Changes, ranges};
 use super::contents::{Applied, Contents};
 use super::index::Sweep;
 use super::publish::header::{self, Fields};
-use super::publish::header_edit;
-use super::publish::refused;
+use super::publish::{header_edit, refused};
 use super::resume::Unfinished;
 use super::staging::StagedMessage;
 use super::{Notice, Phase, Stream, check_assigned};
@@ -118,7 +117,9 @@ impl Stream {
             Ok(()) => self.serve_waiting(context),
             Err(ApplyError::Unfinished) => {
                 let (entry, record) = (entry.clone(), record.clone());
-                self.suspend(context.now, Unfinished { index, entry, record, changes });
+                let until = self.contents.index.resume_at(context.now);
+                self.suspension.begin(Unfinished { index, entry, record, changes }, until);
+                self.contents.store.hold_reads();
             }
             Err(error) => {
                 let number = self.contents.applied.entries;
@@ -548,7 +549,9 @@ impl Stream {
         let (first, held, cut) = match changes.stage {
             Stage::Purging { first, held, cut } => (first, held, cut),
             _ => {
-                let cut = all.then(|| before.or_else(|| self.cut_to_keep(request.keep))).flatten();
+                let cut = all
+                    .then(|| before.or_else(|| self.contents.cut_to_keep(request.keep)))
+                    .flatten();
                 (index.first(), index.messages(), cut)
             }
         };
@@ -562,7 +565,7 @@ impl Stream {
             // The last message id is kept, because nats-server still checks expected ids against
             // it.
             self.contents.remove_below(context, cut)?;
-            self.front_removed(first)
+            self.contents.front_removed(first)
         } else if all {
             None
         } else {
@@ -588,29 +591,6 @@ impl Stream {
         Ok(())
     }
 
-    /// The new first sequence after an unfiltered purge that keeps the last `keep`, or `None` if it
-    /// removes nothing. In memory it counts sequences, as older nats-servers and releases do for
-    /// the same entry; a leader therefore proposes a sequence instead.
-    fn cut_to_keep(&self, keep: u64) -> Option<Sequence> {
-        let index = &self.contents.index;
-        match self.contents.retention.storage {
-            StorageType::File => index.cut_to_keep(keep),
-            StorageType::Memory if keep == 0 || keep >= index.messages() => None,
-            StorageType::Memory => Some(Sequence::new(index.last().get() - (keep - 1))),
-        }
-    }
-
-    /// The store change that removes everything from the old `first` sequence up to the current
-    /// one.
-    fn front_removed(&self, first: Sequence) -> Option<StoreChange> {
-        let index = &self.contents.index;
-        if index.messages() == 0 {
-            return Some(StoreChange::Clear);
-        }
-        let gone = index.first() > first;
-        gone.then(|| StoreChange::Remove(alloc::vec![(first, index.first().previous())]))
-    }
-
     /// Passes the record's changes so far to the store.
     fn flush(&mut self, context: &mut Context<'_>, changes: &mut Changes, record: &Bytes) {
         self.persist_positions(context.out, changes.before_sourced.take());
@@ -626,5 +606,28 @@ impl Stream {
         context.out.report(self.group, Report::StoodAside(why.clone()));
         self.notices.push_back(Notice::Stopped(why.clone()));
         self.phase = Phase::Stopped(Stopped::new(why));
+    }
+}
+
+impl Contents {
+    /// The new first sequence after an unfiltered purge that keeps the last `keep`, or `None` if it
+    /// removes nothing. In memory it counts sequences, as older nats-servers and releases do for
+    /// the same entry; a leader therefore proposes a sequence instead.
+    fn cut_to_keep(&self, keep: u64) -> Option<Sequence> {
+        match self.retention.storage {
+            StorageType::File => self.index.cut_to_keep(keep),
+            StorageType::Memory if keep == 0 || keep >= self.index.messages() => None,
+            StorageType::Memory => Some(Sequence::new(self.index.last().get() - (keep - 1))),
+        }
+    }
+
+    /// The store change that removes everything from the old `first` sequence up to the current
+    /// one.
+    fn front_removed(&self, first: Sequence) -> Option<StoreChange> {
+        if self.index.messages() == 0 {
+            return Some(StoreChange::Clear);
+        }
+        let gone = self.index.first() > first;
+        gone.then(|| StoreChange::Remove(alloc::vec![(first, self.index.first().previous())]))
     }
 }

@@ -46,7 +46,7 @@ impl Stream {
         let index = &mut self.contents.index;
         let read = |page| index.page_read(context.now, load, page).ok_or("wrong checksum");
         match result.and_then(read) {
-            Ok(()) => self.hasten_step(context.now),
+            Ok(()) => self.suspension.hasten_step(context.now),
             Err(why) => self.stop(
                 context,
                 format!("a page of the index cannot be read, and a restart rebuilds it: {why}"),

@@ -36,6 +36,19 @@ pub(super) struct Suspension {
     pub(super) search: Option<Time>,
 }
 
+impl Suspension {
+    pub(super) fn begin(&mut self, unfinished: Unfinished, until: Time) {
+        (self.unfinished, self.until) = (Some(Box::new(unfinished)), Some(until));
+    }
+
+    /// Ends the wait for a page.
+    pub(super) fn hasten_step(&mut self, now: Time) {
+        if let Some(until) = &mut self.until {
+            *until = Scheduler::after_step(now).min(*until);
+        }
+    }
+}
+
 impl Stream {
     /// Whether a record is being applied in steps. The index then shows a part of its effect, which
     /// clients must not see.
@@ -52,19 +65,6 @@ impl Stream {
     pub(super) fn last_stored(&self) -> Sequence {
         let unstored = self.suspension.unfinished.as_ref().and_then(|it| it.changes.first_added());
         unstored.map_or(self.contents.index.last(), Sequence::previous)
-    }
-
-    pub(super) fn suspend(&mut self, now: Time, unfinished: Unfinished) {
-        self.suspension.unfinished = Some(Box::new(unfinished));
-        self.suspension.until = Some(self.contents.index.resume_at(now));
-        self.contents.store.hold_reads();
-    }
-
-    /// Ends the wait for a page.
-    pub(super) fn hasten_step(&mut self, now: Time) {
-        if let Some(until) = &mut self.suspension.until {
-            *until = Scheduler::after_step(now).min(*until);
-        }
     }
 
     /// Sets a deadline at which readers continue their searches. Returns whether there was none.

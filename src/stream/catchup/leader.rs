@@ -202,13 +202,7 @@ impl Server {
             });
             min <= reach.applied
         };
-        let ready: VecDeque<Token> = self
-            .serving
-            .iter()
-            .filter(|(_, serving)| can_start(serving))
-            .map(|(token, _)| *token)
-            .collect();
-        for token in ready {
+        for token in self.tokens(can_start) {
             let Some(serving) = self.serving.get_mut(&token) else { continue };
             // No sequence follows the highest, so a catchup up to it would never end.
             if serving.last > reach.last || serving.last == Sequence::MAX {
@@ -291,16 +285,13 @@ impl Server {
         self.serving.values().map(|serving| serving.until).min()
     }
 
+    fn tokens(&self, is_wanted: impl Fn(&Serving) -> bool) -> VecDeque<Token> {
+        self.serving.iter().filter(|(_, it)| is_wanted(it)).map(|(token, _)| *token).collect()
+    }
+
     /// Ends the catchups that have timed out.
     pub fn handle_deadline(&mut self, context: &mut Context<'_>) {
-        let silent = |serving: &Serving| context.now >= serving.until;
-        let tokens: VecDeque<Token> = self
-            .serving
-            .iter()
-            .filter(|(_, serving)| silent(serving))
-            .map(|(token, _)| *token)
-            .collect();
-        for token in tokens {
+        for token in self.tokens(|serving| context.now >= serving.until) {
             if self.serving.get(&token).is_some_and(Serving::is_queued_salvage) {
                 self.advance(context, token);
             } else {

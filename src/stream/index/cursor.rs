@@ -18,7 +18,7 @@ const ADVANCE: usize = 256;
 ///
 /// The index does not know its cursors. Each call first catches up with the appends and removals
 /// since the previous call.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Cursor {
     filters: Filters,
     newest_through: u64,
@@ -39,20 +39,9 @@ pub(crate) struct Cursor {
 }
 
 impl Cursor {
-    pub(crate) const fn new(filters: Filters, from: Sequence) -> Self {
-        Self {
-            filters,
-            newest_through: 0,
-            position: from.get(),
-            ahead: VecDeque::new(),
-            searched: from.get(),
-            pending: 0,
-            counted: from.get(),
-            seen: None,
-            grace: 0,
-            exhausted: false,
-            setbacks: 0,
-        }
+    pub(crate) fn new(filters: Filters, from: Sequence) -> Self {
+        let position = from.get();
+        Self { filters, position, searched: position, counted: position, ..Self::default() }
     }
 
     /// Of each subject's messages up to `through`, selects only the newest.

@@ -6,7 +6,7 @@
 
 use alloc::vec::Vec;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::batch::{Origin, Published};
 use super::checks::{Checks, Refusal, Staged};
@@ -107,9 +107,7 @@ impl Publisher<'_> {
             };
             submit(context, raft, view.encoded_len(), &encode)?;
         } else {
-            let mut data = BytesMut::with_capacity(view.encoded_len());
-            view.encode_allow_compress(&mut data)
-                .map_err(|_| ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM)?;
+            let data = super::compressed(&view)?;
             submit(context, raft, data.len(), &|buffer| buffer.extend_from_slice(&data))?;
         }
         let id = header::field(header, header::MESSAGE_ID).map(|id| header.slice_ref(id));

@@ -14,23 +14,18 @@ const END: &[u8] = b"\r\n";
 
 /// Appends a field.
 pub(in crate::stream) fn append(header: &Bytes, key: &str, value: &[u8]) -> Bytes {
-    let (lines, length) = match header.strip_suffix(END) {
-        Some(lines) if !lines.is_empty() => (lines, header.len()),
-        _ => (VERSION, VERSION.len()),
-    };
-    let mut out = Vec::with_capacity(length + key.len() + value.len() + 6);
-    out.extend_from_slice(lines);
-    push(&mut out, key, value);
-    out.extend_from_slice(END);
-    Bytes::from(out)
+    let lines = header.strip_suffix(END).filter(|lines| !lines.is_empty()).unwrap_or(VERSION);
+    [lines, key.as_bytes(), b": ", value, END, END].concat().into()
 }
 
 /// Replaces the value of a field, or adds the field.
 pub(in crate::stream) fn set(header: &Bytes, key: &str, value: &[u8]) -> Bytes {
-    match header::field(header, key) {
-        Some(_) => append(&remove(header, key), key, value),
-        None => append(header, key, value),
-    }
+    append(&unset(header, key), key, value)
+}
+
+/// Like [`remove`], but keeps a field whose value is empty.
+pub(super) fn unset(header: &Bytes, key: &str) -> Bytes {
+    header::field(header, key).map_or_else(|| header.clone(), |_| remove(header, key))
 }
 
 /// Removes the first field of this name. The result is empty if no field remains.
@@ -64,13 +59,6 @@ pub(in crate::stream) fn remove_lines(
         (true, 0) => Bytes::new(),
         (true, _) => Bytes::from(out),
     }
-}
-
-fn push(out: &mut Vec<u8>, key: &str, value: &[u8]) {
-    out.extend_from_slice(key.as_bytes());
-    out.extend_from_slice(b": ");
-    out.extend_from_slice(value);
-    out.extend_from_slice(END);
 }
 
 /// The lines of a header, each with its CR LF.

@@ -79,7 +79,7 @@ struct InFlight {
 }
 
 /// The state of one leadership.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Leadership {
     /// The last record of earlier leaders.
     after: Index,
@@ -122,21 +122,11 @@ impl Leadership {
         Self {
             after: contents.applied.index,
             sequence: contents.index.last().plus(contents.failed).plus(staged),
-            pending: VecDeque::new(),
             hasher: SipHasher13::new_with_keys(key, 2),
-            subjects: HashTable::new(),
-            messages: 0,
-            bytes: 0,
             last_message_id: contents.last_message_id.as_deref().map(Bytes::copy_from_slice),
-            batches: Batches::default(),
-            counters: Counters::default(),
-            deferred: Deferred::default(),
-            letters: BTreeMap::new(),
-            firings: Firings::default(),
-            traces: BTreeMap::new(),
-            expiring: 0,
             transform: contents.transform.clone(),
             unconfigured: (!is_configured).then_some(Time::ZERO),
+            ..Self::default()
         }
     }
 

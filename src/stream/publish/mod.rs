@@ -39,6 +39,7 @@ use crate::ids::{LoadId, RequestId, Sequence};
 use crate::time::WallClock;
 use crate::wire::{
     ApiError, ApiResponse, Buffer, DiscardPolicy, PublishAckTemplate, ResponseType, StreamConfig,
+    StreamMessageView,
 };
 
 /// Bytes of subject, header and payload above which nats-server compresses a message.
@@ -387,6 +388,12 @@ impl<'a> Publisher<'a> {
     }
 }
 
+fn compressed(message: &StreamMessageView<'_>) -> Result<Bytes, ApiError> {
+    let mut data = BytesMut::with_capacity(message.encoded_len());
+    let encoded = message.encode_allow_compress(&mut data);
+    encoded.map(|()| data.freeze()).map_err(|_| ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM)
+}
+
 pub(super) fn prepare(
     context: &Context<'_>,
     request: Option<RequestId>,
@@ -400,14 +407,7 @@ pub(super) fn prepare(
     let pending = Pending { request, kind: PendingKind::Message(flight) };
     let entry = match message.bytes() <= COMPRESS_ABOVE {
         true => Entry::Message { message, sequence, timestamp: time },
-        false => {
-            let message = message.view(sequence, time);
-            let mut encoded = BytesMut::with_capacity(message.encoded_len());
-            message
-                .encode_allow_compress(&mut encoded)
-                .map_err(|_| ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM)?;
-            Entry::Encoded(encoded.freeze())
-        }
+        false => Entry::Encoded(compressed(&message.view(sequence, time))?),
     };
     let (schedule, traced) = (None, false);
     Ok(Proposal { earlier: Vec::new(), entry, pending, id, sum, time, schedule, traced })
@@ -415,18 +415,12 @@ pub(super) fn prepare(
 
 /// The header of a batch's message as it is stored.
 pub(crate) fn without_api_level(header: &Bytes) -> Bytes {
-    match header::field(header, header::REQUIRED_API_LEVEL) {
-        Some(_) => header_edit::remove(header, header::REQUIRED_API_LEVEL),
-        None => header.clone(),
-    }
+    header_edit::unset(header, header::REQUIRED_API_LEVEL)
 }
 
 /// The header of another stream's message as a capturing stream stores it.
 pub(crate) fn without_source(header: &Bytes) -> Bytes {
-    match header::field(header, header::SOURCE) {
-        Some(_) => header_edit::remove(header, header::SOURCE),
-        None => header.clone(),
-    }
+    header_edit::unset(header, header::SOURCE)
 }
 
 /// The error response to a publish.

@@ -42,7 +42,7 @@ pub(crate) enum Restored {
 }
 
 /// The progress of reading a store.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Restore {
     mark: StoreMark,
     /// The first sequence of the current read.
@@ -132,22 +132,8 @@ impl Restore {
 
     /// Starts to restore the store that `mark` describes, replacing the `suspect` ranges.
     fn new(mark: StoreMark, until: Option<CatchupState>, suspect: SuspectRanges) -> Self {
-        let (first, load) = (mark.first, LoadId::default());
         let replaces = suspect.next().is_some();
-        Self {
-            replaces,
-            mark,
-            first,
-            load,
-            repair: None,
-            held: None,
-            until,
-            suspect,
-            gone: None,
-            passed_over: false,
-            supplier: None,
-            state: None,
-        }
+        Self { replaces, mark, first: mark.first, until, suspect, ..Self::default() }
     }
 
     /// Whether the store's readable messages are exactly those of the mark, so that they can repair
@@ -323,22 +309,14 @@ impl Restore {
         let mut unpacked = Vec::new();
         for stored in messages {
             let sequence = stored.sequence;
-            let added =
-                StreamMessageView::decode(&stored.record, &mut unpacked, turn.context.limits);
-            let added = added.map(|message| {
-                let fields = Fields::of(message.header);
-                sequence <= self.mark.last && turn.contents.add(sequence, &message, &fields)
-            });
-            match added {
-                Ok(true) => {}
-                Ok(false) => {
-                    return Err(format!(
-                        "the store returned message {sequence} out of order or out of range"
-                    ));
-                }
-                Err(error) => {
-                    return Err(format!("cannot decode stored message {sequence}: {error}"));
-                }
+            let message =
+                StreamMessageView::decode(&stored.record, &mut unpacked, turn.context.limits)
+                    .map_err(|error| format!("cannot decode stored message {sequence}: {error}"))?;
+            let fields = Fields::of(message.header);
+            if sequence > self.mark.last || !turn.contents.add(sequence, &message, &fields) {
+                return Err(format!(
+                    "the store returned message {sequence} out of order or out of range"
+                ));
             }
         }
         // Ids arrive in message order, so the oldest expire first.

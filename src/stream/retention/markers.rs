@@ -17,9 +17,8 @@ use crate::stream::duration;
 use crate::stream::publish::batch::{Origin, Published};
 use crate::stream::publish::checks::Checked;
 use crate::stream::publish::header::{self, Fields};
-use crate::stream::publish::header_edit;
 use crate::stream::publish::inflight::{Flight, Leadership};
-use crate::stream::publish::{Proposal, prepare};
+use crate::stream::publish::{Proposal, header_edit, prepare};
 use crate::wire::StreamConfig;
 
 const SECOND: i64 = 1_000_000_000;
