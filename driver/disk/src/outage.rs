@@ -1,11 +1,10 @@
 //! Tells a disk that is away for a while from a bad sector. Both fail a read with the same error,
 //! but a node gives up the data of a bad sector.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
 use crate::failure::is_of_bad_disk;
 use crate::{LOG, index, segment};

@@ -11,8 +11,7 @@ use jetwake_net::randomness;
 use jetwake_router::{Connect, Role, User};
 use ring::digest::{SHA256, digest};
 use ring::signature::{ED25519, UnparsedPublicKey};
-use tokio::sync::Semaphore;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
 use crate::config::{Config, Credentials, Login};

@@ -35,20 +35,18 @@ use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
 
 use self::backend::Backend;
-use crate::LOG;
 use crate::client::META_GROUP;
 use crate::clock::Clock;
 use crate::disk::{Disk, DiskError, Owner};
 use crate::embed::{Hub, JetStreamHandle, StreamHandle};
 use crate::monitor::{About, Monitor};
-use crate::open_files;
-use crate::randomness;
 use crate::runtime::{Observer, Runtime, RuntimeError, Storage};
 use crate::settings::{ServerConfig, Settings};
 use crate::trace_file::TraceFile;
 use crate::transport::PeerTransport;
 use crate::transport::tls::{Security, TlsError};
 use crate::transport::{self, Inbound, Transport, TransportError, TransportSettings};
+use crate::{LOG, open_files, randomness};
 
 /// An error that prevents a node from starting or from reloading its settings.
 #[derive(Debug, Error)]

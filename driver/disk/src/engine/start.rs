@@ -13,7 +13,6 @@ use super::space::{RESERVE, Room};
 use super::{Engine, Indexed, Outputs, Overwriting, Protector, Reclaim, Sizes, Verifier, Waiting};
 use crate::failure::into_error;
 use crate::gaps::rewind_replicated;
-use crate::index;
 use crate::parity::{self, ParityWriter};
 use crate::reader::Reader;
 use crate::replay::End;
@@ -23,7 +22,7 @@ use crate::state::{Group, State};
 use crate::volume::{File, Volume};
 use crate::watermark::{self, Watermark, WatermarkFile};
 use crate::writer::Writer;
-use crate::{DiskError, LOG};
+use crate::{DiskError, LOG, index};
 
 impl Engine {
     /// Opens the files of a volume, or creates them. Everything that it finds is durable when this

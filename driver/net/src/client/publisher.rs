@@ -21,9 +21,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Access, Client, ClientError, NodeAddress, leader, refusal};
 use crate::LOG;
-use crate::transport::NotTaken;
 use crate::transport::body::Answered;
-use crate::transport::published_bytes;
+use crate::transport::{NotTaken, published_bytes};
 
 /// Initial delay before resending a message that the leader cannot store yet. It doubles after each
 /// retry that completes no message.

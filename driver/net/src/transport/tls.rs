@@ -27,8 +27,7 @@ use super::expiry::Expiry;
 use super::identity::Identity;
 use super::pem;
 use super::trust::{REVOCATIONS, Trust, explain};
-use crate::LOG;
-use crate::wall_clock;
+use crate::{LOG, wall_clock};
 
 /// The paths of the PEM files that TLS needs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
