@@ -9,11 +9,11 @@
 //! The JSON documents themselves are in [`wire`](crate::wire).
 
 #[doc(inline)]
-pub use crate::cluster::api::{ApiRequest, Part, Refused, refusal};
+pub use crate::jetstream::api::request::{ApiRequest, Part, Refused, refusal};
 #[doc(inline)]
-pub use crate::cluster::consumer_request::Action;
+pub use crate::jetstream::api::rules::consumer_request::Action;
 #[doc(inline)]
-pub use crate::cluster::stream_check::{check as check_stream, check_update};
+pub use crate::jetstream::api::rules::stream_check::{check as check_stream, check_update};
 #[doc(inline)]
 pub use crate::raft::Change;
 #[doc(inline)]

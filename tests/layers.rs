@@ -24,6 +24,7 @@ const LAYERS: &[&str] = &[
     "memory",
     "machine",
     // State that the groups of a node share.
+    "api_json",
     "hashed",
     "cluster_facts",
     "outdated",
@@ -123,7 +124,10 @@ fn assert_layered(directory: &str, root: &str, layers: &[&str]) {
         let stem = file.strip_prefix(directory).expect("it is in the directory").with_extension("");
         let mut module: Vec<_> = stem.iter().filter_map(|segment| segment.to_str()).collect();
         module.retain(|segment| !["lib", "mod", "internal"].contains(segment));
-        let Some(layer) = module.first() else { continue };
+        // That file only keeps released paths, and a test of its own shows that nothing uses them.
+        let Some(layer) = module.first().filter(|_| module != ["cluster", "compat"]) else {
+            continue;
+        };
         unseen.retain(|other| other != layer);
         let Some(own) = rank(layer) else {
             faults.push(format!("{}: `{layer}` is not listed as a layer", file.display()));
@@ -158,7 +162,13 @@ fn parts_of_jetstream_name_only_lower_parts() {
 /// A method needs no import, so the order of the layers holds only if these stay in their modules.
 #[test]
 fn the_central_types_have_methods_only_in_their_own_modules() {
-    let homes = [("Node", "node"), ("Groups", "groups"), ("JetStream", "jetstream/mod")];
+    let homes = [
+        ("Node", "node"),
+        ("Shard", "shard"),
+        ("Coordinator", "coordinator/mod"),
+        ("Groups", "groups"),
+        ("JetStream", "jetstream/mod"),
+    ];
     for (file, source) in sources(Path::new("")) {
         for (name, home) in homes {
             let is_home = file.with_extension("").starts_with(home);
@@ -196,5 +206,40 @@ fn parts_do_not_name_their_owner() {
                 assert!(!words.any(|word| word == name), "{} names `{name}`", file.display());
             }
         }
+    }
+}
+
+#[test]
+fn nothing_reaches_the_api_through_its_former_paths() {
+    let cluster = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/cluster");
+    for (file, source) in sources(Path::new("")) {
+        let is_inside = file.parent() == Some(Path::new("cluster"));
+        let siblings = segments_after(&source, "super::").filter(|it| is_inside && !it.is_empty());
+        for module in segments_after(&source, "crate::cluster::").chain(siblings) {
+            assert!(cluster.join(format!("{module}.rs")).exists(), "{}: {module}", file.display());
+        }
+    }
+}
+
+/// The layers keep the shard from naming the coordinator, but not the reverse.
+#[test]
+fn the_coordinator_and_the_shard_do_not_name_each_others_state() {
+    let of_shard = [
+        "crate::shard",
+        "crate::relay",
+        "jetstream::Accounts",
+        "groups.view",
+        "groups.assign",
+        "out.clients",
+    ];
+    let of_coordinator = ["MetaHost", "MetaApi", ".meta()", ".meta_mut()", "Pairs"];
+    for (file, source) in sources(Path::new("")) {
+        let is_in = |homes: &[&str]| homes.iter().any(|home| file.starts_with(home));
+        let foreign: &[&str] = match () {
+            () if is_in(&["coordinator", "jetstream/api/meta"]) => &of_shard,
+            () if is_in(&["shard.rs", "jetstream", "relay"]) => &of_coordinator,
+            () => &[],
+        };
+        assert_eq!(foreign.iter().find(|name| source.contains(*name)), None, "{}", file.display());
     }
 }

@@ -95,7 +95,7 @@ impl Meta {
 
     /// Checks that a stream stays within the limits of a further account, or else that it takes
     /// neither the name nor a subject of a configured stream.
-    pub(super) fn check_in_account(
+    pub(crate) fn check_in_account(
         &self,
         name: &str,
         config: &StreamConfig,

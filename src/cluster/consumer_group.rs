@@ -90,6 +90,6 @@ pub fn group_name(
 }
 
 /// Eight base-62 digits.
-pub(super) fn token(random: &mut Random) -> String {
+pub(crate) fn token(random: &mut Random) -> String {
     random.inbox_token().iter().copied().map(char::from).collect()
 }

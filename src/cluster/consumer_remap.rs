@@ -15,7 +15,7 @@ use super::assignments::{Assignments, StreamKey};
 use super::consumer_group::{replicas, wanted_peers};
 use super::inflight::Foresight;
 use super::meta::Meta;
-use super::requests::Decided;
+use super::proposal::Decided;
 use crate::ids::PeerId;
 use crate::raft::Members;
 use crate::random::Random;

@@ -162,7 +162,7 @@ impl<'a> Foresight<'a> {
     }
 
     /// Whether another stream of the account than this one captures any of these subjects.
-    pub(super) fn overlaps(&self, key: &StreamKey, subjects: &[String]) -> bool {
+    pub(crate) fn overlaps(&self, key: &StreamKey, subjects: &[String]) -> bool {
         let proposed =
             self.inflight.streams.iter().filter(|(other, _)| other.account == key.account);
         let others = proposed.clone().filter(|(other, _)| *other != key);

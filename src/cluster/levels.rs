@@ -5,34 +5,15 @@
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 
-use super::api::ApiRequest;
 use crate::consumer::BACKLOG_PREFIX;
 use crate::stream::RESTORE_MARK;
 use crate::wire::api_level::{API_LEVEL, REQUIRED_LEVEL};
-use crate::wire::{
-    AckPolicy, ClientInfo, ConsumerConfig, PersistMode, PriorityPolicy, StreamConfig,
-};
+use crate::wire::{AckPolicy, ConsumerConfig, PersistMode, PriorityPolicy, StreamConfig};
 
 /// The metadata key for the responding server's version. Set in responses, never stored.
 const VERSION: &str = "_nats.ver";
 /// The metadata key for the responding server's API level. Set in responses, never stored.
 const LEVEL: &str = "_nats.level";
-
-/// The API level of the previous release.
-const PREVIOUS_LEVEL: u32 = 3;
-
-/// Whether a server of the previous release would keep the result of a request offline, or offer it
-/// to the wrong account.
-pub(crate) fn needs_upgrade(request: &ApiRequest, account: &str) -> bool {
-    match request {
-        ApiRequest::CreateStream { .. } if account != ClientInfo::GLOBAL_ACCOUNT => true,
-        ApiRequest::CreateStream { config, .. } | ApiRequest::UpdateStream { config, .. } => {
-            stream_level(config) > PREVIOUS_LEVEL
-        }
-        ApiRequest::CreateConsumer { config, .. } => consumer_level(config) > PREVIOUS_LEVEL,
-        _ => false,
-    }
-}
 
 /// Adds this server's version and API level to the metadata of a response.
 pub fn add_version(metadata: &mut BTreeMap<String, String>) {
@@ -46,7 +27,7 @@ pub fn note_consumer_level(config: &mut ConsumerConfig) {
     config.metadata.insert(REQUIRED_LEVEL.into(), consumer_level(config).to_string());
 }
 
-fn consumer_level(config: &ConsumerConfig) -> u32 {
+pub(crate) fn consumer_level(config: &ConsumerConfig) -> u32 {
     let paused = config.pause_until.is_some_and(|until| !until.is_zero());
     let prioritized = config.priority_policy != PriorityPolicy::None
         || config.priority_timeout != 0
@@ -71,7 +52,7 @@ pub fn note_stream_level(config: &mut StreamConfig) {
     config.metadata.insert(REQUIRED_LEVEL.into(), stream_level(config).to_string());
 }
 
-fn stream_level(config: &StreamConfig) -> u32 {
+pub(crate) fn stream_level(config: &StreamConfig) -> u32 {
     let uses_ttl = config.allow_msg_ttl || config.subject_delete_marker_ttl > 0;
     let newer = config.allow_msg_counter
         || config.allow_atomic

@@ -15,18 +15,18 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use super::assignments::Assigned;
 use super::assignments::{Assignments, Change, StreamKey};
 use super::bootstrap::NewGroups;
 use super::committed::ForClients;
+use super::configs::fixed;
 use super::consumer_remap::RemapQueue;
 use super::deletions::Deletions;
 use super::inflight::Inflight;
+use super::proposal::Waiting;
 use super::recovery::Recovery;
-use super::requests::Waiting;
 use super::servers::{Resources, Server, Servers};
 use super::snapshot_steps::SnapshotSteps;
-use super::stream_check::fixed;
-use crate::cluster::assignments::Assigned;
 use crate::config::MetaConfig;
 use crate::ids::{ByteCount, Index, PeerId};
 use crate::limits::Limits;

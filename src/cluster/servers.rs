@@ -11,7 +11,7 @@ use crate::wire::control::Unfit;
 
 /// A server's suitability for a replica. A lower rank is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Rank {
+pub(crate) struct Rank {
     is_lost: bool,
     unfit: Option<Unfit>,
     follows: bool,
@@ -50,17 +50,17 @@ impl Servers {
         self.unfit = unfit;
     }
 
-    pub(super) fn is_fit(&self, peer: &PeerId) -> bool {
+    pub(crate) fn is_fit(&self, peer: &PeerId) -> bool {
         !self.unfit.contains_key(peer)
     }
 
-    pub(super) fn rank(&self, peer: &PeerId) -> Rank {
+    pub(crate) fn rank(&self, peer: &PeerId) -> Rank {
         let (is_lost, is_offline) = (self.is_lost(peer), !self.is_online(peer));
         Rank { is_lost, unfit: self.unfit.get(peer).copied(), follows: true, is_offline }
     }
 
     /// Moves the servers that a smaller group keeps to the end: the fittest, and among them the leader.
-    pub(super) fn sort_to_keep(&self, peers: &mut [PeerId], leader: Option<PeerId>) {
+    pub(crate) fn sort_to_keep(&self, peers: &mut [PeerId], leader: Option<PeerId>) {
         peers.sort_by_key(|peer| {
             Reverse(Rank { follows: Some(*peer) != leader, ..self.rank(peer) })
         });

@@ -10,10 +10,10 @@
 use alloc::vec::Vec;
 
 use crate::cluster::assignments::StreamKey;
-use crate::cluster::requests::Asked;
 use crate::context::Context;
 use crate::groups::group::{Group, StateMachine};
 use crate::ids::{PeerId, RequestId, Term};
+use crate::jetstream::api::rules::requests::Asked;
 use crate::time::Time;
 use crate::wire::GoTime;
 

@@ -6,7 +6,6 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::api::read_required;
 use crate::command::Answer;
 use crate::event::Request;
 use crate::exchange::{Listing, ToShard};
@@ -16,6 +15,7 @@ use crate::groups::recovery::{
     self, MAX_LISTED, MAX_OPEN, Tickets, assigned_name, send, server_name,
 };
 use crate::ids::{PeerId, RequestId};
+use crate::internal::api_json::read_required;
 use crate::time::Time;
 use crate::wire::control::RecoveryMessage;
 use crate::wire::control::recovery::Step;

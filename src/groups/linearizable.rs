@@ -9,7 +9,7 @@ use super::group::{Group, StateMachine};
 use super::plain::index_answer;
 use super::{error_answer, refusal};
 use crate::canary::inject_bug;
-use crate::cluster::own_settings::LINEARIZABLE;
+use crate::cluster::configs::LINEARIZABLE;
 use crate::command::{Answer, Success};
 use crate::context::Context;
 use crate::event::{Query, Request};

@@ -10,13 +10,13 @@ use bytes::Bytes;
 
 use super::group::{Group, StateMachine};
 use super::refusal as not_proposed;
-use crate::cluster::api;
 use crate::cluster::meta::{Meta, decode};
 use crate::cluster::servers::Servers;
 use crate::cluster::snapshot_steps::SnapshotSteps;
 use crate::command::{Answer, Report};
 use crate::context::Context;
 use crate::ids::{LoadId, PeerId};
+use crate::internal::api_json;
 use crate::internal::work::Scheduler;
 use crate::limits::{Limits, Timers};
 use crate::raft::Committed;
@@ -158,7 +158,7 @@ impl Group {
     pub(super) fn meta_leadership_changed(&mut self, context: &mut Context<'_>, leads: bool) {
         let StateMachine::Meta(meta) = &mut self.machine else { return };
         for one in meta.leadership_lost() {
-            let answer = api::refusal(one.kind, ApiError::CLUSTER_NOT_AVAIL);
+            let answer = api_json::refusal(one.kind, ApiError::CLUSTER_NOT_AVAIL);
             context.out.answer(one.request, Answer::Json(answer));
         }
         if leads {

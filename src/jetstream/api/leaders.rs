@@ -7,7 +7,6 @@ use alloc::string::String;
 use serde::Deserialize;
 
 use super::Api;
-use crate::cluster::api::{read_optional, read_required};
 use crate::cluster::assignments::StreamKey;
 use crate::cluster::placement::has_tag;
 use crate::command::Report;
@@ -18,6 +17,7 @@ use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::groups::membership::check_server_removal;
 use crate::ids::{GroupId, PeerId};
+use crate::internal::api_json::{read_optional, read_required};
 use crate::internal::client_link::API;
 use crate::jetstream::link::{Captured, Link, send_notice};
 use crate::raft::Health;

@@ -5,17 +5,21 @@
 //! Commands reach the NATS server in order, so a client that uses a stream or consumer right after
 //! the response finds it.
 //!
+//! * `call` and `request` parse a request, and `rules` decides on a change.
 //! * `review` follows the local groups, and sets their subscriptions.
 //! * `route` routes requests, and `responder` selects the node that responds. `streams` and
 //!   `leaders` serve them. `changes` responds to committed changes of the meta group.
-//! * `meta` is the meta leader's side, in the coordinator. The shard runs all the others.
+//! * `meta` is the meta leader's side, in the coordinator. The shard runs the rest.
 
+mod call;
 mod changes;
 mod leaders;
 pub(crate) mod meta;
+pub mod request;
 mod responder;
 mod review;
 mod route;
+pub(crate) mod rules;
 mod streams;
 
 use alloc::collections::{BTreeMap, BTreeSet};

@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::Api;
-use crate::cluster::call::Call;
+use super::call::Call;
 use crate::event::ClientMessage;
 use crate::exchange::Presence;
 use crate::groups::Groups;

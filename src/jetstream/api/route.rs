@@ -7,17 +7,17 @@ use alloc::format;
 use bytes::Bytes;
 
 use super::Api;
+use super::call::{Call, Form};
 use super::leaders::{serve_server_evacuation, serve_server_removal, serve_step_down};
 use super::responder::{Responder, Scope, responder};
 use super::streams::{
     awaits_removals, list_configured_streams, respond_with_consumer_info, serve_get,
     serve_message_delete, serve_purge, serve_stream_info,
 };
-use crate::cluster::api::is_empty;
-use crate::cluster::call::{Call, Form};
 use crate::event::{ClientMessage, Request};
 use crate::groups::Groups;
 use crate::ids::GroupId;
+use crate::internal::api_json::is_empty;
 use crate::internal::client_link::{API, Route};
 use crate::jetstream::link::{
     Link, NEEDS_LEAF, STREAM_IDENTITY, bad_request, check_api_level, client_json, identity,
@@ -115,7 +115,7 @@ impl Api {
             && (parts.link.takes_whole_api(groups)
                 || header_field(&message.header, PROBE).is_some())
         {
-            let payload = crate::cluster::api::refusal(ResponseType::System, ApiError::BAD_REQUEST);
+            let payload = super::request::refusal(ResponseType::System, ApiError::BAD_REQUEST);
             let response = ClientMessage { subject: message.reply, payload, ..Default::default() };
             if !response.subject.is_empty() {
                 let _ = groups.out.publish_to_clients(response);

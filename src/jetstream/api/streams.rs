@@ -10,11 +10,12 @@ use bytes::Bytes;
 use serde::Deserialize;
 
 use super::meta::queries::{MAX_LIST_ITEMS, MAX_LIST_NAMES, captures, page};
-use crate::cluster::api::{Part, read_optional, read_required};
+use super::request::Part;
 use crate::event::{ClientMessage, Request};
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::ids::{GroupId, Sequence};
+use crate::internal::api_json::{read_optional, read_required};
 use crate::jetstream::link::{Link, bad_request, identity_header};
 use crate::jetstream::parts::Parts;
 use crate::time::{Duration, Time};

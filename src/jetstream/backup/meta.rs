@@ -10,12 +10,12 @@ use serde_json::value::RawValue;
 
 use super::exchange::send_for_transfer;
 use super::{Transfers, new_transfer_id};
-use crate::cluster::api::read_required;
 use crate::cluster::assignments::{Change, StreamKey};
 use crate::event::ClientMessage;
 use crate::exchange::{RestoreChange, RestoreStep, ToCoordinator};
 use crate::groups::Groups;
 use crate::ids::GroupId;
+use crate::internal::api_json::read_required;
 use crate::jetstream::link::Link;
 use crate::time::Duration;
 use crate::wire::control::Transfer;

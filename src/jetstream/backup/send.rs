@@ -15,12 +15,12 @@ use super::consumers::Survey;
 use super::{
     CLIENT_TIMEOUT, MAX_TRANSFERS, STALL_TIMEOUT, Transfers, Work, ack_subject, new_transfer_id,
 };
-use crate::cluster::api::read_required;
-use crate::cluster::consumer_check::is_reserved;
+use crate::cluster::configs::is_reserved;
 use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::ids::{GroupId, LoadId, Sequence};
+use crate::internal::api_json::read_required;
 use crate::jetstream::link::Link;
 use crate::stream::{Fetched, Reader, Stream};
 use crate::subject::is_valid_publish;

@@ -7,7 +7,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::assignments::StreamKey;
-use crate::cluster::consumer_check::filters;
+use crate::cluster::configs::filters;
 use crate::consumer::Consumer;
 use crate::groups::Groups;
 use crate::ids::{GroupId, Index, Sequence};

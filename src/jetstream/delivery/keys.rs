@@ -10,7 +10,7 @@ use super::acks::{Redeliveries, propose_ack};
 use super::reader::Reader;
 use super::turn::Turn;
 use crate::canary::inject_bug;
-use crate::cluster::consumer_check::filters;
+use crate::cluster::configs::filters;
 use crate::ids::Sequence;
 use crate::internal::work::Exhausted;
 use crate::stream::index::StreamIndex;

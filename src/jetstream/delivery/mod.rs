@@ -46,7 +46,7 @@ use self::watch::Watch;
 use super::backup::Transfers;
 use super::link::{Link, is_foreign};
 use crate::cluster::assignments::Assignments;
-use crate::cluster::consumer_check::filters;
+use crate::cluster::configs::filters;
 use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::outgoing::{Outgoing, heartbeat, with_field};
 use super::turn::{Advisory, Turn, positive};
-use crate::cluster::consumer_check::MAX_WAITING;
+use crate::cluster::configs::MAX_WAITING;
 use crate::event::ClientMessage;
 use crate::ids::Index;
 use crate::jetstream::link::Interest;

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use super::acks::Redeliveries;
 use super::turn::{Task, Turn};
-use crate::cluster::consumer_check::filters;
+use crate::cluster::configs::filters;
 use crate::command::Message;
 use crate::ids::{LoadId, Sequence};
 use crate::internal::work::Exhausted;

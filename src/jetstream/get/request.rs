@@ -10,9 +10,9 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::cluster::api;
 use crate::event::ClientMessage;
 use crate::ids::Sequence;
+use crate::internal::api_json;
 use crate::internal::work::Exhausted;
 use crate::limits::Limits;
 use crate::stream::index::StreamIndex;
@@ -99,10 +99,10 @@ impl GetRequest {
 
     /// Parses the payload of `STREAM.MSG.GET`, which returns a single message.
     pub(super) fn single(payload: &Bytes, limits: &Limits) -> Result<Self, ApiError> {
-        if api::is_empty(payload) {
+        if api_json::is_empty(payload) {
             return Err(ApiError::BAD_REQUEST);
         }
-        let request: Self = api::read(payload, limits)?;
+        let request: Self = api_json::read(payload, limits)?;
         if request.batch > 0 || request.max_bytes > 0 || !request.selects() || request.conflicts() {
             return Err(ApiError::BAD_REQUEST);
         }

@@ -10,13 +10,13 @@ use serde::Deserialize;
 
 use super::fast_batch::{Member, batch_reply};
 use super::{Hop, Link};
-use crate::cluster::api::refusal;
 use crate::command::Answer;
 use crate::event::{ClientMessage, Request};
 use crate::exchange::{MetaRequest, ToCoordinator};
 use crate::groups::Groups;
 use crate::groups::invariants::check_sum;
 use crate::ids::{GroupId, RequestId};
+use crate::internal::api_json::refusal;
 use crate::internal::client_link::{FIRST_CLIENT_REQUEST, NotSent, REQUEST_BITS, Route};
 use crate::wire::{ApiError, ApiResponse, PublishAckResponse, ResponseType};
 

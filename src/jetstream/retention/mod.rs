@@ -30,7 +30,7 @@ use self::inquiry::Inquiries;
 use super::sourcing::{Hold, Sourcing};
 use crate::canary::inject_bug;
 use crate::cluster::assignments::Change;
-use crate::cluster::consumer_check::filters;
+use crate::cluster::configs::filters;
 use crate::command::Report;
 use crate::consumer::Consumer;
 use crate::groups::Groups;

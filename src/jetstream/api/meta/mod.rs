@@ -1,9 +1,10 @@
 //! The meta leader's side of the API, which the coordinator runs.
 //!
 //! `proposals` makes changes, also those to the plain groups of `machines`, and `responses` reports
-//! their results. `queries` answers the other requests, `restore` assigns the streams of backups, and
-//! `servers` publishes the advisories about servers.
+//! their results. `queries` answers the other requests with `info_fanout`, `restore` assigns the streams
+//! of backups, and `servers` publishes the advisories about servers.
 
+pub mod info_fanout;
 mod machines;
 mod proposals;
 pub(super) mod queries;
@@ -18,12 +19,13 @@ use bytes::Bytes;
 use self::proposals::{ApiChange, Proposals};
 use self::queries::Queries;
 use self::servers::Servers;
-use crate::cluster::api::{ApiRequest, refusal};
 use crate::command::Answer;
 use crate::event::{Request, Routed};
 use crate::exchange::{Findings, MetaRequest, PeerMessage};
 use crate::groups::error_answer;
 use crate::groups::meta_host::MetaHost;
+use crate::internal::api_json::refusal;
+use crate::jetstream::api::request::ApiRequest;
 use crate::limits::Limits;
 use crate::time::Time;
 use crate::wire::{ApiError, ClientInfo};

@@ -12,13 +12,11 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::Deserialize;
 
-use crate::cluster::api::{ApiRequest, refusal};
 use crate::cluster::assignments::StreamKey;
 use crate::cluster::consumer_group::replicas;
 use crate::cluster::info_request::Topic;
-use crate::cluster::levels::needs_upgrade;
+use crate::cluster::levels::{consumer_level, stream_level};
 use crate::cluster::meta::Meta;
-use crate::cluster::requests::{Asked, DeliveryFacts};
 use crate::command::Answer;
 use crate::config::GroupKind;
 use crate::context::Context;
@@ -28,6 +26,9 @@ use crate::groups::group::{Group, StateMachine};
 use crate::groups::meta::check_readable;
 use crate::groups::meta_host::MetaHost;
 use crate::ids::{ByteCount, PeerId, RequestId};
+use crate::internal::api_json::refusal;
+use crate::jetstream::api::request::ApiRequest;
+use crate::jetstream::api::rules::requests::{Asked, DeliveryFacts};
 use crate::jetstream::link::bad_request;
 use crate::limits::Limits;
 use crate::machine::ACCOUNT;
@@ -262,4 +263,20 @@ pub(super) fn decide(
         meta.proposed(decided, waiting);
     }
     Ok(())
+}
+
+/// The API level of the previous release.
+const PREVIOUS_LEVEL: u32 = 3;
+
+/// Whether a server of the previous release would keep the result of a request offline, or offer it
+/// to the wrong account.
+fn needs_upgrade(request: &ApiRequest, account: &str) -> bool {
+    match request {
+        ApiRequest::CreateStream { .. } if account != ClientInfo::GLOBAL_ACCOUNT => true,
+        ApiRequest::CreateStream { config, .. } | ApiRequest::UpdateStream { config, .. } => {
+            stream_level(config) > PREVIOUS_LEVEL
+        }
+        ApiRequest::CreateConsumer { config, .. } => consumer_level(config) > PREVIOUS_LEVEL,
+        _ => false,
+    }
 }

@@ -9,11 +9,10 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use super::info_fanout::{Gathering, Gatherings, Told};
 use super::responses::{assigned_consumer, assigned_stream};
-use crate::cluster::api::{ApiRequest, Part};
 use crate::cluster::assignments::{Assigned, AssignedConsumer, StreamKey};
 use crate::cluster::info::offline_cluster_info;
-use crate::cluster::info_fanout::{Gathering, Gatherings, Told};
 use crate::cluster::meta::Meta;
 use crate::cluster::servers::Servers;
 use crate::command::{Answer, Report};
@@ -22,6 +21,7 @@ use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::groups::meta_host::MetaHost;
 use crate::ids::RequestId;
+use crate::jetstream::api::request::{ApiRequest, Part};
 use crate::options::ConfiguredStream;
 use crate::outbox::Outbox;
 use crate::subject::{Subject, collide, info_reply_subject};

@@ -6,7 +6,7 @@ use crate::cluster::assignments::Assigned;
 use crate::cluster::info::assigned_cluster_info;
 use crate::cluster::levels::add_version;
 use crate::cluster::meta::Meta;
-use crate::cluster::requests::Waiting;
+use crate::cluster::proposal::Waiting;
 use crate::time::Time;
 use crate::wire::{
     ApiError, ApiResponse, ClusterInfo, ConsumerAssignment, ConsumerInfo, ConsumerInfoResponse,

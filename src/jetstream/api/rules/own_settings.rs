@@ -4,15 +4,13 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 
-use super::api::ApiRequest;
-use super::assignments::StreamKey;
-use super::inflight::Foresight;
+use crate::cluster::assignments::StreamKey;
+use crate::cluster::configs::LINEARIZABLE;
+use crate::cluster::inflight::Foresight;
+use crate::jetstream::api::request::ApiRequest;
 use crate::wire::{ApiError, ConsumerConfig};
 
 type Metadata = BTreeMap<String, String>;
-
-/// The key that makes a stream's direct gets linearizable.
-pub(crate) const LINEARIZABLE: &str = "jetwake.linearizable";
 
 /// Checks a client's request. An update may keep a key that an earlier release has stored.
 pub(super) fn check(

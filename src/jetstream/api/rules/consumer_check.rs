@@ -7,6 +7,8 @@ use alloc::format;
 use alloc::string::String;
 
 use super::stream_check::is_valid_name;
+pub use crate::cluster::configs::filters;
+use crate::cluster::configs::{MAX_WAITING, is_reserved};
 pub use crate::config::ConsumerBounds;
 use crate::internal::filter_tree::{FilterTree, any_collide};
 use crate::subject::{is_subset, is_valid_filter, is_valid_publish};
@@ -23,8 +25,6 @@ const DEFAULT_ACK_WAIT: i64 = 30 * SECOND;
 const DEFAULT_MAX_ACK_PENDING: i64 = 1000;
 /// The default limit on waiting pull requests.
 const DEFAULT_MAX_WAITING: i64 = 512;
-/// Maximum waiting pull requests of any consumer.
-pub(crate) const MAX_WAITING: usize = 65_536;
 /// The default time for which a client stays pinned, in nanoseconds.
 const DEFAULT_PINNED_TTL: i64 = 120 * SECOND;
 const MAX_DESCRIPTION_LEN: usize = 4 * 1024;
@@ -220,18 +220,6 @@ fn check_push(config: &ConsumerConfig, stream: &StreamConfig) -> Result<(), ApiE
     ensure(beat <= 0 || beat >= SECOND / 10, &ApiError::CONSUMER_SMALL_HEARTBEAT)
 }
 
-/// Whether a message to this subject would act as a request or a reply within the system.
-/// Upstream: `isReservedDestination`.
-pub(crate) fn is_reserved(subject: &str) -> bool {
-    let mut tokens = subject.split('.');
-    matches!(
-        [tokens.next(), tokens.next(), tokens.next()],
-        [Some("_R_" | "_GR_"), Some(_), _]
-            | [Some("$JS"), Some("API" | "ACK" | "FC" | "SNAPSHOT" | "EVENT"), _]
-            | [Some("$JS"), _, Some("API")]
-    )
-}
-
 fn check_pull(
     config: &ConsumerConfig,
     stream: &StreamConfig,
@@ -264,12 +252,6 @@ fn check_limits(
     let max = stream.consumer_limits.inactive_threshold;
     let excess = ApiError::CONSUMER_INACTIVE_THRESHOLD_EXCESS.with(&[("limit", &go_duration(max))]);
     ensure(max <= 0 || config.inactive_threshold <= max, &excess)
-}
-
-/// A consumer's filter subjects; empty if it is unfiltered.
-pub fn filters(config: &ConsumerConfig) -> impl Iterator<Item = &str> {
-    let one = Some(config.filter_subject.as_str()).filter(|filter| !filter.is_empty());
-    config.filter_subjects.iter().map(String::as_str).chain(one)
 }
 
 fn check_filters(config: &ConsumerConfig) -> Result<(), ApiError> {

@@ -8,6 +8,7 @@ use alloc::format;
 use alloc::string::String;
 
 use super::origin_check::{check_origins, check_republish};
+pub use crate::cluster::configs::fixed;
 use crate::internal::filter_tree::FilterTree;
 use crate::stream::check_assigned;
 use crate::subject::{collide, is_subset, is_valid_filter};
@@ -328,20 +329,4 @@ pub fn check_update(old: &StreamConfig, new: &mut StreamConfig) -> Result<(), Ap
         Some(field) => Err(invalid(&format!("{field}: can not be changed yet"))),
         None => Ok(()),
     }
-}
-
-/// The first changed field that is immutable on a running stream, if any. nats-server rejects some
-/// of these changes too; [`check_update`] reports those first, with nats-server's errors.
-pub fn fixed(old: &StreamConfig, new: &StreamConfig) -> Option<&'static str> {
-    let work = |config: &StreamConfig| config.retention == RetentionPolicy::WorkQueue;
-    [
-        ("retention", work(old) != work(new)),
-        ("storage", old.storage != new.storage),
-        ("mirror", new.mirror.is_some() && old.mirror != new.mirror),
-        ("first_seq", old.first_seq != new.first_seq),
-        ("allow_msg_counter", old.allow_msg_counter != new.allow_msg_counter),
-        ("persist_mode", old.persist_mode != new.persist_mode),
-    ]
-    .into_iter()
-    .find_map(|(field, differs)| differs.then_some(field))
 }

@@ -6,13 +6,14 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::assignments::StreamKey;
-use super::consumer_check::{self, ConsumerBounds, filters, filters_collide};
-use super::consumer_group::{create_group_for_consumer, replicas, token};
-use super::inflight::Foresight;
-use super::levels::{keep_consumer_level, note_consumer_level};
-use super::placement::preferred;
-use super::servers::Servers;
+use super::consumer_check::{self, ConsumerBounds, filters_collide};
+use crate::cluster::assignments::StreamKey;
+use crate::cluster::configs::filters;
+use crate::cluster::consumer_group::{create_group_for_consumer, replicas, token};
+use crate::cluster::inflight::Foresight;
+use crate::cluster::levels::{keep_consumer_level, note_consumer_level};
+use crate::cluster::placement::preferred;
+use crate::cluster::servers::Servers;
 use crate::ids::PeerId;
 use crate::random::Random;
 use crate::wire::{
@@ -301,7 +302,7 @@ fn change(
 
 /// Returns the group scaled to the configured replica count. No peer is dropped here: outgoing
 /// peers are listed first, and leave once the group itself has removed them (see
-/// [`wanted_peers`](super::consumer_group::wanted_peers)). Peers that no longer host the stream
+/// [`wanted_peers`](crate::cluster::consumer_group::wanted_peers)). Peers that no longer host the stream
 /// leave first, then offline peers; the leader leaves last.
 ///
 /// nats-server drops peers at once, whether or not the remaining ones have caught up. It also

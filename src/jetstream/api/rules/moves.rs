@@ -11,10 +11,10 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use super::consumer_group::wanted_peers;
-use super::placement::has_tag;
-use super::servers::Servers;
 use super::stream_request::{Grounds, replace_peer};
+use crate::cluster::consumer_group::wanted_peers;
+use crate::cluster::placement::has_tag;
+use crate::cluster::servers::Servers;
 use crate::ids::PeerId;
 use crate::random::Random;
 use crate::wire::{ApiError, ConsumerAssignment, Placement, RaftGroup, StreamAssignment};

@@ -6,10 +6,10 @@ use alloc::collections::{BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::String;
 
-use super::assignments::StreamKey;
-use super::consumer_check::is_reserved;
-use super::inflight::Foresight;
 use super::stream_check::{ensure, invalid, is_valid_name};
+use crate::cluster::assignments::StreamKey;
+use crate::cluster::configs::is_reserved;
+use crate::cluster::inflight::Foresight;
 use crate::subject::{collide, is_subset, is_valid_publish};
 use crate::subject_transform::{Transform, TransformError};
 use crate::wire::{ApiError, SourceConsumer, StreamConfig, StreamSource};

@@ -14,12 +14,12 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::alternates::stream_alternates;
-use super::api::refusal;
-use super::assignments::{Assignments, StreamKey};
-use super::info_request::{consumer_info_subject, info_subject};
-use super::levels::add_version;
+use crate::cluster::alternates::stream_alternates;
+use crate::cluster::assignments::{Assignments, StreamKey};
+use crate::cluster::info_request::{consumer_info_subject, info_subject};
+use crate::cluster::levels::add_version;
 use crate::ids::RequestId;
+use crate::internal::api_json::refusal;
 use crate::limits::Limits;
 use crate::subject::Subject;
 use crate::time::{Duration, Time};

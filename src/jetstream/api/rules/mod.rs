@@ -1,0 +1,13 @@
+//! nats-server's rules for changes, as functions of a request and the assignments.
+//!
+//! `requests` turns a request into a proposal, with `stream_request`, `consumer_request` and `moves`.
+//! The other modules check configurations.
+
+pub mod consumer_check;
+pub mod consumer_request;
+mod moves;
+mod origin_check;
+mod own_settings;
+pub mod requests;
+pub mod stream_check;
+pub mod stream_request;
