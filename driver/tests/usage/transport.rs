@@ -139,6 +139,25 @@ async fn a_bad_frame_closes_its_connection_and_no_other() {
     assert_eq!(answers.len(), 1);
 }
 
+/// On a slow link, a ping waits behind the data for longer than its sender waits for the pong.
+#[tokio::test]
+async fn a_peer_whose_data_arrives_gets_pongs_without_pings() {
+    let mut settings = settings("n1", &[("n2", "127.0.0.1:1")]);
+    settings.bounds.ping = Duration::from_secs(1);
+    let (transport, _inbound) = start(&settings).await;
+    let (mut data, mut pong) = (BytesMut::new(), BytesMut::new());
+    frame::encode(&mut data, Kind::Messages, &[0_u8; 100]).unwrap();
+    frame::encode::<u8>(&mut pong, Kind::Pong, &[]).unwrap();
+    let mut stream = TcpStream::connect(transport.address()).await.unwrap();
+    stream.write_all(&hello(Role::Peer, "n2")).await.unwrap();
+    for byte in &data[..40] {
+        stream.write_all(&[*byte]).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    stream.shutdown().await.unwrap();
+    assert!(until_closed(&mut stream).await.ends_with(&pong));
+}
+
 #[tokio::test]
 async fn strangers_learn_why_they_are_refused() {
     let (transport, _inbound) = start(&settings("n1", &[("n2", "127.0.0.1:1")])).await;

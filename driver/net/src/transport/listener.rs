@@ -270,7 +270,7 @@ async fn receive(
     writer: &mut (impl AsyncWrite + Unpin),
     shared: &Shared,
 ) -> Result<(), ConnectionError> {
-    let silence = shared.bounds.ping * 4;
+    let (silence, mut last_pong) = (shared.bounds.ping * 4, Instant::now());
     loop {
         while let Some(frame) = frames.buffered_frame()? {
             match frame.kind {
@@ -280,7 +280,7 @@ async fn receive(
                     let batch = Inbound::Messages { from: Some(peer), messages };
                     shared.inbound.send(batch).await.map_err(|_| ConnectionError::Stopping)?;
                 }
-                Kind::Ping => write_frame::<()>(writer, Kind::Pong, &[]).await?,
+                Kind::Ping => last_pong = pong(writer).await?,
                 found => return Err(FrameError::Unexpected { found }.into()),
             }
         }
@@ -288,7 +288,16 @@ async fn receive(
             .await
             .unwrap_or(Err(ConnectionError::Silent(silence)))?;
         shared.counters.bytes_received.add(length as u64);
+        // On a slow link, the peer's pings wait behind its data.
+        if last_pong.elapsed() >= shared.bounds.ping * 2 {
+            last_pong = pong(writer).await?;
+        }
     }
+}
+
+async fn pong(writer: &mut (impl AsyncWrite + Unpin)) -> Result<Instant, ConnectionError> {
+    write_frame::<()>(writer, Kind::Pong, &[]).await?;
+    Ok(Instant::now())
 }
 
 #[cfg(test)]
