@@ -74,6 +74,9 @@ pub enum RecoveryStatus {
     /// Votes or acknowledged records may be lost.
     #[doc(alias = "Recovering")]
     Impaired(Impairment),
+    /// Like `Whole`, for a former member that waits to be added again after a rescue. A node writes it
+    /// only after [`Event::RecoverGroups`](super::Event::RecoverGroups).
+    Rejoining,
 }
 
 /// A description of a member's data loss. It stays on disk until the member has recovered.

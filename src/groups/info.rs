@@ -203,7 +203,7 @@ impl Group {
             own["settings_differ"] = json!(differences);
         }
         if self.is_outside() && self.raft.was_member() {
-            own["removed"] = json!(true);
+            own[if super::recovery::rejoins(self) { "rejoining" } else { "removed" }] = json!(true);
         }
     }
 

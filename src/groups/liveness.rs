@@ -35,7 +35,10 @@ impl Groups {
         if self.pace.options.quick_rejoin {
             let me = self.me;
             for id in self.select(|it| it.raft.leader().is_none_or(|of| of == peer || of == me)) {
-                self.with(id, |group, cx| group.raft.peer_connected(cx, peer));
+                self.with(id, |group, cx| {
+                    group.raft.peer_connected(cx, peer);
+                    group.stream_mut().into_iter().for_each(|it| it.peer_connected(cx, peer));
+                });
             }
         }
     }

@@ -94,6 +94,10 @@ impl Changes {
         });
     }
 
+    pub(super) const fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
     /// Takes all pending requests, when the group closes.
     pub(super) fn take_waiting(&mut self) -> impl Iterator<Item = RequestId> {
         self.waiting.drain(..).map(|waiting| waiting.request)

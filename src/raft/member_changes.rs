@@ -186,7 +186,7 @@ impl Raft {
     pub fn begin_with(&mut self, members: &[PeerId], disk: &Opened) {
         let known = self.founding != Founding::Unknown;
         let intact = match disk.standing {
-            RecoveryStatus::Whole => true,
+            RecoveryStatus::Whole | RecoveryStatus::Rejoining => true,
             RecoveryStatus::Unknown => disk.vote.is_some() || self.is_new_to(disk),
             RecoveryStatus::Impaired(_) => false,
         };

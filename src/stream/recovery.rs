@@ -267,6 +267,12 @@ impl Stream {
         }
     }
 
+    pub(crate) fn peer_connected(&mut self, context: &Context<'_>, peer: PeerId) {
+        if let Phase::CatchingUp(follower) = &mut self.phase {
+            follower.reconnected(context, peer);
+        }
+    }
+
     /// When the catchup stalls without another message; `None` unless it is receiving messages.
     pub(crate) fn receiving_until(&self) -> Option<Time> {
         let Phase::CatchingUp(follower) = &self.phase else { return None };

@@ -36,8 +36,8 @@ pub(crate) type Servers = Cluster<Rig>;
 pub(crate) struct Rig {
     /// Whether the messages of stream catchups are lost. Raft's messages still arrive.
     pub(crate) loses_catchups: bool,
-    /// Like `loses_catchups`, but requests and control messages still arrive.
-    pub(crate) loses_sync_replies: bool,
+    /// The servers that get no catchup messages, although requests and control messages arrive.
+    pub(crate) loses_sync_replies: BTreeSet<usize>,
     /// Whether append entries that add a member are lost.
     pub(crate) loses_additions: bool,
     /// Servers that neither send nor receive messages of the meta group.
@@ -179,7 +179,8 @@ impl Hooks for Rig {
                 || servers.island.contains(&from) != servers.island.contains(&to)
                 || of_meta && either(&servers.behind)
                 || servers.loses_catchups && subject.as_bytes().starts_with(b"$JSC.")
-                || servers.loses_sync_replies && subject.as_bytes().starts_with(b"$JSC.R.")
+                || servers.loses_sync_replies.contains(&to)
+                    && subject.as_bytes().starts_with(b"$JSC.R.")
                 || servers.loses_additions && adds_a_peer(payload)
             {
                 return;

@@ -15,7 +15,7 @@ use crate::command::Report;
 use crate::context::Context;
 use crate::event::{Damage, Impairment};
 use crate::groups::group::{Group, StateMachine};
-use crate::ids::{PeerId, Sequence, Term};
+use crate::ids::{Index, PeerId, Sequence, Term};
 use crate::raft::Incarnation;
 use crate::stream::{Donor, Stream};
 use crate::time::Time;
@@ -48,6 +48,8 @@ pub(in crate::groups) struct Census {
     verify_until: Time,
     /// Whether a rescue has ended this server's membership in a configured group.
     pub(super) rejoins: bool,
+    /// Whether the recovery status on the disk says so.
+    pub(super) has_marked_disk: bool,
     /// Whether another replica's log has named this server as a member.
     pub(super) was_named: bool,
     /// For a server that is about to stop, the time by which the others have responded if they can.
@@ -81,6 +83,7 @@ impl Census {
             informant: None,
             verify_until: Time::ZERO,
             rejoins: false,
+            has_marked_disk: false,
             was_named: false,
             stop_after: None,
             verdict: None,
@@ -119,7 +122,10 @@ impl Census {
 
     /// Whether the census must go on although the member may know a leader.
     pub(super) fn persists(&self, now: Time) -> bool {
-        self.rejoins || now < self.verify_until.max(self.consent_until) || self.stop_after.is_some()
+        self.rejoins
+            || self.has_marked_disk
+            || now < self.verify_until.max(self.consent_until)
+            || self.stop_after.is_some()
     }
 
     /// Polls from now on, also with a leader.
@@ -232,7 +238,10 @@ impl Census {
             self.replicas.remove(&peer);
             self.changed = Moment { round: self.round, time: now };
         }
-        self.record(now, raft.me(), describe(group));
+        // The group has lent this census, and so cannot tell that it rejoins.
+        let mut own = describe(group);
+        own.takes_part |= self.rejoins && raft.last_index() > Index::ZERO;
+        self.record(now, raft.me(), own);
         let oldest = self.responses.values().map(|it| it.round).min().unwrap_or(self.round);
         if oldest > self.changed.round {
             self.conclude(group, context);

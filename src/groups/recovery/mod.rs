@@ -20,9 +20,9 @@ pub(crate) use self::rescue::{MAX_LISTED, MAX_OPEN, Tickets, assigned_name, serv
 pub(crate) use self::set_aside::Superseded;
 use super::Groups;
 use super::group::{Group, StateMachine};
-use crate::command::{Command, Destination};
+use crate::command::{Command, Destination, LogChange};
 use crate::context::Context;
-use crate::event::Damage;
+use crate::event::{Damage, RecoveryStatus};
 use crate::ids::{GroupId, GroupName, Index, PeerId};
 use crate::internal::cluster_facts::ClusterFacts;
 use crate::outbox::Outbox;
@@ -44,7 +44,14 @@ pub(crate) fn send(out: &mut Outbox, me: PeerId, to: PeerId, step: Step) {
 fn takes_part(group: &Group) -> bool {
     let is_assigned =
         group.wanted.as_ref().is_some_and(|it| it.assigned.contains(&group.raft.me()));
-    is_assigned || group.raft.may_be_elected()
+    is_assigned
+        || group.raft.may_be_elected()
+        || rejoins(group) && group.raft.last_index() > Index::ZERO
+}
+
+/// Whether a rescue has ended this server's membership in a configured group, and it asks to be added.
+pub(super) fn rejoins(group: &Group) -> bool {
+    group.census.as_ref().is_some_and(|census| census.rejoins)
 }
 
 /// The state of a local replica.
@@ -155,6 +162,16 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
     if let Some(census) = &mut group.census {
         let committed = raft.membership().at(raft.handed().index);
         census.rejoins &= !(raft.last_index() > Index::ZERO && committed.contains(&raft.me()));
+        // Until the replica is intact, its impairment records that wish.
+        let marks = census.rejoins && raft.is_intact();
+        if !raft.is_opening()
+            && !raft.stands_aside()
+            && core::mem::replace(&mut census.has_marked_disk, marks) != marks
+            && raft.is_intact()
+        {
+            let status = if marks { RecoveryStatus::Rejoining } else { RecoveryStatus::Whole };
+            context.out.write(group.id, LogChange::Standing(status));
+        }
     }
     let persists = group.census.as_ref().is_some_and(|it| it.persists(context.now));
     // A member that was added at run time may have lost the record of that.
@@ -298,6 +315,19 @@ fn answer_poll(groups: &mut Groups, sender: PeerId, poll: Poll) {
 /// Adds a server again whose membership a rescue has ended. It repeats its request until then.
 fn readmit(group: &mut Group, context: &mut Context<'_>, peer: PeerId) {
     group.rejoins_until = context.now + context.timers.lost_quorum;
+    if let (StateMachine::Stream(stream), Some((other, since))) =
+        (&mut group.machine, group.raft.held_back())
+        && other != peer
+        && (stream.serves(other) || context.now.since(since) >= context.timers.election_min)
+        && !stream.serves(peer)
+        && group.changes.is_empty()
+    {
+        // A server with every message goes ahead of one that is still copying.
+        match stream.has_all(peer, group.raft.snapshot_sent(peer)) {
+            true => group.raft.stop_adding(),
+            false => stream.ask_for_all(context, &[group.raft.lacked_by(peer)]),
+        }
+    }
     match (group.raft.change_members(context, Change::Add(peer)), group.stream_mut()) {
         (Ok(()), Some(stream)) => stream.forget_of(context, peer),
         // A busy stream grows during each catchup, so the server does not wait for its turn to copy it.

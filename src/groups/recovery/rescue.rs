@@ -193,6 +193,10 @@ fn entry(groups: &Groups, group: &Group, census: &Census, name: String) -> Stuck
     } else if !own.is_complete || own.condition == Condition::Impaired {
         may_lose.push_str("; also what the survivor cannot read");
     }
+    if census.rejoins && !own.is_complete {
+        may_lose
+            .push_str("; `jetwake check --reinstate` brings back an older copy that was set aside");
+    }
     let replica = |peer| {
         let it = state(peer);
         StuckReplica {

@@ -142,12 +142,18 @@ impl Superseded {
                 groups.out.write(id, LogChange::TermAndVote(*disk.vote.insert(vote)));
             }
         }
-        let rejoins = matches!(&disk.standing, RecoveryStatus::Impaired(impairment)
-            if impairment.found.iter().any(|damage| damage.what == FORMER_MEMBER));
+        let has_marked_disk = disk.standing == RecoveryStatus::Rejoining;
+        let rejoins = match &disk.standing {
+            RecoveryStatus::Impaired(it) => {
+                it.found.iter().any(|damage| damage.what == FORMER_MEMBER)
+            }
+            _ => has_marked_disk,
+        };
         groups.with(id, |group, context| {
             (group.raft.census.enabled, group.raft.census.in_memory) = (enabled, group.in_memory);
             if enabled && rejoins && group.wanted.is_none() {
-                census(group, context).rejoins = true;
+                let census = census(group, context);
+                (census.rejoins, census.has_marked_disk) = (true, has_marked_disk);
             }
             group.review_sole(context);
             group.open(context, disk);

@@ -179,7 +179,9 @@ impl Recovery {
                 };
                 RecoveryState::Impaired(impairment, repair)
             }
-            RecoveryStatus::Whole | RecoveryStatus::Unknown => RecoveryState::Intact,
+            RecoveryStatus::Whole | RecoveryStatus::Rejoining | RecoveryStatus::Unknown => {
+                RecoveryState::Intact
+            }
         };
     }
 
@@ -462,9 +464,12 @@ impl Recovery {
             return Some(tail.describe(view));
         }
         let others = view.membership.others();
-        if let Some(probe) = self.state.probe() {
-            let (responded, all) = (probe.responses.len(), others.len());
-            let silent = others.iter().find(|peer| !probe.responses.contains_key(*peer))?;
+        if let Some(probe) = self.state.probe()
+            && let Some(silent) = others.iter().find(|peer| !probe.responses.contains_key(*peer))
+        {
+            let responded =
+                others.iter().filter(|peer| probe.responses.contains_key(*peer)).count();
+            let all = others.len();
             return Some(format!(
                 "{responded} of {all} members have reported their term; {silent} has not"
             ));

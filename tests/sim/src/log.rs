@@ -87,7 +87,8 @@ impl Log {
 
     /// Whether the member has lost nothing but the contents of some records.
     pub(crate) fn is_complete(&self) -> bool {
-        self.has_all_files() && self.standing() == Some(&RecoveryStatus::Whole)
+        self.has_all_files()
+            && matches!(self.standing(), Some(RecoveryStatus::Whole | RecoveryStatus::Rejoining))
     }
 
     /// Whether the votes, the snapshot and the file with the records are readable.

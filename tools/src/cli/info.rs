@@ -240,10 +240,15 @@ fn no_replica(info: &Value) -> Option<&str> {
 }
 
 fn health(info: &Value) -> &str {
-    match info["jetwake"]["removed"] == true {
-        true => "removed from this stream",
-        false => info["jetwake"]["health"].as_str().unwrap_or("-"),
+    match &info["jetwake"] {
+        own if own["removed"] == true => "removed from this stream",
+        own if own["rejoining"] == true && own["healthy"] == true => "waiting to be added again",
+        own => own["health"].as_str().unwrap_or("-"),
     }
+}
+
+fn is_outside(own: &Value) -> bool {
+    own["removed"] == true || own["rejoining"] == true
 }
 
 impl Replica {
@@ -253,7 +258,7 @@ impl Replica {
             let others = all.iter().filter(|other| other.stream == self.stream);
             let infos = others.filter_map(|other| Some(&other.info.as_ref()?["jetwake"]));
             let is_member = infos
-                .filter(|info| info["removed"] != true)
+                .filter(|info| !is_outside(info))
                 .any(|info| texts(&info["members"]).any(|member| member == self.server));
             return is_member.then_some("the node is a member, but does not keep the stream");
         };
@@ -261,7 +266,7 @@ impl Replica {
             let is_assigned = texts(&info["jetwake"]["members"]).any(|name| name == self.server);
             return is_assigned.then_some(why);
         }
-        let healthy = info["jetwake"]["healthy"] == true && info["jetwake"]["removed"] != true;
+        let healthy = info["jetwake"]["healthy"] == true && !is_outside(&info["jetwake"]);
         (!healthy).then(|| health(info))
     }
 }

@@ -248,7 +248,8 @@ pub(super) fn run(arguments: RescueArguments) -> Result<(), Failure> {
         session.check_name(&list)?;
         if list.groups.is_empty() || !confirm {
             list.print(json)?;
-            let hint = "nothing was changed: start the missing servers, or add --confirm";
+            let next = if confirm { "try again later" } else { "add --confirm" };
+            let hint = format!("nothing was changed: start the missing servers, or {next}");
             return if list.groups.is_empty() && list.undecided == 0 {
                 Ok(())
             } else {

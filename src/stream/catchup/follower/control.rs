@@ -175,6 +175,16 @@ impl Follower {
         self.advance(turn)
     }
 
+    /// Shortens the wait for a server that has connected again, and may have lost the requests.
+    pub(in crate::stream) fn reconnected(&mut self, context: &Context<'_>, peer: PeerId) {
+        let until = match &mut self.step {
+            Step::Receiving { server, until, .. } if *server == peer => until,
+            Step::Backoff { until } => until,
+            _ => return,
+        };
+        *until = (*until).min(context.now + context.timers.heartbeat * 2);
+    }
+
     /// Reacts to a change of leader. Returns whether this replica leads, and so must step down.
     pub(crate) fn leader_changed(&mut self, turn: &mut Turn<'_, '_>) -> bool {
         if turn.peers.leader == Some(turn.peers.me) {

@@ -65,6 +65,7 @@ pub(super) fn log_change(dice: &mut Dice, log: &Log) -> LogChange {
             let lost = Loss::Records { promised: term };
             LogChange::Standing(RecoveryStatus::Impaired(Impairment { lost, found }))
         }
+        12 if last % 4 == 1 => LogChange::Standing(RecoveryStatus::Rejoining),
         12 => LogChange::Standing(RecoveryStatus::Whole),
         _ => LogChange::Append { index: Index::new(last + 1), record: bytes(dice, 100_000) },
     }

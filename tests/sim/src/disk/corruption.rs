@@ -145,7 +145,8 @@ impl Disk {
     /// Whether a group's durable recovery state is `Whole`.
     pub fn says_whole(&self, group: GroupId) -> bool {
         let written = self.groups.get(&group).and_then(|disk| disk.log.durable().standing());
-        written.cloned().unwrap_or_else(|| self.unwritten(group)) == RecoveryStatus::Whole
+        let status = written.cloned().unwrap_or_else(|| self.unwritten(group));
+        matches!(status, RecoveryStatus::Whole | RecoveryStatus::Rejoining)
     }
 
     /// The recovery state of a group that has not written one.
