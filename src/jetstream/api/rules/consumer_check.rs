@@ -6,11 +6,12 @@
 use alloc::format;
 use alloc::string::String;
 
-use super::stream_check::is_valid_name;
+use super::stream_check::{MAX_DESCRIPTION_LEN, MAX_METADATA_LEN, SECOND, invalid, is_valid_name};
 pub use crate::cluster::configs::filters;
 use crate::cluster::configs::{MAX_WAITING, is_reserved};
 pub use crate::config::ConsumerBounds;
 use crate::internal::filter_tree::{FilterTree, any_collide};
+use crate::stream::duration;
 use crate::subject::{is_subset, is_valid_filter, is_valid_publish};
 use crate::subject_transform::Transform;
 use crate::wire::{
@@ -18,7 +19,6 @@ use crate::wire::{
     RetentionPolicy, StreamConfig,
 };
 
-const SECOND: i64 = 1_000_000_000;
 /// The default time to wait for an acknowledgement, in nanoseconds.
 const DEFAULT_ACK_WAIT: i64 = 30 * SECOND;
 /// The default limit on unacknowledged messages.
@@ -27,8 +27,6 @@ const DEFAULT_MAX_ACK_PENDING: i64 = 1000;
 const DEFAULT_MAX_WAITING: i64 = 512;
 /// The default time for which a client stays pinned, in nanoseconds.
 const DEFAULT_PINNED_TTL: i64 = 120 * SECOND;
-const MAX_DESCRIPTION_LEN: usize = 4 * 1024;
-const MAX_METADATA_LEN: usize = 128 * 1024;
 
 /// Fills in defaults and corrects out-of-range values. In pedantic mode, corrections and values
 /// inherited from limits are errors instead.
@@ -160,10 +158,6 @@ fn ensure(holds: bool, error: &ApiError) -> Result<(), ApiError> {
     if holds { Ok(()) } else { Err(error.clone()) }
 }
 
-fn invalid(why: &str) -> ApiError {
-    ApiError::STREAM_INVALID_CONFIG.with(&[("err", &why)])
-}
-
 fn check_replicas(config: &ConsumerConfig, stream: &StreamConfig) -> Result<(), ApiError> {
     let (own, of_stream) = (config.num_replicas, stream.num_replicas);
     ensure(own <= of_stream || own <= 0, &ApiError::CONSUMER_REPLICAS_EXCEEDS_STREAM)?;
@@ -250,7 +244,8 @@ fn check_limits(
         ensure(max <= 0 || config.max_ack_pending <= max, &excess)?;
     }
     let max = stream.consumer_limits.inactive_threshold;
-    let excess = ApiError::CONSUMER_INACTIVE_THRESHOLD_EXCESS.with(&[("limit", &go_duration(max))]);
+    let limit = duration::of_nanos(max.max(0).unsigned_abs());
+    let excess = ApiError::CONSUMER_INACTIVE_THRESHOLD_EXCESS.with(&[("limit", &limit)]);
     ensure(max <= 0 || config.inactive_threshold <= max, &excess)
 }
 
@@ -282,17 +277,12 @@ pub fn filters_collide(one: &ConsumerConfig, other: &ConsumerConfig) -> bool {
 /// Checks that the start options match the deliver policy.
 fn check_start(config: &ConsumerConfig) -> Result<(), ApiError> {
     let (sequence, time) = (config.opt_start_seq > 0, config.opt_start_time.is_some());
-    let policy = |why: String| ApiError::CONSUMER_INVALID_POLICY.with(&[("err", &why)]);
-    let also = |name: &str, what: &str| {
-        policy(format!(
-            "consumer delivery policy is deliver {name}, but optional start {what} is also set"
-        ))
+    let policy = |name: &str, fault: String| {
+        let why = format!("consumer delivery policy is deliver {name}, but optional {fault}");
+        ApiError::CONSUMER_INVALID_POLICY.with(&[("err", &why)])
     };
-    let missing = |name: &str, what: &str| {
-        policy(format!(
-            "consumer delivery policy is deliver {name}, but optional {what} is not set"
-        ))
-    };
+    let also = |name, what: &str| policy(name, format!("start {what} is also set"));
+    let missing = |name, what: &str| policy(name, format!("{what} is not set"));
     let name = match config.deliver_policy {
         DeliverPolicy::All => "all",
         DeliverPolicy::Last => "last",
@@ -435,40 +425,4 @@ pub fn check_update(
 
 fn unchangeable(why: &str) -> ApiError {
     ApiError::CONSUMER_CREATE.with(&[("err", &why)])
-}
-
-/// Formats nanoseconds as a Go duration: `1h0m0.5s`, `1.5ms`.
-fn go_duration(nanoseconds: i64) -> String {
-    let nanoseconds = u64::try_from(nanoseconds).unwrap_or(0);
-    let fraction = |unit: u64, name: &str| {
-        let (whole, rest) = (nanoseconds / unit, nanoseconds % unit);
-        let digits = unit.ilog10() as usize;
-        let rest = format!("{rest:0digits$}");
-        match rest.trim_end_matches('0') {
-            "" => format!("{whole}{name}"),
-            rest => format!("{whole}.{rest}{name}"),
-        }
-    };
-    match nanoseconds {
-        1..1_000 => format!("{nanoseconds}ns"),
-        1_000..1_000_000 => fraction(1_000, "µs"),
-        1_000_000..1_000_000_000 => fraction(1_000_000, "ms"),
-        _ => {
-            const SECOND: u64 = 1_000_000_000;
-            let minutes = nanoseconds / SECOND / 60;
-            let below = nanoseconds % (60 * SECOND);
-            let seconds = match below % SECOND {
-                0 => format!("{}s", below / SECOND),
-                rest => {
-                    let rest = format!("{rest:09}");
-                    format!("{}.{}s", below / SECOND, rest.trim_end_matches('0'))
-                }
-            };
-            match (minutes / 60, minutes % 60) {
-                (0, 0) => seconds,
-                (0, minutes) => format!("{minutes}m{seconds}"),
-                (hours, minutes) => format!("{hours}h{minutes}m{seconds}"),
-            }
-        }
-    }
 }

@@ -102,14 +102,8 @@ pub(super) fn decide_within(
     let limits = grounds.bounds;
     consumer_check::set_defaults(&mut config, &stream.config, limits, request.pedantic)?;
     consumer_check::check(&config, &stream.config, limits)?;
-    let named = match config.name.is_empty() {
-        false => config.name.clone(),
-        true => config.durable_name.clone(),
-    };
-    let existing = match named.is_empty() {
-        true => None,
-        false => grounds.foresight.consumer(&key, &named),
-    };
+    let named = if config.name.is_empty() { &config.durable_name } else { &config.name }.clone();
+    let existing = grounds.foresight.consumer(&key, &named).filter(|_| !named.is_empty());
     let before = existing.map(|existing| &existing.config);
     consumer_check::lower_limits(&mut config, before, max_pending, request.pedantic)?;
     if request.action != Action::Update && existing.is_none() && !config.serves_origin_link() {

@@ -1,16 +1,12 @@
 //! Refuses a misspelt `jetwake.` key in metadata, without which an application would lack a guarantee.
 
-use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::String;
 
 use crate::cluster::assignments::StreamKey;
 use crate::cluster::configs::LINEARIZABLE;
 use crate::cluster::inflight::Foresight;
 use crate::jetstream::api::request::ApiRequest;
 use crate::wire::{ApiError, ConsumerConfig};
-
-type Metadata = BTreeMap<String, String>;
 
 /// Checks a client's request. An update may keep a key that an earlier release has stored.
 pub(super) fn check(
@@ -19,31 +15,18 @@ pub(super) fn check(
     foresight: Foresight<'_>,
 ) -> Result<(), ApiError> {
     let key = |name: &str| StreamKey { account: account.into(), name: name.into() };
-    match request {
+    let (requested, stored, known, error): (_, _, &[&str], _) = match request {
         ApiRequest::CreateStream { config, .. } | ApiRequest::UpdateStream { config, .. } => {
             let stored = foresight.stream(&key(&config.name)).map(|it| &it.config.metadata);
-            check_keys(&config.metadata, stored, &[LINEARIZABLE], &ApiError::STREAM_INVALID_CONFIG)
+            (&config.metadata, stored, &[LINEARIZABLE], ApiError::STREAM_INVALID_CONFIG)
         }
         ApiRequest::CreateConsumer { stream, config, .. } => {
             let name = if config.name.is_empty() { &config.durable_name } else { &config.name };
             let stored = foresight.consumer(&key(stream), name).map(|it| &it.config.metadata);
-            check_keys(
-                &config.metadata,
-                stored,
-                &ConsumerConfig::EXTENSIONS,
-                &ApiError::CONSUMER_CREATE,
-            )
+            (&config.metadata, stored, &ConsumerConfig::EXTENSIONS, ApiError::CONSUMER_CREATE)
         }
-        _ => Ok(()),
-    }
-}
-
-fn check_keys(
-    requested: &Metadata,
-    stored: Option<&Metadata>,
-    known: &[&str],
-    error: &ApiError,
-) -> Result<(), ApiError> {
+        _ => return Ok(()),
+    };
     let unknown = requested.keys().find(|key| {
         key.starts_with("jetwake.")
             && !known.contains(&key.as_str())
@@ -51,5 +34,5 @@ fn check_keys(
     });
     let Some(key) = unknown else { return Ok(()) };
     let why = format!("metadata has the unknown setting {key:?}, expected {}", known.join(" or "));
-    Err(error.clone().with(&[("err", &why)]))
+    Err(error.with(&[("err", &why)]))
 }

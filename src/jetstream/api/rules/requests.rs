@@ -92,7 +92,7 @@ impl Meta {
             stream,
             consumer,
         };
-        let grounds = self.grounds_for_streams(foresight, context);
+        let grounds = self.grounds_for_streams(context);
         let client = context.client.clone();
         let subject = context.subject.to_string();
         let to_request = |config: Box<StreamConfig>, pedantic| StreamRequest {
@@ -196,7 +196,15 @@ impl Meta {
                     subject,
                     reply: String::new(),
                 };
-                let mut grounds = self.grounds_for_consumers(foresight, context, bound);
+                let mut grounds = consumer_request::Grounds {
+                    foresight,
+                    servers: context.servers,
+                    bounds: self.config().consumers,
+                    most_replicated_assets: self.config().most_replicated_assets,
+                    leader: context.leader,
+                    bound,
+                    now: context.now,
+                };
                 if let Some(max @ 1..) = self.account(account).map(|it| it.max_consumers) {
                     grounds.bounds.max_consumers = i64::try_from(max).unwrap_or(i64::MAX);
                 }
@@ -240,40 +248,19 @@ impl Meta {
         let existing = foresight.stream(key)?;
         let mut peers = existing.group.staying(existing.config.num_replicas).iter();
         let gone = *peers.find(|peer| !context.members.contains(peer))?;
-        let grounds = self.grounds_for_streams(foresight, context);
+        let grounds = self.grounds_for_streams(context);
         let stream = stream_request::replace_peer(existing, gone, grounds, random).ok()?;
         Some(Decided::Stream(StreamChange::Update, Box::new(stream)))
     }
 
-    fn grounds_for_streams<'a>(
-        &'a self,
-        foresight: Foresight<'a>,
-        context: Asked<'a>,
-    ) -> stream_request::Grounds<'a> {
+    fn grounds_for_streams<'a>(&'a self, context: Asked<'a>) -> stream_request::Grounds<'a> {
         stream_request::Grounds {
-            foresight,
+            foresight: self.foresight(),
             members: context.members,
             servers: context.servers,
             cluster: &self.config().cluster,
             unique_tag: &self.config().unique_tag,
             most_replicated_assets: self.config().most_replicated_assets,
-            now: context.now,
-        }
-    }
-
-    const fn grounds_for_consumers<'a>(
-        &self,
-        foresight: Foresight<'a>,
-        context: Asked<'a>,
-        bound: bool,
-    ) -> consumer_request::Grounds<'a> {
-        consumer_request::Grounds {
-            foresight,
-            servers: context.servers,
-            bounds: self.config().consumers,
-            most_replicated_assets: self.config().most_replicated_assets,
-            leader: context.leader,
-            bound,
             now: context.now,
         }
     }

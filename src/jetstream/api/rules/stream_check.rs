@@ -18,13 +18,13 @@ use crate::wire::{
     StreamConfig,
 };
 
-const SECOND: i64 = 1_000_000_000;
+pub(super) const SECOND: i64 = 1_000_000_000;
 /// The minimum `max_age` and `duplicate_window`, in nanoseconds.
 const MIN_DURATION: i64 = SECOND / 10;
 /// The default time for which message ids are remembered, in nanoseconds.
 const DEFAULT_DUPLICATE_WINDOW: i64 = 120 * SECOND;
-const MAX_DESCRIPTION_LEN: usize = 4 * 1024;
-const MAX_METADATA_LEN: usize = 128 * 1024;
+pub(super) const MAX_DESCRIPTION_LEN: usize = 4 * 1024;
+pub(super) const MAX_METADATA_LEN: usize = 128 * 1024;
 const MAX_REPLICAS: i64 = 5;
 
 /// Whether `name` is a valid stream or consumer name. Upstream: `isValidName`.
@@ -86,23 +86,13 @@ pub(super) fn invalid(why: &str) -> ApiError {
 fn check_texts(config: &StreamConfig) -> Result<(), ApiError> {
     let named = is_valid_name(&config.name);
     ensure(named, "stream name is required and can not contain '.', '*', '>'")?;
-    if config.name.len() > MAX_NAME_LEN {
-        return Err(invalid(&format!(
-            "stream name is too long, maximum allowed is {MAX_NAME_LEN}"
-        )));
-    }
-    if config.description.len() > MAX_DESCRIPTION_LEN {
-        return Err(invalid(&format!(
-            "stream description is too long, maximum allowed is {MAX_DESCRIPTION_LEN}"
-        )));
-    }
+    let why = format!("stream name is too long, maximum allowed is {MAX_NAME_LEN}");
+    ensure(config.name.len() <= MAX_NAME_LEN, &why)?;
+    let why = format!("stream description is too long, maximum allowed is {MAX_DESCRIPTION_LEN}");
+    ensure(config.description.len() <= MAX_DESCRIPTION_LEN, &why)?;
     let metadata: usize = config.metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
-    if metadata > MAX_METADATA_LEN {
-        return Err(invalid(&format!(
-            "stream metadata exceeds maximum size of {MAX_METADATA_LEN} bytes"
-        )));
-    }
-    Ok(())
+    let why = format!("stream metadata exceeds maximum size of {MAX_METADATA_LEN} bytes");
+    ensure(metadata <= MAX_METADATA_LEN, &why)
 }
 
 /// Checks the replica count, and normalizes non-positive limits to -1 (unlimited).
@@ -110,9 +100,7 @@ fn set_limits(config: &mut StreamConfig, pedantic: bool) -> Result<(), ApiError>
     if config.num_replicas == 0 {
         config.num_replicas = 1;
     }
-    if config.num_replicas > MAX_REPLICAS {
-        return Err(invalid(&format!("maximum replicas is {MAX_REPLICAS}")));
-    }
+    ensure(config.num_replicas <= MAX_REPLICAS, &format!("maximum replicas is {MAX_REPLICAS}"))?;
     if config.num_replicas < 0 {
         return Err(ApiError::REPLICAS_COUNT_CANNOT_BE_NEGATIVE);
     }

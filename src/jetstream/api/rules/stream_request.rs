@@ -89,13 +89,9 @@ pub fn create(
 ) -> Result<StreamAssignment, ApiError> {
     let mut config = request.config;
     note_stream_level(&mut config);
-    let invalid = |why: &str| ApiError::STREAM_INVALID_CONFIG.with(&[("err", &why)]);
-    if config.sealed {
-        return Err(invalid("stream configuration for create can not be sealed"));
-    }
-    if config.mirror_direct && config.mirror.is_none() {
-        return Err(invalid("stream has no mirror but does have mirror direct"));
-    }
+    stream_check::ensure(!config.sealed, "stream configuration for create can not be sealed")?;
+    let why = "stream has no mirror but does have mirror direct";
+    stream_check::ensure(!config.mirror_direct || config.mirror.is_some(), why)?;
     stream_check::check(&mut config, request.pedantic)?;
     stream_check::check_schedules(&config)?;
     check_against_origins(&request.key, &mut config, request.pedantic, grounds.foresight)?;
@@ -107,7 +103,9 @@ pub fn create(
             return Err(ApiError::STREAM_NAME_EXIST);
         }
     }
-    check_overlap(&request.key, &config, grounds)?;
+    if grounds.foresight.overlaps(&request.key, &config.subjects) {
+        return Err(ApiError::STREAM_SUBJECT_OVERLAP);
+    }
     let (group, sync, created) = match existing {
         Some(same) => (same.group.clone(), same.sync.clone(), same.created),
         None => {
@@ -139,18 +137,6 @@ pub(super) fn placement_error(
         _ if !error.description.contains("insufficient storage") => error,
         StorageType::File => ApiError::STORAGE_RESOURCES_EXCEEDED,
         StorageType::Memory => ApiError::MEMORY_RESOURCES_EXCEEDED,
-    }
-}
-
-/// Checks that no other stream of the account has overlapping subjects.
-fn check_overlap(
-    key: &StreamKey,
-    config: &StreamConfig,
-    grounds: Grounds<'_>,
-) -> Result<(), ApiError> {
-    match grounds.foresight.overlaps(key, &config.subjects) {
-        true => Err(ApiError::STREAM_SUBJECT_OVERLAP),
-        false => Ok(()),
     }
 }
 
@@ -215,7 +201,9 @@ pub fn update(
     stream_check::check_schedules(&config)?;
     check_against_origins(&request.key, &mut config, request.pedantic, grounds.foresight)?;
     stream_check::check_update(&existing.config, &mut config)?;
-    check_overlap(&request.key, &config, grounds)?;
+    if grounds.foresight.overlaps(&request.key, &config.subjects) {
+        return Err(ApiError::STREAM_SUBJECT_OVERLAP);
+    }
     check_consumers(&request.key, &existing.config, &config, grounds)?;
     let mut group = replace(&config, existing, request.client.as_ref(), grounds, random)?;
     group.updates = group.updates.saturating_add(1);
