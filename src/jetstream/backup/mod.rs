@@ -21,6 +21,7 @@ use alloc::format;
 use alloc::string::String;
 
 use bytes::Bytes;
+use serde_json::Value;
 
 pub(super) use self::meta::restore_refused;
 use self::restore::Restore;
@@ -144,4 +145,9 @@ impl Transfers {
 fn new_transfer_id(groups: &mut Groups) -> String {
     let digits = [(); 2].map(|()| groups.random.inbox_token());
     digits.iter().flatten().copied().map(char::from).collect()
+}
+
+/// Publishes the advisory `kind`, such as `restore_create`, about a transfer of `stream`.
+fn advise(groups: &mut Groups, link: &mut Link, stream: &str, kind: &str, fields: Value) {
+    link.advise(groups, &format!("STREAM.{}.{stream}", kind.to_ascii_uppercase()), kind, fields);
 }

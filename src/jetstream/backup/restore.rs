@@ -15,7 +15,7 @@ use serde_json::json;
 use super::consumers::{Backoff, MAX_IN_FLIGHT, Survey, encode};
 use super::exchange::send_for_transfer;
 use super::meta::{is_restore, restore_id};
-use super::{CLIENT_TIMEOUT, MAX_TRANSFERS, STALL_TIMEOUT, TICK, Transfers, chunk_subject};
+use super::{CLIENT_TIMEOUT, MAX_TRANSFERS, STALL_TIMEOUT, TICK, Transfers, advise, chunk_subject};
 use crate::command::Message;
 use crate::consumer::Consumer;
 use crate::event::ClientMessage;
@@ -233,12 +233,7 @@ impl Restore {
             [self.started, groups.now].map(|at| GoTime::from_time(groups.pace.wall.at(at)));
         let fields =
             json!({ "stream": self.stream, "start": start, "end": end, "bytes": self.bytes });
-        link.advise(
-            groups,
-            &format!("STREAM.RESTORE_COMPLETE.{}", self.stream),
-            "restore_complete",
-            fields,
-        );
+        advise(groups, link, &self.stream, "restore_complete", fields);
         for reply in self.unanswered.iter().chain(&self.closing) {
             match result.clone() {
                 Ok(json) => link.respond(groups, reply, ResponseType::StreamCreate, json),
@@ -493,7 +488,7 @@ impl Transfers {
         self.restores.insert(id, restore);
         self.subscribe(groups);
         let fields = json!({ "stream": stream });
-        link.advise(groups, &format!("STREAM.RESTORE_CREATE.{stream}"), "restore_create", fields);
+        advise(groups, link, stream, "restore_create", fields);
         link.respond(groups, reply, kind, go_json::to_bytes(Framing::Bare, &response));
         true
     }

@@ -13,7 +13,8 @@ use serde_json::json;
 
 use super::consumers::Survey;
 use super::{
-    CLIENT_TIMEOUT, MAX_TRANSFERS, STALL_TIMEOUT, Transfers, Work, ack_subject, new_transfer_id,
+    CLIENT_TIMEOUT, MAX_TRANSFERS, STALL_TIMEOUT, Transfers, Work, ack_subject, advise,
+    new_transfer_id,
 };
 use crate::cluster::configs::is_reserved;
 use crate::event::ClientMessage;
@@ -144,12 +145,7 @@ impl Backup {
         if let Some(error) = error {
             fields["error"] = error.into();
         }
-        link.advise(
-            groups,
-            &format!("STREAM.SNAPSHOT_COMPLETE.{}", self.stream),
-            "snapshot_complete",
-            fields,
-        );
+        advise(groups, link, &self.stream, "snapshot_complete", fields);
         ControlFlow::Break(())
     }
 
@@ -213,12 +209,7 @@ impl Backup {
         self.unread = Some((Sequence::new(state.first_seq), Sequence::new(state.last_seq)));
         (self.started, self.active) = (groups.now, groups.now);
         let fields = json!({ "stream": self.stream, "state": state });
-        link.advise(
-            groups,
-            &format!("STREAM.SNAPSHOT_CREATE.{}", self.stream),
-            "snapshot_create",
-            fields,
-        );
+        advise(groups, link, &self.stream, "snapshot_create", fields);
         ControlFlow::Continue(())
     }
 

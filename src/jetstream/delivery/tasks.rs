@@ -2,7 +2,6 @@
 
 use alloc::format;
 use alloc::string::String;
-use alloc::vec::Vec;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -16,8 +15,7 @@ use crate::exchange::ToCoordinator;
 use crate::groups::Groups;
 use crate::groups::group::StateMachine;
 use crate::ids::{GroupId, Sequence};
-use crate::internal::client_link::Route;
-use crate::jetstream::link::{Link, identity_header, send_notice};
+use crate::jetstream::link::{Link, capturing, identity_header, send_notice};
 use crate::stream::Reader;
 use crate::wire::control::{LetterOffer, LetterReceipt, Notice};
 use crate::wire::{ConsumerAssignment, ConsumerInfoResponse, ResponseType};
@@ -34,7 +32,14 @@ impl Delivery {
     ) -> bool {
         let Some(dispatcher) = self.dispatchers.get(&id) else { return false };
         match task {
-            Task::Read(sequences, bytes) => self.read_for(groups, id, &sequences, bytes),
+            Task::Read(sequences, bytes) => {
+                let read = |it| groups.fetch(it, Reader::Consumer(id), &sequences, bytes);
+                let load = dispatcher.stream.and_then(read);
+                let reader = self.dispatchers.get_mut(&id).and_then(|it| it.reader.as_mut());
+                if let (Some(reader), Some(load)) = (reader, load) {
+                    reader.reads(load);
+                }
+            }
             Task::ReadLetters(sequences) => {
                 let read = |it| groups.fetch(it, Reader::Consumer(id), &sequences, u64::MAX);
                 let load = dispatcher.stream.and_then(read);
@@ -65,7 +70,7 @@ impl Delivery {
                 if matches!(kind, Advisory::Pinned | Advisory::Unpinned) {
                     fields["account"] = dispatcher.key.account.as_str().into();
                 }
-                advise_of_delivery(groups, link, kind, dispatcher.names.clone(), fields);
+                advise(groups, link, kind, &dispatcher.names, fields);
             }
             Task::Capture(to, message) => link.deliver_to_stream(groups, to, message),
             Task::AskForCredit => {
@@ -104,14 +109,8 @@ impl Delivery {
         names: &str,
         offer: &LetterOffer,
     ) -> bool {
-        let mut routes = Vec::new();
-        if let Some((_, first)) = offer.letters.first() {
-            groups.out.clients.routes(&first.subject, &mut routes);
-        }
-        let Some(&Route::Publish(id)) = routes.iter().find(|it| matches!(it, Route::Publish(_)))
-        else {
-            return false;
-        };
+        let Some((_, first)) = offer.letters.first() else { return false };
+        let Some(id) = capturing(groups, &first.subject).next() else { return false };
         let mut outcome = None;
         groups.with(id, |group, cx| {
             if let (StateMachine::Stream(stream), Some(_)) = (&mut group.machine, group.leading) {
@@ -129,13 +128,7 @@ impl Delivery {
             let target = groups.stream(id).map(|it| &it.config().name);
             let fields =
                 json!({ "stream": stream, "consumer": name, "target": target, "error": error });
-            advise_of_delivery(
-                groups,
-                link,
-                Advisory::LetterRefused,
-                format!("{stream}.{name}"),
-                fields,
-            );
+            advise(groups, link, Advisory::LetterRefused, &format!("{stream}.{name}"), fields);
         }
         self.letters.entry(id).or_default().insert(names.into(), (receipt, offer.floor.is_some()));
         self.confirm_letters(groups, link, id);
@@ -183,15 +176,6 @@ impl Delivery {
             self.due.insert(id);
         }
     }
-
-    fn read_for(&mut self, groups: &mut Groups, id: GroupId, sequences: &[Sequence], bytes: u64) {
-        let stream = self.dispatchers.get(&id).and_then(|dispatcher| dispatcher.stream);
-        let load = stream.and_then(|it| groups.fetch(it, Reader::Consumer(id), sequences, bytes));
-        let reader = self.dispatchers.get_mut(&id).and_then(|it| it.reader.as_mut());
-        if let (Some(reader), Some(load)) = (reader, load) {
-            reader.reads(load);
-        }
-    }
 }
 
 /// The assignment of a dispatcher's consumer; `None` once the consumer is deleted.
@@ -222,13 +206,7 @@ fn confirm_reset(groups: &mut Groups, id: GroupId, reply: Bytes, sequence: Seque
     });
 }
 
-fn advise_of_delivery(
-    groups: &mut Groups,
-    link: &mut Link,
-    kind: Advisory,
-    names: String,
-    fields: Value,
-) {
+fn advise(groups: &mut Groups, link: &mut Link, kind: Advisory, names: &str, fields: Value) {
     let (subject, schema) = match kind {
         Advisory::MaxDeliveries => ("ADVISORY.CONSUMER.MAX_DELIVERIES", "advisory.v1.max_deliver"),
         Advisory::Terminated => ("ADVISORY.CONSUMER.MSG_TERMINATED", "advisory.v1.terminated"),

@@ -87,14 +87,14 @@ enum End {
     /// The last response was sent, or there is no connection.
     Done,
     /// The status for a direct get.
-    Status(Bytes),
+    Status(String),
     /// The response to `STREAM.MSG.GET`.
     Json(Result<Bytes, ApiError>),
 }
 
 impl Get {
     fn failure(&self, status: &str, error: ApiError) -> End {
-        if self.direct { End::Status(response::status(status)) } else { End::Json(Err(error)) }
+        if self.direct { End::Status(status.into()) } else { End::Json(Err(error)) }
     }
 
     fn too_many(&self) -> End {
@@ -118,16 +118,14 @@ impl Get {
                 Some(batch) => batch,
                 None => match Batch::new(request, index) {
                     Ok(batch) => Box::new(batch),
-                    Err(NoBatch::Status(status)) => {
-                        return Err(End::Status(response::status(status)));
-                    }
+                    Err(NoBatch::Status(status)) => return Err(End::Status(status.into())),
                     Err(NoBatch::NotYet) => return Ok(Vec::new()),
                 },
             };
             let batch = self.batch.insert(batch);
             let Ok(next) = batch.next(index, allowance) else { return Ok(Vec::new()) };
             return match next.is_empty() {
-                true => Err(End::Status(response::status(&batch.end(index)))),
+                true => Err(End::Status(batch.end(index))),
                 false => Ok(next),
             };
         }
@@ -193,7 +191,7 @@ impl Get {
                 Err(NotSent::Disconnected) => Some(End::Done),
                 Err(NotSent::TooLarge) => {
                     out.clients.counters.undeliverable += 1;
-                    Some(End::Status(response::status("413 Message Exceeds Server max_payload")))
+                    Some(End::Status("413 Message Exceeds Server max_payload".into()))
                 }
             }
         };
@@ -201,7 +199,7 @@ impl Get {
             return publish(messages.into_iter().next()?, "").or(Some(End::Done));
         };
         if !batch.is_complete(&messages, fetched.through) {
-            return (!batch.is_selected_again()).then(|| End::Status(response::status(NOT_FOUND)));
+            return (!batch.is_selected_again()).then(|| End::Status(NOT_FOUND.into()));
         }
         let (from, mut has_replaced) = (Sequence::new(self.request.seq), false);
         for expired in messages.iter().filter(|it| stream.age_of(it, now) != Age::Live) {
@@ -263,9 +261,7 @@ impl Gets {
             .and_then(|()| GetRequest::direct(&message, &groups.config.limits));
         match request {
             Ok(request) => self.begin(groups, link, group, message, request, true),
-            Err(status) => {
-                end_get(groups, link, message.reply, End::Status(response::status(status)))
-            }
+            Err(status) => end_get(groups, link, message.reply, End::Status(status.into())),
         }
     }
 
@@ -495,7 +491,7 @@ fn end_get(groups: &mut Groups, link: &mut Link, reply: Bytes, end: End) {
     let max = groups.out.clients.max_payload().unwrap_or(u64::MAX);
     let (header, payload) = match end {
         End::Done => return,
-        End::Status(header) => (header, Bytes::new()),
+        End::Status(status) => (response::status(&status), Bytes::new()),
         // As in nats-server, a returned message does not count as an API request.
         End::Json(Ok(json)) if json.len() as u64 <= max => (Bytes::new(), json),
         End::Json(Ok(json)) => {

@@ -193,7 +193,7 @@ impl Link {
 }
 
 /// The streams that capture a subject and that this node leads.
-fn capturing(groups: &Groups, subject: &[u8]) -> impl Iterator<Item = GroupId> + use<> {
+pub(crate) fn capturing(groups: &Groups, subject: &[u8]) -> impl Iterator<Item = GroupId> + use<> {
     let mut routes = Vec::new();
     groups.out.clients.routes(subject, &mut routes);
     routes.into_iter().filter_map(|route| match route {

@@ -21,7 +21,7 @@ use alloc::string::{String, ToString};
 use bytes::Bytes;
 
 use self::account::Accounting;
-pub(super) use self::advisory::Asset;
+pub(super) use self::advisory::{Asset, capturing};
 use self::audit::Audit;
 use self::bulk::Bulk;
 use self::fast_batch::FastBatches;
@@ -102,7 +102,7 @@ pub(super) fn client_json(groups: &Groups) -> Bytes {
 }
 
 /// The state of the service to one account's clients.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Link {
     pub(super) account: String,
     /// The account's number; zero for the global one.
@@ -130,23 +130,8 @@ pub(crate) struct Link {
 
 impl Link {
     pub(super) fn new(account: &str, number: usize) -> Self {
-        Self {
-            account: account.into(),
-            number,
-            options: ClientOptions::default(),
-            limits: None,
-            configured: BTreeMap::new(),
-            interest: Interest::default(),
-            congested: false,
-            long_ack_subjects: false,
-            serving: BTreeMap::new(),
-            get_bytes: 0,
-            pending: PendingRequests::new(number),
-            batches: FastBatches::default(),
-            bulk: None,
-            audit: Audit::default(),
-            accounting: Accounting::default(),
-        }
+        let pending = PendingRequests::new(number);
+        Self { account: account.into(), number, pending, ..Self::default() }
     }
 
     /// The time at which the account's usage is announced.

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::Deserialize;
 
+use super::advisory::capturing;
 use super::fast_batch::{Member, batch_reply};
 use super::{Hop, Link};
 use crate::command::Answer;
@@ -17,7 +18,7 @@ use crate::groups::Groups;
 use crate::groups::invariants::check_sum;
 use crate::ids::{GroupId, RequestId};
 use crate::internal::api_json::refusal;
-use crate::internal::client_link::{FIRST_CLIENT_REQUEST, NotSent, REQUEST_BITS, Route};
+use crate::internal::client_link::{FIRST_CLIENT_REQUEST, NotSent, REQUEST_BITS};
 use crate::wire::{ApiError, ApiResponse, PublishAckResponse, ResponseType};
 
 /// Bytes that a pending request costs in addition to its message.
@@ -27,7 +28,7 @@ const OVERHEAD: u64 = 512;
 const TOO_MANY_REQUESTS: &[u8] = b"NATS/1.0 429 Too Many Requests\r\n\r\n";
 
 /// The requests that wait for a group's response. A request's id follows from its slot.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct PendingRequests {
     /// The id of the request in the first slot.
     first: u64,
@@ -36,7 +37,7 @@ pub(super) struct PendingRequests {
     bytes: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Pending {
     reply: Bytes,
     /// The response type of an API request; `None` for a publish.
@@ -97,15 +98,7 @@ impl PendingRequests {
                 (pending.weight, pending.part_of) = (pending.weight + weight, part_of);
                 self.bytes += weight;
             }
-            None => {
-                self.insert(Pending {
-                    reply: Bytes::new(),
-                    kind: None,
-                    weight,
-                    hop: None,
-                    part_of,
-                });
-            }
+            None => _ = self.insert(Pending { weight, part_of, ..Pending::default() }),
         }
     }
 
@@ -248,20 +241,13 @@ impl Link {
             self.note_dropped_request(groups);
             return self.refuse(groups, &message.reply, kind, ApiError::STREAM_TOO_MANY_REQUESTS);
         }
-        let (reply, weight) = (message.reply.clone(), weight(message));
-        let id = self.pending.insert(Pending {
-            reply,
-            kind: Some(kind),
-            weight,
-            hop: None,
-            part_of: None,
-        });
+        let (reply, kind, weight) = (message.reply.clone(), Some(kind), weight(message));
+        let id = self.pending.insert(Pending { reply, kind, weight, ..Pending::default() });
         self.request(groups, id, group, request);
     }
 
     pub(super) fn request_in_bulk(&mut self, groups: &mut Groups, meta: GroupId, request: Request) {
-        let (reply, part_of) = (Bytes::new(), Some(Series::Bulk));
-        let id = self.pending.insert(Pending { reply, kind: None, weight: 0, hop: None, part_of });
+        let id = self.pending.insert(Pending { part_of: Some(Series::Bulk), ..Pending::default() });
         self.request(groups, id, meta, request);
     }
 
@@ -401,14 +387,10 @@ impl Link {
 
 /// Refuses a publish whose contents the driver has discarded.
 pub(crate) fn refuse_discarded(groups: &mut Groups, subject: &[u8], reply: &Bytes) {
-    let mut routes = Vec::new();
-    groups.out.clients.routes(subject, &mut routes);
     groups.out.clients.counters.received += 1;
     groups.out.clients.counters.over_backlog += 1;
-    for route in routes {
-        if let Route::Publish(group) = route {
-            refuse_as_too_many(groups, group, reply);
-        }
+    for group in capturing(groups, subject) {
+        refuse_as_too_many(groups, group, reply);
     }
 }
 

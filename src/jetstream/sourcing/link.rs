@@ -51,7 +51,7 @@ struct Run {
 }
 
 /// The link from a stream's leader to one origin.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Link {
     pub(super) source: StreamSource,
     /// The durable consumer that the configuration names.
@@ -150,19 +150,8 @@ impl Link {
             newest: newest.map(|(_, time)| Time::from_nanos(time.cast_unsigned())),
             proposing: identity.clone(),
             identity,
-            queue: VecDeque::new(),
-            before_barrier: 0,
-            barrier: 0,
-            queued_messages: 0,
-            queued_bytes: 0,
-            proposed: VecDeque::new(),
-            confirmation: None,
             committed: received,
-            pending: 0,
-            heard: None,
-            error: None,
-            refusal: None,
-            retry_at: None,
+            ..Self::default()
         }
     }
 

@@ -115,7 +115,12 @@ impl Sourcing {
             max_bytes: (BATCHES / links.max(1) as u64).max(MIN_BATCH),
         };
         if reports {
-            return self.report_position(groups, &peers, Request { max_bytes: 0, ..request });
+            // A request for no messages reports the position to all servers of the origin.
+            let report = Exchange::Request(Request { max_bytes: 0, ..request });
+            for peer in peers {
+                self.exchange_with(groups, peer, report.clone(), Vec::new());
+            }
+            return;
         }
         let patience = RETRY * (1 << pull.unanswered.min(MAX_DOUBLINGS));
         pull.due = groups.now + if pull.server.is_some() { HOLD * 2 } else { patience };
@@ -131,14 +136,6 @@ impl Sourcing {
             (Control::Source(groups.me, Exchange::Request(request), Vec::new()), groups.me);
         for peer in peers.into_iter().filter(|peer| *peer != me) {
             groups.send_control(peer, &request);
-        }
-    }
-
-    /// Sends a request for no messages to all servers of the origin.
-    fn report_position(&mut self, groups: &mut Groups, peers: &[PeerId], request: Request) {
-        let request = Exchange::Request(request);
-        for &peer in peers {
-            self.exchange_with(groups, peer, request.clone(), Vec::new());
         }
     }
 
