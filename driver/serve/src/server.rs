@@ -150,10 +150,10 @@ impl Server {
         } else {
             idle_monitor = Some((monitor, node_runs));
         }
-        let clients = Clients { shared: Arc::clone(&shared), phases, monitoring };
-        let has_node = handles.is_some();
+        let (for_clients, node_ended) =
+            (Arc::clone(&shared), handles.is_some().then_some(node_ended));
         spawn("clients", (failed, idle_monitor), move || {
-            clients.run(listener, routes, has_node.then_some(node_ended))
+            run_clients(for_clients, phases, monitoring, listener, routes, node_ended)
         })?;
         let current = Mutex::new(config.clone());
         Ok(Self { shared, address, current, started: config, node: handles, http, accepts, ended })
@@ -355,46 +355,39 @@ impl NodeParts {
 }
 
 /// The work of the thread for connections.
-struct Clients {
+async fn run_clients(
     shared: Arc<Shared>,
-    phases: watch::Receiver<bool>,
+    mut phases: watch::Receiver<bool>,
     monitoring: Monitoring,
-}
-
-impl Clients {
-    async fn run(
-        self,
-        listener: std::net::TcpListener,
-        routes: Option<Routes>,
-        node: Option<oneshot::Receiver<()>>,
-    ) {
-        let Self { shared, mut phases, monitoring } = self;
-        let (for_timers, for_routes) = (Arc::clone(&shared), Arc::clone(&shared));
-        tokio::spawn(async move { for_timers.keep_time().await });
-        if node.is_some() {
-            tokio::spawn(monitoring.check_global_account());
-        }
-        tokio::spawn(Gate::watch_expiry(shared.gate.subscribe()));
-        tokio::spawn(monitoring.answer_requests());
-        if let Some(routes) = routes {
-            tokio::spawn(routes.run(move |route| serve_route(Arc::clone(&for_routes), route)));
-        }
-        let stop = stopped(phases.clone());
-        let accepting = Arc::clone(&shared);
-        tokio::spawn(async move {
-            tokio::select! {
-                () = accept(listener, accepting) => {}
-                _ = phases.wait_for(|accepts| !accepts) => {}
-            }
-        });
-        // A stopping node still has messages for its clients.
-        match node {
-            Some(ended) => drop(ended.await),
-            None => stop.await,
-        }
-        client_ids(&shared).into_iter().for_each(|id| close_client(&shared, id));
-        let _ = timeout(CLOSE_TIMEOUT, no_clients(&shared)).await;
+    listener: std::net::TcpListener,
+    routes: Option<Routes>,
+    node: Option<oneshot::Receiver<()>>,
+) {
+    let (for_timers, for_routes) = (Arc::clone(&shared), Arc::clone(&shared));
+    tokio::spawn(async move { for_timers.keep_time().await });
+    if node.is_some() {
+        tokio::spawn(monitoring.check_global_account());
     }
+    tokio::spawn(Gate::watch_expiry(shared.gate.subscribe()));
+    tokio::spawn(monitoring.answer_requests());
+    if let Some(routes) = routes {
+        tokio::spawn(routes.run(move |route| serve_route(Arc::clone(&for_routes), route)));
+    }
+    let stop = stopped(phases.clone());
+    let accepting = Arc::clone(&shared);
+    tokio::spawn(async move {
+        tokio::select! {
+            () = accept(listener, accepting) => {}
+            _ = phases.wait_for(|accepts| !accepts) => {}
+        }
+    });
+    // A stopping node still has messages for its clients.
+    match node {
+        Some(ended) => drop(ended.await),
+        None => stop.await,
+    }
+    client_ids(&shared).into_iter().for_each(|id| close_client(&shared, id));
+    let _ = timeout(CLOSE_TIMEOUT, no_clients(&shared)).await;
 }
 
 async fn accept(listener: std::net::TcpListener, shared: Arc<Shared>) {
