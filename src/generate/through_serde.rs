@@ -16,6 +16,8 @@ use crate::command::{self, Answer, Command};
 use crate::event::{self, Event, Request};
 use crate::ids::PeerId;
 
+type Result<T> = core::result::Result<T, Invalid>;
+
 /// Generates a value. Fails only if the type validates a field, as a group's name does.
 pub(super) fn deserialized<T: DeserializeOwned>(u: &mut Unstructured<'_>) -> arbitrary::Result<T> {
     T::deserialize(Source(u)).map_err(|Invalid| arbitrary::Error::IncorrectFormat)
@@ -61,11 +63,11 @@ struct Elements<'a, 'input>(&'a mut Unstructured<'input>, usize);
 struct Variant<'a, 'input>(&'a mut Unstructured<'input>, &'static str);
 
 impl<'a, 'input> Source<'a, 'input> {
-    fn next<T: Generate>(&mut self) -> Result<T, Invalid> {
+    fn next<T: Generate>(&mut self) -> Result<T> {
         any(self.0).map_err(|_| Invalid)
     }
 
-    fn list(self) -> Result<Elements<'a, 'input>, Invalid> {
+    fn list(self) -> Result<Elements<'a, 'input>> {
         let length = self.0.int_in_range(0..=MAX_ELEMENTS).map_err(|_| Invalid)?;
         Ok(Elements(self.0, length))
     }
@@ -73,7 +75,7 @@ impl<'a, 'input> Source<'a, 'input> {
 
 macro_rules! scalars {
     ($($method:ident => $visit:ident($type:ty),)*) => {$(
-        fn $method<V: Visitor<'de>>(mut self, visitor: V) -> Result<V::Value, Invalid> {
+        fn $method<V: Visitor<'de>>(mut self, visitor: V) -> Result<V::Value> {
             visitor.$visit(self.next::<$type>()?.into())
         }
     )*};
@@ -100,11 +102,11 @@ impl<'de> Deserializer<'de> for Source<'_, '_> {
         i8 i16 f32 f64 char unit unit_struct identifier ignored_any
     }
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Invalid> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         visitor.visit_unit()
     }
 
-    fn deserialize_option<V: Visitor<'de>>(mut self, visitor: V) -> Result<V::Value, Invalid> {
+    fn deserialize_option<V: Visitor<'de>>(mut self, visitor: V) -> Result<V::Value> {
         if self.next()? { visitor.visit_some(self) } else { visitor.visit_none() }
     }
 
@@ -112,23 +114,19 @@ impl<'de> Deserializer<'de> for Source<'_, '_> {
         self,
         _: &'static str,
         visitor: V,
-    ) -> Result<V::Value, Invalid> {
+    ) -> Result<V::Value> {
         visitor.visit_newtype_struct(self)
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Invalid> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         visitor.visit_seq(self.list()?)
     }
 
-    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Invalid> {
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         visitor.visit_map(self.list()?)
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(
-        mut self,
-        length: usize,
-        visitor: V,
-    ) -> Result<V::Value, Invalid> {
+    fn deserialize_tuple<V: Visitor<'de>>(mut self, length: usize, visitor: V) -> Result<V::Value> {
         // The only arrays of this length are peer ids, and a random one would never be a member.
         if length == size_of::<PeerId>() {
             let id = *self.next::<PeerId>()?.as_bytes();
@@ -142,7 +140,7 @@ impl<'de> Deserializer<'de> for Source<'_, '_> {
         _: &'static str,
         length: usize,
         visitor: V,
-    ) -> Result<V::Value, Invalid> {
+    ) -> Result<V::Value> {
         visitor.visit_seq(Elements(self.0, length))
     }
 
@@ -151,7 +149,7 @@ impl<'de> Deserializer<'de> for Source<'_, '_> {
         _: &'static str,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Invalid> {
+    ) -> Result<V::Value> {
         visitor.visit_seq(Elements(self.0, fields.len()))
     }
 
@@ -160,7 +158,7 @@ impl<'de> Deserializer<'de> for Source<'_, '_> {
         _: &'static str,
         variants: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Invalid> {
+    ) -> Result<V::Value> {
         let name = self.0.choose(variants).map_err(|_| Invalid)?;
         visitor.visit_enum(Variant(self.0, name))
     }
@@ -173,10 +171,7 @@ impl<'de> Deserializer<'de> for Source<'_, '_> {
 impl<'de> SeqAccess<'de> for Elements<'_, '_> {
     type Error = Invalid;
 
-    fn next_element_seed<T: DeserializeSeed<'de>>(
-        &mut self,
-        seed: T,
-    ) -> Result<Option<T::Value>, Invalid> {
+    fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>> {
         let Some(left) = self.1.checked_sub(1) else { return Ok(None) };
         self.1 = left;
         seed.deserialize(Source(self.0)).map(Some)
@@ -186,14 +181,11 @@ impl<'de> SeqAccess<'de> for Elements<'_, '_> {
 impl<'de> MapAccess<'de> for Elements<'_, '_> {
     type Error = Invalid;
 
-    fn next_key_seed<K: DeserializeSeed<'de>>(
-        &mut self,
-        seed: K,
-    ) -> Result<Option<K::Value>, Invalid> {
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>> {
         self.next_element_seed(seed)
     }
 
-    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Invalid> {
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value> {
         seed.deserialize(Source(self.0))
     }
 }
@@ -202,10 +194,7 @@ impl<'de, 'a, 'input> EnumAccess<'de> for Variant<'a, 'input> {
     type Error = Invalid;
     type Variant = Source<'a, 'input>;
 
-    fn variant_seed<V: DeserializeSeed<'de>>(
-        self,
-        seed: V,
-    ) -> Result<(V::Value, Self::Variant), Invalid> {
+    fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, Self::Variant)> {
         let variant = seed.deserialize(IntoDeserializer::<Invalid>::into_deserializer(self.1))?;
         Ok((variant, Source(self.0)))
     }
@@ -214,19 +203,15 @@ impl<'de, 'a, 'input> EnumAccess<'de> for Variant<'a, 'input> {
 impl<'de> VariantAccess<'de> for Source<'_, '_> {
     type Error = Invalid;
 
-    fn unit_variant(self) -> Result<(), Invalid> {
+    fn unit_variant(self) -> Result<()> {
         Ok(())
     }
 
-    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, Invalid> {
+    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value> {
         seed.deserialize(self)
     }
 
-    fn tuple_variant<V: Visitor<'de>>(
-        self,
-        length: usize,
-        visitor: V,
-    ) -> Result<V::Value, Invalid> {
+    fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value> {
         visitor.visit_seq(Elements(self.0, length))
     }
 
@@ -234,7 +219,7 @@ impl<'de> VariantAccess<'de> for Source<'_, '_> {
         self,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Invalid> {
+    ) -> Result<V::Value> {
         visitor.visit_seq(Elements(self.0, fields.len()))
     }
 }

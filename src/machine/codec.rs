@@ -12,14 +12,16 @@ use serde::{Deserialize, Serialize, ser};
 
 use super::MachineError;
 
+type Result<T, E = Error> = core::result::Result<T, E>;
+
 /// Maximum nesting of a decoded value, which bounds the stack.
 const MAX_DEPTH: usize = 256;
 
 /// Carries the outputs of a state machine to servers that have no replica of it.
 #[derive(Debug)]
 pub struct OutputCodec<O> {
-    encode: fn(&O) -> Result<Vec<u8>, Error>,
-    decode: fn(&[u8]) -> Result<O, Error>,
+    encode: fn(&O) -> Result<Vec<u8>>,
+    decode: fn(&[u8]) -> Result<O>,
 }
 
 impl<O> OutputCodec<O> {
@@ -48,12 +50,12 @@ impl<O> OutputCodec<O> {
     }
 }
 
-pub(super) fn encode<O: Serialize>(value: &O) -> Result<Vec<u8>, Error> {
+pub(super) fn encode<O: Serialize>(value: &O) -> Result<Vec<u8>> {
     let mut writer = Writer(Vec::new());
     value.serialize(&mut writer).map(|()| writer.0)
 }
 
-pub(super) fn decode<O: DeserializeOwned>(bytes: &[u8]) -> Result<O, Error> {
+pub(super) fn decode<O: DeserializeOwned>(bytes: &[u8]) -> Result<O> {
     O::deserialize(&mut Reader { rest: bytes, depth: 0 })
 }
 
@@ -83,7 +85,7 @@ enum Token<'a> {
 struct Writer(Vec<u8>);
 
 impl Writer {
-    fn put(&mut self, tokens: &[Token<'_>]) -> Result<&mut Self, Error> {
+    fn put(&mut self, tokens: &[Token<'_>]) -> Result<&mut Self> {
         for token in tokens {
             self.0 =
                 postcard::to_extend(token, core::mem::take(&mut self.0)).map_err(Error::custom)?;
@@ -95,7 +97,7 @@ impl Writer {
 /// Implements methods of `Serializer` that only write tokens.
 macro_rules! write_tokens {
     ($result:ty, $finish:expr; $($method:ident($($name:tt: $type:ty),*) => $tokens:expr;)*) => {$(
-        fn $method(self, $($name: $type),*) -> Result<$result, Error> {
+        fn $method(self, $($name: $type),*) -> Result<$result> {
             self.put(&$tokens).map($finish)
         }
     )*};
@@ -147,15 +149,11 @@ impl ser::Serializer for &mut Writer {
             => [Token::Map, Token::Str(name), Token::Map];
     }
 
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<()> {
         value.serialize(self.put(&[Token::Some])?)
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(
-        self,
-        _: &str,
-        value: &T,
-    ) -> Result<(), Error> {
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &str, value: &T) -> Result<()> {
         value.serialize(self.put(&[Token::Newtype])?)
     }
 
@@ -165,7 +163,7 @@ impl ser::Serializer for &mut Writer {
         _: u32,
         name: &str,
         value: &T,
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         self.collect_map([(name, value)])
     }
 }
@@ -177,11 +175,11 @@ macro_rules! write_elements {
             type Ok = ();
             type Error = Error;
 
-            $(fn $method<T: Serialize + ?Sized>(&mut self, $($key: &str,)? value: &T) -> Result<(), Error> {
+            $(fn $method<T: Serialize + ?Sized>(&mut self, $($key: &str,)? value: &T) -> Result<()> {
                 value.serialize(self.put(&[$(Token::Str($key))?])?)
             })*
 
-            fn end(self) -> Result<(), Error> {
+            fn end(self) -> Result<()> {
                 self.put(&[const { Token::End }; $levels]).map(drop)
             }
         }
@@ -204,15 +202,12 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn peek(&self) -> Result<(Token<'a>, &'a [u8]), Error> {
+    fn peek(&self) -> Result<(Token<'a>, &'a [u8])> {
         postcard::take_from_bytes(self.rest).map_err(Error::custom)
     }
 
     /// Passes the next token to `read`, which takes the value's contents.
-    fn value<T>(
-        &mut self,
-        read: impl FnOnce(&mut Self, Token<'a>) -> Result<T, Error>,
-    ) -> Result<T, Error> {
+    fn value<T>(&mut self, read: impl FnOnce(&mut Self, Token<'a>) -> Result<T>) -> Result<T> {
         let (token, rest) = self.peek()?;
         (self.rest, self.depth) = (rest, self.depth + 1);
         if self.depth > MAX_DEPTH {
@@ -234,7 +229,7 @@ impl<'a> Reader<'a> {
 impl<'a> de::Deserializer<'a> for &mut Reader<'a> {
     type Error = Error;
 
-    fn deserialize_any<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, Error> {
+    fn deserialize_any<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value> {
         self.value(|reader, token| match token {
             Token::Unit => visitor.visit_unit(),
             Token::Bool(it) => visitor.visit_bool(it),
@@ -256,7 +251,7 @@ impl<'a> de::Deserializer<'a> for &mut Reader<'a> {
         })
     }
 
-    fn deserialize_option<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value, Error> {
+    fn deserialize_option<V: Visitor<'a>>(self, visitor: V) -> Result<V::Value> {
         let (Token::None | Token::Some | Token::Unit, _) = self.peek()? else {
             // A type that was written for JSON may omit `Some`. This counts as a level too.
             let mut inner = Reader { rest: self.rest, depth: self.depth + 1 };
@@ -268,12 +263,7 @@ impl<'a> de::Deserializer<'a> for &mut Reader<'a> {
         self.deserialize_any(visitor)
     }
 
-    fn deserialize_enum<V: Visitor<'a>>(
-        self,
-        _: &str,
-        _: &[&str],
-        visitor: V,
-    ) -> Result<V::Value, Error> {
+    fn deserialize_enum<V: Visitor<'a>>(self, _: &str, _: &[&str], visitor: V) -> Result<V::Value> {
         self.value(|reader, token| match token {
             Token::Str(name) => visitor.visit_enum(name.into_deserializer()),
             Token::Map => visitor.visit_enum(MapAccessDeserializer::new(reader)),
@@ -291,10 +281,7 @@ impl<'a> de::Deserializer<'a> for &mut Reader<'a> {
 impl<'a> de::SeqAccess<'a> for Reader<'a> {
     type Error = Error;
 
-    fn next_element_seed<S: DeserializeSeed<'a>>(
-        &mut self,
-        seed: S,
-    ) -> Result<Option<S::Value>, Error> {
+    fn next_element_seed<S: DeserializeSeed<'a>>(&mut self, seed: S) -> Result<Option<S::Value>> {
         (self.peek()?.0 != Token::End).then(|| seed.deserialize(self)).transpose()
     }
 }
@@ -302,14 +289,11 @@ impl<'a> de::SeqAccess<'a> for Reader<'a> {
 impl<'a> de::MapAccess<'a> for Reader<'a> {
     type Error = Error;
 
-    fn next_key_seed<S: DeserializeSeed<'a>>(
-        &mut self,
-        seed: S,
-    ) -> Result<Option<S::Value>, Error> {
+    fn next_key_seed<S: DeserializeSeed<'a>>(&mut self, seed: S) -> Result<Option<S::Value>> {
         de::SeqAccess::next_element_seed(self, seed)
     }
 
-    fn next_value_seed<S: DeserializeSeed<'a>>(&mut self, seed: S) -> Result<S::Value, Error> {
+    fn next_value_seed<S: DeserializeSeed<'a>>(&mut self, seed: S) -> Result<S::Value> {
         seed.deserialize(self)
     }
 }

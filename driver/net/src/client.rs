@@ -34,6 +34,8 @@ use crate::transport::{
     Connection, ConnectionError, Dialed, FrameReader, Lane, NotTaken, Outbox, dial,
 };
 
+type Result<T, E = ClientError> = std::result::Result<T, E>;
+
 /// The name that addresses the meta group in place of a stream's. Its leader takes
 /// [`Request::Api`]. `STREAM.CONSUMER` addresses a consumer's group.
 pub const META_GROUP: &str = jetwake::node::names::META_GROUP;
@@ -187,7 +189,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Connection`] names the node.
-    pub async fn connect(node: &NodeAddress, access: &Access) -> Result<Self, ClientError> {
+    pub async fn connect(node: &NodeAddress, access: &Access) -> Result<Self> {
         let failed = |why| ClientError::Connection { node: node.to_string(), why };
         let own = Hello {
             name: access.name.clone(),
@@ -223,7 +225,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError`] if the node does not have the stream, or does not answer within two seconds.
-    pub async fn leader(&mut self, stream: &str) -> Result<String, ClientError> {
+    pub async fn leader(&mut self, stream: &str) -> Result<String> {
         let info = timeout(NODE_TIMEOUT, self.info(stream))
             .await
             .map_err(|_| self.failed(ConnectionError::Silent(NODE_TIMEOUT)))??;
@@ -265,7 +267,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::NotSent`] if the request is too large, the send queue is full, or the
     /// connection is closed.
-    pub fn submit(&mut self, id: u64, stream: &str, request: &Request) -> Result<(), ClientError> {
+    pub fn submit(&mut self, id: u64, stream: &str, request: &Request) -> Result<()> {
         self.outbox
             .push(Lane::Live, Kind::Requests, &Asked { id, stream, request })
             .map_err(|why| ClientError::NotSent { node: self.node.clone(), why })
@@ -275,10 +277,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Connection`]; the requests in flight may or may not have taken effect.
-    pub async fn answers(
-        &mut self,
-        answers: &mut Vec<Answered<Answer>>,
-    ) -> Result<(), ClientError> {
+    pub async fn answers(&mut self, answers: &mut Vec<Answered<Answer>>) -> Result<()> {
         if self.received.is_empty() {
             self.receive().await?;
         }
@@ -287,7 +286,7 @@ impl Client {
     }
 
     /// Reads until at least one more answer has arrived.
-    async fn receive(&mut self) -> Result<(), ClientError> {
+    async fn receive(&mut self) -> Result<()> {
         let before = self.received.len();
         loop {
             while let Some(frame) =
@@ -325,11 +324,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::NotSent`], [`ClientError::Connection`].
-    pub async fn request(
-        &mut self,
-        stream: &str,
-        request: &Request,
-    ) -> Result<Answer, ClientError> {
+    pub async fn request(&mut self, stream: &str, request: &Request) -> Result<Answer> {
         let id = self.next_id;
         self.next_id -= 1;
         self.submit(id, stream, request)?;
@@ -349,11 +344,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] if the answer is an API error, and those of
     /// [`request`](Self::request).
-    pub async fn request_json(
-        &mut self,
-        stream: &str,
-        request: &Request,
-    ) -> Result<Value, ClientError> {
+    pub async fn request_json(&mut self, stream: &str, request: &Request) -> Result<Value> {
         let json = match self.request(stream, request).await? {
             Answer::Json(json) => json,
             other => return Err(self.unexpected(format!("{other:?}"), "JSON")),
@@ -376,7 +367,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`request_json`](Self::request_json).
-    pub async fn info(&mut self, stream: &str) -> Result<Value, ClientError> {
+    pub async fn info(&mut self, stream: &str) -> Result<Value> {
         self.request_json(stream, &Request::Info).await
     }
 
@@ -392,7 +383,7 @@ impl Client {
         first: Sequence,
         max_messages: usize,
         bytes: ByteCount,
-    ) -> Result<(Vec<Message>, Option<Sequence>), ClientError> {
+    ) -> Result<(Vec<Message>, Option<Sequence>)> {
         match self.request(stream, &Request::Read { first, most: max_messages, bytes }).await? {
             Answer::Messages { messages, next } => Ok((messages, next)),
             Answer::Json(json) => Err(match refusal(&json) {
@@ -407,7 +398,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`request_json`](Self::request_json).
-    pub async fn delete(&mut self, stream: &str, sequence: Sequence) -> Result<Value, ClientError> {
+    pub async fn delete(&mut self, stream: &str, sequence: Sequence) -> Result<Value> {
         self.request_json(stream, &Request::Delete { sequence, no_erase: false }).await
     }
 
@@ -422,7 +413,7 @@ impl Client {
         filter: impl Into<Bytes>,
         before: Sequence,
         keep: u64,
-    ) -> Result<Value, ClientError> {
+    ) -> Result<Value> {
         let request = Request::Purge { filter: filter.into(), before, keep };
         self.request_json(stream, &request).await
     }
@@ -431,7 +422,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`request_json`](Self::request_json).
-    pub async fn snapshot(&mut self, stream: &str) -> Result<Value, ClientError> {
+    pub async fn snapshot(&mut self, stream: &str) -> Result<Value> {
         self.request_json(stream, &Request::Snapshot).await
     }
 
@@ -440,11 +431,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`request_json`](Self::request_json).
-    pub async fn change_members(
-        &mut self,
-        stream: &str,
-        change: Change,
-    ) -> Result<Value, ClientError> {
+    pub async fn change_members(&mut self, stream: &str, change: Change) -> Result<Value> {
         let request = match change {
             Change::Add(peer) => Request::AddPeer { peer },
             Change::Remove(peer) => Request::RemovePeer { peer },
@@ -456,11 +443,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`request_json`](Self::request_json).
-    pub async fn step_down(
-        &mut self,
-        stream: &str,
-        to: Option<&str>,
-    ) -> Result<Value, ClientError> {
+    pub async fn step_down(&mut self, stream: &str, to: Option<&str>) -> Result<Value> {
         let to = to.map(PeerId::from_name);
         self.request_json(stream, &Request::StepDown { to }).await
     }

@@ -28,6 +28,8 @@ use crate::stream::space::NoSpace;
 use crate::subject;
 use crate::wire::{ApiError, DiscardPolicy, StreamConfig};
 
+type Result<T, E = ApiError> = core::result::Result<T, E>;
+
 /// The reason why a message is not proposed.
 pub(in crate::stream) enum Refusal {
     Error(ApiError),
@@ -126,11 +128,7 @@ pub(in crate::stream) struct Checks<'a> {
 
 impl Checks<'_> {
     /// The checks that apply to every message, in a batch or not, regardless of its header fields.
-    pub(super) fn check_message(
-        &self,
-        context: &Context<'_>,
-        message: &Published,
-    ) -> Result<(), ApiError> {
+    pub(super) fn check_message(&self, context: &Context<'_>, message: &Published) -> Result<()> {
         let Published { subject, header, payload, origin } = message;
         self.check_publish(context, (subject, *origin), header.len() as u64 + payload.len() as u64)
     }
@@ -142,7 +140,7 @@ impl Checks<'_> {
         context: &Context<'_>,
         (subject, origin): (&[u8], Origin),
         length: u64,
-    ) -> Result<(), ApiError> {
+    ) -> Result<()> {
         check_subject(self.config, subject, origin)?;
         if self.config.sealed {
             return Err(ApiError::STREAM_SEALED);
@@ -154,7 +152,7 @@ impl Checks<'_> {
 
     /// Checks that the node and the account have room for a message.
     #[inline]
-    pub(super) fn check_space(&self, context: &Context<'_>, length: u64) -> Result<(), ApiError> {
+    pub(super) fn check_space(&self, context: &Context<'_>, length: u64) -> Result<()> {
         self.check_space_after(context, Staged::NONE, length)
     }
 
@@ -179,12 +177,7 @@ impl Checks<'_> {
     }
 
     #[inline]
-    fn check_space_after(
-        &self,
-        context: &Context<'_>,
-        staged: &Staged,
-        length: u64,
-    ) -> Result<(), ApiError> {
+    fn check_space_after(&self, context: &Context<'_>, staged: &Staged, length: u64) -> Result<()> {
         let growth = |added| {
             self.bytes_after_evictions(staged, added).saturating_sub(self.contents.index.bytes())
         };
@@ -209,11 +202,7 @@ impl Checks<'_> {
     }
 
     #[inline]
-    pub(in crate::stream) fn check_size(
-        &self,
-        context: &Context<'_>,
-        length: u64,
-    ) -> Result<(), ApiError> {
+    pub(in crate::stream) fn check_size(&self, context: &Context<'_>, length: u64) -> Result<()> {
         let limit = u64::try_from(self.config.max_msg_size).ok().filter(|limit| *limit > 0);
         let limit = limit.unwrap_or(u64::MAX).min(context.limits.message.get());
         match length > limit {
@@ -317,7 +306,7 @@ impl Checks<'_> {
     }
 
     /// The checks that depend only on the configuration.
-    fn check_plain(&self, fields: &Fields<'_>, sourced: bool) -> Result<(), ApiError> {
+    fn check_plain(&self, fields: &Fields<'_>, sourced: bool) -> Result<()> {
         let config = &self.config;
         if fields.expected_stream.is_some_and(|name| name != config.name.as_bytes()) {
             return Err(ApiError::STREAM_NOT_MATCH);
@@ -360,7 +349,7 @@ impl Checks<'_> {
         staged: &Staged,
         subject: &[u8],
         fields: &Fields<'_>,
-    ) -> Result<Option<(u64, u64)>, ApiError> {
+    ) -> Result<Option<(u64, u64)>> {
         if let Some(digits) = fields.expected_last_sequence {
             let last = self.leadership.sequence.get() + staged.messages;
             let last = last.saturating_sub(self.leadership.failing(self.contents));
@@ -394,12 +383,7 @@ impl Checks<'_> {
         Ok(Some((hash, found)))
     }
 
-    fn check_rollup(
-        &self,
-        staged: &Staged,
-        subject: &[u8],
-        rollup: Option<&[u8]>,
-    ) -> Result<(), ApiError> {
+    fn check_rollup(&self, staged: &Staged, subject: &[u8], rollup: Option<&[u8]>) -> Result<()> {
         let Some(rollup) = rollup else { return Ok(()) };
         let failed = |why: &str| Err(ApiError::STREAM_ROLLUP_FAILED.with(&[("err", &why)]));
         if !allows_rollups(self.config) {
@@ -422,7 +406,7 @@ impl Checks<'_> {
         }
     }
 
-    fn check_last_message_id(&self, fields: &Fields<'_>) -> Result<(), ApiError> {
+    fn check_last_message_id(&self, fields: &Fields<'_>) -> Result<()> {
         let Some(expected) = fields.expected_last_message_id else { return Ok(()) };
         let last = self.leadership.last_message_id.as_deref();
         if last == Some(expected) {
@@ -441,7 +425,7 @@ impl Checks<'_> {
         (subject, header, payload): (&[u8], &[u8], &[u8]),
         expected: Option<(u64, u64)>,
         rollup: bool,
-    ) -> Result<Flight, ApiError> {
+    ) -> Result<Flight> {
         // The limits that will be in effect when the message is applied.
         let (index, retention) = (&self.contents.index, RetentionLimits::of(self.config));
         let size = message_size(retention.storage, subject, header, payload).map(u64::from);
@@ -486,11 +470,7 @@ impl Checks<'_> {
 }
 
 #[inline]
-pub(super) fn check_subject(
-    config: &StreamConfig,
-    subject: &[u8],
-    origin: Origin,
-) -> Result<(), ApiError> {
+pub(super) fn check_subject(config: &StreamConfig, subject: &[u8], origin: Origin) -> Result<()> {
     // nats-server routes and stores subjects with wildcard tokens and control characters.
     let valid = origin == Origin::Nats || subject::is_valid_publish(subject);
     if subject.len() > usize::from(u16::MAX) || !valid {

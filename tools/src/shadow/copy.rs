@@ -17,6 +17,8 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use super::ShadowError;
 use crate::disk::Disk;
 
+type Result<T> = std::result::Result<T, ShadowError>;
+
 /// Bytes to buffer before a write.
 const BLOCK_BYTES: usize = 1 << 20;
 /// Maximum messages per read.
@@ -59,7 +61,7 @@ fn failed(why: impl std::fmt::Display) -> ShadowError {
 
 impl Copy {
     /// Opens the copy in `dir`, and creates it if it does not exist.
-    pub(super) fn open(dir: &Path) -> Result<Self, ShadowError> {
+    pub(super) fn open(dir: &Path) -> Result<Self> {
         let store_dir = dir.join(STORE_DIR);
         let is_used = fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
         if is_used && !store_dir.is_dir() {
@@ -92,7 +94,7 @@ impl Copy {
     }
 
     /// Opens an existing copy of `stream`.
-    pub(super) fn existing(dir: &Path, stream: &str) -> Result<Self, ShadowError> {
+    pub(super) fn existing(dir: &Path, stream: &str) -> Result<Self> {
         if !dir.join(STORE_DIR).is_dir() {
             return Err(ShadowError::NoCopy(dir.to_owned()));
         }
@@ -101,7 +103,7 @@ impl Copy {
         Ok(copy)
     }
 
-    fn check(&self, stream: &str) -> Result<(), ShadowError> {
+    fn check(&self, stream: &str) -> Result<()> {
         match self.manifest.as_ref().filter(|manifest| manifest.stream != stream) {
             Some(Manifest { stream: other, .. }) => {
                 Err(failed(format_args!("{}: belongs to stream {other:?}", self.dir.display())))
@@ -118,7 +120,7 @@ impl Copy {
         &mut self,
         stream: &str,
         created: i64,
-    ) -> Result<BTreeMap<String, Sequence>, ShadowError> {
+    ) -> Result<BTreeMap<String, Sequence>> {
         self.check(stream)?;
         match &self.manifest {
             Some(manifest) if manifest.created != created => Err(failed(format_args!(
@@ -140,11 +142,7 @@ impl Copy {
     }
 
     /// Appends a message. It is durable after [`save`](Self::save).
-    pub(super) async fn add(
-        &mut self,
-        sequence: Sequence,
-        record: &Bytes,
-    ) -> Result<(), ShadowError> {
+    pub(super) async fn add(&mut self, sequence: Sequence, record: &Bytes) -> Result<()> {
         let (offset, length) = (self.block.len() as u32, record.len() as u32);
         self.is_saved = false;
         self.places.push(Place { sequence, offset, length });
@@ -161,10 +159,7 @@ impl Copy {
     }
 
     /// Makes all added messages and the progress of each server durable.
-    pub(super) async fn save(
-        &mut self,
-        compared: &BTreeMap<String, Sequence>,
-    ) -> Result<(), ShadowError> {
+    pub(super) async fn save(&mut self, compared: &BTreeMap<String, Sequence>) -> Result<()> {
         let Some(manifest) = &mut self.manifest else { return Ok(()) };
         if self.is_saved && manifest.compared == *compared {
             return Ok(());
@@ -192,7 +187,7 @@ impl Copy {
         self.disk.perform(Command::Store { id, group: GROUP, change, mark });
     }
 
-    async fn sync(&mut self) -> Result<(), ShadowError> {
+    async fn sync(&mut self) -> Result<()> {
         let last = StoreId::new(self.last_id);
         self.disk.perform(Command::SyncStore { group: GROUP, through: last });
         loop {
@@ -205,7 +200,7 @@ impl Copy {
     }
 
     /// Returns the message at `sequence`, if any. Lookups in ascending order are fast.
-    pub(super) async fn at(&mut self, sequence: Sequence) -> Result<Option<Bytes>, ShadowError> {
+    pub(super) async fn at(&mut self, sequence: Sequence) -> Result<Option<Bytes>> {
         if sequence <= self.wanted {
             self.read.clear();
         }
@@ -222,10 +217,7 @@ impl Copy {
     }
 
     /// Reads one batch of messages, starting at `first`.
-    pub(super) async fn read_from(
-        &mut self,
-        first: Sequence,
-    ) -> Result<Vec<StoredMessage>, ShadowError> {
+    pub(super) async fn read_from(&mut self, first: Sequence) -> Result<Vec<StoredMessage>> {
         let (last, bytes) = (self.mark.last, ByteCount::new(BLOCK_BYTES as u64));
         self.last_id += 1;
         let id = LoadId::new(self.last_id);
@@ -251,7 +243,7 @@ impl Copy {
         }
     }
 
-    async fn next(&mut self) -> Result<Event, ShadowError> {
+    async fn next(&mut self) -> Result<Event> {
         self.events.recv().await.ok_or_else(|| failed("the disk threads stopped"))
     }
 }
