@@ -12,7 +12,7 @@ use jetwake::event::Failure;
 
 use crate::failure::{from_io, is_full, unless_corrupt};
 use crate::segment::{Position, Seed};
-use crate::volume::{File, Volume};
+use crate::volume::{File, Volume, unless_missing};
 
 pub(crate) const NAME: &str = "synced";
 pub(crate) const MAGIC: &[u8; 4] = b"jws3";
@@ -33,10 +33,7 @@ impl Watermark {
     /// # Errors
     /// An error that does not indicate corruption.
     pub(crate) fn read(volume: &dyn Volume) -> io::Result<Option<Self>> {
-        let file = match volume.open_to_read(NAME) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            file => file?,
-        };
+        let Some(file) = unless_missing(volume.open_to_read(NAME))? else { return Ok(None) };
         let mut copies = Vec::new();
         // Formats 3 and 4 have the second copy directly after the first.
         for offset in [0, COPY as u64, volume.sector() as u64] {

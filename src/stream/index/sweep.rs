@@ -12,7 +12,7 @@ use crate::ids::Sequence;
 use crate::internal::work::{Allowance, Exhausted};
 
 /// The removal of the oldest messages of the subjects that match a filter.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::stream) struct Sweep {
     filter: Box<[u8]>,
     /// Messages from this sequence on stay.
@@ -33,15 +33,8 @@ impl Sweep {
     /// Removes the messages that match `filter` and are below `before` (unless that is zero),
     /// except the newest `keep` of them.
     pub(in crate::stream) fn matching(filter: &[u8], before: Sequence, keep: u64) -> Self {
-        Self {
-            filter: filter.into(),
-            before: if before == Sequence::ZERO { u64::MAX } else { before.get() },
-            per_subject: 0,
-            keep,
-            searched: Some(0),
-            heads: BinaryHeap::new(),
-            kept: VecDeque::new(),
-        }
+        let before = if before == Sequence::ZERO { u64::MAX } else { before.get() };
+        Self { filter: filter.into(), before, keep, searched: Some(0), ..Self::default() }
     }
 
     /// Removes the oldest messages of each subject that has more than `max`.
