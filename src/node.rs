@@ -175,3 +175,45 @@ impl Node {
         self.part(id).group_at(id)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use super::rig::Rig;
+    use super::*;
+    use crate::command::LogChange;
+    use crate::event::Request;
+    use crate::exchange::{MetaRequest, ToCoordinator, ToShard};
+    use crate::ids::RequestId;
+
+    /// Has the coordinator perform a request while the shard hears nothing. Returns whether it wrote a snapshot.
+    fn without_shard(Rig { node, disk, .. }: &mut Rig, request: Request) -> bool {
+        let (id, group, reply) = (RequestId::ZERO, GroupId(0), "".into());
+        let request = MetaRequest { id, group, request, is_typed: false, reply };
+        node.coordinate(|it| it.hear(ToCoordinator::Request(request.into())));
+        node.coordinate(Coordinator::run);
+        let has_snapshot = node
+            .commands
+            .iter()
+            .any(|it| matches!(it, Command::Write { change: LogChange::Snapshot { .. }, .. }));
+        node.commands.drain(..).for_each(|command| _ = disk.perform(command));
+        while let Some(event) = disk.poll() {
+            node.coordinate(|it| it.handle(event));
+        }
+        has_snapshot
+    }
+
+    #[test]
+    fn a_deletion_is_neither_compacted_nor_reviewed_before_the_shard_confirms_it() {
+        let (mut rig, subject) = (Rig::with_stream(), "$JS.API.STREAM.DELETE.S".into());
+        without_shard(&mut rig, Request::Api { client: "".into(), subject, payload: "".into() });
+        assert_eq!(rig.node.assignments().unwrap().streams().count(), 0);
+        assert!(!without_shard(&mut rig, Request::Snapshot));
+        let mail: Vec<_> = rig.node.coordinator.host.mail.iter().collect();
+        assert!(!mail.iter().any(|it| matches!(it, ToShard::Liveness(_))), "{mail:?}");
+        rig.node.exchange();
+        assert!(rig.node.commands.iter().any(|it| matches!(it, Command::EraseGroup(_))));
+        assert!(without_shard(&mut rig, Request::Snapshot));
+    }
+}

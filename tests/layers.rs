@@ -48,7 +48,7 @@ const LAYERS: &[&str] = &[
     "stream",
     "catchup",
     "cluster",
-    // The node, its two halves, and what is built on it.
+    // The node, its parts, and what is built on it.
     "exchange",
     "groups",
     "jetstream",
@@ -77,8 +77,15 @@ const PARTS: &[&str] = &[
 ];
 
 /// The most methods of each central type. New behaviour belongs in a type with its own state.
-const MAX_METHODS: [(&str, usize); 5] =
-    [("Node", 60), ("Raft", 282), ("Stream", 166), ("Group", 117), ("Groups", 106)];
+const MAX_METHODS: [(&str, usize); 7] = [
+    ("Node", 50),
+    ("Coordinator", 16),
+    ("Shard", 13),
+    ("Raft", 278),
+    ("Stream", 163),
+    ("Group", 106),
+    ("Groups", 83),
+];
 
 /// Each central type, its directory, and the parts in that which must not name it.
 const OWNERS: [(&str, &str, &str); 2] = [

@@ -19,7 +19,7 @@ pub(super) struct Rig {
     pub(super) now: Time,
     /// Whether the disk completes `OpenGroup`.
     pub(super) opens_groups: bool,
-    disk: MemoryDisk,
+    pub(super) disk: MemoryDisk,
     requests: u64,
 }
 

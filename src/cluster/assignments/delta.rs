@@ -77,3 +77,45 @@ impl Assignments {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use alloc::format;
+    use alloc::vec::Vec;
+
+    use super::*;
+    use crate::random::Random;
+    use crate::wire::{ConsumerAssignment, RaftGroup, StreamAssignment, StreamConfig};
+
+    fn random_change(all: &mut Assignments, random: &mut Random) -> Option<Change> {
+        let (stream, name) = (format!("S{}", random.below(2)), format!("C{}", random.below(80)));
+        let group = RaftGroup { name: format!("G{}", random.below(2)), ..Default::default() };
+        let config = StreamConfig::new(stream.clone(), [name.clone()]);
+        let consumer =
+            ConsumerAssignment { stream, name, group: group.clone(), ..Default::default() };
+        match random.below(200) {
+            0 => all.remove_stream(&StreamKey::of_consumer(&consumer)),
+            1..20 => {
+                Some(all.assign_stream(StreamAssignment { config, group, ..Default::default() }))
+            }
+            20..80 => all.remove_consumer(&consumer),
+            _ => all.assign_consumer(consumer),
+        }
+    }
+
+    #[test]
+    fn a_copy_equals_the_original_after_each_batch() {
+        let (mut original, mut copy) = (Assignments::default(), Assignments::default());
+        let (mut random, mut of_consumers) = (Random::new(1), 0);
+        for round in 0..300 {
+            let batch = (0..round % 40).filter_map(|_| random_change(&mut original, &mut random));
+            for change in batch.collect::<Vec<_>>() {
+                let delta = original.delta(&change);
+                of_consumers += usize::from(matches!(delta, Delta::Consumer { .. }));
+                copy.apply(change.stream(), delta);
+            }
+            assert_eq!(copy, original, "round {round}");
+        }
+        assert!(of_consumers > 100, "{of_consumers}");
+    }
+}
