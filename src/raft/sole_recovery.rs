@@ -36,6 +36,8 @@ pub(crate) struct CensusLink {
     pub(crate) is_sole: bool,
     /// Whether this survivor has yet to append its first record. It ignores its peers meanwhile.
     pub(crate) is_rescuing: bool,
+    /// Whether this member has begun a rescue since its start.
+    has_rescued: bool,
     /// Whether that rescue is known to keep every committed record.
     pub(crate) is_lossless: bool,
     /// Whether a consumer remembers sequences of this empty stream, which must then not start again.
@@ -139,7 +141,7 @@ impl Raft {
     /// Makes this fenced member the survivor of a rescue.
     pub(crate) fn begin_rescue(&mut self, context: &mut Context<'_>, incarnation: Incarnation) {
         let (term, last) = (incarnation.first_term(), self.recovery.stored_end(&self.log).index);
-        self.census.is_rescuing = true;
+        (self.census.is_rescuing, self.census.has_rescued) = (true, true);
         context.out.report(self.group, Report::Rescued { term, last });
         self.terms.adopt(context.out, term);
     }
@@ -187,10 +189,12 @@ impl Raft {
     }
 
     /// Whether a rescue from this member has begun and is not complete, also before a restart. After
-    /// one, a corrupt record needs a new census, because another replica may have it.
+    /// one, any loss needs a new census: another replica may have a corrupt record, and lost records may
+    /// have completed the rescue and added members.
     pub(crate) fn is_survivor(&self) -> bool {
-        self.census.is_rescuing
-            || self.recovery.tail().is_none() && self.unreached_first_index().is_some()
+        let may_resume =
+            self.is_intact() || self.census.has_rescued && self.recovery.tail().is_none();
+        self.census.is_rescuing || may_resume && self.unreached_first_index().is_some()
     }
 
     /// Sets whether this member must not campaign, because a rescue may have superseded it.

@@ -485,6 +485,35 @@ fn a_former_majority_that_returns_sets_its_data_aside_and_joins() {
     }
 }
 
+#[test]
+fn a_survivor_that_loses_the_end_of_its_log_does_not_finish_its_rescue_again() {
+    let mut servers = cluster(3, 3, "file");
+    servers.stop_each([1, 2]);
+    servers.write_times.insert(0, Duration::from_millis(400));
+    rescue(&mut servers, 0, true, None);
+    let last = |it: &Servers| it.node(0).status(META).unwrap().last;
+    servers.wait_for("the rescue's record", |it| last(it).term.get() > SKIPPED);
+    assert!(last(&servers).index.get() < SKIPPED, "the log is not renumbered yet");
+    let mut disk = servers.disk(0).clone();
+    servers.write_times.clear();
+    servers.start_each([1, 2]);
+    let members = |it: &Servers| it.node(0).status(META).unwrap().members.len();
+    servers.wait_for("three members", |it| members(it) == 3);
+    servers.wait(Duration::from_secs(30));
+    servers.stop_each(0..3);
+    let lost = Impairment { lost: Loss::Everything, found: Vec::new() };
+    let change = LogChange::Standing(RecoveryStatus::Impaired(lost));
+    disk.perform(Command::Write { id: WriteId::MAX, group: META, change });
+    servers.restore_meta(0, disk);
+    servers.start(0);
+    servers.wait(Duration::from_secs(60));
+    assert_eq!(servers.leader(), None);
+    servers.start_each([1, 2]);
+    servers.wait(Duration::from_secs(60));
+    assert_eq!(members(&servers), 3);
+    assert!(servers.healthy(0));
+}
+
 const CONFIGURED: GroupId = GroupId(1);
 
 /// Server 0 has rescued a configured stream, stored a message and compacted its log. The others are down.
