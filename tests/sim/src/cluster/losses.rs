@@ -419,6 +419,11 @@ impl Cluster {
         if self.assigned.meta == Some(group) {
             self.assigned.forgetful.insert(survivor);
         }
+        // A running node need not have found the corruption of a record that its store has applied.
+        let disk = &self.disks[survivor.0];
+        let applied = disk.store(group).and_then(|it| it.mark()).unwrap_or_default().applied;
+        let lacks_nothing =
+            |log: &Log| log.has_all_files() && log.corrupt().all(|at| at <= applied);
         if self.operator.confirmed.contains(&group) {
             self.coverage.count("groups rescued");
             self.interrupt_rescue(survivor);
@@ -426,7 +431,7 @@ impl Cluster {
             self.coverage.count("groups in memory that went on");
         } else if members.len() == 2
             && members.contains(&survivor)
-            && self.disks[survivor.0].durable_log(group).is_some_and(Log::is_sound)
+            && disk.durable_log(group).is_some_and(lacks_nothing)
         {
             // One of two members is in every quorum, so it must lose nothing.
             return self.worsen(group, Harm::Lossy);
