@@ -11,7 +11,8 @@ use super::servers::Servers;
 use crate::ids::PeerId;
 use crate::random::Random;
 use crate::wire::{
-    ConsumerAssignment, ConsumerConfig, RaftGroup, RetentionPolicy, StorageType, StreamConfig,
+    ConsumerAssignment, ConsumerConfig, RaftGroup, RetentionPolicy, StorageType, StreamAssignment,
+    StreamConfig,
 };
 
 /// The replica count of a consumer: its own if set and within the stream's, otherwise the stream's.
@@ -35,6 +36,18 @@ pub fn replicas(consumer: &ConsumerConfig, stream: &StreamConfig) -> i64 {
 /// The servers that host the consumer once any resize completes; see [`RaftGroup::staying`].
 pub fn wanted_peers<'a>(consumer: &'a ConsumerAssignment, stream: &StreamConfig) -> &'a [PeerId] {
     consumer.group.staying(replicas(&consumer.config, stream))
+}
+
+/// The members that a consumer's group works towards. If it would leave one of its stream's servers
+/// for another, it keeps all until the meta leader has remapped it.
+pub(crate) fn target_peers<'a>(
+    consumer: &'a ConsumerAssignment,
+    stream: &StreamAssignment,
+) -> &'a [PeerId] {
+    let (all, wanted) = (&consumer.group.peers, wanted_peers(consumer, &stream.config));
+    let stays = |peer: &PeerId| stream.group.staying(stream.config.num_replicas).contains(peer);
+    let drops_one = all.iter().any(|peer| stays(peer) && !wanted.contains(peer));
+    if drops_one && !wanted.iter().all(stays) { all } else { wanted }
 }
 
 /// Selects a group for a consumer from its stream's servers; `None` if too few are online.

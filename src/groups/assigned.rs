@@ -18,7 +18,7 @@ use super::journal::Entry;
 use super::recovery::Superseded;
 use super::replica_gc::RemovedReplicas;
 use crate::cluster::assignments::{self, Assignments, Change, StreamKey};
-use crate::cluster::consumer_group::wanted_peers;
+use crate::cluster::consumer_group::target_peers;
 use crate::cluster::info_request::Topic;
 use crate::command::Command;
 use crate::config::GroupKind;
@@ -231,7 +231,7 @@ impl Groups {
         let stream = stream.filter(|stream| stream.offline().is_none())?;
         let consumer = stream.consumer(name).filter(|consumer| consumer.offline().is_none())?;
         let consumer = &consumer.assignment;
-        let members = || wanted_peers(consumer, &stream.assignment.config).to_vec();
+        let members = || target_peers(consumer, &stream.assignment).to_vec();
         let here = self.assigned.removed.wants(&consumer.group, self.me);
         here.then(|| (consumer.clone(), members()))
     }

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use super::Groups;
 use super::group::{Group, StateMachine};
 use crate::canary::inject_bug;
-use crate::cluster::consumer_group::wanted_peers;
+use crate::cluster::consumer_group::target_peers;
 use crate::context::Context;
 use crate::event::Opened;
 use crate::exchange::ToCoordinator;
@@ -353,7 +353,7 @@ impl Groups {
         let (key, name) = self.assigned.consumer_of(group)?;
         let stream = self.assignment(key)?;
         let current = &stream.consumer(name)?.assignment;
-        let peers = wanted_peers(current, &stream.assignment.config).to_vec();
+        let peers = target_peers(current, &stream.assignment).to_vec();
         let let_go = self.let_go(group)?;
         let group = RaftGroup { peers, scale_up: false, let_go, ..current.group.clone() };
         Some(ConsumerAssignment { group, ..current.clone() })

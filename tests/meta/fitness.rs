@@ -264,6 +264,26 @@ fn a_stopped_server_is_offline_and_is_not_kept() {
     }
 }
 
+/// The meta leader moves at most 256 consumers at a time.
+#[test]
+fn consumers_keep_the_server_to_which_their_stream_shrinks() {
+    let mut servers = Servers::serving(3);
+    configure(&mut servers, "CREATE", "S", 3);
+    let stays = servers.assigned_servers(0, "S")[0];
+    if servers.stream_leader("S") != Some(stays) {
+        ok(servers.ask_stream("S", Request::StepDown { to: Some(servers.peer(stays)) }));
+    }
+    servers.wait_for("the transfer", |servers| servers.stream_leader("S") == Some(stays));
+    let names: Vec<_> = (0..300).map(|number| format!("d{number}")).collect();
+    names.iter().for_each(|name| _ = servers.js_consumer("S", name, json!({})));
+    servers.elections.clear();
+    configure(&mut servers, "UPDATE", "S", 1);
+    servers.wait_for("one server", |it| {
+        names.iter().all(|name| it.consumer_hosts("S", name) == [stays])
+    });
+    assert_eq!(elections(&servers), 0);
+}
+
 #[test]
 fn scaling_down_keeps_the_leader_wherever_the_meta_leader_is() {
     let mut servers = Servers::serving(5);
