@@ -85,7 +85,8 @@ impl Node {
     /// Handles one event that happened at `now`.
     ///
     /// Time never runs backwards: a `now` earlier than that of a previous event counts as the
-    /// previous event's time. An event that breaks the contract causes a [`Report::Misuse`].
+    /// previous event's time. An event that breaks the contract causes a
+    /// [`Report::Misuse`](crate::command::Report::Misuse).
     pub fn handle(&mut self, now: Time, mut event: Event) {
         self.shard.groups.set_time(now);
         self.coordinator.host.groups.set_time(now);

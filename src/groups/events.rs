@@ -118,7 +118,13 @@ impl Groups {
                 }
             }
             Event::LameDuck => super::recovery::prepare_to_stop(self),
-            Event::Options(options) => self.pace.options = *options,
+            Event::Options(options) => {
+                if let Some(clients) = options.clients.as_ref().filter(|_| self.cluster.is_empty())
+                {
+                    self.cluster.clone_from(&clients.cluster);
+                }
+                self.pace.options = *options;
+            }
             Event::DiskExhausted(exhausted) => self.pace.disk_exhausted = exhausted,
             Event::EraseRanges => self.pace.erases_ranges = true,
             Event::WorkPerStep(visits) => self.pace.work.set_step(visits),
@@ -137,9 +143,7 @@ impl Groups {
             Event::CompactLog(group) => {
                 self.with(group, |group, _| group.compaction_requested = true)
             }
-
             Event::SelfManaged { group } => self.with(group, Group::set_self_managed),
-
             Event::WallClockBehind { by } => {
                 self.pace.wall.behind = by;
                 for group in self.ids().collect::<Vec<_>>() {
@@ -252,7 +256,6 @@ impl Groups {
     /// Handles the expired deadlines of all groups.
     pub(crate) fn deadline_reached(&mut self) {
         self.pace.work.free(self.now);
-
         let mut repeats = 0;
         while let Some((time, group, wake)) = self.timers.first()
             && time <= self.now

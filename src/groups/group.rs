@@ -540,7 +540,6 @@ impl Group {
         }
         self.settle_queries(context);
         self.settle_routed(context);
-
         self.replace_snapshot(context);
         self.compact_log(context);
         self.answer_snapshots(context);

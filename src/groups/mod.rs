@@ -127,10 +127,9 @@ pub(crate) struct Groups {
     pub(crate) view: View,
     /// The meta group, if the node is a member of one.
     pub(crate) meta: Option<GroupId>,
-    /// The name of the meta group's cluster; empty without one.
+    /// The cluster's name, from the meta group or else the options for clients.
     pub(crate) cluster: String,
     pub(crate) assigned: Assigned,
-
     /// Groups that have reached their target membership, which must be reported to the meta group.
     resized: Vec<GroupId>,
     /// Groups with something to flush once the commands are drained.
@@ -185,7 +184,6 @@ impl Groups {
             meta: None,
             cluster: String::new(),
             assigned: Assigned::default(),
-
             resized: Vec::new(),
             journal: Journal::default(),
             config,
@@ -277,7 +275,6 @@ impl Groups {
     /// The earliest deadline of a group, or the time at which the next group may flush.
     pub(crate) fn deadline(&self) -> Option<(Time, Wake)> {
         let flush = self.next_flush().map(|time| (time, Wake::Commands));
-
         let free = self.pace.work.deadline().map(|time| (time, Wake::Work));
 
         [flush, free, self.timers.deadline()].into_iter().flatten().min()

@@ -137,7 +137,6 @@ impl Groups {
         group.raft.count_pulses(&context.pace.pairs);
         let was_asleep = group.raft.is_asleep();
         let effect = step(group, &mut context, names);
-
         match effect {
             Effect::Queued => {
                 if group.raft.has_to_flush(&self.config.limits) {

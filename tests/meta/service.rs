@@ -582,3 +582,15 @@ fn stream_info_shows_a_leaving_server_for_as_long_as_it_is_assigned() {
     let info = servers.js("STREAM.INFO.S", "");
     assert_eq!(info["cluster"]["replicas"].as_array().map(Vec::len), Some(2), "{info}");
 }
+
+#[test]
+fn the_advisory_of_a_full_disk_names_the_cluster_with_and_without_a_meta_group() {
+    for meta in [true, false] {
+        let (mut servers, subject) =
+            (configured(meta, true), "$JS.EVENT.ADVISORY.SERVER.OUT_OF_STORAGE");
+        servers.listen(subject, "");
+        servers.queue(0, jetwake::Event::DiskFull(true));
+        servers.wait(SECOND);
+        assert_eq!(json(&servers.received(subject)[0])["cluster"], "C");
+    }
+}

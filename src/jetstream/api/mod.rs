@@ -7,10 +7,11 @@
 //!
 //! * `call` and `request` parse a request, and `rules` decides on a change.
 //! * `review` follows the local groups, and sets their subscriptions.
-//! * `route` routes requests, and `responder` selects the node that responds. `streams` and
-//!   `leaders` serve them. `changes` responds to committed changes of the meta group.
+//! * `route` routes requests, and `responder` selects the node that responds. `account`, `streams`
+//!   and `leaders` serve them. `changes` responds to committed changes of the meta group.
 //! * `meta` is the meta leader's side, in the coordinator. The shard runs the rest.
 
+mod account;
 mod call;
 mod changes;
 mod leaders;
@@ -43,7 +44,6 @@ use crate::wake::Wake;
 pub(super) struct Api {
     standby: Standby,
     unreported: Unreported,
-
     /// The state of each open group at its last review.
     reviewed: BTreeMap<GroupId, Reviewed>,
     /// The groups that had an event since their last review.
@@ -88,7 +88,6 @@ impl Api {
                 self.await_group_response(groups, deferred);
             }
         }
-
         self.follow(groups);
         let mut leaders_changed = false;
         for group in core::mem::take(&mut self.changed) {

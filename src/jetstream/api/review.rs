@@ -48,7 +48,6 @@ impl Api {
         let Some(group) = groups.group_at(id) else { return };
         let (name, leading) = (String::from(group.raft.name().as_str()), group.leading);
         parts.link.serving.insert(id, leading.unwrap_or_default());
-
         self.report_changes(groups, parts, id, &name);
         self.retry_standby(groups, parts);
     }
@@ -121,7 +120,6 @@ impl Api {
         if elected && !groups.out.clients.leaf && groups.consumer(id).is_some() {
             self.consumer_serving(groups, parts, id);
         }
-
         if elected && replicated || lost_quorum {
             advise_of_leader(groups, &mut parts.link, id, elected);
         }

@@ -7,6 +7,7 @@ use alloc::format;
 use bytes::Bytes;
 
 use super::Api;
+use super::account::serve_account_info;
 use super::call::{Call, Form};
 use super::leaders::{serve_server_evacuation, serve_server_removal, serve_step_down};
 use super::responder::{Responder, Scope, responder};
@@ -264,7 +265,7 @@ fn serve(
     }
     let Some(group) = group else {
         return match call.kind {
-            T::AccountInfo => parts.link.serve_account_info(groups, message),
+            T::AccountInfo => serve_account_info(groups, &mut parts.link, message),
             _ => list_configured_streams(groups, &mut parts.link, call.kind, message),
         };
     };
@@ -277,7 +278,7 @@ fn serve(
         return Err(ApiError::CONSUMER_STREAM_IDENTITY_MISMATCH.with(&[("msg", &found)]));
     }
     match call.kind {
-        T::AccountInfo => parts.link.serve_account_info(groups, message),
+        T::AccountInfo => serve_account_info(groups, &mut parts.link, message),
         T::StreamInfo => serve_stream_info(groups, parts, group, message),
         T::StreamPurge => serve_purge(groups, &mut parts.link, group, message),
         T::StreamSnapshot => {

@@ -163,10 +163,7 @@ impl Link {
         for stream in options.configured_streams.iter_mut().filter(|one| one.subjects.is_empty()) {
             stream.subjects.push(stream.name.clone());
         }
-        match groups.meta {
-            None => groups.cluster.clone_from(&options.cluster),
-            Some(_) => groups.tell(ToCoordinator::ServeClients(options.configured_streams.clone())),
-        }
+        groups.tell(ToCoordinator::ServeClients(options.configured_streams.clone()));
         self.options = options;
         true
     }

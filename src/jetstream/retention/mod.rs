@@ -575,7 +575,6 @@ impl Retention {
             }
             self.consumers.extend(id.filter(|_| !limits).map(|id| (replica, id)));
         }
-
         let Some(id) = id else { return };
         if limits {
             self.streams.remove(&id);
