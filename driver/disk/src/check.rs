@@ -15,7 +15,7 @@ use jetwake::command::LogChange;
 use jetwake::event::{Damage, Failure};
 use jetwake::ids::Index;
 
-pub use self::groups::{discard, export, reinstate};
+pub use self::groups::{discard, export};
 use crate::blocks::Block;
 use crate::codec::Cipher;
 use crate::data_dir::{self, DataDir, Format, SEGMENTS};

@@ -307,39 +307,20 @@ impl Engine {
         let Ok(number) = self.number(id) else { return };
         let group = &self.state.groups[&number];
         let (Ok(name), assigned) = (GroupName::new(&group.name), group.assigned) else { return };
-        self.vacate(name.as_str());
-        let disk = self.open_group(id, &name, assigned);
-        (self.out.jobs)(Job::Report(Box::new(Event::Opened { group: id, disk })));
-    }
-
-    /// Sets the group with this name aside, or erases it if it has no data.
-    fn vacate(&mut self, name: &str) {
-        let Some(&number) = self.numbers.get(name) else { return };
         let mut names = (1_u64..).map(|count| format!("{name}{ASIDE}{count}"));
         let unused = names.find(|aside| !self.numbers.contains_key(aside));
-        match unused.filter(|_| self.state.groups[&number].extents().next().is_some()) {
+        match unused.filter(|_| group.extents().next().is_some()) {
             Some(aside) => {
-                self.rename(name, aside);
+                self.numbers.remove(name.as_str());
+                self.numbers.insert(aside.clone(), number);
+                // This fails only for a group that does not exist.
+                let _ = self.apply(number, Change::Rename(aside));
                 unclaimed::warn_of_set_aside(self.volume.path(), &self.state.groups[&number]);
             }
-            None => self.erase(name),
+            None => self.erase(name.as_str()),
         }
-    }
-
-    fn rename(&mut self, from: &str, to: String) {
-        if let Some(number) = self.numbers.remove(from) {
-            self.numbers.insert(to.clone(), number);
-            // This fails only for a group that does not exist.
-            let _ = self.apply(number, Change::Rename(to));
-        }
-    }
-
-    /// Gives a group that was set aside its name again, and sets its successor aside.
-    pub(crate) fn reinstate(&mut self, aside: &str) {
-        if let Some((name, _)) = aside.split_once(ASIDE) {
-            self.vacate(name);
-            self.rename(aside, name.into());
-        }
+        let disk = self.open_group(id, &name, assigned);
+        (self.out.jobs)(Job::Report(Box::new(Event::Opened { group: id, disk })));
     }
 
     /// The number of an open group that exists.

@@ -28,7 +28,7 @@ pub(crate) fn describe(group: &Group, account: Option<&str>) -> String {
 pub(crate) fn warn_of_set_aside(dir: &Path, group: &Group) {
     tracing::warn!(
         target: LOG, "{}: {} is set aside with {} of messages, because the group was rescued without this \
-         replica; `jetwake check` lists, exports, reinstates and discards it",
+         replica; `jetwake check` lists, exports and discards it",
         dir.display(), describe(group, None), format_size(group.message_bytes()),
     );
 }

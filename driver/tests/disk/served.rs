@@ -194,7 +194,7 @@ async fn a_directory_of_format_4_is_protected_after_one_start() {
 }
 
 #[tokio::test]
-async fn check_lists_exports_reinstates_and_discards_what_no_node_uses() {
+async fn check_lists_exports_and_discards_what_no_node_uses() {
     let mut server = Server::new(false);
     server.start(PROGRAM).await.fill().await;
     server.process.stop(0);
@@ -241,11 +241,7 @@ async fn check_lists_exports_reinstates_and_discards_what_no_node_uses() {
     assert_contains(server.process.log(0), &format!("{aside}) is set aside"));
     server.check(&["--discard", &aside]).fails(1, "in use");
     server.process.stop(0);
-    // The replica that has served meanwhile is set aside in turn.
-    server.check(&["--reinstate", name]).fails(1, "it is not set aside");
-    server.check(&["--reinstate", &aside]).succeeds();
-    assert_contains(server.check(&[]).printed(), &format!("stream B (group {name}): 8 messages"));
-    server.check(&["--discard", &format!("{name}.aside-2")]).succeeds();
+    server.check(&["--discard", &aside]).succeeds();
     let listed = server.check(&[]).printed();
     assert!(
         listed.contains("8 messages") && !listed.contains("aside") && !listed.contains("stray"),

@@ -194,8 +194,7 @@ fn entry(groups: &Groups, group: &Group, census: &Census, name: String) -> Stuck
         may_lose.push_str("; also what the survivor cannot read");
     }
     if census.rejoins && !own.is_complete {
-        may_lose
-            .push_str("; `jetwake check --reinstate` brings back an older copy that was set aside");
+        may_lose.push_str("; `jetwake check` exports the older copy that it has set aside");
     }
     let replica = |peer| {
         let it = state(peer);

@@ -16,7 +16,7 @@ use crate::text::printable;
 ///
 /// The command reads every log record, snapshot and message, and prints what each group holds and
 /// what is damaged. It exits with 1 if anything is damaged, unless --salvage made a copy. Only
-/// --discard and --reinstate change the directory.
+/// --discard changes the directory.
 #[derive(Args)]
 #[command(after_help = EXAMPLE)]
 pub(super) struct CheckArguments {
@@ -37,10 +37,6 @@ pub(super) struct CheckArguments {
     /// Delete this group for good. It must be set aside, or have no assignment.
     #[arg(long, value_name = "GROUP", group = "action")]
     discard: Option<String>,
-    /// Use this group again, which was set aside, and set its successor aside. Do so on each former
-    /// member if the survivor of a rescue is lost before they have copied it.
-    #[arg(long, value_name = "GROUP", group = "action")]
-    reinstate: Option<String>,
 
     #[command(flatten)]
     keys: KeyArguments,
@@ -55,7 +51,7 @@ Examples:
 
 /// Runs the command.
 pub(super) fn run(arguments: &CheckArguments) -> Result<(), Failure> {
-    let CheckArguments { dir, salvage, export, discard, reinstate, keys } = arguments;
+    let CheckArguments { dir, salvage, export, discard, keys } = arguments;
     let encryption = keys.sources().map(|sources| sources.read()).transpose()?;
     if let Some(group) = export {
         let (mut printer, mut printed) = (Printer::new(Format::Json), Ok(()));
@@ -72,10 +68,6 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<(), Failure> {
     if let Some(group) = discard {
         check::discard(dir, group, encryption.as_ref())?;
         return Ok(writeln!(stdout(), "discarded group {}", printable(group))?);
-    }
-    if let Some(group) = reinstate {
-        check::reinstate(dir, group, encryption.as_ref())?;
-        return Ok(writeln!(stdout(), "reinstated group {}", printable(group))?);
     }
     let checked = check_encrypted(dir, salvage.as_deref(), encryption.as_ref())?;
     let damage = checked.damage.iter().map(|found| format!("damaged: {found}"));

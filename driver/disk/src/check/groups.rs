@@ -1,4 +1,4 @@
-//! Exports, reinstates or discards a group of a stopped node. A group that a node may use is never discarded.
+//! Exports or discards one group of a stopped node. A group that a node may use is never discarded.
 
 use std::io;
 use std::path::Path;
@@ -109,29 +109,6 @@ pub fn export(
 /// # Errors
 /// As [`export`], or a node may still use the group.
 pub fn discard(dir: &Path, name: &str, encryption: Option<&Encryption>) -> Result<(), DiskError> {
-    change(dir, name, encryption, Action::Discard)
-}
-
-/// Puts a group that was set aside in the place of its successor, which is set aside in turn.
-///
-/// # Errors
-/// As [`export`], or the group is not set aside.
-pub fn reinstate(dir: &Path, name: &str, encryption: Option<&Encryption>) -> Result<(), DiskError> {
-    change(dir, name, encryption, Action::Reinstate)
-}
-
-#[derive(PartialEq, Eq)]
-enum Action {
-    Discard,
-    Reinstate,
-}
-
-fn change(
-    dir: &Path,
-    name: &str,
-    encryption: Option<&Encryption>,
-    action: Action,
-) -> Result<(), DiskError> {
     // Opening would create a missing directory.
     drop(DataDir::inspect(dir)?);
     let locked = DataDir::open(dir)?;
@@ -147,9 +124,6 @@ fn change(
         ));
     }
     let assignments = Assignments::read(&mut Reader::new(volume.clone(), state.seed), state);
-    if !group.is_set_aside() && action == Action::Reinstate {
-        return Err(refusal(dir, name, "it is not set aside"));
-    }
     if !group.is_set_aside() && !assignments.map_err(into_error)?.lack(group) {
         let why = "a node may still use it; only a group that is set aside, or that no assignment names, can be discarded";
         return Err(refusal(dir, name, why));
@@ -158,9 +132,6 @@ fn change(
     let volume = Arc::new(Directory(locked.segments()?, volume.cipher()));
     let sizes = Sizes::of(volume.space());
     let mut engine = Engine::start(volume, sizes, &[], Outputs::discarded())?;
-    match action {
-        Action::Discard => engine.erase(name),
-        Action::Reinstate => engine.reinstate(name),
-    }
+    engine.erase(name);
     engine.close().map_err(into_error)
 }
