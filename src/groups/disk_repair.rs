@@ -132,7 +132,7 @@ impl Group {
                 return is_idle.then(|| raft.rebase(context, position, Bytes::new())).is_some();
             }
             StateMachine::Consumer(_) => None,
-            StateMachine::Meta(_) if raft.lost_only_log_end() => None,
+            StateMachine::Meta(_) if raft.lost_only_log_end => None,
             StateMachine::Meta(_) | StateMachine::Plain(_) if raft.is_survivor() => None,
             StateMachine::Stream(_) | StateMachine::Meta(_) | StateMachine::Plain(_) => {
                 return false;

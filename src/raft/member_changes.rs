@@ -91,6 +91,11 @@ impl Raft {
         Some(self.state.leader()?.joining?.peer)
     }
 
+    /// That peer, and the time at which its addition began.
+    pub(crate) fn joining_since(&self) -> Option<(PeerId, Time)> {
+        self.state.leader()?.joining.map(|joining| (joining.peer, joining.since))
+    }
+
     /// Whether this member may campaign. That includes a member whose removal may be uncommitted,
     /// because the group may need its log (Raft thesis, section 4.2.2).
     pub(crate) fn may_be_elected(&self) -> bool {

@@ -163,8 +163,8 @@ pub struct Raft {
     recovery: Recovery,
     record_server: RecordServer,
     pub(crate) census: sole_recovery::CensusLink,
-    /// See [`lost_only_log_end`](Self::lost_only_log_end).
-    lost_only_log_end: bool,
+    /// Whether this start found that the log may have lost its end, and discarded nothing itself.
+    pub(crate) lost_only_log_end: bool,
     /// See [`take_started_empty`](Self::take_started_empty).
     started_empty: bool,
     /// The record that a snapshot must cover to replace corrupt data.

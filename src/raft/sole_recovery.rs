@@ -76,11 +76,6 @@ impl Raft {
                 || self.recovery.lacks_records() && self.term() > Term::ZERO && self.is_alone())
     }
 
-    /// Whether this start found that the log may have lost its end, and discarded nothing itself.
-    pub(crate) const fn lost_only_log_end(&self) -> bool {
-        self.lost_only_log_end
-    }
-
     /// Returns true once if the only member of an assigned group has found an empty disk, although
     /// the group is not new.
     pub(crate) fn take_started_empty(&mut self) -> bool {

@@ -316,9 +316,9 @@ fn answer_poll(groups: &mut Groups, sender: PeerId, poll: Poll) {
 fn readmit(group: &mut Group, context: &mut Context<'_>, peer: PeerId) {
     group.rejoins_until = context.now + context.timers.lost_quorum;
     if let (StateMachine::Stream(stream), Some((other, since))) =
-        (&mut group.machine, group.raft.held_back())
+        (&mut group.machine, group.raft.joining_since())
         && other != peer
-        && (stream.serves(other) || context.now.since(since) >= context.timers.election_min)
+        && context.now.since(since) >= context.timers.election_min
         && !stream.serves(peer)
         && group.changes.is_empty()
     {
