@@ -142,7 +142,11 @@ impl Survival {
     /// Follows a record that a plain group applies.
     pub(crate) fn apply(&mut self, index: Index, entries: &[Bytes], log: &Log, debt: Debt) {
         let (known, digest) = (self.places.entry(index.get()).or_default(), log.digest(index));
-        if !entries.is_empty() && known.iter().all(|at| self.items[*at].digest != digest) {
+        // The model lacks a corrupt record whose compaction was lost. The node applies a peer's copy.
+        let is_same = |it: &Item| {
+            it.digest == digest || digest.is_none() && entries.first() == Some(&it.bytes)
+        };
+        if !entries.is_empty() && !known.iter().any(|at| is_same(&self.items[*at])) {
             known.push(self.items.len());
             let item = |bytes| Item { sequence: None, index, digest, bytes, debt };
             self.items.extend(entries.iter().cloned().map(item));
@@ -183,6 +187,17 @@ mod tests {
         let stored =
             [b"a", b"a", b"b"].map(|it| survival.store(&message(it), &mark(1), &log, Debt::Served));
         assert_eq!(stored, [vec![], vec![], vec![FIRST]]);
+    }
+
+    #[test]
+    fn an_entry_is_owed_once_although_a_replica_applies_it_from_a_peers_copy() {
+        let (mut survival, log) = (Survival::default(), Log::default());
+        survival.apply(Index::new(1), &["a".into()], &log, Debt::Served);
+        survival.items[0].digest = Some(7);
+        for (entry, owed) in [("a", 1), ("b", 2)] {
+            survival.apply(Index::new(1), &[entry.into()], &log, Debt::Served);
+            assert_eq!(survival.items.len(), owed);
+        }
     }
 
     #[test]
