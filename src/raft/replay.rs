@@ -47,7 +47,7 @@ impl Raft {
         from: Option<PeerId>,
         record: &Bytes,
     ) -> Result<(), DropReason> {
-        self.membership.check_member(from)?;
+        self.membership.check_member(from.filter(|peer| !self.others_ever().contains(peer)))?;
         let entry = AppendEntry::decode(record)?;
         if self.recovery.tail().is_some_and(|tail| tail.is_missing(&self.log, &entry)) {
             // A copy, because a slice would keep the peer's whole frame in memory.

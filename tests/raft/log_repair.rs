@@ -4,7 +4,8 @@ use bytes::Bytes;
 use jetwake::command::Role;
 use jetwake::config::{GroupKind, MetaConfig};
 use jetwake::event::{Damage, Damaged, RecoveryStatus, Request};
-use jetwake::ids::{ByteCount, Index};
+use jetwake::ids::{ByteCount, Index, PeerId};
+use jetwake::wire::EntryKind;
 use jetwake_sim::lone::{Append, Lone, LoneDisk, Message, config};
 use jetwake_sim::setup::stream;
 
@@ -85,6 +86,24 @@ fn two_members_with_different_corrupt_records_repair_each_other() {
         }
         one.elect(&["n2"]);
     }
+}
+
+#[test]
+fn a_member_supplies_the_corrupt_record_that_has_added_it_again() {
+    let [mut one, mut two] = [["n1", "n2", "n3"], ["n2", "n1", "n3"]].map(|names| {
+        let mut node = Lone::start(config(&names, GroupKind::Plain), LoneDisk::default());
+        let change =
+            |at, kind| record(at, 4).part(kind, PeerId::from_name("n2").as_bytes().to_vec());
+        node.hear(&change(0, EntryKind::RemovePeer));
+        node.hear(&change(1, EntryKind::AddPeer));
+        node.hear(&record(2, 4));
+        assert_eq!(node.acks().last(), Some(&(4, 3)));
+        node
+    });
+    restart(&mut one, |disk| disk.spoil_record(2));
+    restart(&mut two, |_| {});
+    exchange(&mut one, &mut two);
+    assert!(is_intact(&one), "{:?}", one.status().repair);
 }
 
 #[test]

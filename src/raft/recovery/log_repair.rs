@@ -136,7 +136,9 @@ impl UnreadTail {
         let due = self.deadline().is_some_and(|retry_at| retry_at <= env.now);
         let Some(anchor) = self.anchor.filter(|_| due) else { return };
         self.step = Step::Missing { retry_at: env.now + env.timers.heartbeat };
-        if env.view.membership.others().is_empty() {
+        // The unread records may have added a former member again.
+        let to = env.view.membership.others_ever().clone();
+        if to.is_empty() {
             return;
         }
         let request = RecordRequest {
@@ -145,7 +147,6 @@ impl UnreadTail {
             anchor_index: anchor.index,
             anchor_term: anchor.term,
         };
-        let to = env.view.membership.others().clone();
         env.out.push(env.view.subjects.to_voters(to, Some(&self.inbox), request.to_bytes()));
     }
 
@@ -185,7 +186,7 @@ impl UnreadTail {
     pub(super) fn describe(&self, view: &View<'_>) -> String {
         let index = view.log.last().index.next();
         match self.deadline() {
-            _ if view.membership.others().is_empty() => {
+            _ if view.membership.others_ever().is_empty() => {
                 format!("record {index} is corrupt, and the group has no other member")
             }
             Some(_) => format!("requesting the corrupt record {index} from the other members"),
