@@ -136,6 +136,25 @@ fn the_mirrors_and_schedules_of_a_disabled_account_wait_for_its_return() {
 }
 
 #[test]
+fn a_source_that_resumes_does_not_repeat_the_copies_in_flight() {
+    let mut servers = servers();
+    servers.account(2).js_create(json!({ "name": "S", "num_replicas": 3 }));
+    servers.js_create(json!({ "name": "M", "num_replicas": 3, "sources": [{ "name": "S" }] }));
+    servers.wait(SETTLE);
+    servers.write_times.extend((0..3).map(|at| (at, Duration::from_secs(2))));
+    servers.client_send("S", "", "", "x");
+    servers.wait(Duration::from_millis(2500));
+    for names in [&NAMES[..2], &NAMES] {
+        let event = ClientEvent::EnabledAccounts(names.iter().map(|it| (*it).into()).collect());
+        (0..3).for_each(|at| servers.account(0).client_event(at, event.clone()));
+        servers.wait(Duration::from_millis(100));
+    }
+    servers.account(2).client_send("S", "", "", "y");
+    servers.wait(Duration::from_secs(20));
+    assert_eq!(["S", "M"].map(|it| messages(&mut servers, it)), [2, 2]);
+}
+
+#[test]
 fn a_quota_counts_the_bytes_that_a_batch_has_staged_and_not_those_that_a_publish_evicts() {
     let mut servers = servers();
     servers.account(1).js_create(json!({ "name": "S", "allow_atomic": true }));

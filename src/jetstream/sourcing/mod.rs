@@ -36,7 +36,7 @@ use crate::groups::Groups;
 use crate::groups::group::StateMachine;
 use crate::groups::journal::{Bookmark, Entry};
 use crate::groups::timers::Timers;
-use crate::ids::{GroupId, PeerId, Term};
+use crate::ids::{GroupId, PeerId, Sequence, Term};
 use crate::internal::client_link::Route;
 use crate::jetstream::link::{Link as AccountLink, is_foreign};
 use crate::stream::{Stream, source_key};
@@ -74,6 +74,8 @@ pub(super) struct Sourcing {
 #[derive(Debug, Default)]
 struct Copier {
     term: Term,
+    /// The last sequence in flight at its start. An earlier copier of this term may have proposed those.
+    after: Sequence,
     stream: Option<StreamKey>,
     /// The stream's revision when the links were last compared with its configuration.
     revision: Option<(u64, u64)>,
@@ -315,8 +317,10 @@ impl Sourcing {
             return self.step_copier(groups, clients, id);
         }
         let (term, key) = (term?, key.clone());
-        let mut copier = old.unwrap_or(Copier { term, ..Copier::default() });
-        if copier.revision != Some(stream.revision()) {
+        let after = stream.copied_through();
+        let mut copier = old.unwrap_or(Copier { term, after, ..Copier::default() });
+        let knows_positions = stream.index().last() >= copier.after.min(after);
+        if knows_positions && copier.revision != Some(stream.revision()) {
             let created = groups.assignment(&key).map(|it| it.assignment.created);
             let owner = format!("{} {} {}", key.account, key.name, created.unwrap_or_default());
             copier.reconfigure(stream, &owner, &groups.config);
