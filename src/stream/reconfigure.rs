@@ -73,6 +73,11 @@ pub(crate) fn check_described(config: &StreamConfig, limits: &Limits) -> Result<
     }
 }
 
+pub(crate) struct Updates {
+    pub(crate) desired: u64,
+    pub(crate) logged: u64,
+}
+
 impl Stream {
     /// Sets the desired configuration, from the meta group or this server's settings. `updates`
     /// counts the meta group's changes to it.
@@ -92,9 +97,9 @@ impl Stream {
         }
     }
 
-    /// The number of the meta group's update that this replica follows.
-    pub(crate) const fn updates(&self) -> u64 {
-        self.updates
+    /// The update numbers of the desired configuration, and of the one in the log.
+    pub(crate) fn updates(&self) -> Updates {
+        Updates { desired: self.updates, logged: self.contents.updates() }
     }
 
     /// Ignores the assigned configuration in favour of the log's, unless that is a restore's.

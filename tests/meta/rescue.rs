@@ -257,12 +257,18 @@ fn a_list_counts_the_replicas_whose_survivor_has_just_stopped() {
 
 #[test]
 fn one_of_a_pair_needs_consent_if_the_meta_group_may_have_lost_its_removal() {
-    let mut servers = cluster(3, 2, "file");
-    let stale = servers.hosts("S")[0];
-    servers.stop_each(servers.others(stale));
-    rescue(&mut servers, stale, true, Some(".meta"));
-    assert!(names(&rescue(&mut servers, stale, true, None)).contains(&"S"));
-    assert!(publish(&mut servers) > SKIPPED);
+    for is_updated in [false, true] {
+        let mut servers = cluster(3, 2, "file");
+        let stale = servers.hosts("S")[0];
+        servers.stop_each(servers.others(stale));
+        rescue(&mut servers, stale, true, Some(".meta"));
+        if is_updated {
+            servers.await_leader();
+            ok(servers.api("STREAM.UPDATE.S", r#"{"name":"S","num_replicas":2,"max_msgs":99}"#));
+        }
+        assert!(names(&rescue(&mut servers, stale, true, None)).contains(&"S"), "{is_updated}");
+        assert!(publish(&mut servers) > SKIPPED);
+    }
 }
 
 /// Restarts a server with a corrupt snapshot of `S`, and with a store that lacks one logged message.

@@ -27,7 +27,6 @@ use crate::ids::{GroupId, GroupName, Index, PeerId};
 use crate::internal::cluster_facts::ClusterFacts;
 use crate::outbox::Outbox;
 use crate::raft::{Change, ChangeError, Incarnation, Position};
-use crate::stream::Stream;
 use crate::wire::control::recovery::{Condition, Poll, Replica, Step};
 use crate::wire::control::{Channel, Control, RecoveryMessage};
 
@@ -92,12 +91,15 @@ fn census<'a>(group: &'a mut Group, context: &mut Context<'_>) -> &'a mut Census
 /// Whether a stream's assignment is from before the meta group's last rescue. That may have lost
 /// updates of the stream, its move to other servers, or some of its consumers.
 pub(crate) fn may_be_outdated(group: &Group, cluster: &ClusterFacts) -> bool {
-    group.wanted.is_some() && group.stream().is_some_and(|it| it.updates() < cluster.first_update)
+    group.wanted.is_some()
+        && group.stream().is_some_and(|it| it.updates().desired < cluster.first_update)
 }
 
-/// Whether the assignment would show that the other members have removed this one.
+/// Whether the assignment would show that the other members have removed this one. The meta group's
+/// rescue may have lost that, unless this replica has applied an update since.
 fn knows_target(group: &Group, cluster: &ClusterFacts) -> bool {
-    cluster.knows_assignments && group.stream().map_or(0, Stream::updates) >= cluster.first_update
+    cluster.knows_assignments
+        && group.stream().map_or(0, |it| it.updates().logged) >= cluster.first_update
 }
 
 /// The newest incarnation of a group in files that the meta group knows of.
