@@ -90,7 +90,8 @@ pub struct Meta {
     applied: Index,
     /// The last record whose entries are reflected in the assignments.
     settled: Index,
-    /// Whether the shard has yet to confirm changes. Only the log may name the groups that those erase.
+    /// Whether the shard has yet to confirm changes. A snapshot waits for that, because it would not
+    /// name the groups that the shard must still erase.
     pub(crate) awaits_shard: bool,
     /// The requests that the last step has committed, each with its stream right after its record.
     pub(crate) finished: Vec<(Waiting, Option<Box<Assigned>>)>,

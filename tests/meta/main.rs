@@ -25,6 +25,7 @@ mod paging;
 mod placement;
 mod recovery;
 mod refusals;
+mod rejoining;
 mod removals;
 mod rescue;
 mod resizing;

@@ -164,7 +164,7 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
     if let Some(census) = &mut group.census {
         let committed = raft.membership().at(raft.handed().index);
         census.rejoins &= !(raft.last_index() > Index::ZERO && committed.contains(&raft.me()));
-        // Until the replica is intact, its impairment records that wish.
+        // The disk must show that the replica rejoins: first by its impairment, then by this status.
         let marks = census.rejoins && raft.is_intact();
         if !raft.is_opening()
             && !raft.stands_aside()

@@ -74,7 +74,8 @@ pub(super) struct Sourcing {
 #[derive(Debug, Default)]
 struct Copier {
     term: Term,
-    /// The last sequence in flight at its start. An earlier copier of this term may have proposed those.
+    /// The links start once the stream has stored this sequence. Until then, an earlier copier of
+    /// this term may have copies in flight.
     after: Sequence,
     stream: Option<StreamKey>,
     /// The stream's revision when the links were last compared with its configuration.
