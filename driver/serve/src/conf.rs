@@ -1,18 +1,20 @@
 //! Reads nats-server's configuration file. Every key is either applied or refused by name and line.
 
+mod account;
+mod cluster;
 mod syntax;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod users;
 mod values;
 
 use std::path::{Path, PathBuf};
 
-use jetwake_net::transport::tls::TlsFiles;
 use jetwake_tokio::settings::resolve_path;
 
 use self::values::{Block, Setting};
-use crate::config::{ClientTls, Config, host_and_port};
+use crate::config::{Config, host_and_port};
 use crate::error::ServeError;
 
 type Result<T> = std::result::Result<T, ServeError>;
@@ -41,9 +43,9 @@ impl Config {
         limits(&mut top, &mut config)?;
         process(&mut top, &mut config)?;
         users::read(&mut top, &mut config)?;
-        top.set("tls", &mut config.tls, tls)?;
+        top.set("tls", &mut config.tls, tls::tls)?;
         top.get("jetstream", |it| jetstream(it, &mut config))?;
-        top.get("cluster", |it| cluster(it, &mut config))?;
+        top.get("cluster", |it| cluster::cluster(it, &mut config))?;
         top.set("store_dir storedir", &mut config.store_dir, path)?;
         if let Some(tags) = top.take("server_tags")? {
             let tags = tags.items().iter().map(Setting::text).collect::<Result<Vec<_>>>()?;
@@ -148,20 +150,6 @@ fn process(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
     top.get("logtime", Setting::boolean).map(drop)
 }
 
-fn tls(setting: &Setting<'_>) -> Result<ClientTls> {
-    let mut block = setting.block()?;
-    let files = block.get("cert_file", path)?.zip(block.get("key_file", path)?);
-    let mut tls = files
-        .clone()
-        .map_or_else(|| ClientTls::new("", ""), |(cert, key)| ClientTls::new(cert, key));
-    block.set("ca_file", &mut tls.ca_file, path)?;
-    block.set("verify", &mut tls.verify, Setting::boolean)?;
-    block.set("handshake_first first immediate", &mut tls.handshake_first, Setting::boolean)?;
-    block.set("timeout", &mut tls.timeout, Setting::duration)?;
-    block.finish()?;
-    files.map(|_| tls).ok_or_else(|| setting.error("expected a cert_file and a key_file"))
-}
-
 fn jetstream(setting: &Setting<'_>, config: &mut Config) -> Result<()> {
     let mut jetstream = config.jetstream.take().unwrap_or_default();
     if !setting.is_block() {
@@ -185,34 +173,5 @@ fn jetstream(setting: &Setting<'_>, config: &mut Config) -> Result<()> {
     block.get("sync_interval sync", Setting::text)?;
     config.jetstream =
         block.get("enabled enable", Setting::boolean)?.unwrap_or(true).then_some(jetstream);
-    block.finish()
-}
-
-fn cluster(setting: &Setting<'_>, config: &mut Config) -> Result<()> {
-    let (mut block, cluster) = (setting.block()?, &mut config.cluster);
-    block.set("name", &mut cluster.name, Setting::text)?;
-    let (mut host, mut port) = ("0.0.0.0".to_owned(), 0);
-    listen(&mut block, &mut host, &mut port)?;
-    if port != 0 {
-        cluster.listen = Some(host_and_port(&host, port));
-    }
-    for route in block.take("routes")?.iter().flat_map(Setting::items) {
-        cluster.add_route(&route.text()?).map_err(|why| route.error(why))?;
-    }
-    block.set("no_advertise", &mut cluster.no_advertise, Setting::boolean)?;
-    block.set("insecure_plaintext", &mut cluster.insecure_plaintext, Setting::boolean)?;
-    if let Some(setting) = block.take("tls")? {
-        let ClientTls { cert_file: certificate, key_file: key, ca_file, .. } = tls(&setting)?;
-        let ca = ca_file.ok_or_else(|| setting.error("expected a ca_file"))?;
-        cluster.tls = Some(TlsFiles { ca, certificate, key });
-    }
-    // The Docker image has this block without routes, and a server without routes opens no port.
-    if let Some(authorization) = block.take("authorization")? {
-        cluster.refusal = Some(
-            authorization
-                .error("servers authenticate with certificates: use cluster.tls instead")
-                .to_string(),
-        );
-    }
     block.finish()
 }

@@ -1,19 +1,23 @@
 //! The configuration of a server, and the checks that keep an open server from being exposed.
 
+pub(crate) mod access;
+pub(crate) mod cluster;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, ToSocketAddrs};
+use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use jetwake::options::AccountOptions;
 use jetwake_net::nkey::public_key;
-use jetwake_net::transport::tls::TlsFiles;
-use jetwake_router::{Limits, Permissions, Role};
+use jetwake_router::{Limits, Role};
 use jetwake_tokio::disk::KeySources;
 use jetwake_tokio::settings::{
     Account, DEFAULT_CLUSTER, JetStream, RawSettings, ServerConfig, Sources,
 };
 
+pub(crate) use self::access::{ClientTls, Credentials, Login};
+use self::cluster::Cluster;
 use crate::error::ServeError;
 
 /// The highest `max_payload`, as in nats-server.
@@ -62,6 +66,8 @@ pub struct Config {
     pub open_application_account: bool,
     /// Whether the server may listen beyond loopback although clients need no credentials.
     pub insecure_no_auth: bool,
+    /// Whether the server takes nats-server's defaults where its own are stricter.
+    pub nats_defaults: bool,
     /// The TLS that clients must use, if any.
     pub tls: Option<ClientTls>,
     /// The limits on clients.
@@ -93,163 +99,8 @@ pub struct Config {
     pub(crate) places: BTreeMap<String, String>,
 }
 
-/// A server's place in a cluster. Without peers, the server runs alone and opens no port for them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Cluster {
-    /// The cluster's name. The default is `jetwake`.
-    pub name: Option<String>,
-    /// The `HOST:PORT` to listen on for peers. The default is this server's entry in `peers`.
-    pub listen: Option<String>,
-    /// The `HOST:PORT` of each server, by name. It may include this server.
-    pub peers: BTreeMap<String, String>,
-    /// The certificates with which the servers authenticate each other.
-    pub tls: Option<TlsFiles>,
-    /// Whether the servers may use plain TCP although they are not all on loopback, or clients need
-    /// credentials. Whoever reaches that port has all rights.
-    pub insecure_plaintext: bool,
-    /// Whether to keep the addresses of the servers from clients.
-    pub no_advertise: bool,
-    /// The error for a setting of the file that is harmless only while there are no peers.
-    pub(crate) refusal: Option<String>,
-}
-
-impl Cluster {
-    /// Adds a server, given as `NAME=HOST:PORT`, or as `nats://HOST:PORT` if the first label of the
-    /// host is its name.
-    ///
-    /// # Errors
-    /// The reason why the route is invalid.
-    pub fn add_route(&mut self, route: &str) -> Result<(), String> {
-        let (name, url) = route
-            .trim()
-            .split_once('=')
-            .map_or((None, route.trim()), |(name, url)| (Some(name), url));
-        let address = route_address(url)?;
-        let host = address.rsplit_once(':').map_or("", |(host, _)| host);
-        let is_ip = host.starts_with('[') || host.parse::<IpAddr>().is_ok();
-        let Some(name) = name.or_else(|| host.split('.').next().filter(|_| !is_ip)) else {
-            return Err(format!(
-                "found {address}, expected the server's name too, as in n1={address}"
-            ));
-        };
-        match self.peers.insert(name.into(), address.clone()) {
-            Some(other) if other != address => {
-                Err(format!("{other} and {address} are both named {name:?}: write NAME=HOST:PORT"))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Sets [`listen`](Self::listen) from `HOST:PORT` or a URL.
-    ///
-    /// # Errors
-    /// The reason why the address is invalid.
-    pub fn set_listen(&mut self, url: &str) -> Result<(), String> {
-        self.listen = Some(route_address(url)?);
-        Ok(())
-    }
-}
-
-fn route_address(url: &str) -> Result<String, String> {
-    let address = url.split_once("://").map_or(url, |(_, rest)| rest).trim_end_matches('/');
-    if url.contains('@') {
-        return Err("found credentials in a URL, but servers authenticate with certificates".into());
-    }
-    Ok(if jetwake_net::client::has_port(address) {
-        address.into()
-    } else {
-        format!("{address}:6222")
-    })
-}
-
 pub(crate) fn host_and_port(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-}
-
-/// One way to log in, and the rights that it gives.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Login {
-    /// The proof that a client must give.
-    pub credentials: Credentials,
-    /// The user's account, or empty for the global one. [`Role::System`] overrides it.
-    pub account: String,
-    /// The user's privileges.
-    pub role: Role,
-    /// The subjects that the user may use.
-    pub permissions: Permissions,
-}
-
-impl From<Credentials> for Login {
-    fn from(credentials: Credentials) -> Self {
-        Self {
-            credentials,
-            account: String::new(),
-            role: Role::Application,
-            permissions: Permissions::default(),
-        }
-    }
-}
-
-/// The proof of a login. A token or password may be a bcrypt hash.
-#[derive(Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Credentials {
-    /// A token.
-    Token(String),
-    /// A user and a password.
-    Password {
-        /// The user's name.
-        user: String,
-        /// The password.
-        password: String,
-    },
-    /// A signature by the user with this public nkey.
-    Nkey(String),
-}
-
-impl Credentials {
-    pub(crate) fn name(&self) -> &str {
-        match self {
-            Self::Token(_) => "",
-            Self::Password { user: name, .. } | Self::Nkey(name) => name,
-        }
-    }
-}
-
-/// Leaves out the secrets.
-impl std::fmt::Debug for Credentials {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Credentials").field(&self.name()).finish()
-    }
-}
-
-/// TLS 1.3 for clients.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ClientTls {
-    /// The server's certificate chain, in PEM.
-    pub cert_file: PathBuf,
-    /// The certificate's private key.
-    pub key_file: PathBuf,
-    /// The certificate authorities for `verify`.
-    pub ca_file: Option<PathBuf>,
-    /// Whether clients must present a certificate from one of those authorities.
-    pub verify: bool,
-    /// Whether the handshake comes before the server's `INFO`.
-    pub handshake_first: bool,
-    /// Maximum duration of a handshake.
-    pub timeout: Duration,
-}
-
-impl ClientTls {
-    /// TLS with this certificate and key, and without client certificates.
-    pub fn new(cert_file: impl Into<PathBuf>, key_file: impl Into<PathBuf>) -> Self {
-        let (cert_file, key_file, timeout) =
-            (cert_file.into(), key_file.into(), Duration::from_secs(2));
-        Self { cert_file, key_file, ca_file: None, verify: false, handshake_first: false, timeout }
-    }
 }
 
 impl Config {
@@ -271,6 +122,7 @@ impl Config {
             no_auth_user: None,
             open_application_account: false,
             insecure_no_auth: false,
+            nats_defaults: false,
             tls: None,
             limits: Limits::default(),
             write_deadline: Duration::from_secs(10),
@@ -334,11 +186,6 @@ impl Config {
     pub(crate) fn is_open(&self) -> bool {
         self.logins.is_empty()
             || self.open_application_account && self.logins.iter().all(|it| it.role == Role::System)
-    }
-
-    /// Whether the server has peers.
-    pub fn is_clustered(&self) -> bool {
-        self.cluster.peers.keys().any(|name| *name != self.server_name)
     }
 
     /// The names of the accounts with JetStream, and of those without.
@@ -465,50 +312,6 @@ impl Config {
             *limit = (*limit).max(jetwake::ids::ByteCount::new(self.limits.max_payload as u64));
         }
         Ok(Some(config))
-    }
-
-    fn add_peers(&self, node: &mut RawSettings) -> Result<(), ServeError> {
-        let Cluster { listen, peers, tls, insecure_plaintext, .. } = &self.cluster;
-        if let Some(why) = &self.cluster.refusal {
-            return Err(ServeError::setting("cluster", why));
-        }
-        let own = peers.get(&self.server_name);
-        let Some(listen) = listen.as_ref().or(own) else {
-            let why = format!(
-                "this server, {:?}, is not among the peers: set its --name, or give its address with \
-                 --cluster",
-                self.server_name
-            );
-            return Err(ServeError::setting("cluster", why));
-        };
-        // Plain TCP is implied only where the port for clients gives the same processes all rights.
-        let is_private = || {
-            let is_open = self.logins.is_empty() && self.tls.is_none();
-            is_open && peers.values().chain([listen]).all(|address| is_loopback(&address[..]))
-        };
-        if tls.is_none() && !insecure_plaintext && !is_private() {
-            let why = "needs certificates for the servers (`jetwake certify` creates them; pass --ca, \
-                       --certificate and --key), or --insecure-plaintext";
-            return Err(ServeError::setting("cluster", why));
-        }
-        (node.listen, node.peers) = (Some(listen.clone()), peers.clone());
-        (node.tls, node.insecure_plaintext) = (tls.clone(), tls.is_none());
-        Ok(())
-    }
-
-    /// The address that a cluster announces for this server, which listens on `ip` and `port`.
-    pub(crate) fn advertised(&self, ip: IpAddr, port: u16) -> String {
-        if !self.is_clustered() || self.cluster.no_advertise {
-            return String::new();
-        }
-        let own = self.cluster.peers.get(&self.server_name).and_then(|own| own.rsplit_once(':'));
-        match (&self.client_advertise, own) {
-            (Some(address), _) if jetwake_net::client::has_port(address) => address.clone(),
-            (Some(host), _) => format!("{host}:{port}"),
-            (None, _) if !ip.is_unspecified() => std::net::SocketAddr::new(ip, port).to_string(),
-            (None, Some((host, _))) => format!("{host}:{port}"),
-            (None, None) => String::new(),
-        }
     }
 }
 

@@ -31,7 +31,9 @@ mod shared;
 mod socket;
 mod tls;
 
-pub use config::{ClientTls, Cluster, Config, Credentials, Login};
+pub use config::Config;
+pub use config::access::{ClientTls, Credentials, Login};
+pub use config::cluster::Cluster;
 pub use error::ServeError;
 pub use jetwake_net::transport::tls::TlsFiles;
 pub use jetwake_router::{Limits, NATS_VERSION, Permissions, Role, Rules};

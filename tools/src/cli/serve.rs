@@ -1,20 +1,22 @@
 //! `jetwake serve`: a NATS server with a durable JetStream. It also takes nats-server's flags, so
 //! that the program can run under that name.
 
+mod cluster;
+mod running;
+
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use clap::Args;
-use jetwake_serve::{ClientTls, Config, Credentials, NATS_VERSION, ServeError, Server};
+use jetwake_serve::{ClientTls, Config, Credentials, NATS_VERSION, Server};
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::signal::unix::{SignalKind, signal};
 
-use super::access::TlsArguments;
+pub(super) use self::running::run;
+use super::Failure;
 use super::keys::KeyArguments;
 use super::log::{self, LogFile};
-use super::node::{flag_path, limit, stop_signal, timer};
-use super::{Failure, block_on};
+use super::node::{flag_path, limit, timer};
 use crate::settings::Span;
 
 /// nats-server's flags of several letters. Go programs take them with one dash too.
@@ -62,30 +64,8 @@ pub(super) struct ServeArguments {
     #[arg(long, conflicts_with = "dir")]
     in_memory: bool,
 
-    /// All servers of the cluster, with the addresses at which they reach each other; separate them
-    /// with commas. In nats://HOST:PORT, the first label of the host is the server's name.
-    #[arg(long, alias = "peer", value_name = "NAME=HOST:PORT", help_heading = "Cluster")]
-    routes: Vec<String>,
-
-    /// The address to listen on for the other servers [default: this server's entry in --routes]
-    #[arg(long, alias = "cluster_listen", value_name = "HOST:PORT", help_heading = "Cluster")]
-    cluster: Option<String>,
-
-    /// The cluster's name [default: jetwake]
-    #[arg(long, alias = "cluster_name", value_name = "NAME", help_heading = "Cluster")]
-    cluster_name: Option<String>,
-
-    /// The address at which clients of the other servers can reach this one.
-    #[arg(long, alias = "client_advertise", value_name = "HOST:PORT", help_heading = "Cluster")]
-    client_advertise: Option<String>,
-
-    /// Do not give clients the addresses of the servers.
-    #[arg(long, alias = "no_advertise", help_heading = "Cluster")]
-    no_advertise: bool,
-
-    /// Wait to be added to the running cluster, by `jetwake peer add --meta`.
-    #[arg(long, help_heading = "Cluster")]
-    joins: bool,
+    #[command(flatten)]
+    cluster_flags: cluster::ClusterArguments,
 
     /// The user that clients must log in as.
     #[arg(long, requires = "pass", conflicts_with = "auth", help_heading = "Clients")]
@@ -118,9 +98,6 @@ pub(super) struct ServeArguments {
     /// The certificate authorities of those certificates.
     #[arg(long, value_name = "FILE", help_heading = "Clients")]
     tlscacert: Option<PathBuf>,
-
-    #[command(flatten)]
-    peers_tls: TlsArguments,
 
     #[command(flatten)]
     keys: KeyArguments,
@@ -258,10 +235,10 @@ impl ServeArguments {
             Some(port) => config.set_http_port(port.to_bind()),
             None => {}
         }
-        self.add_cluster(&mut config)?;
+        self.cluster_flags.apply(&mut config)?;
         self.add_security(&mut config)?;
         if self.jetstream || config.is_clustered() {
-            config.jetstream.get_or_insert_default().joins |= self.joins;
+            config.jetstream.get_or_insert_default().joins |= self.cluster_flags.joins;
         }
         config.store_dir = match (&self.dir, config.store_dir.take()) {
             _ if self.in_memory || config.jetstream.is_none() => None,
@@ -279,28 +256,6 @@ impl ServeArguments {
         config.ports_file_dir = self.ports_file_dir.clone().or(config.ports_file_dir);
         config.debug |= self.debug > 0;
         Ok(config)
-    }
-
-    fn add_cluster(&self, config: &mut Config) -> Result<(), Failure> {
-        let usage = |flag: &'static str| move |why| Failure::Usage(format!("--{flag}: {why}"));
-        let cluster = &mut config.cluster;
-        if !self.routes.is_empty() {
-            cluster.peers.clear();
-        }
-        for route in
-            self.routes.iter().flat_map(|list| list.split(',')).filter(|it| !it.trim().is_empty())
-        {
-            cluster.add_route(route).map_err(usage("routes"))?;
-        }
-        if let Some(listen) = &self.cluster {
-            cluster.set_listen(listen).map_err(usage("cluster"))?;
-        }
-        cluster.name = self.cluster_name.clone().or(cluster.name.take());
-        cluster.no_advertise |= self.no_advertise;
-        cluster.insecure_plaintext |= self.peers_tls.insecure_plaintext;
-        cluster.tls = self.peers_tls.clone().files()?.or(cluster.tls.take());
-        config.client_advertise = self.client_advertise.clone().or(config.client_advertise.take());
-        Ok(())
     }
 
     fn add_security(&self, config: &mut Config) -> Result<(), Failure> {
@@ -433,53 +388,4 @@ fn try_reload(server: &Server, arguments: &ServeArguments) -> Result<(), Failure
     server.reload(&config)?;
     log::reconfigure(file, config.debug);
     Ok(())
-}
-
-fn reload(server: &Server, arguments: &ServeArguments) {
-    match try_reload(server, arguments) {
-        Ok(()) => tracing::info!("Reloaded server configuration"),
-        Err(Failure::Usage(why)) => {
-            tracing::error!("SIGHUP: reload failed, nothing changed: {why}")
-        }
-        Err(Failure::Other(why)) => {
-            tracing::error!("SIGHUP: reload failed, nothing changed: {why:#}")
-        }
-    }
-}
-
-pub(super) fn run(arguments: &ServeArguments, config: &Config) -> Result<(), Failure> {
-    block_on(async {
-        let mut stop = std::pin::pin!(stop_signal(arguments.until_stdin_closes)?);
-        let (mut hangup, mut lame_duck) =
-            (signal(SignalKind::hangup())?, signal(SignalKind::user_defined2())?);
-        let mut reopen = signal(SignalKind::user_defined1())?;
-        let mut server = tokio::select! {
-            server = Server::start(config.clone()) => server?,
-            () = &mut stop => return Ok(()),
-        };
-        let _files = announce(
-            &server,
-            config,
-            if arguments.as_nats_server { "nats-server" } else { "jetwake" },
-        )?;
-        let failure: Option<ServeError> = loop {
-            tokio::select! {
-                () = &mut stop => break None,
-                failure = server.failure() => break Some(failure),
-                _ = hangup.recv() => reload(&server, arguments),
-                _ = reopen.recv() => log::reopen(),
-                _ = lame_duck.recv() => {
-                    tracing::info!("Entering lame duck mode, stop accepting new clients");
-                    // Kubernetes sends SIGTERM right after the hook that began the lame duck.
-                    let mut interrupt = signal(SignalKind::interrupt())?;
-                    tokio::select! {
-                        () = server.lame_duck() => break None,
-                        _ = interrupt.recv() => break None,
-                    }
-                }
-            }
-        };
-        server.stop().await?;
-        failure.map_or(Ok(()), |failure| Err(failure.into()))
-    })
 }

@@ -1,0 +1,62 @@
+//! The flags of `jetwake serve` for a cluster.
+
+use clap::Args;
+use jetwake_serve::Config;
+
+use crate::cli::Failure;
+use crate::cli::access::TlsArguments;
+
+#[derive(Args)]
+pub(super) struct ClusterArguments {
+    /// All servers of the cluster, with the addresses at which they reach each other; separate them
+    /// with commas. In nats://HOST:PORT, the first label of the host is the server's name.
+    #[arg(long, alias = "peer", value_name = "NAME=HOST:PORT", help_heading = "Cluster")]
+    routes: Vec<String>,
+
+    /// The address to listen on for the other servers [default: this server's entry in --routes]
+    #[arg(long, alias = "cluster_listen", value_name = "HOST:PORT", help_heading = "Cluster")]
+    cluster: Option<String>,
+
+    /// The cluster's name [default: jetwake]
+    #[arg(long, alias = "cluster_name", value_name = "NAME", help_heading = "Cluster")]
+    cluster_name: Option<String>,
+
+    /// The address at which clients of the other servers can reach this one.
+    #[arg(long, alias = "client_advertise", value_name = "HOST:PORT", help_heading = "Cluster")]
+    client_advertise: Option<String>,
+
+    /// Do not give clients the addresses of the servers.
+    #[arg(long, alias = "no_advertise", help_heading = "Cluster")]
+    no_advertise: bool,
+
+    /// Wait to be added to the running cluster, by `jetwake peer add --meta`.
+    #[arg(long, help_heading = "Cluster")]
+    pub(super) joins: bool,
+
+    #[command(flatten)]
+    peers_tls: TlsArguments,
+}
+
+impl ClusterArguments {
+    pub(super) fn apply(&self, config: &mut Config) -> Result<(), Failure> {
+        let usage = |flag: &'static str| move |why| Failure::Usage(format!("--{flag}: {why}"));
+        let cluster = &mut config.cluster;
+        if !self.routes.is_empty() {
+            cluster.peers.clear();
+        }
+        for route in
+            self.routes.iter().flat_map(|list| list.split(',')).filter(|it| !it.trim().is_empty())
+        {
+            cluster.add_route(route).map_err(usage("routes"))?;
+        }
+        if let Some(listen) = &self.cluster {
+            cluster.set_listen(listen).map_err(usage("cluster"))?;
+        }
+        cluster.name = self.cluster_name.clone().or(cluster.name.take());
+        cluster.no_advertise |= self.no_advertise;
+        cluster.insecure_plaintext |= self.peers_tls.insecure_plaintext;
+        cluster.tls = self.peers_tls.clone().files()?.or(cluster.tls.take());
+        config.client_advertise = self.client_advertise.clone().or(config.client_advertise.take());
+        Ok(())
+    }
+}

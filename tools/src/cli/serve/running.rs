@@ -1,0 +1,57 @@
+//! Runs a server until it stops, and acts on its signals.
+
+use jetwake_serve::{Config, ServeError, Server};
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::{ServeArguments, announce, try_reload};
+use crate::cli::node::stop_signal;
+use crate::cli::{Failure, block_on, log};
+
+fn reload(server: &Server, arguments: &ServeArguments) {
+    match try_reload(server, arguments) {
+        Ok(()) => tracing::info!("Reloaded server configuration"),
+        Err(Failure::Usage(why)) => {
+            tracing::error!("SIGHUP: reload failed, nothing changed: {why}")
+        }
+        Err(Failure::Other(why)) => {
+            tracing::error!("SIGHUP: reload failed, nothing changed: {why:#}")
+        }
+    }
+}
+
+pub(in crate::cli) fn run(arguments: &ServeArguments, config: &Config) -> Result<(), Failure> {
+    block_on(async {
+        let mut stop = std::pin::pin!(stop_signal(arguments.until_stdin_closes)?);
+        let (mut hangup, mut lame_duck) =
+            (signal(SignalKind::hangup())?, signal(SignalKind::user_defined2())?);
+        let mut reopen = signal(SignalKind::user_defined1())?;
+        let mut server = tokio::select! {
+            server = Server::start(config.clone()) => server?,
+            () = &mut stop => return Ok(()),
+        };
+        let _files = announce(
+            &server,
+            config,
+            if arguments.as_nats_server { "nats-server" } else { "jetwake" },
+        )?;
+        let failure: Option<ServeError> = loop {
+            tokio::select! {
+                () = &mut stop => break None,
+                failure = server.failure() => break Some(failure),
+                _ = hangup.recv() => reload(&server, arguments),
+                _ = reopen.recv() => log::reopen(),
+                _ = lame_duck.recv() => {
+                    tracing::info!("Entering lame duck mode, stop accepting new clients");
+                    // Kubernetes sends SIGTERM right after the hook that began the lame duck.
+                    let mut interrupt = signal(SignalKind::interrupt())?;
+                    tokio::select! {
+                        () = server.lame_duck() => break None,
+                        _ = interrupt.recv() => break None,
+                    }
+                }
+            }
+        };
+        server.stop().await?;
+        failure.map_or(Ok(()), |failure| Err(failure.into()))
+    })
+}
