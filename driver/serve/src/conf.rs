@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use jetwake_tokio::settings::resolve_path;
 
-use self::values::{Block, Setting};
+use self::values::{Block, Reading, Setting};
 use crate::config::{Config, host_and_port};
 use crate::error::ServeError;
 
@@ -38,7 +38,9 @@ impl Config {
     }
 
     fn apply(&mut self, value: &syntax::Value) -> Result<()> {
-        let (mut top, mut config) = (Setting { name: String::new(), value }.block()?, self.clone());
+        let mut config = self.clone();
+        let reading = Reading { notes: Vec::new().into() };
+        let mut top = Setting { name: String::new(), value, reading: &reading }.block()?;
         addresses(&mut top, &mut config)?;
         limits(&mut top, &mut config)?;
         process(&mut top, &mut config)?;
@@ -56,6 +58,7 @@ impl Config {
             config.jetstream.iter_mut().for_each(|jetstream| jetstream.js_ack_fc_v2 = is_set);
             flags.finish()?;
         }
+        config.notes.extend(reading.notes.take());
         top.finish().map(|()| *self = config)
     }
 }
@@ -170,7 +173,7 @@ fn jetstream(setting: &Setting<'_>, config: &mut Config) -> Result<()> {
         return Err(key.error("pass --encryption-key-file or --encryption-key-env instead"));
     }
     // Every acknowledged write is fsynced, which satisfies any interval.
-    block.get("sync_interval sync", Setting::text)?;
+    block.ignore("sync_interval sync");
     config.jetstream =
         block.get("enabled enable", Setting::boolean)?.unwrap_or(true).then_some(jetstream);
     block.finish()

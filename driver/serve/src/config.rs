@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod cluster;
+pub(crate) mod notes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::ToSocketAddrs;
@@ -18,6 +19,7 @@ use jetwake_tokio::settings::{
 
 pub(crate) use self::access::{ClientTls, Credentials, Login};
 use self::cluster::Cluster;
+use self::notes::{Note, OR_NATS_DEFAULTS};
 use crate::error::ServeError;
 
 /// The highest `max_payload`, as in nats-server.
@@ -97,6 +99,8 @@ pub struct Config {
     /// The file, line and full key of the settings that [`check`](Self::check) may refuse. A login is
     /// under its position.
     pub(crate) places: BTreeMap<String, String>,
+    /// The lines for the log that the file and the flags have caused.
+    pub(crate) notes: Vec<Note>,
 }
 
 pub(crate) fn host_and_port(host: &str, port: u16) -> String {
@@ -137,6 +141,7 @@ impl Config {
             http_port: None,
             users_listed: None,
             places: BTreeMap::new(),
+            notes: Vec::new(),
         }
     }
 
@@ -188,11 +193,32 @@ impl Config {
             || self.open_application_account && self.logins.iter().all(|it| it.role == Role::System)
     }
 
+    /// Whether other machines can connect without credentials.
+    fn is_exposed(&self) -> bool {
+        let verifies = self.tls.as_ref().is_some_and(|tls| tls.verify);
+        self.is_open() && !verifies && !is_loopback((&*self.host, 0))
+    }
+
+    /// The directory of jetwake's own files. With [`nats_defaults`](Self::nats_defaults), a new one is
+    /// `jetstream/_jetwake` in the `store_dir`, because a container's volume may cover only `jetstream`.
+    /// Existing data is found in either place, whatever that setting is.
+    pub fn data_dir(&self) -> Option<PathBuf> {
+        let store = self.store_dir.clone()?;
+        let nested = store.join("jetstream/_jetwake");
+        let has_data =
+            ["format", "format.backup", "segments"].iter().any(|it| store.join(it).exists());
+        Some(if !has_data && (self.nats_defaults || store.join("jetstream").is_dir()) {
+            nested
+        } else {
+            store
+        })
+    }
+
     /// The names of the accounts with JetStream, and of those without.
     pub(crate) fn account_names(&self) -> (Vec<String>, Vec<String>) {
         let with: Vec<_> =
             self.jetstream.iter().flat_map(|_| self.accounts.keys()).cloned().collect();
-        let named = self.logins.iter().map(|login| &login.account);
+        let named = self.logins.iter().filter(|it| it.role != Role::System).map(|it| &it.account);
         let without: BTreeSet<_> =
             named.filter(|it| !it.is_empty() && !with.contains(it)).cloned().collect();
         (with, without.into_iter().collect())
@@ -265,11 +291,10 @@ impl Config {
             let place = self.places.get(&position.to_string());
             return Err(ServeError::setting(place.map_or("authorization", String::as_str), why));
         }
-        let verifies = self.tls.as_ref().is_some_and(|tls| tls.verify);
-        if self.is_open() && !verifies && !self.insecure_no_auth && !is_loopback((&*self.host, 0)) {
+        if !self.insecure_no_auth && !self.nats_defaults && self.is_exposed() {
             let why = format!(
-                "{:?} is not a loopback address, and clients need no credentials: configure users, or \
-                 pass --insecure-no-auth",
+                "{:?} is not a loopback address, and clients need no credentials: configure users, \
+                 pass --insecure-no-auth, {OR_NATS_DEFAULTS}",
                 self.host
             );
             return Err(ServeError::setting("host", why));
@@ -292,7 +317,7 @@ impl Config {
             name: Some(self.server_name.clone()),
             cluster: Some(self.cluster_name().into()),
             listen: Some("127.0.0.1:0".into()),
-            dir: Some(self.store_dir.clone().unwrap_or_else(|| "memory".into())),
+            dir: Some(self.data_dir().unwrap_or_else(|| "memory".into())),
             insecure_plaintext: true,
             seed: self.node.seed,
             timers: self.node.timers.clone(),

@@ -13,10 +13,10 @@ use jetwake_serve::{ClientTls, Config, Credentials, NATS_VERSION, Server};
 use rustix::process::{Pid, Signal, kill_process};
 
 pub(super) use self::running::run;
-use super::Failure;
 use super::keys::KeyArguments;
 use super::log::{self, LogFile};
 use super::node::{flag_path, limit, timer};
+use super::{Failure, flag_or_variable};
 use crate::settings::Span;
 
 /// nats-server's flags of several letters. Go programs take them with one dash too.
@@ -217,6 +217,10 @@ impl ServeArguments {
     pub(super) fn load(&self) -> Result<Config, Failure> {
         let mut config = Config::in_memory();
         config.port = DEFAULT_PORT;
+        config.nats_defaults = nats_defaults()?;
+        if config.nats_defaults {
+            config.set_host("0.0.0.0");
+        }
         if self.as_nats_server {
             config.jetstream = None;
         }
@@ -244,6 +248,7 @@ impl ServeArguments {
             _ if self.in_memory || config.jetstream.is_none() => None,
             (Some(dir), _) => Some(flag_path("dir", dir)?),
             (None, Some(dir)) => Some(dir),
+            (None, None) if config.nats_defaults => Some(std::env::temp_dir().join("nats")),
             (None, None) => Some(default_dir(&config.server_name)?),
         };
         config.encryption = self.keys.sources();
@@ -290,6 +295,15 @@ impl ServeArguments {
         }
         Ok(self.version || self.signal.is_some() || self.test)
     }
+}
+
+fn nats_defaults() -> Result<bool, Failure> {
+    let parse = |text: &str| match &*text.to_lowercase() {
+        "true" | "1" | "yes" | "on" => Ok(true),
+        "false" | "0" | "no" | "off" => Ok(false),
+        _ => Err("expected true or false"),
+    };
+    Ok(flag_or_variable(None, "JETWAKE_NATS_DEFAULTS", parse)?.unwrap_or(false))
 }
 
 fn default_dir(name: &str) -> Result<PathBuf, Failure> {
@@ -362,7 +376,8 @@ fn announce(
         config.pid_file.clone().map(|path| RunFile::write(path, &pid.to_string())).transpose()?,
         ports_file.map(|path| RunFile::write(path, &ports)).transpose()?,
     ];
-    match &config.store_dir {
+    config.log_notes();
+    match config.data_dir() {
         Some(dir) => tracing::info!("JetStream stores its data in {}", dir.display()),
         None if config.jetstream.is_some() => {
             tracing::warn!("JetStream is in memory: nothing survives a stop")

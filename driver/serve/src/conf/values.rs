@@ -1,31 +1,51 @@
 //! Reads the blocks of a configuration. A key that no code takes is an error.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jetwake_net::text::{number, printable};
 
 use super::syntax::{Key, Kind, Value};
+use crate::config::notes::Note;
 use crate::error::ServeError;
 
 type Result<T> = std::result::Result<T, ServeError>;
+
+/// What all settings of a file share.
+pub(super) struct Reading {
+    pub(super) notes: RefCell<Vec<Note>>,
+}
 
 /// A value, with the path of its key for errors. Errors do not quote values, which may be secrets.
 #[derive(Clone)]
 pub(super) struct Setting<'a> {
     pub(super) name: String,
     pub(super) value: &'a Value,
+    pub(super) reading: &'a Reading,
 }
 
 /// The entries of a block that have not been taken yet.
 pub(super) struct Block<'a> {
     prefix: String,
     entries: Vec<&'a (Key, Value)>,
+    reading: &'a Reading,
 }
 
 impl<'a> Setting<'a> {
     pub(super) fn error(&self, why: impl std::fmt::Display) -> ServeError {
         self.value.error(format!("{}: {why}", self.name))
+    }
+
+    /// Accepts the setting with a warning in the log.
+    pub(super) fn warn(&self, why: impl std::fmt::Display) {
+        self.reading.notes.borrow_mut().push(Note::Warning(self.error(why).to_string()));
+    }
+
+    /// Accepts a setting that only tunes nats-server, with a line in the log.
+    pub(super) fn ignore(&self) {
+        let text = self.error("has no effect in jetwake").to_string();
+        self.reading.notes.borrow_mut().push(Note::Info(text));
     }
 
     /// Records where the setting is, for an error that only the whole configuration shows.
@@ -44,13 +64,13 @@ impl<'a> Setting<'a> {
             return Err(self.error("expected a block in braces"));
         };
         let prefix = if self.name.is_empty() { String::new() } else { format!("{}.", self.name) };
-        Ok(Block { prefix, entries: entries.iter().collect() })
+        Ok(Block { prefix, entries: entries.iter().collect(), reading: self.reading })
     }
 
     /// The items of a list. Any other value is a list of one.
     pub(super) fn items(&self) -> Vec<Self> {
         let Kind::List(items) = &self.value.kind else { return vec![self.clone()] };
-        items.iter().map(|value| Self { name: self.name.clone(), value }).collect()
+        items.iter().map(|value| Self { value, ..self.clone() }).collect()
     }
 
     pub(super) fn text(&self) -> Result<String> {
@@ -98,15 +118,24 @@ impl<'a> Block<'a> {
     /// Takes the setting with one of these names, which are separated by spaces. A repeated key is an
     /// error, because one of its values would be ignored.
     pub(super) fn take(&mut self, names: &str) -> Result<Option<Setting<'a>>> {
-        let is_named = |(key, _): &mut &(Key, Value)| {
-            names.split(' ').any(|it| key.name.eq_ignore_ascii_case(it))
-        };
-        let found: Vec<_> = self.entries.extract_if(.., is_named).collect();
-        let mut found = found.into_iter().map(|entry| self.setting(entry));
+        let mut found = self.take_all(names).into_iter();
         match (found.next(), found.next()) {
             (_, Some(second)) => Err(second.error("found a second time")),
             (first, None) => Ok(first),
         }
+    }
+
+    /// [Ignores](Setting::ignore) each of these keys, none of which may guard anything.
+    pub(super) fn ignore(&mut self, names: &str) {
+        self.take_all(names).iter().for_each(Setting::ignore);
+    }
+
+    fn take_all(&mut self, names: &str) -> Vec<Setting<'a>> {
+        let is_named = |(key, _): &mut &(Key, Value)| {
+            names.split(' ').any(|it| key.name.eq_ignore_ascii_case(it))
+        };
+        let found: Vec<_> = self.entries.extract_if(.., is_named).collect();
+        found.into_iter().map(|entry| self.setting(entry)).collect()
     }
 
     /// Takes and converts a setting.
@@ -145,6 +174,6 @@ impl<'a> Block<'a> {
     }
 
     fn setting(&self, (key, value): &'a (Key, Value)) -> Setting<'a> {
-        Setting { name: format!("{}{}", self.prefix, key.name), value }
+        Setting { name: format!("{}{}", self.prefix, key.name), value, reading: self.reading }
     }
 }
