@@ -37,7 +37,7 @@ const BACKLOG: i32 = 4096;
 
 /// A running server. Dropping it stops the server in the background.
 pub struct Server {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     address: SocketAddr,
     started: Config,
     /// The configuration of the last reload.

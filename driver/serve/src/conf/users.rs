@@ -78,7 +78,7 @@ fn account(name: &str, role: Role, setting: &Setting<'_>, config: &mut Config) -
         _ => {}
     }
     let permissions = block.get(DEFAULT_PERMISSIONS, permissions)?.unwrap_or_default();
-    let account = if is_named { name } else { "" };
+    let account = if name == GLOBAL { "" } else { name };
     let logins = users(&mut block, role, &permissions, config)?.into_iter();
     config.logins.extend(logins.map(|login| Login { account: account.into(), ..login }));
     block.finish()

@@ -1,0 +1,1 @@
+//! System requests, events and the status page.
