@@ -2,7 +2,9 @@
 
 mod access;
 mod accounts;
+mod browser;
 mod cluster;
+mod operators;
 mod single;
 #[path = "../support/mod.rs"]
 mod support;
