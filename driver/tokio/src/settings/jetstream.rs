@@ -48,6 +48,10 @@ pub struct JetStream {
     pub max_ack_pending: u32,
     /// Maximum messages of a pull request; zero means unlimited.
     pub max_request_batch: u32,
+    /// Maximum consumers of a stream if no other limit applies; zero means unlimited.
+    pub default_max_consumers: u32,
+    /// Maximum `duplicate_window` of a stream.
+    pub duplicate_window: Option<super::Span>,
     /// Whether all ack and flow control subjects name the domain and the account.
     pub js_ack_fc_v2: bool,
     /// The NATS accounts that the cluster serves besides the global one, by name.
