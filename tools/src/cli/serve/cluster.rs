@@ -57,6 +57,10 @@ impl ClusterArguments {
         cluster.insecure_plaintext |= self.peers_tls.insecure_plaintext;
         cluster.tls = self.peers_tls.clone().files()?.or(cluster.tls.take());
         config.client_advertise = self.client_advertise.clone().or(config.client_advertise.take());
+        if config.is_clustered() {
+            config.jetstream.get_or_insert_default();
+        }
+        config.jetstream.iter_mut().for_each(|jetstream| jetstream.joins |= self.joins);
         Ok(())
     }
 }
