@@ -239,11 +239,11 @@ impl ServeArguments {
             Some(port) => config.set_http_port(port.to_bind()),
             None => {}
         }
+        if self.jetstream {
+            config.jetstream.get_or_insert_default();
+        }
         self.cluster_flags.apply(&mut config)?;
         self.add_security(&mut config)?;
-        if self.jetstream || config.is_clustered() {
-            config.jetstream.get_or_insert_default().joins |= self.cluster_flags.joins;
-        }
         config.store_dir = match (&self.dir, config.store_dir.take()) {
             _ if self.in_memory || config.jetstream.is_none() => None,
             (Some(dir), _) => Some(flag_path("dir", dir)?),
