@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::inspector::PROBE_TIMEOUT;
 use super::metrics::Scrape;
+use super::status::{PAGE, Surveyor};
 use super::{Fsyncs, Inspector, Purpose};
 use crate::LOG;
 
@@ -28,6 +29,7 @@ const MAX_HEADERS: usize = 100;
 /// Maximum lifetime of a connection, which serves one request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
+const HTML: &str = "text/html; charset=utf-8";
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -56,7 +58,7 @@ impl Response {
         let (length, body) = (body.len(), if with_body { &body[..] } else { "" });
         let text = format!(
             "HTTP/1.1 {status}\r\ncontent-type: {content_type}\r\n{allow}connection: close\r\n\
-             content-length: {length}\r\n\r\n{body}"
+             x-content-type-options: nosniff\r\ncontent-length: {length}\r\n\r\n{body}"
         );
         stream.write_all(text.as_bytes()).await?;
         stream.shutdown().await
@@ -69,6 +71,7 @@ struct Server {
     dir: Arc<Mutex<PathBuf>>,
     fsyncs: Fsyncs,
     dropped: Count,
+    surveyor: Surveyor,
 }
 
 /// Serves connections until it is cancelled.
@@ -79,7 +82,13 @@ pub(crate) async fn serve(
     fsyncs: Fsyncs,
 ) {
     let dir = Arc::new(Mutex::new(dir));
-    let server = Arc::new(Server { inspector, dir, fsyncs, dropped: Count::default() });
+    let server = Arc::new(Server {
+        inspector,
+        dir,
+        fsyncs,
+        dropped: Count::default(),
+        surveyor: Surveyor::default(),
+    });
     let mut connections = VecDeque::<JoinHandle<()>>::new();
     loop {
         let stream = match listener.accept().await {
@@ -149,10 +158,20 @@ impl Server {
             "/healthz" if !has_option && self.inspector.about.pages.is_none() => {
                 self.inspector.check_health().await.map(|()| Response::text(OK, "ok\n"))
             }
+            "/" => Ok(Response { status: OK, content_type: HTML, body: PAGE.into() }),
+            "/statusz" => {
+                let page = self.surveyor.statusz(&self.inspector, &options).await;
+                page.map(|page| Response { status: OK, content_type: JSON, body: page.to_string() })
+            }
             "/metrics" => self.metrics().await,
             _ => Ok(match self.inspector.page(path.trim_matches('/'), &options).await {
                 Some(page) => {
-                    let status = if page.is_ok() { OK } else { UNAVAILABLE };
+                    let status = match page.as_ref().map_err(|it| it["status_code"].as_u64()) {
+                        Ok(_) => OK,
+                        Err(Some(400)) => BAD_REQUEST,
+                        Err(Some(404)) => NOT_FOUND,
+                        Err(_) => UNAVAILABLE,
+                    };
                     let body = page.unwrap_or_else(|failure| failure).to_string();
                     Response { status, content_type: JSON, body }
                 }
@@ -172,8 +191,7 @@ impl Server {
         let disk = timeout(PROBE_TIMEOUT, walk).await.ok().flatten();
         // A copy, so that the disk does not wait for the encoder.
         let (fsyncs, http_dropped) = (self.fsyncs.lock().clone(), self.dropped.get());
-        let listener =
-            self.inspector.about.pages.as_ref().and_then(|pages| pages("varz", &Value::Null));
+        let listener = self.inspector.about.page("varz", &Value::Null).and_then(Result::ok);
         let body = Scrape { sample, listener, disk, fsyncs, http_dropped }.into_text();
         Ok(Response { status: OK, content_type: OPEN_METRICS, body })
     }
@@ -245,7 +263,9 @@ mod tests {
             ("GET /healthz?verbose HTTP/1.1", "503", "the event loop does not answer"),
             ("GET http://node:8222/healthz HTTP/1.0", "503", "the event loop does not answer"),
             ("POST /metrics HTTP/1.1", "405", "use GET"),
-            ("GET / HTTP/1.1", "404", "/healthz"),
+            ("GET /nothing HTTP/1.1", "404", "/healthz"),
+            ("GET / HTTP/1.1", "200", "<!doctype html>"),
+            ("GET /statusz HTTP/1.1", "200", "the event loop does not answer"),
             ("\x16\x03\x01", "400", ""),
             (&long, "431", ""),
         ] {
@@ -253,7 +273,7 @@ mod tests {
             assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{status}: {response}");
             assert!(response.contains(body), "{response}");
         }
-        let head = ask(address, "HEAD / HTTP/1.1").await;
+        let head = ask(address, "HEAD /nothing HTTP/1.1").await;
         assert!(head.ends_with("content-length: 25\r\n\r\n"), "{head}");
         let (oldest, newest) = (idle[0].try_read(&mut [0]), idle[1].try_read(&mut [0]));
         assert!(matches!((&oldest, &newest), (Ok(0), Err(_))), "{oldest:?}, {newest:?}");

@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime};
 
+use jetwake::GroupId;
 use jetwake_net::text::printable;
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::jetstream::{JetStreamSample, is_set};
+use super::jetstream::{JetStreamSample, is_set, text};
+use super::raftz::raftz;
 use super::system::{add_process, now};
-use super::{Probe, Purpose, Sample};
+use super::{Infos, Peers, Probe, Purpose, Sample};
 
 /// Time for the event loop to answer a probe.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -22,8 +24,9 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 const APPLY_PROBES: u32 = 10;
 const APPLY_WAIT: Duration = Duration::from_millis(50);
 
-/// Produces a page, such as `connz`, from its name and options.
-pub type Pages = Arc<dyn Fn(&str, &Value) -> Option<Value> + Send + Sync>;
+/// Produces a page, such as `connz`, from its name and options. An error is a fault in the options,
+/// or for `healthz` the reason why the listener is not ready.
+pub type Pages = Arc<dyn Fn(&str, &Value) -> Option<Result<Value, String>> + Send + Sync>;
 
 /// The server that the pages describe.
 #[derive(Clone, Default)]
@@ -46,6 +49,29 @@ pub struct About {
     pub disabled: bool,
     /// The pages of the listener for NATS clients, if there is one.
     pub pages: Option<Pages>,
+    /// The other servers, if this one can ask them.
+    pub peers: Option<Arc<dyn Peers>>,
+    /// The name of the system account, unless it is `$SYS`.
+    pub system_account: Option<String>,
+}
+
+impl About {
+    pub(crate) fn page(&self, name: &str, options: &Value) -> Option<Result<Value, String>> {
+        self.pages.as_ref()?(name, options)
+    }
+}
+
+/// The body of a response with this HTTP status.
+pub(crate) fn failure(code: u16, why: &str) -> Value {
+    let status = if code == 503 { "unavailable" } else { "error" };
+    json!({ "status": status, "status_code": code, "error": why.trim_end() })
+}
+
+/// Runs work that grows with the number of groups, so that it delays no client or health check.
+pub(crate) async fn off_thread<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, String> {
+    tokio::task::spawn_blocking(work).await.map_err(|why| why.to_string())
 }
 
 /// A handle that inspects a running node from any thread.
@@ -83,39 +109,77 @@ impl Inspector {
     }
 
     /// Produces a page of nats-server's monitoring, if there is one of this name. An error is the
-    /// body of a 503 response.
+    /// body of a response whose status is its `status_code`.
     pub async fn page(&self, name: &str, options: &Value) -> Option<Result<Value, Value>> {
-        let own = self.about.pages.as_ref().and_then(|pages| pages(name, options));
+        let (about, owned) = (Arc::clone(&self.about), options.clone());
         let page = match name {
-            "healthz" => self.healthz(options).await.map(|()| json!({ "status": "ok" })),
-            "jsz" if self.about.disabled => {
-                Ok(json!({ "server_id": self.about.id, "disabled": true }))
+            "healthz"
+                if !about.disabled
+                    && text(options, &["account", "stream", "consumer"]).is_some() =>
+            {
+                match self.describe(Infos::Meta, move |sample| sample.check(&owned)).await {
+                    Ok(Err(failure)) => return Some(Err(failure)),
+                    checked => checked.map(|_| json!({ "status": "ok" })),
+                }
             }
+            "healthz" => self.healthz(options).await.map(|()| json!({ "status": "ok" })),
+            "jsz" if about.disabled => Ok(json!({ "server_id": about.id, "disabled": true })),
             "jsz" => {
                 let consumers = is_set(options, &["consumers", "consumer"]);
-                let purpose = if consumers { Purpose::Consumers } else { Purpose::Streams };
-                let sample = self.probe(purpose).await;
-                sample.map(|sample| JetStreamSample::with_infos(sample).jsz(&self.about, options))
+                let infos = if consumers { Infos::All } else { Infos::Streams };
+                self.describe(infos, move |sample| sample.jsz(&about, &owned)).await
+            }
+            "raftz" if about.disabled => Ok(json!({})),
+            "raftz" => {
+                let system = about.system_account.clone().unwrap_or_else(|| "$SYS".into());
+                let account = text(options, &["account", "acc"]).unwrap_or(&system).to_owned();
+                let infos = if account == system { Infos::Meta } else { Infos::All };
+                self.describe(infos, move |it| {
+                    raftz(it, &account, &system, text(&owned, &["group"]))
+                })
+                .await
             }
             "varz" => {
-                let About { id, name, .. } = &*self.about;
-                let mut varz =
-                    own.unwrap_or_else(|| json!({ "server_id": id, "server_name": name }));
-                varz["jetstream"] = json!({});
-                add_process(&mut varz, self.started.elapsed().unwrap_or_default());
-                // The rest of the page matters most when the node is stalled.
-                if !self.about.disabled
-                    && let Ok(sample) = self.probe(Purpose::Streams).await
-                {
-                    varz["jetstream"] = JetStreamSample::with_infos(sample).varz(&self.about);
-                }
-                Ok(varz)
+                let own = about.page(name, options).and_then(Result::ok);
+                let bare = || json!({ "server_id": about.id, "server_name": about.name });
+                Ok(self.with_usage(own.unwrap_or_else(bare)).await)
             }
-            _ => Ok(own?),
+            _ => return Some(about.page(name, options)?.map_err(|why| failure(400, &why))),
         };
-        Some(page.map_err(
-            |why| json!({ "status": "unavailable", "status_code": 503, "error": why.trim_end() }),
-        ))
+        Some(page.map_err(|why| failure(503, &why)))
+    }
+
+    /// Adds what the process and JetStream use to a page.
+    pub(crate) async fn with_usage(&self, mut page: Value) -> Value {
+        let about = Arc::clone(&self.about);
+        page["jetstream"] = json!({});
+        add_process(&mut page, self.started.elapsed().unwrap_or_default());
+        // The rest of the page matters most when the node is stalled.
+        if !about.disabled
+            && let Ok(jetstream) = self.describe(Infos::Streams, move |it| it.varz(&about)).await
+        {
+            page["jetstream"] = jetstream;
+        }
+        page
+    }
+
+    async fn describe<T: Send + 'static>(
+        &self,
+        infos: Infos,
+        describe: impl FnOnce(&JetStreamSample) -> T + Send + 'static,
+    ) -> Result<T, String> {
+        let sample = self.replicas(infos).await?;
+        off_thread(move || describe(&sample)).await
+    }
+
+    /// Samples all replicas. The event loop takes a turn between two steps.
+    pub(crate) async fn replicas(&self, infos: Infos) -> Result<JetStreamSample, String> {
+        let first = self.probe(Purpose::Replicas { from: GroupId(0), infos }).await?;
+        let mut sample = JetStreamSample::default().with_step(first);
+        while let Some(from) = sample.next {
+            sample = sample.with_step(self.ask(Purpose::Replicas { from, infos }).await?);
+        }
+        Ok(sample)
     }
 
     /// Upstream: `healthz` in `monitor.go`.
@@ -124,6 +188,7 @@ impl Inspector {
             // Liveness: a restart would help neither a long start nor a lost quorum.
             return Ok(());
         }
+        self.about.page("healthz", options).transpose()?;
         if is_set(options, &["js-server-only"]) {
             return self.probe(Purpose::Health).await?.health.unready.map_or(Ok(()), Err);
         }
@@ -154,7 +219,7 @@ impl Inspector {
         Ok(sample)
     }
 
-    async fn probe(&self, purpose: Purpose) -> Result<Sample, String> {
+    pub(crate) async fn probe(&self, purpose: Purpose) -> Result<Sample, String> {
         let mut next = self.pace.lock().await;
         sleep_until(*next).await;
         *next = Instant::now() + PROBE_INTERVAL;
@@ -162,7 +227,7 @@ impl Inspector {
         self.ask(purpose).await
     }
 
-    async fn ask(&self, purpose: Purpose) -> Result<Sample, String> {
+    pub(crate) async fn ask(&self, purpose: Purpose) -> Result<Sample, String> {
         let (reply, sample) = oneshot::channel();
         let asked = async {
             self.probes.send((purpose, reply)).await.ok()?;

@@ -3,13 +3,17 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use jetwake::Time;
 use jetwake::command::Role;
 use jetwake::ids::{ByteCount, GroupId, PeerId};
 use jetwake::node::names::{Kind, Names};
 use jetwake::node::{Node, health};
+use jetwake::status::{Health, Status};
 use jetwake::wire::{API_LEVEL, GoTime};
 use serde_json::{Value, json};
 
+use super::inspector::failure;
+use super::probe::STEP;
 use super::{About, Sample};
 
 /// The name of the global account.
@@ -18,7 +22,9 @@ const GLOBAL: &str = "$G";
 /// The state of a node's JetStream.
 #[derive(Debug, Default)]
 pub(crate) struct JetStreamSample {
-    replicas: Vec<Replica>,
+    pub(crate) replicas: Vec<Replica>,
+    /// The group at which the next step begins.
+    pub(crate) next: Option<GroupId>,
     /// The names of the further accounts.
     accounts: Vec<String>,
     domain: String,
@@ -30,28 +36,30 @@ pub(crate) struct JetStreamSample {
 
 /// The node's replica of a stream, a consumer or the meta group.
 #[derive(Debug)]
-struct Replica {
-    id: GroupId,
-    kind: Kind,
+pub(crate) struct Replica {
+    pub(crate) id: GroupId,
+    pub(crate) kind: Kind,
     /// `STREAM` or `STREAM.CONSUMER`, after `ACCOUNT/` outside the global account.
-    name: String,
-    leads: bool,
+    pub(crate) name: String,
+    pub(crate) leads: bool,
     /// The name of this node.
-    server: String,
+    pub(crate) server: String,
     /// The time at which a client created the stream or consumer.
-    created: Option<GoTime>,
-    members: usize,
+    pub(crate) created: Option<GoTime>,
+    pub(crate) status: Status,
+    pub(crate) health: Health,
+    pub(crate) sampled: Time,
     /// The answer to `Request::Info`, or empty if it was not asked for.
-    info: Bytes,
+    pub(crate) info: Bytes,
 }
 
 impl Replica {
     /// The account, and the name within it.
-    fn split_name(&self) -> (&str, &str) {
+    pub(crate) fn split_name(&self) -> (&str, &str) {
         self.name.split_once('/').unwrap_or((GLOBAL, &self.name))
     }
 
-    fn info(&self) -> Value {
+    pub(crate) fn info(&self) -> Value {
         let info = serde_json::from_slice(&self.info).ok().filter(Value::is_object);
         let mut info = info.unwrap_or_else(|| json!({}));
         if let Some(created) = self.created {
@@ -81,23 +89,37 @@ pub(crate) fn is_set(options: &Value, names: &[&str]) -> bool {
     names.iter().map(|name| &options[name]).any(|it| *it == true || *it == "true" || *it == "1")
 }
 
+/// The first of these options that has a text.
+pub(crate) fn text<'a>(options: &'a Value, names: &[&str]) -> Option<&'a str> {
+    names.iter().find_map(|name| options[name].as_str().filter(|it| !it.is_empty()))
+}
+
 fn sum<'a>(streams: impl IntoIterator<Item = &'a Value>, pointer: &str) -> u64 {
     streams.into_iter().filter_map(|info| info.pointer(pointer)?.as_u64()).sum()
 }
 
 impl JetStreamSample {
-    /// Describes all replicas, without their infos.
-    pub(crate) fn new(node: &Node, names: &Names, accounts: Vec<String>) -> Self {
-        let replicas = names.groups().filter_map(|(id, named)| {
+    /// Describes one step of replicas, without their infos.
+    pub(crate) fn step(
+        node: &Node,
+        names: &Names,
+        now: Time,
+        from: GroupId,
+        accounts: Vec<String>,
+    ) -> Self {
+        let mut rest = names.groups().skip_while(|(id, _)| *id < from);
+        let replicas = rest.by_ref().take(STEP).filter_map(|(id, named)| {
             let (status, created) = (node.status(id)?, health::created(node, id));
-            let (leads, members) = (status.role == Some(Role::Leader), status.members.len());
+            let (leads, health) = (status.role == Some(Role::Leader), node.health(id, now)?);
             let (kind, name, server) = (named.kind, named.name.clone(), node.config().name.clone());
-            Some(Replica { id, kind, name, leads, server, created, members, info: Bytes::new() })
+            let (sampled, info) = (now, Bytes::new());
+            Some(Replica { id, kind, name, leads, server, created, status, health, sampled, info })
         });
         let (server, counters) = (node.options().server.as_ref(), node.client_counters());
         let signed = |bytes: ByteCount| bytes.get().min(i64::MAX as u64);
         Self {
             replicas: replicas.collect(),
+            next: rest.next().map(|(id, _)| id),
             accounts,
             domain: node.config().domain.clone(),
             max_memory: server.map_or(0, |server| signed(server.memory)),
@@ -107,12 +129,38 @@ impl JetStreamSample {
         }
     }
 
-    pub(crate) fn with_infos(Sample { mut jetstream, mut infos, .. }: Sample) -> Self {
-        jetstream
-            .replicas
-            .iter_mut()
-            .for_each(|it| it.info = infos.remove(&it.id).unwrap_or_default());
-        jetstream
+    /// Appends the next step.
+    pub(crate) fn with_step(mut self, Sample { jetstream, mut infos, .. }: Sample) -> Self {
+        let complete =
+            |it: Replica| Replica { info: infos.remove(&it.id).unwrap_or_default(), ..it };
+        self.replicas.extend(jetstream.replicas.into_iter().map(complete));
+        Self { replicas: self.replicas, ..jetstream }
+    }
+
+    /// Checks this server's replicas of the account, stream or consumer that the options name.
+    pub(crate) fn check(&self, options: &Value) -> Result<(), Value> {
+        let [account, stream, consumer] =
+            ["account", "stream", "consumer"].map(|key| text(options, &[key]));
+        let Some(account) = account.filter(|_| stream.is_some() || consumer.is_none()) else {
+            return Err(failure(400, "a consumer needs its stream, and a stream its account"));
+        };
+        let mut named = self
+            .of(Kind::Stream)
+            .chain(self.of(Kind::Consumer))
+            .filter(|replica| {
+                let (owner, name) = replica.split_name();
+                let mut parts = name.split('.');
+                owner == account
+                    && [stream, consumer].into_iter().flatten().all(|it| parts.next() == Some(it))
+            })
+            .peekable();
+        let is_known = account == GLOBAL || self.accounts.iter().any(|it| it == account);
+        if named.peek().is_none() && (stream.is_some() || !is_known) {
+            let name = consumer.or(stream).unwrap_or(account);
+            return Err(failure(404, &format!("{name:?} not found in this server's JetStream")));
+        }
+        let ill = named.find(|it| !matches!(it.health, Health::Healthy | Health::Applying { .. }));
+        ill.map_or(Ok(()), |it| Err(failure(503, &format!("{}: {}", it.name, it.health))))
     }
 
     fn of(&self, kind: Kind) -> impl Iterator<Item = &Replica> {
@@ -128,7 +176,7 @@ impl JetStreamSample {
             "reserved_memory": sum(memory, "/config/max_bytes"),
             "reserved_storage": sum(files, "/config/max_bytes"),
             "accounts": self.accounts.len() + 1,
-            "ha_assets": self.replicas.iter().filter(|replica| replica.members > 1).count(),
+            "ha_assets": self.replicas.iter().filter(|replica| replica.status.members.len() > 1).count(),
             "api": { "level": API_LEVEL, "total": self.api_requests, "errors": self.api_errors },
         })
     }
@@ -142,15 +190,17 @@ impl JetStreamSample {
 
     /// The meta group, unless it has only one member.
     fn meta(&self, about: &About) -> Value {
-        let Some(meta) = self.of(Kind::Meta).find(|meta| meta.members > 1) else {
+        let Some(meta) = self.of(Kind::Meta).find(|meta| meta.status.members.len() > 1) else {
             return Value::Null;
         };
+        let (size, log) = (meta.status.members.len(), meta.status.size);
         let cluster = &meta.info()["cluster"];
         let peer = cluster["leader"].as_str().map(|name| PeerId::from_name(name).to_string());
         json!({
             "name": about.cluster, "leader": cluster["leader"], "peer": peer,
             "replicas": cluster["replicas"],
-            "cluster_size": meta.members, "quorum_needed": meta.members / 2 + 1, "pending": 0,
+            "cluster_size": size, "quorum_needed": size / 2 + 1, "pending": 0,
+            "snapshot": { "pending_entries": log.records, "pending_size": log.bytes },
         })
     }
 
@@ -173,9 +223,7 @@ impl JetStreamSample {
             page[key] = value.clone();
         }
         let with_streams = is_set(options, &["streams", "consumers", "consumer"]);
-        let named = ["account", "acc"]
-            .iter()
-            .find_map(|key| options[key].as_str().filter(|it| !it.is_empty()));
+        let named = text(options, &["account", "acc"]);
         if named.is_none() && !with_streams && !is_set(options, &["accounts"]) {
             return page;
         }
@@ -194,7 +242,13 @@ impl JetStreamSample {
             account
         };
         if !accounts.is_empty() {
-            page["account_details"] = accounts.into_iter().map(describe).collect();
+            let number = |key| {
+                let number = options[key].as_u64().or_else(|| text(options, &[key])?.parse().ok());
+                number.filter(|it| *it > 0 && named.is_none()).map(|it| it as usize)
+            };
+            let shown = accounts.into_iter().skip(number("offset").unwrap_or(0));
+            page["account_details"] =
+                shown.take(number("limit").unwrap_or(usize::MAX)).map(describe).collect();
         }
         page
     }

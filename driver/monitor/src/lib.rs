@@ -1,4 +1,4 @@
-//! Health checks and Prometheus metrics over HTTP. Use them through the settings of `jetwake-tokio`.
+//! Health checks, Prometheus metrics and a status page over HTTP. Use them through the settings of `jetwake-tokio`.
 //!
 //! The server has its own thread, so it still answers while the event loop is stalled or the node
 //! is reading its disk. For each HTTP request it sends the loop a `Probe`, and the loop replies
@@ -12,6 +12,8 @@ mod jetstream;
 mod latency;
 mod metrics;
 mod probe;
+mod raftz;
+mod status;
 mod system;
 
 use std::io;
@@ -25,7 +27,9 @@ use tokio::sync::{mpsc, oneshot};
 pub use self::commits::Commits;
 pub use self::inspector::{About, Inspector, Pages};
 use self::latency::{Fsyncs, Latencies};
-pub use self::probe::{Probe, Purpose, Sample};
+pub use self::probe::{Infos, Probe, Purpose, Sample};
+pub use self::status::Peers;
+pub use self::system::envelope;
 
 /// The `tracing` target of this crate, under the name that log filters already use.
 const LOG: &str = "jetwake_driver::runtime";

@@ -13,25 +13,48 @@ use tokio::sync::oneshot;
 use crate::Commits;
 use crate::jetstream::JetStreamSample;
 use crate::latency::Latencies;
+use crate::status::report::Placed;
+
+/// Maximum replicas or assignments that one probe describes.
+pub(crate) const STEP: usize = 128;
 
 /// A request to the event loop, and the channel for its result.
 pub type Probe = (Purpose, oneshot::Sender<Sample>);
 
-/// The work that a probe needs beyond the health of the groups.
+/// The work that a probe needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// None.
+    /// Check the health of the groups.
     Health,
-    /// Get the infos of the groups that have metrics.
+    /// Also get the infos of the groups that have metrics.
     Metrics,
-    /// Get the infos of all streams and of the meta group.
-    Streams,
-    /// Get those of the consumers too.
-    Consumers,
+    /// Describe one step of the replicas.
+    Replicas {
+        /// The first group.
+        from: GroupId,
+        /// The groups whose infos are needed.
+        infos: Infos,
+    },
+    /// Describe one step of the meta group's assignments.
+    Assignments {
+        /// The number of streams and consumers to skip.
+        from: usize,
+    },
     /// Hand over the leadership of every group that has another member.
     StepDown,
     /// Make the server unfit until it stops.
     LameDuck,
+}
+
+/// A choice of groups. Each includes the one before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Infos {
+    /// The meta group.
+    Meta,
+    /// All but the consumers.
+    Streams,
+    /// Every group.
+    All,
 }
 
 /// The state of a node between two iterations of its event loop.
@@ -41,7 +64,8 @@ pub struct Sample {
     pub infos: BTreeMap<GroupId, bytes::Bytes>,
     /// The requests of clients that wait for their answer. The loop fills it in.
     pub open_requests: usize,
-    pub(crate) health: Checkup,
+    /// The health of the server and its groups.
+    pub health: Checkup,
     pub(crate) commits: BTreeMap<GroupId, Latencies>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) drops: Arc<Drops>,
@@ -52,6 +76,7 @@ pub struct Sample {
     pub(crate) nats: ClientCounters,
     pub(crate) nats_backlog: u64,
     pub(crate) jetstream: JetStreamSample,
+    pub(crate) placed: Vec<Placed>,
 }
 
 impl Sample {
@@ -64,6 +89,20 @@ impl Sample {
         transport: &Transport,
         commits: &Commits,
     ) -> Self {
+        if let Purpose::Assignments { from } = purpose {
+            return Self { placed: Placed::step(node, names, now, from), ..Self::default() };
+        }
+        if let Purpose::Replicas { from, infos } = purpose {
+            let jetstream =
+                JetStreamSample::step(node, names, now, from, transport.account_names());
+            let shown = jetstream.replicas.iter().filter(|it| match it.kind {
+                Kind::Meta => true,
+                Kind::Consumer => infos == Infos::All,
+                _ => infos >= Infos::Streams,
+            });
+            let infos = shown.map(|it| (it.id, Default::default())).collect();
+            return Self { infos, jetstream, ..Self::default() };
+        }
         let mut sample = Self {
             health: Checkup::new(node, names, now),
             counters: Arc::clone(transport.counters()),
@@ -82,11 +121,6 @@ impl Sample {
                 sample.infos.entry(id).or_default();
                 sample.commits.extend(commits.groups.get(&id).map(|it| (id, it.clone())));
             }
-        } else if matches!(purpose, Purpose::Streams | Purpose::Consumers) {
-            let is_shown = |kind| kind != Kind::Consumer || purpose == Purpose::Consumers;
-            let shown = names.groups().filter(|(_, named)| is_shown(named.kind));
-            sample.infos.extend(shown.map(|(id, _)| (id, Default::default())));
-            sample.jetstream = JetStreamSample::new(node, names, transport.account_names());
         }
         sample
     }

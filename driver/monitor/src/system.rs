@@ -9,6 +9,7 @@ use jetwake_net::transport::nats::NatsAccess;
 use jetwake_net::transport::{Transport, TransportError};
 use serde_json::{Value, json};
 
+use super::inspector::failure;
 use super::{About, Inspector};
 
 /// The version of nats-server whose responses these are. The tools enable features by it.
@@ -49,34 +50,50 @@ impl Inspector {
         let answer = move |request: jetwake::event::ClientMessage| {
             let inspector = self.clone();
             async move {
-                inspector.answer(str::from_utf8(&request.subject).ok()?, &request.payload).await
+                let subject = str::from_utf8(&request.subject).ok()?;
+                Some(inspector.answer(subject, &request.payload).await?.to_string())
             }
         };
         transport.answer_nats_requests(access, subjects, answer).await
     }
 
-    /// The response to `$SYS.REQ.SERVER.<PING or ID>[.<PAGE>]`, unless it is for other servers.
-    pub async fn answer(&self, subject: &str, payload: &[u8]) -> Option<String> {
-        let (about, options) = (&*self.about, serde_json::from_slice(payload).unwrap_or_default());
-        let mut tokens = subject.splitn(5, '.').skip(3);
-        let (target, name) = (tokens.next()?, tokens.next().unwrap_or("STATSZ").to_lowercase());
-        if !["PING", &about.id].contains(&target) || !about.is_selected(&options) {
-            return None;
+    /// The options in a request's payload, or its fault; `None` if they select other servers.
+    pub fn options(&self, payload: &[u8]) -> Option<Result<Value, String>> {
+        let payload = if payload.trim_ascii().is_empty() { b"{}" } else { payload };
+        match serde_json::from_slice::<Option<serde_json::Map<_, _>>>(payload) {
+            Ok(options) => Some(options.unwrap_or_default().into())
+                .filter(|it| self.about.is_selected(it))
+                .map(Ok),
+            Err(why) => Some(Err(format!("expected a JSON object: {why}"))),
         }
-        let server = json!({
+    }
+
+    /// The `server` of the next response.
+    pub fn describe_server(&self) -> Value {
+        let about = &self.about;
+        json!({
             "name": about.name, "host": about.host, "id": about.id, "cluster": about.cluster,
             "domain": about.domain, "ver": VERSION, "tags": about.tags,
             "seq": self.responses.fetch_add(1, Ordering::Relaxed) + 1,
             "jetstream": !about.disabled, "flags": if about.disabled { 0 } else { FLAGS },
             "time": format_rfc3339_nanos(now()).to_string(),
-        });
-        let response = match &*name {
-            "idz" => server,
-            "statsz" => json!({ "server": server, "statsz": self.statsz(&options).await? }),
-            _ => match self.page(&name, &options).await {
-                Some(Err(failure)) if name != "healthz" => {
-                    json!({ "server": server, "error": { "code": 503, "description": failure["error"] } })
-                }
+        })
+    }
+
+    /// The response to `$SYS.REQ.SERVER.<PING or ID>[.<PAGE>]`, unless it is for other servers.
+    pub async fn answer(&self, subject: &str, payload: &[u8]) -> Option<Value> {
+        let (about, mut tokens) = (&*self.about, subject.splitn(5, '.').skip(3));
+        let target = tokens.next().filter(|target| ["PING", &about.id].contains(target))?;
+        let name = tokens.next().unwrap_or("STATSZ").to_lowercase();
+        let (options, server) = (self.options(payload)?, self.describe_server());
+        let result = match (&*name, options) {
+            ("idz", _) => return Some(server),
+            (_, Err(why)) => Err(failure(400, &why)),
+            ("statsz", _) => {
+                return Some(json!({ "server": server, "statsz": self.statsz().await }));
+            }
+            (_, Ok(options)) => match self.page(&name, &options).await {
+                Some(Err(failure)) if name != "healthz" => Err(failure),
                 Some(Ok(mut data) | Err(mut data)) => {
                     if data["status"] == "ok" {
                         data["status_code"] = 200.into();
@@ -88,29 +105,42 @@ impl Inspector {
                     {
                         return None;
                     }
-                    json!({ "server": server, "data": data })
+                    Ok(data)
                 }
                 // An error would make the tools discard the pages of the NATS servers.
                 None if about.pages.is_none() && target == "PING" => return None,
                 None => {
-                    let description = format!("jetwake does not support {}", name.to_uppercase());
-                    json!({ "server": server, "error": { "code": 501, "description": description } })
+                    Err(failure(501, &format!("jetwake does not support {}", name.to_uppercase())))
                 }
             },
         };
-        Some(response.to_string())
+        Some(envelope(server, result))
     }
 
-    async fn statsz(&self, options: &Value) -> Option<Value> {
-        let own = self.about.pages.as_ref().and_then(|pages| pages("statsz", options));
-        let mut statsz = own
-            .unwrap_or_else(|| json!({ "start": format_rfc3339_nanos(self.started).to_string() }));
-        let mut varz = self.page("varz", options).await?.ok()?;
-        for key in ["jetstream", "mem", "cpu", "cores"] {
-            statsz[key] = varz[key].take();
+    /// The statistics in a heartbeat, and in the response to a ping.
+    pub async fn statsz(&self) -> Value {
+        let own = self.about.page("statsz", &Value::Null).and_then(Result::ok);
+        let bare = || json!({ "start": format_rfc3339_nanos(self.started).to_string() });
+        let mut statsz = self.with_usage(own.unwrap_or_else(bare)).await;
+        // The tools take any object for a running JetStream.
+        if statsz["jetstream"] == json!({}) {
+            statsz["jetstream"] = Value::Null;
         }
-        Some(statsz)
+        statsz
     }
+}
+
+/// The response to a `$SYS` request, from the result of [`Inspector::page`].
+pub fn envelope(server: Value, result: Result<Value, Value>) -> Value {
+    let mut response = json!({ "server": server });
+    match result {
+        Ok(Value::Null) => {}
+        Ok(data) => response["data"] = data,
+        Err(it) => {
+            response["error"] = json!({ "code": it["status_code"], "description": it["error"] })
+        }
+    }
+    response
 }
 
 /// Adds the process's resident memory, and its mean use of a processor in percent. Both are zero

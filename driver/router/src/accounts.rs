@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::Identity;
+use crate::{Identity, Traffic};
 
 /// Maximum accounts that only other nodes have named.
 const MAX_FOREIGN: usize = 65_536;
@@ -17,6 +17,21 @@ pub(crate) enum Space {
 
 impl Space {
     pub(crate) const GLOBAL: Self = Self::Account(0);
+    /// The space of no account.
+    pub(crate) const UNKNOWN: Self = Self::Account(u32::MAX);
+}
+
+/// An account's use of this server.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Usage {
+    /// The open connections that have logged in.
+    pub(crate) clients: usize,
+    pub(crate) subscriptions: usize,
+    pub(crate) slow_consumers: u64,
+    pub(crate) from_clients: Traffic,
+    pub(crate) to_clients: Traffic,
+    pub(crate) from_routes: Traffic,
+    pub(crate) to_routes: Traffic,
 }
 
 #[derive(Debug, Default)]
@@ -27,6 +42,7 @@ struct Account {
     served_as: Option<u32>,
     /// Whether its clients may use JetStream.
     has_jetstream: bool,
+    usage: Usage,
 }
 
 #[derive(Debug)]
@@ -36,6 +52,9 @@ pub(crate) struct Accounts {
     spaces: BTreeMap<String, u32>,
     /// The space of each account that the node serves, by its number there.
     served: Vec<Space>,
+    /// The name of the system account in the configuration.
+    pub(crate) system_name: Option<String>,
+    system_usage: Usage,
 }
 
 impl Accounts {
@@ -45,8 +64,15 @@ impl Accounts {
             is_configured: true,
             served_as: Some(0),
             has_jetstream: true,
+            usage: Usage::default(),
         };
-        Self { all: vec![global], spaces: BTreeMap::new(), served: vec![Space::GLOBAL] }
+        Self {
+            all: vec![global],
+            spaces: BTreeMap::new(),
+            served: vec![Space::GLOBAL],
+            system_name: None,
+            system_usage: Usage::default(),
+        }
     }
 
     /// Applies a configuration. Returns the spaces that the node did not serve before.
@@ -93,6 +119,42 @@ impl Accounts {
 
     pub(crate) fn name(&self, space: Space) -> &str {
         self.get(space).map_or("$SYS", |account| &account.name)
+    }
+
+    /// The name by which operators know an account.
+    pub(crate) fn public_name(&self, space: Space) -> &str {
+        self.system_name.as_deref().filter(|_| space == Space::System).unwrap_or(self.name(space))
+    }
+
+    /// The configured account with this public name.
+    pub(crate) fn find(&self, name: &str) -> Option<Space> {
+        let built_in =
+            [Space::GLOBAL, Space::System].into_iter().find(|it| self.public_name(*it) == name);
+        self.configured(name).or(built_in)
+    }
+
+    /// The configured accounts.
+    pub(crate) fn spaces(&self) -> impl Iterator<Item = Space> {
+        let configured = (0..).zip(&self.all).filter(|(_, account)| account.is_configured);
+        configured.map(|(number, _)| Space::Account(number)).chain([Space::System])
+    }
+
+    pub(crate) fn usages(&self) -> impl Iterator<Item = &Usage> {
+        self.all.iter().map(|account| &account.usage).chain([&self.system_usage])
+    }
+
+    pub(crate) fn usage(&self, space: Space) -> Usage {
+        match space {
+            Space::Account(_) => self.get(space).map(|account| account.usage).unwrap_or_default(),
+            Space::System => self.system_usage,
+        }
+    }
+
+    pub(crate) fn usage_mut(&mut self, space: Space) -> &mut Usage {
+        match space {
+            Space::Account(number) => &mut self.all[number as usize].usage,
+            Space::System => &mut self.system_usage,
+        }
     }
 
     pub(crate) fn has_jetstream(&self, space: Space) -> bool {

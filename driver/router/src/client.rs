@@ -43,6 +43,8 @@ pub struct Client {
     /// Whether the client has had its first `PONG`, and may get further `INFO`s.
     is_established: bool,
     unanswered_pings: u32,
+    /// Whether the client has logged in, and counts for its account.
+    pub(crate) has_joined: bool,
     pub(crate) subscriptions: BTreeMap<Bytes, usize>,
     pub(crate) responses: Responses,
     /// The memory of the subscriptions.
@@ -63,6 +65,31 @@ impl Client {
     /// The user, once the client has logged in.
     pub fn user(&self) -> Option<&User> {
         self.policy.as_ref().map(|policy| &*policy.user)
+    }
+
+    /// The client's protocol, as monitoring names it.
+    pub(crate) const fn kind(&self) -> &'static str {
+        "nats"
+    }
+
+    pub(crate) const fn takes_info(&self) -> bool {
+        self.is_established && self.connect.protocol >= 1
+    }
+
+    /// What monitoring shows of a client that has left.
+    pub(crate) fn remains(&self) -> Self {
+        let Connect { name, lang, version, .. } = self.connect.clone();
+        let connect = Connect { name, lang, version, ..Connect::default() };
+        let (nonce, subscriptions, responses, held) = Default::default();
+        Self {
+            connect,
+            policy: self.policy.clone(),
+            nonce,
+            subscriptions,
+            responses,
+            held,
+            ..*self
+        }
     }
 
     pub(crate) const fn is_waiting(&self) -> bool {
@@ -109,6 +136,7 @@ impl Router {
             login: Login::Expected,
             is_established: false,
             unanswered_pings: 0,
+            has_joined: false,
             subscriptions: BTreeMap::new(),
             responses: Responses::default(),
             held: 0,
@@ -124,6 +152,17 @@ impl Router {
             self.fail(id, TOO_MANY_CLIENTS);
         }
         self.sweep();
+        id
+    }
+
+    /// Adds a client within the server's process, which needs no credentials.
+    pub fn accept_as(&mut self, now: Time, user: Arc<User>) -> ConnectionId {
+        let id = self.accept(now, None, String::new());
+        let client = self.client_mut(id);
+        (client.login, client.policy) = (Login::Checking, None);
+        (client.connect.verbose, client.connect.headers, client.connect.no_responders) =
+            (false, true, true);
+        self.admit(now, id, Some(user));
         id
     }
 
@@ -174,6 +213,7 @@ impl Router {
                 self.unsubscribe(subscription);
             }
         }
+        self.report_login(id);
         if old.is_none() {
             self.write_ok(id);
         }
@@ -219,14 +259,13 @@ impl Router {
     /// Sends a new `INFO` to the clients that understand one.
     pub(crate) fn update_clients(&mut self) {
         for id in self.client_ids() {
-            let client = self.client_mut(id);
-            if client.is_established && client.connect.protocol >= 1 {
+            if self.client_mut(id).takes_info() {
                 self.write_info(id);
             }
         }
     }
 
-    fn write_info(&mut self, id: ConnectionId) {
+    pub(crate) fn write_info(&mut self, id: ConnectionId) {
         let (identity, connection) = (&self.identity, &self.connections[id.0]);
         let Some(client) = connection.client() else { return };
         let urls = self.connect_urls();
@@ -339,6 +378,7 @@ impl Router {
             self.wake(id);
         } else {
             client.login = Login::Done;
+            self.report_login(id);
             self.write_ok(id);
         }
         Ok(())
@@ -364,6 +404,7 @@ impl Router {
         }
         let key = Key::new(client.space, subject, queue);
         client.held += memory(&key, sid);
+        self.accounts.usage_mut(key.space).subscriptions += 1;
         let (entry, sid) = (self.table.entry(key), Bytes::copy_from_slice(sid));
         let subscription = self.table.subscriptions.insert(Subscription {
             connection: id,
@@ -382,6 +423,7 @@ impl Router {
     pub(crate) fn unsubscribe(&mut self, id: usize) {
         let Subscription { connection, sid, entry, position, .. } =
             self.table.subscriptions.remove(id);
+        self.accounts.usage_mut(self.table.entries[entry].key.space).subscriptions -= 1;
         let freed = memory(&self.table.entries[entry].key, &sid);
         if let Some(&last) = self.table.entries[entry].clients.last().filter(|last| **last != id) {
             self.table.subscriptions[last].position = position;
@@ -401,6 +443,8 @@ impl Router {
             self.orphans.push(Orphan::Subscription(subscription));
         }
         self.counters.clients -= 1;
+        let Client { space, has_joined, .. } = *self.client_mut(id);
+        self.accounts.usage_mut(space).clients -= usize::from(has_joined);
     }
 
     /// Refuses an operation for which a client has no permission.

@@ -77,6 +77,9 @@ struct Transit<'a> {
 impl Router {
     /// Sends a message to its subscribers. Returns whether there is one.
     pub(crate) fn forward(&mut self, origin: Origin<'_>, routed: &Routed<'_>) -> bool {
+        if let Origin::Route(..) = origin {
+            self.accounts.usage_mut(routed.space).from_routes.add(routed.message.size());
+        }
         let mut matched = take(&mut self.matched);
         self.table.matching(routed.space, routed.to, &mut matched);
         let (is_received, for_node, routes, payload) = Default::default();
@@ -130,6 +133,7 @@ impl Router {
             None if self.traces.is_dry_run() => Leg::DryRun,
             None => Leg::First,
         };
+        self.accounts.usage_mut(transit.routed.space).to_routes.add(transit.routed.message.size());
         self.count_sent(id, transit.routed.message.size());
         let order = Order { leg, queues, trail, hop: hop.as_bytes() };
         self.write_frame(id, &Frame::Message(*transit.routed, order));
@@ -384,6 +388,7 @@ impl Router {
         if !client.connect.headers {
             message.header = b"";
         }
+        self.accounts.usage_mut(client.space).to_clients.add(message.size());
         let output = &mut connection.output;
         write_head(output.buffer(), &subscription.sid, &message);
         match shared {

@@ -1,15 +1,22 @@
-//! Carries the requests of the system account's users to JetStream or to the driver, and the responses back.
+//! Carries the requests of the system account's users to JetStream, and the responses back.
 //!
-//! Invariant: a message enters the system account only as an advisory about the servers, or as the one
+//! Invariant: a message enters the system account only as an advisory or event of a server, or as the one
 //! response to such a request. An application can make JetStream publish to any subject, for example with `republish`. So the reply
 //! subject is replaced with a random ticket, which no client sees and only this router can redeem.
 
+mod events;
+mod listings;
+mod pages;
+mod requests;
+
 use std::collections::VecDeque;
 
-use jetwake::Time;
 use jetwake::random::Random;
 use jetwake::subject::TICKET;
 
+pub(crate) use self::events::Events;
+pub use self::requests::Request;
+pub(crate) use self::requests::Requests;
 use crate::accounts::Space;
 use crate::forward::Origin;
 use crate::frame::{Audience, Routed};
@@ -18,22 +25,6 @@ use crate::{Identity, Router};
 
 /// Maximum requests without a response. The oldest is forgotten.
 const MAX_TICKETS: usize = 1024;
-/// Maximum monitoring requests that wait for the driver. Further ones get no response.
-const MAX_REQUESTS: usize = 64;
-/// Maximum bytes of a monitoring request's payload.
-const MAX_REQUEST_BYTES: usize = 8192;
-
-/// A request to `$SYS.REQ.SERVER.>`. Every node receives it.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct Request {
-    /// The request's subject.
-    pub subject: String,
-    /// The request's payload.
-    pub payload: Vec<u8>,
-    space: Space,
-    reply: Vec<u8>,
-}
 
 /// The requests that wait for a response.
 #[derive(Debug)]
@@ -65,9 +56,13 @@ impl Tickets {
             .concat()
     }
 
-    fn issue(&mut self, request: &Message<'_>) -> Vec<u8> {
+    fn secret(&mut self) -> Vec<u8> {
         let digits = format!("{:016x}{:016x}", self.random.bits(), self.random.bits());
-        let ticket = [TICKET, digits.as_bytes()].concat();
+        [TICKET, digits.as_bytes()].concat()
+    }
+
+    fn issue(&mut self, request: &Message<'_>) -> Vec<u8> {
+        let ticket = self.secret();
         self.open.truncate(MAX_TICKETS - 1);
         self.open.push_front((
             ticket.clone(),
@@ -116,41 +111,14 @@ impl Router {
 
     /// Delivers a response to the operator if its subject is an open ticket of this router.
     pub(crate) fn redeem_ticket(&mut self, response: Message<'_>) -> bool {
-        let Some(to) = &self.tickets.redeem(response.subject) else { return false };
+        let Some(to) = &self.tickets.redeem(response.subject) else {
+            return self.requests.keep_response(&response);
+        };
         let message = Message { subject: to, ..response };
         self.forward(
             Origin::Node,
             &Routed { space: Space::System, to, audience: Audience::Clients, message },
         );
         true
-    }
-
-    pub(crate) fn queue_request(&mut self, space: Space, message: &Message<'_>) {
-        if self.requests.len() < MAX_REQUESTS && message.payload.len() <= MAX_REQUEST_BYTES {
-            let subject = String::from_utf8_lossy(message.subject).into();
-            let (payload, reply) = (message.payload.into(), message.reply.into());
-            self.requests.push_back(Request { subject, payload, space, reply });
-        }
-    }
-
-    /// Whether [`request`](Self::request) has a request.
-    pub fn has_requests(&self) -> bool {
-        !self.requests.is_empty()
-    }
-
-    /// Takes the next monitoring request. The driver may [`respond`](Self::respond) to it.
-    pub fn request(&mut self) -> Option<Request> {
-        self.requests.pop_front()
-    }
-
-    /// Responds to a monitoring request.
-    pub fn respond(&mut self, now: Time, Request { space, reply, .. }: &Request, payload: &[u8]) {
-        self.now = now;
-        let message = Message { subject: reply, payload, ..Message::default() };
-        self.forward(
-            Origin::Node,
-            &Routed { space: *space, to: reply, audience: Audience::Clients, message },
-        );
-        self.sweep();
     }
 }

@@ -11,7 +11,7 @@ use crate::accounts::Space;
 use crate::client::quoted;
 use crate::connection::ConnectionId;
 use crate::forward::Origin;
-use crate::frame::{Audience, Frame, Routed};
+use crate::frame::{Audience, Routed};
 use crate::protocol::{Connect, Message, Violation, with_field};
 use crate::trace::TraceOptions;
 
@@ -19,7 +19,7 @@ use crate::trace::TraceOptions;
 const RESERVED_REPLIES: [&[u8]; 5] = [b"$JS.", b"$SYS.REQ.", b"_R_.", b"_GR_.", TICKET];
 /// The response to an API request in an account without JetStream.
 const NO_JETSTREAM: &[u8] = br#"{"type":"io.nats.jetstream.api.v1.account_info_response","error":{"code":503,"err_code":10039,"description":"JetStream not enabled for account"}}"#;
-const MONITORING: &[u8] = b"$SYS.REQ.SERVER.";
+const MONITORING: &[u8] = b"$SYS.REQ.";
 const API: &[u8] = b"$JS.API.";
 const RESTORE: &[u8] = b"$JS.SNAPSHOT.RESTORE.";
 const DEAD_LETTER: &str = "jetwake.dead_letter";
@@ -69,6 +69,7 @@ impl Router {
         if !message.header.is_empty() && !client.connect.headers {
             return Err("message headers not supported");
         }
+        self.accounts.usage_mut(space).from_clients.add(message.size());
         match TraceOptions::of(message.header) {
             Some(options) if !is_valid_publish(options.destination) && options.is_dry_run => {
                 return Ok(());
@@ -167,11 +168,10 @@ impl Router {
         if to.split(|byte| *byte == b'.').any(<[u8]>::is_empty) {
             return false;
         }
-        if role != Role::Application && to.starts_with(MONITORING) && !message.reply.is_empty() {
-            if !self.traces.is_dry_run() {
-                self.queue_request(space, &message);
-                self.broadcast(&Frame::Request(space, message));
-            }
+        if to.starts_with(MONITORING)
+            && !message.reply.is_empty()
+            && self.take_request(id, role, message)
+        {
             return true;
         }
         let has_jetstream = self.accounts.has_jetstream(space);
@@ -223,7 +223,7 @@ impl Router {
             "host": client.address.map(|address| address.ip().to_canonical().to_string()),
             "user": client.user().map(|user| &user.name), "name": client.connect.name,
             "lang": client.connect.lang, "ver": client.connect.version, "server": self.identity.name,
-            "cluster": self.identity.cluster, "kind": "Client", "client_type": "nats",
+            "cluster": self.identity.cluster, "kind": "Client", "client_type": client.kind(),
         });
         if let Some(fields) = info.as_object_mut() {
             fields.retain(|_, value| !value.is_null() && *value != "");
@@ -232,7 +232,13 @@ impl Router {
     }
 
     /// Delivers the router's own response to the client that has sent the request.
-    fn answer(&mut self, id: ConnectionId, subject: &[u8], header: &[u8], payload: &[u8]) {
+    pub(crate) fn answer(
+        &mut self,
+        id: ConnectionId,
+        subject: &[u8],
+        header: &[u8],
+        payload: &[u8],
+    ) {
         let (mut matched, space) = (Vec::new(), self.client_mut(id).space);
         self.table.matching(space, subject, &mut matched);
         let policy = self.connections[id.0].client().and_then(|client| client.policy.as_ref());

@@ -17,7 +17,7 @@ use crate::accounts::Accounts;
 use crate::congestion::{Congestion, HIGH_MARK, Pressure};
 use crate::connection::{Connection, ConnectionId, Peer, Traffic};
 use crate::node::NodeQueue;
-use crate::operator::{Request, Tickets};
+use crate::operator::{Events, Requests, Tickets};
 use crate::output::{Output, Payloads};
 use crate::policy::Policies;
 use crate::protocol::{AUTHORIZATION, Parsed};
@@ -90,7 +90,8 @@ pub struct Router {
     /// The time of the next step that removes orphans.
     sweep_at: Time,
     pub(crate) tickets: Tickets,
-    pub(crate) requests: VecDeque<Request>,
+    pub(crate) requests: Requests,
+    pub(crate) events: Events,
     pub(crate) is_lame_duck: bool,
     pub(crate) congestion: Congestion,
     /// The subscriptions that have delivered their last message.
@@ -129,7 +130,8 @@ impl Router {
             table: Table::default(),
             connections: Slab::new(),
             routes: BTreeMap::new(),
-            requests: VecDeque::new(),
+            requests: Requests::default(),
+            events: Events::default(),
             is_lame_duck: false,
             congestion: Congestion::default(),
             spent: Vec::new(),
@@ -274,7 +276,7 @@ impl Router {
     /// Forgets a connection whose socket is closed, and frees its ID.
     pub fn remove(&mut self, id: ConnectionId) -> Option<Connection> {
         self.close(id, "Client Closed");
-        self.connections.try_remove(id.0)
+        self.connections.try_remove(id.0).inspect(|ended| self.report_end(ended))
     }
 
     /// The time at which [`expire`](Self::expire) is due.
@@ -395,7 +397,11 @@ impl Router {
             if let Some(wait) = connection.waits_for {
                 self.congestion.stalled.remove(&(wait, id));
             }
-            self.counters.slow_consumers += u64::from(reason.starts_with("Slow Consumer"));
+            let is_slow = reason.starts_with("Slow Consumer");
+            self.counters.slow_consumers += u64::from(is_slow);
+            if let Some(client) = connection.client() {
+                self.accounts.usage_mut(client.space).slow_consumers += u64::from(is_slow);
+            }
             self.counters.failed_logins +=
                 u64::from(reason == AUTHORIZATION || reason.starts_with("TLS"));
             self.count_memory();

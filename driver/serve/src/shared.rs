@@ -2,24 +2,40 @@
 //!
 //! Every use goes through [`Shared::with`], which afterwards wakes whatever the router has work for.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
 
 use jetwake::Time;
 use jetwake::event::ClientEvent;
 use jetwake_router::{ConnectionId, Identity, Router};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use crate::link::Waiting;
 use crate::login::{Gate, Verified};
+use crate::monitoring::requests::Reload;
 use crate::refusals::Refusals;
 use crate::reload::enabled;
 
 pub(crate) fn wall_clock() -> Time {
     Time::ZERO + std::time::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
+
+/// The wall time at the start, plus the monotonic time since.
+#[derive(Clone, Copy)]
+struct Clock {
+    started: Time,
+    origin: Instant,
+}
+
+impl Clock {
+    fn now(self) -> Time {
+        self.started + self.origin.elapsed()
+    }
+}
+
+type Answer = dyn Fn(&[u8]) -> Option<Vec<u8>> + Send + Sync;
 
 pub(crate) struct State {
     pub(crate) router: Router,
@@ -30,6 +46,7 @@ pub(crate) struct State {
     pub(crate) settings: Vec<ClientEvent>,
     /// The time for which the timer task is set.
     armed: Option<Time>,
+    clock: Clock,
 }
 
 impl State {
@@ -43,7 +60,7 @@ impl State {
     /// Frees a connection's ID, and its task's memory.
     pub(crate) fn remove(&mut self, id: ConnectionId) -> Option<jetwake_router::Connection> {
         self.tasks.get_mut(id.0).map(Option::take);
-        self.router.remove(id)
+        self.router.at(self.clock.now()).remove(id)
     }
 }
 
@@ -60,8 +77,13 @@ pub(crate) struct Shared {
     pub(crate) failed_logins: Refusals,
     pub(crate) disconnections: Refusals,
     rearm: Notify,
-    pub(crate) started: Time,
-    origin: Instant,
+    clock: Clock,
+    /// The way to the program, if it reloads for operators.
+    pub(crate) reloads: Mutex<Option<mpsc::Sender<Reload>>>,
+    /// Whether clients must wait, because nats-server's store is being imported.
+    pub(crate) importing: watch::Sender<bool>,
+    /// Answers the other servers' requests about that import.
+    pub(crate) import: OnceLock<Box<Answer>>,
 }
 
 impl std::fmt::Debug for Shared {
@@ -74,6 +96,7 @@ impl Shared {
     pub(crate) fn new(router: Router, gate: Gate) -> Self {
         let Identity { checks_logins, accounts, .. } = router.identity();
         let settings = vec![ClientEvent::SystemAccount(*checks_logins), enabled(accounts.clone())];
+        let clock = Clock { started: wall_clock(), origin: Instant::now() };
         Self {
             verified: Verified::default(),
             denials: Refusals::default(),
@@ -85,19 +108,26 @@ impl Shared {
                 tasks: Vec::new(),
                 node: None,
                 armed: None,
+                clock,
             }),
             gate: watch::Sender::new(Arc::new(gate)),
             requested: Notify::new(),
             emptied: Notify::new(),
             rearm: Notify::new(),
-            started: wall_clock(),
-            origin: Instant::now(),
+            clock,
+            reloads: Mutex::default(),
+            importing: watch::Sender::new(false),
+            import: OnceLock::new(),
         }
     }
 
-    /// The wall time at the start, plus the monotonic time since.
     pub(crate) fn now(&self) -> Time {
-        self.started + self.origin.elapsed()
+        self.clock.now()
+    }
+
+    /// Uses the router at the current time.
+    pub(crate) fn route<T>(&self, act: impl FnOnce(&mut Router) -> T) -> T {
+        self.with(|state| act(state.router.at(self.now())))
     }
 
     pub(crate) fn gate(&self) -> Arc<Gate> {
@@ -107,7 +137,7 @@ impl Shared {
     pub(crate) fn with<T>(&self, act: impl FnOnce(&mut State) -> T) -> T {
         let mut guard = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let result = act(&mut guard);
-        let State { router, tasks, node, settings, armed } = &mut *guard;
+        let State { router, tasks, node, settings, armed, .. } = &mut *guard;
         let mut woken = Vec::new();
         while let Some(ConnectionId(id)) = router.poll() {
             woken.extend(tasks.get(id).cloned().flatten());

@@ -101,7 +101,13 @@ async fn an_application_cannot_make_jetstream_send_to_the_system_account() {
         tokio::time::timeout(crate::PATIENCE, own.next()).await.unwrap().unwrap();
     }
     operator.send("PING|").await;
-    assert_eq!(operator.line().await, "PONG");
+    while let line = operator.line().await
+        && line != "PONG"
+    {
+        // Only the server's own events arrive.
+        assert!(line.starts_with("MSG $SYS."), "{line}");
+        assert_contains(operator.line().await, r#""server":{"#);
+    }
 }
 
 #[tokio::test]

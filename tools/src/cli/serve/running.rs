@@ -7,16 +7,18 @@ use super::{ServeArguments, announce, try_reload};
 use crate::cli::node::stop_signal;
 use crate::cli::{Failure, block_on, log};
 
-fn reload(server: &Server, arguments: &ServeArguments) {
-    match try_reload(server, arguments) {
-        Ok(()) => tracing::info!("Reloaded server configuration"),
-        Err(Failure::Usage(why)) => {
-            tracing::error!("SIGHUP: reload failed, nothing changed: {why}")
+/// Reloads, and logs the outcome. `cause` names the signal or request.
+fn reload(server: &Server, arguments: &ServeArguments, cause: &str) -> Result<(), String> {
+    let why = match try_reload(server, arguments) {
+        Ok(()) => {
+            tracing::info!("Reloaded server configuration");
+            return Ok(());
         }
-        Err(Failure::Other(why)) => {
-            tracing::error!("SIGHUP: reload failed, nothing changed: {why:#}")
-        }
-    }
+        Err(Failure::Usage(why)) => why,
+        Err(Failure::Other(why)) => format!("{why:#}"),
+    };
+    tracing::error!("{cause}: reload failed, nothing changed: {why}");
+    Err(why)
 }
 
 pub(in crate::cli) fn run(arguments: &ServeArguments, config: &Config) -> Result<(), Failure> {
@@ -29,6 +31,7 @@ pub(in crate::cli) fn run(arguments: &ServeArguments, config: &Config) -> Result
             server = Server::start(config.clone()) => server?,
             () = &mut stop => return Ok(()),
         };
+        let mut reloads = server.reload_requests();
         let _files = announce(
             &server,
             config,
@@ -38,10 +41,12 @@ pub(in crate::cli) fn run(arguments: &ServeArguments, config: &Config) -> Result
             tokio::select! {
                 () = &mut stop => break None,
                 failure = server.failure() => break Some(failure),
-                _ = hangup.recv() => reload(&server, arguments),
+                _ = hangup.recv() => drop(reload(&server, arguments, "SIGHUP")),
+                Some(outcome) = reloads.recv() => drop(outcome.send(reload(&server, arguments, "RELOAD"))),
                 _ = reopen.recv() => log::reopen(),
                 _ = lame_duck.recv() => {
                     tracing::info!("Entering lame duck mode, stop accepting new clients");
+                    drop(reloads);
                     // Kubernetes sends SIGTERM right after the hook that began the lame duck.
                     let mut interrupt = signal(SignalKind::interrupt())?;
                     tokio::select! {
