@@ -13,6 +13,7 @@ use serde_json::json;
 use crate::access::{Role, User};
 use crate::accounts::Space;
 use crate::connection::{ConnectionId, Peer};
+use crate::listener::Terms;
 use crate::policy::{Policy, Responses};
 use crate::protocol::{AUTHORIZATION, Connect, MALFORMED, Operation, Parsed, Violation, parse};
 use crate::router::Orphan;
@@ -37,6 +38,8 @@ pub struct Client {
     pub nonce: String,
     /// The client's options and credentials.
     pub connect: Connect,
+    /// Whether the client has connected over WebSocket.
+    pub is_websocket: bool,
     pub(crate) policy: Option<Arc<Policy>>,
     pub(crate) space: Space,
     login: Login,
@@ -69,7 +72,7 @@ impl Client {
 
     /// The client's protocol, as monitoring names it.
     pub(crate) const fn kind(&self) -> &'static str {
-        "nats"
+        if self.is_websocket { "websocket" } else { "nats" }
     }
 
     pub(crate) const fn takes_info(&self) -> bool {
@@ -124,6 +127,17 @@ impl Router {
         address: Option<SocketAddr>,
         nonce: String,
     ) -> ConnectionId {
+        self.add_client(now, address, nonce, false)
+    }
+
+    pub(crate) fn add_client(
+        &mut self,
+        now: Time,
+        address: Option<SocketAddr>,
+        nonce: String,
+        is_websocket: bool,
+    ) -> ConnectionId {
+        let Terms { checks_logins, auth_timeout, ping_interval } = self.terms(is_websocket);
         let anyone = || {
             Arc::new(Policy::new(Arc::new(User { role: Role::Unrestricted, ..User::default() })))
         };
@@ -131,7 +145,8 @@ impl Router {
             address,
             nonce,
             connect: Connect::default(),
-            policy: (!self.identity.checks_logins).then(anyone),
+            is_websocket,
+            policy: (!checks_logins).then(anyone),
             space: Space::GLOBAL,
             login: Login::Expected,
             is_established: false,
@@ -141,7 +156,6 @@ impl Router {
             responses: Responses::default(),
             held: 0,
         };
-        let Limits { auth_timeout, ping_interval, .. } = self.limits;
         let wait = if client.policy.is_some() { ping_interval } else { auth_timeout };
         let id = self.add(now, Peer::Client(Box::new(client)));
         self.counters.clients += 1;
@@ -217,7 +231,7 @@ impl Router {
         if old.is_none() {
             self.write_ok(id);
         }
-        self.set_timer(id, Some(now + self.limits.ping_interval));
+        self.set_timer(id, Some(now + self.terms_of(id).ping_interval));
         self.wake(id);
         self.receive(now, id, &[]);
         self.sweep();
@@ -225,8 +239,8 @@ impl Router {
 
     /// Applies new settings, and has the credentials of every client checked again.
     pub fn reconfigure(&mut self, identity: Identity, limits: Limits) {
-        let is_news = (&identity.advertise, limits.max_payload)
-            != (&self.identity.advertise, self.limits.max_payload);
+        let is_news = (&identity.advertise, &identity.websocket, limits.max_payload)
+            != (&self.identity.advertise, &self.identity.websocket, self.limits.max_payload);
         (self.identity, self.limits) = (identity, limits);
         if is_news {
             self.advertise();
@@ -280,6 +294,7 @@ impl Router {
             "domain": identity.domain, "ldm": self.is_lame_duck,
             "connect_urls": (!urls.is_empty()).then_some(urls),
         });
+        self.describe_listener(client.is_websocket, &mut info);
         if let Some(fields) = info.as_object_mut() {
             fields.retain(|_, value| !value.is_null() && *value != false && *value != "");
         }
@@ -297,7 +312,7 @@ impl Router {
     }
 
     pub(crate) fn client_timer(&mut self, id: ConnectionId) {
-        let Limits { ping_interval, ping_max, .. } = self.limits;
+        let (ping_interval, ping_max) = (self.terms_of(id).ping_interval, self.limits.ping_max);
         let connection = &self.connections[id.0];
         let (now, due) = (self.now, connection.last_input + ping_interval);
         let is_unread = !connection.wants_input();
@@ -366,7 +381,7 @@ impl Router {
         if connect.no_responders && !connect.headers {
             return Err("no responders requires headers support");
         }
-        let checks_logins = self.identity.checks_logins;
+        let checks_logins = self.terms_of(id).checks_logins;
         let client = self.client_mut(id);
         // A second `CONNECT` must not change the user of existing subscriptions.
         if checks_logins && client.login != Login::Expected {

@@ -63,8 +63,11 @@ pub(crate) struct Order<'a> {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Frame<'a> {
     Ping,
-    /// The address for clients, which is empty if clients must not move to the sender.
-    Address(&'a [u8]),
+    /// The addresses for clients, which are empty if clients must not move to the sender.
+    Address {
+        standard: &'a [u8],
+        websocket: &'a [u8],
+    },
     /// The sender's subscribers of a subject and queue group.
     Interest {
         space: Space,
@@ -111,7 +114,9 @@ impl<'a> Frame<'a> {
         };
         match *self {
             Self::Ping => write(0, Space::GLOBAL, 0, &[]),
-            Self::Address(address) => write(1, Space::GLOBAL, 0, &[address]),
+            Self::Address { standard, websocket } => {
+                write(1, Space::GLOBAL, 0, &[standard, websocket])
+            }
             Self::Interest { space, subject, queue, members } => {
                 write(
                     2,
@@ -176,7 +181,7 @@ impl<'a> Frame<'a> {
         };
         let (kind, node) = (kind & !NAMED, flags & 2 != 0);
         Some(match kind {
-            1 => Self::Address(next()?),
+            1 => Self::Address { standard: next()?, websocket: next().unwrap_or_default() },
             2 => {
                 let (subject, queue) = (next()?, next()?);
                 let clients = u32::from_le_bytes(next()?.try_into().ok()?);

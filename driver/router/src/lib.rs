@@ -30,6 +30,7 @@ mod congestion;
 mod connection;
 mod forward;
 mod frame;
+mod listener;
 mod node;
 mod operator;
 mod output;
@@ -48,6 +49,7 @@ use std::time::Duration;
 pub use access::{Permissions, Role, Rules, User};
 pub use client::Client;
 pub use connection::{Connection, ConnectionId, Traffic};
+pub use listener::Listener;
 pub use operator::Request;
 pub use protocol::Connect;
 pub use router::{Counters, Router};
@@ -89,6 +91,10 @@ pub struct Identity {
     pub tls_required: bool,
     /// Whether clients must present a certificate.
     pub tls_verify: bool,
+    /// Whether clients may start TLS, although they need not.
+    pub tls_available: bool,
+    /// The listener for WebSocket clients, if there is one.
+    pub websocket: Option<Listener>,
 }
 
 /// The limits on clients. Those that nats-server has too have its names and defaults.

@@ -32,6 +32,8 @@ pub(crate) struct Route {
     pub(crate) name: String,
     /// The other node's address for clients, or empty.
     address: String,
+    /// Likewise for WebSocket clients.
+    websocket_address: String,
     /// The entries in which the other node has subscribers.
     pub(crate) entries: BTreeSet<usize>,
     /// The accounts of which the other node's JetStream takes no more for now.
@@ -56,7 +58,8 @@ impl Router {
             Frame::Interest { space: *space, subject, queue, members: entry.local() }
                 .write(&self.accounts, &mut frames);
         }
-        Frame::Address(self.own_address().as_bytes()).write(&self.accounts, &mut frames);
+        let [standard, websocket] = self.own_addresses().map(str::as_bytes);
+        Frame::Address { standard, websocket }.write(&self.accounts, &mut frames);
         self.write(id, |out| *out = frames);
         self.set_timer(id, Some(now + PING_INTERVAL));
         self.sweep();
@@ -72,23 +75,40 @@ impl Router {
 
     /// Tells the other nodes this one's address, and the clients its `INFO`.
     pub(crate) fn advertise(&mut self) {
-        let address = self.own_address().to_owned();
-        self.broadcast(&Frame::Address(address.as_bytes()));
+        let [standard, websocket] = &self.own_addresses().map(Vec::from);
+        self.broadcast(&Frame::Address { standard, websocket });
         self.update_clients();
     }
 
-    fn own_address(&self) -> &str {
-        if self.is_lame_duck { "" } else { &self.identity.advertise }
+    fn own_addresses(&self) -> [&str; 2] {
+        if self.is_lame_duck {
+            [""; 2]
+        } else {
+            [&self.identity.advertise, self.websocket_address()]
+        }
+    }
+
+    fn websocket_address(&self) -> &str {
+        self.identity.websocket.as_ref().map_or("", |it| &it.advertise)
     }
 
     /// The addresses at which clients can reach the cluster; none if this server advertises none.
     pub fn connect_urls(&self) -> Vec<&str> {
+        self.urls(&self.identity.advertise, |route| &route.address)
+    }
+
+    /// Like [`connect_urls`](Self::connect_urls), for WebSocket clients.
+    pub fn websocket_urls(&self) -> Vec<&str> {
+        self.urls(self.websocket_address(), |route| &route.websocket_address)
+    }
+
+    fn urls<'a>(&'a self, own: &'a str, address: fn(&Route) -> &str) -> Vec<&'a str> {
         let others = self.routes.values().filter_map(|id| match &self.connections[id.0].peer {
-            Peer::Route(route) => Some(&route.address[..]),
+            Peer::Route(route) => Some(address(route)),
             Peer::Client(_) => None,
         });
-        let all = [self.own_address()].into_iter().chain(others);
-        all.filter(|address| !address.is_empty() && !self.identity.advertise.is_empty()).collect()
+        let all = (!self.is_lame_duck).then_some(own).into_iter().chain(others);
+        all.filter(|address| !address.is_empty() && !own.is_empty()).collect()
     }
 
     pub(crate) fn broadcast(&mut self, frame: &Frame<'_>) {
@@ -132,8 +152,10 @@ impl Router {
         };
         match frame {
             Frame::Ping => {}
-            Frame::Address(address) => {
-                self.route_mut(id).address = String::from_utf8_lossy(address).into();
+            Frame::Address { standard, websocket } => {
+                let route = self.route_mut(id);
+                route.address = String::from_utf8_lossy(standard).into();
+                route.websocket_address = String::from_utf8_lossy(websocket).into();
                 self.update_clients();
             }
             Frame::Interest { subject, .. } if !is_valid_filter(subject) => {}

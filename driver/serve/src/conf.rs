@@ -8,6 +8,7 @@ mod tests;
 mod tls;
 mod users;
 mod values;
+mod websocket;
 
 use std::path::{Path, PathBuf};
 
@@ -45,7 +46,8 @@ impl Config {
         limits(&mut top, &mut config)?;
         process(&mut top, &mut config)?;
         users::read(&mut top, &mut config)?;
-        top.set("tls", &mut config.tls, tls::tls)?;
+        tls::read(&mut top, &mut config)?;
+        websocket::read(&mut top, &mut config)?;
         top.get("jetstream", |it| jetstream(it, &mut config))?;
         top.get("cluster", |it| cluster::cluster(it, &mut config))?;
         top.set("store_dir storedir", &mut config.store_dir, path)?;

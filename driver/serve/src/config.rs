@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod cluster;
 pub(crate) mod notes;
+pub(crate) mod websocket;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::ToSocketAddrs;
@@ -72,6 +73,12 @@ pub struct Config {
     pub nats_defaults: bool,
     /// The TLS that clients must use, if any.
     pub tls: Option<ClientTls>,
+    /// Whether clients may also connect without that TLS, and so without a certificate.
+    pub allow_non_tls: bool,
+    /// Whether a file has an empty `tls` block, which announces the TLS of a proxy.
+    pub(crate) has_tls_proxy: bool,
+    /// The listener for WebSocket clients, if any.
+    pub websocket: Option<websocket::WebSocket>,
     /// The limits on clients.
     pub limits: Limits,
     /// The time after which a client that takes no output is disconnected.
@@ -128,6 +135,9 @@ impl Config {
             insecure_no_auth: false,
             nats_defaults: false,
             tls: None,
+            allow_non_tls: false,
+            has_tls_proxy: false,
+            websocket: None,
             limits: Limits::default(),
             write_deadline: Duration::from_secs(10),
             lame_duck_grace_period: Duration::from_secs(10),
@@ -195,7 +205,7 @@ impl Config {
 
     /// Whether other machines can connect without credentials.
     fn is_exposed(&self) -> bool {
-        let verifies = self.tls.as_ref().is_some_and(|tls| tls.verify);
+        let verifies = self.requires_certificates();
         self.is_open() && !verifies && !is_loopback((&*self.host, 0))
     }
 

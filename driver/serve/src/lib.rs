@@ -21,7 +21,9 @@
 mod conf;
 mod config;
 mod error;
+mod handshake;
 mod link;
+mod listeners;
 mod login;
 mod monitoring;
 mod refusals;
@@ -30,10 +32,14 @@ mod server;
 mod shared;
 mod socket;
 mod tls;
+mod websocket;
 
 pub use config::Config;
-pub use config::access::{ClientTls, Credentials, Login};
+pub use config::access::{
+    CertificateFiles, ClientTls, ConnectionType, Credentials, Login, TlsVersion,
+};
 pub use config::cluster::Cluster;
+pub use config::websocket::WebSocket;
 pub use error::ServeError;
 pub use jetwake_net::transport::tls::TlsFiles;
 pub use jetwake_router::{Limits, NATS_VERSION, Permissions, Role, Rules};

@@ -36,17 +36,19 @@ pub(crate) fn describe(
     identity.advertise = config.advertised(address.ip(), address.port());
     identity.checks_logins = !config.logins.is_empty();
     identity.auth_required = !gate.admits_anonymous();
-    identity.tls_required = config.tls.is_some();
-    identity.tls_verify = config.tls.as_ref().is_some_and(|tls| tls.verify);
+    identity.tls_required = config.requires_tls();
+    identity.tls_available =
+        !identity.tls_required && (config.tls.is_some() || config.has_tls_proxy);
+    identity.tls_verify = config.tls.as_ref().is_some_and(|tls| tls.verifies());
     let mut limits = config.limits.clone();
-    limits.auth_timeout += config.tls.as_ref().map_or(Duration::ZERO, |tls| tls.timeout);
+    limits.auth_timeout += config.tls.as_ref().map_or(Duration::ZERO, |tls| tls.delay());
     limits.max_connections = limits.max_connections.min(most_sockets() / 8 * 7);
     Ok((identity, limits))
 }
 
 /// Refuses a reload that gives clients without credentials more, as a truncated file would.
 pub(crate) fn check_stays_closed(old: &Config, new: &Config) -> Result<(), ServeError> {
-    let verifies = |it: &Config| it.tls.as_ref().is_some_and(|tls| tls.verify);
+    let verifies = Config::requires_certificates;
     let opens = new.is_open() && (!old.is_open() || verifies(old) && !verifies(new))
         || new.logins.is_empty() && !old.logins.is_empty();
     if opens && (old.insecure_no_auth || !new.insecure_no_auth) {
@@ -66,10 +68,12 @@ pub(crate) fn needing_restart(old: &Config, new: &Config) -> Result<Vec<String>,
         (None, None) => Vec::new(),
         _ => vec!["jetstream or cluster".into()],
     };
+    let websocket = |it: &Config| it.for_websocket().map(|it| (it.host, it.port));
     let differences = [
         ("server_name", old.server_name != new.server_name),
         ("host", old.host != new.host),
         ("port", old.port != new.port),
+        ("websocket.listen", websocket(old) != websocket(new)),
         ("http", old.http != new.http),
         ("domain", old.domain != new.domain),
         ("cluster.name", old.cluster_name() != new.cluster_name()),

@@ -1,6 +1,6 @@
 //! Assembles a server: the router, a thread for the node, and a thread for the connections.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -12,7 +12,6 @@ use jetwake_router::{ConnectionId, Identity, Router};
 use jetwake_tokio::monitor::{Inspector, Monitor};
 use jetwake_tokio::server::{Extension, Reloader};
 use jetwake_tokio::settings::ServerConfig;
-use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -20,11 +19,12 @@ use crate::LOG;
 use crate::config::Config;
 use crate::error::ServeError;
 use crate::link::Link;
+use crate::listeners::{Addresses, Listeners, local_url};
 use crate::login::Gate;
 use crate::monitoring::Monitoring;
-use crate::reload::{check_stays_closed, describe, enabled, needing_restart, node_events};
+use crate::reload::{check_stays_closed, enabled, needing_restart, node_events};
 use crate::shared::Shared;
-use crate::socket::{serve_client, serve_route};
+use crate::socket::serve_route;
 
 /// Maximum time that a single server waits for its streams before it accepts clients.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,13 +32,11 @@ const READY_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
 /// The file descriptors that are kept from clients, so that the disk always has some.
 const RESERVED_FILES: usize = 1024;
-/// The length of the queue of connections that wait to be accepted.
-const BACKLOG: i32 = 4096;
 
 /// A running server. Dropping it stops the server in the background.
 pub struct Server {
     pub(crate) shared: Arc<Shared>,
-    address: SocketAddr,
+    addresses: Addresses,
     started: Config,
     /// The configuration of the last reload.
     current: Mutex<Config>,
@@ -72,14 +70,6 @@ fn spawn<F: Future<Output = ()>>(
         .map_err(ServeError::io("start a thread"))
 }
 
-fn bind(config: &Config) -> std::io::Result<(std::net::TcpListener, SocketAddr)> {
-    let listener = std::net::TcpListener::bind((&*config.host, config.port))?;
-    rustix::net::listen(&listener, BACKLOG)?;
-    listener.set_nonblocking(true)?;
-    let address = listener.local_addr()?;
-    Ok((listener, address))
-}
-
 /// Maximum sockets of clients, including those that are being refused or closed.
 pub(crate) fn most_sockets() -> usize {
     let allowed = jetwake_tokio::open_files::raise_limit();
@@ -95,20 +85,20 @@ impl Server {
     pub async fn start(config: Config) -> Result<Self, ServeError> {
         config.check_clients()?;
         let (gate, node) = (Gate::new(&config)?, config.node_config()?);
-        let listen = format!("listen on {}:{}", config.host, config.port);
-        let (listener, address) = bind(&config).map_err(ServeError::io(listen))?;
+        let listeners = Listeners::bind(&config)?;
+        let addresses = listeners.addresses;
         let mut identity = Identity::default();
         let id = [(); 5].map(|()| randomness::draw().to_le_bytes()).concat();
         identity.id = format!("N{}", &BASE32_NOPAD.encode(&id)[..55]);
         (identity.name, identity.domain) = (config.server_name.clone(), config.domain.clone());
-        (identity.host, identity.port) = (config.host.clone(), address.port());
+        (identity.host, identity.port) = (config.host.clone(), addresses.standard.port());
         identity.cluster = if config.is_clustered() || config.cluster.name.is_some() {
             config.cluster_name().into()
         } else {
             String::new()
         };
         identity.jetstream = node.is_some();
-        let (identity, limits) = describe(&config, &gate, address, identity)?;
+        let (identity, limits) = addresses.describe(&config, &gate, identity)?;
         let mut router = Router::new(identity, limits, randomness::draw());
         if node.is_none() {
             router.run_without_node();
@@ -153,15 +143,24 @@ impl Server {
         let (for_clients, node_ended) =
             (Arc::clone(&shared), handles.is_some().then_some(node_ended));
         spawn("clients", (failed, idle_monitor), move || {
-            run_clients(for_clients, phases, monitoring, listener, routes, node_ended)
+            run_clients(for_clients, phases, monitoring, listeners, routes, node_ended)
         })?;
         let current = Mutex::new(config.clone());
-        Ok(Self { shared, address, current, started: config, node: handles, http, accepts, ended })
+        Ok(Self {
+            shared,
+            addresses,
+            current,
+            started: config,
+            node: handles,
+            http,
+            accepts,
+            ended,
+        })
     }
 
     /// The address that the server listens on for clients.
     pub const fn address(&self) -> SocketAddr {
-        self.address
+        self.addresses.standard
     }
 
     /// The address for monitoring over HTTP, if there is one.
@@ -171,15 +170,13 @@ impl Server {
 
     /// The URL at which a client on this machine connects.
     pub fn url(&self) -> String {
-        let mut address = self.address;
-        if address.ip().is_unspecified() {
-            address.set_ip(if address.is_ipv4() {
-                Ipv4Addr::LOCALHOST.into()
-            } else {
-                Ipv6Addr::LOCALHOST.into()
-            });
-        }
-        format!("{}://{address}", if self.shared.gate().tls.is_some() { "tls" } else { "nats" })
+        local_url(if self.shared.gate().tls.is_some() { "tls" } else { "nats" }, self.address())
+    }
+
+    /// The URL at which a WebSocket client on this machine connects, if there is a listener for it.
+    pub fn websocket_url(&self) -> Option<String> {
+        let has_tls = self.shared.gate().websocket.as_ref()?.gate.tls.is_some();
+        Some(local_url(if has_tls { "wss" } else { "ws" }, self.addresses.websocket?))
     }
 
     /// The names of the settings that differ from those at the start, and that
@@ -206,9 +203,11 @@ impl Server {
         Config { host: old.host.clone(), ..config.clone() }.check_clients()?;
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         check_stays_closed(&current, config)?;
-        let (gate, pending) = (Gate::new(config)?, self.needing_restart(config)?);
+        let pending = self.needing_restart(config)?;
+        let config = &self.addresses.reloadable(&current, config)?;
+        let gate = Gate::new(config)?;
         let identity = self.shared.with(|state| state.router.identity().clone());
-        let (identity, limits) = describe(config, &gate, self.address, identity)?;
+        let (identity, limits) = self.addresses.describe(config, &gate, identity)?;
         // Other servers may still publish to a removed account, so it keeps its limits.
         let accounts =
             current.accounts.clone().into_iter().chain(config.accounts.clone()).collect();
@@ -241,6 +240,7 @@ impl Server {
             inspector.lame_duck().await;
         }
         self.shared.with(|state| state.router.enter_lame_duck());
+        self.shared.route(|router| router.report_server("LAMEDUCK"));
         let Config { lame_duck_grace_period: grace, lame_duck_duration: duration, .. } =
             *self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let disconnect = async {
@@ -272,6 +272,7 @@ impl Server {
     /// The failure that had ended the server already, if [`failure`](Self::failure) has not
     /// returned it.
     pub async fn stop(self) -> Result<(), ServeError> {
+        self.shared.route(|router| router.report_server("SHUTDOWN"));
         let Self { accepts, mut ended, .. } = self;
         drop(accepts);
         let mut result = Ok(());
@@ -359,7 +360,7 @@ async fn run_clients(
     shared: Arc<Shared>,
     mut phases: watch::Receiver<bool>,
     monitoring: Monitoring,
-    listener: std::net::TcpListener,
+    listeners: Listeners,
     routes: Option<Routes>,
     node: Option<oneshot::Receiver<()>>,
 ) {
@@ -377,7 +378,7 @@ async fn run_clients(
     let accepting = Arc::clone(&shared);
     tokio::spawn(async move {
         tokio::select! {
-            () = accept(listener, accepting) => {}
+            () = listeners.accept(accepting) => {}
             _ = phases.wait_for(|accepts| !accepts) => {}
         }
     });
@@ -388,27 +389,4 @@ async fn run_clients(
     }
     client_ids(&shared).into_iter().for_each(|id| close_client(&shared, id));
     let _ = timeout(CLOSE_TIMEOUT, no_clients(&shared)).await;
-}
-
-async fn accept(listener: std::net::TcpListener, shared: Arc<Shared>) {
-    let listener = match TcpListener::from_std(listener) {
-        Ok(listener) => listener,
-        Err(error) => return tracing::error!(target: LOG, "cannot accept clients: {error}"),
-    };
-    let sockets = Arc::new(tokio::sync::Semaphore::new(most_sockets().min(1 << 24)));
-    while let Ok(socket) = Arc::clone(&sockets).acquire_owned().await {
-        match listener.accept().await {
-            Ok((stream, address)) => {
-                let shared = Arc::clone(&shared);
-                tokio::spawn(async move {
-                    serve_client(shared, stream, address).await;
-                    drop(socket);
-                });
-            }
-            Err(error) => {
-                tracing::warn!(target: LOG, "cannot accept a client: {error}");
-                sleep(Duration::from_millis(100)).await;
-            }
-        }
-    }
 }

@@ -7,9 +7,8 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
-use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -17,39 +16,72 @@ use bytes::{Buf, Bytes};
 use jetwake_net::transport::routes::Route;
 use jetwake_router::{Connect, ConnectionId};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep, timeout};
 
 use crate::LOG;
+use crate::login::Evidence;
 use crate::shared::Shared;
-use crate::tls::{Proof, Tls};
 
 const READ_BYTES: usize = 64 * 1024;
 /// The pause of a publisher after input that went to a slow client, as in nats-server.
 const SLOW_PAUSE: Duration = Duration::from_millis(10);
 /// Maximum time for which a closed connection is kept, so that its last output arrives. Closing a
 /// socket that has unread input would discard that output.
-const LINGER: Duration = Duration::from_millis(500);
+pub(crate) const LINGER: Duration = Duration::from_millis(500);
 
 thread_local! {
     static INPUT: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
 }
 
 /// A connection's entry in the router. Dropping it removes the entry.
-struct Registered {
-    shared: Arc<Shared>,
+pub(crate) struct Registered {
+    pub(crate) shared: Arc<Shared>,
     id: ConnectionId,
-    /// The details of a failed handshake, for the log.
-    cause: String,
+    /// The details of a refusal, for the log.
+    cause: OnceLock<String>,
 }
 
 impl Registered {
-    fn close(&self, reason: &'static str) {
+    pub(crate) const fn new(shared: Arc<Shared>, id: ConnectionId) -> Self {
+        Self { shared, id, cause: OnceLock::new() }
+    }
+
+    pub(crate) fn refuse(&self, reason: &'static str, cause: &str) {
+        let _ = self.cause.set(format!(": {cause}"));
+        self.close(reason);
+    }
+
+    /// The reason why the router has closed the connection.
+    pub(crate) fn reason(&self) -> &'static str {
+        self.shared.with(|state| state.router.connection(self.id)?.closed()).unwrap_or_default()
+    }
+
+    /// Checks the client's credentials, and tells the router the result.
+    async fn log_in(&self, mut connect: Connect, nonce: &str, evidence: Option<&Evidence>) {
+        let (Self { shared, id, .. }, none) = (self, Evidence::default());
+        let (gate, evidence) = (shared.gate(), evidence.unwrap_or(&none));
+        if let Some(reason) = gate.rejects(evidence) {
+            return self.close(reason);
+        }
+        evidence.cookies.iter().for_each(|cookies| cookies.complete(&mut connect));
+        let proof = evidence.proof.as_ref();
+        match gate.of(evidence).check(&connect, nonce, proof, &shared.verified).await {
+            Ok(user) => {
+                if let (None, Some(proof)) = (&user, proof) {
+                    let _ = self.cause.set(proof.describe());
+                }
+                shared.with(|state| state.router.admit(shared.now(), *id, user));
+            }
+            Err(reason) => self.close(reason),
+        }
+    }
+
+    pub(crate) fn close(&self, reason: &'static str) {
         self.shared.with(|state| state.router.close(self.id, reason));
     }
 
     /// Takes output that counts as written at once.
-    fn take_output(&self) -> Vec<u8> {
+    pub(crate) fn take_output(&self) -> Vec<u8> {
         self.shared.with(|state| {
             let output = state.router.take_output(self.id);
             state.router.written(self.id, output.len());
@@ -77,8 +109,10 @@ impl Drop for Registered {
         };
         let claimed = [&client.connect.user, &client.connect.nkey].into_iter().flatten().next();
         let user = client.user().map(|user| &user.name).or(claimed).map_or("", |name| name);
-        let (address, cause) =
-            (client.address.map(|it| it.to_string()).unwrap_or_default(), &self.cause);
+        let (address, cause) = (
+            client.address.map(|it| it.to_string()).unwrap_or_default(),
+            self.cause.get().map_or("", |it| it),
+        );
         let text = format_args!(
             "client disconnected: {reason}{cause} cid={cid} address={address} user={user:?}"
         );
@@ -92,36 +126,12 @@ impl Drop for Registered {
     }
 }
 
-/// Serves a client until its connection ends.
-pub(crate) async fn serve_client(shared: Arc<Shared>, stream: TcpStream, address: SocketAddr) {
-    let _ = stream.set_nodelay(true);
-    // Under the router's lock, so that a reload cannot come between the two.
-    let (id, tls) = shared.with(|state| {
-        let gate = shared.gate();
-        (state.router.accept(shared.now(), Some(address), gate.nonce()), gate.tls.clone())
-    });
-    let mut connection = Registered { shared, id, cause: String::new() };
-    match tls {
-        None => Pump::new(&connection, stream).run(None).await,
-        // Boxed, so that a plain connection's task has no room for it.
-        Some(tls) => Box::pin(serve_tls(&mut connection, stream, &tls)).await,
-    }
-}
-
-async fn serve_tls(connection: &mut Registered, mut stream: TcpStream, tls: &Tls) {
-    let handshake = async {
-        if !tls.is_first {
-            stream.write_all(&connection.take_output()).await.map_err(|why| why.to_string())?;
-        }
-        tls.accept(stream).await
-    };
-    match timeout(tls.timeout, handshake).await.unwrap_or_else(|why| Err(why.to_string())) {
-        Ok((stream, proof)) => Pump::new(connection, stream).run(proof.as_ref()).await,
-        Err(why) => {
-            connection.cause = format!(": {why}");
-            connection.close("TLS Handshake Failure");
-        }
-    }
+/// Ends the output, and waits for the other side to close.
+pub(crate) async fn shut_down(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+) -> io::Result<()> {
+    stream.shutdown().await?;
+    tokio::io::copy(stream, &mut tokio::io::sink()).await.map(drop)
 }
 
 /// Serves a route until it ends.
@@ -133,7 +143,7 @@ pub(crate) async fn serve_route(shared: Arc<Shared>, Route { name, stream, input
         id
     });
     drop(input);
-    Pump::new(&Registered { shared, id, cause: String::new() }, stream).run(None).await;
+    Pump::new(&Registered::new(shared, id), stream).run(None).await;
 }
 
 /// The reason why a [`Pump`] stops polling.
@@ -144,7 +154,7 @@ enum Interruption {
     Closed,
 }
 
-struct Pump<'a, S> {
+pub(crate) struct Pump<'a, S> {
     connection: &'a Registered,
     stream: S,
     /// The output that is being written, and the bytes that were written before it.
@@ -157,7 +167,7 @@ struct Pump<'a, S> {
 }
 
 impl<'a, S: AsyncRead + AsyncWrite + Unpin> Pump<'a, S> {
-    const fn new(connection: &'a Registered, stream: S) -> Self {
+    pub(crate) const fn new(connection: &'a Registered, stream: S) -> Self {
         Self {
             connection,
             stream,
@@ -169,23 +179,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Pump<'a, S> {
         }
     }
 
-    async fn run(&mut self, proof: Option<&Proof>) {
-        let Registered { shared, id, .. } = self.connection;
-        let is_revoked =
-            || shared.gate().tls.as_ref().zip(proof).is_some_and(|(tls, proof)| tls.revokes(proof));
+    pub(crate) async fn run(&mut self, evidence: Option<&Evidence>) {
         loop {
             match poll_fn(|context| self.poll(context)).await {
-                Ok(Interruption::Login(_)) if is_revoked() => {
-                    self.connection.close("TLS Certificate Revoked")
-                }
                 Ok(Interruption::Login(login)) => {
-                    match Box::pin(shared.gate().check(&login.0, &login.1, &shared.verified)).await
-                    {
-                        Ok(user) => {
-                            shared.with(|state| state.router.admit(shared.now(), *id, user))
-                        }
-                        Err(reason) => self.connection.close(reason),
-                    }
+                    Box::pin(self.connection.log_in(login.0, &login.1, evidence)).await;
                 }
                 Ok(Interruption::Closed) => {
                     return drop(Box::pin(timeout(LINGER, self.finish())).await);
@@ -211,8 +209,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Pump<'a, S> {
         for chunk in &self.output {
             self.stream.write_all(chunk).await?;
         }
-        self.stream.shutdown().await?;
-        tokio::io::copy(&mut self.stream, &mut tokio::io::sink()).await.map(drop)
+        shut_down(&mut self.stream).await
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Interruption>> {

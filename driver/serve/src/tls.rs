@@ -1,8 +1,11 @@
 //! TLS for clients: the server's certificate, and the check of theirs.
 
+mod algorithms;
+pub(crate) mod names;
+
 use std::cell::Cell;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use jetwake::Time;
@@ -10,20 +13,27 @@ use jetwake_net::transport::authorities::{
     Authorities, Purpose, REVOKED, describe, warn_of_expiry,
 };
 use jetwake_net::transport::pem;
+use ring::digest::{SHA256, digest};
 use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
-use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::client::verify_server_name;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use tokio_rustls::rustls::server::{
+    ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier,
+};
+use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{
     DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig, SignatureScheme,
-    crypto,
+    version,
 };
 use tokio_rustls::server::TlsStream;
+use x509_parser::prelude::{X509Certificate, parse_x509_certificate};
 
 use crate::config::ClientTls;
-use crate::error::ServeError;
+use crate::config::access::TlsVersion;
 
 const KEYS: &str = "keys must be RSA with 2,048 bits or more, P-256, P-384 or Ed25519, and ECDSA must not use SHA-512";
 /// Parts of the errors of rustls, each with a remedy.
@@ -43,7 +53,10 @@ const REMEDIES: [(&str, &str); 10] = [
     ("UnsupportedSignatureAlgorithm", KEYS),
     ("parse private key", KEYS),
     ("no certificates", "the client has none, or one with a key of P-521, which it must replace"),
-    ("peer is incompatible", "the client must support TLS 1.3"),
+    (
+        "peer is incompatible",
+        "the client must support one of the versions, cipher suites and curves of the server",
+    ),
 ];
 
 fn explain(error: &dyn std::fmt::Display) -> String {
@@ -73,6 +86,10 @@ impl ClientCertVerifier for Naming {
         self.0.verify_client_cert(own, intermediates, now).inspect_err(|_| {
             _ = REFUSED.try_with(|it| it.set(presented([own].into_iter().chain(intermediates))));
         })
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        self.0.client_auth_mandatory()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
@@ -106,88 +123,163 @@ fn presented<'a>(chain: impl Iterator<Item = &'a CertificateDer<'a>>) -> String 
     format!(" (presented: {})", describe(&chain.collect::<Vec<_>>()))
 }
 
-/// A client's certificates, and the time at which they were accepted.
-pub(crate) struct Proof(Vec<CertificateDer<'static>>, UnixTime);
+/// The server's certificates. A client gets the first that suits it, or else the first.
+#[derive(Debug)]
+struct Certificates(Vec<Arc<CertifiedKey>>);
+
+impl ResolvesServerCert for Certificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let name = hello.server_name().and_then(|it| ServerName::try_from(it).ok());
+        let has = |own: &CertifiedKey, name| {
+            verify_server_name(&ParsedCertificate::try_from(own.end_entity_cert()?)?, name)
+        };
+        let suits = |own: &&Arc<CertifiedKey>| {
+            own.key.choose_scheme(hello.signature_schemes()).is_some()
+                && name.as_ref().is_none_or(|name| has(own, name).is_ok())
+        };
+        self.0.iter().find(suits).or(self.0.first()).cloned()
+    }
+}
+
+/// The result of a handshake.
+pub(crate) struct Proof {
+    /// The client's certificates, if it has presented any.
+    chain: Vec<CertificateDer<'static>>,
+    accepted: UnixTime,
+}
+
+impl Proof {
+    pub(crate) fn certificate(&self) -> Option<X509Certificate<'_>> {
+        parse_x509_certificate(self.chain.first()?).ok().map(|(_, certificate)| certificate)
+    }
+
+    /// Names the certificates, at the end of a line in the log.
+    pub(crate) fn describe(&self) -> String {
+        if self.chain.is_empty() { String::new() } else { presented(self.chain.iter()) }
+    }
+}
+
+/// The handshakes of the current second.
+struct Rate {
+    since: Instant,
+    count: usize,
+}
 
 pub(crate) struct Tls {
     acceptor: TlsAcceptor,
-    /// The issuers of the clients' certificates, if they need any.
+    /// The issuers of the clients' certificates, if the server asks for any.
     authorities: Option<Authorities>,
-    /// The files of the server's certificate and of those issuers, as they were loaded.
+    /// The files of the server's certificates and of those issuers, as they were loaded.
     files: Vec<(PathBuf, Vec<CertificateDer<'static>>)>,
-    /// Whether the handshake precedes `INFO`.
-    pub(crate) is_first: bool,
-    pub(crate) timeout: Duration,
+    rate: Mutex<Rate>,
+    pub(crate) settings: ClientTls,
+    /// Whether a client may also do without TLS.
+    pub(crate) is_optional: bool,
 }
 
 impl Tls {
-    pub(crate) fn load(tls: &ClientTls) -> Result<Self, ServeError> {
-        let invalid = |why: &dyn std::fmt::Display| ServeError::setting("tls", explain(why));
-        let provider = Arc::new(crypto::ring::default_provider());
+    pub(crate) fn load(tls: &ClientTls, is_optional: bool) -> Result<Self, String> {
+        let provider = Arc::new(algorithms::provider(tls)?);
+        let versions = match tls.min_version {
+            TlsVersion::V1_2 => &[&version::TLS13, &version::TLS12][..],
+            TlsVersion::V1_3 => &[&version::TLS13],
+        };
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
-        let builder = builder.with_safe_default_protocol_versions().map_err(|why| invalid(&why))?;
-        let (builder, authorities) = match (&tls.ca_file, tls.verify) {
-            (_, false) => (builder.with_no_client_auth(), None),
-            (None, true) => return Err(invalid(&"verify needs a ca_file")),
+        let builder = builder.with_protocol_versions(versions).map_err(|why| explain(&why))?;
+        let (mut files, mut certificates) = (Vec::new(), Vec::new());
+        let (builder, authorities) = match (&tls.ca_file, tls.verifies() || tls.verify_optional) {
+            (_, false) if tls.pinned_certs.is_empty() => (builder.with_no_client_auth(), None),
+            (_, false) => return Err("pinned_certs needs verify".into()),
+            (None, true) => return Err("verify needs a ca_file".into()),
             (Some(file), true) => {
-                let authorities = Authorities::load(file).map_err(|why| invalid(&why))?;
+                let authorities = Authorities::load(file).map_err(|why| explain(&why))?;
+                files.push((file.clone(), authorities.certificates.clone()));
                 let mut roots = RootCertStore::empty();
                 roots.add_parsable_certificates(authorities.certificates.clone());
+                let verifier = WebPkiClientVerifier::builder_with_provider(
+                    roots.into(),
+                    Arc::clone(&provider),
+                );
                 let verifier =
-                    WebPkiClientVerifier::builder_with_provider(roots.into(), provider).build();
-                let verifier =
-                    verifier.map_err(|why| invalid(&format!("{}: {why}", file.display())))?;
+                    if tls.verifies() { verifier } else { verifier.allow_unauthenticated() };
+                let verifier = verifier
+                    .build()
+                    .map_err(|why| explain(&format!("{}: {why}", file.display())))?;
                 (builder.with_client_cert_verifier(Arc::new(Naming(verifier))), Some(authorities))
             }
         };
-        let chain = pem::certificates(&tls.cert_file).map_err(|why| invalid(&why))?;
-        let key = pem::key(&tls.key_file).map_err(|why| invalid(&why))?;
-        let mut files = vec![(tls.cert_file.clone(), chain.clone())];
-        files.extend(
-            tls.ca_file.clone().zip(authorities.as_ref().map(|it| it.certificates.clone())),
-        );
-        let config = builder.with_single_cert(chain, key).map_err(|why| {
-            invalid(&format!("{} and {}: {why}", tls.cert_file.display(), tls.key_file.display()))
-        })?;
-        let acceptor = Arc::new(config).into();
-        Ok(Self {
-            acceptor,
-            authorities,
-            files,
-            is_first: tls.handshake_first,
-            timeout: tls.timeout,
-        })
+        let more = tls.more_certs.iter().map(|it| (&it.cert_file, &it.key_file));
+        for (cert_file, key_file) in [(&tls.cert_file, &tls.key_file)].into_iter().chain(more) {
+            let chain = pem::certificates(cert_file).map_err(|why| explain(&why))?;
+            let key = pem::key(key_file).map_err(|why| explain(&why))?;
+            files.push((cert_file.clone(), chain.clone()));
+            let pair = CertifiedKey::from_der(chain, key, &provider).map_err(|why| {
+                explain(&format!("{} and {}: {why}", cert_file.display(), key_file.display()))
+            })?;
+            certificates.push(Arc::new(pair));
+        }
+        let acceptor =
+            Arc::new(builder.with_cert_resolver(Arc::new(Certificates(certificates)))).into();
+        let rate = Mutex::new(Rate { since: Instant::now(), count: 0 });
+        Ok(Self { acceptor, authorities, files, rate, settings: tls.clone(), is_optional })
     }
 
     pub(crate) fn warn_of_expiry(&self, now: Time) {
         self.files.iter().for_each(|(path, certificates)| warn_of_expiry(path, certificates, now));
     }
 
+    /// Counts a handshake, and returns their number in this second.
+    fn count(&self) -> usize {
+        let mut rate = self.rate.lock().unwrap_or_else(PoisonError::into_inner);
+        if rate.since.elapsed() >= Duration::from_secs(1) {
+            *rate = Rate { since: Instant::now(), count: 0 };
+        }
+        rate.count += 1;
+        rate.count
+    }
+
     /// Performs a handshake. An error is the cause of the refusal.
     pub(crate) async fn accept(
         &self,
         stream: TcpStream,
-    ) -> Result<(TlsStream<TcpStream>, Option<Proof>), String> {
+        deadline: Instant,
+    ) -> Result<(TlsStream<TcpStream>, Proof), String> {
+        if self.settings.connection_rate_limit.is_some_and(|most| self.count() > most) {
+            return Err("connection_rate_limit is exceeded".into());
+        }
         let handshake = async {
-            self.acceptor
-                .accept(stream)
+            let result = timeout_at(deadline, self.acceptor.accept(stream))
                 .await
-                .map_err(|why| explain(&why) + &REFUSED.with(Cell::take))
+                .map_err(|why| why.to_string())?;
+            result.map_err(|why| explain(&why) + &REFUSED.with(Cell::take))
         };
         let stream = REFUSED.scope(Cell::default(), handshake).await?;
-        let Some(authorities) = &self.authorities else { return Ok((stream, None)) };
-        let proof = Proof(
-            stream.get_ref().1.peer_certificates().unwrap_or_default().into(),
-            UnixTime::now(),
-        );
-        authorities
-            .check(&proof.0, Purpose::Client, proof.1)
-            .map_err(|why| why + &presented(proof.0.iter()))?;
-        Ok((stream, Some(proof)))
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().into();
+        let proof = Proof { chain, accepted: UnixTime::now() };
+        self.check_issuers(&proof).map_err(|why| why + &proof.describe())?;
+        if !self.is_pinned(&proof) {
+            return Err(format!("the client's key is not in pinned_certs{}", proof.describe()));
+        }
+        Ok((stream, proof))
     }
 
-    pub(crate) fn revokes(&self, Proof(chain, time): &Proof) -> bool {
-        let check = |it: &Authorities| it.check(chain, Purpose::Client, *time);
-        self.authorities.as_ref().is_some_and(|it| check(it).is_err_and(|why| why == REVOKED))
+    fn check_issuers(&self, Proof { chain, accepted }: &Proof) -> Result<(), String> {
+        let authorities =
+            self.authorities.as_ref().filter(|_| self.settings.verifies() || !chain.is_empty());
+        authorities.map_or(Ok(()), |it| it.check(chain, Purpose::Client, *accepted))
+    }
+
+    fn is_pinned(&self, proof: &Proof) -> bool {
+        let pins = &self.settings.pinned_certs;
+        let key = || proof.certificate().map(|it| digest(&SHA256, it.public_key().raw));
+        pins.is_empty() || key().is_some_and(|key| pins.iter().any(|pin| pin == key.as_ref()))
+    }
+
+    /// The reason to close a connection whose handshake has succeeded with earlier settings, if any.
+    pub(crate) fn rejects(&self, proof: &Proof) -> Option<&'static str> {
+        if self.check_issuers(proof).is_err_and(|why| why == REVOKED) {
+            return Some("TLS Certificate Revoked");
+        }
+        (!self.is_pinned(proof)).then_some("TLS Certificate Not Pinned")
     }
 }

@@ -8,6 +8,8 @@ pub mod driver;
 pub mod format_2;
 #[path = "../../../fuzz/src/frames.rs"]
 pub mod frames;
+#[path = "../../../fuzz/src/listener.rs"]
+pub mod listener;
 #[path = "../../../fuzz/src/nats.rs"]
 pub mod nats;
 #[path = "../../../fuzz/src/router.rs"]
@@ -21,6 +23,7 @@ fn every_committed_input_passes_its_check() {
         ("certificates", driver::certificates as fn(&[u8])),
         ("disk_format_2", format_2::convert),
         ("frame", frames::frame),
+        ("listener", listener::input),
         ("nats_conf", conf::read),
         ("nats_protocol", nats::protocol),
         ("nats_server", driver::nats_server),

@@ -4,9 +4,7 @@ use async_nats::ConnectOptions;
 use rustix::process::Signal;
 
 use crate::support::{assert_contains, certify, eventually, utf8};
-use crate::{Raw, Servers};
-
-const REFUSED: &str = "-ERR 'Authorization Violation'";
+use crate::{REFUSED, Raw, Servers};
 
 #[tokio::test]
 async fn logins_are_checked_at_the_connect_and_again_after_a_reload() {

@@ -8,6 +8,8 @@ mod operators;
 mod single;
 #[path = "../support/mod.rs"]
 mod support;
+mod tls;
+mod websocket;
 
 use async_nats::jetstream::{self, stream};
 use serde_json::Value;
@@ -16,6 +18,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use support::{PATIENCE, Ports, Processes, deref_to_processes, eventually, jetwake, utf8};
+
+const REFUSED: &str = "-ERR 'Authorization Violation'";
 
 /// Up to three servers. Each has a port for clients, for monitoring and for routes.
 struct Servers {

@@ -57,15 +57,7 @@ fn errors_name_the_line_and_the_key_but_no_secret() {
     let (deep, routes) = (format!("a: {}", "[".repeat(9999)), "routes: ['jetwake=a:1', 'b:1']");
     let bomb: String = (1..30).map(|n| format!("v{n}: [$v{0}, $v{0}]\n", n - 1)).collect();
     for (text, expected) in [
-        (
-            "port: 1\nwebsocket { port: 80 }",
-            "nats.conf:2: websocket: `jetwake serve` does not support",
-        ),
-        ("tls { cert_file: a, key_file: b\nverify_and_map: true }", ":2: tls.verify_and_map: "),
-        (
-            "authorization { users: [{user: a, allowed_connection_types: []}] }",
-            "users.allowed_connection_types",
-        ),
+        ("port: 1\nmqtt { port: 80 }", "nats.conf:2: mqtt: `jetwake serve` does not support"),
         (
             "authorization { token: secret }\nauthorization { }",
             ":2: authorization: found a second time",

@@ -1,19 +1,132 @@
-//! The `tls` blocks.
+//! The `tls` blocks. Upstream: `parseTLS` in `opts.go`.
 
-use super::values::Setting;
+use std::time::Duration;
+
+use data_encoding::HEXLOWER_PERMISSIVE;
+
+use super::values::{Block, Setting};
 use super::{Result, path};
-use crate::config::ClientTls;
+use crate::config::access::{CertificateFiles, TlsVersion};
+use crate::config::{ClientTls, Config};
 
+/// The delay of `handshake_first: auto`.
+const FALLBACK: Duration = Duration::from_millis(50);
+const NO_FILES: &str = "expected a cert_file and a key_file";
+
+/// Reads the keys `tls` and `allow_non_tls`.
+pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
+    top.set("allow_non_tls", &mut config.allow_non_tls, Setting::boolean)?;
+    let Some(setting) = top.take("tls")? else { return Ok(()) };
+    config.has_tls_proxy = config.allow_non_tls && setting.block()?.rest().next().is_none();
+    if !config.has_tls_proxy {
+        config.tls = Some(client_tls(setting.note(&mut config.places, "tls"), None)?);
+    }
+    Ok(())
+}
+
+/// The block of a cluster. Routes always use TLS 1.3 and verify both certificates; any further
+/// restriction is refused.
 pub(super) fn tls(setting: &Setting<'_>) -> Result<ClientTls> {
-    let mut block = setting.block()?;
-    let files = block.get("cert_file", path)?.zip(block.get("key_file", path)?);
-    let mut tls = files
-        .clone()
-        .map_or_else(|| ClientTls::new("", ""), |(cert, key)| ClientTls::new(cert, key));
+    let tls = client_tls(setting, None)?;
+    // `cipher_suites` restricts only TLS 1.2.
+    let unenforced = [
+        ("verify_and_map", tls.verify_and_map),
+        ("pinned_certs", !tls.pinned_certs.is_empty()),
+        ("curve_preferences", !tls.curve_preferences.is_empty()),
+        ("connection_rate_limit", tls.connection_rate_limit.is_some()),
+        ("certs certificates", !tls.more_certs.is_empty()),
+    ];
+    for (names, _) in unenforced.iter().filter(|(_, is_set)| *is_set) {
+        if let Some(key) = setting.block()?.take(names)? {
+            return Err(key.error("routes cannot enforce this key: remove it"));
+        }
+    }
+    Ok(tls)
+}
+
+/// The block of a listener, which may have its own default for `timeout`.
+pub(super) fn client_tls(setting: &Setting<'_>, timeout: Option<Duration>) -> Result<ClientTls> {
+    let (mut block, mut tls) = (setting.block()?, ClientTls::new("", ""));
+    let mut pairs = Vec::from_iter(files(setting, &mut block)?);
+    for item in block.take("certs certificates")?.iter().flat_map(Setting::items) {
+        let mut pair = item.block()?;
+        pairs.push(files(&item, &mut pair)?.ok_or_else(|| item.error(NO_FILES))?);
+        pair.finish()?;
+    }
     block.set("ca_file", &mut tls.ca_file, path)?;
-    block.set("verify", &mut tls.verify, Setting::boolean)?;
-    block.set("handshake_first first immediate", &mut tls.handshake_first, Setting::boolean)?;
-    block.set("timeout", &mut tls.timeout, Setting::duration)?;
+    if let Some(verify) = block.take("verify")? {
+        tls.verify_optional = verify.text()?.eq_ignore_ascii_case("optional");
+        tls.verify = !tls.verify_optional && verify.boolean()?;
+    }
+    block.set("verify_and_map", &mut tls.verify_and_map, Setting::boolean)?;
+    if let Some(first) = block.take("handshake_first first immediate")? {
+        tls.handshake_first = first.boolean().unwrap_or(true);
+        tls.handshake_fallback = match &*first.text()?.to_lowercase() {
+            _ if first.boolean().is_ok() => None,
+            "auto" | "auto_fallback" => Some(FALLBACK),
+            _ => Some(
+                first
+                    .duration()
+                    .map_err(|_| first.error("expected true, false, auto or a duration"))?,
+            ),
+        };
+    }
+    tls.timeout = block.get("timeout", self::timeout)?.flatten().or(timeout).unwrap_or(tls.timeout);
+    block.set("min_version", &mut tls.min_version, |it| match &*it.text()? {
+        "1.2" => Ok(TlsVersion::V1_2),
+        "1.3" => Ok(TlsVersion::V1_3),
+        _ => Err(it.error("expected \"1.2\" or \"1.3\"")),
+    })?;
+    let names = |it: &Setting<'_>| {
+        Some(texts(it)?)
+            .filter(|all| !all.is_empty())
+            .ok_or_else(|| it.error("found an empty list"))
+    };
+    block.set("cipher_suites", &mut tls.cipher_suites, names)?;
+    block.set("curve_preferences", &mut tls.curve_preferences, names)?;
+    for item in block.take("pinned_certs")?.iter().flat_map(Setting::items) {
+        let bytes = HEXLOWER_PERMISSIVE.decode(item.text()?.as_bytes()).unwrap_or_default();
+        let why = "expected the SHA-256 of a public key, in 64 hexadecimal digits";
+        tls.pinned_certs.push(bytes.try_into().map_err(|_| item.error(why))?);
+    }
+    block.set("connection_rate_limit", &mut tls.connection_rate_limit, Setting::limit)?;
+    // These only loosen: the check of a server that is dialled, and the choice of suites.
+    block.ignore("insecure allow_insecure_cipher_suites");
+    refuse_if_on(&mut block, "ocsp_peer", "add revocation lists to ca_file instead")?;
+    refuse_if_on(
+        &mut block,
+        "verify_cert_and_check_known_urls",
+        "use a CA for this purpose alone",
+    )?;
     block.finish()?;
-    files.map(|_| tls).ok_or_else(|| setting.error("expected a cert_file and a key_file"))
+    let mut pairs = pairs.into_iter();
+    let CertificateFiles { cert_file, key_file } =
+        pairs.next().ok_or_else(|| setting.error(NO_FILES))?;
+    Ok(ClientTls { cert_file, key_file, more_certs: pairs.collect(), ..tls })
+}
+
+fn files(setting: &Setting<'_>, block: &mut Block<'_>) -> Result<Option<CertificateFiles>> {
+    match (block.get("cert_file", path)?, block.get("key_file", path)?) {
+        (Some(cert_file), Some(key_file)) => Ok(Some(CertificateFiles { cert_file, key_file })),
+        (None, None) => Ok(None),
+        _ => Err(setting.error(NO_FILES)),
+    }
+}
+
+/// A duration, or `None` for zero, which selects the default.
+pub(super) fn timeout(setting: &Setting<'_>) -> Result<Option<Duration>> {
+    let is_zero = setting.text()?.trim_end_matches('s').parse() == Ok(0.0);
+    (!is_zero).then(|| setting.duration()).transpose()
+}
+
+pub(super) fn texts(setting: &Setting<'_>) -> Result<Vec<String>> {
+    setting.items().iter().map(Setting::text).collect()
+}
+
+/// Takes a guard that the server cannot enforce, and that must therefore be `false`.
+pub(super) fn refuse_if_on(block: &mut Block<'_>, name: &str, remedy: &str) -> Result<()> {
+    let on = block.take(name)?.filter(|it| it.boolean().unwrap_or(true));
+    on.map_or(Ok(()), |it| {
+        Err(it.error(format!("`jetwake serve` cannot enforce this key: {remedy}")))
+    })
 }

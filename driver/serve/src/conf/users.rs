@@ -9,20 +9,25 @@ use jetwake_router::{Permissions, Role, Rules};
 use jetwake_tokio::settings::Account;
 
 use super::account::account_jetstream;
+use super::tls::{refuse_if_on, timeout};
 use super::values::{Block, Setting};
+use crate::config::access::ConnectionType;
 use crate::config::{ACCOUNT_NAME, Config, Credentials, GLOBAL, Login};
 use crate::error::ServeError;
 
 type Result<T> = std::result::Result<T, ServeError>;
 
 const DEFAULT_PERMISSIONS: &str = "default_permissions default_permission permissions";
+const CONNECTION_TYPES: &str = "allowed_connection_types connection_types clients";
+const NO_PROXIES: &str = "admit only the proxy with tls.pinned_certs instead";
 const RESPONSE_TIME: Duration = Duration::from_mins(2);
 
 pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
     let authorization = top.take("authorization")?;
     if let Some(setting) = &authorization {
         let mut block = setting.block()?;
-        block.set("timeout", &mut config.limits.auth_timeout, Setting::duration)?;
+        config.limits.auth_timeout =
+            block.get("timeout", timeout)?.flatten().unwrap_or(config.limits.auth_timeout);
         let token = block.get("token", Setting::text)?.map(Credentials::Token);
         let single: Vec<_> = token.into_iter().chain(credentials(setting, &mut block)?).collect();
         let permissions = block.get(DEFAULT_PERMISSIONS, permissions)?.unwrap_or_default();
@@ -31,17 +36,28 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
             ..credentials.into()
         };
         for credentials in single {
+            if config.nats_defaults && credentials.is_empty() {
+                setting.warn("found an empty token or user, which configures no login");
+                continue;
+            }
             setting.note(&mut config.places, config.logins.len());
             config.logins.push(login(credentials));
         }
         let listed = users(&mut block, Role::Application, &permissions, config)?;
         config.logins.extend(listed);
+        refuse_if_on(&mut block, "proxy_required", NO_PROXIES)?;
         block.finish()?;
     }
     let system = top.take("system_account system")?;
     let system_name = system.as_ref().map_or(Ok("$SYS".into()), Setting::text)?;
     let (mut has_system, mut names) = (false, BTreeSet::new());
-    let accounts = top.get("accounts", Setting::block)?;
+    let accounts = top.take("accounts")?;
+    // A list has only names, and so accounts without users.
+    let listed = accounts.iter().filter(|it| !it.is_block()).flat_map(Setting::items);
+    let listed = listed.map(|it| it.text()).collect::<Result<Vec<_>>>()?;
+    names.extend(listed.iter().map(String::as_str));
+    has_system |= listed.contains(&system_name);
+    let accounts = accounts.filter(Setting::is_block).map(|it| it.block()).transpose()?;
     for (name, setting) in accounts.iter().flat_map(Block::rest) {
         if !names.insert(name) {
             return Err(setting.error("found a second time"));
@@ -50,7 +66,7 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
         let role = if name == system_name { Role::System } else { Role::Application };
         account(name, role, &setting, config)?;
     }
-    if let Some(system) = system.filter(|_| !has_system) {
+    if let Some(system) = system.filter(|_| !has_system && system_name != "$SYS") {
         return Err(system.error("there is no such account"));
     }
     config.open_application_account =
@@ -62,6 +78,8 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
 
 fn account(name: &str, role: Role, setting: &Setting<'_>, config: &mut Config) -> Result<()> {
     let mut block = setting.block()?;
+    // It identifies the account only to imports and auth callout.
+    block.ignore("nkey");
     let is_named = role == Role::Application && name != GLOBAL;
     match block.get("jetstream", account_jetstream)? {
         _ if name.is_empty() => return Err(setting.error(ACCOUNT_NAME)),
@@ -85,7 +103,10 @@ fn account(name: &str, role: Role, setting: &Setting<'_>, config: &mut Config) -
 }
 
 /// A user with a password, if the block has one.
-fn credentials(setting: &Setting<'_>, block: &mut Block<'_>) -> Result<Option<Credentials>> {
+pub(super) fn credentials(
+    setting: &Setting<'_>,
+    block: &mut Block<'_>,
+) -> Result<Option<Credentials>> {
     match (block.get("user username", Setting::text)?, block.get("password pass", Setting::text)?) {
         (Some(user), password) => {
             Ok(Some(Credentials::Password { user, password: password.unwrap_or_default() }))
@@ -106,11 +127,14 @@ fn users(
         let nkey = user.get("nkey", Setting::text)?.map(Credentials::Nkey);
         let credentials = nkey.xor(credentials(setting, &mut user)?);
         let own = user.get("permissions permission authorization", permissions)?;
+        let allowed_connection_types = user.get(CONNECTION_TYPES, connection_types)?.flatten();
+        refuse_if_on(&mut user, "proxy_required", NO_PROXIES)?;
         user.finish()?;
         let credentials =
             credentials.ok_or_else(|| setting.error("expected either a user or an nkey"))?;
         Ok(Login {
             role,
+            allowed_connection_types,
             permissions: own.unwrap_or_else(|| default.clone()),
             ..credentials.into()
         })
@@ -121,6 +145,20 @@ fn users(
     }
     let users = listed.iter().flat_map(Setting::items).zip(config.logins.len()..);
     users.map(|(user, position)| read(user.note(&mut config.places, position))).collect()
+}
+
+/// The listed types that the server has. As in nats-server, an empty list allows all.
+fn connection_types(setting: &Setting<'_>) -> Result<Option<Vec<ConnectionType>>> {
+    let (items, mut types) = (setting.items(), Vec::new());
+    for item in &items {
+        match &*item.text()?.to_uppercase() {
+            "STANDARD" => types.push(ConnectionType::Standard),
+            "WEBSOCKET" => types.push(ConnectionType::WebSocket),
+            "LEAFNODE" | "LEAFNODE_WS" | "MQTT" | "MQTT_WS" | "IN_PROCESS" => {}
+            _ => return Err(item.error("expected a type such as STANDARD or WEBSOCKET")),
+        }
+    }
+    Ok((!items.is_empty()).then_some(types))
 }
 
 fn permissions(setting: &Setting<'_>) -> Result<Permissions> {

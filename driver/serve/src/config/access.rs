@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use jetwake_router::{Permissions, Role};
 
+use super::Config;
+
 /// One way to log in, and the rights that it gives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -17,6 +19,24 @@ pub struct Login {
     pub role: Role,
     /// The subjects that the user may use.
     pub permissions: Permissions,
+    /// The listeners at which the user may log in, or `None` for all.
+    pub allowed_connection_types: Option<Vec<ConnectionType>>,
+}
+
+impl Login {
+    pub(crate) fn allows(&self, kind: ConnectionType) -> bool {
+        self.allowed_connection_types.as_ref().is_none_or(|all| all.contains(&kind))
+    }
+}
+
+/// A listener for clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ConnectionType {
+    /// NATS over TCP, with or without TLS.
+    Standard,
+    /// NATS over WebSocket.
+    WebSocket,
 }
 
 impl From<Credentials> for Login {
@@ -26,6 +46,7 @@ impl From<Credentials> for Login {
             account: String::new(),
             role: Role::Application,
             permissions: Permissions::default(),
+            allowed_connection_types: None,
         }
     }
 }
@@ -48,6 +69,13 @@ pub enum Credentials {
 }
 
 impl Credentials {
+    pub(crate) fn is_empty(&self) -> bool {
+        match self {
+            Self::Token(text) | Self::Nkey(text) => text.is_empty(),
+            Self::Password { user, password } => user.is_empty() && password.is_empty(),
+        }
+    }
+
     pub(crate) fn name(&self) -> &str {
         match self {
             Self::Token(_) => "",
@@ -63,7 +91,26 @@ impl std::fmt::Debug for Credentials {
     }
 }
 
-/// TLS 1.3 for clients.
+/// A version of TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TlsVersion {
+    /// TLS 1.2.
+    V1_2,
+    /// TLS 1.3.
+    V1_3,
+}
+
+/// A certificate of the server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CertificateFiles {
+    /// The chain, in PEM.
+    pub cert_file: PathBuf,
+    /// Its private key.
+    pub key_file: PathBuf,
+}
+
+/// TLS for clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClientTls {
@@ -79,13 +126,67 @@ pub struct ClientTls {
     pub handshake_first: bool,
     /// Maximum duration of a handshake.
     pub timeout: Duration,
+    /// Whether a client may present a certificate, which must then be from one of the authorities.
+    pub verify_optional: bool,
+    /// Like `verify`, and the certificate names the user.
+    pub verify_and_map: bool,
+    /// With `handshake_first`, the time after which a silent client gets the `INFO` first.
+    pub handshake_fallback: Option<Duration>,
+    /// The oldest version that clients may use.
+    pub min_version: TlsVersion,
+    /// The IANA names of the suites for TLS 1.2. Empty allows all.
+    pub cipher_suites: Vec<String>,
+    /// The curves for the key exchange: `X25519`, `CurveP256` or `CurveP384`. Empty allows all.
+    pub curve_preferences: Vec<String>,
+    /// The SHA-256 of the `SubjectPublicKeyInfo` of each client that may connect. Empty allows all.
+    pub pinned_certs: Vec<[u8; 32]>,
+    /// Further certificates. A client gets the first that has the name for which it asks.
+    pub more_certs: Vec<CertificateFiles>,
+    /// Maximum handshakes in a second. Further clients are disconnected.
+    pub connection_rate_limit: Option<usize>,
 }
 
 impl ClientTls {
     /// TLS with this certificate and key, and without client certificates.
     pub fn new(cert_file: impl Into<PathBuf>, key_file: impl Into<PathBuf>) -> Self {
-        let (cert_file, key_file, timeout) =
-            (cert_file.into(), key_file.into(), Duration::from_secs(2));
-        Self { cert_file, key_file, ca_file: None, verify: false, handshake_first: false, timeout }
+        Self {
+            cert_file: cert_file.into(),
+            key_file: key_file.into(),
+            ca_file: None,
+            verify: false,
+            handshake_first: false,
+            timeout: Duration::from_secs(2),
+            verify_optional: false,
+            verify_and_map: false,
+            handshake_fallback: None,
+            min_version: TlsVersion::V1_2,
+            cipher_suites: Vec::new(),
+            curve_preferences: Vec::new(),
+            pinned_certs: Vec::new(),
+            more_certs: Vec::new(),
+            connection_rate_limit: None,
+        }
+    }
+
+    pub(crate) const fn verifies(&self) -> bool {
+        self.verify || self.verify_and_map
+    }
+
+    /// Maximum time from the start of a connection to the end of its handshake.
+    pub(crate) fn delay(&self) -> Duration {
+        self.timeout + self.handshake_fallback.unwrap_or_default()
+    }
+}
+
+impl Config {
+    pub(crate) fn requires_tls(&self) -> bool {
+        let is_always_first =
+            |tls: &ClientTls| tls.handshake_first && tls.handshake_fallback.is_none();
+        self.tls.as_ref().is_some_and(|tls| !self.allow_non_tls || is_always_first(tls))
+    }
+
+    /// Whether no client connects without a certificate.
+    pub(crate) fn requires_certificates(&self) -> bool {
+        self.requires_tls() && self.tls.as_ref().is_some_and(ClientTls::verifies)
     }
 }

@@ -43,6 +43,7 @@ impl Config {
         if self.is_exposed() {
             doors.push(format!("clients need no credentials on {}: whoever reaches the port can read and delete all data; configure users", self.host));
         }
+        doors.extend(self.websocket_warnings());
         doors
     }
 }

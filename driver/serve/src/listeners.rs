@@ -1,0 +1,168 @@
+//! The ports for clients: the standard one, and the one for WebSocket.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use jetwake_router::{Identity, Limits, Listener};
+use rustix::net::{AddressFamily, SocketType, sockopt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::time::sleep;
+
+use crate::LOG;
+use crate::config::Config;
+use crate::error::ServeError;
+use crate::handshake::{serve_client, serve_websocket};
+use crate::login::Gate;
+use crate::reload::{check_stays_closed, describe};
+use crate::server::most_sockets;
+use crate::shared::Shared;
+
+/// The length of the queue of connections that wait to be accepted.
+const BACKLOG: i32 = 4096;
+
+pub(crate) struct Listeners {
+    standard: std::net::TcpListener,
+    websocket: Option<std::net::TcpListener>,
+    pub(crate) addresses: Addresses,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Addresses {
+    pub(crate) standard: SocketAddr,
+    pub(crate) websocket: Option<SocketAddr>,
+}
+
+/// Listens on all addresses of IPv4 and IPv6, as Go does for `0.0.0.0`.
+fn bind_both(port: u16) -> std::io::Result<(std::net::TcpListener, SocketAddr)> {
+    let socket = rustix::net::socket(AddressFamily::INET6, SocketType::STREAM, None)?;
+    rustix::io::fcntl_setfd(&socket, rustix::io::FdFlags::CLOEXEC)?;
+    sockopt::set_ipv6_v6only(&socket, false)?;
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    rustix::net::bind(&socket, &SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)))?;
+    let (listener, address) = listen(socket.into())?;
+    Ok((listener, (Ipv4Addr::UNSPECIFIED, address.port()).into()))
+}
+
+fn listen(listener: std::net::TcpListener) -> std::io::Result<(std::net::TcpListener, SocketAddr)> {
+    rustix::net::listen(&listener, BACKLOG)?;
+    listener.set_nonblocking(true)?;
+    listener.local_addr().map(|address| (listener, address))
+}
+
+fn bind(config: &Config) -> Result<(std::net::TcpListener, SocketAddr), ServeError> {
+    if config.nats_defaults
+        && config.host == "0.0.0.0"
+        && let Ok(both) = bind_both(config.port)
+    {
+        return Ok(both);
+    }
+    std::net::TcpListener::bind((&*config.host, config.port))
+        .and_then(listen)
+        .map_err(ServeError::io(format!("listen on {}:{}", config.host, config.port)))
+}
+
+impl Listeners {
+    pub(crate) fn bind(config: &Config) -> Result<Self, ServeError> {
+        let (standard, address) = bind(config)?;
+        let (websocket, second) = config.for_websocket().as_ref().map(bind).transpose()?.unzip();
+        if let (Some(own), Some(address)) = (&config.websocket, second) {
+            let scheme = if own.tls.is_some() { "wss" } else { "ws" };
+            tracing::info!(target: LOG, "Listening for websocket clients on {scheme}://{address}");
+        }
+        Ok(Self {
+            standard,
+            websocket,
+            addresses: Addresses { standard: address, websocket: second },
+        })
+    }
+
+    /// Accepts clients until it is dropped.
+    pub(crate) async fn accept(self, shared: Arc<Shared>) {
+        let sockets = Arc::new(Semaphore::new(most_sockets().min(1 << 24)));
+        tokio::join!(accept(self.standard, &sockets, &shared, serve_client), async {
+            if let Some(listener) = self.websocket {
+                accept(listener, &sockets, &shared, serve_websocket).await;
+            }
+        });
+    }
+}
+
+async fn accept<F: Future<Output = ()> + Send + 'static>(
+    listener: std::net::TcpListener,
+    sockets: &Arc<Semaphore>,
+    shared: &Arc<Shared>,
+    serve: fn(Arc<Shared>, TcpStream, SocketAddr) -> F,
+) {
+    let listener = match TcpListener::from_std(listener) {
+        Ok(listener) => listener,
+        Err(error) => return tracing::error!(target: LOG, "cannot accept clients: {error}"),
+    };
+    while let Ok(socket) = Arc::clone(sockets).acquire_owned().await {
+        match listener.accept().await {
+            Ok((stream, address)) => {
+                let address = SocketAddr::new(address.ip().to_canonical(), address.port());
+                let _ = stream.set_nodelay(true);
+                let shared = Arc::clone(shared);
+                tokio::spawn(async move {
+                    serve(shared, stream, address).await;
+                    drop(socket);
+                });
+            }
+            Err(error) => {
+                tracing::warn!(target: LOG, "cannot accept a client: {error}");
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+}
+
+impl Addresses {
+    /// The router's view of both listeners, given its view so far.
+    pub(crate) fn describe(
+        self,
+        config: &Config,
+        gate: &Gate,
+        identity: Identity,
+    ) -> Result<(Identity, Limits), ServeError> {
+        let (mut identity, limits) = describe(config, gate, self.standard, identity)?;
+        if let (Some(address), Some(view), Some(websocket)) =
+            (self.websocket, config.for_websocket(), &gate.websocket)
+        {
+            let (mut own, _) = describe(&view, &websocket.gate, address, identity.clone())?;
+            (own.host, own.port) = (address.ip().to_string(), address.port());
+            // The router meets these clients after their handshakes, so their timeout gets no extra.
+            identity.websocket = Some(Listener::new(own, &view.limits));
+        }
+        Ok((identity, limits))
+    }
+
+    /// The configuration that a reload can apply. A WebSocket listener keeps its address, and all its
+    /// settings if the new configuration has none.
+    pub(crate) fn reloadable(self, current: &Config, new: &Config) -> Result<Config, ServeError> {
+        let websocket = new.websocket.clone().or_else(|| current.websocket.clone());
+        let websocket = websocket.zip(self.websocket).map(|(mut own, address)| {
+            own.host = Some(address.ip().to_string());
+            own
+        });
+        let new = Config { websocket, ..new.clone() };
+        if let (Some(before), Some(after)) = (current.for_websocket(), new.for_websocket()) {
+            check_stays_closed(&before, &after)
+                .map_err(|why| new.refuse("websocket", why.to_string()))?;
+        }
+        Ok(new)
+    }
+}
+
+/// The URL at which a client on this machine reaches an address.
+pub(crate) fn local_url(scheme: &str, mut address: SocketAddr) -> String {
+    if address.ip().is_unspecified() {
+        address.set_ip(if address.is_ipv4() {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            Ipv6Addr::LOCALHOST.into()
+        });
+    }
+    format!("{scheme}://{address}")
+}
