@@ -14,7 +14,7 @@ use crate::LOG;
 use crate::config::Config;
 use crate::error::ServeError;
 use crate::handshake::{serve_client, serve_websocket};
-use crate::login::Gate;
+use crate::login::{Gate, check_stays_mapped};
 use crate::reload::{check_stays_closed, describe};
 use crate::server::most_sockets;
 use crate::shared::Shared;
@@ -147,8 +147,10 @@ impl Addresses {
             own
         });
         let new = Config { websocket, ..new.clone() };
+        check_stays_mapped(current, &new)?;
         if let (Some(before), Some(after)) = (current.for_websocket(), new.for_websocket()) {
             check_stays_closed(&before, &after)
+                .and_then(|()| check_stays_mapped(&before, &after))
                 .map_err(|why| new.refuse("websocket", why.to_string()))?;
         }
         Ok(new)

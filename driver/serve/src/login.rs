@@ -68,6 +68,24 @@ fn maps_certificates(config: &Config) -> bool {
     config.tls.as_ref().is_some_and(|tls| tls.verify_and_map) && config.logins.iter().any(is_mapped)
 }
 
+/// Whether a user has no password, although it is not the one for clients without credentials.
+fn has_only_a_name(config: &Config, login: &Login) -> bool {
+    matches!(&login.credentials, Credentials::Password { user, password }
+        if password.is_empty() && config.no_auth_user.as_ref() != Some(user))
+}
+
+/// Refuses a reload after which the name in a certificate would be a login, as a truncated file could cause.
+pub(crate) fn check_stays_mapped(old: &Config, new: &Config) -> Result<(), ServeError> {
+    if maps_certificates(old)
+        && !maps_certificates(new)
+        && new.logins.iter().any(|it| has_only_a_name(new, it))
+    {
+        let why = "users without a password would no longer need a certificate; if that is intended, restart the server";
+        return Err(ServeError::setting("tls.verify_and_map", why));
+    }
+    Ok(())
+}
+
 /// The digests of the secrets that have matched a bcrypt hash, each taken together with that hash.
 /// Further logins and reloads then need not compute it.
 #[derive(Default)]
@@ -105,13 +123,8 @@ impl Gate {
     ) -> Result<Self, ServeError> {
         let maps = maps_certificates(config);
         // The name in a certificate is no secret, so it must not suffice at another listener.
-        let needs_certificate = |login: &Login| match &login.credentials {
-            Credentials::Password { user, password } => {
-                password.is_empty()
-                    && config.no_auth_user.as_ref() != Some(user)
-                    && mapping.is_some_and(|other| login.allows(other))
-            }
-            _ => false,
+        let needs_certificate = |login: &Login| {
+            has_only_a_name(config, login) && mapping.is_some_and(|other| login.allows(other))
         };
         let user = |login: &Login| {
             let mut user = User::default();

@@ -252,6 +252,17 @@ async fn a_login_for_websocket_alone_survives_a_reload_without_it() {
 }
 
 #[tokio::test]
+async fn a_login_for_websocket_replaces_the_servers_and_keeps_its_permissions() {
+    let mut servers = Servers::new();
+    let general = "authorization { token: general, permissions { publish: a } }";
+    servers.start(0, &(block(&servers, 0, "authorization { token: t }") + general), &[]).await;
+    assert_eq!(open(&servers).log_in(r#""auth_token":"general","#), REFUSED);
+    let mut client = open(&servers);
+    assert_eq!(client.log_in(r#""auth_token":"t","#), "PONG");
+    assert_contains(client.ask("PUB b 0||PING|"), "Permissions Violation");
+}
+
+#[tokio::test]
 async fn the_name_in_a_certificate_is_no_login_at_the_other_listener() {
     let (mut servers, files) = certified();
     let mapping = format!("tls {{ {files}, verify_and_map: true }}\n");
@@ -263,6 +274,11 @@ async fn the_name_in_a_certificate_is_no_login_at_the_other_listener() {
     assert_eq!(Raw::connect(&servers.address(1), claim, "PING|").await.line().await, REFUSED);
     let secure = tls::Client::named(&servers, "CN=app").secure(dial(&address(&servers, 1)));
     assert_eq!(Client::over(secure).log_in(""), "PONG");
+    for index in 0..2 {
+        servers.configure(index, &(block(&servers, index, "") + users));
+        servers.process(index).signal(Signal::HUP);
+        servers.logs(index, "would no longer need a certificate").await;
+    }
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{ClientTls, Config, Credentials, is_loopback};
+use super::{ClientTls, Config, Credentials, Login, is_loopback};
 
 /// A listener for WebSocket clients. They share the server's users and limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct WebSocket {
     pub allowed_origins: Vec<String>,
     /// Maximum duration of the handshakes of TLS and HTTP together.
     pub handshake_timeout: Duration,
-    /// A login that replaces the server's single one for these clients.
+    /// A login that replaces the server's single one for these clients, and keeps its permissions.
     pub credentials: Option<Credentials>,
     /// Replaces [`Config::no_auth_user`] for these clients.
     pub no_auth_user: Option<String>,
@@ -76,7 +76,10 @@ impl Config {
         view.limits.auth_timeout = own.auth_timeout.unwrap_or(self.limits.auth_timeout);
         view.limits.ping_interval = own.ping_interval.unwrap_or(self.limits.ping_interval);
         if let Some(credentials) = own.credentials {
-            (view.logins, view.no_auth_user) = (vec![credentials.into()], None);
+            let permissions =
+                self.logins.first().map(|it| it.permissions.clone()).unwrap_or_default();
+            (view.logins, view.no_auth_user) =
+                (vec![Login { permissions, ..credentials.into() }], None);
             view.places.remove("0");
         }
         view.no_auth_user = own.no_auth_user.or(view.no_auth_user);
