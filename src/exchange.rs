@@ -20,7 +20,7 @@ use serde_json::Value;
 
 use crate::cluster::assignments::delta::Delta;
 use crate::cluster::assignments::{Change, StreamKey};
-use crate::cluster::committed::Committed;
+use crate::cluster::committed::{Committed, Served};
 use crate::cluster::meta::Changes;
 use crate::cluster::servers::{Resources, Servers};
 use crate::command::Command;
@@ -30,7 +30,7 @@ use crate::internal::cluster_facts::ClusterFacts;
 use crate::internal::contacts::Contacts;
 use crate::internal::fitness::Fitness;
 use crate::internal::outdated::Outdated;
-use crate::options::{AccountOptions, ConfiguredStream, ServerOptions};
+use crate::options::{ConfiguredStream, ServerOptions};
 use crate::raft::Members;
 use crate::subject::Subject;
 use crate::time::{Duration, Time};
@@ -106,7 +106,7 @@ pub(crate) enum ToCoordinator {
     /// The peers without such a connection.
     Disconnected(Vec<PeerId>),
     ServeClients(Vec<ConfiguredStream>),
-    ServeAccounts(Vec<AccountOptions>),
+    ServeAccounts(Box<Served>),
     Capacity(ServerOptions),
     /// The servers that the driver has named, and the members of the shard's groups.
     ServersNamed(Vec<String>),

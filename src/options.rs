@@ -7,9 +7,11 @@ use serde::{Deserialize, Serialize};
 use crate::time::Duration;
 
 mod clients;
+mod quotas;
 mod server;
 
 pub use clients::{AccountOptions, ClientOptions, ConfiguredStream};
+pub use quotas::{AccountQuota, Quotas, StorageQuota};
 pub use server::ServerOptions;
 
 /// Settings that a driver passes with [`Event::Options`](crate::event::Event::Options). Start from

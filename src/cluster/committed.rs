@@ -1,5 +1,6 @@
 //! The applied entries of the meta group that NATS clients must be told of.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -7,7 +8,7 @@ use super::assignments::StreamKey;
 use super::meta::Meta;
 use crate::ids::PeerId;
 use crate::internal::filter_tree::any_collide;
-use crate::options::{AccountOptions, ConfiguredStream};
+use crate::options::{AccountOptions, ConfiguredStream, Quotas};
 use crate::wire::{ApiError, MetaOp, RaftGroup, StorageType, StreamConfig};
 
 /// A change to a stream or consumer of which this server is a member.
@@ -33,14 +34,20 @@ pub(crate) enum Operation {
     Delete,
 }
 
+/// The further accounts that this server serves, and its quotas.
+#[derive(Debug, Default)]
+pub(crate) struct Served {
+    pub(crate) accounts: Vec<AccountOptions>,
+    pub(crate) quotas: Quotas,
+}
+
 /// The meta group's state for a server that serves NATS clients.
 #[derive(Debug)]
 pub(super) struct ForClients {
     /// The streams whose names and subjects are taken, although they have no assignment.
     configured: Vec<ConfiguredStream>,
     committed: Vec<Committed>,
-    /// The further accounts that this server serves.
-    accounts: Vec<AccountOptions>,
+    served: Box<Served>,
     /// The servers that NATS clients cannot reach.
     pub(super) disconnected: Vec<PeerId>,
 }
@@ -51,7 +58,7 @@ impl Meta {
         self.clients = Some(ForClients {
             configured,
             committed: Vec::new(),
-            accounts: Vec::new(),
+            served: Box::default(),
             disconnected: Vec::new(),
         });
     }
@@ -73,15 +80,19 @@ impl Meta {
     }
 
     /// Sets the further accounts, whose limits apply while this server leads.
-    pub(crate) fn serve_accounts(&mut self, accounts: Vec<AccountOptions>) {
+    pub(crate) fn serve_accounts(&mut self, served: Box<Served>) {
         if let Some(clients) = &mut self.clients {
-            clients.accounts = accounts;
+            clients.served = served;
         }
+    }
+
+    pub(crate) fn quotas(&self) -> Option<&Quotas> {
+        self.clients.as_ref().map(|clients| &clients.served.quotas)
     }
 
     /// The options of a further account.
     pub(crate) fn account(&self, name: &str) -> Option<&AccountOptions> {
-        self.clients.as_ref()?.accounts.iter().find(|account| account.name == name)
+        self.clients.as_ref()?.served.accounts.iter().find(|account| account.name == name)
     }
 
     /// The configured stream that has the name or a subject of another stream.

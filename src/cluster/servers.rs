@@ -3,11 +3,26 @@
 //! Upstream: `nodeInfo` in `server/jetstream_cluster.go` and `nodeToInfo` in `server/server.go`.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
 use core::cmp::Reverse;
 
 pub use crate::event::{Resources, Server};
-use crate::ids::PeerId;
+use crate::ids::{ByteCount, PeerId};
+use crate::wire::StorageType;
 use crate::wire::control::Unfit;
+
+const fn capacity_prefix(storage: StorageType) -> &'static str {
+    match storage {
+        StorageType::Memory => "_jetwake.memory:",
+        StorageType::File => "_jetwake.files:",
+    }
+}
+
+/// The tag with which a server reports its total capacity, if that is limited.
+pub(crate) fn capacity_tag(storage: StorageType, bytes: ByteCount) -> Option<String> {
+    (bytes < ByteCount::MAX).then(|| format!("{}{}", capacity_prefix(storage), bytes.get()))
+}
 
 /// A server's suitability for a replica. A lower rank is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,6 +79,12 @@ impl Servers {
         peers.sort_by_key(|peer| {
             Reverse(Rank { follows: Some(*peer) != leader, ..self.rank(peer) })
         });
+    }
+
+    /// A server's total capacity in bytes, if it has reported one.
+    pub(crate) fn capacity(&self, peer: &PeerId, storage: StorageType) -> Option<u64> {
+        let mut tags = self.get(peer)?.tags.iter().rev();
+        tags.find_map(|tag| tag.strip_prefix(capacity_prefix(storage)))?.parse().ok()
     }
 
     /// Looks up a server.

@@ -10,6 +10,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::cluster::placement::{NO_FILES, NO_MEMORY};
+use crate::cluster::servers::capacity_tag;
 use crate::command::Destination;
 use crate::event::{Resources, Server};
 use crate::exchange::{ShardStatus, ToShard};
@@ -18,6 +19,7 @@ use crate::groups::meta_host::MetaHost;
 use crate::ids::{ByteCount, Index, PeerId};
 use crate::internal::outdated::{CURRENT, SKIPS_LETTERS};
 use crate::time::{Duration, Time};
+use crate::wire::StorageType;
 use crate::wire::control::{Channel, Control};
 
 /// A report takes time for each open group, so the free capacity is counted at most this often per group.
@@ -60,7 +62,11 @@ impl ServerReport {
             Some(SKIPS_LETTERS),
             Some(CURRENT),
         ];
-        let marks = marks.into_iter().flatten().map(Into::into);
+        let totals = [
+            capacity_tag(StorageType::Memory, own.memory),
+            capacity_tag(StorageType::File, own.disk),
+        ];
+        let marks = totals.into_iter().flatten().chain(marks.into_iter().flatten().map(Into::into));
         let [memory, disk] = [(own.memory, used.memory), (own.disk, used.disk)]
             .map(|(all, used)| ByteCount::new(all.get().saturating_sub(used.get())));
         let server = Server {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ClientMessage;
 use crate::ids::ByteCount;
-use crate::options::{AccountOptions, ServerOptions};
+use crate::options::{AccountOptions, Quotas, ServerOptions};
 
 /// An event from the connection to the NATS server that JetStream clients use. A node ignores these
 /// events unless [`Options::clients`](crate::options::Options::clients) is set.
@@ -94,4 +94,6 @@ pub enum ClientEvent {
     /// The names of all accounts that have JetStream, the global one included. The streams of any other
     /// account stay, but this node runs none of their mirrors, sources and schedules.
     EnabledAccounts(Vec<String>),
+    /// Replaces the node's quotas. Send it after the options, and whenever they change.
+    Quotas(Box<Quotas>),
 }

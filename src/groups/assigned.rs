@@ -379,7 +379,7 @@ impl Groups {
             _ => BTreeSet::new(),
         };
         group.close(&mut self.context());
-        self.usage.changed(group.account, (group.charged.iter().sum(), 0));
+        self.usage.changed_by_type(group.account, group.charged, [0; 2]);
         self.pace.count_stored(group.charged, [0; 2]);
         self.pace.uncounted.remove(&id);
         self.out.forget(id);

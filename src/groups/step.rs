@@ -134,6 +134,12 @@ impl Groups {
         let mut context =
             borrow_context!(self, group.account, self.stretch.of(group, &self.config));
         let names = Names { of_peers: &self.peers, cluster: &self.cluster };
+        if self.usage.is_metering()
+            && let Some(stream) = group.stream()
+        {
+            let (own, limit) = (stream.stored_bytes(), context.limits.account_bytes.get());
+            context.stored = self.usage.stored_for(group.account, stream.config(), own, limit);
+        }
         group.raft.count_pulses(&context.pace.pairs);
         let was_asleep = group.raft.is_asleep();
         let effect = step(group, &mut context, names);
@@ -157,7 +163,7 @@ impl Groups {
         }
         let after = group.stored_by_type();
         let before = core::mem::replace(&mut group.charged, after);
-        self.usage.changed(group.account, (before.iter().sum(), after.iter().sum()));
+        self.usage.changed_by_type(group.account, before, after);
         context.pace.count_stored(before, after);
         if effect == Effect::Buffered {
             return;

@@ -4,6 +4,9 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::options::{AccountQuota, Quotas};
+use crate::wire::{StorageType, StreamConfig};
+
 /// Message bytes, as streams count them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stored {
@@ -26,6 +29,18 @@ pub struct Usage {
     withheld: BTreeMap<usize, u64>,
     /// The accounts that have JetStream, if the driver has named them.
     enabled: Option<BTreeSet<AccountNumber>>,
+    /// By account, the bytes in memory and in files on this node.
+    by_type: Vec<[u64; 2]>,
+    quotas: Quotas,
+    /// The accounts whose bytes in the whole cluster have a limit.
+    metered: BTreeMap<AccountNumber, Metered>,
+}
+
+#[derive(Debug)]
+struct Metered {
+    quota: AccountQuota,
+    /// The bytes in memory and in files that the other nodes have last announced.
+    elsewhere: [u64; 2],
 }
 
 impl Usage {
@@ -34,6 +49,7 @@ impl Usage {
         let known = self.accounts.iter().position(|(account, _)| account == name);
         AccountNumber(known.unwrap_or_else(|| {
             self.accounts.push((name.into(), 0));
+            self.by_type.push([0; 2]);
             self.accounts.len() - 1
         }))
     }
@@ -57,6 +73,71 @@ impl Usage {
         let withheld = self.withheld.get(&account.0).copied().unwrap_or(0);
         let account = self.accounts.get(account.0).map_or(0, |(_, bytes)| *bytes);
         Stored { node: self.node, account: account.saturating_add(withheld) }
+    }
+
+    pub(crate) const fn quotas(&self) -> &Quotas {
+        &self.quotas
+    }
+
+    pub(crate) fn set_quotas(&mut self, quotas: Quotas) {
+        self.metered.clear();
+        for (name, &quota) in &quotas.accounts {
+            if quota.memory.total.or(quota.files.total).is_some() {
+                let account = self.account(name);
+                self.metered.insert(account, Metered { quota, elsewhere: [0; 2] });
+            }
+        }
+        self.quotas = quotas;
+    }
+
+    /// Whether any account has a limit on its bytes in the whole cluster.
+    pub(crate) fn is_metering(&self) -> bool {
+        !self.metered.is_empty()
+    }
+
+    /// Records an account's bytes on the other nodes. Returns whether a quota counts them.
+    pub(crate) fn set_elsewhere(&mut self, name: &str, bytes: [u64; 2]) -> bool {
+        let account = self.account(name);
+        self.metered.get_mut(&account).map(|it| it.elsewhere = bytes).is_some()
+    }
+
+    /// Like [`stored`](Self::stored), for a stream that holds `own` bytes. The account's bytes leave
+    /// only as much of `limit` as the account's quota lets each replica add.
+    pub(crate) fn stored_for(
+        &self,
+        account: AccountNumber,
+        config: &StreamConfig,
+        own: u64,
+        limit: u64,
+    ) -> Stored {
+        let mut stored = self.stored(account);
+        if let Some(Metered { quota, elsewhere }) = self.metered.get(&account)
+            && let Some(total) = quota.of(config.storage).total
+        {
+            let at = usize::from(config.storage == StorageType::File);
+            let replicas = config.num_replicas.max(1).unsigned_abs();
+            // The announcements lag, but the other replicas are about to hold as much as this one.
+            let elsewhere = elsewhere[at].max(own.saturating_mul(replicas - 1));
+            let here = self.by_type.get(account.0).map_or(0, |bytes| bytes[at]);
+            let room = total.saturating_sub(here).saturating_sub(elsewhere) / replicas;
+            stored.account = stored.account.max(limit.saturating_sub(room));
+        }
+        stored
+    }
+
+    /// Like [`changed`](Self::changed), with the bytes in memory and in files.
+    pub(crate) fn changed_by_type(
+        &mut self,
+        account: AccountNumber,
+        before: [u64; 2],
+        now: [u64; 2],
+    ) {
+        if before != now
+            && let Some(bytes) = self.by_type.get_mut(account.0)
+        {
+            *bytes = [0, 1].map(|at| (bytes[at] + now[at]).saturating_sub(before[at]));
+            self.changed(account, (before.iter().sum(), now.iter().sum()));
+        }
     }
 
     /// Records that one of the account's streams changed in size from `before` to `now` bytes.

@@ -12,6 +12,7 @@ use super::agenda::Agenda;
 use super::api::subscribe_to_api;
 use super::link::{Link, account_of};
 use crate::cluster::assignments::Change;
+use crate::cluster::committed::Served;
 use crate::command::{Command, Report};
 use crate::event::{ClientEvent, Request};
 use crate::exchange::{ToCoordinator, ToShard};
@@ -155,8 +156,15 @@ impl Accounts {
         for (account, limits) in self.further.iter_mut().zip(&accounts) {
             account.parts.link.limits = Some(limits.clone());
         }
-        groups.tell(ToCoordinator::ServeAccounts(accounts));
+        self.share_limits(groups);
         Ok(())
+    }
+
+    /// Passes the accounts' limits to the meta group.
+    fn share_limits(&self, groups: &mut Groups) {
+        let accounts = self.further.iter().filter_map(|it| it.link().limits.clone()).collect();
+        let served = Served { accounts, quotas: groups.usage.quotas().clone() };
+        groups.tell(ToCoordinator::ServeAccounts(served.into()));
     }
 
     /// Starts an account's parts. They take over its groups, which the global account has run so far.
@@ -212,6 +220,11 @@ impl Accounts {
                     let report = Report::Refused { from: None, why: why.into() };
                     groups.out.push(Command::Report { group: None, report });
                 }
+            }
+            ClientEvent::Quotas(quotas) => {
+                groups.usage.set_quotas(*quotas);
+                self.share_limits(groups);
+                self.with_each(groups, |account, groups| account.parts.link.review_quota(groups));
             }
             ClientEvent::EnabledAccounts(names) => enable_only(groups, &names),
             ClientEvent::OfAccount(number, event) => {

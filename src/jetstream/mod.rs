@@ -100,6 +100,7 @@ impl JetStream {
             ClientEvent::UseLongAckSubjects => self.parts.link.long_ack_subjects = true,
             ClientEvent::ServeAccounts(_)
             | ClientEvent::EnabledAccounts(_)
+            | ClientEvent::Quotas(_)
             | ClientEvent::OfAccount(..) => {}
             ClientEvent::Stopping => self.parts.delivery.stop(groups, &mut self.parts.link),
             ClientEvent::Congested(congested) => {

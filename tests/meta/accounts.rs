@@ -1,7 +1,7 @@
 //! Several accounts in one cluster, each with a connection of its own.
 
 use jetwake::event::ClientEvent;
-use jetwake::options::AccountOptions;
+use jetwake::options::{AccountOptions, Quotas, ServerOptions};
 use jetwake::time::Duration;
 use serde_json::{Value, json};
 
@@ -166,4 +166,74 @@ fn a_quota_counts_the_bytes_that_a_batch_has_staged_and_not_those_that_a_publish
     assert_eq!(code(&json(&response.expect("a leader"))), Some(10002));
     servers.js_create(json!({ "name": "T", "max_msgs": 1 }));
     (0..3).for_each(|_| _ = ok(servers.js_publish("T", &payload)));
+}
+
+/// Gives the account `B` so many bytes in files, and none in memory.
+fn limit_files(servers: &mut Servers, bytes: u64) {
+    let mut quotas = Quotas::default();
+    let quota = quotas.accounts.entry("B".into()).or_default();
+    (quota.memory.total, quota.files.total) = (Some(0), Some(bytes));
+    let event = ClientEvent::Quotas(quotas.into());
+    (0..3).for_each(|at| servers.account(0).client_event(at, event.clone()));
+    servers.account(2).wait(SETTLE);
+}
+
+fn change(servers: &mut Servers, verb: &str, config: Value) -> Value {
+    let subject = format!("STREAM.{verb}.{}", config["name"].as_str().expect("a name"));
+    servers.js(&subject, &config.to_string())
+}
+
+#[test]
+fn a_quota_counts_every_replica_in_the_cluster_and_removes_nothing() {
+    let mut servers = servers();
+    limit_files(&mut servers, 10_000);
+    let replicated = |bytes: i64| json!({ "name": "R", "num_replicas": 3, "max_bytes": bytes });
+    let in_memory = json!({ "name": "M", "storage": "memory" });
+    assert_eq!(code(&change(&mut servers, "CREATE", in_memory)), Some(10028));
+    assert_eq!(code(&change(&mut servers, "CREATE", replicated(3334))), Some(10047));
+    servers.js_create(replicated(-1));
+    let fill = |servers: &mut Servers, stream: &str| {
+        let codes = (0..20).map(|_| code(&servers.js_publish(stream, &"x".repeat(1000))));
+        codes.take_while(|code| *code != Some(10002)).count()
+    };
+    assert_eq!(fill(&mut servers, "R"), 3);
+    ok(servers.js("STREAM.PURGE.R", ""));
+    // Placement gives each server one of them.
+    let singles = ["X", "Y", "Z"];
+    let stored = singles.map(|name| {
+        servers.js_create(json!({ "name": name }));
+        servers.wait(SETTLE);
+        fill(&mut servers, name)
+    });
+    assert_eq!(stored, [9, 0, 0]);
+    ok(change(&mut servers, "UPDATE", replicated(3333)));
+    servers.restart_as_they_are();
+    limit_files(&mut servers, 2000);
+    assert_eq!(singles.map(|name| code(&servers.js_publish(name, ""))), [Some(10002); 3]);
+    assert_eq!(messages(&mut servers, "X"), 9);
+    ok(change(&mut servers, "UPDATE", replicated(3000)));
+    ok(servers.js("STREAM.DELETE.X", ""));
+    servers.wait(SETTLE);
+    assert_eq!(fill(&mut servers, "Y"), 1);
+}
+
+#[test]
+fn an_update_reserves_no_more_than_the_smallest_server_offers() {
+    let config =
+        |name: &str, bytes: i64| json!({ "name": name, "num_replicas": 3, "max_bytes": bytes });
+    for small in 0..3 {
+        let mut servers = Servers::serving_with(3, |config, options| {
+            let bytes = if config.name == server_name(small) { 10_000 } else { 20_000 };
+            options.server.insert(ServerOptions::default()).disk =
+                jetwake::ids::ByteCount::new(bytes);
+        });
+        servers.wait(SETTLE);
+        servers.js_create(config("S", 4000));
+        servers.js_create(config("T", -1));
+        // The new limit covers these bytes, so they do not count beside it.
+        ok(servers.js_publish("T", &"x".repeat(5000)));
+        servers.wait(SETTLE);
+        assert_eq!(code(&change(&mut servers, "UPDATE", config("T", 6001))), Some(10047));
+        ok(change(&mut servers, "UPDATE", config("T", 6000)));
+    }
 }

@@ -33,6 +33,8 @@ pub(super) fn serve_account_info(
     let bounds = bounds.unwrap_or_default();
     let limit = |limit: i64| if (1..i64::MAX).contains(&limit) { limit } else { -1 };
     let bytes = limit(i64::try_from(groups.config.limits.account_bytes.get()).unwrap_or(-1));
+    let quota = groups.usage.quotas().account(&link.account);
+    let of_stream = |bytes: u64| limit(i64::try_from(bytes).unwrap_or(-1));
     let kind = ResponseType::AccountInfo;
     let mut info = json!({
         "type": kind,
@@ -47,10 +49,10 @@ pub(super) fn serve_account_info(
             "max_storage": bytes,
             "max_streams": -1,
             "max_consumers": limit(bounds.max_consumers),
-            "max_ack_pending": limit(bounds.max_ack_pending),
-            "memory_max_stream_bytes": -1,
-            "storage_max_stream_bytes": -1,
-            "max_bytes_required": false,
+            "max_ack_pending": limit(quota.ack_pending_within(bounds.max_ack_pending)),
+            "memory_max_stream_bytes": of_stream(quota.memory.stream),
+            "storage_max_stream_bytes": of_stream(quota.files.stream),
+            "max_bytes_required": quota.max_bytes_required,
         },
         "api": {
             "level": API_LEVEL,
@@ -67,6 +69,11 @@ pub(super) fn serve_account_info(
         ];
         for (name, limit) in limits.into_iter().filter(|(_, limit)| *limit > 0) {
             info["limits"][name] = json!(limit);
+        }
+    }
+    for (name, total) in [("max_memory", quota.memory.total), ("max_storage", quota.files.total)] {
+        if let Some(total) = total {
+            info["limits"][name] = json!(total);
         }
     }
     if !groups.config.domain.is_empty() {

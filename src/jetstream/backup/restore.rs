@@ -333,7 +333,13 @@ impl Restore {
         else {
             return Ok(());
         };
-        let (stored, limits) = (groups.usage.stored(group.account), &groups.config.limits);
+        let (own, limits) = (stream.stored_bytes(), &groups.config.limits);
+        let stored = groups.usage.stored_for(
+            group.account,
+            stream.config(),
+            own,
+            limits.account_bytes.get(),
+        );
         let in_memory = stream.config().storage == StorageType::Memory;
         if stored.account.saturating_add(needed) > limits.account_bytes.get() {
             Err(ApiError::ACCOUNT_RESOURCES_EXCEEDED)

@@ -14,6 +14,8 @@ use crate::wire::control::{Notice, Usage};
 
 /// The delay after which a change in a node's usage is announced.
 const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(250);
+/// The interval at which a usage that counts towards a quota is repeated, for nodes that have missed it.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(super) struct Accounting {
@@ -52,13 +54,30 @@ impl Link {
 
     pub(crate) fn schedule_usage_announcement(&mut self, groups: &Groups) {
         if self.options.api && !self.takes_whole_api(groups) {
-            self.accounting.announce_at.get_or_insert(groups.now + ANNOUNCEMENT_DELAY);
+            let due = groups.now + ANNOUNCEMENT_DELAY;
+            self.accounting.announce_at =
+                Some(self.accounting.announce_at.map_or(due, |it| it.min(due)));
         }
     }
 
     pub(crate) fn announce_usage_if_due(&mut self, groups: &mut Groups) {
         if self.accounting.announce_at.take_if(|due| *due <= groups.now).is_some() {
             send_notice(groups, Notice::Usage(self.own_usage()));
+            self.review_quota(groups);
+        }
+    }
+
+    /// Counts the other nodes' usage towards the account's quota, if it has one.
+    pub(crate) fn review_quota(&mut self, groups: &mut Groups) {
+        if !groups.usage.is_metering() {
+            return;
+        }
+        let elsewhere = [0, 1].map(|at| {
+            let all = self.usages(groups).map(|it| it.bytes[at]).fold(0, u64::saturating_add);
+            all - self.accounting.bytes[at]
+        });
+        if groups.usage.set_elsewhere(&self.account, elsewhere) {
+            self.accounting.announce_at.get_or_insert(groups.now + REPEAT_INTERVAL);
         }
     }
 
@@ -67,10 +86,11 @@ impl Link {
         Usage { bytes, requests, errors }
     }
 
-    pub(crate) fn record_usage(&mut self, groups: &Groups, peer: PeerId, usage: Usage) {
+    pub(crate) fn record_usage(&mut self, groups: &mut Groups, peer: PeerId, usage: Usage) {
         let others = &mut self.accounting.others;
         others.retain(|peer, _| groups.peers.contains_key(peer));
         others.insert(peer, usage);
+        self.review_quota(groups);
     }
 
     /// The usage of each server in the cluster.

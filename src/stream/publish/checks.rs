@@ -191,7 +191,8 @@ impl Checks<'_> {
         {
             return Err(ApiError::INSUFFICIENT_RESOURCES);
         }
-        let added = (self.leadership.bytes() + staged.bytes).saturating_add(length);
+        // An empty message takes space too.
+        let added = (self.leadership.bytes() + staged.bytes).saturating_add(length.max(1));
         let exceeds = |bytes| {
             context.stored.account.saturating_add(bytes) > context.limits.account_bytes.get()
         };

@@ -1,14 +1,16 @@
 //! The `jetstream.accounts` key: further NATS accounts, each with a leaf connection and limits.
 
+use std::collections::BTreeMap;
+
 use jetwake::config::ConfigError;
 use jetwake::event::{ClientEvent, Event};
-use jetwake::options::AccountOptions;
+use jetwake::options::{AccountOptions, AccountQuota, Quotas};
 use serde::Deserialize;
 
-use super::ServerConfig;
+use super::{JetStream, ServerConfig};
 use crate::transport::nats::NatsAccess;
 
-/// The settings of an account. A limit of zero means unlimited.
+/// The settings of an account. A limit of zero means unlimited, unless its field says otherwise.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
@@ -22,6 +24,23 @@ pub struct Account {
     /// Maximum bytes of its messages on each server, and maximum sum of its streams' `max_bytes`.
     #[serde(deserialize_with = "super::jetstream::size")]
     pub max_bytes: Option<u64>,
+    /// Maximum bytes that the replicas of its streams in memory hold or reserve in the whole cluster.
+    /// Zero allows no such stream.
+    #[serde(deserialize_with = "super::jetstream::size")]
+    pub max_memory: Option<u64>,
+    /// The same for streams in files.
+    #[serde(deserialize_with = "super::jetstream::size")]
+    pub max_file: Option<u64>,
+    /// The highest `max_bytes` of a stream in memory.
+    #[serde(deserialize_with = "super::jetstream::size")]
+    pub memory_max_stream_bytes: Option<u64>,
+    /// The highest `max_bytes` of a stream in files.
+    #[serde(deserialize_with = "super::jetstream::size")]
+    pub disk_max_stream_bytes: Option<u64>,
+    /// Whether each stream must have `max_bytes`.
+    pub max_bytes_required: bool,
+    /// Maximum unacknowledged messages of a consumer.
+    pub max_ack_pending: u32,
 }
 
 impl Account {
@@ -32,6 +51,29 @@ impl Account {
         (options.max_streams, options.max_consumers) = (self.max_streams, self.max_consumers);
         options.max_bytes = self.max_bytes.unwrap_or(0);
         options
+    }
+
+    fn quota(&self) -> AccountQuota {
+        let mut quota = AccountQuota::default();
+        (quota.memory.total, quota.files.total) = (self.max_memory, self.max_file);
+        quota.memory.stream = self.memory_max_stream_bytes.unwrap_or(0);
+        quota.files.stream = self.disk_max_stream_bytes.unwrap_or(0);
+        quota.max_bytes_required = self.max_bytes_required;
+        quota.max_ack_pending = self.max_ack_pending;
+        quota
+    }
+}
+
+impl JetStream {
+    /// The quotas of this server with these accounts.
+    #[doc(hidden)]
+    pub fn quotas(&self, accounts: &BTreeMap<String, Account>) -> Quotas {
+        let mut quotas = Quotas::default();
+        quotas.duplicate_window = self.duplicate_window.map(|it| it.0).unwrap_or_default();
+        quotas.default_max_consumers = self.default_max_consumers;
+        let all = accounts.iter().map(|(name, account)| (name.clone(), account.quota()));
+        quotas.accounts = all.filter(|(_, quota)| *quota != AccountQuota::default()).collect();
+        quotas
     }
 }
 
@@ -90,10 +132,13 @@ impl ServerConfig {
         Ok(())
     }
 
-    /// The event that makes the node serve the accounts, if there are any.
-    pub(super) fn accounts_event(&self) -> Option<Event> {
+    /// The events that give the node its accounts and quotas, if there are any.
+    pub(super) fn accounts_event(&self) -> impl Iterator<Item = Event> {
         let all: Vec<_> = self.accounts().map(|(name, account)| account.options(name)).collect();
-        (!all.is_empty()).then_some(Event::Client(ClientEvent::ServeAccounts(all)))
+        let accounts = (!all.is_empty()).then_some(ClientEvent::ServeAccounts(all));
+        let quotas = self.jetstream.as_ref().map(|it| it.quotas(&it.accounts));
+        let quotas = quotas.filter(|it| *it != Quotas::default()).map(Box::new);
+        accounts.into_iter().chain(quotas.map(ClientEvent::Quotas)).map(Event::Client)
     }
 }
 

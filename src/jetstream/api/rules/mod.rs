@@ -8,6 +8,7 @@ pub mod consumer_request;
 mod moves;
 mod origin_check;
 mod own_settings;
+mod quotas;
 pub mod requests;
 pub mod stream_check;
 pub mod stream_request;

@@ -5,8 +5,8 @@ use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 
 use super::consumer_request::{self, Action, ConsumerRequest};
-use super::moves;
 use super::stream_request::{self, StreamRequest};
+use super::{moves, quotas};
 use crate::cluster::assignments::StreamKey;
 use crate::cluster::inflight::Foresight;
 use crate::cluster::levels::note_consumer_level;
@@ -95,12 +95,17 @@ impl Meta {
         let grounds = self.grounds_for_streams(context);
         let client = context.client.clone();
         let subject = context.subject.to_string();
-        let to_request = |config: Box<StreamConfig>, pedantic| StreamRequest {
-            key: key(&config.name),
-            config: *config,
-            pedantic,
-            client: client.clone(),
-            subject: subject.clone(),
+        let limits = self.quotas().filter(|_| account != crate::machine::ACCOUNT);
+        let quota = limits.map(|it| it.account(account)).unwrap_or_default();
+        let to_request = |config: Box<StreamConfig>, pedantic| {
+            let mut request = StreamRequest {
+                key: key(&config.name),
+                config: *config,
+                pedantic,
+                client: client.clone(),
+                subject: subject.clone(),
+            };
+            limits.map_or(Ok(()), |it| quotas::limit_window(&mut request, it)).map(|()| request)
         };
         type Change<'a> =
             &'a mut dyn FnMut(&StreamAssignment) -> Result<StreamAssignment, ApiError>;
@@ -115,15 +120,16 @@ impl Meta {
         let (mut decided, waiting) = match request {
             ApiRequest::CreateStream { config, pedantic } => {
                 let reword = stream_request::placement_error(&config, is_single);
-                let request = to_request(config, pedantic);
+                let request = to_request(config, pedantic)?;
                 let waits = waiting(request.key.clone(), None);
                 let stream = stream_request::create(request, grounds, random).map_err(reword)?;
                 self.check_in_account(account, &stream.config)?;
+                quotas::check_account(&waits.stream, &stream.config, &quota, foresight)?;
                 Ok((Decided::Stream(StreamChange::Assign, Box::new(stream)), waits))
             }
             ApiRequest::UpdateStream { config, pedantic } => {
                 let reword = stream_request::placement_error(&config, is_single);
-                let request = to_request(config, pedantic);
+                let request = to_request(config, pedantic)?;
                 let waits = waiting(request.key.clone(), None);
                 // An update would remove the mark, and expose an incomplete stream.
                 if foresight.stream(&request.key).is_some_and(|it| it.config.restore_id().is_some())
@@ -143,6 +149,8 @@ impl Meta {
                         .sort_to_keep(&mut stream.group.peers, context.leader.filter(stays));
                 }
                 self.check_in_account(account, &stream.config)?;
+                quotas::check_account(&waits.stream, &stream.config, &quota, foresight)?;
+                quotas::check_servers(&waits.stream, &stream, grounds)?;
                 Ok((Decided::Stream(StreamChange::Update, Box::new(stream)), waits))
             }
             ApiRequest::DeleteStream(name) => {
@@ -207,6 +215,12 @@ impl Meta {
                 };
                 if let Some(max @ 1..) = self.account(account).map(|it| it.max_consumers) {
                     grounds.bounds.max_consumers = i64::try_from(max).unwrap_or(i64::MAX);
+                }
+                let bounds = &mut grounds.bounds;
+                bounds.max_ack_pending = quota.ack_pending_within(bounds.max_ack_pending);
+                let of_stream = foresight.stream(&stream).map_or(0, |it| it.config.max_consumers);
+                if bounds.max_consumers.max(of_stream) <= 0 {
+                    bounds.max_consumers = limits.map_or(0, |it| it.default_max_consumers.into());
                 }
                 let consumer =
                     consumer_request::decide_within(request, grounds, max_pending, random)?;

@@ -22,7 +22,7 @@ pub(super) const SECOND: i64 = 1_000_000_000;
 /// The minimum `max_age` and `duplicate_window`, in nanoseconds.
 const MIN_DURATION: i64 = SECOND / 10;
 /// The default time for which message ids are remembered, in nanoseconds.
-const DEFAULT_DUPLICATE_WINDOW: i64 = 120 * SECOND;
+pub(super) const DEFAULT_DUPLICATE_WINDOW: i64 = 120 * SECOND;
 pub(super) const MAX_DESCRIPTION_LEN: usize = 4 * 1024;
 pub(super) const MAX_METADATA_LEN: usize = 128 * 1024;
 const MAX_REPLICAS: i64 = 5;

@@ -1,0 +1,95 @@
+//! Checks a stream's configuration against the quotas, and against its servers' capacity.
+//!
+//! Invariant: a total refuses only a change that reserves more, so a stream can always shrink.
+//!
+//! Upstream: `checkStreamCfg` in `server/stream.go`, and `checkBytesLimits` in `server/jetstream.go`.
+
+use alloc::format;
+
+use super::stream_check::{DEFAULT_DUPLICATE_WINDOW, ensure};
+use super::stream_request::{Grounds, StreamRequest};
+use crate::cluster::assignments::StreamKey;
+use crate::cluster::inflight::Foresight;
+use crate::options::{AccountQuota, Quotas};
+use crate::stream::duration::of_nanos;
+use crate::wire::{ApiError, StorageType, StreamAssignment, StreamConfig};
+
+/// Refuses a duplicate window above the limit, and lowers the default to it.
+pub(super) fn limit_window(request: &mut StreamRequest, quotas: &Quotas) -> Result<(), ApiError> {
+    let Ok(limit @ 1..) = i64::try_from(quotas.duplicate_window.as_nanos()) else { return Ok(()) };
+    let config = &mut request.config;
+    let copies = config.mirror.is_some() || !config.sources.is_empty();
+    if config.duplicate_window == 0 && !copies && limit < DEFAULT_DUPLICATE_WINDOW {
+        if request.pedantic {
+            let why = "duplicate window limits are higher than current limits";
+            return Err(ApiError::PEDANTIC.with(&[("err", &why)]));
+        }
+        config.duplicate_window =
+            if config.max_age > 0 { config.max_age.min(limit) } else { limit };
+    }
+    let text = of_nanos(limit.unsigned_abs());
+    let why = format!("duplicates window can not be larger then server limit of {text}");
+    ensure(config.duplicate_window <= limit, &why)
+}
+
+fn max_bytes(config: &StreamConfig) -> u64 {
+    config.max_bytes.max(0).unsigned_abs()
+}
+
+const fn exhausted(storage: StorageType) -> ApiError {
+    match storage {
+        StorageType::Memory => ApiError::MEMORY_RESOURCES_EXCEEDED,
+        StorageType::File => ApiError::STORAGE_RESOURCES_EXCEEDED,
+    }
+}
+
+/// Checks a new or updated stream against its account's quota.
+pub(super) fn check_account(
+    key: &StreamKey,
+    config: &StreamConfig,
+    quota: &AccountQuota,
+    foresight: Foresight<'_>,
+) -> Result<(), ApiError> {
+    let limits = quota.of(config.storage);
+    if quota.max_bytes_required && max_bytes(config) == 0 {
+        return Err(ApiError::STREAM_MAX_BYTES_REQUIRED);
+    }
+    if (1..max_bytes(config)).contains(&limits.stream) {
+        return Err(ApiError::STREAM_MAX_STREAM_BYTES_EXCEEDED);
+    }
+    let Some(total) = limits.total else { return Ok(()) };
+    let reserved =
+        |it: &StreamConfig| max_bytes(it).saturating_mul(it.num_replicas.max(1).unsigned_abs());
+    if foresight.stream(key).is_some_and(|before| reserved(config) <= reserved(&before.config)) {
+        return Ok(());
+    }
+    let all = foresight.streams(&key.account).map(|stream| &stream.config);
+    let others = all.filter(|it| it.name != config.name && it.storage == config.storage);
+    // A stream without a limit needs some room too.
+    let sum = others.map(reserved).fold(reserved(config).max(1), u64::saturating_add);
+    if sum > total { Err(exhausted(config.storage)) } else { Ok(()) }
+}
+
+/// Checks that the servers of an updated stream can reserve its `max_bytes`.
+pub(super) fn check_servers(
+    key: &StreamKey,
+    updated: &StreamAssignment,
+    Grounds { foresight, servers, .. }: Grounds<'_>,
+) -> Result<(), ApiError> {
+    let (config, storage) = (&updated.config, updated.config.storage);
+    if foresight.stream(key).is_none_or(|before| max_bytes(config) <= max_bytes(&before.config)) {
+        return Ok(());
+    }
+    for peer in updated.group.staying(config.num_replicas) {
+        let Some(capacity) = servers.capacity(peer, storage) else { continue };
+        let keys = foresight.assignments.streams().map(|(other, _)| other).filter(|it| *it != key);
+        let reserved = keys
+            .filter_map(|other| foresight.stream(other))
+            .filter(|it| it.config.storage == storage && it.group.peers.contains(peer))
+            .fold(max_bytes(config), |sum, it| sum.saturating_add(max_bytes(&it.config)));
+        if reserved > capacity {
+            return Err(exhausted(storage));
+        }
+    }
+    Ok(())
+}

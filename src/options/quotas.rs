@@ -1,0 +1,67 @@
+//! nats-server's JetStream limits, as far as the other options do not have them.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+
+use serde::{Deserialize, Serialize};
+
+use crate::time::Duration;
+use crate::wire::StorageType;
+
+/// Limits on the streams of all accounts, and of single ones. Every node of a cluster needs the same.
+/// Lowering one removes nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Quotas {
+    /// Maximum `duplicate_window` of a stream; zero means unlimited.
+    pub duplicate_window: Duration,
+    /// Maximum consumers of a stream if no other limit applies; zero means unlimited.
+    pub default_max_consumers: u32,
+    /// The limits of accounts, by name.
+    pub accounts: BTreeMap<String, AccountQuota>,
+}
+
+/// An account's limits beside those of its [`AccountOptions`](super::AccountOptions).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AccountQuota {
+    /// The limits on streams in memory.
+    pub memory: StorageQuota,
+    /// The limits on streams in files.
+    pub files: StorageQuota,
+    /// Whether each stream must have `max_bytes`.
+    pub max_bytes_required: bool,
+    /// Maximum unacknowledged messages of a consumer; zero means unlimited.
+    pub max_ack_pending: u32,
+}
+
+/// An account's limits for one type of storage.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StorageQuota {
+    /// Maximum bytes of messages in the cluster, and maximum sum of the streams' `max_bytes`. Both
+    /// count every replica. Zero allows no stream.
+    pub total: Option<u64>,
+    /// The highest `max_bytes` of a stream; zero means unlimited.
+    pub stream: u64,
+}
+
+impl Quotas {
+    pub(crate) fn account(&self, name: &str) -> AccountQuota {
+        self.accounts.get(name).copied().unwrap_or_default()
+    }
+}
+
+impl AccountQuota {
+    pub(crate) const fn of(&self, storage: StorageType) -> StorageQuota {
+        match storage {
+            StorageType::Memory => self.memory,
+            StorageType::File => self.files,
+        }
+    }
+
+    /// The stricter of the account's and the server's limit; zero or less means unlimited.
+    pub(crate) fn ack_pending_within(&self, of_server: i64) -> i64 {
+        [self.max_ack_pending.into(), of_server].into_iter().filter(|it| *it > 0).min().unwrap_or(0)
+    }
+}
