@@ -1,7 +1,9 @@
-//! Reads nats-server's configuration file. Every key is either applied or refused by name and line.
+//! Reads nats-server's configuration file. Every key is applied, refused by name and line, or logged
+//! as having no effect. A key that guards something is never among the last.
 
 mod account;
 mod cluster;
+mod jetstream;
 mod syntax;
 #[cfg(test)]
 mod tests;
@@ -19,6 +21,15 @@ use crate::config::{Config, host_and_port};
 use crate::error::ServeError;
 
 type Result<T> = std::result::Result<T, ServeError>;
+
+/// The keys that only tune nats-server or its diagnostics.
+const TUNING: &str = "trace_verbose trace_headers max_traced_msg_len disable_sublist_cache no_sublist_cache \
+    prof_port prof_block_rate connect_error_reports reconnect_error_reports no_fast_producer_stall \
+    max_closed_clients write_timeout server_metadata ocsp_cache";
+/// The keys of features that jetwake lacks.
+const LACKING: &str = "leafnodes leaf gateway mqtt mappings maps default_js_domain https https_port \
+    http_base_path proxy_protocol no_header_support no_system_account no_system no_sys_acc \
+    max_sub_tokens max_subscription_tokens";
 
 impl Config {
     /// Applies a file in nats-server's format. Relative paths in it start at the working directory,
@@ -40,7 +51,7 @@ impl Config {
 
     fn apply(&mut self, value: &syntax::Value) -> Result<()> {
         let mut config = self.clone();
-        let reading = Reading { notes: Vec::new().into() };
+        let reading = Reading { nats_defaults: self.nats_defaults, notes: Vec::new().into() };
         let mut top = Setting { name: String::new(), value, reading: &reading }.block()?;
         addresses(&mut top, &mut config)?;
         limits(&mut top, &mut config)?;
@@ -48,7 +59,7 @@ impl Config {
         users::read(&mut top, &mut config)?;
         tls::read(&mut top, &mut config)?;
         websocket::read(&mut top, &mut config)?;
-        top.get("jetstream", |it| jetstream(it, &mut config))?;
+        top.get("jetstream", |it| jetstream::jetstream(it, &mut config))?;
         top.get("cluster", |it| cluster::cluster(it, &mut config))?;
         top.set("store_dir storedir", &mut config.store_dir, path)?;
         if let Some(tags) = top.take("server_tags")? {
@@ -60,6 +71,8 @@ impl Config {
             config.jetstream.iter_mut().for_each(|jetstream| jetstream.js_ack_fc_v2 = is_set);
             flags.finish()?;
         }
+        top.ignore(TUNING);
+        top.allow_unused(LACKING)?;
         config.notes.extend(reading.notes.take());
         top.finish().map(|()| *self = config)
     }
@@ -109,7 +122,14 @@ fn addresses(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
     listen(top, &mut config.host, &mut config.port)?;
     top.set("client_advertise", &mut config.client_advertise, Setting::text)?;
     top.set("insecure_no_auth", &mut config.insecure_no_auth, Setting::boolean)?;
-    match top.get("http http_port monitor_port", address)? {
+    let mut http = top.get("http", address)?;
+    if let Some(setting) = top.take("http_port monitor_port")? {
+        let (host, port) = address(&setting)?;
+        if http.get_or_insert((host, port)).1 != port {
+            return Err(setting.error("expected the same port as in http"));
+        }
+    }
+    match http {
         Some((host, Some(port))) if host.is_empty() => config.set_http_port(port),
         Some((host, port)) => config.http = port.map(|port| host_and_port(&host, port)),
         None => {}
@@ -145,38 +165,25 @@ fn limits(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
 }
 
 fn process(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
-    top.set("pid_file pidfile", &mut config.pid_file, path)?;
-    top.set("ports_file_dir", &mut config.ports_file_dir, path)?;
-    top.set("log_file logfile", &mut config.log_file, path)?;
+    let optional = |it: &Setting<'_>| (!it.text()?.is_empty()).then(|| path(it)).transpose();
+    top.set("pid_file pidfile", &mut config.pid_file, optional)?;
+    top.set("ports_file_dir", &mut config.ports_file_dir, optional)?;
+    top.set("log_file logfile", &mut config.log_file, optional)?;
     for name in ["debug", "trace"] {
         config.debug |= top.get(name, Setting::boolean)?.unwrap_or(false);
     }
-    // Log lines always have a time.
-    top.get("logtime", Setting::boolean).map(drop)
-}
-
-fn jetstream(setting: &Setting<'_>, config: &mut Config) -> Result<()> {
-    let mut jetstream = config.jetstream.take().unwrap_or_default();
-    if !setting.is_block() {
-        config.jetstream = setting.boolean()?.then_some(jetstream);
-        return Ok(());
-    }
-    let mut block = setting.block()?;
-    block.set("store_dir store storedir", &mut config.store_dir, path)?;
-    block.set(
-        "max_memory_store max_mem_store max_mem",
-        &mut jetstream.max_memory_store,
-        Setting::number::<u64>,
+    top.set(
+        "logfile_size_limit log_size_limit",
+        &mut config.log_size_limit,
+        Setting::count::<u64>,
     )?;
-    block.set("max_file_store max_file", &mut jetstream.max_file_store, Setting::number::<u64>)?;
-    block.set("domain", &mut config.domain, |it| it.note(&mut config.places, "domain").text())?;
-    block.set("unique_tag", &mut jetstream.unique_tag, Setting::text)?;
-    if let Some(key) = block.take("key ek encryption_key")? {
-        return Err(key.error("pass --encryption-key-file or --encryption-key-env instead"));
+    top.set("logfile_max_num log_max_num", &mut config.log_max_num, Setting::count::<usize>)?;
+    for name in ["syslog", "remote_syslog"] {
+        if let Some(setting) = top.take(name)?.filter(|it| it.boolean().unwrap_or(true)) {
+            setting.warn("has no effect: jetwake logs to stderr or to log_file");
+        }
     }
-    // Every acknowledged write is fsynced, which satisfies any interval.
-    block.ignore("sync_interval sync");
-    config.jetstream =
-        block.get("enabled enable", Setting::boolean)?.unwrap_or(true).then_some(jetstream);
-    block.finish()
+    // Log lines always have a time, in UTC.
+    top.get("logtime_utc", Setting::boolean)?;
+    top.get("logtime", Setting::boolean).map(drop)
 }

@@ -24,7 +24,11 @@ use self::notes::{Note, OR_NATS_DEFAULTS};
 use crate::error::ServeError;
 
 /// The highest `max_payload`, as in nats-server.
-const MAX_PAYLOAD: usize = 64 << 20;
+const MAX_PAYLOAD: usize = i32::MAX as usize;
+/// The largest payload that a route takes.
+const MAX_ROUTED_PAYLOAD: usize = 64 << 20;
+/// The largest message that a stream takes. With its subject and framing, it fits a peer's 64 MiB.
+const MAX_STORED_PAYLOAD: usize = (64 << 20) - (128 << 10);
 /// The highest `max_control_line`.
 const MAX_CONTROL_LINE: usize = 1 << 20;
 /// The name of the global account.
@@ -97,6 +101,10 @@ pub struct Config {
     pub ports_file_dir: Option<PathBuf>,
     /// For the program: the file that its log is appended to.
     pub log_file: Option<PathBuf>,
+    /// For the program: the bytes at which it rotates that file; zero means never.
+    pub log_size_limit: u64,
+    /// For the program: maximum log files, the current one included; zero means unlimited.
+    pub log_max_num: usize,
     /// For the program: whether it logs at the debug level.
     pub debug: bool,
     /// The port for monitoring, if that is on the host for clients.
@@ -147,6 +155,8 @@ impl Config {
             pid_file: None,
             ports_file_dir: None,
             log_file: None,
+            log_size_limit: 0,
+            log_max_num: 0,
             debug: false,
             http_port: None,
             users_listed: None,
@@ -209,19 +219,24 @@ impl Config {
         self.is_open() && !verifies && !is_loopback((&*self.host, 0))
     }
 
-    /// The directory of jetwake's own files. With [`nats_defaults`](Self::nats_defaults), a new one is
-    /// `jetstream/_jetwake` in the `store_dir`, because a container's volume may cover only `jetstream`.
-    /// Existing data is found in either place, whatever that setting is.
+    /// The directory of jetwake's own files: the `store_dir`, or `jetstream/_jetwake` in it. Existing
+    /// data is found in either. New data goes to the second with [`nats_defaults`](Self::nats_defaults),
+    /// because a container's volume may cover only `jetstream`, and beside nats-server's store or the log.
     pub fn data_dir(&self) -> Option<PathBuf> {
         let store = self.store_dir.clone()?;
-        let nested = store.join("jetstream/_jetwake");
         let has_data =
             ["format", "format.backup", "segments"].iter().any(|it| store.join(it).exists());
-        Some(if !has_data && (self.nats_defaults || store.join("jetstream").is_dir()) {
-            nested
-        } else {
-            store
-        })
+        let log = self.log_file.as_ref().and_then(|it| it.canonicalize().ok());
+        let has_log =
+            log.zip(store.canonicalize().ok()).is_some_and(|(log, dir)| log.starts_with(dir));
+        let is_shared = self.nats_defaults || has_log || store.join("jetstream").is_dir();
+        Some(if is_shared && !has_data { store.join("jetstream/_jetwake") } else { store })
+    }
+
+    /// The `max_payload` in effect.
+    pub(crate) fn max_payload(&self) -> usize {
+        let most = if self.is_clustered() { MAX_ROUTED_PAYLOAD } else { MAX_PAYLOAD };
+        self.limits.max_payload.min(most)
     }
 
     /// The names of the accounts with JetStream, and of those without.
@@ -344,7 +359,11 @@ impl Config {
         config.jetstream.insert(jetstream.clone()).accounts.clone_from(&self.accounts);
         if !self.node.limits.contains_key("message") {
             let limit = &mut config.settings.limits.message;
-            *limit = (*limit).max(jetwake::ids::ByteCount::new(self.limits.max_payload as u64));
+            // Whoever sets the limits on peers' messages may go beyond.
+            let is_raised = self.node.limits.contains_key("peer_message");
+            let most = if is_raised { MAX_ROUTED_PAYLOAD } else { MAX_STORED_PAYLOAD };
+            *limit = (*limit)
+                .max(jetwake::ids::ByteCount::new(self.limits.max_payload.min(most) as u64));
         }
         Ok(Some(config))
     }

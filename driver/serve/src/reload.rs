@@ -41,6 +41,7 @@ pub(crate) fn describe(
         !identity.tls_required && (config.tls.is_some() || config.has_tls_proxy);
     identity.tls_verify = config.tls.as_ref().is_some_and(|tls| tls.verifies());
     let mut limits = config.limits.clone();
+    limits.max_payload = config.max_payload();
     limits.auth_timeout += config.tls.as_ref().map_or(Duration::ZERO, |tls| tls.delay());
     limits.max_connections = limits.max_connections.min(most_sockets() / 8 * 7);
     Ok((identity, limits))
@@ -116,6 +117,9 @@ pub(crate) fn node_events(
         ClientEvent::ServeAccounts(identity.accounts.iter().map(options).collect()),
         ClientEvent::MaxMessage(node.settings.limits.message),
     ];
+    events.extend(
+        new.jetstream.iter().map(|it| ClientEvent::Quotas(it.quotas(&new.accounts).into())),
+    );
     let changed = new.jetstream.as_ref().filter(|_| old.jetstream != new.jetstream);
     events.extend(changed.map(|it| ClientEvent::Capacity(it.server(&node.settings).into())));
     events

@@ -4,6 +4,7 @@ mod access;
 mod accounts;
 mod browser;
 mod cluster;
+mod deployment;
 mod operators;
 mod single;
 #[path = "../support/mod.rs"]

@@ -1,14 +1,14 @@
 //! The log on stderr: its level, its format, and the lines of the storage engine.
 
+mod file;
+
 use std::fmt::Debug;
-use std::fs::File;
 use std::io::{Write, stderr};
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use crate::decode::JsonEscaper;
 use crate::text::printable;
-use anyhow::Context;
 use clap::{Args, ValueEnum};
 use tracing::field::Field;
 use tracing::level_filters::LevelFilter;
@@ -17,6 +17,7 @@ use tracing_subscriber::fmt::format::{Writer, debug_fn};
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{Registry, reload};
 
+pub(super) use self::file::LogFile;
 use super::{Failure, flag_or_variable, uses_colours};
 
 /// Libraries that use the `log` crate and report routine work at the info level.
@@ -27,29 +28,22 @@ static FILE: Mutex<Option<LogFile>> = Mutex::new(None);
 /// Changes the level, unless a flag or a variable has set it.
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
-pub(super) struct LogFile {
-    path: PathBuf,
-    file: Arc<File>,
-}
-
-impl LogFile {
-    pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
-        let file = File::options().create(true).append(true).open(path);
-        let file = file.with_context(|| format!("log file {}", path.display()))?;
-        Ok(Self { path: path.into(), file: file.into() })
-    }
-}
-
 fn log_file() -> MutexGuard<'static, Option<LogFile>> {
     FILE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Opens the log file again, after a rotation has moved it.
 pub(super) fn reopen() {
-    let path = log_file().as_ref().map(|it| it.path.clone());
-    match path.as_deref().map(LogFile::open).transpose() {
-        Ok(file) => *log_file() = file,
-        Err(why) => tracing::error!("cannot reopen the {why:#}"),
+    let reopened = log_file().as_mut().map(LogFile::reopen);
+    if let Some(Err(why)) = reopened {
+        tracing::error!("cannot reopen the {why:#}");
+    }
+}
+
+/// Applies a server's limits on its log files.
+pub(super) fn set_rotation(config: &jetwake_serve::Config) {
+    if let Some(file) = log_file().as_mut() {
+        (file.max_bytes, file.max_files) = (config.log_size_limit, config.log_max_num);
     }
 }
 
@@ -101,7 +95,7 @@ impl LogArguments {
         *log_file() = file.map(LogFile::open).transpose()?;
         let colours = file.is_none() && uses_colours(&stderr());
         let output = || -> Box<dyn Write> {
-            let file = log_file().as_ref().map(|it| Arc::clone(&it.file));
+            let file = log_file().as_mut().map(LogFile::for_next_line);
             match file {
                 Some(file) => Box::new(file),
                 None => Box::new(stderr().lock()),

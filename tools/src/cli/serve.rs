@@ -2,16 +2,19 @@
 //! that the program can run under that name.
 
 mod cluster;
+mod nats_flags;
 mod running;
 
-use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
 use jetwake_serve::{ClientTls, Config, Credentials, NATS_VERSION, Server};
 use rustix::process::{Pid, Signal, kill_process};
 
+pub(super) use self::nats_flags::normalize;
 pub(super) use self::running::run;
 use super::keys::KeyArguments;
 use super::log::{self, LogFile};
@@ -19,18 +22,16 @@ use super::node::{flag_path, limit, timer};
 use super::{Failure, flag_or_variable};
 use crate::settings::Span;
 
-/// nats-server's flags of several letters. Go programs take them with one dash too.
-const GO_FLAGS: &str = "js jetstream sd store_dir port addr net name server_name config http_port \
-    user pass auth tls tlscert tlskey tlsverify tlscacert cluster cluster_listen cluster_name routes \
-    no_advertise client_advertise pid ports_file_dir debug trace DV VV DVV logtime sl signal version help";
-
 /// Run a NATS server with a durable JetStream.
 ///
 /// Without arguments it listens on 127.0.0.1:4222, and NATS clients and the `nats` tool work at
 /// once. A flag overrides the configuration file. It stops on SIGINT and SIGTERM, reloads users,
 /// limits and certificates on SIGHUP, reopens its log on SIGUSR1, and enters lame duck mode on SIGUSR2.
+///
+/// JETWAKE_NATS_DEFAULTS=true selects nats-server's defaults: it listens on 0.0.0.0, requires neither
+/// logins nor TLS between servers, and stores its data in $TMPDIR/nats.
 #[derive(Args)]
-#[command(after_help = EXAMPLE)]
+#[command(after_help = EXAMPLE, args_override_self = true)]
 pub(super) struct ServeArguments {
     /// A configuration file in nats-server's format; docs/serve.md lists the keys.
     #[arg(short, long, value_name = "FILE")]
@@ -68,7 +69,7 @@ pub(super) struct ServeArguments {
     cluster_flags: cluster::ClusterArguments,
 
     /// The user that clients must log in as.
-    #[arg(long, requires = "pass", conflicts_with = "auth", help_heading = "Clients")]
+    #[arg(long, requires = "pass", help_heading = "Clients")]
     user: Option<String>,
 
     /// That user's password, or its bcrypt hash.
@@ -114,6 +115,10 @@ pub(super) struct ServeArguments {
     #[arg(short, long, value_name = "FILE")]
     log_file: Option<PathBuf>,
 
+    /// Rotate that file when it reaches this size.
+    #[arg(long, alias = "log_size_limit", value_name = "BYTES")]
+    log_size_limit: Option<u64>,
+
     /// Record every event of JetStream in a file, unencrypted, for `jetwake replay`.
     #[arg(long, value_name = "FILE")]
     trace_file: Option<PathBuf>,
@@ -137,8 +142,8 @@ pub(super) struct ServeArguments {
     tls: bool,
     #[arg(short = 'D', long, short_alias = 'V', aliases = ["trace", "DV", "VV", "DVV"], hide = true, action = clap::ArgAction::Count)]
     debug: u8,
-    #[arg(short = 'T', long, hide = true)]
-    logtime: bool,
+    #[command(flatten)]
+    unused: nats_flags::UnusedArguments,
     #[arg(long = "ports_file_dir", hide = true)]
     ports_file_dir: Option<PathBuf>,
     #[arg(short, long, hide = true)]
@@ -180,38 +185,6 @@ fn port(text: &str) -> Result<Port, String> {
     }
 }
 
-/// Rewrites a command line in nats-server's style for the parser. Others stay as they are.
-pub(super) fn normalize(mut arguments: Vec<OsString>) -> Vec<OsString> {
-    let program = arguments.first().map(Path::new).and_then(Path::file_name);
-    let is_renamed = program.is_some_and(|name| name == "nats-server");
-    if is_renamed {
-        arguments.splice(1..1, ["serve".into(), "--as-nats-server".into()]);
-    }
-    if arguments.get(1).is_none_or(|command| command != "serve") {
-        return arguments;
-    }
-    let mut is_secret = false;
-    for argument in &mut arguments {
-        let flag = argument.to_str().and_then(|text| text.strip_prefix('-'));
-        let Some(flag) = flag.filter(|_| !is_secret) else {
-            is_secret = false;
-            continue;
-        };
-        let flag = flag.strip_prefix('-').unwrap_or(flag);
-        let (name, value) = flag.split_at(flag.find('=').unwrap_or(flag.len()));
-        is_secret = ["pass", "auth"].contains(&flag);
-        if is_renamed && name == "log" {
-            *argument = format!("--log-file{value}").into();
-        } else if GO_FLAGS.split(' ').any(|known| known == name) {
-            let is_switch = ["js", "jetstream", "tls", "tlsverify", "no_advertise"].contains(&name);
-            *argument =
-                format!("--{name}{}", if is_switch && value == "=true" { "" } else { value })
-                    .into();
-        }
-    }
-    arguments
-}
-
 impl ServeArguments {
     /// Combines the configuration file with the flags.
     pub(super) fn load(&self) -> Result<Config, Failure> {
@@ -233,7 +206,8 @@ impl ServeArguments {
             Some(port) => port.to_bind(),
             None => config.port,
         };
-        config.server_name = self.name.clone().unwrap_or(config.server_name);
+        config.server_name =
+            self.name.clone().filter(|it| !it.is_empty()).unwrap_or(config.server_name);
         match self.http_port {
             Some(Port::Number(0)) => config.http = None,
             Some(port) => config.set_http_port(port.to_bind()),
@@ -244,16 +218,18 @@ impl ServeArguments {
         }
         self.cluster_flags.apply(&mut config)?;
         self.add_security(&mut config)?;
+        self.unused.apply(&mut config)?;
         config.store_dir = match (&self.dir, config.store_dir.take()) {
             _ if self.in_memory || config.jetstream.is_none() => None,
             (Some(dir), _) => Some(flag_path("dir", dir)?),
             (None, Some(dir)) => Some(dir),
-            (None, None) if config.nats_defaults => Some(std::env::temp_dir().join("nats")),
+            (None, None) if config.nats_defaults => Some(temporary_dir(&mut config)),
             (None, None) => Some(default_dir(&config.server_name)?),
         };
         config.encryption = self.keys.sources();
         config.node.timers = self.timers.iter().cloned().collect();
-        config.node.limits = self.limits.iter().cloned().collect();
+        config.node.limits.extend(self.limits.iter().cloned());
+        config.log_size_limit = self.log_size_limit.unwrap_or(config.log_size_limit);
         config.trace_file =
             self.trace_file.as_ref().map(|it| flag_path("trace-file", it)).transpose()?;
         config.pid_file = self.pid.clone().or(config.pid_file);
@@ -266,7 +242,20 @@ impl ServeArguments {
     fn add_security(&self, config: &mut Config) -> Result<(), Failure> {
         let user = self.user.clone().zip(self.pass.clone());
         let user = user.map(|(user, password)| Credentials::Password { user, password });
-        if let Some(credentials) = user.or_else(|| self.auth.clone().map(Credentials::Token)) {
+        let mut logins =
+            Vec::from_iter(user.into_iter().chain(self.auth.clone().map(Credentials::Token)));
+        // A script passes empty values for variables that are not set.
+        let empty = [
+            Credentials::Password { user: String::new(), password: String::new() },
+            Credentials::Token(String::new()),
+        ];
+        if logins.extract_if(.., |it| empty.contains(it)).count() > 0 && !config.nats_defaults {
+            return Err(Failure::Usage("--user or --auth is empty: give it a value, or have that mean no login with JETWAKE_NATS_DEFAULTS=true".into()));
+        }
+        if logins.len() > 1 {
+            return Err(Failure::Usage("--user cannot be used with --auth".into()));
+        }
+        if let Some(credentials) = logins.pop() {
             config.set_login(credentials)?;
         }
         config.insecure_no_auth |= self.insecure_no_auth;
@@ -290,7 +279,13 @@ impl ServeArguments {
         } else if let Some(signal) = &self.signal {
             send_signal(signal)?;
         } else if self.test {
-            self.load()?.check()?;
+            let config = self.load()?;
+            config.check()?;
+            let lines = tracing_subscriber::fmt()
+                .with_writer(std::io::stderr)
+                .with_ansi(false)
+                .with_target(false);
+            tracing::subscriber::with_default(lines.without_time().finish(), || config.log_notes());
             println!("the configuration is valid");
         }
         Ok(self.version || self.signal.is_some() || self.test)
@@ -304,6 +299,23 @@ fn nats_defaults() -> Result<bool, Failure> {
         _ => Err("expected true or false"),
     };
     Ok(flag_or_variable(None, "JETWAKE_NATS_DEFAULTS", parse)?.unwrap_or(false))
+}
+
+/// nats-server's default for the store directory.
+fn temporary_dir(config: &mut Config) -> PathBuf {
+    let base = std::env::var_os("TMPDIR").filter(|it| !it.is_empty());
+    let dir = PathBuf::from(base.unwrap_or_else(|| "/tmp".into())).join("nats");
+    config.warn(format!(
+        "{} is a temporary directory, which a reboot may empty: set store_dir",
+        dir.display()
+    ));
+    if let Some(own) = default_dir(&config.server_name).ok().filter(|it| it.exists()) {
+        config.warn(format!(
+            "the data in {} is not used with JETWAKE_NATS_DEFAULTS, unless store_dir names it",
+            own.display()
+        ));
+    }
+    dir
 }
 
 fn default_dir(name: &str) -> Result<PathBuf, Failure> {
@@ -350,6 +362,10 @@ struct RunFile(PathBuf);
 impl RunFile {
     fn write(path: PathBuf, contents: &str) -> anyhow::Result<Self> {
         std::fs::write(&path, contents).with_context(|| path.display().to_string())?;
+        // A sidecar that reloads the server may run as another user. The file may not be ours to change.
+        if path.is_file() {
+            let _ = std::fs::set_permissions(&path, Permissions::from_mode(0o644));
+        }
         Ok(Self(path))
     }
 }
@@ -369,13 +385,18 @@ fn announce(
     let pid = std::process::id();
     let monitoring =
         Vec::from_iter(server.http_address().map(|address| format!("http://{address}")));
-    let ports = serde_json::json!({ "nats": [server.url()], "monitoring": monitoring }).to_string();
+    let mut ports = serde_json::json!({ "nats": [server.url()], "monitoring": monitoring });
+    if let Some(url) = server.websocket_url() {
+        ports["websocket"] = vec![url].into();
+    }
+    let ports = ports.to_string();
     let ports_file =
         config.ports_file_dir.as_ref().map(|dir| dir.join(format!("{program}_{pid}.ports")));
     let files = [
         config.pid_file.clone().map(|path| RunFile::write(path, &pid.to_string())).transpose()?,
         ports_file.map(|path| RunFile::write(path, &ports)).transpose()?,
     ];
+    log::set_rotation(config);
     config.log_notes();
     match config.data_dir() {
         Some(dir) => tracing::info!("JetStream stores its data in {}", dir.display()),
@@ -402,5 +423,7 @@ fn try_reload(server: &Server, arguments: &ServeArguments) -> Result<(), Failure
     let file = config.log_file.as_deref().map(LogFile::open).transpose()?;
     server.reload(&config)?;
     log::reconfigure(file, config.debug);
+    log::set_rotation(&config);
+    config.log_notes();
     Ok(())
 }

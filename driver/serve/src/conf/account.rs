@@ -12,18 +12,29 @@ pub(super) fn account_jetstream(setting: &Setting<'_>) -> Result<Option<Account>
         return Ok(setting.boolean()?.then_some(account));
     }
     let mut block = setting.block()?;
-    let mut limit =
-        |names| block.get(names, Setting::limit).map(|it| it.flatten().map(|it| it as u64));
-    account.max_streams = limit("max_streams streams")?.unwrap_or(0);
-    account.max_consumers = limit("max_consumers consumers")?.unwrap_or(0);
-    account.max_bytes = limit("max_bytes")?;
-    for names in ["max_memory max_mem mem memory", "max_store max_file max_disk store disk"] {
-        if let Some(separate) = block.take(names)?
-            && separate.number::<u64>()?.is_some()
-        {
-            return Err(separate
-                .error("an account has one limit for memory and files together: write max_bytes"));
+    block.set("max_streams streams", &mut account.max_streams, Setting::count::<u64>)?;
+    block.set("max_consumers consumers", &mut account.max_consumers, Setting::count::<u64>)?;
+    block.set("max_ack_pending", &mut account.max_ack_pending, Setting::count::<u32>)?;
+    let sizes = [
+        ("max_memory max_mem mem memory", &mut account.max_memory),
+        ("max_store max_file max_disk store disk", &mut account.max_file),
+        ("memory_max_stream_bytes mem_max_stream_bytes", &mut account.memory_max_stream_bytes),
+        ("disk_max_stream_bytes store_max_stream_bytes", &mut account.disk_max_stream_bytes),
+    ];
+    for (names, target) in sizes {
+        block.set(names, target, Setting::number::<u64>)?;
+    }
+    block.set(
+        "max_bytes_required max_stream_bytes",
+        &mut account.max_bytes_required,
+        Setting::boolean,
+    )?;
+    if let Some(setting) = block.take("max_bytes")? {
+        match setting.boolean() {
+            Ok(is_required) => account.max_bytes_required |= is_required,
+            Err(_) => account.max_bytes = setting.number()?.filter(|bytes| *bytes > 0),
         }
     }
+    block.ignore("cluster_traffic");
     block.finish().map(|()| Some(account))
 }

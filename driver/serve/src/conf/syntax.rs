@@ -36,6 +36,7 @@ pub(super) struct Key {
 #[derive(Clone, Debug)]
 pub(super) struct Value {
     pub(super) kind: Kind,
+    pub(super) is_quoted: bool,
     path: Rc<Path>,
     line: usize,
     /// The number of values that it consists of.
@@ -64,7 +65,7 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Value, ServeError> {
         Parser { path: path.into(), rest: text, line: 1, depth: 0, outer: 0, scopes: &mut shared };
     parser.file()?;
     let kind = Kind::Block(shared.blocks.concat().into());
-    Ok(Value { kind, path: path.into(), line: 1, size: shared.values })
+    Ok(Value { kind, is_quoted: false, path: path.into(), line: 1, size: shared.values })
 }
 
 /// The state that a file shares with those that it includes.
@@ -194,6 +195,7 @@ impl<'a> Parser<'a> {
 
     fn value(&mut self) -> Result<Value, ServeError> {
         let (line, before) = (self.line, self.scopes.values);
+        let is_quoted = self.rest.starts_with(['"', '\'']);
         self.depth += 1;
         self.scopes.values += 1;
         if self.depth > MAX_DEPTH || before > MAX_VALUES {
@@ -231,7 +233,13 @@ impl<'a> Parser<'a> {
             if is_variable { self.variable(&text[1..])? } else { Kind::Text(text.into()) }
         };
         self.depth -= 1;
-        Ok(Value { kind, path: Rc::clone(&self.path), line, size: self.scopes.values - before })
+        Ok(Value {
+            kind,
+            is_quoted,
+            path: Rc::clone(&self.path),
+            line,
+            size: self.scopes.values - before,
+        })
     }
 
     /// The value of an earlier key in an enclosing block, or else of an environment variable. The keys

@@ -70,8 +70,8 @@ fn errors_name_the_line_and_the_key_but_no_secret() {
         ("accounts { A {}\nA {} }", ":2: accounts.A: found a second time"),
         ("accounts { 'a.b' { jetstream: on } }", ":1: accounts.a.b: expected a name of"),
         (
-            "accounts { A { jetstream { max_mem: -1\nmax_file: 1G } } }",
-            ":2: accounts.A.jetstream.max_file: an account has one limit",
+            "accounts { A { jetstream { max_mem: -1\nmax_file: on } } }",
+            ":2: accounts.A.jetstream.max_file: expected a whole number",
         ),
         ("accounts { A { imports: [] } }", "accounts.A.imports: `jetwake serve` does not support"),
         ("accounts { $SYS { jetstream: on } }", "the system account cannot have JetStream"),
@@ -86,9 +86,12 @@ fn errors_name_the_line_and_the_key_but_no_secret() {
             ":2: accounts.B.users: found \"a\" twice",
         ),
         ("no_auth_user: a", ":1: no_auth_user: there is no user \"a\""),
+        ("accounts: A", "expected a block"),
         ("port: 70000", "port: expected a port"),
         ("max_payload: 1.5MB", "max_payload: expected a whole number"),
-        ("max_payload: 65MB", ":1: max_payload: found 68157440, expected 1 to"),
+        ("max_payload: 2GB", ":1: max_payload: found 2147483648, expected 1 to"),
+        ("port: 1\nport: 2", "JETWAKE_NATS_DEFAULTS"),
+        ("host: 0.0.0.0", "JETWAKE_NATS_DEFAULTS"),
         ("host: 0.0.0.0", "--insecure-no-auth"),
         ("host: 0.0.0.0\naccounts { $SYS { users: [{user: a}] } }", "--insecure-no-auth"),
         ("cluster { routes: [nats://10.0.0.1:6222] }", "as in n1=10.0.0.1:6222"),
@@ -134,4 +137,47 @@ fn includes_start_at_their_file_and_cannot_loop() {
     assert!(
         config.read(&dir.path().join("loop")).unwrap_err().to_string().contains("include itself")
     );
+}
+
+fn read_with_nats_defaults(text: &str) -> Result<Config, String> {
+    let mut config = Config { nats_defaults: true, ..Config::in_memory() };
+    config.read_text(Path::new("nats.conf"), text).map_err(|error| error.to_string())?;
+    Ok(config)
+}
+
+#[test]
+fn only_a_key_that_guards_nothing_may_have_no_effect() {
+    let text = "jetstream: on\njetstream { max_file: '1G', max_mem: 1G, max_buffered_size: 1 }\n\
+                prof_port: 1\nleafnodes {}\nhttp: 'localhost:1'\nhttp_port: 1\nmonitor_port: 1";
+    let Config { jetstream, notes, http, .. } = read_with_nats_defaults(text).unwrap();
+    let sizes = jetstream.map(|it| [it.max_file_store, it.max_memory_store]);
+    assert_eq!(sizes, Some([Some(1 << 30), Some(1_000_000_000)]));
+    assert_eq!((notes.len(), http.as_deref()), (3, Some("localhost:1")), "{notes:?}");
+    for (text, expected) in [
+        ("authorization { token: a }\nauthorization {}", "a second time"),
+        ("accounts { A { default_permissions { pub { deny: a, deny: b } } } }", "a second time"),
+        ("max_conn: 1\nmax_connections: 2", "a second time"),
+        ("http: 1\nhttp_port: 2", "the same port"),
+        ("https_port: 8443", "does not support"),
+        ("max_sub_tokens: 4", "does not support"),
+        ("ocsp: true", "does not support"),
+        ("leafnodes { port: 7422 }", "does not support"),
+        ("accounts { A { limits { max_conn: 1 } } }", "does not support"),
+        ("jetstream { cipher: aes, key: k }", "--encryption-key-file"),
+    ] {
+        let error = read_with_nats_defaults(text).expect_err(text);
+        assert!(error.contains(expected), "{text}: {error}");
+    }
+}
+
+#[test]
+fn these_forms_configure_no_login() {
+    for text in [
+        "authorization { token: '', timeout: 0 }",
+        "authorization { user: '', password: '' }",
+        "accounts: [A, B]",
+        "system_account: '$SYS'",
+    ] {
+        assert_eq!(read_with_nats_defaults(text).expect(text).logins, []);
+    }
 }

@@ -52,6 +52,9 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
     let system_name = system.as_ref().map_or(Ok("$SYS".into()), Setting::text)?;
     let (mut has_system, mut names) = (false, BTreeSet::new());
     let accounts = top.take("accounts")?;
+    if let Some(text) = accounts.as_ref().filter(|it| it.text().is_ok()) {
+        return Err(text.error("expected a block in braces, or a list"));
+    }
     // A list has only names, and so accounts without users.
     let listed = accounts.iter().filter(|it| !it.is_block()).flat_map(Setting::items);
     let listed = listed.map(|it| it.text()).collect::<Result<Vec<_>>>()?;

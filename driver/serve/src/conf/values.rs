@@ -7,13 +7,17 @@ use std::time::Duration;
 use jetwake_net::text::{number, printable};
 
 use super::syntax::{Key, Kind, Value};
-use crate::config::notes::Note;
+use crate::config::notes::{Note, OR_NATS_DEFAULTS};
 use crate::error::ServeError;
 
 type Result<T> = std::result::Result<T, ServeError>;
 
+const UNSUPPORTED: &str = "`jetwake serve` does not support this key; for the features of a full \
+    nats-server, run one and connect jetwake as its leaf (`jetwake node --nats-leaf`)";
+
 /// What all settings of a file share.
 pub(super) struct Reading {
+    pub(super) nats_defaults: bool,
     pub(super) notes: RefCell<Vec<Note>>,
 }
 
@@ -94,6 +98,41 @@ impl<'a> Setting<'a> {
         (number >= 0).then(|| narrow().ok_or_else(expected)).transpose()
     }
 
+    /// Like [`number`](Self::number), but `"1G"` in quotes is a power of two, as it is for
+    /// nats-server's stores.
+    pub(super) fn storage_size(&self) -> Result<Option<u64>> {
+        let text = self.text()?;
+        let is_binary = self.value.is_quoted && text.ends_with(['K', 'M', 'G', 'T']);
+        let binary = number(&format!("{text}i"), true).filter(|_| is_binary);
+        binary.and_then(|it| it.try_into().ok()).map_or_else(|| self.number(), |it| Ok(Some(it)))
+    }
+
+    /// A whole number, or zero for a negative one.
+    pub(super) fn count<T: TryFrom<u64> + Default>(&self) -> Result<T> {
+        Ok(self.number()?.unwrap_or_default())
+    }
+
+    /// Accepts that a later setting replaces this one, unless a restriction could get lost.
+    fn give_way_to(&self, later: &Self) -> Result<()> {
+        if self.text().is_ok_and(|text| later.text().is_ok_and(|it| it == text)) {
+            return Ok(());
+        }
+        let name = self.name.to_lowercase();
+        let guards = ["auth", "account", "system", "tls", "websocket", "ws."]
+            .iter()
+            .any(|it| name.contains(it))
+            || self.is_block() && name != "jetstream";
+        // Of two spellings, nats-server takes either.
+        if guards || self.name != later.name {
+            return Err(later.error("found a second time"));
+        }
+        if !self.reading.nats_defaults {
+            return Err(later.error(format!("found a second time: remove one, {OR_NATS_DEFAULTS}")));
+        }
+        self.warn(format!("has no effect, because {} replaces it", later.value.place()));
+        Ok(())
+    }
+
     /// A limit, or `None` if it is zero or negative.
     pub(super) fn limit(&self) -> Result<Option<usize>> {
         Ok(self.number()?.filter(|limit| *limit > 0))
@@ -115,19 +154,30 @@ impl<'a> Setting<'a> {
 }
 
 impl<'a> Block<'a> {
-    /// Takes the setting with one of these names, which are separated by spaces. A repeated key is an
-    /// error, because one of its values would be ignored.
+    /// Takes the setting with one of these names, which are separated by spaces.
     pub(super) fn take(&mut self, names: &str) -> Result<Option<Setting<'a>>> {
-        let mut found = self.take_all(names).into_iter();
-        match (found.next(), found.next()) {
-            (_, Some(second)) => Err(second.error("found a second time")),
-            (first, None) => Ok(first),
-        }
+        let mut found = self.take_all(names);
+        let Some(last) = found.pop() else { return Ok(None) };
+        found.iter().try_for_each(|earlier| earlier.give_way_to(&last))?;
+        Ok(Some(last))
     }
 
     /// [Ignores](Setting::ignore) each of these keys, none of which may guard anything.
     pub(super) fn ignore(&mut self, names: &str) {
         self.take_all(names).iter().for_each(Setting::ignore);
+    }
+
+    /// Accepts the keys of features that jetwake lacks, if their values turn those off.
+    pub(super) fn allow_unused(&mut self, names: &str) -> Result<()> {
+        let is_used = |setting: &Setting<'_>| match &setting.value.kind {
+            Kind::Block(entries) => !entries.is_empty(),
+            Kind::List(items) => !items.is_empty(),
+            Kind::Text(text) => !["", "0"].contains(&&**text) && setting.boolean().unwrap_or(true),
+        };
+        self.take_all(names)
+            .into_iter()
+            .find(is_used)
+            .map_or(Ok(()), |it| Err(it.error(UNSUPPORTED)))
     }
 
     fn take_all(&mut self, names: &str) -> Vec<Setting<'a>> {
@@ -168,9 +218,7 @@ impl<'a> Block<'a> {
 
     /// Fails if a key has not been taken.
     pub(super) fn finish(self) -> Result<()> {
-        let why = "`jetwake serve` does not support this key; for the features of a full nats-server, \
-                   run one and connect jetwake as its leaf (`jetwake node --nats-leaf`)";
-        self.rest().next().map_or(Ok(()), |(_, setting)| Err(setting.error(why)))
+        self.rest().next().map_or(Ok(()), |(_, setting)| Err(setting.error(UNSUPPORTED)))
     }
 
     fn setting(&self, (key, value): &'a (Key, Value)) -> Setting<'a> {

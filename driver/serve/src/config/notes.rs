@@ -1,6 +1,8 @@
 //! What the log says about a configuration that the server accepts.
 
-use super::Config;
+use jetwake_router::Role;
+
+use super::{Config, MAX_STORED_PAYLOAD, is_loopback};
 use crate::LOG;
 
 /// The end of a refusal that nats-server's defaults lift.
@@ -28,9 +30,8 @@ impl Config {
 
     /// Logs the settings that have no effect, and warns of each way in without credentials.
     pub fn log_notes(&self) {
-        for note in
-            self.notes.iter().cloned().chain(self.open_doors().into_iter().map(Note::Warning))
-        {
+        let warnings = self.open_doors().into_iter().chain(self.payload_warning());
+        for note in self.notes.iter().cloned().chain(warnings.map(Note::Warning)) {
             match note {
                 Note::Info(text) => tracing::info!(target: LOG, "{text}"),
                 Note::Warning(text) => tracing::warn!(target: LOG, "{text}"),
@@ -44,6 +45,29 @@ impl Config {
             doors.push(format!("clients need no credentials on {}: whoever reaches the port can read and delete all data; configure users", self.host));
         }
         doors.extend(self.websocket_warnings());
+        if let Some(http) =
+            self.http.as_deref().filter(|it| self.nats_defaults && !is_loopback(*it))
+        {
+            doors.push(format!("monitoring needs no credentials on {http}: whoever reaches the port sees the names of streams and clients"));
+        }
+        let is_outside_accounts = |(position, login): (usize, &super::Login)| {
+            let place = self.places.get(&position.to_string());
+            login.role == Role::Application
+                && login.account.is_empty()
+                && place.is_none_or(|it| !it.to_lowercase().contains(": accounts."))
+        };
+        let has_accounts = self.account_names() != (Vec::new(), Vec::new());
+        if self.jetstream.is_some()
+            && has_accounts
+            && self.logins.iter().enumerate().any(is_outside_accounts)
+        {
+            doors.push("the users of `authorization` have JetStream without an account's limits, where nats-server gives them none: move them into `accounts`".into());
+        }
         doors
+    }
+
+    fn payload_warning(&self) -> Option<String> {
+        let of_clients = self.max_payload();
+        (self.jetstream.is_some() && of_clients > MAX_STORED_PAYLOAD).then(|| format!("max_payload: clients may send {of_clients} bytes, and by default a stream stores at most {MAX_STORED_PAYLOAD}"))
     }
 }

@@ -1,0 +1,76 @@
+//! The key `jetstream`.
+
+use jetwake_tokio::settings::{JetStream, RawSettings, Span};
+
+use super::values::Setting;
+use super::{Result, path};
+use crate::config::Config;
+
+/// `cipher` is among them because it needs a key, which is refused.
+const TUNING: &str = "max_outstanding_catchup max_buffered_size max_buffered_msgs request_queue_limit \
+    info_queue_limit meta_compact meta_compact_size meta_compact_sync max_concurrent_io extension_hint \
+    cipher";
+
+pub(super) fn jetstream(setting: &Setting<'_>, config: &mut Config) -> Result<()> {
+    let mut jetstream = config.jetstream.take().unwrap_or_default();
+    if !setting.is_block() {
+        config.jetstream = setting.boolean()?.then_some(jetstream);
+        return Ok(());
+    }
+    let mut block = setting.block()?;
+    block.set("store_dir store storedir", &mut config.store_dir, path)?;
+    block.set(
+        "max_memory_store max_mem_store max_mem",
+        &mut jetstream.max_memory_store,
+        Setting::storage_size,
+    )?;
+    block.set("max_file_store max_file", &mut jetstream.max_file_store, Setting::storage_size)?;
+    block.set("domain", &mut config.domain, |it| it.note(&mut config.places, "domain").text())?;
+    block.set("unique_tag", &mut jetstream.unique_tag, Setting::text)?;
+    if let Some(key) = block.take("key ek encryption_key")? {
+        return Err(key.error("pass --encryption-key-file or --encryption-key-env instead"));
+    }
+    block.get("limits", |it| limits(it, &mut jetstream, &mut config.node))?;
+    if let Some(strict) = block.take("strict")?
+        && !strict.boolean()?
+    {
+        strict.warn("has no effect: jetwake refuses requests with unknown fields");
+    }
+    block.ignore(TUNING);
+    // Every acknowledged write is fsynced, which satisfies any interval.
+    block.ignore("sync_interval sync");
+    config.jetstream =
+        block.get("enabled enable", Setting::boolean)?.unwrap_or(true).then_some(jetstream);
+    block.finish()
+}
+
+fn limits(setting: &Setting<'_>, jetstream: &mut JetStream, node: &mut RawSettings) -> Result<()> {
+    let mut block = setting.block()?;
+    let counts = [
+        ("max_ack_pending", &mut jetstream.max_ack_pending),
+        ("max_request_batch", &mut jetstream.max_request_batch),
+        ("default_max_consumers", &mut jetstream.default_max_consumers),
+    ];
+    for (name, target) in counts {
+        block.set(name, target, Setting::count::<u32>)?;
+    }
+    block.set("max_ha_assets", &mut jetstream.max_ha_assets, Setting::count::<u64>)?;
+    block.set("duplicate_window", &mut jetstream.duplicate_window, |it| it.duration().map(Span))?;
+    if let Some(mut batch) = block.get("batch", Setting::block)? {
+        let counts = [
+            ("max_inflight_per_stream", "batches"),
+            ("max_inflight_total", "node_batches"),
+            ("max_msgs", "batch_messages"),
+        ];
+        for (name, limit) in counts {
+            if let Some(count @ 1..) = batch.get(name, Setting::count::<u32>)? {
+                node.limits.insert(limit.into(), count.into());
+            }
+        }
+        if let Some(time) = batch.get("timeout", Setting::duration)? {
+            node.limits.insert("batch_time".into(), String::from(Span(time)).into());
+        }
+        batch.finish()?;
+    }
+    block.finish()
+}

@@ -1,0 +1,163 @@
+//! The program in nats-server's place: its defaults, its log files, and the files of `deploy/`.
+
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+use async_nats::jetstream;
+use futures_util::StreamExt;
+use rustix::process::Signal;
+
+use crate::support::{PROGRAM, Run, assert_contains, eventually, jetwake, tree, utf8};
+use crate::{Servers, create_orders};
+
+/// The rest of the first line with this beginning.
+fn directive<'a>(text: &'a str, start: &str) -> &'a str {
+    text.lines().find_map(|line| line.strip_prefix(start)).expect(start)
+}
+
+async fn publish(servers: &Servers) -> u64 {
+    let client = servers.client(0).await;
+    create_orders(&client, 1).await;
+    jetstream::new(client).publish("orders.new", "x".into()).await.unwrap().await.unwrap().sequence
+}
+
+#[tokio::test]
+async fn the_images_files_run_a_server_whose_data_is_in_nats_servers_volume() {
+    let (mut servers, recipe) = (Servers::new(), include_str!("../../deploy/Dockerfile"));
+    let (root, layout) =
+        (servers.path("image"), Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/layout.sh"));
+    Command::new("sh").arg(layout).arg(PROGRAM).arg(&root).run().succeeds();
+    let list = |name| serde_json::from_str::<Vec<String>>(directive(recipe, name)).unwrap();
+    let container = |arguments: &[&str]| {
+        let mut command = Command::new(&list("ENTRYPOINT ")[0]);
+        command.env_clear().env("PATH", root.join("usr/local/bin")).env("TMPDIR", root.join("tmp"));
+        command.envs(directive(recipe, "ENV ").split_once('=')).current_dir(&root).args(arguments);
+        command
+    };
+    container(&["./nats-server", "-t", "--c", "nats-server.conf", "-D=false"]).run().succeeds();
+    container(&["-t", "-ms", "8443"]).run().fails(2, "monitoring has no TLS");
+    let [port, http] = [0, 3].map(|at| servers.address(at).rsplit_once(':').unwrap().1.to_owned());
+    let flags = [
+        "--until-stdin-closes",
+        "-js",
+        "--jetstream",
+        "-p",
+        &port,
+        "-m",
+        &http,
+        "--user",
+        "",
+        "--pass",
+        "",
+    ];
+    container(&flags)
+        .arg("-t")
+        .env_remove("JETWAKE_NATS_DEFAULTS")
+        .run()
+        .fails(2, "JETWAKE_NATS_DEFAULTS");
+    servers.launch(
+        0,
+        container(&flags).args(list("CMD ").iter().map(|it| it.trim_start_matches('/'))),
+    );
+    servers.logs(0, "Server is ready").await;
+    let listening = format!("Listening for client connections on 0.0.0.0:{port}");
+    for line in [&listening, "clients need no", "monitoring needs no", "temporary directory"] {
+        assert_eq!(servers.log(0).matches(line).count(), 1, "{line}");
+    }
+    assert_eq!(publish(&servers).await, 1);
+    servers.stop(0);
+
+    // Only the volume survives, and its data is found without the variable too.
+    std::fs::create_dir_all(servers.dir(0)).unwrap();
+    std::fs::rename(root.join("tmp/nats/jetstream"), servers.dir(0).join("jetstream")).unwrap();
+    servers.start(0, "", &["-n", "jetwake"]).await;
+    assert_eq!(publish(&servers).await, 2);
+}
+
+#[tokio::test]
+async fn the_units_command_starts_reloads_and_stops() {
+    let (mut servers, unit) = (Servers::new(), include_str!("../../deploy/jetwake.service"));
+    servers.configure(0, "max_closed_clients: 1");
+    let start = directive(unit, "ExecStart=@/usr/local/bin/jetwake ");
+    let start = start.replace("/etc/nats-server.conf", utf8(&servers.file(0, "conf")));
+    let (mut words, mut command) = (start.split(' '), Command::new(PROGRAM));
+    command
+        .arg0(words.next().unwrap())
+        .args(words)
+        .envs(directive(unit, "Environment=").split_once('='));
+    let pid = servers.launch(0, &mut command).child.id().to_string();
+    servers.logs(0, "Server is ready").await;
+    assert_contains(servers.log(0), ":4: max_closed_clients: has no effect");
+    let shell =
+        |line: &str| Command::new("sh").args(["-c", line]).env("MAINPID", &pid).run().succeeds();
+    shell(directive(unit, "ExecReload=/bin/"));
+    servers.logs(0, "Reloaded server configuration").await;
+    shell(&format!("kill -{} $MAINPID", directive(unit, "KillSignal=SIG")));
+    assert_eq!(servers.process_mut(0).exit_code(), Some(0));
+    assert_contains(servers.log(0), "Entering lame duck mode");
+}
+
+#[tokio::test]
+async fn a_log_in_the_store_directory_rotates_and_deletes_only_its_oldest_backups() {
+    let mut servers = Servers::new();
+    let (dir, conf) = (servers.dir(0), servers.file(0, "conf"));
+    let [log, foreign, oldest] =
+        ["log", "log.1", "log.2001.01.01.00.00.00.000000000"].map(|it| dir.join(it));
+    std::fs::create_dir_all(&dir).unwrap();
+    std::fs::write(&foreign, "").and(std::fs::write(&oldest, "")).unwrap();
+    let limits =
+        |bytes| format!("log_file: {log:?}, logfile_size_limit: {bytes}, logfile_max_num: 3");
+    servers.configure(0, &limits(1_000_000));
+    servers.launch(
+        0,
+        &mut jetwake(&["serve", "--until-stdin-closes", "-c", utf8(&conf), "-sd", utf8(&dir)]),
+    );
+    eventually("the start", async || {
+        std::fs::read_to_string(&log).is_ok_and(|it| it.contains("Server is ready"))
+    })
+    .await;
+    assert_eq!((publish(&servers).await, oldest.exists()), (1, true));
+    servers.configure(0, &format!("{}, prof_port: 1, trace_verbose: on, syslog: on", limits(1)));
+    servers.process(0).signal(Signal::HUP);
+    eventually("a rotation", async || !oldest.exists()).await;
+    servers.stop(0);
+    let files =
+        tree(&dir).into_iter().filter(|it| utf8(it).starts_with(utf8(&log)) && *it != foreign);
+    let lines: Vec<_> =
+        files.map(|it| std::fs::read_to_string(it).unwrap().lines().count()).collect();
+    assert_eq!((lines, foreign.exists()), (vec![1; 3], true));
+    servers.start(0, "", &[]).await;
+    assert_eq!(publish(&servers).await, 2);
+}
+
+#[tokio::test]
+async fn a_payload_above_64_mib_reaches_subscribers_and_no_stream() {
+    let mut servers = Servers::new();
+    servers.start(0, "max_payload: 80MB, max_pending: 160MB", &[]).await;
+    assert_contains(servers.log(0), "a stream stores at most");
+    let client = servers.client(0).await;
+    create_orders(&client, 1).await;
+    let mut messages = client.subscribe("orders.*").await.unwrap();
+    let request =
+        async_nats::Request::new().timeout(Some(crate::PATIENCE)).payload(vec![0; 80 << 20].into());
+    let refusal = client.send_request("orders.large", request).await.unwrap();
+    assert_contains(refusal.payload.escape_ascii(), "10054");
+    assert_eq!(messages.next().await.unwrap().payload.len(), 80 << 20);
+    assert_eq!(publish(&servers).await, 1);
+}
+
+#[test]
+fn a_test_warns_of_users_beside_the_accounts() {
+    let servers = Servers::new();
+    for (rest, warns) in [
+        ("}, authorization { users: [{ user: g }] }", true),
+        ("$G { users: [{ user: g }] } }", false),
+    ] {
+        servers.configure(0, &format!("accounts {{ A {{ jetstream: on }}, {rest}"));
+        let ended =
+            jetwake(&["serve", "-t", "--in-memory", "-c", utf8(&servers.file(0, "conf"))]).run();
+        ended.succeeds();
+        assert_eq!(ended.printed().contains("nats-server gives them none"), warns);
+    }
+}
