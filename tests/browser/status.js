@@ -20,7 +20,7 @@ await withPage(async (page) => {
   await page.locator("#streams summary").first().click();
   await page.getByRole("button", { name: "Messages" }).click();
   await shows("#streams tbody tr:first-child", "APP/ORDERS");
-  await shows("#streams details[open] code", "jetwake peer remove");
+  await shows("#streams details[open] p", "No server that has its data");
   await page.getByRole("button", { name: "Next" }).click();
   await shows("#consumers", "26–50 of 261");
   await shows("#consumers tbody tr:first-child", "APP/ALONE.c025");

@@ -114,7 +114,12 @@ impl Inspector {
                 }
             },
         };
-        Some(envelope(server, result))
+        let mut response = envelope(server, result);
+        // The `nats` tool prints a profile's error only from here.
+        if name == "profilez" {
+            response["data"] = json!({ "error": response["error"]["description"] });
+        }
+        Some(response)
     }
 
     /// The statistics in a heartbeat, and in the response to a ping.

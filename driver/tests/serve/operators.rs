@@ -123,15 +123,20 @@ async fn an_operator_watches_and_controls_another_server() {
         ("VARZ", json!(1), 400),
         ("CONNZ", json!({ "sort": "colour" }), 400),
         ("ACCOUNTZ", json!({ "account": "NONE" }), 400),
-        ("PROFILEZ", json!({}), 501),
+        ("IPQUEUESZ", json!({}), 501),
     ] {
         assert_has(&act(action, options).await, json!({ "/error/code": code, "/data": null }));
     }
+    assert!(act("PROFILEZ", json!({})).await["data"]["error"].is_string());
     let heartbeat = event(&mut events, &format!("$SYS.SERVER.{id}.STATSZ")).await;
     assert_has(
         &heartbeat,
         json!({ "/statsz/routes/0/name": "n0", "/statsz/jetstream/meta/cluster_size": 2 }),
     );
+    servers.process(1).signal(rustix::process::Signal::USR2);
+    for last in ["LAMEDUCK", "SHUTDOWN"] {
+        assert_eq!(event(&mut events, &format!("$SYS.SERVER.{id}.{last}")).await["name"], "n1");
+    }
 }
 
 #[tokio::test]

@@ -203,9 +203,10 @@ impl Survey {
             Member { leads, lag, ..self.member(&server, &findings) }
         };
         let replicas: Vec<_> = members.into_iter().map(describe).collect();
+        let is_lost = replicas.iter().all(|it| it.state == State::Unavailable);
         let faults = replicas.iter().filter_map(|it| Some((&it.server, it.fault.as_ref()?)));
         let worst = faults.min_by_key(|(_, fault)| fault.cause).map(|(server, fault)| Fault {
-            cause: fault.cause,
+            cause: if is_lost { Cause::NoReplica } else { fault.cause },
             text: format!("{server}: {}", fault.text),
         });
         let offline = placed.as_ref().and_then(|it| it.offline.clone());

@@ -108,6 +108,7 @@ pub(super) struct Fault {
 pub(super) enum Cause {
     Offline,
     Stuck,
+    NoReplica,
     Halted,
     NoSpace,
     Overdue,
@@ -145,6 +146,9 @@ impl Cause {
             Self::Offline => "Run a release that supports its configuration, or delete it.",
             Self::Stuck => {
                 "Start the missing servers. If their data is lost, `jetwake rescue` lists what survives, and `jetwake rescue --confirm` continues from that."
+            }
+            Self::NoReplica => {
+                "No server that has its data responds: start one, or check the network. If the data is lost, start the server with an empty directory, and the group starts empty."
             }
             Self::Halted => {
                 "Read that server's log, remove the cause, and restart it. `jetwake check DIR` examines a stopped server's data."

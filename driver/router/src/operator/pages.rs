@@ -123,6 +123,7 @@ impl Router {
     fn varz(&self) -> Value {
         let Self { identity, limits, counters, .. } = self;
         let started = self.events.started.unwrap_or(self.now);
+        let websocket = identity.websocket.as_ref().map_or(json!({}), |it| json!({ "host": it.host, "port": it.port, "advertise": it.advertise, "no_tls": !it.has_tls }));
         json!({
             "version": NATS_VERSION, "jetwake": env!("CARGO_PKG_VERSION"), "proto": 1, "go": "none",
             "host": identity.host, "port": identity.port, "auth_required": identity.auth_required,
@@ -139,7 +140,7 @@ impl Router {
             "out_msgs": counters.sent.messages, "out_bytes": counters.sent.bytes,
             "slow_consumers": counters.slow_consumers, "subscriptions": self.subscription_count(),
             "client_memory": counters.client_memory, "permission_denials": counters.denials,
-            "failed_logins": counters.failed_logins,
+            "failed_logins": counters.failed_logins, "websocket": websocket, "ws_connect_urls": self.websocket_urls(),
             "system_account": self.accounts.public_name(Space::System),
         })
     }

@@ -78,7 +78,7 @@ async fn one_server_shows_the_whole_cluster_and_what_is_stuck() {
         |it: &Value| it["problems"][0]["count"] == CONSUMERS + 1 && it["problems"][1]["count"] == 3;
     let expected = json!({
         format!("/servers/{host}/state"): "unavailable", "/problems/0/state": "unavailable",
-        "/problems/0/groups/0/name": "ALONE", "/problems/1/state": "degraded",
+        "/problems/0/groups/0/name": "ALONE", "/problems/0/cause": "no_replica", "/problems/1/state": "degraded",
     });
     let is_noticed = |it: &Value| is_noticed(it) && it["problems"][1]["cause"] == "unreachable";
     assert_has(&status(&servers, viewer, "", is_noticed).await, expected);
