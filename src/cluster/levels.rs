@@ -79,6 +79,8 @@ pub fn keep_stream_level(config: &mut StreamConfig, before: &StreamConfig) {
 /// Removes the keys that a client must not store.
 fn drop_dynamic(metadata: &mut BTreeMap<String, String>) {
     metadata.retain(|key, _| {
-        ![VERSION, LEVEL, RESTORE_MARK].contains(&key.as_str()) && !key.starts_with(BACKLOG_PREFIX)
+        ![VERSION, LEVEL].contains(&key.as_str())
+            && !key.starts_with(RESTORE_MARK)
+            && !key.starts_with(BACKLOG_PREFIX)
     });
 }

@@ -525,6 +525,9 @@ impl Meta {
         // A stream recreated under the same name is a different stream.
         let old = previous.filter(|previous| previous.created == existing.assignment.created);
         let group = &existing.assignment.group;
+        // So is the next attempt of a restore, although it may state the same time.
+        let old =
+            old.filter(|old| old.config.restore_id().is_none() || old.group.name == group.name);
         let replaced = old.filter(|old| !is_successor(&old.group, group));
         if let Some(old) = replaced {
             // Keep the old replica: it may be the only copy of the data.

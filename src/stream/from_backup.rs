@@ -10,6 +10,12 @@ use crate::wire::StreamConfig;
 
 /// The metadata key of the mark, whose value identifies the restore. Clients cannot set it.
 pub(crate) const RESTORE_MARK: &str = "_jetwake.restore";
+/// The metadata key under which a restore may state when its stream, or a consumer, was created.
+/// Sources identify their origins by that time.
+pub const RESTORE_CREATED: &str = "_jetwake.restore.created";
+/// The metadata key under which a restore may state the stream's positions in its sources, as one
+/// `Nats-Stream-Source` a line. They replace those that its messages name.
+pub const RESTORE_POSITIONS: &str = "_jetwake.restore.positions";
 
 impl StreamConfig {
     /// The id of the stream's restore, until that is complete.

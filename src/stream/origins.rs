@@ -16,9 +16,9 @@ use alloc::vec::Vec;
 
 use bytes::{Bytes, BytesMut};
 
-use super::Stream;
 use super::contents::Contents;
 use super::publish::{header, letters};
+use super::{RESTORE_POSITIONS, Stream};
 use crate::command::StoreChange;
 use crate::event::StoreMark;
 use crate::ids::{PeerId, Sequence};
@@ -107,6 +107,12 @@ impl Origins {
 
     /// Records the `Nats-Stream-Source` of an applied message.
     pub(super) fn applied(&mut self, config: &StreamConfig, field: &[u8]) {
+        if !config.metadata.contains_key(RESTORE_POSITIONS) {
+            self.record(config, field);
+        }
+    }
+
+    fn record(&mut self, config: &StreamConfig, field: &[u8]) {
         let mut parts = field.split(|byte| *byte == b' ');
         let [Some(origin), Some(sequence), Some(filters), Some(destinations), _, identity] =
             [(); 6].map(|()| parts.next())
@@ -141,6 +147,9 @@ impl Origins {
             let keys: BTreeSet<Vec<u8>> = config.source_keys().map(String::into_bytes).collect();
             let letters = letters::ORIGIN.as_bytes();
             self.positions.retain(|key, _| keys.contains(key) || key.starts_with(letters));
+        }
+        for field in config.metadata.get(RESTORE_POSITIONS).iter().flat_map(|it| it.lines()) {
+            self.record(config, field.as_bytes());
         }
     }
 

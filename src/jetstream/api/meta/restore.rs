@@ -5,6 +5,7 @@
 //! assignment has that mark. A late or repeated request therefore cannot affect a complete stream.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -20,7 +21,7 @@ use crate::jetstream::api::request::ApiRequest;
 use crate::jetstream::api::rules::consumer_request::Action;
 use crate::jetstream::api::rules::requests::Asked;
 use crate::random::Random;
-use crate::stream::RESTORE_MARK;
+use crate::stream::{RESTORE_CREATED, RESTORE_MARK, RESTORE_POSITIONS};
 use crate::wire::{ApiError, DiscardPolicy, GoTime, StreamAssignment, StreamChange, StreamConfig};
 
 /// Proposes a change, or returns it to the shard with the error.
@@ -56,6 +57,10 @@ fn propose_as_leader(
     group.meta_mut().map(|meta| meta.proposed_for_nobody(decided)).ok_or(ApiError::BAD_REQUEST)
 }
 
+fn stated_creation(metadata: &BTreeMap<String, String>) -> Option<GoTime> {
+    GoTime::parse(metadata.get(RESTORE_CREATED)?).ok().filter(|time| time.unix_nanos() > Some(0))
+}
+
 /// Returns `None` if there is nothing to do.
 fn decide(
     meta: &Meta,
@@ -72,6 +77,7 @@ fn decide(
             if config.sealed && config.allow_msg_schedules | config.allow_msg_counter {
                 open.discard = DiscardPolicy::Old;
             }
+            let positions = open.metadata.remove_entry(RESTORE_POSITIONS);
             let request = ApiRequest::CreateStream { config: open, pedantic: false };
             let mut decided = match meta.decide(request, asked, random) {
                 Ok((decided, waiting)) if waiting.new => decided,
@@ -81,6 +87,8 @@ fn decide(
             if let Decided::Stream(_, stream) = &mut decided {
                 (stream.config.sealed, stream.config.discard) = (config.sealed, config.discard);
                 stream.config.metadata.insert(RESTORE_MARK.into(), id.clone());
+                stream.config.metadata.extend(positions);
+                stream.created = stated_creation(&config.metadata).unwrap_or(stream.created);
             }
             decided.set_requester(&format!("$JS.API.STREAM.RESTORE.{}", key.name), reply.clone());
             decided
@@ -88,12 +96,18 @@ fn decide(
         (RestoreStep::Consumer { config, leader }, Some(_))
             if meta.foresight().consumer(key, &config.name).is_none() =>
         {
+            let created = stated_creation(&config.metadata);
             let (stream, config, action) = (key.name.clone(), config.clone(), Action::Create);
             let request = ApiRequest::CreateConsumer { stream, config, action, pedantic: false };
-            meta.decide(request, Asked { leader: Some(*leader), ..asked }, random)?.0
+            let mut decided =
+                meta.decide(request, Asked { leader: Some(*leader), ..asked }, random)?.0;
+            if let Decided::Consumer(_, consumer) = &mut decided {
+                consumer.created = created.unwrap_or(consumer.created);
+            }
+            decided
         }
         (RestoreStep::Finish, Some(mut stream)) => {
-            stream.config.metadata.remove(RESTORE_MARK);
+            stream.config.metadata.retain(|key, _| !key.starts_with(RESTORE_MARK));
             stream.group.updates += 1;
             Decided::Stream(StreamChange::Update, stream)
         }
