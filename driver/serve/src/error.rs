@@ -47,6 +47,9 @@ pub enum ServeError {
     /// The node has failed.
     #[error(transparent)]
     Runtime(#[from] RuntimeError),
+    /// The store of a nats-server cannot be imported.
+    #[error(transparent)]
+    Import(#[from] jetwake_import::ImportError),
 }
 
 impl ServeError {

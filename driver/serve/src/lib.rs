@@ -22,6 +22,7 @@ mod conf;
 mod config;
 mod error;
 mod handshake;
+mod import;
 mod link;
 mod listeners;
 mod login;
@@ -41,6 +42,7 @@ pub use config::access::{
 pub use config::cluster::Cluster;
 pub use config::websocket::WebSocket;
 pub use error::ServeError;
+pub use jetwake_import::ImportError;
 pub use jetwake_net::transport::tls::TlsFiles;
 pub use jetwake_router::{Limits, NATS_VERSION, Permissions, Role, Rules};
 pub use jetwake_tokio::disk::KeySources;

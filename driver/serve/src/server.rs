@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::LOG;
 use crate::config::Config;
 use crate::error::ServeError;
+use crate::import::Importer;
 use crate::link::Link;
 use crate::listeners::{Addresses, Listeners, local_url};
 use crate::login::Gate;
@@ -80,9 +81,17 @@ impl Server {
     /// Starts a server. A single server's JetStream is ready when this returns; a cluster's is once
     /// a majority runs.
     ///
+    /// With [`Config::nats_defaults`], it first imports a nats-server's store in `store_dir`. That of a
+    /// cluster needs all its servers, so start them concurrently.
+    ///
     /// # Errors
     /// [`ServeError`] names the setting, file or address that prevents the start.
-    pub async fn start(config: Config) -> Result<Self, ServeError> {
+    pub async fn start(mut config: Config) -> Result<Self, ServeError> {
+        let importer = Importer::prepare(&mut config, true)?;
+        Self::start_with(config, importer).await
+    }
+
+    pub(crate) async fn start_with(config: Config, importer: Importer) -> Result<Self, ServeError> {
         config.check_clients()?;
         let (gate, node) = (Gate::new(&config)?, config.node_config()?);
         let listeners = Listeners::bind(&config)?;
@@ -104,6 +113,7 @@ impl Server {
             router.run_without_node();
         }
         let shared = Arc::new(Shared::new(router, gate));
+        importer.attach(&shared);
 
         let (monitor, monitoring) = Monitoring::start(&shared, &config)?;
         let (inspector, http) = (monitor.inspector(), monitor.address());
@@ -146,7 +156,7 @@ impl Server {
             run_clients(for_clients, phases, monitoring, listeners, routes, node_ended)
         })?;
         let current = Mutex::new(config.clone());
-        Ok(Self {
+        let server = Self {
             shared,
             addresses,
             current,
@@ -155,7 +165,8 @@ impl Server {
             http,
             accepts,
             ended,
-        })
+        };
+        importer.run(server).await
     }
 
     /// The address that the server listens on for clients.
@@ -377,6 +388,7 @@ async fn run_clients(
     let stop = stopped(phases.clone());
     let accepting = Arc::clone(&shared);
     tokio::spawn(async move {
+        let _ = accepting.importing.subscribe().wait_for(|importing| !importing).await;
         tokio::select! {
             () = listeners.accept(accepting) => {}
             _ = phases.wait_for(|accepts| !accepts) => {}

@@ -12,6 +12,8 @@ pub mod frames;
 pub mod listener;
 #[path = "../../../fuzz/src/nats.rs"]
 pub mod nats;
+#[path = "../../../fuzz/src/nats_store.rs"]
+pub mod nats_store;
 #[path = "../../../fuzz/src/router.rs"]
 pub mod router;
 #[path = "../../../fuzz/src/transport.rs"]
@@ -27,6 +29,7 @@ fn every_committed_input_passes_its_check() {
         ("nats_conf", conf::read),
         ("nats_protocol", nats::protocol),
         ("nats_server", driver::nats_server),
+        ("nats_store", nats_store::read),
         ("nats_urls", driver::nats_urls),
         ("network_message", driver::network_message),
         ("router_client", router::client),

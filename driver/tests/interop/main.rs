@@ -41,6 +41,7 @@ mod features;
 mod follow;
 mod gate;
 mod hostile;
+mod import;
 mod lead;
 mod leaf;
 mod listener;

@@ -8,6 +8,7 @@ mod draw;
 mod leaders;
 mod run;
 mod script;
+mod swap;
 mod view;
 
 use std::collections::BTreeMap;

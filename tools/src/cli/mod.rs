@@ -12,6 +12,7 @@ mod completions;
 mod decode;
 mod demo;
 mod get;
+mod import;
 mod info;
 mod keys;
 mod log;
@@ -76,6 +77,7 @@ Start a three-node cluster for jetwake's own client on one machine:
 #[derive(Subcommand)]
 enum Command {
     Serve(Box<serve::ServeArguments>),
+    Import(import::ImportArguments),
     Demo(demo::DemoArguments),
     Node(Box<node::NodeArguments>),
     Pub(publish::PublishArguments),
@@ -138,7 +140,7 @@ pub fn main() -> ExitCode {
         Command::Serve(_) if serving.as_ref().is_some_and(|it| it.debug) => {
             (LevelFilter::DEBUG, true)
         }
-        Command::Serve(_) | Command::Node(_) => (LevelFilter::INFO, true),
+        Command::Serve(_) | Command::Node(_) | Command::Import(_) => (LevelFilter::INFO, true),
         #[cfg(feature = "nats")]
         Command::Adopt(_) => (LevelFilter::INFO, true),
         #[cfg(feature = "nats")]
@@ -163,6 +165,7 @@ fn run(command: Command, serving: Option<jetwake_serve::Config>) -> Result<(), F
         Command::Serve(arguments) => {
             serving.map_or(Ok(()), |config| serve::run(&arguments, &config))
         }
+        Command::Import(arguments) => import::run(arguments),
         Command::Demo(arguments) => demo::run(arguments),
         Command::Node(arguments) => node::run(*arguments),
         Command::Pub(arguments) => publish::run(arguments),

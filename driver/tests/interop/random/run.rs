@@ -410,6 +410,18 @@ impl Run {
         Self { steps, next: 0, patience, sides, difference: None }
     }
 
+    /// Makes the second system a nats-server too.
+    pub(super) const fn before_swap(mut self) -> Self {
+        self.sides[1].is_real = true;
+        self
+    }
+
+    /// Makes it a jetwake with the first one's messages, whose times are part of the ack subjects.
+    pub(super) fn swap(&mut self) {
+        let [real, ours] = &mut self.sides;
+        (ours.is_real, ours.unacked) = (false, real.unacked.clone());
+    }
+
     pub(super) fn has_ended(&self) -> bool {
         self.difference.is_some() || self.next == self.steps.len()
     }

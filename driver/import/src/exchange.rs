@@ -1,0 +1,133 @@
+//! How the servers of a cluster learn each other's inventories and progress.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::client::Client;
+use crate::inventory::Inventory;
+use crate::store::files::Checksum;
+use crate::{Result, parse_json, to_json};
+
+/// Every server gets the requests on this subject.
+const SUBJECT: &str = "$SYS.REQ.SERVER.PING.IMPORT";
+/// Maximum bytes of an inventory in one response.
+const PART: usize = 512 << 10;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Stage {
+    #[default]
+    Begun,
+    /// The server has restored its share of the plan with this digest.
+    Copied(u64),
+    /// All servers have, and clients may have changed the streams since.
+    Done,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Status {
+    pub(crate) server: String,
+    /// `None` if the server has no store of the cluster.
+    pub(crate) stage: Option<Stage>,
+    /// The digest of its inventory, once it has read its store.
+    pub(crate) inventory: Option<u64>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct PartRequest {
+    server: String,
+    offset: usize,
+}
+
+/// What a server answers when the others ask about the import.
+#[derive(Debug)]
+pub struct Board(Mutex<Posted>);
+
+#[derive(Debug)]
+struct Posted {
+    status: Status,
+    inventory: Vec<u8>,
+}
+
+pub(crate) fn digest(bytes: &[u8]) -> u64 {
+    Checksum::keyed("").of(&[bytes])
+}
+
+impl Board {
+    /// The board of a server that has nothing to import.
+    pub fn new(server: &str) -> Self {
+        let status = Status { server: server.into(), ..Status::default() };
+        Self(Mutex::new(Posted { status, inventory: Vec::new() }))
+    }
+
+    /// The response to a request on `$SYS.REQ.SERVER.PING.IMPORT`, unless that is for another server.
+    pub fn answer(&self, request: &[u8]) -> Option<Vec<u8>> {
+        let posted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Ok(PartRequest { server, offset }) = parse_json(request) else {
+            return Some(to_json(&posted.status));
+        };
+        let rest = posted.inventory.get(offset..).unwrap_or_default();
+        (server == posted.status.server).then(|| rest[..rest.len().min(PART)].into())
+    }
+
+    pub(crate) fn post_stage(&self, stage: Stage) {
+        let mut posted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        posted.status.stage = Some(stage);
+        if stage == Stage::Done {
+            posted.inventory = Vec::new();
+        }
+    }
+
+    pub(crate) fn post_inventory(&self, inventory: &Inventory) {
+        let json = to_json(inventory);
+        let mut posted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        (posted.status.inventory, posted.inventory) = (Some(digest(&json)), json);
+    }
+}
+
+/// The last that each server has said, this one included.
+#[derive(Default)]
+pub(crate) struct Peers(pub(crate) BTreeMap<String, Peer>);
+
+#[derive(Default)]
+pub(crate) struct Peer {
+    pub(crate) status: Status,
+    pub(crate) inventory: Option<Inventory>,
+}
+
+impl Peers {
+    /// Asks all servers for their status, and fetches the inventories that are new.
+    pub(crate) fn refresh(&mut self, client: &mut Client) -> Result<()> {
+        client.send(SUBJECT, b"");
+        // Distant servers need longer, but most clusters should not wait for that.
+        let wait =
+            Duration::from_millis(if client.requests.is_multiple_of(8) { 1000 } else { 100 });
+        while let Some(response) = client.response(wait)? {
+            let Ok(status) = parse_json::<Status>(&response) else { continue };
+            let peer = self.0.entry(status.server.clone()).or_default();
+            peer.inventory.take_if(|_| peer.status.inventory != status.inventory);
+            peer.status = status;
+        }
+        for Peer { status, inventory } in self.0.values_mut() {
+            let mut json = Vec::new();
+            while inventory.is_none() && status.inventory.is_some() {
+                let request = PartRequest { server: status.server.clone(), offset: json.len() };
+                client.send(SUBJECT, &to_json(&request));
+                let part = client.response(Duration::from_secs(5))?.unwrap_or_default();
+                json.extend_from_slice(&part);
+                if part.len() < PART {
+                    break;
+                }
+            }
+            if Some(digest(&json)) == status.inventory {
+                let unreadable =
+                    |why| format!("server {:?} sent an invalid inventory: {why}", status.server);
+                *inventory =
+                    Some(parse_json(&json).map_err(unreadable).map_err(crate::ImportError)?);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,81 @@
+//! What a server tells the others about its store. The same files give the same inventory.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use jetwake::ids::PeerId;
+use jetwake::wire::{ConsumerConfig, ConsumerState, GoTime, StreamConfig};
+use serde::{Deserialize, Serialize};
+
+use crate::Result;
+
+/// Identifies a stream. Its name has no slash.
+pub(crate) fn key(account: &str, stream: &str) -> String {
+    format!("{account}/{stream}")
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Inventory {
+    pub(crate) catalog: Catalog,
+    /// The streams of that catalog whose files this server has.
+    pub(crate) held: BTreeMap<String, Held>,
+}
+
+/// All streams that exist, as far as one server knows.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Catalog {
+    pub(crate) position: LogPosition,
+    pub(crate) peers: BTreeSet<PeerId>,
+    pub(crate) streams: BTreeMap<String, StreamEntry>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StreamEntry {
+    pub(crate) account: String,
+    pub(crate) definition: Definition<StreamConfig>,
+    pub(crate) consumers: BTreeMap<String, Definition<ConsumerConfig>>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Definition<C> {
+    pub(crate) config: C,
+    pub(crate) created: GoTime,
+    /// The name of its Raft group.
+    pub(crate) group: String,
+    pub(crate) peers: Vec<PeerId>,
+    /// The reason why jetwake cannot run it.
+    pub(crate) unsupported: Option<String>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct LogPosition {
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Held {
+    pub(crate) replica: Result<Replica>,
+    pub(crate) consumers: BTreeMap<String, Result<ConsumerReplica>>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Replica {
+    /// Whether it lacks messages that its own log or snapshot covers, as during a catchup.
+    pub(crate) is_behind: bool,
+    pub(crate) log: LogPosition,
+    pub(crate) last: u64,
+    pub(crate) messages: u64,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct ConsumerReplica {
+    pub(crate) log: LogPosition,
+    pub(crate) state: Option<ConsumerState>,
+}
+
+/// Orders the states of one consumer from earlier to later.
+pub(crate) fn progress(state: &ConsumerState) -> impl Ord + use<> {
+    let ConsumerState { delivered, ack_floor, pending, .. } = state;
+    (delivered.consumer, Reverse(pending.len()), delivered.stream, ack_floor.stream)
+}

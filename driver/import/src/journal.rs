@@ -1,0 +1,50 @@
+//! The file `import` in the data directory: what was imported, and how far.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Write;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::exchange::Stage;
+use crate::store::files::{MAX_STATE, read};
+use crate::{At, Result, parse_json, to_json};
+
+const FILE: &str = "import";
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Journal {
+    pub(crate) stage: Stage,
+    pub(crate) server: String,
+    /// Whether the data directory belongs to a cluster.
+    pub(crate) is_clustered: bool,
+    /// Whether the data directory was created for this import.
+    pub(crate) is_new: bool,
+    pub(crate) fingerprints: BTreeMap<String, u64>,
+}
+
+impl Journal {
+    pub(crate) fn read(dir: &Path) -> Result<Option<Self>> {
+        let path = dir.join(FILE);
+        read(&path, MAX_STATE)?.map(|json| parse_json(&json).at(&path)).transpose()
+    }
+
+    /// Replaces the file atomically and durably.
+    pub(crate) fn write(&self, dir: &Path) -> Result<()> {
+        let (path, temporary) = (dir.join(FILE), dir.join(FILE).with_extension("tmp"));
+        let write = || {
+            let mut file = File::create(&temporary)?;
+            file.write_all(&to_json(self))?;
+            file.sync_all()?;
+            std::fs::rename(&temporary, &path)?;
+            File::open(dir)?.sync_all()
+        };
+        write().at(&path)
+    }
+
+    /// A stream or consumer that is new or different. An operator may have removed others.
+    pub(crate) fn changed<'a>(&self, found: &'a BTreeMap<String, u64>) -> Option<&'a String> {
+        found.iter().find(|(key, it)| self.fingerprints.get(*key) != Some(it)).map(|(key, _)| key)
+    }
+}

@@ -1,0 +1,174 @@
+//! Chooses the replica of each stream and consumer. The same inventories give the same plan.
+//!
+//! The most advanced meta log says what exists, so a server that missed a deletion brings nothing back.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use jetwake::ids::PeerId;
+use jetwake::wire::{ConsumerConfig, ConsumerState, RetentionPolicy, StorageType};
+
+use crate::inventory::{Catalog, Definition, Inventory, StreamEntry, key, progress};
+use crate::{ImportError, LOG, Result};
+
+/// The inventories by the names of their servers.
+pub(crate) type Inventories<'a> = BTreeMap<&'a str, &'a Inventory>;
+
+/// The import of one stream.
+pub(crate) struct Job<'a> {
+    pub(crate) key: &'a str,
+    pub(crate) stream: &'a StreamEntry,
+    /// The server that performs it.
+    pub(crate) server: &'a str,
+    pub(crate) messages: u64,
+    pub(crate) consumers: Vec<Chosen<'a>>,
+    /// The streams that must exist first, because they keep this one from removing messages.
+    pub(crate) after: Vec<&'a str>,
+}
+
+pub(crate) struct Chosen<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) definition: &'a Definition<ConsumerConfig>,
+    pub(crate) state: Option<&'a ConsumerState>,
+}
+
+/// The most advanced catalog, and its server.
+pub(crate) fn newest<'a>(all: &Inventories<'a>) -> Option<(&'a str, &'a Catalog)> {
+    all.iter().map(|(server, it)| (*server, &it.catalog)).max_by_key(|(_, it)| it.position)
+}
+
+/// Returns the jobs in the order in which they start, or all streams that cannot be imported.
+pub(crate) fn plan<'a>(all: &Inventories<'a>) -> Result<Vec<Job<'a>>> {
+    let Some((server, catalog)) = newest(all) else { return Ok(Vec::new()) };
+    let (mut jobs, mut faults) = (Vec::new(), Vec::new());
+    for (key, stream) in &catalog.streams {
+        let job =
+            Job { key, stream, server, messages: 0, consumers: Vec::new(), after: Vec::new() };
+        match job.choose(all, catalog) {
+            Ok(job) => jobs.extend(job),
+            Err(why) => faults.push(format!("stream {key:?}: {why}")),
+        }
+    }
+    if !faults.is_empty() {
+        return Err(ImportError(faults.join("\n")));
+    }
+    let removes = |job: &Job| job.stream.definition.config.retention != RetentionPolicy::Limits;
+    jobs.sort_by_cached_key(|it| (Reverse(depth(catalog, it.stream)), Reverse(it.messages)));
+    let mut copies = BTreeMap::<String, Vec<&str>>::new();
+    for job in &mut jobs {
+        job.after = copies.remove(job.key).filter(|_| removes(job)).unwrap_or_default();
+        for origin in origins(job.stream) {
+            copies.entry(origin).or_default().push(&job.stream.definition.config.name);
+        }
+    }
+    Ok(jobs)
+}
+
+/// The keys of the streams in the same account that a stream copies.
+fn origins(stream: &StreamEntry) -> impl Iterator<Item = String> {
+    let config = &stream.definition.config;
+    let local = config.mirror.iter().chain(&config.sources).filter(|it| it.external.is_none());
+    local.map(|origin| key(&stream.account, &origin.name))
+}
+
+/// The length of the longest chain of a stream's origins. The limit ends a cycle.
+fn depth(catalog: &Catalog, stream: &StreamEntry) -> usize {
+    let first: std::collections::BTreeSet<_> = origins(stream).collect();
+    let levels = std::iter::successors(Some(first), |level| {
+        Some(level.iter().filter_map(|it| catalog.streams.get(it)).flat_map(origins).collect())
+    });
+    levels.take(16).take_while(|level| !level.is_empty()).count()
+}
+
+impl<C> Definition<C> {
+    /// Whether a server's files, which it has under `own`, are a replica of this.
+    fn includes(&self, server: &str, own: &Self) -> bool {
+        let is_same = own.group == self.group || own.created == self.created;
+        is_same && self.peers.contains(&PeerId::from_name(server))
+    }
+
+    /// The best readable replica. The others must be too few to have committed anything alone.
+    fn best<'a, R, K: Ord>(
+        &self,
+        replicas: impl Iterator<Item = Candidate<'a, R>>,
+        rank: impl Fn(&R) -> K,
+    ) -> Result<Option<(&'a str, &'a R)>, String> {
+        if let Some(why) = &self.unsupported {
+            return Err(why.escape_debug().to_string());
+        }
+        let (mut readable, mut faults) = (Vec::new(), Vec::new());
+        for Candidate { server, group, replica } in replicas {
+            match replica {
+                Ok(replica) => readable.push((group == self.group, server, replica)),
+                Err(why) => faults.push(format!("server {server:?}: {why}")),
+            }
+        }
+        if faults.len() > self.peers.len() / 2 || readable.is_empty() && !faults.is_empty() {
+            return Err(faults.join("; "));
+        }
+        faults.iter().for_each(|why| tracing::warn!(target: LOG, "{why}: using another replica"));
+        let best = readable.into_iter().max_by_key(|(is_current, _, it)| (*is_current, rank(it)));
+        Ok(best.map(|(_, server, replica)| (server, replica)))
+    }
+}
+
+struct Candidate<'a, R> {
+    server: &'a str,
+    /// The group that its log belongs to.
+    group: &'a str,
+    replica: &'a Result<R>,
+}
+
+impl<'a> Job<'a> {
+    fn choose(mut self, all: &Inventories<'a>, catalog: &Catalog) -> Result<Option<Self>, String> {
+        let Self { key, stream: StreamEntry { definition, consumers, .. }, .. } = self;
+        let holders = all.iter().filter_map(|(server, it)| {
+            let (own, held) = (it.catalog.streams.get(key)?, it.held.get(key)?);
+            definition.includes(server, &own.definition).then_some((*server, own, held))
+        });
+        let replicas = holders.clone().map(|(server, own, held)| Candidate {
+            server,
+            group: &own.definition.group,
+            replica: &held.replica,
+        });
+        match definition.best(replicas, |it| {
+            (!it.is_behind, it.log.term, it.last, it.log.index, Reverse(it.messages))
+        })? {
+            Some((_, replica)) if replica.is_behind => {
+                return Err("every replica lacks messages that its Raft log covers".into());
+            }
+            Some((server, replica)) => (self.server, self.messages) = (server, replica.messages),
+            None if definition.config.storage == StorageType::Memory => {}
+            None => {
+                tracing::warn!(target: LOG, "skipping stream {key:?}: no server has its files");
+                return Ok(None);
+            }
+        }
+        for (name, definition) in consumers {
+            if definition.config.direct || self.serves_local_copy(catalog, &definition.config) {
+                continue;
+            }
+            let replicas = holders.clone().filter_map(|(server, own, held)| {
+                let own = own.consumers.get(name).filter(|own| definition.includes(server, own))?;
+                Some(Candidate { server, group: &own.group, replica: held.consumers.get(name)? })
+            });
+            let best = definition.best(replicas, |it| (it.log, it.state.as_ref().map(progress)));
+            let best = best.map_err(|why| format!("consumer {name:?}: {why}"))?;
+            let state = best.and_then(|(_, replica)| replica.state.as_ref());
+            // A client replaces its ordered consumer.
+            if !definition.config.mem_storage || !definition.config.durable_name.is_empty() {
+                self.consumers.push(Chosen { name, definition, state });
+            }
+        }
+        Ok(Some(self))
+    }
+
+    /// Whether nats-server created a consumer for a mirror or source that needs none in jetwake.
+    fn serves_local_copy(&self, catalog: &Catalog, config: &ConsumerConfig) -> bool {
+        let copy = |kind| {
+            let field = |name| config.metadata.get(&format!("_nats.{kind}.{name}"));
+            catalog.streams.get(&key(field("acc")?, field("stream")?))
+        };
+        ["mirror", "src"].into_iter().filter_map(copy).flat_map(origins).any(|it| it == self.key)
+    }
+}

@@ -1,0 +1,257 @@
+//! Decides whether a start must import, and takes the import through its stages.
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use jetwake::ids::PeerId;
+
+use crate::client::{Client, Dial};
+use crate::copy::copy_all;
+use crate::exchange::{Board, Peer, Peers, Stage, digest};
+use crate::journal::Journal;
+use crate::plan::{Inventories, newest, plan};
+use crate::store::{Scan, Store};
+use crate::{At, ImportError, LOG, Result, now, to_json};
+
+/// The time for which a server with a fault stays, so that the others learn of it.
+const LINGER: Duration = Duration::from_secs(2);
+
+/// Spaces the log's lines about progress.
+pub(crate) struct Pace(Instant);
+
+impl Pace {
+    pub(crate) fn new() -> Self {
+        Self(now())
+    }
+
+    pub(crate) fn is_due(&mut self) -> bool {
+        let is_due = self.0.elapsed() >= Duration::from_secs(2);
+        if is_due {
+            self.0 = now();
+        }
+        is_due
+    }
+}
+
+/// The server that starts.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Target {
+    /// The directory that may contain nats-server's `jetstream`.
+    pub store_dir: PathBuf,
+    /// The server's own data directory, within that. If it exists, an import was asked for.
+    pub data_dir: PathBuf,
+    /// The server's name.
+    pub server: String,
+    /// Whether the server is in a cluster.
+    pub is_clustered: bool,
+    /// Whether the server may begin an import.
+    pub may_import: bool,
+    /// Whether it admits clients afterwards.
+    pub serves: bool,
+}
+
+/// The work that a start must do before it admits clients.
+#[derive(Debug)]
+pub struct Import {
+    target: Target,
+    store: Option<Store>,
+    journal: Journal,
+    board: Arc<Board>,
+    _lock: Option<File>,
+}
+
+impl Import {
+    /// Examines the directories before the node starts. Returns `None` if an import is complete.
+    ///
+    /// # Errors
+    /// An import is needed but not allowed, or nats-server has used its store since the import.
+    pub fn prepare(target: Target, board: &Arc<Board>) -> Result<Option<Self>> {
+        let Target { store_dir, data_dir, server, is_clustered, .. } = &target;
+        let store = Store::open(store_dir)?;
+        let lock = store.as_ref().map(|it| File::open(&it.root).at(&it.root)).transpose()?;
+        // Some network file systems cannot lock a directory. The node locks its own anyway.
+        if matches!(lock.as_ref().map(File::try_lock), Some(Err(std::fs::TryLockError::WouldBlock)))
+        {
+            return Err(ImportError::at(store_dir, "another process is importing this store"));
+        }
+        let fingerprints = store.as_ref().map(Store::fingerprints).transpose()?.unwrap_or_default();
+        let (stage, server, is_clustered) = (Stage::Begun, server.clone(), *is_clustered);
+        let is_new = !data_dir.join("format").exists();
+        let fresh = Journal { stage, server, is_clustered, is_new, fingerprints };
+        // Without a store, a damaged journal is no reason to stay down.
+        let old =
+            Journal::read(data_dir).or_else(|why| store.as_ref().map_or(Ok(None), |_| Err(why)));
+        let journal = match old? {
+            Some(old) => resume(&target, old, fresh)?,
+            None if store.is_none() || target.may_import || data_dir.exists() => fresh,
+            None => {
+                let why = format!(
+                    "found the store of a nats-server: to import it, set JETWAKE_NATS_DEFAULTS=true \
+                     or run `jetwake import {}`",
+                    store_dir.display()
+                );
+                return Err(ImportError::at(store_dir, why));
+            }
+        };
+        let groups = store.as_ref().and_then(|store| store.groups.as_ref());
+        if groups.is_some() || journal.stage == Stage::Done && !journal.fingerprints.is_empty() {
+            board.post_stage(journal.stage);
+        }
+        if journal.stage == Stage::Done {
+            return Ok(None);
+        } else if let Some(groups) = groups.filter(|_| !is_clustered) {
+            let why = "this store belongs to a cluster: start all its servers with their routes, or \
+                       move this directory away to import only this server's replicas";
+            return Err(ImportError::at(groups, why));
+        }
+        Ok(Some(Self { target, store, journal, board: Arc::clone(board), _lock: lock }))
+    }
+
+    /// The accounts that the server must have, with `$G` for the global one.
+    pub fn accounts(&self) -> impl Iterator<Item = String> {
+        self.store.iter().flat_map(Store::accounts)
+    }
+
+    /// Imports into the running node. Blocks until the whole cluster has all streams.
+    ///
+    /// # Errors
+    /// Names what cannot be imported. The server must then admit no client.
+    pub fn run(mut self, dial: &dyn Dial) -> Result<()> {
+        self.journal.write(&self.target.data_dir)?;
+        let is_needed = |it: &Store| it.is_clustered() || self.journal.stage == Stage::Begun;
+        if let Some(store) = self.store.take().filter(is_needed) {
+            tracing::info!(target: LOG, "importing nats-server's store {:?}", store.root);
+            let start = now();
+            self.import(&store, dial).map_err(|why| {
+                ImportError(format!(
+                    "{why}\nnats-server's files are unchanged. Correct the cause, or move the \
+                     directory of a stream or consumer out of {:?} to go on without it",
+                    store.root
+                ))
+            })?;
+            tracing::info!(target: LOG, "the import is complete after {:.1?}", start.elapsed());
+        }
+        if self.target.serves { self.enter(Stage::Done) } else { Ok(()) }
+    }
+
+    fn enter(&mut self, stage: Stage) -> Result<()> {
+        self.journal.stage = stage;
+        self.journal.write(&self.target.data_dir)
+    }
+
+    fn import(&mut self, store: &Store, dial: &dyn Dial) -> Result<()> {
+        let server = self.target.server.clone();
+        let scan = store.scan(&server)?;
+        if !store.is_clustered() {
+            return self.copy_share(&[(&*server, &scan.inventory)].into(), 0, &scan, dial);
+        }
+        self.board.post_inventory(&scan.inventory);
+        let (mut peers, mut pace) = (Peers::default(), Pace::new());
+        let mut client = Client::new(dial.dial(None));
+        loop {
+            peers.refresh(&mut client)?;
+            let awaited = match next_step(&peers, &server) {
+                Step::Finish => break,
+                Step::Wait(awaited) => awaited,
+                Step::Copy(_, digest) if self.journal.stage == Stage::Copied(digest) => continue,
+                Step::Copy(all, digest) => {
+                    drop(client);
+                    let copied = self.copy_share(&all, digest, &scan, dial);
+                    copied.inspect_err(|_| std::thread::sleep(LINGER))?;
+                    self.board.post_stage(self.journal.stage);
+                    client = Client::new(dial.dial(None));
+                    continue;
+                }
+            };
+            if pace.is_due() {
+                tracing::info!(target: LOG, "the import waits for {awaited}");
+            }
+        }
+        self.enter(Stage::Done)?;
+        self.board.post_stage(Stage::Done);
+        Ok(())
+    }
+
+    fn copy_share(
+        &mut self,
+        all: &Inventories<'_>,
+        digest: u64,
+        scan: &Scan,
+        dial: &dyn Dial,
+    ) -> Result<()> {
+        let mut jobs = plan(all)?;
+        jobs.retain(|job| job.server == self.target.server);
+        copy_all(&jobs, scan, dial, self.target.is_clustered)?;
+        if let Some(store) = Store::open(&self.target.store_dir)?
+            && let Some(key) = self.journal.changed(&store.fingerprints()?)
+        {
+            return Err(ImportError(format!(
+                "{key:?} changed during the import: stop nats-server"
+            )));
+        }
+        self.enter(Stage::Copied(digest))
+    }
+}
+
+/// Returns the journal with which a server that has one goes on.
+fn resume(target: &Target, old: Journal, fresh: Journal) -> Result<Journal> {
+    let Target { store_dir, data_dir, .. } = target;
+    let changed = old.changed(&fresh.fingerprints);
+    // `jetwake import` may not have known the server's configuration.
+    let is_for_another = (&old.server, old.is_clustered) != (&fresh.server, fresh.is_clustered)
+        && old.fingerprints == fresh.fingerprints;
+    let is_disposable = old.is_new && old.stage != Stage::Done && !old.is_clustered;
+    if is_disposable && (changed.is_some() || is_for_another) {
+        tracing::warn!(target: LOG, "the store or the server's identity has changed, and no client has used {data_dir:?}: importing again");
+        // A kill must not leave a part of the directory under its name.
+        let discarded = data_dir.with_extension("discarded");
+        let _ = std::fs::remove_dir_all(&discarded);
+        std::fs::rename(data_dir, &discarded).at(data_dir)?;
+        std::fs::remove_dir_all(&discarded).at(&discarded)?;
+        return Ok(Journal { is_new: true, ..fresh });
+    }
+    let Some(key) = changed else { return Ok(old) };
+    let why = format!(
+        "nats-server has changed {key:?} since the import. On every server, either move {data_dir:?} \
+         away to import again, or move the directories beside it away to keep jetwake's data"
+    );
+    Err(ImportError::at(store_dir, why))
+}
+
+enum Step<'a> {
+    Wait(String),
+    /// Restore this server's share of the plan for these inventories, which have this digest.
+    Copy(Inventories<'a>, u64),
+    Finish,
+}
+
+fn next_step<'a>(Peers(peers): &'a Peers, server: &str) -> Step<'a> {
+    if peers.values().any(|peer| peer.status.stage == Some(Stage::Done)) {
+        return Step::Finish;
+    }
+    let read = peers.iter().filter_map(|(name, peer)| Some((&**name, peer.inventory.as_ref()?)));
+    let mut all: Inventories<'a> = read.collect();
+    let Some((author, catalog)) = newest(&all) else { return Step::Wait("its own server".into()) };
+    let has_told = |peer: &&Peer| peer.inventory.is_some() || peer.status.stage.is_none();
+    let present: Vec<_> = peers.values().filter(has_told).map(|it| &it.status.server).collect();
+    let is_absent = |id: &&PeerId| present.iter().all(|name| PeerId::from_name(name) != **id);
+    let absent: Vec<_> = catalog.peers.iter().filter(is_absent).map(PeerId::to_string).collect();
+    if !absent.is_empty() {
+        return Step::Wait(format!(
+            "the servers with the peer IDs {absent:?}, and has {present:?}: start every server of \
+             the cluster under its old name, a lost one with an empty directory"
+        ));
+    }
+    all.retain(|name, _| *name == author || catalog.peers.contains(&PeerId::from_name(name)));
+    let digests: Vec<_> = all.keys().map(|name| (name, peers[*name].status.inventory)).collect();
+    let digest = digest(&to_json(&digests));
+    let is_busy = |name: &&str| peers[*name].status.stage != Some(Stage::Copied(digest));
+    match all.keys().copied().filter(is_busy).collect::<Vec<_>>() {
+        busy if busy.is_empty() => Step::Finish,
+        busy if busy.contains(&server) => Step::Copy(all, digest),
+        busy => Step::Wait(format!("{busy:?} to restore their streams")),
+    }
+}

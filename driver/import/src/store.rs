@@ -1,0 +1,204 @@
+//! The directory `jetstream` of a nats-server, which is only read.
+
+mod blocks;
+mod consumer;
+pub(crate) mod files;
+mod index;
+mod meta;
+mod raft;
+mod sources;
+pub(crate) mod stream;
+mod tail;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use jetwake::ids::PeerId;
+use jetwake::wire::api_level::{API_LEVEL, REQUIRED_LEVEL};
+use jetwake::wire::{ConsumerConfig, StreamConfig};
+
+use self::blocks::Blocks;
+use self::files::{Checksum, MAX_STATE, MetaFile, directories, name, read};
+use self::stream::Messages;
+use crate::inventory::{Catalog, Definition, Held, Inventory, StreamEntry, key};
+use crate::run::Pace;
+use crate::{At, ImportError, LOG, Result};
+
+/// The file store of a stopped nats-server.
+#[derive(Debug)]
+pub struct Store {
+    pub(crate) root: PathBuf,
+    /// The directory of each stream, by its key.
+    streams: BTreeMap<String, PathBuf>,
+    /// The directory of the Raft groups, if the server was in a cluster.
+    pub(crate) groups: Option<PathBuf>,
+}
+
+/// The contents of a store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Summary {
+    /// The streams that have files.
+    pub streams: usize,
+    /// Their consumers.
+    pub consumers: usize,
+    /// Their messages.
+    pub messages: u64,
+}
+
+/// A store whose files have been checked.
+pub(crate) struct Scan {
+    pub(crate) inventory: Inventory,
+    pub(crate) messages: BTreeMap<String, Messages>,
+}
+
+impl Store {
+    /// Lists the store in a `store_dir`. Returns `None` if it has neither streams nor a cluster's state.
+    ///
+    /// # Errors
+    /// A directory cannot be read.
+    pub fn open(store_dir: &Path) -> Result<Option<Self>> {
+        let root = store_dir.join("jetstream");
+        let (mut streams, mut metas) = (BTreeMap::new(), Vec::new());
+        for account in if root.is_dir() { directories(&root)? } else { Vec::new() } {
+            for dir in directories(&account.join("streams"))? {
+                streams.insert(key(&name(&account), &name(&dir)), dir);
+            }
+            // An earlier system account leaves its groups behind.
+            if let Ok(found) = account.join("_js_/_meta_").metadata() {
+                metas.push((found.modified().ok(), account.join("_js_")));
+            }
+        }
+        let groups = metas.into_iter().max().map(|(_, dir)| dir);
+        Ok((groups.is_some() || !streams.is_empty()).then_some(Self { root, streams, groups }))
+    }
+
+    /// Whether the server was in a cluster.
+    pub const fn is_clustered(&self) -> bool {
+        self.groups.is_some()
+    }
+
+    /// The accounts that have streams. The scan reports a meta group that cannot be read.
+    pub(crate) fn accounts(&self) -> BTreeSet<String> {
+        let Some(groups) = &self.groups else {
+            return self.streams.keys().map(|key| account_of(key).into()).collect();
+        };
+        let catalog = meta::read_catalog(&groups.join("_meta_")).unwrap_or_default();
+        catalog.streams.into_values().map(|stream| stream.account).collect()
+    }
+
+    /// Reads all messages and consumer states, and verifies their checksums.
+    ///
+    /// # Errors
+    /// Names the first file that cannot be read.
+    pub fn check(&self) -> Result<Summary> {
+        let (Scan { inventory, messages }, mut summary) = (self.scan("")?, Summary::default());
+        for held in inventory.held.into_values() {
+            summary.messages += held.replica?.messages;
+            summary.consumers += held.consumers.len();
+            summary.streams += 1;
+            held.consumers.into_values().try_for_each(|it| it.map(drop))?;
+        }
+        messages.values().try_for_each(|it| it.each::<ImportError>(|_| Ok(())))?;
+        Ok(summary)
+    }
+
+    /// For each stream and consumer, a number that changes when nats-server uses it, but not when
+    /// its files are copied.
+    pub(crate) fn fingerprints(&self) -> Result<BTreeMap<String, u64>> {
+        let (checksum, mut all) = (Checksum::keyed(""), BTreeMap::new());
+        let mut add = |key: String, dir: &Path, state: &[u8]| {
+            let config = read(&dir.join("meta.inf"), MAX_STATE)?.unwrap_or_default();
+            all.insert(key, checksum.of(&[&config, state]));
+            Ok::<_, ImportError>(())
+        };
+        // Every server of a cluster that has run again must notice, or it would call the next import done.
+        if let Some(dir) = self.groups.as_ref().map(|groups| groups.join("_meta_")) {
+            add(name(&dir), &dir, &read(&dir.join("tav.idx"), MAX_STATE)?.unwrap_or_default())?;
+        }
+        for (stream, dir) in &self.streams {
+            let end = Blocks::of(dir)?.end()?;
+            add(
+                stream.clone(),
+                dir,
+                [end.block, end.checksum].map(u64::to_le_bytes).as_flattened(),
+            )?;
+            for dir in directories(&dir.join("obs"))? {
+                let state = read(&dir.join("o.dat"), MAX_STATE)?.unwrap_or_default();
+                add(format!("{stream}/{}", name(&dir)), &dir, &state)?;
+            }
+        }
+        Ok(all)
+    }
+
+    /// Reads the store of the named server. A replica's fault is kept, since another may be intact.
+    pub(crate) fn scan(&self, server: &str) -> Result<Scan> {
+        let catalog = match &self.groups {
+            Some(groups) => meta::read_catalog(&groups.join("_meta_"))?,
+            None => self.list(PeerId::from_name(server))?,
+        };
+        let group = |name: &str| Some(self.groups.as_ref()?.join(name)).filter(|it| it.is_dir());
+        let (mut held, mut messages, mut pace) = (BTreeMap::new(), BTreeMap::new(), Pace::new());
+        for (done, (key, dir)) in self.streams.iter().enumerate() {
+            if pace.is_due() {
+                tracing::info!(target: LOG, "checked {done} of {} streams", self.streams.len());
+            }
+            let Some(StreamEntry { definition, consumers, .. }) = catalog.streams.get(key) else {
+                tracing::warn!(target: LOG, "skipping {dir:?}: nats-server has no such stream");
+                continue;
+            };
+            let consumers = consumers.iter().map(|(name, it)| {
+                let (dir, group) = (dir.join("obs").join(name), group(&it.group));
+                (name.clone(), consumer::read_replica(&dir, &it.config, group.as_deref()))
+            });
+            let found =
+                Messages::scan(dir, &definition.config, group(&definition.group).as_deref());
+            let replica = found.as_ref().map(Messages::replica).map_err(Clone::clone);
+            held.insert(key.clone(), Held { replica, consumers: consumers.collect() });
+            messages.extend(found.map(|found| (key.clone(), found)));
+        }
+        Ok(Scan { inventory: Inventory { catalog, held }, messages })
+    }
+
+    /// The streams and consumers of a single server.
+    fn list(&self, server: PeerId) -> Result<Catalog> {
+        let mut catalog = Catalog::default();
+        for (key, dir) in &self.streams {
+            let file = MetaFile::<StreamConfig>::read(dir, &name(dir))?;
+            // A kill has interrupted its creation.
+            if file.is_none() && Blocks::of(dir)?.end()?.checksum == 0 {
+                continue;
+            }
+            let mut file = file.ok_or("meta.inf is missing").at(dir)?;
+            (file.config.num_replicas, file.config.placement) = (1, None);
+            let definition = file.define(server, |it| &it.metadata);
+            let mut consumers = BTreeMap::new();
+            for own in directories(&dir.join("obs"))? {
+                let file =
+                    MetaFile::<ConsumerConfig>::read(&own, &self::key(&name(dir), &name(&own)))?;
+                if file.is_some() || own.join("o.dat").exists() {
+                    let mut file = file.ok_or("meta.inf is missing").at(&own)?;
+                    file.config.num_replicas = file.config.num_replicas.min(1);
+                    consumers.insert(name(&own), file.define(server, |it| &it.metadata));
+                }
+            }
+            let account = account_of(key).into();
+            catalog.streams.insert(key.clone(), StreamEntry { account, definition, consumers });
+        }
+        Ok(catalog)
+    }
+}
+
+fn account_of(key: &str) -> &str {
+    key.rsplit_once('/').map_or(key, |(account, _)| account)
+}
+
+impl<C> MetaFile<C> {
+    fn define(self, peer: PeerId, metadata: fn(&C) -> &BTreeMap<String, String>) -> Definition<C> {
+        let Self { config, created } = self;
+        let level = metadata(&config).get(REQUIRED_LEVEL);
+        let level = level.filter(|it| !it.parse().is_ok_and(|level: u32| level <= API_LEVEL));
+        let unsupported = level.map(|it| format!("needs API level {it}, above {API_LEVEL}"));
+        Definition { config, created, group: String::new(), peers: vec![peer], unsupported }
+    }
+}

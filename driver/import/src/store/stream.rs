@@ -1,0 +1,137 @@
+//! Finds the messages that a stream's replica has. It keeps one bit for each, and reads them again
+//! to copy them.
+
+use std::path::Path;
+
+use jetwake::ids::Sequence;
+use jetwake::wire::{SequenceSet, StreamConfig};
+
+use super::blocks::{Blocks, Record};
+use super::index::Index;
+use super::raft::Log;
+use super::sources::Positions;
+use super::tail::Tail;
+use crate::inventory::{LogPosition, Replica};
+use crate::run::Pace;
+use crate::{ImportError, LOG, Result};
+
+pub(crate) struct Messages {
+    blocks: Blocks,
+    live: SequenceSet,
+    tail: Tail,
+    log: LogPosition,
+    pub(crate) last: u64,
+    pub(crate) positions: Positions,
+    /// Whether the index is current. Otherwise the stream's limits may have removed more messages.
+    pub(crate) is_exact: bool,
+}
+
+impl Messages {
+    /// Checks every record. `group` is the directory of the replica's Raft group.
+    pub(super) fn scan(dir: &Path, config: &StreamConfig, group: Option<&Path>) -> Result<Self> {
+        let blocks = Blocks::of(dir)?;
+        let (index, end) = (Index::read(&blocks)?, blocks.end()?);
+        let is_current = index.as_ref().is_some_and(|it| {
+            it.end == end || it.end.block == end.block && end.checksum == 0 && it.spans.is_empty()
+        });
+        let mut positions = Positions::read(dir, &config.sources)?;
+        let (mut live, mut tail) = (SequenceSet::new(), Tail::default());
+        let mut pace = Pace::new();
+        let torn = blocks.each::<ImportError>(|record| {
+            // An old index does not describe a sequence that was used again after a truncation.
+            let is_gone = index.as_ref().is_some_and(|it| {
+                (is_current || record.sequence <= it.last && record.time <= it.time)
+                    && !it.has(record.sequence)
+            });
+            match record.is_removal || is_gone || record.subject.is_empty() {
+                true => live.remove(Sequence::new(record.sequence)),
+                false => live.insert(Sequence::new(record.sequence)),
+            };
+            positions.note(&record);
+            tail.note_stored(&record);
+            if record.sequence.is_multiple_of(256) && pace.is_due() {
+                tracing::info!(target: LOG, "checked {dir:?} up to sequence {}", tail.last);
+            }
+            Ok(())
+        })?;
+        if let Some(index) = index.as_ref().filter(|_| is_current) {
+            check_complete(index, &live, &blocks, config)?;
+            tail.last = index.last;
+        }
+        let mut log = LogPosition::default();
+        if let Some(group) = group {
+            // Before 2.12, a leader wrote a message before its ack, and logged refused ones too.
+            let writes_late = match &index {
+                Some(index) => index.version >= 3,
+                None => config.metadata.contains_key("_nats.req.level"),
+            };
+            log = tail.read(&Log::open(group)?, config, writes_late, &mut live)?;
+            tail.records().for_each(|record| positions.note(&record));
+        }
+        let listed = index.as_ref().and_then(|it| it.spans.last()).map_or(0, |it| it.last);
+        if listed > tail.last {
+            let why = format!("the messages end at {}, but index.db has {listed}", tail.last);
+            return Err(torn.unwrap_or_else(|| ImportError::at(&blocks.dir, why)));
+        } else if let Some(torn) = torn {
+            tracing::warn!(target: LOG, "{torn}: ignoring this interrupted write");
+        }
+        let last = tail.last.max(index.map_or(0, |it| it.last));
+        let is_exact = is_current && tail.records().next().is_none();
+        Ok(Self { blocks, live, tail, log, last, positions, is_exact })
+    }
+
+    pub(crate) const fn count(&self) -> u64 {
+        self.live.len()
+    }
+
+    pub(super) const fn replica(&self) -> Replica {
+        let is_behind = self.tail.needed > self.last;
+        Replica { is_behind, log: self.log, last: self.last, messages: self.count() }
+    }
+
+    /// Visits the messages in order, and `None` for each other record.
+    pub(crate) fn each<E: From<ImportError>>(
+        &self,
+        mut visit: impl FnMut(Option<Record<'_>>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let (mut last, mut count) = (0, 0);
+        let mut filter = |record: Record<'_>| {
+            let is_live = !record.is_removal && self.live.contains(Sequence::new(record.sequence));
+            if is_live && record.sequence > last {
+                (last, count) = (record.sequence, count + 1);
+                return visit(Some(record));
+            }
+            visit(None)
+        };
+        self.blocks.each(&mut filter)?;
+        self.tail.records().try_for_each(filter)?;
+        let why = format!("found {count} messages in order, expected {}", self.count());
+        if count == self.count() {
+            Ok(())
+        } else {
+            Err(ImportError::at(&self.blocks.dir, why).into())
+        }
+    }
+}
+
+/// Checks that the blocks have every message that a current index lists.
+fn check_complete(
+    index: &Index,
+    live: &SequenceSet,
+    blocks: &Blocks,
+    config: &StreamConfig,
+) -> Result<()> {
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as i64;
+    for span in &index.spans {
+        // Expiry deletes a block without a trace.
+        let has_expired = config.max_age > 0 && span.last_time < now.saturating_sub(config.max_age);
+        let is_lost = |it: &Sequence| !live.contains(*it) && !span.deleted.contains(*it);
+        if !has_expired
+            && let Some(lost) = (span.first..=span.last).map(Sequence::new).find(is_lost)
+        {
+            let path = blocks.dir.join(format!("{}.blk", span.block));
+            return Err(ImportError::at(&path, format!("message {lost} is missing")));
+        }
+    }
+    Ok(())
+}

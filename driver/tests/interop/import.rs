@@ -1,0 +1,309 @@
+//! `jetwake serve` takes the place of nats-servers, on their stores. `random::swap` covers the
+//! combinations of settings and requests.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use async_nats::Client;
+use futures_util::StreamExt;
+use jetwake::random::Random;
+use serde_json::{Value, json};
+
+use super::bed::{self, Bed, META, Plan, Release, api, create, granted, store};
+use crate::support::{Ports, Run, assert_contains, ensure, eventually, jetwake, noise, tree, utf8};
+
+const ACCOUNTS: &str = "accounts {
+  APP { jetstream: enabled, users: [{ user: app, password: app }] }
+  LAB { jetstream: enabled, users: [{ user: sys, password: sys }] }
+}\n";
+
+async fn single(release: Release) -> Option<Bed> {
+    Bed::start(&Plan { accounts: Some(ACCOUNTS.into()), ..Plan::of(release, 1) }).await
+}
+
+/// The command that replaces a server, without the opt-in.
+fn serve(bed: &Bed, server: usize) -> Command {
+    let conf = bed.path(&format!("ours{server}.conf"));
+    fs::write(&conf, format!("listen: {}\n{ACCOUNTS}", bed.address(server))).unwrap();
+    let mut command = jetwake(&["serve", "-c", utf8(&conf), "--name", &bed::name(server), "--dir"]);
+    command.arg(bed.dir(server));
+    command
+}
+
+fn swap(bed: &mut Bed, server: usize, flags: &[&str]) {
+    fs::write(bed.file(server, "log"), "").unwrap();
+    let mut command = serve(bed, server);
+    command.arg("--until-stdin-closes").args(flags).env("JETWAKE_NATS_DEFAULTS", "true");
+    bed.launch(server, &mut command);
+}
+
+/// Connects as early as the server allows.
+async fn first_client(bed: &Bed, server: usize) -> Client {
+    let options = || async_nats::ConnectOptions::with_user_and_password("app".into(), "app".into());
+    eventually("a connection", async || options().connect(bed.url(server)).await).await
+}
+
+/// The contents of nats-server's files.
+pub(crate) fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let theirs = tree(dir).into_iter().filter(|it| !utf8(it).contains("_jetwake"));
+    theirs.filter_map(|path| Some((path.clone(), fs::read(path).ok()?))).collect()
+}
+
+fn stream_file(bed: &Bed, server: usize, path: &str) -> PathBuf {
+    bed.dir(server).join("jetstream/APP/streams").join(path)
+}
+
+async fn fill(client: &Client, mut config: Value, count: usize, size: usize) {
+    let name = config["name"].as_str().unwrap().to_owned();
+    config["subjects"] = json!([format!("{name}.*")]);
+    create(client, &config).await;
+    for number in 0..count {
+        let payload = noise(&mut Random::new(number as u64), size);
+        store(client, &format!("{name}.{}", number % 3), payload).await;
+    }
+}
+
+/// Takes one message for each of `acks` from the consumer `C`, and acknowledges it or not.
+async fn consume(client: &Client, stream: &str, acks: &[bool]) {
+    let config = json!({"durable_name": "C", "ack_policy": "explicit", "ack_wait": 1u64 << 42});
+    let request = json!({"stream_name": stream, "config": config});
+    granted(client, &format!("CONSUMER.CREATE.{stream}.C"), &request).await;
+    for is_acked in acks {
+        let (inbox, next) = (client.new_inbox(), format!("$JS.API.CONSUMER.MSG.NEXT.{stream}.C"));
+        let mut messages = client.subscribe(inbox.clone()).await.unwrap();
+        let pull = async || {
+            client.publish_with_reply(next.clone(), inbox.clone(), "1".into()).await.unwrap();
+            tokio::time::timeout(bed::PATIENCE, messages.next()).await.unwrap()?.reply
+        };
+        let ack = eventually("a delivery", pull).await;
+        if *is_acked {
+            client.request(ack, "+ACK".into()).await.unwrap();
+        }
+    }
+}
+
+async fn reaches(client: &Client, stream: &str, field: &str, value: u64) {
+    eventually(field, async || {
+        let info = api(client, &format!("STREAM.INFO.{stream}"), &json!({})).await?;
+        ensure(info["state"][field] == value, info)
+    })
+    .await;
+}
+
+/// All streams of an account, with their messages and the consumer `C`.
+async fn dump(client: &Client) -> Vec<String> {
+    let names = granted(client, "STREAM.NAMES", &json!({})).await;
+    let names = names["streams"].as_array().unwrap().iter().filter_map(Value::as_str);
+    dump_of(client, &Vec::from_iter(names)).await
+}
+
+async fn dump_of(client: &Client, names: &[&str]) -> Vec<String> {
+    let (mut lines, none) = (Vec::new(), json!({}));
+    for name in names {
+        let mut add = |of: &Value, fields: &str| {
+            lines.extend(fields.split(' ').map(|it| format!("{name}{it} {:?}", of.pointer(it))));
+        };
+        let info = granted(client, &format!("STREAM.INFO.{name}"), &none).await;
+        add(
+            &info,
+            "/config/num_replicas /config/sealed /state/messages /state/bytes /state/last_seq",
+        );
+        if let Ok(info) = api(client, &format!("CONSUMER.INFO.{name}.C"), &none).await {
+            add(&info, "/delivered/stream_seq /ack_floor/stream_seq /num_ack_pending /num_pending");
+        }
+        for seq in 1..=info["state"]["last_seq"].as_u64().unwrap() {
+            let found = api(client, &format!("STREAM.MSG.GET.{name}"), &json!({"seq": seq})).await;
+            add(&found.unwrap_or_default(), "/message");
+        }
+    }
+    lines
+}
+
+async fn assert_dump(client: &Client, expected: &[String]) {
+    let found = dump(client).await;
+    found.iter().zip(expected).for_each(|(found, expected)| assert_eq!(found, expected));
+    assert_eq!(found.len(), expected.len());
+}
+
+with_both_releases!(a_server_swaps_goes_back_and_swaps_again, a_cluster_takes_the_best_replicas);
+
+async fn a_server_swaps_goes_back_and_swaps_again(release: Release) {
+    let Some(mut bed) = single(release).await else { return };
+    let (client, lab, none) = (bed.client(0).await, bed.system(0).await, json!({}));
+    fill(&lab, json!({"name": "S"}), 2, 5).await;
+    fill(&client, json!({"name": "S"}), 9, 5).await;
+    fill(&client, json!({"name": "KV", "max_msgs_per_subject": 1}), 8, 5).await;
+    fill(&client, json!({"name": "Z", "compression": "s2", "max_bytes": 100_000}), 30, 5000).await;
+    fill(&client, json!({"name": "Q", "retention": "workqueue"}), 5, 5).await;
+    fill(&client, json!({"name": "EMPTY"}), 0, 0).await;
+    create(&client, &json!({"name": "M", "mirror": {"name": "S"}})).await;
+    create(&client, &json!({"name": "SUM", "sources": [{"name": "S"}]})).await;
+    for copy in ["M", "SUM"] {
+        reaches(&client, copy, "last_seq", 9).await;
+    }
+    // No remaining message shows the source's position, and only the index that a key is gone.
+    granted(&client, "STREAM.MSG.DELETE.SUM", &json!({"seq": 9, "no_erase": true})).await;
+    if release.effective() == Release::Newest {
+        granted(&client, "STREAM.PURGE.SUM", &none).await;
+    }
+    granted(&client, "STREAM.MSG.DELETE.KV", &json!({"seq": 7})).await;
+    consume(&client, "S", &[true, false, true]).await;
+    consume(&client, "Q", &[true, false, true]).await;
+    reaches(&client, "Q", "messages", 3).await;
+    let created = granted(&client, "STREAM.INFO.S", &none).await["created"].take();
+    let (before, of_lab) = (dump(&client).await, dump(&lab).await);
+    bed.stop(0);
+    let (dir, theirs) = (bed.dir(0), files(&bed.dir(0)));
+    assert!(theirs.values().any(|file| file.starts_with(b"cmp")));
+
+    serve(&bed, 0).run().fails(1, "set JETWAKE_NATS_DEFAULTS=true or run `jetwake import");
+    let check = jetwake(&["import", "--check", utf8(&dir)]).run().succeeds();
+    assert_contains(check, "8 streams, 2 consumers");
+    assert!(!dir.join("jetstream/_jetwake").exists());
+    // Without its name, the server imports again.
+    let name = if release == Release::Newest { "S1" } else { "other" };
+    jetwake(&["import", "--name", name, utf8(&dir)]).run().succeeds();
+    swap(&mut bed, 0, &[]);
+    let client = first_client(&bed, 0).await;
+    assert_dump(&client, &before).await;
+    assert_dump(&bed.system(0).await, &of_lab).await;
+    assert_eq!(bed.log(0).contains("imported stream"), name == "other");
+    let info = granted(&client, "STREAM.INFO.S", &none).await;
+    assert_eq!(info["created"], created);
+    assert!(!info.to_string().contains("_jetwake"), "{info}");
+    assert_eq!(store(&client, "S.new", "").await, 10);
+    for copy in ["M", "SUM"] {
+        let next = granted(&client, &format!("STREAM.MSG.GET.{copy}"), &json!({"seq": 10})).await;
+        assert_eq!(next["message"]["subject"], "S.new");
+    }
+    granted(&client, "STREAM.DELETE.KV", &none).await;
+    let after = dump(&client).await;
+    bed.stop(0);
+    swap(&mut bed, 0, &[]);
+    assert_dump(&first_client(&bed, 0).await, &after).await;
+    bed.stop(0);
+    assert!(files(&dir) == theirs, "a file of nats-server has changed");
+
+    bed.run(0).await;
+    assert_eq!(store(&bed.client(0).await, "KV.back", "").await, 9);
+    bed.stop(0);
+    serve(&bed, 0).run().fails(1, "away to import again");
+    fs::remove_dir_all(dir.join("jetstream/_jetwake")).unwrap();
+    swap(&mut bed, 0, &[]);
+    assert_eq!(store(&first_client(&bed, 0).await, "KV.again", "").await, 10);
+}
+
+#[tokio::test]
+async fn damage_is_named_and_nothing_is_served() {
+    let Some(mut bed) = single(Release::Newest).await else { return };
+    let client = bed.client(0).await;
+    fill(&client, json!({"name": "S", "max_bytes": 100_000}), 16, 5000).await;
+    fill(&client, json!({"name": "T"}), 1, 1).await;
+    consume(&client, "S", &[false]).await;
+    bed.stop(0);
+    type Damage = fn(&mut Vec<u8>);
+    let cases: [(&str, Damage, &str); 8] = [
+        ("msgs/1.blk", |it| it[6000] ^= 1, "1.blk: the record at byte 5033 is corrupt"),
+        ("msgs/1.blk", |it| it.truncate(6000), "1.blk: the record at byte 5033 is corrupt"),
+        ("msgs/2.blk", Vec::clear, "2.blk: message 7 is missing"),
+        ("msgs/3.blk", |it| it[2] = 1, "3.blk: the record at byte 0 is corrupt"),
+        ("msgs/3.blk", |it| it.truncate(6000), "3.blk: the record at byte 5033 is incomplete"),
+        ("meta.inf", |it| it[14] ^= 1, "meta.inf: does not match meta.sum"),
+        ("obs/C/o.dat", |it| it.truncate(4), "o.dat: "),
+        ("meta.key", |it| it.push(1), "meta.key: the store is encrypted"),
+    ];
+    for (file, damage, error) in cases {
+        let path = stream_file(&bed, 0, "S").join(file);
+        let intact = fs::read(&path).unwrap_or_default();
+        let mut damaged = intact.clone();
+        damage(&mut damaged);
+        fs::write(&path, damaged).unwrap();
+        serve(&bed, 0).env("JETWAKE_NATS_DEFAULTS", "true").run().fails(1, error);
+        fs::write(&path, intact).unwrap();
+    }
+    fs::remove_dir_all(stream_file(&bed, 0, "S")).unwrap();
+    // A write that a kill has interrupted is no damage.
+    let path = stream_file(&bed, 0, "T/msgs/1.blk");
+    fs::write(&path, &fs::read(&path).unwrap().repeat(2)[..50]).unwrap();
+    swap(&mut bed, 0, &[]);
+    let client = first_client(&bed, 0).await;
+    assert_eq!(granted(&client, "STREAM.NAMES", &json!({})).await["streams"], json!(["T"]));
+    assert_eq!(store(&client, "T.next", "").await, 2);
+}
+
+#[tokio::test]
+async fn a_killed_import_goes_on_before_the_first_client() {
+    let Some(mut bed) = single(Release::Newest).await else { return };
+    let client = bed.client(0).await;
+    for number in 0..40 {
+        fill(&client, json!({"name": format!("S{number}")}), 3, 5).await;
+        consume(&client, &format!("S{number}"), &[true]).await;
+    }
+    let before = dump(&client).await;
+    bed.stop(0);
+    swap(&mut bed, 0, &[]);
+    bed.logs(0, "imported stream").await;
+    bed.kill(0);
+    swap(&mut bed, 0, &[]);
+    assert_dump(&first_client(&bed, 0).await, &before).await;
+}
+
+async fn a_cluster_takes_the_best_replicas(release: Release) {
+    let Some(mut bed) = Bed::start(&Plan::of(release, 3)).await else { return };
+    let (client, none) = (bed.client(0).await, json!({}));
+    for name in ["R1A", "R1B", "R1C"] {
+        fill(&client, json!({"name": name}), 3, 5).await;
+        consume(&client, name, &[true, false]).await;
+    }
+    let mut before = dump(&client).await;
+    for name in ["S", "GONE", "WORN"] {
+        fill(&client, json!({"name": name, "num_replicas": 3}), 4, 5).await;
+    }
+    fill(&client, json!({"name": "VOLATILE", "num_replicas": 3, "storage": "memory"}), 0, 0).await;
+    consume(&client, "S", &[true]).await;
+    // The last server wins a tie, so it is the one to miss the further changes.
+    bed.stop(2);
+    bed.leader(META).await;
+    granted(&client, "STREAM.DELETE.GONE", &none).await;
+    store(&client, "S.late", "").await;
+    consume(&client, "S", &[false, true]).await;
+    eventually("the ack", async || {
+        let info = api(&client, "CONSUMER.INFO.S.C", &none).await?;
+        ensure(info["num_ack_pending"] == 1, info)
+    })
+    .await;
+    before.extend(dump_of(&client, &["S", "VOLATILE", "WORN"]).await);
+    for server in 0..2 {
+        bed.kill(server);
+        // As if the kill had come before the delayed writes.
+        fs::write(stream_file(&bed, server, "S/obs/C/o.dat"), "").unwrap();
+        if release.effective() == Release::Newest {
+            let block = stream_file(&bed, server, "S/msgs/1.blk");
+            fs::write(&block, &fs::read(&block).unwrap()[..4 * 38]).unwrap();
+        }
+    }
+    fs::write(stream_file(&bed, 1, "WORN/msgs/1.blk"), [[40, 0, 0, 0]; 20].concat()).unwrap();
+    serve(&bed, 0).env("JETWAKE_NATS_DEFAULTS", "true").run().fails(1, "belongs to a cluster");
+
+    let ports = Ports::claim();
+    let routes = [0, 1, 2].map(|it| format!("{}={}", bed::name(it), ports.address(it))).join(",");
+    let flags = ["--routes", &routes, "--insecure-plaintext"];
+    (1..3).for_each(|server| swap(&mut bed, server, &flags));
+    bed.logs(2, "the import waits for the servers").await;
+    swap(&mut bed, 0, &flags);
+    let client = first_client(&bed, 0).await;
+    assert_dump(&client, &before).await;
+    assert_contains(bed.log(0), "WORN/msgs/1.blk: the record at byte 0 is corrupt: using another");
+
+    // A server that loses jetwake's files does not import its store again.
+    for name in ["R1A", "R1B", "R1C"] {
+        granted(&client, &format!("STREAM.DELETE.{name}"), &none).await;
+    }
+    bed.stop(2);
+    fs::remove_dir_all(bed.dir(2).join("jetstream/_jetwake")).unwrap();
+    swap(&mut bed, 2, &flags);
+    let names = granted(&first_client(&bed, 2).await, "STREAM.NAMES", &none).await;
+    assert_eq!(names["streams"], json!(["S", "VOLATILE", "WORN"]));
+}

@@ -1,0 +1,90 @@
+//! Runs the random scripts on two nats-servers. At a restart, jetwake replaces the second one and
+//! imports a copy of the first one's store, and the scripts go on.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::run::Run;
+use super::script::{Script, Step};
+use super::{BATCH, Systems, draw, seeds};
+use crate::bed::PATIENCE;
+use crate::import::files;
+use crate::leaf::Rig;
+use crate::support::{eventually, optimized_jetwake};
+
+test_cases!(scripts_go_on_after_an_import: stopped = false, killed = true);
+
+async fn scripts_go_on_after_an_import(kills: bool) {
+    let restarts = |script: &Script| script.0.iter().any(|step| step.verb == "restart");
+    let drawn = seeds(0..24).map(|seed| (seed, draw::script(seed)));
+    let mut scripts: Vec<_> = drawn.filter(|(_, script)| restarts(script)).collect();
+    for (seed, Script(steps)) in &mut scripts {
+        steps.retain(|step| !["move", "elect"].contains(&&*step.verb));
+        // Half of the scripts swap later, and the others restart once more after the swap.
+        let first = steps.iter().position(|step| step.verb == "restart");
+        first.filter(|_| *seed % 2 == 0).map(|first| steps.remove(first));
+        // After a kill, jetwake also knows the ids of messages that a limit has removed.
+        for step in steps.iter_mut().skip_while(|it| it.verb != "restart").filter(|_| kills) {
+            *step = Step::parse(
+                &step
+                    .to_string()
+                    .replace("Msg-Id\":\"", "Msg-Id\":\"k")
+                    .replace("Msg-Id:", "Msg-Id:k"),
+            );
+        }
+    }
+    let mut differences = String::new();
+    for batch in scripts.chunks(BATCH) {
+        let Some((real, ours)) = Rig::jetstream().await.zip(Rig::jetstream().await) else { return };
+        let mut systems = Systems { real, ours };
+        let runs = batch.iter().enumerate().map(|(id, (_, it))| Run::new(id, it, PATIENCE));
+        let mut runs: Vec<_> = runs.map(Run::before_swap).collect();
+        for phase in 0.. {
+            let clients = systems.clients().await;
+            runs.iter_mut().filter(|_| phase == 1).for_each(Run::swap);
+            join_all(runs.iter_mut().map(|run| run.until_restart(&clients))).await;
+            if runs.iter().all(Run::has_ended) {
+                break;
+            }
+            restart(&mut systems, phase == 0, kills).await;
+        }
+        for ((seed, script), run) in batch.iter().zip(runs) {
+            differences
+                .extend(run.difference.map(|it| format!("# seed {seed}\n{}", it.describe(script))));
+        }
+    }
+    assert!(differences.is_empty(), "{differences}");
+}
+
+async fn restart(Systems { real, ours }: &mut Systems, swaps: bool, kills: bool) {
+    let (from, to) = (real.servers.dir(0), ours.servers.dir(0));
+    if swaps && kills {
+        // The scripts rely on their acks, which nats-server writes up to 100 ms later.
+        eventually("the store to rest", async || {
+            let before = files(&from);
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            before == files(&from)
+        })
+        .await;
+        real.servers.kill(0);
+    } else {
+        real.stop_server(0);
+    }
+    ours.stop_server(0);
+    if swaps {
+        std::fs::remove_dir_all(&to).unwrap();
+        for (path, contents) in files(&from) {
+            let copy = to.join(path.strip_prefix(&from).unwrap());
+            std::fs::create_dir_all(copy.parent().unwrap()).unwrap();
+            std::fs::write(copy, contents).unwrap();
+        }
+    }
+    real.run_server(0);
+    let (mut serve, address) = (optimized_jetwake(), ours.server_address(0));
+    let (host, port) = address.split_once(':').unwrap();
+    serve.args(["serve", "--until-stdin-closes", "-a", host, "-p", port, "--dir"]).arg(to);
+    std::fs::write(ours.servers.file(0, "log"), "").unwrap();
+    ours.servers.launch(0, serve.env("JETWAKE_NATS_DEFAULTS", "true"));
+    ours.servers.logs(0, "Server is ready").await;
+}
