@@ -359,6 +359,9 @@ pub enum Event {
     },
     /// Ends the wait for a relayed task, so that a pull takes no further message.
     CancelRelay(RequestId),
+    /// Replaces the configured members of the meta group, for a driver that learns them from other
+    /// servers. It has no effect after the group's [`Opened`](Self::Opened).
+    MetaMembers(Vec<String>),
 }
 
 /// The number of client sessions at which a new one evicts the least recently used.

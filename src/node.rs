@@ -16,6 +16,8 @@ pub mod addresses;
 mod compat;
 mod contract;
 #[doc(hidden)]
+pub mod formation;
+#[doc(hidden)]
 pub mod health;
 #[doc(hidden)]
 pub mod names;

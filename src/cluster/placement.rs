@@ -160,6 +160,12 @@ fn candidates(
         .skip(wanted.replaced)
         .filter_map(|peer| unique_tag(field.servers.get(peer)?, unique))
         .collect();
+    // A group follows its servers if their cluster has a new name, unless its placement names the old one.
+    let is_renamed = field.servers.iter().all(|(_, server)| server.cluster != wanted.cluster)
+        && wanted.config.placement.as_ref().is_none_or(|placement| placement.cluster.is_empty());
+    let host =
+        wanted.existing.iter().chain(wanted.ignored).find_map(|peer| field.servers.get(peer));
+    let cluster = host.filter(|_| is_renamed).map_or(wanted.cluster, |server| &server.cluster);
     let mut members = field.members.to_vec();
     random.shuffle(&mut members);
     // The first server with a unique tag takes it.
@@ -170,7 +176,7 @@ fn candidates(
             why.other = true;
             continue;
         };
-        if server.cluster != wanted.cluster {
+        if server.cluster != cluster {
             continue;
         }
         let Some(resources) = server.resources else {

@@ -108,6 +108,7 @@ impl Coordinator {
             | Event::WatchFitness
             | Event::Stopping
             | Event::RecoverGroups
+            | Event::MetaMembers(_)
             | Event::ServerTold { .. } => Share::All,
             Event::Written { through: id } | Event::WrittenAhead(id) if out.awaits_write(id) => {
                 Share::Part
@@ -134,6 +135,11 @@ impl Coordinator {
                 host.groups.pace.cluster.recovers = true;
                 name_servers(host, host.groups.peers.values().cloned().collect());
                 host.groups.listen(Channel::Recovery);
+            }
+            Event::MetaMembers(names) => {
+                if host.groups.meta.is_some_and(|id| self.ledger.is_opening(id)) {
+                    host.set_members(names);
+                }
             }
             Event::ServerTold { peer, server } => server_report::receive(host, peer, *server),
             Event::DeadlineReached => {

@@ -1,13 +1,17 @@
 //! What the parts of the coordinator act on: the meta group, and the queue of messages for the shard.
 
 use alloc::collections::VecDeque;
+use alloc::string::String;
+use alloc::vec::Vec;
 
 use super::Groups;
 use super::group::Group;
 use crate::cluster::meta::Meta;
 use crate::config::Config;
 use crate::context::Context;
+use crate::event::Opened;
 use crate::exchange::ToShard;
+use crate::ids::PeerId;
 use crate::internal::submitted::Submitted;
 
 #[derive(Debug)]
@@ -52,6 +56,26 @@ impl MetaHost {
         if let Some(id) = self.groups.meta {
             self.groups.with(id, step);
         }
+    }
+
+    /// Replaces the configured members of a group that has not opened.
+    pub(crate) fn set_members(&mut self, mut names: Vec<String>) {
+        let Groups { meta, config, peers: known, .. } = &mut self.groups;
+        let Some(configured) = meta.and_then(|id| config.groups.get_mut(id.0 as usize)) else {
+            return;
+        };
+        names.truncate(config.limits.members);
+        let peers: Vec<_> = names.iter().map(|name| PeerId::from_name(name)).collect();
+        known.extend(peers.iter().copied().zip(names.iter().cloned()));
+        configured.members = names;
+        let known = known.clone();
+        self.with(|group, _| {
+            group.configured_alone = peers == [group.raft.me()];
+            group.raft.begin_with(&peers, &Opened::default());
+            if let Some(meta) = group.meta_mut() {
+                meta.name_servers(known);
+            }
+        });
     }
 
     /// Like `with`, for a step of the state machine.

@@ -46,6 +46,8 @@ mod placement;
 mod reader;
 mod replay;
 mod restore;
+#[doc(hidden)]
+pub mod roster;
 mod segment;
 #[cfg(any(test, feature = "fuzzing", feature = "simulation"))]
 mod simulated;

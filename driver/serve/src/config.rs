@@ -330,8 +330,10 @@ impl Config {
     /// The settings of the node, unless JetStream is off.
     pub(crate) fn node_config(&self) -> Result<Option<ServerConfig>, ServeError> {
         let is_clustered = self.is_clustered();
-        if is_clustered && (self.jetstream.is_none() || self.store_dir.is_none()) {
-            return Err(ServeError::setting("cluster", "needs jetstream and a store_dir"));
+        if is_clustered && self.jetstream.is_none() {
+            self.route_listen().and(self.routing())?;
+        } else if is_clustered && self.store_dir.is_none() {
+            return Err(ServeError::setting("cluster", "needs a store_dir for JetStream"));
         }
         if self.trace_file.is_some() && self.jetstream.is_none() {
             return Err(ServeError::setting("trace_file", "needs jetstream"));
@@ -349,12 +351,12 @@ impl Config {
             limits: self.node.limits.clone(),
             ..RawSettings::default()
         };
-        if is_clustered {
-            self.add_peers(&mut sources.overrides)?;
-        }
-        (sources.jetstream, sources.joins) = (true, jetstream.joins);
+        (sources.jetstream, sources.joins) = (true, jetstream.joins && !is_clustered);
         sources.encryption.clone_from(&self.encryption);
         let mut config = sources.load()?;
+        if is_clustered {
+            self.add_cluster(&mut config)?;
+        }
         config.trace.clone_from(&self.trace_file);
         config.jetstream.insert(jetstream.clone()).accounts.clone_from(&self.accounts);
         if !self.node.limits.contains_key("message") {

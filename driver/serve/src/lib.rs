@@ -29,6 +29,7 @@ mod login;
 mod monitoring;
 mod refusals;
 mod reload;
+mod routes_only;
 mod server;
 mod shared;
 mod socket;

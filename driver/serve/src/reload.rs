@@ -66,7 +66,12 @@ pub(crate) fn needing_restart(old: &Config, new: &Config) -> Result<Vec<String>,
         (Some(before), Some(after)) if old.is_clustered() == new.is_clustered() => {
             fixed_part(before).needing_restart(&fixed_part(after))
         }
-        (None, None) => Vec::new(),
+        (None, None) if old.is_clustered() == new.is_clustered() => {
+            let fixed = |it: &Config| (it.cluster.listen.clone(), it.cluster.tls.is_some());
+            Vec::from_iter(
+                (new.is_clustered() && fixed(old) != fixed(new)).then(|| "cluster".into()),
+            )
+        }
         _ => vec!["jetstream or cluster".into()],
     };
     let websocket = |it: &Config| it.for_websocket().map(|it| (it.host, it.port));

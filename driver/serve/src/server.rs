@@ -12,7 +12,7 @@ use jetwake_router::{ConnectionId, Identity, Router};
 use jetwake_tokio::monitor::{Inspector, Monitor};
 use jetwake_tokio::server::{Extension, Reloader};
 use jetwake_tokio::settings::ServerConfig;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::LOG;
@@ -24,6 +24,7 @@ use crate::listeners::{Addresses, Listeners, local_url};
 use crate::login::Gate;
 use crate::monitoring::Monitoring;
 use crate::reload::{check_stays_closed, enabled, needing_restart, node_events};
+use crate::routes_only::RoutesOnly;
 use crate::shared::Shared;
 use crate::socket::serve_route;
 
@@ -42,11 +43,12 @@ pub struct Server {
     /// The configuration of the last reload.
     current: Mutex<Config>,
     node: Option<(Reloader, Inspector)>,
+    routes_only: Option<RoutesOnly>,
     http: Option<SocketAddr>,
     /// Dropping the sender stops the server.
     accepts: watch::Sender<bool>,
     /// Gets the node's failure, if any. It closes when both threads have finished their work.
-    ended: tokio::sync::mpsc::Receiver<ServeError>,
+    ended: mpsc::Receiver<ServeError>,
 }
 
 /// Runs a future on a new thread. The thread drops `guard` after everything that it has spawned.
@@ -117,10 +119,9 @@ impl Server {
 
         let (monitor, monitoring) = Monitoring::start(&shared, &config)?;
         let (inspector, http) = (monitor.inspector(), monitor.address());
-        let ((accepts, phases), (failed, ended)) =
-            (watch::channel(true), tokio::sync::mpsc::channel(1));
+        let ((accepts, phases), (failed, ended)) = (watch::channel(true), mpsc::channel(1));
         let (node_runs, node_ended) = oneshot::channel::<()>();
-        let (mut routes, mut handles) = (None, None);
+        let (mut routes, mut handles, mut routes_only) = (None, None, None);
         // Without a node, nothing else keeps the monitor's port open.
         let mut idle_monitor = None;
         if let Some(node) = node {
@@ -135,12 +136,7 @@ impl Server {
                 }
             })?;
             let Ok((reloader, found)) = start.await else {
-                let mut ended = ended;
-                drop(failed);
-                return Err(ended
-                    .recv()
-                    .await
-                    .unwrap_or_else(|| ServeError::setting("node", "its thread ended")));
+                return Err(start_failure(failed, ended).await);
             };
             let limit = Instant::now() + READY_TIMEOUT;
             while found.is_none() && !inspector.is_ready().await && Instant::now() < limit {
@@ -149,6 +145,15 @@ impl Server {
             (routes, handles) = (found, Some((reloader, inspector)));
         } else {
             idle_monitor = Some((monitor, node_runs));
+            if config.is_clustered() {
+                let ((started, start), failure) = (oneshot::channel(), failed.clone());
+                let run = RoutesOnly::run(config.clone(), started, stopped(phases.clone()));
+                spawn("peers", failed.clone(), move || async move {
+                    let _ = run.await.map_err(|error| failure.try_send(error).is_ok());
+                })?;
+                let Ok(parts) = start.await else { return Err(start_failure(failed, ended).await) };
+                (routes_only, routes) = Some(parts).unzip();
+            }
         }
         let (for_clients, node_ended) =
             (Arc::clone(&shared), handles.is_some().then_some(node_ended));
@@ -162,6 +167,7 @@ impl Server {
             current,
             started: config,
             node: handles,
+            routes_only,
             http,
             accepts,
             ended,
@@ -224,6 +230,7 @@ impl Server {
             current.accounts.clone().into_iter().chain(config.accounts.clone()).collect();
         let next = Config { accounts, ..config.clone() };
         let mut events = Vec::new();
+        self.routes_only.iter().try_for_each(|routes| routes.reload(old, config))?;
         if let (Some((reloader, _)), Some(node)) = (&self.node, config.node_config()?) {
             if old.is_clustered() == config.is_clustered() {
                 reloader.reload(&node)?;
@@ -294,6 +301,15 @@ impl Server {
     }
 }
 
+/// The reason why a thread has ended during the start.
+async fn start_failure(
+    failed: mpsc::Sender<ServeError>,
+    mut ended: mpsc::Receiver<ServeError>,
+) -> ServeError {
+    drop(failed);
+    ended.recv().await.unwrap_or_else(|| ServeError::setting("node", "its thread ended"))
+}
+
 /// Completes when the [`Server`] is stopped or dropped.
 async fn stopped(mut phases: watch::Receiver<bool>) {
     while phases.changed().await.is_ok() {}
@@ -344,7 +360,7 @@ impl NodeParts {
         stop: impl Future<Output = ()>,
     ) -> Result<(), ServeError> {
         let Self { config, link, monitor, in_memory, domain } = self;
-        let (is_alone, mut routes) = (config.settings.peers.is_empty(), None);
+        let (is_alone, mut routes) = (config.routing.is_none(), None);
         let attach = Box::new(|transport: &mut Transport| {
             transport.serve_local(Box::new(link));
             // The port would let any local process past the NATS clients' login.

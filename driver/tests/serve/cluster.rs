@@ -1,5 +1,7 @@
 //! Three servers: routing, a kill, a lame duck, and a lost quorum.
 
+mod formation;
+
 use async_nats::jetstream;
 use futures_util::StreamExt;
 use rustix::process::Signal;

@@ -198,6 +198,8 @@ pub struct Runtime<S> {
     /// The names of the transport's peers.
     peers: BTreeMap<PeerId, String>,
     addresses: Addresses,
+    /// The meta record that the formation has last seen, and the time.
+    followed: (Option<jetwake::ids::Index>, Time),
     throttle: LogThrottle,
     pub(crate) monitor: Option<Monitor>,
     /// The reason for which the node must stop.
@@ -249,6 +251,7 @@ impl<S: Storage> Runtime<S> {
             names,
             peers: BTreeMap::new(),
             addresses: Addresses::default(),
+            followed: (None, Time::ZERO),
             throttle: LogThrottle::default(),
             monitor: None,
             conflict: None,
@@ -265,6 +268,7 @@ impl<S: Storage> Runtime<S> {
             runtime.handle_disk_event(now, Event::Opened { group, disk });
         }
         runtime.perform(now);
+        runtime.follow_formation(now);
         runtime
     }
 
@@ -415,6 +419,7 @@ impl<S: Storage> Runtime<S> {
             self.handle(now, Event::DeadlineReached);
         }
         self.perform(now);
+        self.follow_formation(now);
     }
 
     fn handle_disk_event(&mut self, now: Time, event: Event) {

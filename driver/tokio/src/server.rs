@@ -18,6 +18,7 @@
 //! ```
 
 mod backend;
+mod forming;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -230,7 +231,7 @@ impl<S: Storage> StorageServer<S> {
         let settings = &server.settings;
         let seed = settings.seed.unwrap_or_else(randomness::draw);
         let security = settings.tls.as_ref().map_or(Ok(Security::Plaintext), Security::load)?;
-        if let Err(error) = check_certificate(settings, &security) {
+        if let Err(error) = check_certificate(server, &security) {
             tracing::error!(target: LOG, "the peers will refuse this node: {error}");
         }
         server.check_accounts(attach.is_some())?;
@@ -257,7 +258,7 @@ impl<S: Storage> StorageServer<S> {
         let is_monitored = server.http.is_some() || server.nats_system.is_some();
         let start_monitor = || Monitor::start(server.http.as_deref(), &settings.dir, about(server));
         let monitor = monitor.map(Ok).or_else(|| is_monitored.then(start_monitor)).transpose()?;
-        let (mut disk, opened) = if let Some((storage, results)) = own {
+        let (mut disk, mut opened) = if let Some((storage, results)) = own {
             disk_events = results;
             (Backend::Own(storage), Vec::new())
         } else if in_memory {
@@ -273,7 +274,8 @@ impl<S: Storage> StorageServer<S> {
             monitor.iter().for_each(|monitor| monitor.observe(&mut disk));
             (Backend::Disk(Box::new(disk)), opened)
         };
-        let (mut transport, inbound) = Transport::start(transport).await?;
+        let discovery = forming::start(server, &mut opened)?;
+        let (mut transport, inbound) = Transport::start_with(transport, discovery).await?;
         if let Some(service) = server.service() {
             transport.serve_nats(service, server.nats_leaf.is_some()).await?;
         }
@@ -370,7 +372,8 @@ async fn open_disk(
     let ((done, opened), dir) = (oneshot::channel(), &settings.dir);
     let (path, name) = (dir.clone(), settings.name.clone());
     // Servers that were added at run time are not in the settings.
-    let may_have_grown = names.iter().any(|name| name.as_str() == crate::embed::DIRECTORY_GROUP);
+    let may_have_grown = server.routing.is_some()
+        || names.iter().any(|name| name.as_str() == crate::embed::DIRECTORY_GROUP);
     let alone =
         settings.way == PeerTransport::Direct && settings.peers.is_empty() && !may_have_grown;
     let open = move || {
@@ -405,13 +408,15 @@ impl Reloader {
             return Err(ConfigError { field: "name".into(), why }.into());
         }
         let security = new.tls.as_ref().map(Security::load).transpose()?;
-        security.iter().try_for_each(|security| check_certificate(new, security))?;
+        security.iter().try_for_each(|security| check_certificate(config, security))?;
         // Switching between TLS and plain TCP would cut the node off from its peers.
         if let Some(security) = security.filter(|_| old.tls.is_some()) {
             self.transport.set_security(security);
         }
-        // Peers behind a NATS server have no addresses to dial.
-        if std::mem::discriminant(&old.way) == std::mem::discriminant(&new.way) {
+        if let Some(routing) = config.routing.clone() {
+            self.transport.set_routing(routing);
+        } else if std::mem::discriminant(&old.way) == std::mem::discriminant(&new.way) {
+            // Peers behind a NATS server have no addresses to dial.
             self.transport.set_peers(new.peers.clone());
         }
         Ok(self.started.needing_restart(config))
@@ -419,9 +424,11 @@ impl Reloader {
 }
 
 /// Checks that the certificate is this server's, if there are peers that verify it.
-fn check_certificate(settings: &Settings, security: &Security) -> Result<(), TlsError> {
+fn check_certificate(server: &ServerConfig, security: &Security) -> Result<(), TlsError> {
+    let settings = &server.settings;
     let peers: Vec<String> = settings.peers.keys().cloned().collect();
-    if settings.way != PeerTransport::Direct || peers.is_empty() {
+    let is_unchecked = server.routing.as_ref().map_or(peers.is_empty(), |it| it.certifies_hosts);
+    if settings.way != PeerTransport::Direct || is_unchecked {
         return Ok(());
     }
     security.check_server(&settings.name, &peers)

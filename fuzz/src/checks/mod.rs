@@ -8,6 +8,7 @@ pub mod clients;
 pub mod cluster;
 pub mod delivery;
 mod draws;
+pub mod formation;
 pub mod formats;
 pub mod lives;
 pub mod machines;
@@ -41,6 +42,7 @@ pub const CHECKS: &[(&str, Check)] = &[
     ("control", formats::control),
     ("delete_range", formats::delete_range),
     ("delivery", delivery::delivery),
+    ("formation", formation::formation),
     ("go_time", formats::go_time),
     ("legacy_stream_state", formats::legacy_stream_state),
     ("message_delete", formats::message_delete),

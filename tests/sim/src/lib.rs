@@ -58,6 +58,8 @@ pub mod engine;
 #[doc(hidden)]
 pub mod faults;
 #[doc(hidden)]
+pub mod formation;
+#[doc(hidden)]
 pub mod history;
 #[doc(hidden)]
 pub mod jetstream;

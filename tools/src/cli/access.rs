@@ -126,7 +126,8 @@ pub(super) struct AccessArguments {
 
 const ENVIRONMENT: &str = "\
 JETWAKE_NODES, JETWAKE_CLUSTER, JETWAKE_CA, JETWAKE_CERTIFICATE, JETWAKE_KEY and \
-JETWAKE_INSECURE_PLAINTEXT supply the flags that are not given.";
+JETWAKE_INSECURE_PLAINTEXT supply the flags that are not given. JETWAKE_ROUTE_LOGIN has the USER:PASSWORD of \
+the routes, if they need one.";
 
 impl AccessArguments {
     /// Completes the flags from the environment, and reads the certificates.

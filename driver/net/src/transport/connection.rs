@@ -120,11 +120,20 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// Reads the other side's hello, which must be its first frame.
-    pub(crate) async fn hello(&mut self) -> Result<Hello, ConnectionError> {
+    /// Reads the other side's hello, which must be its first frame, and its login if it has one.
+    pub(crate) async fn hello(&mut self) -> Result<(Hello, Option<String>), ConnectionError> {
+        let frame = self.hello_frame().await?;
+        match decode_one(&frame) {
+            Ok((hello, login)) => Ok((hello, Some(login))),
+            Err(_) => Ok((decode_one(&frame)?, None)),
+        }
+    }
+
+    /// Reads a frame of the handshake.
+    pub(super) async fn hello_frame(&mut self) -> Result<Frame, ConnectionError> {
         let frame = self.next_frame().await?;
         match frame.kind {
-            Kind::Hello => Ok(decode_one(&frame)?),
+            Kind::Hello => Ok(frame),
             Kind::Refusal => Err(ConnectionError::Refused(decode_one(&frame)?)),
             found => Err(FrameError::Unexpected { found }.into()),
         }
@@ -142,4 +151,16 @@ pub(crate) async fn write_frame<T: Serialize>(
     writer.write_all(&buffer).await?;
     writer.flush().await?;
     Ok(())
+}
+
+/// Writes a hello, with a `USER:PASSWORD` if there is one.
+pub(super) async fn write_hello(
+    writer: &mut (impl AsyncWrite + Unpin),
+    hello: &Hello,
+    login: Option<String>,
+) -> Result<(), ConnectionError> {
+    match login {
+        Some(login) => write_frame(writer, Kind::Hello, &[(hello, login)]).await,
+        None => write_frame(writer, Kind::Hello, &[hello]).await,
+    }
 }

@@ -118,6 +118,7 @@ fn protocol_hint(found: &[u8]) -> &'static str {
     match found {
         // A TLS record of any content type and version.
         [0x14..=0x17, 3, ..] => ": the other side speaks TLS (--ca, --certificate, --key)",
+        b"INFO" | b"CONN" => ": the other side is a nats-server, or a port for NATS clients",
         _ => "",
     }
 }

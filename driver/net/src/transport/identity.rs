@@ -55,6 +55,11 @@ impl Identity {
         })
     }
 
+    /// Whether this is a server's certificate that may have been made for nats-server.
+    pub(super) const fn may_name_hosts(&self) -> bool {
+        self.is_server && !self.from_certify
+    }
+
     /// Checks that this is the certificate of the server `name` and of no other server. `servers`
     /// are the server names that the caller knows.
     pub(super) fn check_server(&self, name: &str, servers: &[String]) -> Result<(), String> {

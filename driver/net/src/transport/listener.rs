@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout};
 use super::body::{Hello, Role, decode_messages};
 use super::client_link::ClientLink;
 use super::connection::{ConnectionError, FrameReader, write_frame};
+use super::discovery::{CALLER, IDENTITY, respond};
 use super::frame::{FrameError, Kind};
 use super::reload::distrusted;
 use super::rights::Rights;
@@ -163,7 +164,7 @@ struct Accepted {
     rights: Rights,
 }
 
-/// Returns `None` for a route, which the NATS router takes.
+/// Returns `None` for a route, which the NATS router takes, and for a call, which ends here.
 async fn handshake(
     stream: TcpStream,
     shared: &Shared,
@@ -171,12 +172,16 @@ async fn handshake(
     let Some(stream) = super::routes::divert(stream, shared).await? else { return Ok(None) };
     stream.set_nodelay(true)?;
     keep_alive(&stream)?;
+    let ends = [stream.local_addr()?.ip(), stream.peer_addr()?.ip()];
     let security = shared.security.borrow().clone();
     let (connection, proof) = security.accept(stream).await?;
     let (reader, mut writer) = tokio::io::split(connection);
     let mut frames = FrameReader::new(reader);
-    let hello = frames.hello().await?;
-    match admit(&hello, proof.as_ref(), shared) {
+    let (hello, login) = frames.hello().await?;
+    match shared.check_login(login).await.and_then(|()| admit(&hello, proof.as_ref(), shared)) {
+        Ok(()) if hello.name == CALLER && shared.discovery.is_some() => {
+            respond(shared, &mut frames, &mut writer, proof.as_ref(), ends).await.map(|()| None)
+        }
         Ok(()) => {
             let largest = match hello.role {
                 Role::Peer => shared.hello.largest,
@@ -271,11 +276,22 @@ async fn receive(
     shared: &Shared,
 ) -> Result<(), ConnectionError> {
     let (silence, mut last_pong) = (shared.bounds.ping * 4, Instant::now());
+    let mut identity = None;
     loop {
         while let Some(frame) = frames.buffered_frame()? {
             match frame.kind {
                 Kind::Messages => {
                     let messages = decode_messages(&frame)?;
+                    if let [only] = &messages[..]
+                        && only.subject.as_bytes() == IDENTITY
+                    {
+                        identity = only.payload.first_chunk().copied().map(u64::from_le_bytes);
+                        continue;
+                    }
+                    if identity.is_some_and(|it| shared.identity().is_some_and(|own| own != it)) {
+                        let why = "the peer has the data of another cluster";
+                        return Err(ConnectionError::Identity(why.into()));
+                    }
                     shared.counters.messages_received.add(messages.len() as u64);
                     let batch = Inbound::Messages { from: Some(peer), messages };
                     shared.inbound.send(batch).await.map_err(|_| ConnectionError::Stopping)?;

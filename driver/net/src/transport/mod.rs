@@ -15,6 +15,8 @@ pub mod certificates;
 mod client_link;
 mod connection;
 mod counters;
+#[doc(hidden)]
+pub mod discovery;
 mod expiry;
 pub mod frame;
 mod identity;
@@ -239,6 +241,7 @@ struct Shared {
     counters: Arc<Counters>,
     /// Takes the incoming routes, if the node has a NATS router.
     routes: std::sync::OnceLock<mpsc::Sender<std::net::TcpStream>>,
+    discovery: Option<discovery::Discovery>,
 }
 
 /// All connections of one node. Dropping it closes them.
@@ -266,6 +269,15 @@ impl Transport {
     pub async fn start(
         settings: TransportSettings,
     ) -> Result<(Self, mpsc::Receiver<Inbound>), TransportError> {
+        Self::start_with(settings, None).await
+    }
+
+    /// Like [`start`](Self::start). With a `discovery`, that finds the peers.
+    #[doc(hidden)]
+    pub async fn start_with(
+        settings: TransportSettings,
+        discovery: Option<discovery::Start>,
+    ) -> Result<(Self, mpsc::Receiver<Inbound>), TransportError> {
         let TransportSettings { name, cluster, listen, peers, way, security, bounds, seed } =
             settings;
         let failed = |why| TransportError::Listen { address: listen.clone(), why };
@@ -275,7 +287,10 @@ impl Transport {
             address = bound.local_addr().map_err(failed)?;
         }
         let (inbound, receiver) = mpsc::channel(bounds.batches.max(1));
+        let (discovery, worker) =
+            discovery.map(|it| discovery::Discovery::new(it, address)).unzip();
         let shared = Arc::new(Shared {
+            discovery,
             hello: Hello { name, cluster, role: Role::Peer, largest: bounds.peer_message },
             peers: watch::Sender::default(),
             peer_names: watch::Sender::default(),
@@ -288,7 +303,7 @@ impl Transport {
             counters: Arc::default(),
             routes: std::sync::OnceLock::new(),
         });
-        shared.set_peers(peers);
+        shared.form(|_, _| ()).unwrap_or_else(|| shared.set_peers(peers));
         let mut peer_names = shared.peer_names.subscribe();
         peer_names.mark_changed();
         let mut tasks = JoinSet::new();
@@ -299,6 +314,13 @@ impl Transport {
             }
         };
         let dial = reload::dial_peers(Arc::clone(&shared));
+        let find = worker.map(|worker| worker.run(Arc::clone(&shared)));
+        let dial = async move {
+            match find {
+                Some(find) => _ = tokio::join!(dial, find),
+                None => dial.await,
+            }
+        };
         match listener {
             Some(listener) if thread::is_wanted() => {
                 let (listener, shared) =

@@ -13,8 +13,9 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::body::Hello;
-use super::connection::{ConnectionError, FrameReader, write_frame};
+use super::body::{Envelope, Hello};
+use super::connection::{ConnectionError, FrameReader, write_frame, write_hello};
+use super::discovery::IDENTITY;
 use super::frame::{FrameError, Kind};
 use super::outbox::Outbox;
 use super::reload::distrusted;
@@ -51,7 +52,9 @@ pub(crate) async fn dial(
     address: &str,
     own: &Hello,
 ) -> Result<Dialed, ConnectionError> {
-    let (dialed, proof) = handshake(security, name, address, own).await?;
+    let secured = security.connect(connect(address).await?, Some(name)).await?;
+    let login = std::env::var("JETWAKE_ROUTE_LOGIN").ok().filter(|login| !login.is_empty());
+    let (dialed, proof) = exchange_hellos(secured, own, login).await?;
     // A caller that dials by host accepts any server there. One that dials by name compares the
     // name in the hello itself.
     if let Some(proof) = proof.filter(|_| dialed.hello.name == name) {
@@ -60,23 +63,24 @@ pub(crate) async fn dial(
     Ok(dialed)
 }
 
-async fn handshake(
-    security: &Security,
-    name: &str,
-    address: &str,
-    own: &Hello,
-) -> Result<(Dialed, Option<Proof>), ConnectionError> {
+async fn connect(address: &str) -> std::io::Result<TcpStream> {
     let stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
-    let (connection, proof) = security.connect(stream, name).await?;
+    stream.set_nodelay(true).map(|()| stream)
+}
+
+pub(super) async fn exchange_hellos(
+    (connection, proof): (Box<dyn Connection>, Option<Proof>),
+    own: &Hello,
+    login: Option<String>,
+) -> Result<(Dialed, Option<Proof>), ConnectionError> {
     if let Some(client) = proof.as_ref().filter(|proof| !proof.identity.is_server) {
         let text = format!("found the client {:?}, expected a server", client.identity.common_name);
         return Err(ConnectionError::Identity(text));
     }
     let (reader, mut writer) = tokio::io::split(connection);
-    write_frame(&mut writer, Kind::Hello, &[own]).await?;
+    write_hello(&mut writer, own, login).await?;
     let mut frames = FrameReader::new(reader);
-    let hello = frames.hello().await?;
+    let (hello, _) = frames.hello().await?;
     if hello.cluster != own.cluster {
         let (found, expected) = (&hello.cluster, &own.cluster);
         let text = format!("found a server of cluster {found:?}, expected {expected:?}");
@@ -105,12 +109,22 @@ pub(super) async fn keep_connected(id: PeerId, shared: Arc<Shared>) {
         link.outbox.close();
         if connected {
             let why = ConnectionError::Reconfigured;
-            tracing::info!(target: LOG, peer = link.name, address = link.address, "disconnected: {why}");
-            if shared.inbound.send(Inbound::Disconnected(id)).await.is_err() {
+            if !shared.peers.borrow().get(&id).is_some_and(|new| new.address == link.address) {
+                tracing::info!(target: LOG, peer = link.name, address = link.address, "disconnected: {why}");
+            }
+            if !report(&shared, id, false).await {
                 return;
             }
         }
     }
+}
+
+/// Reports that a peer's connection has begun or ended. Returns whether the node still runs.
+async fn report(shared: &Shared, peer: PeerId, is_connected: bool) -> bool {
+    let change = if is_connected { Inbound::Connected(peer) } else { Inbound::Disconnected(peer) };
+    let runs = shared.inbound.send(change).await.is_ok();
+    shared.form(|formation, _| formation.set_connected(peer, is_connected));
+    runs
 }
 
 impl PeerLink {
@@ -131,7 +145,7 @@ impl PeerLink {
                     tracing::info!(target: LOG, peer = self.name, address = self.address, "connected");
                     (failures, pause) = (0, bounds.reconnect_min);
                     self.outbox.open(dialed.hello.largest);
-                    if shared.inbound.send(Inbound::Connected(self.id)).await.is_err() {
+                    if !report(shared, self.id, true).await {
                         return;
                     }
                     *connected = true;
@@ -141,7 +155,7 @@ impl PeerLink {
                     };
                     self.outbox.close();
                     tracing::warn!(target: LOG, peer = self.name, address = self.address, "connection lost: {ended}");
-                    if shared.inbound.send(Inbound::Disconnected(self.id)).await.is_err() {
+                    if !report(shared, self.id, false).await {
                         return;
                     }
                     *connected = false;
@@ -171,15 +185,20 @@ impl PeerLink {
     }
 
     async fn dial(&self, shared: &Shared) -> Result<(Dialed, Option<Proof>), ConnectionError> {
-        let security = shared.security.borrow().clone();
-        let (dialed, proof) =
-            handshake(&security, &self.name, &self.address, &shared.hello).await?;
+        let stream = connect(&self.address).await?;
+        let secured = shared.secure(stream, Some(&self.name), &self.address).await?;
+        let (mut dialed, proof) =
+            exchange_hellos(secured, &shared.hello, shared.routing().login).await?;
         if dialed.hello.name != self.name {
             let (found, expected) = (&dialed.hello.name, &self.name);
             let text = format!("found server {found:?}, expected {expected:?}");
             return Err(ConnectionError::Identity(text));
         }
         shared.check_server(proof.as_ref(), &self.name).map_err(ConnectionError::Identity)?;
+        if let Some(payload) = &shared.identity().map(u64::to_le_bytes) {
+            let message = Envelope { subject: IDENTITY, reply: None, payload };
+            write_frame(&mut dialed.writer, Kind::Messages, &[message]).await?;
+        }
         Ok((dialed, proof))
     }
 

@@ -11,12 +11,12 @@ use tokio::task::JoinSet;
 use super::connection::ConnectionError;
 use super::outbox::Outbox;
 use super::peer_link::{PeerLink, keep_connected};
-use super::tls::{Proof, Security};
+use super::tls::{Connection, Proof, Security};
 use super::{Shared, Transport};
 
 /// A handle that changes a running transport. It does nothing once the transport has ended.
 #[derive(Clone, Debug)]
-pub struct Reloader(Weak<Shared>);
+pub struct Reloader(pub(super) Weak<Shared>);
 
 impl Transport {
     /// Returns a handle that changes the certificates and peers while the transport runs.
@@ -32,8 +32,7 @@ impl Transport {
 
     /// The names and addresses of the peers that this node dials.
     pub fn peer_addresses(&self) -> BTreeMap<String, String> {
-        let peers = self.shared.peers.borrow();
-        peers.values().map(|peer| (peer.name.clone(), peer.address.clone())).collect()
+        self.shared.peer_addresses()
     }
 }
 
@@ -57,22 +56,29 @@ impl Reloader {
 
 impl Shared {
     pub(super) fn set_peers(&self, peers: BTreeMap<String, String>) {
-        let names: Vec<String> = peers.keys().cloned().collect();
+        self.set_names(peers.keys().cloned().collect());
+        if self.dials_peers {
+            self.set_links(peers, true);
+        }
+    }
+
+    pub(super) fn set_names(&self, names: Vec<String>) {
         self.peer_names.send_if_modified(|known| {
             let changed = *known != names;
             *known = names;
             changed
         });
-        if !self.dials_peers {
-            return;
-        }
+    }
+
+    /// Replaces the dialed peers. If it `keeps`, the connections to unchanged addresses stay open.
+    pub(super) fn set_links(&self, peers: BTreeMap<String, String>, keeps: bool) {
         let mut has_moved = false;
         self.peers.send_modify(|links| {
             let mut before = std::mem::take(links);
             for (name, address) in peers {
                 let id = PeerId::from_name(&name);
                 has_moved |= before.get(&id).is_some_and(|link| link.address != address);
-                let kept = before.remove(&id).filter(|link| link.address == address);
+                let kept = before.remove(&id).filter(|link| keeps && link.address == address);
                 let outbox = Outbox::new(self.bounds.peer_queue);
                 let dialed_in = tokio::sync::Notify::new();
                 let link = || Arc::new(PeerLink { name, id, address, outbox, dialed_in });
@@ -82,9 +88,39 @@ impl Shared {
         self.peer_names.send_if_modified(|_| has_moved);
     }
 
+    /// Secures a connection to a server. The caller must also check the server's name.
+    pub(super) async fn secure(
+        &self,
+        stream: tokio::net::TcpStream,
+        name: Option<&str>,
+        address: &str,
+    ) -> Result<(Box<dyn Connection>, Option<Proof>), ConnectionError> {
+        let (security, routing) = (self.security.borrow().clone(), self.routing());
+        let (stream, proof) =
+            security.connect(stream, name.filter(|_| !routing.certifies_hosts)).await?;
+        let route =
+            routing.routes.iter().find(|it| routing.certifies_hosts && it.address == address);
+        if let Some((route, proof)) =
+            route.zip(proof.as_ref().filter(|it| it.identity.may_name_hosts()))
+        {
+            let host = address.rsplit_once(':').map_or(address, |it| it.0).trim_matches(['[', ']']);
+            // As in nats-server, another route's host stands in for an IP address.
+            let hosts = routing.routes.iter().filter_map(|it| Some(it.address.rsplit_once(':')?.0));
+            let others = hosts.filter(|_| host.parse::<std::net::IpAddr>().is_ok());
+            if !others.chain([host]).chain(route.name.as_deref()).any(|it| proof.is_valid_for(it)) {
+                let why = format!("the certificate is not valid for the route's host, {host:?}");
+                return Err(ConnectionError::Identity(why));
+            }
+        }
+        Ok((stream, proof))
+    }
+
     /// Checks that a certificate belongs to the server `name`. Plain TCP has no certificate.
     pub(super) fn check_server(&self, proof: Option<&Proof>, name: &str) -> Result<(), String> {
         let Some(proof) = proof else { return Ok(()) };
+        if self.routing().certifies_hosts && proof.identity.may_name_hosts() {
+            return Ok(());
+        }
         let mut servers = self.peer_names.borrow().clone();
         servers.push(self.hello.name.clone());
         proof.identity.check_server(name, &servers)

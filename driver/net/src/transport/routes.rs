@@ -3,7 +3,7 @@
 //! A route begins with a fixed prefix in plain text, so that the listener can pass the socket to the
 //! routers' thread before the TLS handshake. Of two nodes, the one with the lower name dials.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::BytesMut;
@@ -15,8 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::body::Role;
-use super::connection::{ConnectionError, FrameReader, write_frame};
-use super::frame::Kind;
+use super::connection::{ConnectionError, FrameReader, write_hello};
 use super::listener::admit;
 use super::reload::distrusted;
 use super::tls::{Connection, Proof};
@@ -81,23 +80,27 @@ impl Routes {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let (mut peers, mut dialed) = (self.shared.peers.subscribe(), BTreeSet::new());
+        let (mut peers, mut dialed) = (self.shared.peers.subscribe(), BTreeMap::new());
         let mut tasks = JoinSet::new();
         peers.mark_changed();
         loop {
             tokio::select! {
                 Ok(()) = peers.changed() => {
                     for peer in peers.borrow_and_update().values() {
-                        if self.shared.hello.name < peer.name && dialed.insert(peer.id) {
-                            tasks.spawn(redial(peer.id, Arc::clone(&self.shared), serve.clone()));
+                        if self.shared.hello.name < peer.name && !dialed.contains_key(&peer.id) {
+                            let dial = redial(peer.id, Arc::clone(&self.shared), serve.clone());
+                            dialed.insert(peer.id, tasks.spawn(dial).id());
                         }
                     }
                 }
-                Some(stream) = self.accepted.recv(), if tasks.len() < 2 * MAX_HANDSHAKES => {
+                Some(stream) = self.accepted.recv(), if tasks.len() - dialed.len() < 2 * MAX_HANDSHAKES => {
                     let (shared, serve) = (Arc::clone(&self.shared), serve.clone());
                     tasks.spawn(async move { run_one(&shared, accept(stream, &shared), &serve).await; });
                 }
-                Some(_) = tasks.join_next() => {}
+                Some(Ok((ended, ()))) = tasks.join_next_with_id() => {
+                    dialed.retain(|_, task| *task != ended);
+                    peers.mark_changed();
+                }
             }
         }
     }
@@ -110,7 +113,7 @@ async fn redial<F: Future<Output = ()>>(
     shared: Arc<Shared>,
     serve: impl Fn(Route) -> F,
 ) {
-    loop {
+    while shared.peers.borrow().contains_key(&id) {
         // The peer's Raft connection reports failures, and shows when dialing is worthwhile.
         let peer = shared.peers.borrow().get(&id).filter(|peer| peer.outbox.is_open()).cloned();
         let failed = match peer {
@@ -149,8 +152,8 @@ async fn dial(name: &str, address: &str, shared: &Shared) -> Established {
     let mut stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     stream.write_all(MAGIC).await?;
-    let security = shared.security.borrow().clone();
-    let (route, proof) = greet(security.connect(stream, name).await?, shared).await?;
+    let (route, proof) =
+        greet(shared.secure(stream, Some(name), address).await?, shared, true).await?;
     if route.name != name {
         let text = format!("found server {:?}, expected {name:?}", route.name);
         return Err(ConnectionError::Identity(text));
@@ -163,17 +166,21 @@ async fn accept(stream: std::net::TcpStream, shared: &Shared) -> Established {
     stream.set_nodelay(true)?;
     stream.read_exact(&mut [0; MAGIC.len()]).await?;
     let security = shared.security.borrow().clone();
-    greet(security.accept(stream).await?, shared).await
+    greet(security.accept(stream).await?, shared, false).await
 }
 
 /// Exchanges hellos, and checks that the other side is a peer.
 async fn greet(
     (mut stream, proof): (Box<dyn Connection>, Option<Proof>),
     shared: &Shared,
+    has_dialed: bool,
 ) -> Established {
-    write_frame(&mut stream, Kind::Hello, &[&shared.hello]).await?;
+    write_hello(&mut stream, &shared.hello, shared.routing().login.filter(|_| has_dialed)).await?;
     let mut frames = FrameReader::new(stream);
-    let hello = frames.hello().await?;
+    let (hello, login) = frames.hello().await?;
+    if !has_dialed {
+        shared.check_login(login).await.map_err(ConnectionError::Identity)?;
+    }
     if hello.role != Role::Peer {
         return Err(ConnectionError::Identity("found a client, expected a server".into()));
     }

@@ -26,7 +26,7 @@ use super::authorities::{Authorities, Purpose};
 use super::expiry::Expiry;
 use super::identity::Identity;
 use super::pem;
-use super::trust::{REVOCATIONS, Trust, explain};
+use super::trust::{ANY_SERVER, REVOCATIONS, Trust, explain};
 use crate::{LOG, wall_clock};
 
 /// The paths of the PEM files that TLS needs.
@@ -141,7 +141,8 @@ impl Security {
         let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&version::TLS13])
             .map_err(pair)?
-            .with_webpki_verifier(Arc::clone(&trust.servers))
+            .dangerous()
+            .with_custom_certificate_verifier(trust.clone())
             .with_client_auth_cert(chain, key)
             .map_err(pair)?;
         let (acceptor, connector) = (Arc::new(server).into(), Arc::new(client).into());
@@ -190,16 +191,18 @@ impl Security {
         }
     }
 
-    /// The client's side of a new connection. The server's certificate must contain `name`.
+    /// The client's side of a new connection. The server's certificate must contain `name`. Without
+    /// one, the caller checks the certificate's names.
     pub(super) async fn connect(
         &self,
         stream: TcpStream,
-        name: &str,
+        name: Option<&str>,
     ) -> std::io::Result<(Box<dyn Connection>, Option<Proof>)> {
         match self {
             Self::Plaintext => Ok((Box::new(stream), None)),
             Self::Tls(tls) => {
-                let name = ServerName::try_from(name.to_owned()).map_err(std::io::Error::other)?;
+                let name = ServerName::try_from(name.unwrap_or(ANY_SERVER).to_owned())
+                    .map_err(std::io::Error::other)?;
                 let stream = tls.connector.connect(name.clone(), stream);
                 let stream = stream.await.map_err(in_handshake)?;
                 let proof = Proof::new(tls, stream.get_ref().1.peer_certificates(), Some(name))?;
@@ -217,10 +220,9 @@ impl Security {
         };
         let error = match dialed {
             None => trust.verify_client_cert(certificate, intermediates, *verified).err(),
-            Some(name) => trust
-                .servers
-                .verify_server_cert(certificate, intermediates, name, &[], *verified)
-                .err(),
+            Some(name) => {
+                trust.verify_server_cert(certificate, intermediates, name, &[], *verified).err()
+            }
         };
         if let Some(error) = error {
             return Err(explain(&error).unwrap_or_else(|| error.to_string()));
@@ -281,6 +283,14 @@ pub(super) struct Proof {
 }
 
 impl Proof {
+    pub(super) fn is_valid_for(&self, host: &str) -> bool {
+        let certificate = rustls::server::ParsedCertificate::try_from(&self.certificate).ok();
+        let pair = certificate.zip(ServerName::try_from(host).ok());
+        pair.is_some_and(|(certificate, host)| {
+            rustls::client::verify_server_name(&certificate, &host).is_ok()
+        })
+    }
+
     fn new(
         tls: &Tls,
         chain: Option<&[CertificateDer<'static>]>,

@@ -3,7 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerifier};
+use tokio_rustls::rustls::client::danger::{
+    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
+};
 use tokio_rustls::rustls::client::{VerifierBuilderError, WebPkiServerVerifier};
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -19,13 +21,15 @@ use super::pem;
 use super::tls::TlsError;
 
 pub(super) const AUTHORITY: &str = "a CA certificate in PEM";
+/// Stands for the name of a server that has yet to give it. No host can have it (RFC 2606).
+pub(super) const ANY_SERVER: &str = "any.jetwake.invalid";
 pub(super) const REVOCATIONS: &str = "valid revocation lists in PEM";
 
 /// The verifiers for both sides of a connection.
 #[derive(Debug)]
 pub(super) struct Trust {
     clients: Arc<dyn ClientCertVerifier>,
-    pub(super) servers: Arc<WebPkiServerVerifier>,
+    servers: Arc<WebPkiServerVerifier>,
 }
 
 impl Trust {
@@ -49,6 +53,50 @@ impl Trust {
             clients: clients.build().map_err(failed)?,
             servers: servers.build().map_err(failed)?,
         })
+    }
+}
+
+impl ServerCertVerifier for Trust {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        use CertificateError::{NotValidForName, NotValidForNameContext};
+        // rustls checks the name last, after the chain and the revocation lists.
+        match self.servers.verify_server_cert(certificate, intermediates, name, ocsp, now) {
+            Err(Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }))
+                if name.to_str() == ANY_SERVER =>
+            {
+                Ok(ServerCertVerified::assertion())
+            }
+            result => result,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.servers.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.servers.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.servers.supported_verify_schemes()
     }
 }
 

@@ -5,14 +5,17 @@ use jetwake_net::transport::tls::TlsFiles;
 use super::tls::tls;
 use super::values::Setting;
 use super::{Result, listen};
-use crate::config::{ClientTls, Config, host_and_port};
+use crate::config::{ClientTls, Config, Credentials, host_and_port};
+
+/// Marks a block without a port, because zero selects a free one.
+const NO_PORT: u16 = 1;
 
 pub(super) fn cluster(setting: &Setting<'_>, config: &mut Config) -> Result<()> {
     let (mut block, cluster) = (setting.block()?, &mut config.cluster);
     block.set("name", &mut cluster.name, Setting::text)?;
-    let (mut host, mut port) = ("0.0.0.0".to_owned(), 0);
+    let (mut host, mut port) = ("0.0.0.0".to_owned(), NO_PORT);
     listen(&mut block, &mut host, &mut port)?;
-    if port != 0 {
+    if port != NO_PORT {
         cluster.listen = Some(host_and_port(&host, port));
     }
     for route in block.take("routes")?.iter().flat_map(Setting::items) {
@@ -25,13 +28,24 @@ pub(super) fn cluster(setting: &Setting<'_>, config: &mut Config) -> Result<()> 
         let ca = ca_file.ok_or_else(|| setting.error("expected a ca_file"))?;
         cluster.tls = Some(TlsFiles { ca, certificate, key });
     }
-    // The Docker image has this block without routes, and a server without routes opens no port.
-    if let Some(authorization) = block.take("authorization")? {
-        cluster.refusal = Some(
-            authorization
-                .error("servers authenticate with certificates: use cluster.tls instead")
-                .to_string(),
-        );
-    }
+    block.set("advertise cluster_advertise", &mut cluster.advertise, Setting::text)?;
+    cluster.authorization = block.get("authorization", authorization)?.flatten();
+    block.ignore(
+        "connect_retries connect_backoff pool_size accounts compression ping_interval ping_max \
+         write_deadline write_timeout",
+    );
     block.finish()
+}
+
+fn authorization(setting: &Setting<'_>) -> Result<Option<Credentials>> {
+    let mut block = setting.block()?;
+    let user = block.get("user username", Setting::text)?.unwrap_or_default();
+    let password = block.get("password pass", Setting::text)?.unwrap_or_default();
+    block.ignore("timeout");
+    block.finish()?;
+    match (user.is_empty(), password.is_empty()) {
+        (true, true) => Ok(None),
+        (true, false) => Err(setting.error("found a password without a user")),
+        (false, _) => Ok(Some(Credentials::Password { user, password })),
+    }
 }

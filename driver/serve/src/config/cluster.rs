@@ -1,15 +1,25 @@
 //! A server's place in a cluster.
 
+mod url;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::LazyLock;
 
-use jetwake_net::transport::tls::TlsFiles;
-use jetwake_tokio::settings::RawSettings;
+use jetwake::node::formation::Route;
+use jetwake_net::transport::discovery::{Routing, own_address};
+use jetwake_net::transport::tls::{TlsFiles, can_be_certified};
+use jetwake_tokio::settings::ServerConfig;
 
-use super::{Config, is_loopback};
+use self::url::{RouteUrl, first_label};
+use super::notes::OR_NATS_DEFAULTS;
+use super::{Config, Credentials, is_loopback};
 use crate::error::ServeError;
 
-/// A server's place in a cluster. Without peers, the server runs alone and opens no port for them.
+/// Maximum routes in a configuration.
+const MAX_ROUTES: usize = 256;
+
+/// A server's place in a cluster. Without routes, the server runs alone and opens no port for them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Cluster {
@@ -17,7 +27,7 @@ pub struct Cluster {
     pub name: Option<String>,
     /// The `HOST:PORT` to listen on for peers. The default is this server's entry in `peers`.
     pub listen: Option<String>,
-    /// The `HOST:PORT` of each server, by name. It may include this server.
+    /// The routes whose servers' names are known: each `HOST:PORT`, by name. It may include this server.
     pub peers: BTreeMap<String, String>,
     /// The certificates with which the servers authenticate each other.
     pub tls: Option<TlsFiles>,
@@ -26,72 +36,90 @@ pub struct Cluster {
     pub insecure_plaintext: bool,
     /// Whether to keep the addresses of the servers from clients.
     pub no_advertise: bool,
-    /// The error for a setting of the file that is harmless only while there are no peers.
-    pub(crate) refusal: Option<String>,
+    /// The `HOST:PORT` of further servers, whose names this one learns from them.
+    pub routes: Vec<String>,
+    /// The `HOST` or `HOST:PORT` at which the other servers reach this one, if not the one it listens on.
+    pub advertise: Option<String>,
+    /// The [`Credentials::Password`] that other servers and tools must give.
+    pub authorization: Option<Credentials>,
+    /// The [`Credentials::Password`] that this server gives. The default is `authorization`.
+    pub login: Option<Credentials>,
 }
 
 impl Cluster {
-    /// Adds a server, given as `NAME=HOST:PORT`, or as `nats://HOST:PORT` if the first label of the
-    /// host is its name.
+    /// Adds a route: `[NAME=][nats://][USER:PASSWORD@]HOST[:PORT]`. Until the server responds, the
+    /// first label of the host stands in for a missing name.
     ///
     /// # Errors
     /// The reason why the route is invalid.
     pub fn add_route(&mut self, route: &str) -> Result<(), String> {
-        let (name, url) = route
-            .trim()
-            .split_once('=')
-            .map_or((None, route.trim()), |(name, url)| (Some(name), url));
-        let address = route_address(url)?;
-        let host = address.rsplit_once(':').map_or("", |(host, _)| host);
-        let is_ip = host.starts_with('[') || host.parse::<IpAddr>().is_ok();
-        let Some(name) = name.or_else(|| host.split('.').next().filter(|_| !is_ip)) else {
-            return Err(format!(
-                "found {address}, expected the server's name too, as in n1={address}"
-            ));
-        };
-        match self.peers.insert(name.into(), address.clone()) {
-            Some(other) if other != address => {
-                Err(format!("{other} and {address} are both named {name:?}: write NAME=HOST:PORT"))
-            }
-            _ => Ok(()),
+        // A password may contain an equals sign.
+        let is_name = |it: &(&str, &str)| !(it.0.contains(':') && it.1.contains('@'));
+        let named = route.trim().split_once('=').filter(is_name);
+        let RouteUrl { address, login } = RouteUrl::parse(named.map_or(route.trim(), |it| it.1))?;
+        if login.is_some_and(|login| *self.login.get_or_insert(login.clone()) != login) {
+            return Err("expected the same user and password in all routes".into());
         }
+        let name = named.map(|it| it.0).or_else(|| first_label(&address));
+        let known =
+            name.map(|name| self.peers.entry(name.into()).or_insert_with(|| address.clone()));
+        match (known, named) {
+            (Some(known), _) if *known == address => {}
+            (Some(known), Some((name, _))) => {
+                return Err(format!("{known} and {address} are both named {name:?}"));
+            }
+            _ => self.routes.push(address),
+        }
+        Ok(())
     }
 
-    /// Sets [`listen`](Self::listen) from `HOST:PORT` or a URL.
+    /// Sets [`listen`](Self::listen) from `HOST:PORT` or a URL, and [`authorization`](Self::authorization)
+    /// if that has a user.
     ///
     /// # Errors
     /// The reason why the address is invalid.
     pub fn set_listen(&mut self, url: &str) -> Result<(), String> {
-        self.listen = Some(route_address(url)?);
+        let free = url.strip_suffix(":-1").map(|rest| format!("{rest}:0"));
+        let RouteUrl { address, login } = RouteUrl::parse(free.as_deref().unwrap_or(url))?;
+        (self.listen, self.authorization) = (Some(address), login.or(self.authorization.take()));
         Ok(())
     }
 }
 
-fn route_address(url: &str) -> Result<String, String> {
-    let address = url.split_once("://").map_or(url, |(_, rest)| rest).trim_end_matches('/');
-    if url.contains('@') {
-        return Err("found credentials in a URL, but servers authenticate with certificates".into());
-    }
-    Ok(if jetwake_net::client::has_port(address) {
-        address.into()
-    } else {
-        format!("{address}:6222")
-    })
-}
-
 impl Config {
-    /// Whether the server has peers.
+    /// Whether the server has routes to others, or is a seed for them.
     pub fn is_clustered(&self) -> bool {
-        self.cluster.peers.keys().any(|name| *name != self.server_name)
+        let Cluster { listen, peers, routes, .. } = &self.cluster;
+        let is_seed = self.nats_defaults
+            && listen.is_some()
+            && (!peers.is_empty() || self.jetstream.is_none());
+        is_seed || !routes.is_empty() || peers.keys().any(|name| *name != self.server_name)
     }
 
-    pub(super) fn add_peers(&self, node: &mut RawSettings) -> Result<(), ServeError> {
-        let Cluster { listen, peers, tls, insecure_plaintext, .. } = &self.cluster;
-        if let Some(why) = &self.cluster.refusal {
-            return Err(ServeError::setting("cluster", why));
+    /// Gives a random name to a server of a cluster that stores nothing and has only the default
+    /// name. It is the same throughout the process, so that a reload does not change it.
+    #[doc(hidden)]
+    pub fn name_if_needed(&mut self) {
+        static NUMBER: LazyLock<u64> = LazyLock::new(jetwake_net::randomness::draw);
+        let is_unnamed = self.server_name == Self::in_memory().server_name;
+        if is_unnamed && self.is_clustered() && self.jetstream.is_none() {
+            self.server_name = format!("jetwake-{:016x}", *NUMBER);
         }
-        let own = peers.get(&self.server_name);
-        let Some(listen) = listen.as_ref().or(own) else {
+    }
+
+    /// This server's own entry among the routes.
+    fn own_route(&self) -> Option<&String> {
+        let port = |address: &str| address.rsplit(':').next().map(str::to_owned);
+        // Another port of a host with this server's name is another server's.
+        self.cluster.peers.get(&self.server_name).filter(|own| {
+            first_label(own) != Some(&self.server_name)
+                || self.cluster.listen.as_ref().is_none_or(|listen| port(listen) == port(own))
+        })
+    }
+
+    /// The address to listen on for other servers, if the routes are secure enough.
+    pub(crate) fn route_listen(&self) -> Result<&String, ServeError> {
+        let Some(listen) = self.cluster.listen.as_ref().or(self.own_route()) else {
             let why = format!(
                 "this server, {:?}, is not among the peers: set its --name, or give its address with \
                  --cluster",
@@ -99,18 +127,82 @@ impl Config {
             );
             return Err(ServeError::setting("cluster", why));
         };
-        // Plain TCP is implied only where the port for clients gives the same processes all rights.
-        let is_private = || {
-            let is_open = self.logins.is_empty() && self.tls.is_none();
-            is_open && peers.values().chain([listen]).all(|address| is_loopback(&address[..]))
-        };
-        if tls.is_none() && !insecure_plaintext && !is_private() {
-            let why = "needs certificates for the servers (`jetwake certify` creates them; pass --ca, \
-                       --certificate and --key), or --insecure-plaintext";
+        if !self.cluster.insecure_plaintext && !self.nats_defaults && self.has_open_routes() {
+            let why = format!(
+                "needs certificates for the servers (`jetwake certify` creates them; pass --ca, \
+                 --certificate and --key), or --insecure-plaintext, {OR_NATS_DEFAULTS}"
+            );
             return Err(ServeError::setting("cluster", why));
         }
-        (node.listen, node.peers) = (Some(listen.clone()), peers.clone());
-        (node.tls, node.insecure_plaintext) = (tls.clone(), tls.is_none());
+        Ok(listen)
+    }
+
+    /// Whether plain TCP gives anyone more rights than the port for clients does.
+    fn has_open_routes(&self) -> bool {
+        let Cluster { listen, peers, routes, tls, .. } = &self.cluster;
+        let mut addresses = listen.iter().chain(peers.values()).chain(routes);
+        tls.is_none()
+            && !(self.logins.is_empty()
+                && self.tls.is_none()
+                && addresses.all(|it| is_loopback(&it[..])))
+    }
+
+    pub(crate) fn route_warnings(&self) -> Option<String> {
+        let listen = self.cluster.listen.as_ref().or(self.own_route())?;
+        if !self.is_clustered() {
+            let more = if self.nats_defaults { "" } else { ", and set JETWAKE_NATS_DEFAULTS=true" };
+            return Some(format!(
+                "this server runs alone, and does not listen on {listen}: to make it a seed, name it in its own routes{more}"
+            ));
+        }
+        let who = match self.cluster.authorization {
+            Some(_) => "reads the password from the network",
+            None => "reaches the port",
+        };
+        self.has_open_routes().then(|| {
+            format!("the routes on {listen} have no TLS: whoever {who} can read and delete all data; configure cluster.tls")
+        })
+    }
+
+    pub(crate) fn routing(&self) -> Result<Routing, ServeError> {
+        let (Cluster { peers, routes, advertise, authorization, login, .. }, own) =
+            (&self.cluster, self.own_route());
+        let named = peers.iter().map(|(name, address)| (Some(name.clone()), address));
+        let routes = named.chain(routes.iter().map(|address| (None, address)));
+        let routes = routes.filter(|(_, address)| Some(*address) != own);
+        let routes: Vec<_> =
+            routes.map(|(name, address)| Route { name, address: address.clone() }).collect();
+        if routes.len() > MAX_ROUTES {
+            let why = format!("found {}, expected at most {MAX_ROUTES}", routes.len());
+            return Err(ServeError::setting("cluster.routes", why));
+        }
+        let advertise = advertise.as_ref().filter(|it| !it.is_empty()).or(own).cloned();
+        let addresses = routes.iter().map(|route| ("cluster.routes", &route.address));
+        for (key, address) in addresses.chain(advertise.iter().map(|it| ("cluster.advertise", it)))
+        {
+            url::with_port(address).map_err(|why| ServeError::setting(key, why))?;
+        }
+        let invalid = |why| ServeError::setting("cluster.authorization", why);
+        let check_login = authorization.as_ref().map(url::checker).transpose().map_err(invalid)?;
+        let login = login
+            .as_ref()
+            .or(authorization.as_ref())
+            .map(url::login)
+            .transpose()
+            .map_err(invalid)?;
+        Ok(Routing { routes, advertise, login, check_login, certifies_hosts: self.nats_defaults })
+    }
+
+    pub(super) fn add_cluster(&self, node: &mut ServerConfig) -> Result<(), ServeError> {
+        let name = &self.server_name;
+        if self.cluster.tls.is_some() && !self.nats_defaults && !can_be_certified(name) {
+            let why = format!(
+                "{name:?} is not a valid name for a certificate: change it, {OR_NATS_DEFAULTS}"
+            );
+            return Err(ServeError::setting("server_name", why));
+        }
+        node.settings.listen.clone_from(self.route_listen()?);
+        (node.settings.tls, node.routing) = (self.cluster.tls.clone(), Some(self.routing()?));
         Ok(())
     }
 
@@ -119,13 +211,15 @@ impl Config {
         if !self.is_clustered() || self.cluster.no_advertise {
             return String::new();
         }
-        let own = self.cluster.peers.get(&self.server_name).and_then(|own| own.rsplit_once(':'));
+        let own = self.own_route().and_then(|own| own.rsplit_once(':'));
         match (&self.client_advertise, own) {
             (Some(address), _) if jetwake_net::client::has_port(address) => address.clone(),
             (Some(host), _) => format!("{host}:{port}"),
             (None, _) if !ip.is_unspecified() => std::net::SocketAddr::new(ip, port).to_string(),
             (None, Some((host, _))) => format!("{host}:{port}"),
-            (None, None) => String::new(),
+            (None, None) => own_address()
+                .map(|ip| std::net::SocketAddr::new(ip, port).to_string())
+                .unwrap_or_default(),
         }
     }
 }

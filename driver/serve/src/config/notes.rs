@@ -63,6 +63,7 @@ impl Config {
         {
             doors.push("the users of `authorization` have JetStream without an account's limits, where nats-server gives them none: move them into `accounts`".into());
         }
+        doors.extend(self.route_warnings());
         doors
     }
 

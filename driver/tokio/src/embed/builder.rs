@@ -201,7 +201,7 @@ impl Builder {
     fn default_members(&self) -> Vec<String> {
         let settings = &self.config.settings;
         let meta = self.config.jetstream.as_ref().filter(|it| it.joins || !it.servers.is_empty());
-        let of_meta = || Some(meta?.group(settings).ok()?.members);
+        let of_meta = || Some(meta?.group(settings, false).ok()?.members);
         self.members.clone().or_else(of_meta).unwrap_or_else(|| {
             let mut all: Vec<_> = settings.peers.keys().chain([&settings.name]).cloned().collect();
             all.sort();

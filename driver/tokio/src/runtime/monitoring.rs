@@ -40,6 +40,7 @@ impl<S: Storage> Runtime<S> {
         let (now, infos) = (self.clock.now(), Arc::new(Infos::default()));
         let mut sample =
             Sample::new(purpose, now, &self.node, &self.names, &self.transport, &monitor.commits);
+        self.transport.form(|formation, _| formation.examine(&mut sample.health));
         sample.open_requests = self.requests.len();
         match purpose {
             Purpose::StepDown => self.step_down(now, |members| members > 1),

@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use jetwake::command::Destination;
 use jetwake::ids::PeerId;
+use jetwake::node::formation::TICK;
 use jetwake::subject::Subject;
-use jetwake::{Event, Time};
+use jetwake::{Event, GroupId, Time};
 
-use super::{Runtime, Storage};
+use super::{OWN_REQUEST, Runtime, Storage};
 
 impl<S: Storage> Runtime<S> {
     /// Passes the names of the transport's peers to the log and to the node, if they have changed.
@@ -17,6 +18,22 @@ impl<S: Storage> Runtime<S> {
             self.handle(now, Event::ServersNamed(names));
             // A reload of the settings replaces all peers.
             self.apply_addresses();
+        }
+    }
+
+    /// Shows the meta group to the transport's formation, and handles the events of that.
+    pub(super) fn follow_formation(&mut self, now: Time) {
+        let meta = GroupId((self.node.config().groups.len() as u32).saturating_sub(1));
+        let applied = self.node.applied(meta).filter(|index| index.get() > 0);
+        if applied.is_some() && applied == self.followed.0 && now.since(self.followed.1) < TICK {
+            return;
+        }
+        self.followed = (applied, now);
+        let events = self.transport.form(|it, time| it.follow(time, &self.node, OWN_REQUEST));
+        if let Some(events) = events.filter(|events| !events.is_empty()) {
+            self.learn_peers(now);
+            events.into_iter().for_each(|event| self.handle_disk_event(now, event));
+            self.perform(now);
         }
     }
 

@@ -65,8 +65,13 @@ pub(super) fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<
 }
 
 impl JetStream {
-    /// Validates the settings, and builds the meta group's configuration.
-    pub(crate) fn group(&self, settings: &Settings) -> Result<GroupConfig, ConfigError> {
+    /// Validates the settings, and builds the meta group's configuration. A server that `forms` its
+    /// cluster learns the members later.
+    pub(crate) fn group(
+        &self,
+        settings: &Settings,
+        forms: bool,
+    ) -> Result<GroupConfig, ConfigError> {
         self.check_tags()?;
         check_transport(&settings.way)?;
         let consumers = ConsumerBounds {
@@ -81,7 +86,8 @@ impl JetStream {
             consumers,
         });
         let name = GroupName::new(META_GROUP).map_err(|why| invalid("jetstream", why))?;
-        Ok(GroupConfig { name, members: self.members(settings)?, kind })
+        let members = if forms { Vec::new() } else { self.members(settings)? };
+        Ok(GroupConfig { name, members, kind })
     }
 
     fn members(&self, settings: &Settings) -> Result<Vec<String>, ConfigError> {

@@ -35,6 +35,9 @@ pub struct ServerConfig {
     pub encryption: Option<crate::disk::Encryption>,
     /// The file that records the run for `jetwake replay`, if any. It is not encrypted.
     pub trace: Option<PathBuf>,
+    /// The routes from which `jetwake serve` finds its peers and the members of its meta group.
+    #[doc(hidden)]
+    pub routing: Option<crate::transport::discovery::Routing>,
     /// The streams of the settings file, including those that this node does not store. Empty
     /// without `nats_leaf`.
     pub(super) leaf_streams: Vec<ServedStream>,
@@ -44,7 +47,17 @@ impl From<Settings> for ServerConfig {
     fn from(settings: Settings) -> Self {
         let (http, jetstream, nats_leaf, nats_system, encryption, trace, leaf_streams) =
             Default::default();
-        Self { settings, http, jetstream, nats_leaf, nats_system, encryption, trace, leaf_streams }
+        Self {
+            settings,
+            http,
+            jetstream,
+            nats_leaf,
+            nats_system,
+            encryption,
+            trace,
+            leaf_streams,
+            routing: None,
+        }
     }
 }
 
@@ -80,7 +93,7 @@ impl ServerConfig {
     pub(crate) fn core(&self, seed: u64) -> Result<Config, ConfigError> {
         let mut config = self.settings.config(seed);
         if let Some(jetstream) = &self.jetstream {
-            config.groups.push(jetstream.group(&self.settings)?);
+            config.groups.push(jetstream.group(&self.settings, self.routing.is_some())?);
         }
         if let Some(leaf) = &self.nats_leaf {
             if self.settings.client_service().is_some() {

@@ -36,7 +36,7 @@ impl Sources {
             settings.nats_clients = Some(service);
         }
         if let Some(jetstream) = &jetstream {
-            let checked = jetstream.group(&settings);
+            let checked = jetstream.group(&settings, false);
             checked.map_err(|error| SettingsError::field(error.field, error.why))?;
         }
         match &nats_system {

@@ -1,0 +1,30 @@
+//! The file `cluster` of a data directory, and its backup.
+
+use std::path::Path;
+
+use jetwake::node::formation::Roster;
+
+use crate::data_dir::{self, write_copies};
+use crate::{DiskError, LOG};
+
+const FILE: &str = "cluster";
+
+/// Reads the first intact copy, and repairs the other. The caller must have opened the directory.
+pub fn read(dir: &Path) -> Result<Option<Roster>, DiskError> {
+    for path in [dir.join(FILE), dir.join(FILE).with_extension("backup")] {
+        let Some(bytes) = data_dir::read(&path)? else { continue };
+        if let Some(roster) = Roster::decode(&bytes) {
+            if let Err(error) = write(dir, &roster) {
+                tracing::warn!(target: LOG, "cannot repair a copy: {error}");
+            }
+            return Ok(Some(roster));
+        }
+        tracing::warn!(target: LOG, "{}: this file is damaged, and will be written again", path.display());
+    }
+    Ok(None)
+}
+
+/// Durably replaces both copies.
+pub fn write(dir: &Path, roster: &Roster) -> Result<(), DiskError> {
+    write_copies(dir, FILE, &roster.encode())
+}

@@ -1,0 +1,137 @@
+//! A call: a short connection on which two servers exchange their cards.
+//!
+//! The caller gives a client's hello with a reserved name, so that an earlier release responds with
+//! its own hello. A server that takes calls responds with the role of a client too.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use jetwake::node::formation::Card;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::transport::Shared;
+use crate::transport::body::{Hello, Role, decode_one};
+use crate::transport::connection::{ConnectionError, FrameReader, write_frame};
+use crate::transport::frame::Kind;
+use crate::transport::peer_link::{Dialed, exchange_hellos};
+use crate::transport::tls::Proof;
+
+/// The name in a caller's hello.
+pub(in crate::transport) const CALLER: &str = "$JW.CALL";
+/// Maximum addresses of one host name that are called.
+const MAX_ADDRESSES: usize = 64;
+
+/// Calls every server at an address. It fails unless all of one address family respond, because a
+/// new cluster must not be founded without one of them.
+pub(super) async fn call(
+    shared: &Arc<Shared>,
+    address: &str,
+) -> Result<Vec<Result<Card, String>>, String> {
+    let limit = shared.bounds.handshake;
+    let found = timeout(limit, tokio::net::lookup_host(address)).await;
+    let found = found.map_err(|_| "the name lookup timed out")?.map_err(|why| why.to_string())?;
+    let mut calls = JoinSet::new();
+    for socket in found.collect::<BTreeSet<_>>().into_iter().take(MAX_ADDRESSES) {
+        let (shared, address) = (Arc::clone(shared), address.to_owned());
+        calls.spawn(async move {
+            let result = timeout(limit, call_one(&shared, &address, socket)).await;
+            (socket, result.unwrap_or(Err(ConnectionError::Silent(limit))))
+        });
+    }
+    let (mut families, mut error) =
+        ([Vec::new(), Vec::new()], "the name has no address".to_owned());
+    for (socket, result) in calls.join_all().await {
+        families[usize::from(socket.is_ipv6())].push(match result {
+            Ok(card) => Ok(Ok(card)),
+            Err(
+                why @ (ConnectionError::Refused(_)
+                | ConnectionError::Identity(_)
+                | ConnectionError::Frame(_)),
+            ) => Ok(Err(why.to_string())),
+            Err(why) => Err(why.to_string()),
+        });
+    }
+    for family in families.into_iter().filter(|family| !family.is_empty()) {
+        match family.into_iter().collect() {
+            Ok(responses) => return Ok(responses),
+            Err(why) => error = why,
+        }
+    }
+    Err(error)
+}
+
+async fn call_one(
+    shared: &Shared,
+    address: &str,
+    socket: SocketAddr,
+) -> Result<Card, ConnectionError> {
+    let stream = TcpStream::connect(socket).await?;
+    stream.set_nodelay(true)?;
+    let secured = shared.secure(stream, None, address).await?;
+    let own = Hello { name: CALLER.into(), role: Role::Client, largest: 0, ..shared.hello.clone() };
+    let (dialed, proof) = exchange_hellos(secured, &own, shared.routing().login).await?;
+    let Dialed { mut frames, mut writer, hello: Hello { name, role, .. } } = dialed;
+    shared.check_server(proof.as_ref(), &name).map_err(ConnectionError::Identity)?;
+    if role == Role::Peer {
+        let address = socket.to_string();
+        return Ok(Card { name, address, jetstream: true, has_data: true, ..Card::default() });
+    }
+    write_card(&mut writer, &own_card(shared)).await?;
+    Ok(Card { name, ..read_card(&mut frames).await? })
+}
+
+/// Responds to a call whose hello was admitted. `ends` are this side's address and the caller's.
+pub(in crate::transport) async fn respond(
+    shared: &Shared,
+    frames: &mut FrameReader<impl AsyncRead + Unpin>,
+    writer: &mut (impl AsyncWrite + Unpin),
+    proof: Option<&Proof>,
+    ends: [IpAddr; 2],
+) -> Result<(), ConnectionError> {
+    write_frame(writer, Kind::Hello, &[Hello { role: Role::Client, ..shared.hello.clone() }])
+        .await?;
+    frames.set_max_item(0);
+    let card = located(read_card(frames).await?, ends[1]);
+    let checked = shared.check_server(proof, &card.name);
+    match checked.and_then(|()| shared.form(|it, now| it.greet(now, card)).unwrap_or(Ok(()))) {
+        Ok(()) => write_card(writer, &located(own_card(shared), ends[0])).await,
+        Err(why) => write_frame(writer, Kind::Refusal, &[why]).await,
+    }
+}
+
+fn own_card(shared: &Shared) -> Card {
+    let Some(discovery) = &shared.discovery else { return Card::default() };
+    let address = match shared.routing().advertise {
+        Some(address) if crate::client::has_port(&address) => address,
+        Some(host) => format!("{host}:{}", discovery.listens.port()),
+        None => discovery.listens.to_string(),
+    };
+    Card { address, ..discovery.lock().card().clone() }
+}
+
+/// Gives a server that listens on all its addresses that of its end of the connection.
+fn located(mut card: Card, ip: IpAddr) -> Card {
+    if let Some(any) = card.address.parse::<SocketAddr>().ok().filter(|it| it.ip().is_unspecified())
+    {
+        card.address = SocketAddr::new(ip.to_canonical(), any.port()).to_string();
+    }
+    card
+}
+
+async fn write_card(
+    writer: &mut (impl AsyncWrite + Unpin),
+    card: &Card,
+) -> Result<(), ConnectionError> {
+    write_frame(writer, Kind::Hello, &[serde_json::to_string(card).unwrap_or_default()]).await
+}
+
+async fn read_card(
+    frames: &mut FrameReader<impl AsyncRead + Unpin>,
+) -> Result<Card, ConnectionError> {
+    serde_json::from_str(decode_one(&frames.hello_frame().await?)?)
+        .map_err(|why| ConnectionError::Identity(format!("found an invalid card: {why}")))
+}

@@ -1,0 +1,194 @@
+//! Clusters that form and grow from nats-server's kinds of route.
+
+use std::os::unix::process::CommandExt;
+
+use async_nats::jetstream;
+use futures_util::StreamExt;
+
+use crate::support::{Ended, Run, certify, ensure, eventually, jetwake, utf8};
+use crate::{Servers, create_orders};
+
+const FAST: [&str; 4] = ["election_min=1s", "election_max=2s", "heartbeat=100ms", "lost_quorum=3s"];
+const LOGIN: &str = "authorization { user: peer, password: 'a=b@c' }";
+
+impl Servers {
+    /// A `cluster` block, which listens on the route port with this number.
+    fn block(&self, port: usize, seeds: &[usize], more: &str) -> String {
+        let route = |at: &usize| format!("'nats://peer:a=b%40c@{}'", self.address(6 + at));
+        let (listen, routes) =
+            (self.address(6 + port), Vec::from_iter(seeds.iter().map(route)).join(","));
+        format!("cluster {{ name: shop, listen: '{listen}', routes: [{routes}]\n{more} }}")
+    }
+
+    /// Starts a server under the name nats-server, with its defaults.
+    async fn swap(&mut self, index: usize, text: &str, flags: &[&str]) {
+        self.configure(index, text);
+        let (conf, dir) = (self.file(index, "conf"), self.dir(index));
+        let starts = |this: &Self| this.log(index).matches("Server is ready").count();
+        let (before, mut command) = (starts(self), jetwake(flags));
+        command.arg0("nats-server").env("JETWAKE_NATS_DEFAULTS", "true");
+        command.args(["--until-stdin-closes", "-c", utf8(&conf), "-sd", utf8(&dir)]);
+        self.launch(index, command.args(FAST.iter().flat_map(|timer| ["--timer", timer])));
+        eventually("the server to start", async || starts(self) > before).await;
+    }
+
+    async fn join(&mut self, index: usize, seeds: &[usize], more: &str) {
+        self.swap(index, &self.block(index, seeds, more), &["-js"]).await;
+    }
+
+    /// Waits until the first `size` servers are the healthy members of one cluster.
+    async fn formed(&self, size: usize) {
+        for index in 0..size {
+            let is_formed = async || {
+                let (health, jsz) =
+                    (self.get(index, "/healthz").await, self.get(index, "/jsz").await.1);
+                ensure(
+                    health.0 == 200 && jsz["meta_cluster"]["cluster_size"] == size,
+                    (health, jsz),
+                )
+            };
+            eventually("a healthy cluster", is_formed).await;
+        }
+    }
+
+    async fn waits_for(&self, index: usize, what: &str) {
+        let waits = async || {
+            let (status, body) = self.get(index, "/healthz?js-server-only=true").await;
+            ensure(status == 503 && body.to_string().contains(what), body)
+        };
+        eventually(what, waits).await;
+    }
+
+    fn empty(&mut self, index: usize) {
+        self.kill(index);
+        std::fs::remove_dir_all(self.dir(index)).unwrap();
+    }
+
+    async fn publish(&self, index: usize, sequence: u64) {
+        let context = jetstream::new(self.client(index).await);
+        let message = jetstream::message::PublishMessage::build().message_id(sequence.to_string());
+        let publish = async || context.send_publish("orders.new", message.clone()).await?.await;
+        assert_eq!(eventually("an ack", publish).await.sequence, sequence);
+    }
+
+    fn peer(&self, change: &str, login: &str) -> Ended {
+        let mut command =
+            jetwake(&["peer", change, "--meta", "n2", "--cluster", "shop", "--insecure-plaintext"]);
+        command.args(["--node", &self.address(6)]).env("JETWAKE_ROUTE_LOGIN", login).run()
+    }
+}
+
+#[tokio::test]
+async fn a_cluster_grows_from_a_seed_and_outlives_its_disk_and_addresses() {
+    let mut servers = Servers::new();
+    servers.join(1, &[0], LOGIN).await;
+    servers.waits_for(1, &format!("the route {}", servers.address(6))).await;
+    servers.join(0, &[0], LOGIN).await;
+    servers.formed(2).await;
+    servers.join(2, &[0], LOGIN).await;
+    servers.formed(3).await;
+    create_orders(&servers.client(2).await, 3).await;
+    servers.publish(2, 1).await;
+    servers.formed(3).await;
+
+    // Without the seed, the others find each other although one has moved.
+    servers.empty(0);
+    (1..3).for_each(|index| servers.stop(index));
+    servers.join(1, &[0], LOGIN).await;
+    servers.swap(2, &servers.block(3, &[0], LOGIN), &["-js"]).await;
+    servers.publish(1, 2).await;
+    servers.join(0, &[0], LOGIN).await;
+    servers.formed(3).await;
+    servers.publish(0, 3).await;
+
+    servers.peer("remove", "").fails(1, "JETWAKE_ROUTE_LOGIN");
+    servers.peer("remove", "peer:a").fails(1, "wrong user or password");
+    servers.peer("remove", "peer:a=b@c").succeeds();
+    servers.formed(2).await;
+    servers.empty(2);
+    servers.join(2, &[0], LOGIN).await;
+    servers.logs(2, "an operator has removed this server").await;
+    servers.formed(2).await;
+    servers.peer("add", "peer:a=b@c").succeeds();
+    servers.formed(3).await;
+    assert!((0..3).all(|index| !servers.log(index).contains("a=b")));
+}
+
+#[tokio::test]
+async fn a_single_server_grows_to_three_and_refuses_another_ones_data() {
+    let mut servers = Servers::new();
+    for index in [0, 2] {
+        servers.swap(index, "", &["-js"]).await;
+        create_orders(&servers.client(index).await, 1).await;
+        servers.publish(index, 1).await;
+        servers.stop(index);
+    }
+    certify(&servers.path("certs"), "n0 n1 n2").succeeds();
+    let dir = servers.path("certs").display().to_string();
+    let tls = |at| {
+        format!(
+            "tls {{ ca_file: '{dir}/ca.pem', cert_file: '{dir}/n{at}.pem', key_file: '{dir}/n{at}.key' }}"
+        )
+    };
+    for index in [1, 0] {
+        servers.join(index, &[0, 1, 2], &tls(index)).await;
+    }
+    servers.formed(2).await;
+    servers.join(2, &[0, 1, 2], &tls(2)).await;
+    servers.logs(2, "the data of different clusters").await;
+    servers.publish(2, 2).await;
+    servers.empty(2);
+    servers.join(2, &[0, 1, 2], &tls(1)).await;
+    servers.waits_for(2, "does not identify the server").await;
+    servers.stop(2);
+    servers.join(2, &[0, 1, 2], &tls(2)).await;
+    servers.formed(3).await;
+    let context = jetstream::new(servers.client(1).await);
+    let mut config = context.get_stream("ORDERS").await.unwrap().cached_info().config.clone();
+    config.num_replicas = 3;
+    eventually("three replicas", async || context.update_stream(&config).await).await;
+    servers.publish(2, 2).await;
+}
+
+#[tokio::test]
+async fn a_wrong_password_or_a_taken_name_keeps_a_server_out() {
+    let mut servers = Servers::new();
+    for index in 0..2 {
+        servers.join(index, &[0, 1], LOGIN).await;
+    }
+    servers.formed(2).await;
+    let block = servers.block(2, &[0], LOGIN);
+    for (text, name, why) in [
+        (&block.replace("a=b", "x"), "n2", "wrong user or password"),
+        (&block.replace("shop", "other"), "n2", "for cluster"),
+        (&block, "n0", "are both named"),
+        (&block, "n1", "are both named"),
+    ] {
+        servers.swap(2, text, &["-js", "-n", name]).await;
+        servers.waits_for(2, why).await;
+        servers.formed(2).await;
+        servers.empty(2);
+    }
+}
+
+#[tokio::test]
+async fn servers_without_names_or_jetstream_route_messages_past_their_seed() {
+    let mut servers = Servers::new();
+    for (index, seeds) in [(1, &[0][..]), (0, &[]), (2, &[0])] {
+        servers.swap(index, &servers.block(index, seeds, LOGIN), &["-n", "jetwake"]).await;
+    }
+    let has_routes = async || servers.get(1, "/varz").await.1["connect_urls"][2].is_string();
+    eventually("all routes", has_routes).await;
+    servers.kill(0);
+    let (client, other) = (servers.client(1).await, servers.client(2).await);
+    let mut requests = other.subscribe("ask").await.unwrap();
+    tokio::spawn(async move {
+        while let Some(request) = requests.next().await {
+            other.publish(request.reply.unwrap(), request.payload).await.unwrap();
+        }
+    });
+    let response =
+        eventually("a response", async || client.request("ask", "hello".into()).await).await;
+    assert_eq!(response.payload, "hello");
+    assert!(!servers.dir(1).exists());
+}

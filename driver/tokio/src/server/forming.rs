@@ -1,0 +1,35 @@
+//! Prepares the formation of a server that has routes.
+
+use std::sync::Arc;
+
+use jetwake::event::Opened;
+use jetwake::node::formation::{Card, Formation};
+
+use crate::disk::{DiskError, roster};
+use crate::randomness;
+use crate::settings::ServerConfig;
+use crate::transport::discovery::Start;
+
+/// Takes the meta group's disk, which is the last of `opened`.
+pub(super) fn start(
+    server: &ServerConfig,
+    opened: &mut Vec<Opened>,
+) -> Result<Option<Start>, DiskError> {
+    let Some((routing, jetstream)) = server.routing.clone().zip(server.jetstream.as_ref()) else {
+        return Ok(None);
+    };
+    let (settings, disk) = (&server.settings, opened.pop().unwrap_or_default());
+    let own = Card {
+        name: settings.name.clone(),
+        process: Some(randomness::draw()),
+        address: settings.listen.clone(),
+        joins: jetstream.joins,
+        ..Card::default()
+    };
+    let founders =
+        jetstream.servers.iter().flat_map(|list| list.split(',')).map(|it| it.trim().into());
+    let dir = settings.dir.clone();
+    let formation = Formation::with_disk(own, roster::read(&dir)?, disk, founders.collect());
+    let store = Arc::new(move |it: &_| roster::write(&dir, it).map_err(|why| why.to_string()));
+    Ok(Some(Start { formation, routing, store }))
+}

@@ -1,0 +1,480 @@
+//! Forms a cluster from routes: finds the servers, founds the meta group once, and adds new servers.
+//!
+//! Servers call each other and exchange [`Card`]s. The driver makes the calls, and after each input
+//! and each [`TICK`] performs the next [`Step`]. `docs/design/formation.md` has the reasons.
+//!
+//! Invariants: an empty meta group opens, and a card shows a charter, only once the charter is on
+//! disk; and no server of another cluster is a peer.
+
+mod charter;
+mod contacts;
+mod founding;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::charter::{Charter, Roster};
+use self::contacts::Contacts;
+use super::Node;
+use super::health::Checkup;
+use super::names::META_GROUP;
+use crate::event::{Event, Opened, RecoveryStatus, Request};
+use crate::ids::{GroupId, Index, PeerId, RequestId};
+use crate::raft::{Incarnation, Status};
+use crate::time::{Duration, Time};
+
+/// The longest time between two steps.
+pub const TICK: Duration = Duration::from_millis(200);
+/// Maximum servers that one server knows, including former members.
+const MAX_SERVERS: usize = 256;
+/// Maximum bytes of a name or an address.
+const MAX_TEXT: usize = 1024;
+/// The time that one or two seeds, which may have lost their disks, give running members to call.
+const FOUNDING_DELAY: Duration = Duration::from_secs(3);
+/// The time after which a wait is logged, and the interval of repeated warnings.
+const FIRST_WARNING: Duration = Duration::from_secs(4);
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// An address from the configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Route {
+    pub address: String,
+    /// The server's presumed name, until it responds.
+    pub name: Option<String>,
+}
+
+/// What a server tells the others about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Card {
+    pub name: String,
+    /// A random number for each start; none for an earlier release, which gives only its name.
+    pub process: Option<u64>,
+    /// The address at which other servers reach it.
+    pub address: String,
+    pub jetstream: bool,
+    /// Whether it waits for an operator to add it.
+    pub joins: bool,
+    /// Whether it belongs to a cluster, even if it shows no charter yet.
+    pub has_data: bool,
+    pub charter: Option<Charter>,
+    /// The servers at its routes, once all have responded.
+    pub seeds: Option<BTreeSet<String>>,
+    /// The servers that it reaches, and their addresses.
+    pub servers: BTreeMap<String, String>,
+}
+
+impl Card {
+    fn is_bounded(&self) -> bool {
+        let names =
+            self.charter.iter().flat_map(Charter::servers).chain(self.seeds.iter().flatten());
+        let texts = names.chain(self.servers.keys()).chain(self.servers.values());
+        let mut texts = [&self.name, &self.address].into_iter().chain(texts).enumerate();
+        texts.all(|(at, text)| at < 5 * MAX_SERVERS && (1..=MAX_TEXT).contains(&text.len()))
+    }
+}
+
+/// The driver's next actions.
+#[derive(Debug, Default)]
+pub struct Step {
+    /// The addresses to call. Each needs one [`Formation::called`].
+    pub calls: Vec<String>,
+    /// What to write durably. It needs one [`Formation::stored`].
+    pub store: Option<Roster>,
+    /// The servers to keep connected, with their addresses.
+    pub peers: BTreeMap<String, String>,
+    /// The names for [`Event::ServersNamed`].
+    pub servers: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+/// One server's part in forming its cluster.
+#[derive(Debug, Default)]
+pub struct Formation {
+    /// The card as of the last step.
+    own: Card,
+    contacts: Contacts,
+    charter: Option<Charter>,
+    stored: Option<Roster>,
+    /// The time from which another write may begin; none during one.
+    may_store: Option<Time>,
+    /// The meta group's disk, until the group opens.
+    unopened: Option<Opened>,
+    /// The initial members, if the settings name them.
+    founders: Vec<String>,
+    /// Whether the node has yet to show which cluster its data belongs to.
+    is_reading: bool,
+    may_found_since: Option<Time>,
+    /// What this server waits for to be a member, and since when it waits.
+    waiting: Option<(String, Time)>,
+    /// The server that this leader last tried to add, and the time.
+    added: (String, Time),
+    /// The recent warnings, with the times at which they were logged.
+    warnings: BTreeMap<String, Option<Time>>,
+}
+
+fn same_name(name: &str, first: &str, second: &str) -> String {
+    format!(
+        "the servers at {first} and {second} are both named {name:?}: give each its own server_name"
+    )
+}
+
+impl Formation {
+    /// Starts a server without JetStream. `own` has its name, process, address and `joins`.
+    pub fn new(own: Card) -> Self {
+        Self { own, may_store: Some(Time::ZERO), ..Self::default() }
+    }
+
+    /// Starts a server with JetStream. Its node's meta group has no configured members, and gets its
+    /// `disk` from [`follow`](Self::follow). `founders` is empty unless the settings name them.
+    pub fn with_disk(
+        own: Card,
+        stored: Option<Roster>,
+        disk: Opened,
+        founders: Vec<String>,
+    ) -> Self {
+        let has_data = disk.log.is_some() || disk.snapshot.is_some() || !disk.damage.is_empty();
+        let mut new = Self::new(Card { jetstream: true, has_data, ..own });
+        if let Some(Roster { charter, addresses }) = stored.clone() {
+            (new.charter, new.contacts.addresses) = (Some(charter), addresses);
+        }
+        let is_reading = has_data && stored.is_none();
+        Self { stored, unopened: Some(disk), founders, is_reading, ..new }
+    }
+
+    /// Sets the routes, before the first step and at a reload.
+    pub fn set_routes(&mut self, routes: Vec<Route>) {
+        self.contacts.routes = routes;
+    }
+
+    /// The card to send, as of the last step.
+    pub const fn card(&self) -> &Card {
+        &self.own
+    }
+
+    /// The cluster's identity. A server takes no Raft message from one with another.
+    pub fn identity(&self) -> Option<u64> {
+        self.charter.as_ref()?.id
+    }
+
+    /// The reason why this server is not a member of the meta group.
+    pub fn problem(&self) -> Option<String> {
+        self.waiting
+            .as_ref()
+            .map(|(what, _)| format!("not a member of a cluster: waiting for {what}"))
+    }
+
+    /// Makes a server that is not a member unhealthy and unready.
+    pub fn examine(&self, checkup: &mut Checkup) {
+        let Some(problem) = self.problem() else { return };
+        for meta in checkup.groups.iter_mut().filter(|group| group.name == META_GROUP) {
+            (meta.problem, meta.is_applying) = (Some(problem.clone()), false);
+        }
+        checkup.unready = Some(problem);
+    }
+
+    /// Whether the meta group waits for [`follow`](Self::follow) to open it.
+    pub const fn is_opening(&self) -> bool {
+        self.unopened.is_some()
+    }
+
+    /// Notes that the connection to a peer has begun or ended.
+    pub fn set_connected(&mut self, peer: PeerId, is_connected: bool) {
+        match is_connected {
+            true => _ = self.contacts.connected.insert(peer),
+            false => self.contacts.disconnected(peer),
+        }
+    }
+
+    /// Takes the card of a server that has called.
+    ///
+    /// # Errors
+    /// The refusal to send instead of this server's card.
+    pub fn greet(&mut self, now: Time, card: Card) -> Result<(), String> {
+        self.meet(now, card, None).inspect_err(|why| self.warn(why))
+    }
+
+    /// Ends a call. The result has the card or refusal of each server at that address.
+    pub fn called(
+        &mut self,
+        now: Time,
+        address: &str,
+        result: Result<Vec<Result<Card, String>>, String>,
+    ) {
+        let responses = match result {
+            Ok(responses) => responses,
+            Err(why) => return self.contacts.end_call(now, address, Err(why)),
+        };
+        let names = responses.iter().flatten().map(|card| card.name.clone()).collect();
+        self.contacts.end_call(now, address, Ok(names));
+        for response in responses {
+            if let Err(why) = response.and_then(|card| self.meet(now, card, Some(address))) {
+                self.warn(&format!("{address}: {why}"));
+                self.contacts.refuse(now, address, why);
+            }
+        }
+    }
+
+    /// Ends a write.
+    pub fn stored(&mut self, now: Time, result: Result<Roster, String>) {
+        self.may_store = Some(if result.is_ok() { now } else { now + 5 * TICK });
+        match result {
+            Ok(roster) => self.stored = Some(roster),
+            Err(why) => self.warn(&format!("cannot store the cluster's servers: {why}")),
+        }
+    }
+
+    fn warn(&mut self, text: &str) {
+        if self.warnings.len() < MAX_SERVERS {
+            self.warnings.entry(text.into()).or_default();
+        }
+    }
+
+    fn meet(&mut self, now: Time, card: Card, called: Option<&str>) -> Result<(), String> {
+        let (me, name) = (&self.own.name, &card.name);
+        if !card.is_bounded() {
+            return Err("found a server with an empty or overlong name, address or list".into());
+        } else if name == me {
+            let is_own = card.process == self.own.process;
+            return is_own
+                .then_some(())
+                .ok_or_else(|| same_name(me, &self.own.address, &card.address));
+        }
+        self.contacts.check(&card, called)?;
+        match (&mut self.charter, card.charter.clone()) {
+            (Some(own), Some(other)) if own.matches(me, &other, name) => own.merge(other),
+            (Some(_), Some(_)) => {
+                return Err(format!(
+                    "{me:?} and {name:?} have the data of different clusters: correct the routes, or \
+                     back up the streams of one side and start it with empty data directories"
+                ));
+            }
+            // The server calls again once it knows its own cluster.
+            (None, Some(other))
+                if self.is_reading
+                    || self.own.has_data && other.id.is_some() && !other.names(me) =>
+            {
+                return Ok(());
+            }
+            (own @ None, other) => *own = other,
+            (Some(_), None) => {}
+        }
+        self.contacts.meet(now, me, card, called);
+        Ok(())
+    }
+
+    /// Returns what the driver must do now.
+    pub fn step(&mut self, now: Time) -> Step {
+        let Self { own, contacts, charter, .. } = self;
+        let is_needed = |server: &str| match &*charter {
+            Some(charter) => charter.names(server) && !charter.has_removed(server),
+            None => own.has_data,
+        };
+        for (server, address) in contacts.guesses().into_iter().filter(|it| it.0 != own.name) {
+            contacts.addresses.entry(server).or_insert(address);
+        }
+        contacts.expire(now, is_needed);
+        self.update_card();
+        let awaited = self.found(now).or_else(|| self.awaited_addition());
+        let since = self.waiting.take().map_or(now, |(_, since)| since);
+        self.waiting = awaited.filter(|_| self.own.jetstream).map(|what| (what, since));
+        if let Some(problem) = self.problem().filter(|_| now.since(since) >= FIRST_WARNING) {
+            self.warn(&problem);
+        }
+        self.warnings.retain(|_, logged| logged.is_none_or(|at| now.since(at) < WARNING_INTERVAL));
+        let mut warnings = Vec::new();
+        for (text, logged) in self.warnings.iter_mut().filter(|(_, logged)| logged.is_none()) {
+            *logged = Some(now);
+            warnings.push(text.clone());
+        }
+        let store = self.roster().filter(|roster| {
+            self.stored.as_ref() != Some(roster)
+                && self.may_store.take_if(|at| *at <= now).is_some()
+        });
+        let peers = if self.is_reading { BTreeMap::new() } else { self.peers() };
+        Step {
+            calls: self.contacts.begin_calls(now),
+            store,
+            peers,
+            servers: self.servers(),
+            warnings,
+        }
+    }
+
+    fn update_card(&mut self) {
+        let card = Card {
+            has_data: self.own.has_data || self.charter.is_some(),
+            charter: self.charter.clone().filter(|_| self.stored.is_some()),
+            seeds: self.contacts.silent_routes().next().is_none().then(|| self.contacts.seeds()),
+            servers: self.contacts.reached(),
+            ..self.own.clone()
+        };
+        if card != self.own {
+            self.own = card;
+            self.contacts.call_all();
+        }
+    }
+
+    fn roster(&self) -> Option<Roster> {
+        let (charter, mut addresses) = (self.charter.clone()?, self.contacts.addresses.clone());
+        addresses.retain(|server, _| charter.names(server));
+        Some(Roster { charter, addresses })
+    }
+
+    fn peers(&self) -> BTreeMap<String, String> {
+        let mut peers = self.contacts.addresses.clone();
+        peers.retain(|server, address| {
+            let is_member = self.charter.as_ref().is_none_or(|it| it.members.contains(server));
+            (is_member || self.contacts.met.contains_key(server))
+                && !self.contacts.is_refused(address)
+        });
+        peers
+    }
+
+    fn servers(&self) -> Vec<String> {
+        let mut servers: BTreeSet<_> = self.peers().into_keys().collect();
+        servers.retain(|server| self.contacts.met.get(server).is_none_or(|it| it.card.jetstream));
+        servers.extend(self.charter.iter().flat_map(|charter| charter.members.clone()));
+        servers.into_iter().filter(|server| *server != self.own.name).collect()
+    }
+
+    /// Founds the cluster if that is due. Otherwise a server without one returns what it waits for.
+    fn found(&mut self, now: Time) -> Option<String> {
+        let since = self.may_found_since.take().unwrap_or(now);
+        if self.own.has_data || !self.founders.is_empty() {
+            return None;
+        }
+        let plan = match founding::plan(&self.own, &self.contacts) {
+            Ok(plan) => plan,
+            Err(awaited) => return Some(awaited),
+        };
+        self.may_found_since = Some(since);
+        if plan.seeds < 3 && now.since(since) < FOUNDING_DELAY {
+            return Some("the call of an existing cluster, before it founds one".into());
+        }
+        self.charter =
+            Some(Charter { id: self.own.process, members: plan.members, ..Charter::default() });
+        self.update_card();
+        None
+    }
+
+    fn awaited_addition(&self) -> Option<String> {
+        let me = &self.own.name;
+        let charter = self.charter.as_ref().filter(|charter| !charter.members.contains(me))?;
+        let command = format!("`jetwake peer add --meta {me}`");
+        Some(match charter.has_removed(me) {
+            true => format!("{command}, because an operator has removed this server"),
+            false if self.own.joins || self.has_older_peer() => command,
+            false => "the meta leader to add this server".into(),
+        })
+    }
+
+    fn has_older_peer(&self) -> bool {
+        self.contacts.met.values().any(|contact| contact.card.process.is_none())
+    }
+
+    /// Follows the meta group, and returns events for the node. Call it when the group has applied a
+    /// record, and about once in each [`TICK`]. Nothing needs the responses to the requests.
+    pub fn follow(&mut self, now: Time, node: &Node, id: RequestId) -> Vec<Event> {
+        let Some(group) = node.shard.groups.meta else { return Vec::new() };
+        if self.is_opening() {
+            return self.open(group).map_or(Vec::new(), Vec::from);
+        }
+        let is_open = |status: &Status| status.role.is_some() || status.aside.is_some();
+        let Some(status) = node.status(group).filter(is_open) else { return Vec::new() };
+        self.observe(&status);
+        let leads = node.leadership(group).is_some_and(|it| it.takes_proposals);
+        let peer = leads.then(|| self.next_to_add(now, &status)).flatten();
+        Vec::from_iter(peer.map(|peer| Event::Request {
+            id,
+            group,
+            request: Request::AddPeer { peer },
+        }))
+    }
+
+    fn open(&mut self, group: GroupId) -> Option<[Event; 3]> {
+        let Self { own, contacts, .. } = self as &Self;
+        let has_all_names = contacts.silent_routes().all(|route| route.name.is_some());
+        let members = match &self.charter {
+            Some(charter) => self.stored.as_ref().map(|_| charter.members.clone())?,
+            None if !self.founders.is_empty() => self.founders.iter().cloned().collect(),
+            // As in earlier releases, the routes name the members until the log does.
+            None if own.has_data || self.has_older_peer() && has_all_names => {
+                let mut named = contacts.seeds();
+                named.extend(contacts.guesses().into_keys());
+                named.remove(&own.name);
+                named.extend((!own.joins && !named.is_empty()).then(|| own.name.clone()));
+                named
+            }
+            None => return None,
+        };
+        self.own.has_data = true;
+        Some([
+            Event::MetaMembers(members.into_iter().collect()),
+            Event::ServersNamed(self.servers()),
+            Event::Opened { group, disk: self.unopened.take()? },
+        ])
+    }
+
+    /// Brings the charter up to date with the meta group's log.
+    fn observe(&mut self, status: &Status) {
+        if core::mem::take(&mut self.is_reading) {
+            self.contacts.call_all();
+        }
+        let (me, guesses) = (&self.own.name, self.contacts.guesses());
+        let known =
+            self.charter.iter().flat_map(Charter::servers).chain([me]).chain(guesses.keys());
+        let known = known.chain(self.contacts.addresses.keys());
+        let members = known.filter(|it| status.members.contains(&PeerId::from_name(it)));
+        let is_whole = !matches!(status.standing, RecoveryStatus::Impaired(_));
+        let is_committed = is_whole && status.change.is_none();
+        let index = if is_committed { status.commit.min(status.last.index) } else { Index::ZERO };
+        let mut seen = Charter { index, members: members.cloned().collect(), ..Charter::default() };
+        match &mut self.charter {
+            Some(charter) if index >= charter.index.max(Index::new(1)) => {
+                let is_rescued =
+                    Incarnation::of_index(index) > Incarnation::of_index(charter.index);
+                if seen.members != charter.members || charter.index == Index::ZERO || is_rescued {
+                    charter.merge(seen);
+                }
+            }
+            None if !seen.members.is_empty() => {
+                // No other server can give a single one an identity.
+                let is_single = status.members == [PeerId::from_name(me)]
+                    && Incarnation::of(status.term) == Incarnation::default();
+                seen.id = self.own.process.filter(|_| is_single && is_whole);
+                self.charter = Some(seen);
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes the new servers in turn, so that one which cannot catch up does not block the others.
+    fn next_to_add(&mut self, now: Time, status: &Status) -> Option<PeerId> {
+        let is_idle = status.change.is_none() && status.joining.is_none();
+        let charter = self.charter.as_ref().filter(|it| is_idle && it.index <= status.commit)?;
+        // A leader that was down may know of a removal only from the others' charters.
+        let is_unheard = |name: &String| {
+            self.contacts.connected.contains(&PeerId::from_name(name))
+                && !self.contacts.met.contains_key(name)
+        };
+        if now.since(self.added.1) < TICK || charter.members.iter().any(is_unheard) {
+            return None;
+        }
+        let new = self.contacts.met.values().map(|contact| &contact.card).filter(|card| {
+            let peer = PeerId::from_name(&card.name);
+            card.jetstream
+                && !card.joins
+                && card.charter.is_some()
+                && !charter.has_removed(&card.name)
+                && !status.members.contains(&peer)
+                && self.contacts.connected.contains(&peer)
+        });
+        self.added = (new.min_by_key(|card| card.name <= self.added.0)?.name.clone(), now);
+        Some(PeerId::from_name(&self.added.0))
+    }
+}

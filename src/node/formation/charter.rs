@@ -1,0 +1,111 @@
+//! A cluster's identity and servers, and the file in which a server keeps them.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use super::MAX_SERVERS;
+use crate::ids::Index;
+use crate::raft::Incarnation;
+
+const HEADER: &str = "jetwake cluster 1 ";
+
+/// What a server must know of its cluster before it has the meta group's log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Charter {
+    /// The random identity; none if an earlier release founded the cluster.
+    pub id: Option<u64>,
+    /// A committed meta record as of which these are the members; zero for the founders.
+    pub(super) index: Index,
+    pub(super) members: BTreeSet<String>,
+    pub(super) former: BTreeMap<String, Departure>,
+}
+
+/// The way in which a server has left the meta group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Departure {
+    /// A rescue has left it out, so it may join again by itself.
+    Rescue,
+    Removal,
+}
+
+impl Charter {
+    pub(super) fn servers(&self) -> impl Iterator<Item = &String> {
+        self.members.iter().chain(self.former.keys())
+    }
+
+    pub(super) fn names(&self, server: &str) -> bool {
+        self.members.contains(server) || self.former.contains_key(server)
+    }
+
+    pub(super) fn has_removed(&self, server: &str) -> bool {
+        self.former.get(server) == Some(&Departure::Removal)
+    }
+
+    /// Whether this charter of the server `own` and that of `peer` describe one cluster.
+    pub(super) fn matches(&self, own: &str, other: &Self, peer: &str) -> bool {
+        match (self.id, other.id) {
+            (Some(id), Some(other)) => id == other,
+            // The server without an identity has lost its file.
+            (Some(_), None) => self.names(peer),
+            (None, Some(_)) => other.names(own),
+            (None, None) => self.servers().any(|server| other.names(server)),
+        }
+    }
+
+    /// Takes the newer members, and the former members of both.
+    pub(super) fn merge(&mut self, mut older: Self) {
+        if older.index > self.index {
+            core::mem::swap(self, &mut older);
+        }
+        self.id = self.id.or(older.id);
+        if older.index == self.index {
+            // One of the two servers lacked a member's name.
+            self.members.append(&mut older.members);
+        }
+        let is_rescued = Incarnation::of_index(older.index) < Incarnation::of_index(self.index);
+        // Without an identity, index zero marks a guess from the routes.
+        if older.id.is_some() || older.index > Index::ZERO {
+            for server in older.members {
+                let how = if is_rescued { Departure::Rescue } else { Departure::Removal };
+                self.former.entry(server).or_insert(how);
+            }
+        }
+        for (server, how) in older.former {
+            let known = self.former.entry(server).or_insert(how);
+            *known = how.max(*known);
+        }
+        self.former.retain(|server, _| !self.members.contains(server));
+        while self.members.len() + self.former.len() > MAX_SERVERS {
+            if self.former.pop_first().is_none() {
+                self.members.pop_last();
+            }
+        }
+    }
+}
+
+/// What a server stores: the charter, and the last addresses of the servers that it names.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Roster {
+    pub(super) charter: Charter,
+    pub(super) addresses: BTreeMap<String, String>,
+}
+
+impl Roster {
+    /// The contents of the file: a line with its version and CRC-32, and a line of JSON.
+    pub fn encode(&self) -> Vec<u8> {
+        let json = serde_json::to_string(self).unwrap_or_default() + "\n";
+        format!("{HEADER}{:08x}\n{json}", crc32fast::hash(json.as_bytes())).into_bytes()
+    }
+
+    /// Reads a file, unless it is corrupt.
+    pub fn decode(file: &[u8]) -> Option<Self> {
+        let (sum, json) = str::from_utf8(file).ok()?.strip_prefix(HEADER)?.split_once('\n')?;
+        let is_intact = u32::from_str_radix(sum, 16) == Ok(crc32fast::hash(json.as_bytes()));
+        serde_json::from_str(json).ok().filter(|_| is_intact)
+    }
+}

@@ -1,0 +1,269 @@
+//! Forms clusters from routes, with the program's nodes and [`Formation`]s.
+//!
+//! Servers start in any order, crash, move, lose contact, and are emptied or removed. At most one
+//! cluster may ever have a leader, a removed server must stay out, and in the end every other must
+//! be a healthy member.
+
+mod driver;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jetwake::event::{Event, RecoveryStatus, Request};
+use jetwake::ids::{GroupId, PeerId, RequestId, Term};
+use jetwake::memory::MemoryDisk;
+#[cfg(doc)]
+use jetwake::node::formation::Formation;
+use jetwake::node::formation::Route;
+use jetwake::status::Status;
+use jetwake::time::{Duration, Time};
+
+use self::driver::{Delivery, Process};
+use crate::agenda::Agenda;
+use crate::dice::Dice;
+use crate::setup::EPOCH;
+
+const META: GroupId = GroupId(0);
+
+/// The routes of a configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Shape {
+    /// Every server names the first ones.
+    Seeds(usize),
+    /// Every server names all others.
+    Others,
+    /// Every server names the next.
+    Ring,
+    /// One host name has the addresses of all.
+    Service,
+    /// The first server has run alone, and every server names all.
+    Grown,
+}
+
+struct Server {
+    name: String,
+    /// Its routes' host name follows a change of this address.
+    address: String,
+    disk: MemoryDisk,
+    roster: Option<Vec<u8>>,
+    process: Option<Process>,
+    is_cut_off: bool,
+}
+
+struct World {
+    now: Time,
+    dice: Dice,
+    shape: Shape,
+    servers: Vec<Server>,
+    agenda: Agenda<Delivery>,
+    leaders: BTreeMap<Term, usize>,
+    identity: Option<u64>,
+    /// The server whose removal was requested, and the first record at which it was seen committed.
+    removal: Option<(usize, Option<jetwake::ids::Index>)>,
+    faults: BTreeSet<&'static str>,
+}
+
+/// Runs one seed, and returns the kinds of fault that it had.
+///
+/// # Errors
+/// The rule that the cluster broke.
+pub fn run(seed: u64) -> Result<BTreeSet<&'static str>, String> {
+    let mut world = World::new(seed);
+    let result = world.play();
+    result.map(|()| world.faults).map_err(|why| format!("seed {seed}, {:?}: {why}", world.shape))
+}
+
+impl World {
+    fn new(seed: u64) -> Self {
+        let mut dice = Dice::new(seed);
+        let count = 3 + dice.place(3);
+        let seeds = [1, 1, 2, count].map(Shape::Seeds);
+        let shape = [seeds, [Shape::Others, Shape::Ring, Shape::Service, Shape::Grown]].concat()
+            [dice.place(8)];
+        let server = |at| Server {
+            name: format!("s{}-{at}", dice.below(10)),
+            address: format!("address{at}"),
+            disk: MemoryDisk::new(),
+            roster: None,
+            process: None,
+            is_cut_off: false,
+        };
+        let servers = (0..count).map(server).collect();
+        let (agenda, leaders, identity, removal, faults) = Default::default();
+        Self { now: EPOCH, dice, shape, servers, agenda, leaders, identity, removal, faults }
+    }
+
+    fn routes(&self, at: usize) -> Vec<Route> {
+        let count = self.servers.len();
+        let is_named = |other: &usize| match self.shape {
+            Shape::Seeds(seeds) => *other < seeds,
+            Shape::Others => *other != at,
+            Shape::Ring => *other == (at + 1) % count,
+            Shape::Service => false,
+            Shape::Grown => true,
+        };
+        let hosts = (0..count).filter(is_named).map(|other| format!("host{other}"));
+        let hosts = hosts.chain((self.shape == Shape::Service).then(|| "service".into()));
+        hosts.map(|address| Route { name: Some(address.clone()), address }).collect()
+    }
+
+    /// The servers behind a host name or an address.
+    fn resolve(&self, address: &str) -> Vec<usize> {
+        let host = address.strip_prefix("host").and_then(|at| at.parse().ok());
+        let is_there = |at: &usize| {
+            address == "service" || host == Some(*at) || self.servers[*at].address == address
+        };
+        (0..self.servers.len()).filter(is_there).collect()
+    }
+
+    fn status(&self, at: usize) -> Option<Status> {
+        self.servers[at].process.as_ref()?.node.status(META)
+    }
+
+    fn leader(&self) -> Option<usize> {
+        let leads =
+            |process: &Process| process.node.leadership(META).is_some_and(|it| it.takes_proposals);
+        self.servers.iter().position(|server| server.process.as_ref().is_some_and(leads))
+    }
+
+    fn play(&mut self) -> Result<(), String> {
+        let all = 0..self.servers.len();
+        if self.shape == Shape::Grown {
+            self.run_alone(0);
+        }
+        for _ in 0..30 {
+            let at = self.dice.place(all.end);
+            self.disturb(at)?;
+            let longest = Duration::from_millis(50 << self.dice.below(9));
+            let pause = self.dice.duration(&(Duration::ZERO..longest));
+            self.advance(pause)?;
+        }
+        self.servers.iter_mut().for_each(|server| server.is_cut_off = false);
+        all.clone().for_each(|at| self.start(at));
+        for _ in 0..24 {
+            self.advance(Duration::from_secs(5))?;
+            if all.clone().all(|at| self.problem(at).is_none()) {
+                return Ok(());
+            }
+        }
+        Err(format!("no complete cluster: {:?}", Vec::from_iter(all.map(|at| self.problem(at)))))
+    }
+
+    /// What keeps a server from its final state.
+    fn problem(&self, at: usize) -> Option<String> {
+        let Process { node, formation, .. } = self.servers[at].process.as_ref()?;
+        let problem = formation.problem();
+        if self.removal.is_some_and(|(removed, index)| removed == at && index.is_some()) {
+            let knows = problem.is_some_and(|it| it.contains("removed"));
+            return (!knows).then(|| "unaware of its removal".into());
+        }
+        problem
+            .or(node.health(META, self.now).filter(|it| !it.is_healthy()).map(|it| it.to_string()))
+    }
+
+    fn disturb(&mut self, at: usize) -> Result<(), String> {
+        let (draw, leader) = (self.dice.below(8), self.leader());
+        let has_spare = self.has_intact_quorum_without(at);
+        let server = &mut self.servers[at];
+        let fault = match (draw, leader) {
+            _ if server.process.is_none() || server.is_cut_off => {
+                server.is_cut_off = false;
+                self.start(at);
+                return Ok(());
+            }
+            (0, _) => {
+                server.process = None;
+                "crash"
+            }
+            (1, _) => {
+                (server.process, server.address) =
+                    (None, format!("address{at}-{}", self.dice.bits()));
+                "new address"
+            }
+            (2, _) => {
+                server.is_cut_off = true;
+                "isolation"
+            }
+            (3 | 4, _) if has_spare => {
+                (server.process, server.roster, server.disk) = (None, None, MemoryDisk::new());
+                self.faults.insert("empty disk");
+                return self.replace_disk(at);
+            }
+            (5, _) if has_spare => {
+                (server.process, server.roster) = (None, None);
+                "lost roster"
+            }
+            (6, Some(leader)) if has_spare && self.removal.is_none() => {
+                let request = Request::RemovePeer { peer: PeerId::from_name(&server.name) };
+                self.removal = Some((at, None));
+                self.handle(leader, Event::Request { id: RequestId::ZERO, group: META, request });
+                "removal"
+            }
+            _ => return Ok(()),
+        };
+        self.faults.insert(fault);
+        Ok(())
+    }
+
+    /// An emptied only seed that meets new servers, and no member, cannot tell that from a first
+    /// start. So while there are new servers, the members must get their time to call it.
+    fn replace_disk(&mut self, at: usize) -> Result<(), String> {
+        let new =
+            Vec::from_iter((0..self.servers.len()).filter(|it| self.servers[*it].roster.is_none()));
+        if new == [at] || self.shape != Shape::Seeds(1) || at != 0 {
+            return Ok(());
+        }
+        self.faults.insert("emptied seed beside a new server");
+        new.into_iter().for_each(|at| self.start(at));
+        self.advance(Duration::from_secs(4))
+    }
+
+    /// Whether the server is a member, and all members run with their data, so that none needs a rescue.
+    fn has_intact_quorum_without(&self, at: usize) -> bool {
+        let Some(led) = self.leader().and_then(|it| self.status(it)) else { return false };
+        let is_member =
+            |it: &usize| led.members.contains(&PeerId::from_name(&self.servers[*it].name));
+        let is_intact = |it: usize| {
+            let is_current =
+                |own: Status| own.standing == RecoveryStatus::Whole && own.last == led.last;
+            let server = &self.servers[it];
+            !server.is_cut_off && server.roster.is_some() && self.status(it).is_some_and(is_current)
+        };
+        led.members.len() > 1
+            && is_member(&at)
+            && (0..self.servers.len()).filter(is_member).all(is_intact)
+    }
+
+    fn check(&mut self, at: usize) -> Result<(), String> {
+        let Some(Process { node, formation, .. }) = &self.servers[at].process else {
+            return Ok(());
+        };
+        if let Some(own) = formation.card().charter.as_ref().and_then(|charter| charter.id)
+            && *self.identity.get_or_insert(own) != own
+        {
+            return Err(format!("server {at} is in a second cluster"));
+        }
+        let leads = node.leadership(META).is_some_and(|it| it.takes_proposals);
+        let Some(status) = leads.then(|| node.status(META)).flatten() else { return Ok(()) };
+        if *self.leaders.entry(status.term).or_insert(at) != at {
+            return Err(format!("term {} has two leaders", status.term));
+        }
+        let Some((removed, index)) = &mut self.removal else { return Ok(()) };
+        let is_member = status.members.contains(&PeerId::from_name(&self.servers[*removed].name));
+        if !is_member && status.change.is_none() {
+            index.get_or_insert(status.commit);
+        } else if is_member && index.is_some_and(|index| status.commit >= index) {
+            return Err(format!("server {removed} has joined again after its removal"));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_configuration_forms_one_cluster() {
+        let faults = (0..40).flat_map(|seed| super::run(seed).unwrap());
+        let faults = std::collections::BTreeSet::from_iter(faults);
+        assert_eq!(faults.len(), 7, "{faults:?}");
+    }
+}
