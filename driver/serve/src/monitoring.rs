@@ -37,7 +37,7 @@ impl Monitoring {
         shared: &Arc<Shared>,
         config: &Config,
     ) -> Result<(Monitor, Self), ServeError> {
-        let (dir, for_pages) = (config.store_dir.clone().unwrap_or_default(), Arc::clone(shared));
+        let (dir, for_pages) = (config.data_dir().unwrap_or_default(), Arc::clone(shared));
         let system_user = config.logins.iter().find(|login| login.role == Role::System);
         let system_account = system_user.map(|it| it.account.clone()).filter(|it| !it.is_empty());
         let about = About {
