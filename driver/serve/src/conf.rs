@@ -29,7 +29,7 @@ const TUNING: &str = "trace_verbose trace_headers max_traced_msg_len disable_sub
 /// The keys of features that jetwake lacks.
 const LACKING: &str = "leafnodes leaf gateway mqtt mappings maps default_js_domain https https_port \
     http_base_path proxy_protocol no_header_support no_system_account no_system no_sys_acc \
-    max_sub_tokens max_subscription_tokens";
+    max_sub_tokens max_subscription_tokens operator operators";
 
 impl Config {
     /// Applies a file in nats-server's format. Relative paths in it start at the working directory,
@@ -53,6 +53,8 @@ impl Config {
         let mut config = self.clone();
         let reading = Reading { nats_defaults: self.nats_defaults, notes: Vec::new().into() };
         let mut top = Setting { name: String::new(), value, reading: &reading }.block()?;
+        // First, because the other keys may make no sense without such a feature.
+        top.allow_unused(LACKING)?;
         addresses(&mut top, &mut config)?;
         limits(&mut top, &mut config)?;
         process(&mut top, &mut config)?;
@@ -72,7 +74,6 @@ impl Config {
             flags.finish()?;
         }
         top.ignore(TUNING);
-        top.allow_unused(LACKING)?;
         config.notes.extend(reading.notes.take());
         top.finish().map(|()| *self = config)
     }

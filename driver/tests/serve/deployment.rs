@@ -161,3 +161,17 @@ fn a_test_warns_of_users_beside_the_accounts() {
         assert_eq!(ended.printed().contains("nats-server gives them none"), warns);
     }
 }
+
+#[test]
+fn a_test_names_the_feature_or_the_guard_that_would_be_lost() {
+    let servers = Servers::new();
+    let test = |text| {
+        servers.configure(0, text);
+        jetwake(&["serve", "-t", "-c", utf8(&servers.file(0, "conf"))])
+            .env("JETWAKE_NATS_DEFAULTS", "true")
+            .run()
+    };
+    test("system_account: A, operator: a.jwt").fails(1, "operator: `jetwake serve` does not");
+    test("jetstream { key: k }, jetstream: on").fails(1, "found a second time");
+    test("GATEWAY: { pub: a }, authorization { user: a, permissions: $GATEWAY }").succeeds();
+}

@@ -121,7 +121,10 @@ impl<'a> Setting<'a> {
         let guards = ["auth", "account", "system", "tls", "websocket", "ws."]
             .iter()
             .any(|it| name.contains(it))
-            || self.is_block() && name != "jetstream";
+            || self.block().is_ok_and(|mut block| {
+                name != "jetstream"
+                    || !block.take_all("key ek encryption_key tpm limits").is_empty()
+            });
         // Of two spellings, nats-server takes either.
         if guards || self.name != later.name {
             return Err(later.error("found a second time"));
@@ -174,10 +177,12 @@ impl<'a> Block<'a> {
             Kind::List(items) => !items.is_empty(),
             Kind::Text(text) => !["", "0"].contains(&&**text) && setting.boolean().unwrap_or(true),
         };
-        self.take_all(names)
-            .into_iter()
-            .find(is_used)
-            .map_or(Ok(()), |it| Err(it.error(UNSUPPORTED)))
+        let is_named = |key: &str| names.split(' ').any(|it| key.eq_ignore_ascii_case(it));
+        if let Some((_, used)) = self.rest().find(|(key, it)| is_named(key) && is_used(it)) {
+            return Err(used.error(UNSUPPORTED));
+        }
+        self.take_all(names);
+        Ok(())
     }
 
     fn take_all(&mut self, names: &str) -> Vec<Setting<'a>> {
