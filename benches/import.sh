@@ -12,13 +12,13 @@ trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$dir"' EXIT
 start() {
     : > "$dir/log"
     "$@" -a 127.0.0.1 -p -1 2>> "$dir/log" &
-    until grep -q 'Server is ready' "$dir/log"; do kill -0 $!; sleep 0.01; done
+    until grep -q 'Server is ready' "$dir/log"; do kill -0 $! || { cat "$dir/log"; return 1; }; sleep 0.01; done
     url=$(sed -n 's/.*client connections on \([0-9.:]*\).*/\1/p' "$dir/log")
 }
 stop() { kill $!; wait $! || true; }
 client() { nats --no-context -s "$url" --timeout 60s "$@"; }
 check() { client stream state S --json | grep "\"messages\": $messages," > /dev/null; }
-timed() { sync; TIMEFORMAT="$1: %R s"; shift; time "$@" > /dev/null; }
+timed() { sync; TIMEFORMAT="$1: %R s"; shift; time "$@" &> "$dir/out" || { cat "$dir/out"; exit 1; }; }
 
 start nats-server -js -sd "$dir/old"
 client stream add S --subjects 's.*' --defaults > /dev/null
