@@ -53,6 +53,8 @@ pub struct About {
     pub peers: Option<Arc<dyn Peers>>,
     /// The name of the system account, unless it is `$SYS`.
     pub system_account: Option<String>,
+    /// The server's JetStream limits, under nats-server's names.
+    pub limits: serde_json::Map<String, Value>,
 }
 
 impl About {
@@ -156,7 +158,8 @@ impl Inspector {
         add_process(&mut page, self.started.elapsed().unwrap_or_default());
         // The rest of the page matters most when the node is stalled.
         if !about.disabled
-            && let Ok(jetstream) = self.describe(Infos::Streams, move |it| it.varz(&about)).await
+            && let totals = self.describe(Infos::Streams, move |it| it.varz(&about))
+            && let Ok(Ok(jetstream)) = timeout(2 * PROBE_TIMEOUT, totals).await
         {
             page["jetstream"] = jetstream;
         }

@@ -206,7 +206,7 @@ impl JetStreamSample {
 
     pub(crate) fn varz(&self, about: &About) -> Value {
         let streams: Vec<_> = self.of(Kind::Stream).map(Replica::info).collect();
-        json!({ "config": self.config(about), "stats": self.stats(&streams), "meta": self.meta(about) })
+        json!({ "config": self.config(about), "stats": self.stats(&streams), "meta": self.meta(about), "limits": about.limits })
     }
 
     pub(crate) fn jsz(&self, about: &About, options: &Value) -> Value {
@@ -214,7 +214,7 @@ impl JetStreamSample {
         let led = |kind| self.of(kind).filter(|replica| replica.leads).count();
         let mut page = json!({
             "server_id": about.id, "now": humantime::format_rfc3339_nanos(super::system::now()).to_string(),
-            "config": self.config(about), "limits": {}, "total": self.accounts.len() + 1, "meta_cluster": self.meta(about),
+            "config": self.config(about), "limits": about.limits, "total": self.accounts.len() + 1, "meta_cluster": self.meta(about),
             "streams": streams.len(), "streams_leader": led(Kind::Stream),
             "consumers": self.of(Kind::Consumer).count(), "consumers_leader": led(Kind::Consumer),
             "messages": sum(&streams, "/state/messages"), "bytes": sum(&streams, "/state/bytes"),

@@ -16,7 +16,7 @@ use crate::latency::Latencies;
 use crate::status::report::Placed;
 
 /// Maximum replicas or assignments that one probe describes.
-pub(crate) const STEP: usize = 128;
+pub(crate) const STEP: usize = 32;
 
 /// A request to the event loop, and the channel for its result.
 pub type Probe = (Purpose, oneshot::Sender<Sample>);

@@ -12,10 +12,10 @@ use jetwake_tokio::monitor::{About, Inspector, Monitor, Peers};
 use jetwake_tokio::server::StartError;
 use serde_json::{Value, json};
 
-use crate::LOG;
 use crate::config::{Config, GLOBAL};
 use crate::error::ServeError;
 use crate::shared::Shared;
+use crate::{JetStream, LOG};
 
 /// The request for a server's part of the status page.
 const REPORT: &str = "$SYS.REQ.SERVER.PING.JETWAKE_REPORT";
@@ -51,6 +51,7 @@ impl Monitoring {
             disabled: config.jetstream.is_none(),
             system_account: system_account.clone(),
             peers: Some(Arc::clone(shared) as _),
+            limits: config.jetstream.as_ref().map(limits).unwrap_or_default(),
             pages: Some(Arc::new(move |name, options| page(&for_pages, name, options))),
         };
         let monitor =
@@ -116,6 +117,21 @@ impl Peers for Shared {
             response => Poll::Ready(response),
         })
     }
+}
+
+/// The limits that are set. Upstream: `JSLimitOpts`.
+fn limits(of: &JetStream) -> serde_json::Map<String, Value> {
+    let all = [
+        ("max_ha_assets", of.max_ha_assets),
+        ("max_ack_pending", of.max_ack_pending.into()),
+        ("max_request_batch", of.max_request_batch.into()),
+        ("default_max_consumers", of.default_max_consumers.into()),
+        ("max_duplicate_window", of.duplicate_window.map_or(0, |it| it.0.as_nanos() as u64)),
+    ];
+    all.into_iter()
+        .filter(|(_, limit)| *limit > 0)
+        .map(|(key, limit)| (key.into(), limit.into()))
+        .collect()
 }
 
 fn page(shared: &Shared, name: &str, options: &Value) -> Option<Result<Value, String>> {

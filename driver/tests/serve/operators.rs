@@ -16,6 +16,7 @@ const ACCOUNTS: &str = "accounts {
     SYS { users: [{ user: operator, password: secret }] }
 }
 system_account: SYS
+jetstream { limits { max_request_batch: 500 } }
 ";
 
 async fn cluster(count: usize) -> Servers {
@@ -204,6 +205,7 @@ async fn an_operator_sees_every_account_and_an_application_only_its_own() {
     }
     let jsz = servers.get(1, "/jsz").await.1;
     assert!(jsz["meta_cluster"]["snapshot"]["pending_entries"].is_u64(), "{jsz}");
+    assert_eq!(jsz["limits"]["max_request_batch"], 500);
 
     // Neither the options nor the account's name, `PING`, widen what an application sees.
     let wide = json!({ "acc": "APP", "account": "APP", "accounts": ["APP"], "include_unused": true, "auth": true, "state": 2 });

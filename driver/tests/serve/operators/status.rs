@@ -8,7 +8,7 @@ use crate::browser::Browser;
 use crate::support::{ensure, eventually};
 use crate::{Servers, create_orders};
 
-/// More than two steps of a survey.
+/// Several steps of a survey.
 const CONSUMERS: usize = 260;
 const MARKUP: &str = "<img\u{202e}src=x&amp;\"onerror='alert(1)'";
 
