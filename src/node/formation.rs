@@ -207,7 +207,15 @@ impl Formation {
     ) {
         let responses = match result {
             Ok(responses) => responses,
-            Err(why) => return self.contacts.end_call(now, address, Err(why)),
+            Err(why) => {
+                // A server that waits names the route in that warning.
+                if self.waiting.is_none()
+                    && self.contacts.silent_routes().any(|it| it.address == address)
+                {
+                    self.warn(&format!("cannot reach the route {address}: {why}"));
+                }
+                return self.contacts.end_call(now, address, Err(why));
+            }
         };
         let names = responses.iter().flatten().map(|card| card.name.clone()).collect();
         self.contacts.end_call(now, address, Ok(names));

@@ -90,16 +90,12 @@ pub(super) async fn exchange_hellos(
     Ok((Dialed { frames, writer, hello }, proof))
 }
 
-/// Keeps a peer connected at its current address whenever it is among the node's peers. One task
+/// Keeps a peer connected at its current address while it is among the node's peers. One task
 /// serves all of a peer's links in turn, so that `Connected` and `Disconnected` stay in order.
 pub(super) async fn keep_connected(id: PeerId, shared: Arc<Shared>) {
     let mut peers = shared.peers.subscribe();
     loop {
-        let Ok(link) = (peers.wait_for(|peers| peers.contains_key(&id)).await)
-            .map(|peers| Arc::clone(&peers[&id]))
-        else {
-            return;
-        };
+        let Some(link) = peers.borrow().get(&id).cloned() else { return };
         let mut connected = false;
         let is_current = |current: &Arc<PeerLink>| Arc::ptr_eq(current, &link);
         tokio::select! {

@@ -133,10 +133,17 @@ pub(super) async fn dial_peers(shared: Arc<Shared>) {
         (shared.peers.subscribe(), BTreeSet::new(), JoinSet::new());
     loop {
         for &id in peers.borrow_and_update().keys().filter(|id| seen.insert(**id)) {
-            tasks.spawn(keep_connected(id, Arc::clone(&shared)));
+            let task = keep_connected(id, Arc::clone(&shared));
+            tasks.spawn(async move {
+                task.await;
+                id
+            });
         }
-        if peers.changed().await.is_err() {
-            return;
+        tokio::select! {
+            biased;
+            () = shared.inbound.closed() => return,
+            Some(Ok(id)) = tasks.join_next() => _ = seen.remove(&id),
+            _ = peers.changed() => {}
         }
     }
 }

@@ -192,3 +192,54 @@ async fn servers_without_names_or_jetstream_route_messages_past_their_seed() {
     assert_eq!(response.payload, "hello");
     assert!(!servers.dir(1).exists());
 }
+
+#[tokio::test]
+async fn a_new_password_closes_no_connection() {
+    let mut servers = Servers::new();
+    for index in 0..2 {
+        servers.join(index, &[0, 1], LOGIN).await;
+    }
+    servers.formed(2).await;
+    create_orders(&servers.client(0).await, 2).await;
+    servers.configure(0, &servers.block(0, &[0, 1], LOGIN).replace("a=b", "new"));
+    servers.process(0).signal(rustix::process::Signal::HUP);
+    let is_refused = async || servers.log(0).matches("wrong user or password").count() > 3;
+    eventually("refused calls", is_refused).await;
+    servers.publish(1, 1).await;
+}
+
+#[tokio::test]
+async fn servers_share_a_certificate_that_names_the_host_of_their_routes() {
+    let (mut servers, key) = (Servers::new(), rcgen::KeyPair::generate().unwrap());
+    let write = |name: &str, pem: String| std::fs::write(servers.path(name), pem).unwrap();
+    let [ca, stranger] = ["ca", "stranger"].map(|name| {
+        let mut params = rcgen::CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        rcgen::CertifiedIssuer::self_signed(params, rcgen::KeyPair::generate().unwrap()).unwrap()
+    });
+    for (name, host, issuer) in [
+        ("right", "127.0.0.1", &ca),
+        ("elsewhere", "other.test", &ca),
+        ("untrusted", "127.0.0.1", &stranger),
+    ] {
+        let params = rcgen::CertificateParams::new([host.to_owned()]).unwrap();
+        write(name, params.signed_by(&key, issuer).unwrap().pem());
+    }
+    write("ca", ca.pem());
+    write("key", key.serialize_pem());
+    let dir = servers.path("").display().to_string();
+    let tls = |name| {
+        format!("tls {{ ca_file: '{dir}ca', cert_file: '{dir}{name}', key_file: '{dir}key' }}")
+    };
+    servers.join(1, &[0], &tls("right")).await;
+    for (name, why) in
+        [("elsewhere", "not valid for the route's host"), ("untrusted", "certificate authority")]
+    {
+        servers.join(0, &[0], &tls(name)).await;
+        servers.waits_for(1, why).await;
+        servers.stop(0);
+    }
+    servers.join(0, &[0], &tls("right")).await;
+    servers.formed(2).await;
+}

@@ -45,15 +45,7 @@ pub(super) async fn call(
     let (mut families, mut error) =
         ([Vec::new(), Vec::new()], "the name has no address".to_owned());
     for (socket, result) in calls.join_all().await {
-        families[usize::from(socket.is_ipv6())].push(match result {
-            Ok(card) => Ok(Ok(card)),
-            Err(
-                why @ (ConnectionError::Refused(_)
-                | ConnectionError::Identity(_)
-                | ConnectionError::Frame(_)),
-            ) => Ok(Err(why.to_string())),
-            Err(why) => Err(why.to_string()),
-        });
+        families[usize::from(socket.is_ipv6())].push(result.map_err(|why| why.to_string()));
     }
     for family in families.into_iter().filter(|family| !family.is_empty()) {
         match family.into_iter().collect() {
@@ -64,11 +56,12 @@ pub(super) async fn call(
     Err(error)
 }
 
+/// Returns a server's card, or its refusal of this one's. Unlike that, an error ends no open connection.
 async fn call_one(
     shared: &Shared,
     address: &str,
     socket: SocketAddr,
-) -> Result<Card, ConnectionError> {
+) -> Result<Result<Card, String>, ConnectionError> {
     let stream = TcpStream::connect(socket).await?;
     stream.set_nodelay(true)?;
     let secured = shared.secure(stream, None, address).await?;
@@ -78,10 +71,13 @@ async fn call_one(
     shared.check_server(proof.as_ref(), &name).map_err(ConnectionError::Identity)?;
     if role == Role::Peer {
         let address = socket.to_string();
-        return Ok(Card { name, address, jetstream: true, has_data: true, ..Card::default() });
+        return Ok(Ok(Card { name, address, jetstream: true, has_data: true, ..Card::default() }));
     }
     write_card(&mut writer, &own_card(shared)).await?;
-    Ok(Card { name, ..read_card(&mut frames).await? })
+    match read_card(&mut frames).await {
+        Err(ConnectionError::Refused(why)) => Ok(Err(why)),
+        card => Ok(Ok(Card { name, ..card? })),
+    }
 }
 
 /// Responds to a call whose hello was admitted. `ends` are this side's address and the caller's.
