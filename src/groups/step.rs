@@ -8,6 +8,7 @@ use crate::context::Context;
 use crate::ids::{GroupId, LoadId, Sequence};
 use crate::stream::{Reader, Stream};
 use crate::time::Time;
+use crate::usage::Usage;
 use crate::wake::Wake;
 
 /// The effect of a step on its group. Most steps under load and all steps at rest have a small one.
@@ -22,6 +23,14 @@ pub(super) enum Effect {
     /// A stream added a catchup message to the block that it writes later, and only its size changed.
     Buffered,
     Any,
+}
+
+#[inline]
+fn count_in_flight(usage: &mut Usage, group: &Group) {
+    if usage.is_metering() {
+        let flight = group.stream().and_then(|it| Some((it.config(), it.leadership()?.bytes())));
+        usage.set_in_flight(group.account, group.id, flight);
+    }
 }
 
 impl Groups {
@@ -138,11 +147,14 @@ impl Groups {
             && let Some(stream) = group.stream()
         {
             let (own, limit) = (stream.stored_bytes(), context.limits.account_bytes.get());
+            // The stream counts its own publishes.
+            self.usage.set_in_flight(group.account, id, None);
             context.stored = self.usage.stored_for(group.account, stream.config(), own, limit);
         }
         group.raft.count_pulses(&context.pace.pairs);
         let was_asleep = group.raft.is_asleep();
         let effect = step(group, &mut context, names);
+        count_in_flight(&mut self.usage, group);
         match effect {
             Effect::Queued => {
                 if group.raft.has_to_flush(&self.config.limits) {
@@ -161,6 +173,7 @@ impl Groups {
         if effect != Effect::Buffered {
             group.settle(&mut context);
         }
+        count_in_flight(&mut self.usage, group);
         let after = group.stored_by_type();
         let before = core::mem::replace(&mut group.charged, after);
         self.usage.changed_by_type(group.account, before, after);

@@ -4,6 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::ids::GroupId;
 use crate::options::{AccountQuota, Quotas};
 use crate::wire::{StorageType, StreamConfig};
 
@@ -41,6 +42,9 @@ struct Metered {
     quota: AccountQuota,
     /// The bytes in memory and in files that the other nodes have last announced.
     elsewhere: [u64; 2],
+    /// The bytes that the publishes in flight will add to all replicas: by stream, and in all.
+    flights: BTreeMap<GroupId, [u64; 2]>,
+    in_flight: [u64; 2],
 }
 
 impl Usage {
@@ -84,7 +88,8 @@ impl Usage {
         for (name, &quota) in &quotas.accounts {
             if quota.memory.total.or(quota.files.total).is_some() {
                 let account = self.account(name);
-                self.metered.insert(account, Metered { quota, elsewhere: [0; 2] });
+                let (elsewhere, flights, in_flight) = Default::default();
+                self.metered.insert(account, Metered { quota, elsewhere, flights, in_flight });
             }
         }
         self.quotas = quotas;
@@ -101,6 +106,25 @@ impl Usage {
         self.metered.get_mut(&account).map(|it| it.elsewhere = bytes).is_some()
     }
 
+    /// Records the bytes of a stream's publishes in flight, which its account's other streams cannot use.
+    pub(crate) fn set_in_flight(
+        &mut self,
+        account: AccountNumber,
+        id: GroupId,
+        flight: Option<(&StreamConfig, u64)>,
+    ) {
+        let Some(Metered { flights, in_flight, .. }) = self.metered.get_mut(&account) else {
+            return;
+        };
+        let (before, mut now) = (flights.remove(&id).unwrap_or_default(), [0; 2]);
+        if let Some((config, bytes @ 1..)) = flight {
+            now[usize::from(config.storage == StorageType::File)] =
+                bytes * config.num_replicas.clamp(1, 64).unsigned_abs();
+            flights.insert(id, now);
+        }
+        *in_flight = [0, 1].map(|at| in_flight[at] + now[at] - before[at]);
+    }
+
     /// Like [`stored`](Self::stored), for a stream that holds `own` bytes. The account's bytes leave
     /// only as much of `limit` as the account's quota lets each replica add.
     pub(crate) fn stored_for(
@@ -111,14 +135,14 @@ impl Usage {
         limit: u64,
     ) -> Stored {
         let mut stored = self.stored(account);
-        if let Some(Metered { quota, elsewhere }) = self.metered.get(&account)
+        if let Some(Metered { quota, elsewhere, in_flight, .. }) = self.metered.get(&account)
             && let Some(total) = quota.of(config.storage).total
         {
             let at = usize::from(config.storage == StorageType::File);
             let replicas = config.num_replicas.max(1).unsigned_abs();
             // The announcements lag, but the other replicas are about to hold as much as this one.
             let elsewhere = elsewhere[at].max(own.saturating_mul(replicas - 1));
-            let here = self.by_type.get(account.0).map_or(0, |bytes| bytes[at]);
+            let here = self.by_type.get(account.0).map_or(0, |bytes| bytes[at]) + in_flight[at];
             let room = total.saturating_sub(here).saturating_sub(elsewhere) / replicas;
             stored.account = stored.account.max(limit.saturating_sub(room));
         }

@@ -218,6 +218,21 @@ fn a_quota_counts_every_replica_in_the_cluster_and_removes_nothing() {
 }
 
 #[test]
+fn a_quota_counts_the_publishes_in_flight_of_all_streams_that_a_server_leads() {
+    let mut servers = servers();
+    limit_files(&mut servers, 5000);
+    let names = Vec::from_iter((0..9).map(|at| format!("S{at}")));
+    names.iter().for_each(|name| _ = servers.js_create(json!({ "name": name })));
+    for name in names.iter().cycle().take(45) {
+        servers.client_queue(name, "", "", &"x".repeat(1000));
+    }
+    servers.wait(SETTLE);
+    // Each server admits four before it hears from the others.
+    let stored = names.iter().map(|name| messages(&mut servers, name).as_u64().unwrap());
+    assert_eq!(stored.sum::<u64>(), 12);
+}
+
+#[test]
 fn an_update_reserves_no_more_than_the_smallest_server_offers() {
     let config =
         |name: &str, bytes: i64| json!({ "name": name, "num_replicas": 3, "max_bytes": bytes });

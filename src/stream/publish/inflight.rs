@@ -275,7 +275,7 @@ impl Leadership {
     }
 
     /// Bytes of the messages in flight.
-    pub(in crate::stream) const fn bytes(&self) -> u64 {
+    pub(crate) const fn bytes(&self) -> u64 {
         self.bytes
     }
 
