@@ -58,7 +58,7 @@ impl MetaHost {
         }
     }
 
-    /// Replaces the configured members of a group that has not opened.
+    /// Replaces the configured members of a group that has not opened. If it is new, the first one campaigns early.
     pub(crate) fn set_members(&mut self, mut names: Vec<String>) {
         let Groups { meta, config, peers: known, .. } = &mut self.groups;
         let Some(configured) = meta.and_then(|id| config.groups.get_mut(id.0 as usize)) else {
@@ -71,6 +71,9 @@ impl MetaHost {
         let known = known.clone();
         self.with(|group, _| {
             group.configured_alone = peers == [group.raft.me()];
+            if peers.first() == Some(&group.raft.me()) {
+                group.raft.prefer();
+            }
             group.raft.begin_with(&peers, &Opened::default());
             if let Some(meta) = group.meta_mut() {
                 meta.name_servers(known);

@@ -9,6 +9,8 @@
 mod charter;
 mod contacts;
 mod founding;
+#[cfg(test)]
+mod tests;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -17,6 +19,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+use self::charter::Departure;
 pub use self::charter::{Charter, Roster};
 use self::contacts::Contacts;
 use super::Node;
@@ -29,6 +32,8 @@ use crate::time::{Duration, Time};
 
 /// The longest time between two steps.
 pub const TICK: Duration = Duration::from_millis(200);
+/// The longest time for which a call may wait for its connection. The next may find a new address.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Maximum servers that one server knows, including former members.
 const MAX_SERVERS: usize = 256;
 /// Maximum bytes of a name or an address.
@@ -168,8 +173,11 @@ impl Formation {
             .map(|(what, _)| format!("not a member of a cluster: waiting for {what}"))
     }
 
-    /// Makes a server that is not a member unhealthy and unready.
+    /// Makes a server that is not a member unhealthy and unready, and explains a missing leader.
     pub fn examine(&self, checkup: &mut Checkup) {
+        if checkup.groups.iter().any(|it| it.name == META_GROUP && it.status.leader.is_none()) {
+            checkup.problems.extend(self.contacts.refusals());
+        }
         let Some(problem) = self.problem() else { return };
         for meta in checkup.groups.iter_mut().filter(|group| group.name == META_GROUP) {
             (meta.problem, meta.is_applying) = (Some(problem.clone()), false);
@@ -377,7 +385,7 @@ impl Formation {
         Some(match charter.has_removed(me) {
             true => format!("{command}, because an operator has removed this server"),
             false if self.own.joins || self.has_older_peer() => command,
-            false => "the meta leader to add this server".into(),
+            false => format!("the leader of {:?} to add this server", charter.members),
         })
     }
 
@@ -451,10 +459,14 @@ impl Formation {
                 }
             }
             None if !seen.members.is_empty() => {
-                // No other server can give a single one an identity.
-                let is_single = status.members == [PeerId::from_name(me)]
-                    && Incarnation::of(status.term) == Incarnation::default();
-                seen.id = self.own.process.filter(|_| is_single && is_whole);
+                let (own, incarnation) = (PeerId::from_name(me), Incarnation::of(status.term));
+                if is_whole && incarnation == Incarnation::default() {
+                    // No other server can give a single one an identity, or knows of an earlier removal.
+                    seen.id = self.own.process.filter(|_| status.members == [own]);
+                    if !status.members.contains(&own) && !self.own.joins {
+                        seen.former.insert(me.clone(), Departure::Removal);
+                    }
+                }
                 self.charter = Some(seen);
             }
             _ => {}

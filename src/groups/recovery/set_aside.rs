@@ -179,8 +179,7 @@ fn has_lost_replica(groups: &Groups, group: &Group, disk: &Opened) -> bool {
         |meta: &MetaStatus| meta.was_impaired || !is_replicated && !meta.others.is_empty();
     // A restore may state an earlier time of creation, and no client has seen its stream.
     let is_restored = group.stream().is_some_and(|it| it.config().restore_id().is_some());
-    (is_replicated || !matches!(group.machine, StateMachine::Consumer(_)))
-        && (is_replicated || !is_restored)
+    (is_replicated || !is_restored && !matches!(group.machine, StateMachine::Consumer(_)))
         && group.info.created() < started
         && groups.view.meta.as_ref().is_some_and(may_be_emptied)
 }

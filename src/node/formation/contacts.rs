@@ -15,6 +15,8 @@ use crate::time::{Duration, Time};
 const RETRY: Duration = Duration::from_millis(200);
 /// The pause after a successful call.
 const REFRESH: Duration = Duration::from_secs(5);
+/// That pause for one or two seeds. One that vanishes may return empty, and must get a call before it founds.
+const SEED_REFRESH: Duration = Duration::from_secs(1);
 /// The silence after which a server, or an address that no route has, is forgotten.
 const EXPIRY: Duration = Duration::from_secs(15);
 
@@ -63,6 +65,13 @@ impl Contacts {
 
     pub(super) fn is_refused(&self, address: &str) -> bool {
         self.targets.get(address).is_some_and(|target| target.is_refused)
+    }
+
+    pub(super) fn refusals(&self) -> impl Iterator<Item = String> {
+        self.targets
+            .keys()
+            .filter(|it| self.is_refused(it))
+            .map(|it| format!("refused: {}", self.describe(it)))
     }
 
     fn servers_at(&self, route: &Route) -> Option<&BTreeSet<String>> {
@@ -208,7 +217,10 @@ impl Contacts {
     pub(super) fn begin_calls(&mut self, now: Time) -> Vec<String> {
         let due = self.targets.iter_mut().filter(|(_, it)| !it.is_calling && it.due <= now);
         due.map(|(address, target)| {
-            (target.is_calling, target.due) = (true, now + REFRESH);
+            let is_seed =
+                self.routes.len() < 3 && self.routes.iter().any(|it| it.address == *address);
+            (target.is_calling, target.due) =
+                (true, now + if is_seed { SEED_REFRESH } else { REFRESH });
             address.clone()
         })
         .collect()

@@ -25,6 +25,9 @@ pub(super) fn plan(own: &Card, contacts: &Contacts) -> Result<Plan, String> {
         return Err(format!("the route {route}: a new cluster needs every server of its routes"));
     }
     let cards = contacts.met.values().map(|contact| &contact.card).chain([own]);
+    let named: BTreeSet<_> = cards.clone().flat_map(|card| &card.seeds).flatten().collect();
+    // Any other server is neither a member nor a seed, so its routes do not matter.
+    let cards = cards.filter(|card| card.jetstream || card.has_data || named.contains(&card.name));
     let cards: BTreeMap<&String, &Card> = cards.map(|card| (&card.name, card)).collect();
     for (name, card) in &cards {
         if card.has_data {

@@ -47,6 +47,8 @@ struct Server {
     roster: Option<Vec<u8>>,
     process: Option<Process>,
     is_cut_off: bool,
+    /// The time at which the others' connections show that its last host has vanished.
+    noticed: Time,
 }
 
 struct World {
@@ -86,6 +88,7 @@ impl World {
             roster: None,
             process: None,
             is_cut_off: false,
+            noticed: EPOCH,
         };
         let servers = (0..count).map(server).collect();
         let (agenda, leaders, identity, removal, faults) = Default::default();
@@ -185,6 +188,7 @@ impl World {
             }
             (3 | 4, _) if has_spare => {
                 (server.process, server.roster, server.disk) = (None, None, MemoryDisk::new());
+                server.noticed = self.now + Duration::from_secs(8 * (draw - 3));
                 self.faults.insert("empty disk");
                 return self.replace_disk(at);
             }

@@ -105,7 +105,7 @@ pub(super) async fn keep_connected(id: PeerId, shared: Arc<Shared>) {
         link.outbox.close();
         if connected {
             let why = ConnectionError::Reconfigured;
-            if !shared.peers.borrow().get(&id).is_some_and(|new| new.address == link.address) {
+            if shared.peers.borrow().get(&id).is_none_or(|new| new.address != link.address) {
                 tracing::info!(target: LOG, peer = link.name, address = link.address, "disconnected: {why}");
             }
             if !report(&shared, id, false).await {

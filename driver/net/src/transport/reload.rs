@@ -142,7 +142,7 @@ pub(super) async fn dial_peers(shared: Arc<Shared>) {
         tokio::select! {
             biased;
             () = shared.inbound.closed() => return,
-            Some(Ok(id)) = tasks.join_next() => _ = seen.remove(&id),
+            Some(Ok(id)) = tasks.join_next() => { seen.remove(&id); }
             _ = peers.changed() => {}
         }
     }

@@ -196,10 +196,14 @@ async fn servers_without_names_or_jetstream_route_messages_past_their_seed() {
 #[tokio::test]
 async fn a_new_password_closes_no_connection() {
     let mut servers = Servers::new();
+    // The dead route of a server without JetStream does not delay the founding.
+    servers.swap(2, &servers.block(2, &[1, 3], LOGIN), &[]).await;
     for index in 0..2 {
         servers.join(index, &[0, 1], LOGIN).await;
     }
     servers.formed(2).await;
+    servers.logs(2, "cannot reach the route").await;
+    servers.stop(2);
     create_orders(&servers.client(0).await, 2).await;
     servers.configure(0, &servers.block(0, &[0, 1], LOGIN).replace("a=b", "new"));
     servers.process(0).signal(rustix::process::Signal::HUP);

@@ -7,14 +7,11 @@ use jetwake::config::{Config, GroupKind, MetaConfig};
 use jetwake::event::Event;
 use jetwake::ids::{PeerId, RequestId};
 use jetwake::node::Node;
-use jetwake::node::formation::{Card, Formation, Roster, TICK};
+use jetwake::node::formation::{CONNECT_TIMEOUT, Card, Formation, Roster, TICK};
 use jetwake::time::Duration;
 
 use super::{META, World};
 use crate::{Machine, Setup};
-
-/// The time for which a call to a server that is cut off waits.
-const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Process {
     pub(super) node: Node,
@@ -34,7 +31,7 @@ pub(super) struct Delivery {
 
 enum Input {
     Tick,
-    Event(Event),
+    Event(Box<Event>),
     /// The process's call reaches its address.
     Call(String),
     Response(String, Result<Vec<Result<Card, String>>, String>),
@@ -123,7 +120,7 @@ impl World {
         let server = &mut self.servers[at];
         let Some(Process { formation, .. }) = &mut server.process else { return };
         match input {
-            Input::Event(event) => return self.handle(at, event),
+            Input::Event(event) => return self.handle(at, *event),
             Input::Tick => {
                 self.deliver(at, TICK, Input::Tick);
                 self.connect(at);
@@ -148,7 +145,7 @@ impl World {
         let mut responses = Vec::new();
         for &to in &called {
             if self.is_cut(from, to) {
-                delay = TIMEOUT;
+                delay = CONNECT_TIMEOUT;
             } else if let Some(process) = &mut self.servers[to].process {
                 let greeted = process.formation.greet(self.now, card.clone());
                 self.step(to);
@@ -184,6 +181,9 @@ impl World {
     /// Opens and closes connections: one needs the right address, and the peer's consent.
     fn connect(&mut self, from: usize) {
         for to in 0..self.servers.len() {
+            if self.now < self.servers[to].noticed {
+                continue;
+            }
             let address = |of: usize, at: usize| {
                 self.servers[at].process.as_ref()?.peers.get(&self.servers[of].name)
             };
@@ -225,7 +225,8 @@ impl World {
                     && !matches!(to, Destination::Peers(peers) if !peers.contains(&peer))
                     && !self.is_cut(at, other)
                 {
-                    let input = Input::Event(Event::Received { from, subject, reply, payload });
+                    let input =
+                        Input::Event(Event::Received { from, subject, reply, payload }.into());
                     self.agenda.put(
                         self.now + Duration::from_millis(2),
                         Delivery { to: other, process, input },

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use jetwake::node::formation::Card;
+use jetwake::node::formation::{CONNECT_TIMEOUT, Card};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -62,7 +62,8 @@ async fn call_one(
     address: &str,
     socket: SocketAddr,
 ) -> Result<Result<Card, String>, ConnectionError> {
-    let stream = TcpStream::connect(socket).await?;
+    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(socket)).await;
+    let stream = stream.map_err(|_| ConnectionError::Silent(CONNECT_TIMEOUT))??;
     stream.set_nodelay(true)?;
     let secured = shared.secure(stream, None, address).await?;
     let own = Hello { name: CALLER.into(), role: Role::Client, largest: 0, ..shared.hello.clone() };
