@@ -146,7 +146,7 @@ pub enum DiskError {
     /// The directory holds the votes and data of a server with another name.
     #[error(
         "{}: this is the data directory of server {found:?}, not of {expected:?}: check the name and the \
-         volume; only if the directory really is this server's, correct the name in that file",
+         volume. A server cannot be renamed; correct that file only if the data was written as {expected:?}",
         file.display()
     )]
     OtherServer {

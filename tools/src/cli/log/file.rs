@@ -52,6 +52,7 @@ impl LogFile {
         Arc::clone(&self.file)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "a rotated file is named after the time")]
     fn rotate(&mut self) -> anyhow::Result<()> {
         let time = humantime::format_rfc3339_nanos(SystemTime::now()).to_string();
         let stamp = time.trim_end_matches('Z').replace(['-', 'T', ':'], ".");
