@@ -160,8 +160,21 @@ async fn the_schedules_of_a_removed_account_wait_for_its_return() {
         let before = fired(&servers, "b").await;
         eventually("firings", async || fired(&servers, "b").await >= before + 5).await;
         reload(&mut servers, ACCOUNTS).await;
-        let missed = fired(&servers, "a").await;
-        assert!(missed + 2 <= fired(&servers, "b").await, "{missed}");
+        let (missed, of_b) = (fired(&servers, "a").await, fired(&servers, "b").await);
+        // The schedules began at different times, so only the firings since the removal compare.
+        let stream = async |user| {
+            jetstream::new(login(&servers, 0, user).await).get_stream("S").await.unwrap()
+        };
+        let (a, b) = (stream("a").await, stream("b").await);
+        let time =
+            async |stream: &stream::Stream, at| stream.get_raw_message(at).await.unwrap().time;
+        let (absence, mut since) = (time(&b, before + 1).await..=time(&b, before + 5).await, 0);
+        for sequence in 1..=missed {
+            let at = time(&a, sequence).await;
+            assert!(!absence.contains(&at), "{at} in {absence:?}");
+            since += u64::from(at > *absence.end());
+        }
+        assert!(since + 2 <= of_b - before, "{since}");
         eventually("a firing", async || fired(&servers, "a").await > missed).await;
     }
 }
