@@ -105,6 +105,8 @@ async fn an_upgrade_needs_a_valid_request_from_an_allowed_origin() {
     let from = |origin: &str| format!("{valid}Origin: {origin}|");
     for (request, expected) in [
         (valid.into(), ["x-a: b", "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="]),
+        (valid.replace("alive, ", "alive|Connection: "), ["1.1 101"; 2]),
+        (valid.replace("Upgrade: ", "Upgrade: h2c|Upgrade: h2, "), ["1.1 101"; 2]),
         (from("https://app.test:443"), ["1.1 101", "1.1 403"]),
         (from("http://own.test"), ["1.1 403", "1.1 101"]),
         (from("https://own.test:80"), ["1.1 403"; 2]),

@@ -130,7 +130,7 @@ impl Upgrade {
                 "MQTT and leaf nodes are not supported",
             ));
         }
-        let mut response = create_response(request)?;
+        let mut response = create_response(&with_single_tokens(request))?;
         let host = values("host")
             .next()
             .ok_or_else(|| Refusal::new(StatusCode::BAD_REQUEST, "the request has no Host"))?;
@@ -174,6 +174,18 @@ impl Upgrade {
             self.origins.is_empty() || page.is_some_and(|it| self.origins.contains(&it));
         (!is_allowed).then_some("allowed_origins")
     }
+}
+
+/// Reduces each list, which may span several lines, to the token that tungstenite expects in the first.
+fn with_single_tokens(request: &Request) -> Request {
+    let mut reduced = request.clone();
+    for (name, token) in [("connection", "upgrade"), ("upgrade", "websocket")] {
+        let lines = request.headers().get_all(name).into_iter().filter_map(|it| it.to_str().ok());
+        if lines.flat_map(|it| it.split(',')).any(|it| it.trim().eq_ignore_ascii_case(token)) {
+            reduced.headers_mut().insert(name, HeaderValue::from_static(token));
+        }
+    }
+    reduced
 }
 
 async fn read_request(stream: &mut (impl AsyncRead + Unpin)) -> Result<Request, Refusal> {
