@@ -34,6 +34,8 @@ const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
+const ANY_ORIGIN: &str = "access-control-allow-origin: *\r\n";
+
 const OK: &str = "200 OK";
 const BAD_REQUEST: &str = "400 Bad Request";
 const NOT_FOUND: &str = "404 Not Found";
@@ -45,19 +47,24 @@ struct Response {
     status: &'static str,
     content_type: &'static str,
     body: String,
+    /// Further header lines.
+    headers: &'static str,
 }
 
 impl Response {
     fn text(status: &'static str, body: impl Into<String>) -> Self {
-        Self { status, content_type: TEXT, body: body.into() }
+        Self { status, content_type: TEXT, body: body.into(), headers: "" }
+    }
+
+    const fn ok(content_type: &'static str, body: String) -> Self {
+        Self { status: OK, content_type, body, headers: "" }
     }
 
     async fn send(self, stream: &mut TcpStream, with_body: bool) -> std::io::Result<()> {
-        let Self { status, content_type, body } = self;
-        let allow = if status == METHOD_NOT_ALLOWED { "allow: GET, HEAD\r\n" } else { "" };
+        let Self { status, content_type, body, headers } = self;
         let (length, body) = (body.len(), if with_body { &body[..] } else { "" });
         let text = format!(
-            "HTTP/1.1 {status}\r\ncontent-type: {content_type}\r\n{allow}connection: close\r\n\
+            "HTTP/1.1 {status}\r\ncontent-type: {content_type}\r\n{headers}connection: close\r\n\
              x-content-type-options: nosniff\r\ncontent-length: {length}\r\n\r\n{body}"
         );
         stream.write_all(text.as_bytes()).await?;
@@ -149,19 +156,22 @@ impl Server {
     async fn respond(&self, method: &str, target: &str) -> Response {
         let (path, options) = (path(target), options(target));
         if !matches!(method, "GET" | "HEAD") {
-            return Response::text(METHOD_NOT_ALLOWED, "use GET\n");
+            return Response {
+                headers: "allow: GET, HEAD\r\n",
+                ..Response::text(METHOD_NOT_ALLOWED, "use GET\n")
+            };
         }
         // A node without a listener for NATS clients answers a plain health check in text.
         let has_option =
             options.as_object().is_some_and(|all| all.keys().any(|key| key.starts_with("js-")));
         let answered = match path {
-            "/healthz" if !has_option && self.inspector.about.pages.is_none() => {
+            "/healthz" if !has_option && self.inspector.about().pages.is_none() => {
                 self.inspector.check_health().await.map(|()| Response::text(OK, "ok\n"))
             }
-            "/" => Ok(Response { status: OK, content_type: HTML, body: PAGE.into() }),
+            "/" => Ok(Response::ok(HTML, PAGE.into())),
             "/statusz" => {
                 let page = self.surveyor.statusz(&self.inspector, &options).await;
-                page.map(|page| Response { status: OK, content_type: JSON, body: page.to_string() })
+                page.map(|page| Response::ok(JSON, page.to_string()))
             }
             "/metrics" => self.metrics().await,
             _ => Ok(match self.inspector.page(path.trim_matches('/'), &options).await {
@@ -173,7 +183,9 @@ impl Server {
                         Err(_) => UNAVAILABLE,
                     };
                     let body = page.unwrap_or_else(|failure| failure).to_string();
-                    Response { status, content_type: JSON, body }
+                    let headers =
+                        if self.inspector.about().allows_any_origin { ANY_ORIGIN } else { "" };
+                    Response { status, content_type: JSON, body, headers }
                 }
                 None => Response::text(NOT_FOUND, "try /healthz or /metrics\n"),
             }),
@@ -191,9 +203,9 @@ impl Server {
         let disk = timeout(PROBE_TIMEOUT, walk).await.ok().flatten();
         // A copy, so that the disk does not wait for the encoder.
         let (fsyncs, http_dropped) = (self.fsyncs.lock().clone(), self.dropped.get());
-        let listener = self.inspector.about.page("varz", &Value::Null).and_then(Result::ok);
+        let listener = self.inspector.about().page("varz", &Value::Null).and_then(Result::ok);
         let body = Scrape { sample, listener, disk, fsyncs, http_dropped }.into_text();
-        Ok(Response { status: OK, content_type: OPEN_METRICS, body })
+        Ok(Response::ok(OPEN_METRICS, body))
     }
 }
 

@@ -1,20 +1,22 @@
 //! Asks the event loop for samples, and turns them into a health verdict or one of nats-server's
 //! monitoring pages.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use jetwake::GroupId;
 use jetwake_net::text::printable;
 use serde_json::{Value, json};
-use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::jetstream::{JetStreamSample, is_set, text};
 use super::raftz::raftz;
 use super::system::{add_process, now};
-use super::{Infos, Peers, Probe, Purpose, Sample};
+use super::{AccountLimits, Infos, Peers, Probe, Purpose, Sample};
 
 /// Time for the event loop to answer a probe.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -55,6 +57,10 @@ pub struct About {
     pub system_account: Option<String>,
     /// The server's JetStream limits, under nats-server's names.
     pub limits: serde_json::Map<String, Value>,
+    /// The accounts' limits on bytes.
+    pub accounts: BTreeMap<String, AccountLimits>,
+    /// Whether a script of any web page may read nats-server's pages.
+    pub allows_any_origin: bool,
 }
 
 impl About {
@@ -82,7 +88,9 @@ pub struct Inspector {
     probes: mpsc::Sender<Probe>,
     /// The earliest time of the next probe.
     pace: Arc<Mutex<Instant>>,
-    pub(crate) about: Arc<About>,
+    about: watch::Sender<Arc<About>>,
+    /// The address of the HTTP server.
+    pub(crate) http: Arc<OnceLock<SocketAddr>>,
     pub(crate) started: SystemTime,
     /// The number of responses to `$SYS` requests so far.
     pub(crate) responses: Arc<AtomicU64>,
@@ -90,8 +98,25 @@ pub struct Inspector {
 
 impl Inspector {
     pub(crate) fn new(probes: mpsc::Sender<Probe>, about: About) -> Self {
-        let (pace, about) = (Arc::new(Mutex::new(Instant::now())), Arc::new(about));
-        Self { probes, pace, about, started: now(), responses: Arc::default() }
+        let (pace, about) =
+            (Arc::new(Mutex::new(Instant::now())), watch::Sender::new(Arc::new(about)));
+        Self {
+            probes,
+            pace,
+            about,
+            started: now(),
+            responses: Arc::default(),
+            http: Arc::default(),
+        }
+    }
+
+    pub(crate) fn about(&self) -> Arc<About> {
+        Arc::clone(&self.about.borrow())
+    }
+
+    /// Changes the description of the server, as after a reload.
+    pub fn update(&self, change: impl FnOnce(&mut About)) {
+        self.about.send_modify(|about| change(Arc::make_mut(about)));
     }
 
     /// Whether this node takes the proposals of all groups. Unlike the pages, this is not rate limited.
@@ -113,7 +138,7 @@ impl Inspector {
     /// Produces a page of nats-server's monitoring, if there is one of this name. An error is the
     /// body of a response whose status is its `status_code`.
     pub async fn page(&self, name: &str, options: &Value) -> Option<Result<Value, Value>> {
-        let (about, owned) = (Arc::clone(&self.about), options.clone());
+        let (about, owned) = (self.about(), options.clone());
         let page = match name {
             "healthz"
                 if !about.disabled
@@ -144,7 +169,15 @@ impl Inspector {
             "varz" => {
                 let own = about.page(name, options).and_then(Result::ok);
                 let bare = || json!({ "server_id": about.id, "server_name": about.name });
-                Ok(self.with_usage(own.unwrap_or_else(bare)).await)
+                let mut varz = self.with_usage(own.unwrap_or_else(bare)).await;
+                if !about.tags.is_empty() {
+                    varz["tags"] = json!(about.tags);
+                }
+                if let Some(http) = self.http.get() {
+                    (varz["http_host"], varz["http_port"]) =
+                        (http.ip().to_string().into(), http.port().into());
+                }
+                Ok(varz)
             }
             _ => return Some(about.page(name, options)?.map_err(|why| failure(400, &why))),
         };
@@ -153,7 +186,7 @@ impl Inspector {
 
     /// Adds what the process and JetStream use to a page.
     pub(crate) async fn with_usage(&self, mut page: Value) -> Value {
-        let about = Arc::clone(&self.about);
+        let about = self.about();
         page["jetstream"] = json!({});
         add_process(&mut page, self.started.elapsed().unwrap_or_default());
         // The rest of the page matters most when the node is stalled.
@@ -187,11 +220,11 @@ impl Inspector {
 
     /// Upstream: `healthz` in `monitor.go`.
     async fn healthz(&self, options: &Value) -> Result<(), String> {
-        if self.about.disabled || is_set(options, &["js-enabled-only", "js-enabled"]) {
+        if self.about().disabled || is_set(options, &["js-enabled-only", "js-enabled"]) {
             // Liveness: a restart would help neither a long start nor a lost quorum.
             return Ok(());
         }
-        self.about.page("healthz", options).transpose()?;
+        self.about().page("healthz", options).transpose()?;
         if is_set(options, &["js-server-only"]) {
             return self.probe(Purpose::Health).await?.health.unready.map_or(Ok(()), Err);
         }

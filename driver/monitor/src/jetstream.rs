@@ -236,6 +236,15 @@ impl JetStreamSample {
         let describe = |(name, streams): (&str, Vec<(&Replica, Value)>)| {
             let mut account = self.stats(streams.iter().map(|(_, info)| info));
             (account["name"], account["id"]) = (name.into(), name.into());
+            // Upstream: `accountDetail`, which reports an account's limits under these names.
+            let limits = about.accounts.get(name).copied().unwrap_or_default();
+            for (key, limit) in
+                [("reserved_memory", limits.max_memory), ("reserved_storage", limits.max_file)]
+            {
+                if let Some(limit) = limit {
+                    account[key] = limit.into();
+                }
+            }
             if with_streams {
                 account["stream_detail"] = self.details(streams, options);
             }

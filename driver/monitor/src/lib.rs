@@ -29,6 +29,7 @@ pub use self::inspector::{About, Inspector, Pages};
 use self::latency::{Fsyncs, Latencies};
 pub use self::probe::{Infos, Probe, Purpose, Sample};
 pub use self::status::Peers;
+pub use self::status::accounts::AccountLimits;
 pub use self::system::envelope;
 
 /// The `tracing` target of this crate, under the name that log filters already use.
@@ -62,9 +63,7 @@ impl Monitor {
             let failed = |why| TransportError::Listen { address: address.to_owned(), why };
             let listener = TcpListener::bind(address).map_err(failed)?;
             let bound = listener.local_addr().map_err(failed)?;
-            monitor.address = Some(bound);
-            monitor.serve(listener, dir).map_err(failed)?;
-            tracing::info!(target: LOG, "serving /healthz and /metrics on http://{bound}");
+            monitor.serve(listener, bound, dir).map_err(failed)?;
         }
         Ok(monitor)
     }
@@ -79,7 +78,17 @@ impl Monitor {
         self.inspector.clone()
     }
 
-    fn serve(&mut self, listener: TcpListener, dir: &Path) -> io::Result<()> {
+    /// Serves HTTP on a socket that listens on `address`, after a start without an address.
+    ///
+    /// # Errors
+    /// The thread cannot start.
+    pub fn serve(
+        &mut self,
+        listener: TcpListener,
+        address: SocketAddr,
+        dir: &Path,
+    ) -> io::Result<()> {
+        self.inspector.http.get_or_init(|| address);
         let (stop, stopped) = oneshot::channel();
         let (dir, shared, inspector) = (dir.to_owned(), self.fsyncs.clone(), self.inspector());
         listener.set_nonblocking(true)?;
@@ -103,6 +112,8 @@ impl Monitor {
             }
         })?;
         (self.stop, self.thread) = (Some(stop), Some(thread));
+        self.address = Some(address);
+        tracing::info!(target: LOG, "serving /healthz and /metrics on http://{address}");
         Ok(())
     }
 

@@ -3,6 +3,7 @@
 //! Invariant: a survey runs only for a request, one at a time, and the node then rests for several
 //! times as long, however many browsers ask.
 
+pub(crate) mod accounts;
 mod overview;
 pub(crate) mod report;
 mod view;
@@ -79,31 +80,40 @@ impl Surveyor {
         }
         let _ = timeout(wait, changes.changed()).await;
         let overview = self.recent().ok_or("the servers have not reported yet\n")?;
-        Ok(view::select(&overview, &inspector.about, options))
+        Ok(view::select(&overview, &inspector.about(), options))
     }
 }
 
 async fn survey(inspector: &Inspector) -> Survey {
-    let (at, peers) = (Instant::now(), inspector.about.peers.as_deref());
+    let about = inspector.about();
+    let (at, peers) = (Instant::now(), about.peers.as_deref());
     let asked = peers.map(Peers::ask).unwrap_or_default();
     let own = inspector.own_report().await;
     let placed =
         if peers.is_some() && own.is_complete { inspector.placed(at).await } else { Vec::new() };
     let took = at.elapsed();
-    let mut reports = BTreeMap::from([(inspector.about.name.clone(), Some(own))]);
-    for name in asked {
+    let mut reports = BTreeMap::from([(about.name.clone(), Some(own))]);
+    'servers: for name in asked {
         let poll = || peers.map_or(Poll::Ready(None), |peers| peers.poll(&name));
         let bytes = loop {
             match poll() {
                 Poll::Pending if at.elapsed() < 3 * took + PEER_TIMEOUT => sleep(PEER_POLL).await,
                 Poll::Pending => break None,
+                Poll::Ready(None) => continue 'servers,
                 Poll::Ready(bytes) => break bytes,
             }
         };
         let report = off_thread(move || serde_json::from_slice(&bytes?).ok()).await;
         reports.insert(name, report.ok().flatten());
     }
-    Survey { at, took, reports, placed, asks_others: peers.is_some() }
+    Survey {
+        at,
+        took,
+        reports,
+        placed,
+        asks_others: peers.is_some(),
+        limits: about.accounts.clone(),
+    }
 }
 
 impl Inspector {
@@ -116,7 +126,7 @@ impl Inspector {
 
     async fn own_report(&self) -> Report {
         let mut report = Report::of_process(self);
-        if self.about.disabled {
+        if self.about().disabled {
             return report;
         }
         let complete = async {

@@ -45,7 +45,7 @@ impl Inspector {
         transport: &mut Transport,
         access: NatsAccess,
     ) -> Result<(), TransportError> {
-        let ends = ["PING".into(), "PING.*".into(), format!("{}.*", self.about.id)];
+        let ends = ["PING".into(), "PING.*".into(), format!("{}.*", self.about().id)];
         let subjects = ends.map(|end: String| format!("$SYS.REQ.SERVER.{end}")).into();
         let answer = move |request: jetwake::event::ClientMessage| {
             let inspector = self.clone();
@@ -62,7 +62,7 @@ impl Inspector {
         let payload = if payload.trim_ascii().is_empty() { b"{}" } else { payload };
         match serde_json::from_slice::<Option<serde_json::Map<_, _>>>(payload) {
             Ok(options) => Some(options.unwrap_or_default().into())
-                .filter(|it| self.about.is_selected(it))
+                .filter(|it| self.about().is_selected(it))
                 .map(Ok),
             Err(why) => Some(Err(format!("expected a JSON object: {why}"))),
         }
@@ -70,7 +70,7 @@ impl Inspector {
 
     /// The `server` of the next response.
     pub fn describe_server(&self) -> Value {
-        let about = &self.about;
+        let about = self.about();
         json!({
             "name": about.name, "host": about.host, "id": about.id, "cluster": about.cluster,
             "domain": about.domain, "ver": VERSION, "tags": about.tags,
@@ -82,7 +82,7 @@ impl Inspector {
 
     /// The response to `$SYS.REQ.SERVER.<PING or ID>[.<PAGE>]`, unless it is for other servers.
     pub async fn answer(&self, subject: &str, payload: &[u8]) -> Option<Value> {
-        let (about, mut tokens) = (&*self.about, subject.splitn(5, '.').skip(3));
+        let (about, mut tokens) = (self.about(), subject.splitn(5, '.').skip(3));
         let target = tokens.next().filter(|target| ["PING", &about.id].contains(target))?;
         let name = tokens.next().unwrap_or("STATSZ").to_lowercase();
         let (options, server) = (self.options(payload)?, self.describe_server());
@@ -124,7 +124,7 @@ impl Inspector {
 
     /// The statistics in a heartbeat, and in the response to a ping.
     pub async fn statsz(&self) -> Value {
-        let own = self.about.page("statsz", &Value::Null).and_then(Result::ok);
+        let own = self.about().page("statsz", &Value::Null).and_then(Result::ok);
         let bare = || json!({ "start": format_rfc3339_nanos(self.started).to_string() });
         let mut statsz = self.with_usage(own.unwrap_or_else(bare)).await;
         // The tools take any object for a running JetStream.

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use jetwake_tokio::settings::resolve_path;
 
 use self::values::{Block, Reading, Setting};
-use crate::config::{Config, host_and_port};
+use crate::config::Config;
 use crate::error::ServeError;
 
 type Result<T> = std::result::Result<T, ServeError>;
@@ -29,7 +29,7 @@ const TUNING: &str = "trace_verbose trace_headers max_traced_msg_len disable_sub
 /// The keys of features that jetwake lacks.
 const LACKING: &str = "leafnodes leaf gateway mqtt mappings maps default_js_domain https https_port \
     http_base_path proxy_protocol no_header_support no_system_account no_system no_sys_acc \
-    max_sub_tokens max_subscription_tokens operator operators";
+    max_sub_tokens max_subscription_tokens operator operators ocsp";
 
 impl Config {
     /// Applies a file in nats-server's format. Relative paths in it start at the working directory,
@@ -65,12 +65,11 @@ impl Config {
         top.get("cluster", |it| cluster::cluster(it, &mut config))?;
         top.set("store_dir storedir", &mut config.store_dir, path)?;
         if let Some(tags) = top.take("server_tags")? {
-            let tags = tags.items().iter().map(Setting::text).collect::<Result<Vec<_>>>()?;
-            config.jetstream.iter_mut().for_each(|jetstream| jetstream.tags.clone_from(&tags));
+            config.jetstream_settings().tags = tls::texts(&tags)?;
         }
         if let Some(mut flags) = top.get("feature_flags", Setting::block)? {
             let is_set = flags.get("js_ack_fc_v2", Setting::boolean)?.unwrap_or(false);
-            config.jetstream.iter_mut().for_each(|jetstream| jetstream.js_ack_fc_v2 = is_set);
+            config.jetstream_settings().js_ack_fc_v2 = is_set;
             flags.finish()?;
         }
         top.ignore(TUNING);
@@ -130,10 +129,9 @@ fn addresses(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
             return Err(setting.error("expected the same port as in http"));
         }
     }
-    match http {
-        Some((host, Some(port))) if host.is_empty() => config.set_http_port(port),
-        Some((host, port)) => config.http = port.map(|port| host_and_port(&host, port)),
-        None => {}
+    if let Some((host, port)) = http {
+        (config.http, config.http_host) = (None, Some(host).filter(|it| !it.is_empty()));
+        port.into_iter().for_each(|port| config.set_http_port(port));
     }
     Ok(())
 }
@@ -159,10 +157,15 @@ fn limits(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
     })?;
     let pings = top.get("ping_max", Setting::number)?.flatten().filter(|most| *most > 0);
     limits.ping_max = pings.unwrap_or(limits.ping_max);
-    top.set("ping_interval", &mut limits.ping_interval, Setting::duration)?;
-    top.set("write_deadline", &mut config.write_deadline, Setting::duration)?;
-    top.set("lame_duck_duration", &mut config.lame_duck_duration, Setting::duration)?;
-    top.set("lame_duck_grace_period", &mut config.lame_duck_grace_period, Setting::duration)
+    let durations = [
+        ("ping_interval", &mut limits.ping_interval),
+        ("write_deadline", &mut config.write_deadline),
+        ("lame_duck_grace_period", &mut config.lame_duck_grace_period),
+    ];
+    for (name, target) in durations {
+        *target = top.get(name, tls::timeout)?.flatten().unwrap_or(*target);
+    }
+    top.set("lame_duck_duration", &mut config.lame_duck_duration, Setting::duration)
 }
 
 fn process(top: &mut Block<'_>, config: &mut Config) -> Result<()> {

@@ -7,7 +7,7 @@ pub(crate) mod websocket;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::ToSocketAddrs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use jetwake::options::AccountOptions;
@@ -107,8 +107,12 @@ pub struct Config {
     pub log_max_num: usize,
     /// For the program: whether it logs at the debug level.
     pub debug: bool,
-    /// The port for monitoring, if that is on the host for clients.
+    /// The port that [`set_http_port`](Self::set_http_port) has set.
     pub(crate) http_port: Option<u16>,
+    /// The host that a file has named for monitoring.
+    pub(crate) http_host: Option<String>,
+    /// The settings of JetStream in a file that leaves it off.
+    pub(crate) idle_jetstream: Option<JetStream>,
     /// The place at which a file has listed users.
     pub(crate) users_listed: Option<String>,
     /// The file, line and full key of the settings that [`check`](Self::check) may refuse. A login is
@@ -159,6 +163,8 @@ impl Config {
             log_max_num: 0,
             debug: false,
             http_port: None,
+            http_host: None,
+            idle_jetstream: None,
             users_listed: None,
             places: BTreeMap::new(),
             notes: Vec::new(),
@@ -170,9 +176,24 @@ impl Config {
         Self { store_dir: Some(dir.into()), ..Self::in_memory() }
     }
 
-    /// Serves monitoring on this port of the host for clients.
+    /// Serves monitoring on this port of the host for clients, unless a file has named another.
     pub fn set_http_port(&mut self, port: u16) {
-        (self.http, self.http_port) = (Some(host_and_port(&self.host, port)), Some(port));
+        let host = self.http_host.as_ref().unwrap_or(&self.host);
+        (self.http, self.http_port) = (Some(host_and_port(host, port)), Some(port));
+    }
+
+    /// Turns JetStream on, with the settings that a file has given while it left JetStream off.
+    pub fn enable_jetstream(&mut self) {
+        let jetstream = self.jetstream.get_or_insert_default();
+        if let Some(mut idle) = self.idle_jetstream.take() {
+            idle.joins |= jetstream.joins;
+            *jetstream = idle;
+        }
+    }
+
+    /// The settings of JetStream, whether it is on or off.
+    pub(crate) fn jetstream_settings(&mut self) -> &mut JetStream {
+        self.jetstream.as_mut().unwrap_or_else(|| self.idle_jetstream.get_or_insert_default())
     }
 
     /// Sets the host for clients, and for monitoring unless that has its own.
@@ -224,13 +245,16 @@ impl Config {
     /// because a container's volume may cover only `jetstream`, and beside nats-server's store or the log.
     pub fn data_dir(&self) -> Option<PathBuf> {
         let store = self.store_dir.clone()?;
-        let has_data =
-            ["format", "format.backup", "segments"].iter().any(|it| store.join(it).exists());
         let log = self.log_file.as_ref().and_then(|it| it.canonicalize().ok());
         let has_log =
             log.zip(store.canonicalize().ok()).is_some_and(|(log, dir)| log.starts_with(dir));
         let is_shared = self.nats_defaults || has_log || store.join("jetstream").is_dir();
-        Some(if is_shared && !has_data { store.join("jetstream/_jetwake") } else { store })
+        Some(if is_shared && !has_data(&store) { store.join("jetstream/_jetwake") } else { store })
+    }
+
+    /// Whether a server has already used the [data directory](Self::data_dir).
+    pub fn has_data(&self) -> bool {
+        self.data_dir().is_some_and(|dir| has_data(&dir))
     }
 
     /// The `max_payload` in effect.
@@ -369,6 +393,10 @@ impl Config {
         }
         Ok(Some(config))
     }
+}
+
+fn has_data(dir: &Path) -> bool {
+    ["format", "format.backup", "segments"].iter().any(|it| dir.join(it).exists())
 }
 
 fn is_loopback(address: impl ToSocketAddrs) -> bool {

@@ -63,6 +63,12 @@ fn bind(config: &Config) -> Result<(std::net::TcpListener, SocketAddr), ServeErr
         .map_err(ServeError::io(format!("listen on {}:{}", config.host, config.port)))
 }
 
+/// The monitor's port, if it is to be on all addresses of IPv4 and IPv6, and can be.
+pub(crate) fn bind_monitor_on_both(config: &Config) -> Option<(std::net::TcpListener, SocketAddr)> {
+    let port = config.http.as_ref().filter(|_| config.nats_defaults)?.strip_prefix("0.0.0.0:")?;
+    bind_both(port.parse().ok()?).ok()
+}
+
 impl Listeners {
     pub(crate) fn bind(config: &Config) -> Result<Self, ServeError> {
         let (standard, address) = bind(config)?;

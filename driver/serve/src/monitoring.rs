@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use jetwake::wire::GoTime;
 use jetwake_router::Role;
-use jetwake_tokio::monitor::{About, Inspector, Monitor, Peers};
+use jetwake_tokio::monitor::{About, AccountLimits, Inspector, Monitor, Peers};
 use jetwake_tokio::server::StartError;
 use serde_json::{Value, json};
 
 use crate::config::{Config, GLOBAL};
 use crate::error::ServeError;
+use crate::listeners::bind_monitor_on_both;
+use crate::login::Gate;
 use crate::shared::Shared;
 use crate::{JetStream, LOG};
 
@@ -46,21 +48,41 @@ impl Monitoring {
             cluster: config.cluster_name().into(),
             host: config.host.clone(),
             domain: config.domain.clone(),
-            tags: config.jetstream.iter().flat_map(|it| it.tags.clone()).collect(),
+            allows_any_origin: config.nats_defaults,
             store_dir: dir.display().to_string(),
             disabled: config.jetstream.is_none(),
             system_account: system_account.clone(),
             peers: Some(Arc::clone(shared) as _),
             limits: config.jetstream.as_ref().map(limits).unwrap_or_default(),
             pages: Some(Arc::new(move |name, options| page(&for_pages, name, options))),
+            ..About::default()
         };
-        let monitor =
-            Monitor::start(config.http.as_deref(), &dir, about).map_err(StartError::from)?;
+        let both = bind_monitor_on_both(config);
+        let address = config.http.as_deref().filter(|_| both.is_none());
+        let mut monitor = Monitor::start(address, &dir, about).map_err(StartError::from)?;
+        if let Some((listener, address)) = both {
+            monitor.serve(listener, address, &dir).map_err(ServeError::io("start the monitor"))?;
+        }
         let monitoring = Self { shared: Arc::clone(shared), inspector: monitor.inspector() };
         let server = monitoring.inspector.describe_server();
         shared
             .route(|router| router.report_events(shared.now(), server, system_account.as_deref()));
+        monitoring.configure(config);
         Ok((monitor, monitoring))
+    }
+
+    /// Applies the settings that a reload can change.
+    pub(crate) fn configure(&self, config: &Config) {
+        let jetstream = config.jetstream.as_ref().or(config.idle_jetstream.as_ref());
+        let tags = jetstream.map(|it| it.tags.clone()).unwrap_or_default();
+        let accounts = config.accounts.iter().map(|(name, it)| {
+            let mut limits = AccountLimits::default();
+            (limits.max_memory, limits.max_file) = (it.max_memory, it.max_file);
+            limits.max_bytes = it.max_bytes;
+            (name.clone(), limits)
+        });
+        self.shared.route(|router| router.set_tags(&tags));
+        self.inspector.update(|about| (about.tags, about.accounts) = (tags, accounts.collect()));
     }
 
     /// Warns once the node is ready if the global account has streams here, but no user.
@@ -140,8 +162,17 @@ fn page(shared: &Shared, name: &str, options: &Value) -> Option<Result<Value, St
     }
     let mut page = shared.route(|router| router.page(name, options))?;
     if let ("varz", Ok(varz)) = (name, &mut page) {
-        varz["write_deadline"] = (shared.gate().write_deadline.as_nanos() as u64).into();
-        varz["config_load_time"] = json!(GoTime::from_time(shared.gate().loaded));
+        let gate = shared.gate();
+        varz["write_deadline"] = (gate.write_deadline.as_nanos() as u64).into();
+        varz["config_load_time"] = json!(GoTime::from_time(gate.loaded));
+        add_expiry(varz, &gate);
+        gate.websocket.iter().for_each(|it| add_expiry(&mut varz["websocket"], &it.gate));
     }
     Some(page)
+}
+
+fn add_expiry(listener: &mut Value, gate: &Gate) {
+    if let Some(expires) = gate.tls.as_ref().and_then(|tls| tls.expires()) {
+        listener["tls_cert_not_after"] = json!(GoTime::from_time(expires));
+    }
 }

@@ -45,6 +45,7 @@ pub struct Server {
     node: Option<(Reloader, Inspector)>,
     routes_only: Option<RoutesOnly>,
     http: Option<SocketAddr>,
+    monitoring: Monitoring,
     /// Dropping the sender stops the server.
     accepts: watch::Sender<bool>,
     /// Gets the node's failure, if any. It closes when both threads have finished their work.
@@ -157,8 +158,9 @@ impl Server {
         }
         let (for_clients, node_ended) =
             (Arc::clone(&shared), handles.is_some().then_some(node_ended));
+        let for_requests = monitoring.clone();
         spawn("clients", (failed, idle_monitor), move || {
-            run_clients(for_clients, phases, monitoring, listeners, routes, node_ended)
+            run_clients(for_clients, phases, for_requests, listeners, routes, node_ended)
         })?;
         let current = Mutex::new(config.clone());
         let server = Self {
@@ -169,6 +171,7 @@ impl Server {
             node: handles,
             routes_only,
             http,
+            monitoring,
             accepts,
             ended,
         };
@@ -242,6 +245,7 @@ impl Server {
             tracing::warn!(target: LOG, "account {name} has no JetStream any more: the mirrors, sources and schedules that this server leads for it wait");
         }
         *current = next;
+        self.monitoring.configure(config);
         self.shared.with(|state| {
             state.settings.extend(events);
             self.shared.gate.send_replace(Arc::new(gate));

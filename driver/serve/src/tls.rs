@@ -224,6 +224,14 @@ impl Tls {
         Ok(Self { acceptor, authorities, files, rate, settings: tls.clone(), is_optional })
     }
 
+    /// The end of the validity of the server's first certificate.
+    pub(crate) fn expires(&self) -> Option<Time> {
+        let (_, chain) = self.files.iter().rfind(|(path, _)| *path == self.settings.cert_file)?;
+        let (_, own) = parse_x509_certificate(chain.first()?).ok()?;
+        let seconds = u64::try_from(own.validity().not_after.timestamp()).ok()?;
+        Some(Time::ZERO + Duration::from_secs(seconds))
+    }
+
     pub(crate) fn warn_of_expiry(&self, now: Time) {
         self.files.iter().for_each(|(path, certificates)| warn_of_expiry(path, certificates, now));
     }

@@ -7,9 +7,10 @@ use std::process::Command;
 use async_nats::jetstream;
 use futures_util::StreamExt;
 use rustix::process::Signal;
+use serde_json::json;
 
 use crate::support::{PROGRAM, Run, assert_contains, eventually, jetwake, tree, utf8};
-use crate::{Servers, create_orders};
+use crate::{Servers, create_orders, http_get};
 
 /// The rest of the first line with this beginning.
 fn directive<'a>(text: &'a str, start: &str) -> &'a str {
@@ -32,6 +33,7 @@ async fn the_images_files_run_a_server_whose_data_is_in_nats_servers_volume() {
     let container = |arguments: &[&str]| {
         let mut command = Command::new(&list("ENTRYPOINT ")[0]);
         command.env_clear().env("PATH", root.join("usr/local/bin")).env("TMPDIR", root.join("tmp"));
+        command.env("HOME", &root);
         command.envs(directive(recipe, "ENV ").split_once('=')).current_dir(&root).args(arguments);
         command
     };
@@ -65,6 +67,9 @@ async fn the_images_files_run_a_server_whose_data_is_in_nats_servers_volume() {
     for line in [&listening, "clients need no", "monitoring needs no", "temporary directory"] {
         assert_eq!(servers.log(0).matches(line).count(), 1, "{line}");
     }
+    let host = if std::net::TcpListener::bind("[::1]:0").is_ok() { "[::1]" } else { "127.0.0.1" };
+    let any_origin = "access-control-allow-origin: *";
+    assert_contains(http_get(&format!("{host}:{http}"), "/varz").await, any_origin);
     assert_eq!(publish(&servers).await, 1);
     servers.stop(0);
 
@@ -72,7 +77,90 @@ async fn the_images_files_run_a_server_whose_data_is_in_nats_servers_volume() {
     std::fs::create_dir_all(servers.dir(0)).unwrap();
     std::fs::rename(root.join("tmp/nats/jetstream"), servers.dir(0).join("jetstream")).unwrap();
     servers.start(0, "", &["-n", "jetwake"]).await;
+    assert!(!http_get(&servers.address(3), "/varz").await.contains(any_origin));
     assert_eq!(publish(&servers).await, 2);
+}
+
+#[tokio::test]
+async fn a_flag_keeps_what_else_the_file_says_of_its_subject() {
+    let (mut servers, files) = crate::tls::certified();
+    let text = format!(
+        "server_tags: a, jetstream {{ enabled: false, max_file: 5000 }}, tls {{ {files} }}"
+    );
+    let address = servers.address(3);
+    let (host, port) = address.rsplit_once(':').unwrap();
+    servers.start(0, &text, &["-js", "-a", "0.0.0.0", "--tlsverify", "-m", port]).await;
+    let varz = servers.get(0, "/varz").await.1;
+    assert_eq!(
+        json!([
+            varz["http_host"],
+            varz["http_port"].to_string(),
+            varz["tags"],
+            varz["jetstream"]["config"]["max_storage"]
+        ]),
+        json!([host, port, ["a"], 5000])
+    );
+    assert!(varz["tls_cert_not_after"].as_str() > varz["now"].as_str(), "{varz}");
+}
+
+#[tokio::test]
+async fn a_change_of_defaults_hides_no_data() {
+    let mut servers = Servers::new();
+    servers.configure(0, "");
+    let [conf, first, second] = [servers.file(0, "conf"), servers.dir(0), servers.dir(1)];
+    let serve = |root: &Path, defaults: &str| {
+        let mut command = jetwake(&["serve", "--until-stdin-closes", "-c", utf8(&conf)]);
+        command
+            .env("XDG_DATA_HOME", root)
+            .env("TMPDIR", root)
+            .env("JETWAKE_NATS_DEFAULTS", defaults);
+        command
+    };
+    let runs =
+        [(&first, "false", 1), (&first, "true", 2), (&first, "false", 3), (&second, "true", 1)];
+    for (before, (root, defaults, sequence)) in runs.into_iter().enumerate() {
+        servers.launch(0, &mut serve(root, defaults));
+        eventually("the start", async || {
+            servers.log(0).matches("Server is ready").count() > before
+        })
+        .await;
+        assert_eq!(publish(&servers).await, sequence);
+        servers.stop(0);
+    }
+    serve(&second, "false").arg("-t").run().fails(2, utf8(&second.join("nats")));
+    std::fs::create_dir_all(first.join("nats/jetstream/$G/streams/S")).unwrap();
+    serve(&first, "true").arg("-t").run().fails(2, "nats-server's data");
+}
+
+#[test]
+fn a_signal_without_a_pid_goes_to_the_only_server() {
+    let servers = Servers::new();
+    std::os::unix::fs::symlink(PROGRAM, servers.path("nats-server")).unwrap();
+    // In a PID namespace, so that the search finds no other test's server.
+    let isolated = |script: &str| {
+        let mut command = Command::new("unshare");
+        command.args(["-Urp", "--kill-child", "--mount-proc", "sh", "-ec", script]);
+        command.current_dir(servers.path(""));
+        command
+    };
+    if !isolated("true").output().is_ok_and(|it| it.status.success()) {
+        return eprintln!("skipped: no PID namespaces");
+    }
+    let script = r#"
+        start() { "$0" $VERB --in-memory -p -1 -P $1 & until [ -s $1 ]; do kill -0 $!; sleep 0.05; done; }
+        signal() { "$0" $VERB --signal $1; }
+        signal term && exit 1
+        start a; first=$!; start b
+        signal stop && exit 1
+        signal term=b; wait $!
+        signal stop= && exit 1
+        signal term; wait $first"#;
+    for (program, verb) in [("./nats-server", ""), (PROGRAM, "serve")] {
+        let ended = isolated(script).arg(program).env("VERB", verb).run();
+        ended.succeeds();
+        assert_contains(ended.printed(), "found no server");
+        assert_contains(ended.printed(), "found several servers");
+    }
 }
 
 #[tokio::test]
@@ -169,9 +257,29 @@ fn a_test_names_the_feature_or_the_guard_that_would_be_lost() {
         servers.configure(0, text);
         jetwake(&["serve", "-t", "-c", utf8(&servers.file(0, "conf"))])
             .env("JETWAKE_NATS_DEFAULTS", "true")
+            .env("XDG_DATA_HOME", servers.dir(0))
             .run()
     };
     test("system_account: A, operator: a.jwt").fails(1, "operator: `jetwake serve` does not");
     test("jetstream { key: k }, jetstream: on").fails(1, "found a second time");
     test("GATEWAY: { pub: a }, authorization { user: a, permissions: $GATEWAY }").succeeds();
+    for unused in [
+        "http_base_path: '/', ocsp: false, leafnodes { remotes: [] }",
+        "accounts { A { exports: [], imports: [], mappings {}, limits {} } }",
+        "websocket { port: -1, no_tls: true, jwt_cookie: '', authorization { token: '' } }",
+        "write_deadline: 0s, ping_interval: 0, lame_duck_grace_period: 0s",
+        "jetstream { limits { duplicate_window: 0s, batch { timeout: 0s } } }",
+        "authorization { user: a, permissions { allow_responses { expires: 0s } } }",
+    ] {
+        test(unused).succeeds();
+    }
+    for used in [
+        "http_base_path: '/nats'",
+        "mappings { a: off }",
+        "leafnodes { remotes: [{}] }",
+        "accounts { A { exports: [{ stream: a }] } }",
+        "websocket { jwt_cookie: a }",
+    ] {
+        test(used).fails(1, "does not support");
+    }
 }

@@ -59,10 +59,7 @@ impl Servers {
 
     /// The status and the JSON of a monitoring page.
     async fn get(&self, index: usize, target: &str) -> (u16, Value) {
-        let mut stream = TcpStream::connect(self.ports.address(3 + index)).await.unwrap();
-        stream.write_all(format!("GET {target} HTTP/1.1\r\n\r\n").as_bytes()).await.unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).await.unwrap();
+        let response = http_get(&self.ports.address(3 + index), target).await;
         let (head, body) = response.split_once("\r\n\r\n").unwrap();
         (head[9..12].parse().unwrap(), serde_json::from_str(body).expect(body))
     }
@@ -70,6 +67,15 @@ impl Servers {
     async fn client(&self, index: usize) -> async_nats::Client {
         async_nats::connect(self.address(index)).await.unwrap()
     }
+}
+
+/// The whole response to a request.
+async fn http_get(address: &str, target: &str) -> String {
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    stream.write_all(format!("GET {target} HTTP/1.1\r\n\r\n").as_bytes()).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response
 }
 
 /// A client that speaks the protocol by hand.

@@ -7,7 +7,7 @@ use futures_util::StreamExt;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::support::{PATIENCE, ensure, eventually};
+use crate::support::{PATIENCE, assert_contains, ensure, eventually, jetwake};
 use crate::{Raw, Servers, create_orders};
 
 const ACCOUNTS: &str = "accounts {
@@ -99,8 +99,10 @@ async fn an_operator_watches_and_controls_another_server() {
     let failed = operator.request(format!("$SYS.REQ.SERVER.{id}.RELOAD"), "".into()).await.unwrap();
     assert!(String::from_utf8_lossy(&failed.payload).contains("no_such_key"), "{failed:?}");
     assert_eq!(failed.headers.unwrap().get("Status").unwrap().as_str(), "503");
-    servers.configure(1, &ACCOUNTS.replace("user: other", "user: new"));
-    assert_has(&act("RELOAD", json!({})).await, json!({ "/error": null }));
+    servers.configure(1, &(ACCOUNTS.replace("user: other", "user: new") + "server_tags: b"));
+    assert_has(&act("RELOAD", json!({})).await, json!({ "/error": null, "/server/tags": ["b"] }));
+    let expected = json!({ "/data/tags": ["b"], "/data/jetstream/limits/max_request_batch": 500 });
+    assert_has(&act("VARZ", json!({ "tags": ["b"] })).await, expected);
     assert_eq!(raw(&servers, 1, "new", "PING|").await.line().await, "PONG");
 
     let cid = json!({ "cid": connect["client"]["id"] });
@@ -222,4 +224,19 @@ async fn an_operator_sees_every_account_and_an_application_only_its_own() {
         let refused = other.request(format!("$SYS.REQ.{subject}"), "".into()).await.unwrap_err();
         assert_eq!(refused.kind(), async_nats::RequestErrorKind::NoResponders, "{subject}");
     }
+}
+
+#[tokio::test]
+async fn a_reload_fails_if_there_is_no_file_to_read() {
+    let mut servers = Servers::new();
+    let address = servers.address(0);
+    let (host, port) = address.rsplit_once(':').unwrap();
+    servers.launch(
+        0,
+        &mut jetwake(&["serve", "--until-stdin-closes", "--in-memory", "-a", host, "-p", port]),
+    );
+    servers.logs(0, "Server is ready").await;
+    let client = servers.client(0).await;
+    let reload = format!("SERVER.{}.RELOAD", client.server_info().server_id);
+    assert_contains(&ask(&client, &reload, json!({})).await["error"], "--config");
 }

@@ -78,6 +78,7 @@ async fn under_the_name_nats_server_it_takes_that_programs_flags() {
             ["-p", "-1", "-a", "127.0.0.1", "-user", "a", "--pass", "-js", "-P", utf8(&pid), flag];
         let mut server = command();
         server.args(flags).args(["--ports_file_dir", utf8(&root)]).env("XDG_DATA_HOME", &root);
+        server.env("TMPDIR", &root);
         let file =
             root.join(format!("nats-server_{}.ports", servers.launch(0, &mut server).child.id()));
         let read =

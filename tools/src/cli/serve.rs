@@ -6,13 +6,12 @@ mod nats_flags;
 mod running;
 
 use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
 use jetwake_serve::{ClientTls, Config, Credentials, NATS_VERSION, Server};
-use rustix::process::{Pid, Signal, kill_process};
 
 pub(super) use self::nats_flags::normalize;
 pub(super) use self::running::run;
@@ -53,7 +52,7 @@ pub(super) struct ServeArguments {
     #[arg(short, long, allow_negative_numbers = true, value_parser = port)]
     port: Option<Port>,
 
-    /// The port for monitoring over HTTP, on the same host; -1 selects a free one, and 0 none.
+    /// The port for monitoring over HTTP, on the same host unless the file names one; -1 selects a free one, and 0 none.
     #[arg(short = 'm', long, alias = "http_port", value_name = "PORT", allow_negative_numbers = true, value_parser = port)]
     http_port: Option<Port>,
 
@@ -127,8 +126,9 @@ pub(super) struct ServeArguments {
     #[arg(short = 'P', long, value_name = "FILE")]
     pid: Option<PathBuf>,
 
-    /// Signal a running server and exit: quit, term, stop, reload, reopen or ldm, and its PID or PID file.
-    #[arg(long, alias = "sl", value_name = "SIGNAL=PID")]
+    /// Signal a running server and exit: quit, term, stop, reload, reopen or ldm. Without a PID or PID
+    /// file, it signals the only server that runs under this program's name.
+    #[arg(long, alias = "sl", value_name = "SIGNAL[=PID]")]
     signal: Option<String>,
 
     /// Also stop when stdin closes, so that the server does not outlive its parent process.
@@ -214,17 +214,20 @@ impl ServeArguments {
             None => {}
         }
         if self.jetstream {
-            config.jetstream.get_or_insert_default();
+            config.enable_jetstream();
         }
         self.cluster_flags.apply(&mut config)?;
+        // Routes can turn it on too.
+        if config.jetstream.is_some() {
+            config.enable_jetstream();
+        }
         self.add_security(&mut config)?;
         self.unused.apply(&mut config)?;
         config.store_dir = match (&self.dir, config.store_dir.take()) {
             _ if self.in_memory || config.jetstream.is_none() => None,
             (Some(dir), _) => Some(flag_path("dir", dir)?),
             (None, Some(dir)) => Some(dir),
-            (None, None) if config.nats_defaults => Some(temporary_dir(&mut config)),
-            (None, None) => Some(default_dir(&config.server_name)?),
+            (None, None) => Some(default_dir(&mut config)?),
         };
         config.encryption = self.keys.sources();
         config.node.timers = self.timers.iter().cloned().collect();
@@ -277,7 +280,7 @@ impl ServeArguments {
         if self.version {
             println!("nats-server: v{NATS_VERSION}");
         } else if let Some(signal) = &self.signal {
-            send_signal(signal)?;
+            running::send_signal(signal, self.as_nats_server)?;
         } else if self.test {
             let config = self.load()?;
             config.check()?;
@@ -301,24 +304,47 @@ fn nats_defaults() -> Result<bool, Failure> {
     Ok(flag_or_variable(None, "JETWAKE_NATS_DEFAULTS", parse)?.unwrap_or(false))
 }
 
-/// nats-server's default for the store directory.
-fn temporary_dir(config: &mut Config) -> PathBuf {
+/// The store directory if none is given. A change of `JETWAKE_NATS_DEFAULTS` never starts a new
+/// store while the other default has data.
+fn default_dir(config: &mut Config) -> Result<PathBuf, Failure> {
     let base = std::env::var_os("TMPDIR").filter(|it| !it.is_empty());
-    let dir = PathBuf::from(base.unwrap_or_else(|| "/tmp".into())).join("nats");
-    config.warn(format!(
-        "{} is a temporary directory, which a reboot may empty: set store_dir",
-        dir.display()
-    ));
-    if let Some(own) = default_dir(&config.server_name).ok().filter(|it| it.exists()) {
+    let temporary = PathBuf::from(base.unwrap_or_else(|| "/tmp".into())).join("nats");
+    let (home, shown) = (dir_in_home(&config.server_name), temporary.display());
+    let has_data = |dir: &PathBuf| Config::in_directory(dir).has_data();
+    // Any user can create it.
+    let is_own =
+        temporary.metadata().is_ok_and(|it| it.uid() == rustix::process::geteuid().as_raw());
+    let ambiguous = |data: &str, home: &PathBuf| {
+        Failure::Usage(format!(
+            "{shown} has {data}: pass --dir with that directory, or with {}",
+            home.display()
+        ))
+    };
+    if !config.nats_defaults {
+        let home = home?;
+        if is_own && has_data(&temporary) && !has_data(&home) {
+            return Err(ambiguous("data from a start with JETWAKE_NATS_DEFAULTS=true", &home));
+        }
+        return Ok(home);
+    }
+    if let Some(home) = home.ok().filter(has_data) {
+        if !has_data(&temporary) {
+            if is_own && temporary.join("jetstream").read_dir().is_ok_and(|all| all.count() > 0) {
+                return Err(ambiguous("nats-server's data, but jetwake has its own", &home));
+            }
+            return Ok(home);
+        }
         config.warn(format!(
             "the data in {} is not used with JETWAKE_NATS_DEFAULTS, unless store_dir names it",
-            own.display()
+            home.display()
         ));
     }
-    dir
+    config
+        .warn(format!("{shown} is a temporary directory, which a reboot may empty: set store_dir"));
+    Ok(temporary)
 }
 
-fn default_dir(name: &str) -> Result<PathBuf, Failure> {
+fn dir_in_home(name: &str) -> Result<PathBuf, Failure> {
     if name.contains('/') || name.starts_with('.') {
         return Err(Failure::Usage(format!(
             "the name {name:?} cannot name a directory: pass --dir"
@@ -329,31 +355,6 @@ fn default_dir(name: &str) -> Result<PathBuf, Failure> {
     let data =
         data.ok_or_else(|| Failure::Usage("there is no home directory: pass --dir".into()))?;
     Ok(data.join("jetwake").join(name))
-}
-
-fn send_signal(text: &str) -> Result<(), Failure> {
-    let (name, target) = text.split_once('=').unwrap_or((text, ""));
-    let signal = match name {
-        _ if target.is_empty() => None,
-        "quit" => Some(Signal::INT),
-        "term" => Some(Signal::TERM),
-        "stop" => Some(Signal::KILL),
-        "reload" => Some(Signal::HUP),
-        "reopen" => Some(Signal::USR1),
-        "ldm" => Some(Signal::USR2),
-        _ => None,
-    };
-    let expected = "--signal: expected quit, term, stop, reload, reopen or ldm, then = and a PID or a PID file";
-    let signal = signal.ok_or_else(|| Failure::Usage(expected.into()))?;
-    let pid = match target.parse::<u32>() {
-        Ok(pid) => Some(pid),
-        Err(_) => {
-            std::fs::read_to_string(target).with_context(|| target.to_owned())?.trim().parse().ok()
-        }
-    };
-    let pid = pid.and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
-    let pid = pid.with_context(|| format!("{target}: expected a process ID"))?;
-    Ok(kill_process(pid, signal).with_context(|| format!("cannot signal process {target}"))?)
 }
 
 /// A file that exists while the server runs.

@@ -10,17 +10,19 @@ use jetwake::node::names::META_GROUP;
 use serde::Serialize;
 use tokio::time::Instant;
 
+use super::accounts::{AccountLimits, FullAccount, full_accounts};
 use super::report::{Cause, Fault, Figures, Key, Placed, Process, ReplicaReport, Report};
 
 pub(super) struct Survey {
     pub(super) at: Instant,
     /// The time that this server's part took.
     pub(super) took: Duration,
-    /// Each server that was asked, with its report if that came in time.
+    /// Each server with an open route, with its report if that came in time.
     pub(super) reports: BTreeMap<String, Option<Report>>,
     pub(super) placed: Vec<Placed>,
     /// Whether the server has a way to ask the others.
     pub(super) asks_others: bool,
+    pub(super) limits: BTreeMap<String, AccountLimits>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -29,7 +31,7 @@ pub(super) enum State {
     Unavailable,
     Degraded,
     Healthy,
-    /// The server was not asked.
+    /// The server was not asked, or keeps its route open without reporting.
     Unknown,
 }
 
@@ -76,6 +78,7 @@ pub(super) struct Overview {
     pub(super) servers: Vec<Server>,
     /// In the order of their keys, so a stream's consumers follow it.
     pub(super) groups: Vec<Group>,
+    pub(super) full_accounts: Vec<FullAccount>,
 }
 
 /// What a survey has found of one group.
@@ -83,6 +86,13 @@ pub(super) struct Overview {
 struct Findings {
     placed: Option<Placed>,
     replicas: BTreeMap<String, ReplicaReport>,
+}
+
+impl Findings {
+    /// The leader of the highest term, or else the replica that has most.
+    fn best(&self) -> Option<(&String, &ReplicaReport)> {
+        self.replicas.iter().max_by_key(|(_, it)| (it.leads, it.figures.map(|it| it.sequence)))
+    }
 }
 
 impl Overview {
@@ -101,7 +111,13 @@ impl Overview {
                     .insert(server.clone(), replica);
             }
         }
-        let mut groups: Vec<_> = found.into_iter().map(|(key, it)| survey.group(key, it)).collect();
+        let meta = found.get(&Key { name: META_GROUP.into(), ..Key::default() });
+        let cluster = meta
+            .and_then(Findings::best)
+            .map(|(_, it)| Vec::from_iter(it.members.keys().cloned()))
+            .unwrap_or_default();
+        let mut groups: Vec<_> =
+            found.into_iter().map(|(key, it)| survey.group(key, it, &cluster)).collect();
         for family in groups
             .chunk_by_mut(|a, b| (&a.key.account, &a.key.name) == (&b.key.account, &b.key.name))
         {
@@ -115,7 +131,8 @@ impl Overview {
         names.dedup();
         let servers = names.into_iter().map(|name| survey.server(name, meta)).collect();
         let time = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
-        let mut overview = Self { at: survey.at, time, servers, groups };
+        let full_accounts = full_accounts(&survey.limits, &survey.reports);
+        let mut overview = Self { at: survey.at, time, servers, groups, full_accounts };
         previous.into_iter().for_each(|previous| overview.add_rates(previous));
         overview
     }
@@ -151,9 +168,8 @@ impl Survey {
         let (state, problems) = match report {
             Some(Some(it)) if it.problems.is_empty() => (State::Healthy, Vec::new()),
             Some(Some(it)) => (State::Degraded, it.problems.clone()),
-            Some(None) => {
-                (State::Unavailable, vec!["no report: it hangs, or runs an earlier release".into()])
-            }
+            // The route to a server that hangs closes within seconds.
+            Some(None) => (State::Unknown, vec!["it is slow, or runs an earlier release".into()]),
             None if self.asks_others => {
                 (State::Unavailable, vec!["no route to this server".into()])
             }
@@ -172,7 +188,8 @@ impl Survey {
         }
     }
 
-    fn member(&self, server: &str, findings: &Findings) -> Member {
+    /// `cluster` has the members of the meta group, if they are known.
+    fn member(&self, server: &str, findings: &Findings, cluster: &[String]) -> Member {
         let fault = |cause, text: &str| Some(Fault { cause, text: text.into() });
         let has_reported = matches!(self.reports.get(server), Some(Some(it)) if it.is_complete);
         let (state, fault) = match findings.replicas.get(server).map(|it| it.fault.clone()) {
@@ -182,17 +199,19 @@ impl Survey {
             None if !self.asks_others || has_reported && findings.placed.is_none() => {
                 (State::Unknown, None)
             }
+            None if !cluster.is_empty() && !cluster.iter().any(|it| it == server) => {
+                (State::Unavailable, fault(Cause::Removed, "was removed from the cluster"))
+            }
+            None if matches!(self.reports.get(server), Some(None)) => (State::Unknown, None),
             None if has_reported => (State::Degraded, fault(Cause::Behind, "has no replica yet")),
             None => (State::Unavailable, fault(Cause::Unreachable, "does not respond")),
         };
         Member { server: server.into(), state, leads: false, lag: 0, fault }
     }
 
-    fn group(&self, key: Key, findings: Findings) -> Group {
+    fn group(&self, key: Key, findings: Findings, cluster: &[String]) -> Group {
         let Findings { placed, replicas: reports } = &findings;
-        // The leader of the highest term, or else the replica that has most.
-        let best =
-            reports.iter().max_by_key(|(_, it)| (it.leads, it.figures.map(|it| it.sequence)));
+        let best = findings.best();
         let mut members = best.map(|(_, it)| it.members.clone()).unwrap_or_default();
         for server in placed.iter().flat_map(|it| &it.servers).chain(reports.keys()) {
             members.entry(server.clone()).or_default();
@@ -200,7 +219,7 @@ impl Survey {
         let leader = best.filter(|(_, it)| it.leads.is_some());
         let describe = |(server, lag): (String, u64)| {
             let leads = leader.is_some_and(|(name, _)| *name == server);
-            Member { leads, lag, ..self.member(&server, &findings) }
+            Member { leads, lag, ..self.member(&server, &findings, cluster) }
         };
         let replicas: Vec<_> = members.into_iter().map(describe).collect();
         let is_lost = replicas.iter().all(|it| it.state == State::Unavailable);
@@ -210,18 +229,42 @@ impl Survey {
             text: format!("{server}: {}", fault.text),
         });
         let offline = placed.as_ref().and_then(|it| it.offline.clone());
+        let is_unseen = offline.is_none()
+            && reports.is_empty()
+            && replicas.iter().any(|it| it.state == State::Unknown);
         let fault = offline.map(|text| Fault { cause: Cause::Offline, text }).or(worst);
         let serves =
             |it: &ReplicaReport| it.fault.as_ref().is_none_or(|it| it.cause == Cause::Differs);
         // A healthy follower has a leader, even if that has not reported.
         let state = match leader.map_or_else(|| reports.values().any(serves), |(_, it)| serves(it))
         {
-            false => State::Unavailable,
-            true if fault.is_some() => State::Degraded,
+            false if !is_unseen => State::Unavailable,
+            _ if fault.is_some() => State::Degraded,
+            false => State::Unknown,
             true => State::Healthy,
         };
         let (remedy, figures) =
             (fault.as_ref().map(|it| it.cause.remedy()), best.and_then(|(_, it)| it.figures));
         Group { key, state, fault, remedy, replicas, figures, rate: None, consumers: 0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_without_a_report_is_a_fault_only_without_a_route() {
+        for (routed, state, cause) in
+            [("old", State::Unknown, None), ("other", State::Unavailable, Some(Cause::NoReplica))]
+        {
+            let (key, offline, age, took, limits) = Default::default();
+            let placed = vec![Placed { key, servers: vec!["old".into()], offline, age }];
+            let (at, reports) = (Instant::now(), [(routed.into(), None)].into());
+            let survey = Survey { at, took, reports, placed, asks_others: true, limits };
+            assert_eq!(survey.server("old", &[]).state, state);
+            let group = Overview::new(survey, None).groups.remove(0);
+            assert_eq!((group.state, group.fault.map(|it| it.cause)), (state, cause));
+        }
     }
 }

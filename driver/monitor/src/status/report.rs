@@ -13,6 +13,7 @@ use jetwake::wire::{GoTime, RaftGroup};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::accounts::Usage;
 use crate::Inspector;
 use crate::jetstream::{JetStreamSample, Replica};
 use crate::probe::STEP;
@@ -20,6 +21,9 @@ use crate::system::add_process;
 
 /// The time after its creation for which a group need not have started.
 pub(super) const STARTUP_GRACE: Duration = Duration::from_secs(5);
+
+/// The problem of a server that may still be recovering its assignments.
+const NONE_OPEN: &str = "no meta leader and no open stream: after a start, stored streams wait for a leader, up to the timer lost_quorum";
 
 /// Identifies a group. Only streams and consumers have an account.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -48,6 +52,8 @@ pub(super) struct Report {
     /// Whether the node has listed its replicas.
     pub(super) is_complete: bool,
     pub(super) replicas: Vec<ReplicaReport>,
+    #[serde(default)]
+    pub(super) accounts: BTreeMap<String, Usage>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -88,7 +94,9 @@ pub(super) struct Figures {
     pub(super) sequence: u64,
     pub(super) messages: u64,
     pub(super) bytes: u64,
-    in_memory: bool,
+    #[serde(skip)]
+    pub(super) max_bytes: Option<u64>,
+    pub(super) in_memory: bool,
     /// The messages that a consumer has yet to deliver, which only its leader knows.
     pub(super) lag: Option<u64>,
     pub(super) unacked: u64,
@@ -116,6 +124,7 @@ pub(super) enum Cause {
     NotAMember,
     NoLeader,
     Unreachable,
+    Removed,
     Recovering,
     #[serde(other)]
     Behind,
@@ -170,6 +179,9 @@ impl Cause {
             }
             Self::Unreachable => {
                 "Start the server, or check its network. If it is gone for good, run `jetwake peer remove --meta NAME`."
+            }
+            Self::Removed => {
+                "The replica moves once a server is free for it. If none is, add a server, or lower the replicas with `nats stream edit --replicas`."
             }
             Self::Recovering => {
                 "The replica recovers once it has heard from every member, so start or remove the missing servers."
@@ -231,7 +243,7 @@ impl Placed {
 impl Report {
     pub(super) fn of_process(inspector: &Inspector) -> Self {
         let uptime = inspector.started.elapsed().unwrap_or_default();
-        let own = |name| inspector.about.page(name, &Value::Null);
+        let own = |name| inspector.about().page(name, &Value::Null);
         let mut stats = own("statsz").and_then(Result::ok).unwrap_or_else(|| json!({}));
         add_process(&mut stats, uptime);
         let process = Process {
@@ -253,6 +265,18 @@ impl Report {
         self.process.leading = self.replicas.iter().filter(|it| it.leads.is_some()).count();
         self.process.stored =
             self.replicas.iter().filter_map(|it| it.figures).map(|it| it.bytes).sum();
+        for (replica, report) in sample.replicas.iter().zip(&self.replicas) {
+            match replica.kind {
+                Kind::Stream => {
+                    let usage = self.accounts.entry(report.key.account.clone()).or_default();
+                    usage.count(report.figures.unwrap_or_default());
+                }
+                Kind::Meta if replica.status.leader.is_none() && sample.replicas.len() == 1 => {
+                    self.problems.push(NONE_OPEN.into())
+                }
+                _ => {}
+            }
+        }
         Self { is_complete: true, ..self }
     }
 
@@ -301,6 +325,7 @@ impl ReplicaReport {
                 .max(number(&info["delivered"]["consumer_seq"])),
             messages: number(&info["state"]["messages"]),
             bytes: number(&info["state"]["bytes"]),
+            max_bytes: info["config"]["max_bytes"].as_u64().filter(|it| *it > 0),
             in_memory: info["config"]["storage"] == "memory",
             lag: info["num_pending"].as_u64().filter(|_| replica.leads),
             unacked: number(&info["num_ack_pending"]),

@@ -32,6 +32,7 @@ pub(super) fn select(overview: &Overview, about: &About, options: &Value) -> Val
         "server": about.name, "cluster": about.cluster, "jetstream": !about.disabled,
         "time": overview.time, "age_seconds": overview.at.elapsed().as_secs(),
         "servers": overview.servers, "problems": problems.collect::<Value>(),
+        "full_accounts": overview.full_accounts,
         "streams": table("streams", streams, options), "consumers": table("consumers", consumers, options),
     })
 }

@@ -59,6 +59,11 @@ impl Router {
         self.accounts.system_name = system_account.map(String::from);
     }
 
+    /// Replaces the tags by which events and responses describe this server.
+    pub fn set_tags(&mut self, tags: &[String]) {
+        self.events.server.iter_mut().for_each(|server| server["tags"] = json!(tags));
+    }
+
     /// Sets the time for the calls that take none, such as [`remove`](Self::remove).
     pub fn at(&mut self, now: Time) -> &mut Self {
         self.now = self.now.max(now);

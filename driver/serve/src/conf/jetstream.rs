@@ -2,6 +2,7 @@
 
 use jetwake_tokio::settings::{JetStream, RawSettings, Span};
 
+use super::tls::timeout;
 use super::values::Setting;
 use super::{Result, path};
 use crate::config::Config;
@@ -12,11 +13,20 @@ const TUNING: &str = "max_outstanding_catchup max_buffered_size max_buffered_msg
     cipher";
 
 pub(super) fn jetstream(setting: &Setting<'_>, config: &mut Config) -> Result<()> {
-    let mut jetstream = config.jetstream.take().unwrap_or_default();
-    if !setting.is_block() {
-        config.jetstream = setting.boolean()?.then_some(jetstream);
-        return Ok(());
-    }
+    let mut jetstream =
+        config.jetstream.take().or(config.idle_jetstream.take()).unwrap_or_default();
+    let is_enabled = if setting.is_block() {
+        settings(setting, &mut jetstream, config)?
+    } else {
+        setting.boolean()?
+    };
+    let place = if is_enabled { &mut config.jetstream } else { &mut config.idle_jetstream };
+    *place = Some(jetstream);
+    Ok(())
+}
+
+/// Reads the block, and returns whether it turns JetStream on.
+fn settings(setting: &Setting<'_>, jetstream: &mut JetStream, config: &mut Config) -> Result<bool> {
     let mut block = setting.block()?;
     block.set("store_dir store storedir", &mut config.store_dir, path)?;
     block.set(
@@ -30,7 +40,7 @@ pub(super) fn jetstream(setting: &Setting<'_>, config: &mut Config) -> Result<()
     if let Some(key) = block.take("key ek encryption_key")? {
         return Err(key.error("pass --encryption-key-file or --encryption-key-env instead"));
     }
-    block.get("limits", |it| limits(it, &mut jetstream, &mut config.node))?;
+    block.get("limits", |it| limits(it, jetstream, &mut config.node))?;
     if let Some(strict) = block.take("strict")?
         && !strict.boolean()?
     {
@@ -39,9 +49,8 @@ pub(super) fn jetstream(setting: &Setting<'_>, config: &mut Config) -> Result<()
     block.ignore(TUNING);
     // Every acknowledged write is fsynced, which satisfies any interval.
     block.ignore("sync_interval sync");
-    config.jetstream =
-        block.get("enabled enable", Setting::boolean)?.unwrap_or(true).then_some(jetstream);
-    block.finish()
+    let is_enabled = block.get("enabled enable", Setting::boolean)?.unwrap_or(true);
+    block.finish().map(|()| is_enabled)
 }
 
 fn limits(setting: &Setting<'_>, jetstream: &mut JetStream, node: &mut RawSettings) -> Result<()> {
@@ -55,7 +64,9 @@ fn limits(setting: &Setting<'_>, jetstream: &mut JetStream, node: &mut RawSettin
         block.set(name, target, Setting::count::<u32>)?;
     }
     block.set("max_ha_assets", &mut jetstream.max_ha_assets, Setting::count::<u64>)?;
-    block.set("duplicate_window", &mut jetstream.duplicate_window, |it| it.duration().map(Span))?;
+    block.set("duplicate_window", &mut jetstream.duplicate_window, |it| {
+        Ok(timeout(it)?.map(Span))
+    })?;
     if let Some(mut batch) = block.get("batch", Setting::block)? {
         let counts = [
             ("max_inflight_per_stream", "batches"),
@@ -67,7 +78,7 @@ fn limits(setting: &Setting<'_>, jetstream: &mut JetStream, node: &mut RawSettin
                 node.limits.insert(limit.into(), count.into());
             }
         }
-        if let Some(time) = batch.get("timeout", Setting::duration)? {
+        if let Some(time) = batch.get("timeout", timeout)?.flatten() {
             node.limits.insert("batch_time".into(), String::from(Span(time)).into());
         }
         batch.finish()?;

@@ -73,7 +73,7 @@ fn errors_name_the_line_and_the_key_but_no_secret() {
             "accounts { A { jetstream { max_mem: -1\nmax_file: on } } }",
             ":2: accounts.A.jetstream.max_file: expected a whole number",
         ),
-        ("accounts { A { imports: [] } }", "accounts.A.imports: `jetwake serve` does not support"),
+        ("accounts { A { imports: [a] } }", "accounts.A.imports: `jetwake serve` does not support"),
         ("accounts { $SYS { jetstream: on } }", "the system account cannot have JetStream"),
         ("accounts { $G { jetstream { max_streams: 1 } } }", "with the server's limits"),
         ("write_deadline: '1M'", ":1: write_deadline: expected a duration"),

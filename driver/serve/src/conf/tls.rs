@@ -115,7 +115,7 @@ fn files(setting: &Setting<'_>, block: &mut Block<'_>) -> Result<Option<Certific
 
 /// A duration, or `None` for zero, which selects the default.
 pub(super) fn timeout(setting: &Setting<'_>) -> Result<Option<Duration>> {
-    let is_zero = setting.text()?.trim_end_matches('s').parse() == Ok(0.0);
+    let is_zero = setting.text()?.trim_end_matches(['n', 'u', 'm', 's', 'h']).parse() == Ok(0.0);
     (!is_zero).then(|| setting.duration()).transpose()
 }
 

@@ -36,8 +36,7 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
             ..credentials.into()
         };
         for credentials in single {
-            if config.nats_defaults && credentials.is_empty() {
-                setting.warn("found an empty token or user, which configures no login");
+            if is_no_login(setting, &credentials) {
                 continue;
             }
             setting.note(&mut config.places, config.logins.len());
@@ -83,6 +82,7 @@ fn account(name: &str, role: Role, setting: &Setting<'_>, config: &mut Config) -
     let mut block = setting.block()?;
     // It identifies the account only to imports and auth callout.
     block.ignore("nkey");
+    block.allow_unused("exports imports mappings maps limits")?;
     let is_named = role == Role::Application && name != GLOBAL;
     match block.get("jetstream", account_jetstream)? {
         _ if name.is_empty() => return Err(setting.error(ACCOUNT_NAME)),
@@ -103,6 +103,15 @@ fn account(name: &str, role: Role, setting: &Setting<'_>, config: &mut Config) -
     let logins = users(&mut block, role, &permissions, config)?.into_iter();
     config.logins.extend(logins.map(|login| Login { account: account.into(), ..login }));
     block.finish()
+}
+
+/// Whether credentials are empty, and nats-server's defaults make that no error.
+pub(super) fn is_no_login(setting: &Setting<'_>, credentials: &Credentials) -> bool {
+    let is_none = setting.reading.nats_defaults && credentials.is_empty();
+    if is_none {
+        setting.warn("found an empty token or user, which configures no login");
+    }
+    is_none
 }
 
 /// A user with a password, if the block has one.
@@ -181,7 +190,7 @@ fn responses(setting: &Setting<'_>) -> Result<Option<(u64, Duration)>> {
     }
     let mut block = setting.block()?;
     let most = block.get("max max_msgs max_messages max_responses", Setting::number::<u64>)?;
-    let time = block.get("expires expiration ttl", Setting::duration)?.unwrap_or(RESPONSE_TIME);
+    let time = block.get("expires expiration ttl", timeout)?.flatten().unwrap_or(RESPONSE_TIME);
     block.finish().map(|()| Some((most.map_or(1, |most| most.unwrap_or(u64::MAX).max(1)), time)))
 }
 

@@ -156,6 +156,15 @@ impl<'a> Setting<'a> {
     }
 }
 
+/// Whether a value consists of empty lists and blocks. Any text counts: in a mapping, `off` is a subject.
+fn is_hollow(value: &Value) -> bool {
+    match &value.kind {
+        Kind::Block(entries) => entries.iter().all(|(_, value)| is_hollow(value)),
+        Kind::List(items) => items.is_empty(),
+        Kind::Text(_) => false,
+    }
+}
+
 impl<'a> Block<'a> {
     /// Takes the setting with one of these names, which are separated by spaces.
     pub(super) fn take(&mut self, names: &str) -> Result<Option<Setting<'a>>> {
@@ -173,8 +182,10 @@ impl<'a> Block<'a> {
     /// Accepts the keys of features that jetwake lacks, if their values turn those off.
     pub(super) fn allow_unused(&mut self, names: &str) -> Result<()> {
         let is_used = |setting: &Setting<'_>| match &setting.value.kind {
-            Kind::Block(entries) => !entries.is_empty(),
-            Kind::List(items) => !items.is_empty(),
+            Kind::Block(_) | Kind::List(_) => !is_hollow(setting.value),
+            Kind::Text(text) if &**text == "/" => {
+                !setting.name.eq_ignore_ascii_case("http_base_path")
+            }
             Kind::Text(text) => !["", "0"].contains(&&**text) && setting.boolean().unwrap_or(true),
         };
         let is_named = |key: &str| names.split(' ').any(|it| key.eq_ignore_ascii_case(it));

@@ -1,7 +1,7 @@
 //! The key `websocket`. Upstream: `parseWebsocket` in `opts.go`.
 
 use super::tls::{client_tls, texts, timeout};
-use super::users::credentials;
+use super::users::{credentials, is_no_login};
 use super::values::{Block, Setting};
 use super::{Result, address, port};
 use crate::config::websocket::WebSocket;
@@ -39,6 +39,7 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
         }
     }
     block.ignore("compression compress");
+    block.allow_unused("jwt_cookie")?;
     let is_plain = block.get("no_tls", Setting::boolean)?.unwrap_or(false);
     block.finish()?;
     if number.is_some() && own.tls.is_none() && !is_plain {
@@ -53,9 +54,11 @@ fn authorization(setting: &Setting<'_>, own: &mut WebSocket) -> Result<()> {
     let mut block = setting.block()?;
     block.set("timeout", &mut own.auth_timeout, timeout)?;
     let token = block.get("token", Setting::text)?.map(Credentials::Token);
-    own.credentials = match (token, credentials(setting, &mut block)?) {
-        (Some(_), Some(_)) => return Err(setting.error("expected either a user or a token")),
-        (token, user) => token.or(user),
-    };
+    let is_login = |it: &Credentials| !is_no_login(setting, it);
+    own.credentials =
+        match (token.filter(is_login), credentials(setting, &mut block)?.filter(is_login)) {
+            (Some(_), Some(_)) => return Err(setting.error("expected either a user or a token")),
+            (token, user) => token.or(user),
+        };
     block.finish()
 }

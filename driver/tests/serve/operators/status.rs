@@ -1,9 +1,10 @@
 //! The status page, as its data and in Chromium.
 
 use futures_util::future::join_all;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::{assert_has, cluster, login};
+use super::{ACCOUNTS, assert_has, cluster, login};
 use crate::browser::Browser;
 use crate::support::{ensure, eventually};
 use crate::{Servers, create_orders};
@@ -93,4 +94,56 @@ async fn one_server_shows_the_whole_cluster_and_what_is_stuck() {
             .run("status.js", &[&format!("http://{}/", servers.ports.address(3 + viewer)), MARKUP])
             .await;
     }
+}
+
+#[tokio::test]
+async fn a_full_account_a_removed_server_and_a_start_without_a_quorum_are_explained() {
+    let mut servers = cluster(3).await;
+    let (app, operator) = (login(&servers, 0, "app").await, login(&servers, 0, "operator").await);
+    let (browser, url) = (Browser::find(), format!("http://{}/", servers.ports.address(3)));
+    let shows = async |selector, text| {
+        if let Some(browser) = &browser {
+            browser.run("shows.js", &[&url, selector, text]).await;
+        }
+    };
+    create_orders(&app, 3).await;
+    // Its own limit keeps this stream within the account's.
+    let ring =
+        json!({ "name": "RING", "storage": "memory", "max_bytes": 10_500, "num_replicas": 3 });
+    app.request("$JS.API.STREAM.CREATE.RING", ring.to_string().into()).await.unwrap();
+    for subject in ["RING", "orders.new"] {
+        app.request(subject, vec![0; 10_000].into()).await.unwrap();
+    }
+    let limits = "{ max_file: 31500, max_mem: 31500, max_bytes: 21000 }";
+    servers.configure(0, &ACCOUNTS.replace("enabled", limits));
+    servers.process(0).signal(Signal::HUP);
+    let full = json!([{ "name": "APP", "limits": ["95 % of max_file", "95 % of max_bytes"] }]);
+    status(&servers, 0, "", |it| it["full_accounts"] == full).await;
+    assert_has(
+        &servers.get(0, "/jsz?acc=APP").await.1,
+        json!({ "/account_details/0/reserved_storage": 31_500 }),
+    );
+    shows(".problem li", "APP · 95 % of max_file").await;
+
+    servers.kill(2);
+    let has_only =
+        |it: &Value, cause| it["problems"][0]["cause"] == cause && it["problems"][1].is_null();
+    status(&servers, 0, "", |it| {
+        has_only(it, "unreachable") && it["problems"][0]["state"] == "degraded"
+    })
+    .await;
+    operator.request("$JS.API.SERVER.REMOVE", r#"{"peer":"n2"}"#.into()).await.unwrap();
+    status(&servers, 0, "", |it| has_only(it, "removed")).await;
+
+    servers.kill(1);
+    servers.kill(0);
+    let routes = [0, 1].map(|at| format!("n{at}={}", servers.ports.address(6 + at))).join(",");
+    // After this time, the server would open its streams without a leader.
+    let flags = ["--timer", "lost_quorum=5m", "--routes", &routes, "--insecure-plaintext"];
+    servers.start(0, ACCOUNTS, &flags).await;
+    status(&servers, 0, "", |it| {
+        it["servers"][0]["problems"].to_string().contains("no open stream")
+    })
+    .await;
+    shows("#streams", "the meta group has no leader").await;
 }

@@ -1,11 +1,19 @@
-//! Runs a server until it stops, and acts on its signals.
+//! Runs a server until it stops, acts on its signals, and sends them to another.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
 use jetwake_serve::{Config, ServeError, Server};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{ServeArguments, announce, try_reload};
 use crate::cli::node::stop_signal;
 use crate::cli::{Failure, block_on, log};
+
+const NO_FILES: &str = "there is nothing to reload: the server was started without --config";
 
 /// Reloads, and logs the outcome. `cause` names the signal or request.
 fn reload(server: &Server, arguments: &ServeArguments, cause: &str) -> Result<(), String> {
@@ -31,6 +39,8 @@ pub(in crate::cli) fn run(arguments: &ServeArguments, config: &Config) -> Result
             server = Server::start(config.clone()) => server?,
             () = &mut stop => return Ok(()),
         };
+        let has_files =
+            arguments.config.is_some() || config.tls.is_some() || config.cluster.tls.is_some();
         let mut reloads = server.reload_requests();
         let _files = announce(
             &server,
@@ -42,7 +52,10 @@ pub(in crate::cli) fn run(arguments: &ServeArguments, config: &Config) -> Result
                 () = &mut stop => break None,
                 failure = server.failure() => break Some(failure),
                 _ = hangup.recv() => drop(reload(&server, arguments, "SIGHUP")),
-                Some(outcome) = reloads.recv() => drop(outcome.send(reload(&server, arguments, "RELOAD"))),
+                Some(outcome) = reloads.recv() => {
+                    let result = has_files.then(|| reload(&server, arguments, "RELOAD"));
+                    drop(outcome.send(result.unwrap_or_else(|| Err(NO_FILES.into()))));
+                }
                 _ = reopen.recv() => log::reopen(),
                 _ = lame_duck.recv() => {
                     tracing::info!("Entering lame duck mode, stop accepting new clients");
@@ -59,4 +72,52 @@ pub(in crate::cli) fn run(arguments: &ServeArguments, config: &Config) -> Result
         server.stop().await?;
         failure.map_or(Ok(()), |failure| Err(failure.into()))
     })
+}
+
+pub(super) fn send_signal(text: &str, as_nats_server: bool) -> Result<(), Failure> {
+    let (name, target) = text.split_once('=').unwrap_or((text, ""));
+    let signal = match name {
+        // A script's variable may be empty.
+        _ if target.is_empty() && text != name => None,
+        "quit" => Some(Signal::INT),
+        "term" => Some(Signal::TERM),
+        "stop" => Some(Signal::KILL),
+        "reload" => Some(Signal::HUP),
+        "reopen" => Some(Signal::USR1),
+        "ldm" => Some(Signal::USR2),
+        _ => None,
+    };
+    let expected = "--signal: expected quit, term, stop, reload, reopen or ldm, then optionally = and a PID or a PID file";
+    let signal = signal.ok_or_else(|| Failure::Usage(expected.into()))?;
+    let pid = match target.parse::<u32>() {
+        Ok(pid) => Some(pid),
+        Err(_) if target.is_empty() => Some(only_server(as_nats_server)?),
+        Err(_) => {
+            std::fs::read_to_string(target).with_context(|| target.to_owned())?.trim().parse().ok()
+        }
+    };
+    let pid = pid.and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
+    let pid = pid.with_context(|| format!("{target}: expected a process ID"))?;
+    Ok(kill_process(pid, signal)
+        .with_context(|| format!("cannot signal process {}", pid.as_raw_nonzero()))?)
+}
+
+/// The ID of the only other process that runs a server under this program's name.
+fn only_server(as_nats_server: bool) -> anyhow::Result<u32> {
+    let own = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    let is_server = |pid: &u32| {
+        let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        let mut words = line.split(|byte| *byte == 0).map(OsStr::from_bytes);
+        let program = words.next().map(Path::new).and_then(Path::file_name);
+        *pid != std::process::id()
+            && program.is_some_and(|it| own.ends_with(it))
+            && (as_nats_server || words.any(|it| it == "serve"))
+    };
+    let all = std::fs::read_dir("/proc").context("--signal needs a PID without /proc")?;
+    let all = all.filter_map(|it| it.ok()?.file_name().to_str()?.parse().ok());
+    match &all.filter(is_server).collect::<Vec<u32>>()[..] {
+        [] => bail!("--signal: found no server that runs under this program's name"),
+        [only] => Ok(*only),
+        several => bail!("--signal: found several servers: add = and one of the PIDs {several:?}"),
+    }
 }
