@@ -22,8 +22,8 @@ use crate::system::add_process;
 /// The time after its creation for which a group need not have started.
 pub(super) const STARTUP_GRACE: Duration = Duration::from_secs(5);
 
-/// The problem of a server that may still be recovering its assignments.
-const NONE_OPEN: &str = "no meta leader and no open stream: after a start, stored streams wait for a leader, up to the timer lost_quorum";
+/// The problem of a server that has opened none of its assignments, or may not have applied all.
+const MAY_HOLD_MORE: &str = "may hold more streams: they appear once the meta group has a leader";
 
 /// Identifies a group. Only streams and consumers have an account.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -266,13 +266,18 @@ impl Report {
         self.process.stored =
             self.replicas.iter().filter_map(|it| it.figures).map(|it| it.bytes).sum();
         for (replica, report) in sample.replicas.iter().zip(&self.replicas) {
+            let status = &replica.status;
             match replica.kind {
                 Kind::Stream => {
                     let usage = self.accounts.entry(report.key.account.clone()).or_default();
                     usage.count(report.figures.unwrap_or_default());
                 }
-                Kind::Meta if replica.status.leader.is_none() && sample.replicas.len() == 1 => {
-                    self.problems.push(NONE_OPEN.into())
+                Kind::Meta
+                    if status.leader.is_none()
+                        && (sample.replicas.len() == 1
+                            || status.machine_applied < status.last.index) =>
+                {
+                    self.problems.push(MAY_HOLD_MORE.into())
                 }
                 _ => {}
             }

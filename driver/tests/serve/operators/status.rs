@@ -138,12 +138,10 @@ async fn a_full_account_a_removed_server_and_a_start_without_a_quorum_are_explai
     servers.kill(1);
     servers.kill(0);
     let routes = [0, 1].map(|at| format!("n{at}={}", servers.ports.address(6 + at))).join(",");
-    // After this time, the server would open its streams without a leader.
+    // After this time, the server could open its streams without a leader.
     let flags = ["--timer", "lost_quorum=5m", "--routes", &routes, "--insecure-plaintext"];
     servers.start(0, ACCOUNTS, &flags).await;
-    status(&servers, 0, "", |it| {
-        it["servers"][0]["problems"].to_string().contains("no open stream")
-    })
-    .await;
+    status(&servers, 0, "", |it| it["servers"][0]["problems"].to_string().contains("more streams"))
+        .await;
     shows("#streams", "the meta group has no leader").await;
 }
