@@ -322,6 +322,13 @@ impl Draw {
             };
             messages.push(format!("{}/{number}.{operation}{field}", self.pick(&TOKENS)));
         }
+        // A limit could remove a message of the batch before a mirror or source has copied it.
+        let limits = ["max_msgs", "max_bytes", "max_msgs_per_subject"];
+        let mut own = self.script.0.iter().filter(|it| it.target == self.streams[index].name);
+        let is_limited = own.any(|step| limits.iter().any(|it| step.options[it].is_u64()));
+        if is_limited && self.streams.len() > 2 && count > 1 {
+            messages = vec![messages[0].replace("/1.0", "/1.2")];
+        }
         let options = json!({"gap": self.pick(&["ok", "fail"]), "messages": messages.join(" ")});
         self.push("batch", self.streams[index].name, options);
     }
