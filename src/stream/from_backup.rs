@@ -6,6 +6,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::ids::Sequence;
 use crate::wire::StreamConfig;
 
 /// The metadata key of the mark, whose value identifies the restore. Clients cannot set it.
@@ -16,8 +17,23 @@ pub const RESTORE_CREATED: &str = "_jetwake.restore.created";
 /// The metadata key under which a restore may state the stream's positions in its sources, as one
 /// `Nats-Stream-Source` a line. They replace those that its messages name.
 pub const RESTORE_POSITIONS: &str = "_jetwake.restore.positions";
+/// The metadata key of the last sequence that an interest stream keeps while no consumer's filter
+/// matches it. An import sets it for the consumers that nats-server had only in memory.
+pub const UNCLAIMED_THROUGH: &str = "_jetwake.unclaimed_through";
 
 impl StreamConfig {
+    /// The value of [`UNCLAIMED_THROUGH`].
+    pub(crate) fn unclaimed_through(&self) -> Option<Sequence> {
+        self.metadata.get(UNCLAIMED_THROUGH)?.parse().ok().map(Sequence::new)
+    }
+
+    /// Inherits that value: an application declares its stream before it creates its consumers.
+    pub(crate) fn keep_unclaimed(&mut self, before: &Self) {
+        if let Some(last) = before.metadata.get(UNCLAIMED_THROUGH) {
+            self.metadata.entry(UNCLAIMED_THROUGH.into()).or_insert_with(|| last.clone());
+        }
+    }
+
     /// The id of the stream's restore, until that is complete.
     pub(crate) fn restore_id(&self) -> Option<&str> {
         self.metadata.get(RESTORE_MARK).map(String::as_str)

@@ -160,6 +160,7 @@ struct View<'a> {
     now: Time,
     /// The visits of one search.
     step: usize,
+    unclaimed_through: Option<Sequence>,
 }
 
 impl View<'_> {
@@ -494,7 +495,8 @@ impl Retained {
                 inject_bug!(view.limits, QueueKeepsCopied, { return false });
                 !matched && view.holds.values().any(|hold| hold.has_copied(view.index, sequence))
             } else {
-                !needed && Some(sequence) > self.kept_through
+                let unclaimed = view.unclaimed_through.filter(|_| !matched);
+                !needed && Some(sequence) > self.kept_through.max(unclaimed)
             };
             let mut others = self.with_letters.iter().copied().filter_map(replica);
             unneeded && !view.is_held(sequence) && !others.any(|it| it.awaits_outcome(sequence))
@@ -702,6 +704,7 @@ impl Retention {
                 limits: &groups.config.limits,
                 now,
                 step: groups.pace.work.step(),
+                unclaimed_through: stream.config().unclaimed_through(),
             };
             match group.leading {
                 _ if !stream.is_current() || stream.is_applying() => {}

@@ -138,7 +138,9 @@ fn check_count(
     stream: &StreamConfig,
     grounds: Grounds<'_>,
 ) -> Result<(), ApiError> {
-    let (of_stream, of_account) = (stream.max_consumers, grounds.bounds.max_consumers);
+    // A stream keeps its consumers when its limit is lowered, so a backup may have more.
+    let of_stream = if stream.restore_id().is_some() { 0 } else { stream.max_consumers };
+    let of_account = grounds.bounds.max_consumers;
     let max = match of_stream <= 0 || (1..of_stream).contains(&of_account) {
         true => of_account,
         false => of_stream,
