@@ -5,7 +5,7 @@ use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use jetwake::ids::Sequence;
-use jetwake::stream::{RESTORE_CREATED, RESTORE_POSITIONS};
+use jetwake::stream::{RESTORE_CREATED, RESTORE_POSITIONS, UNCLAIMED_THROUGH};
 use jetwake::wire::{
     BackupWriter, ConsumerConfig, ConsumerState, DeliverPolicy, RetentionPolicy, StreamInfoState,
 };
@@ -35,6 +35,10 @@ const RESTORE_FAILED: u64 = 10062;
 const TEMPORARY: [u64; 5] = [10004, 10008, 10009, 10118, 10130];
 /// The errors while too few servers have joined a cluster.
 const TOO_FEW_SERVERS: [u64; 3] = [10005, 10023, 10074];
+/// The time for which those last before a stream gives up the replicas that it lacked in nats-server.
+const JOIN_WAIT: Duration = Duration::from_secs(10);
+/// The time for which they last before the import fails.
+const PLACEMENT_WAIT: Duration = Duration::from_secs(60);
 /// The causes of a failed restore that another attempt can overcome.
 const INTERRUPTIONS: [&str; 7] = [
     "leader changed",
@@ -95,7 +99,9 @@ pub(crate) fn copy_all(
         {
             let client = Client::new(dial.dial(Some(&job.stream.account)));
             let messages = scan.messages.get(job.key);
-            let copy = Transfer { job, messages, client, chunk, progress, sent: 0, bytes: None };
+            let replicas = job.stream.definition.config.num_replicas;
+            let copy =
+                Transfer { job, replicas, messages, client, chunk, progress, sent: 0, bytes: None };
             if let Err(why) = copy.run(is_clustered) {
                 let _ = progress.failure.set(ImportError(format!("stream {:?}: {why}", job.key)));
             }
@@ -107,6 +113,7 @@ pub(crate) fn copy_all(
 
 struct Transfer<'a> {
     job: &'a Job<'a>,
+    replicas: i64,
     /// `None` for a stream in memory.
     messages: Option<&'a Messages>,
     client: Client,
@@ -121,13 +128,21 @@ struct Transfer<'a> {
 impl Transfer<'_> {
     fn run(mut self, is_clustered: bool) -> Result<()> {
         let (mut pace, mut pause) = (Pace::new(), Duration::from_millis(20));
+        let mut unplaced = None;
         while self.progress.failure.get().is_none() {
+            let since = unplaced.take();
             let why = match self.attempt() {
                 Ok(()) => break,
                 Err(Setback::Wait(why)) => why,
                 Err(Setback::Refused { code, description })
+                    if is_clustered && TOO_FEW_SERVERS.contains(&code) =>
+                {
+                    let waited = unplaced.insert(since.unwrap_or_else(now)).elapsed();
+                    self.review_placement(waited, &description)?;
+                    description
+                }
+                Err(Setback::Refused { code, description })
                     if TEMPORARY.contains(&code)
-                        || is_clustered && TOO_FEW_SERVERS.contains(&code)
                         || code == RESTORE_FAILED
                             && INTERRUPTIONS.iter().any(|it| description.contains(it)) =>
                 {
@@ -142,6 +157,22 @@ impl Transfer<'_> {
             self.progress.sent.fetch_sub(std::mem::take(&mut self.sent), Relaxed);
             std::thread::sleep(pause);
             pause = (2 * pause).min(Duration::from_millis(500));
+        }
+        Ok(())
+    }
+
+    /// Decides how to go on after the cluster has had no place for the stream for some time.
+    fn review_placement(&mut self, waited: Duration, why: &str) -> Result<()> {
+        let Job { key, stream, .. } = self.job;
+        let had = stream.definition.peers.len() as i64;
+        if waited >= JOIN_WAIT && (1..self.replicas).contains(&had) {
+            tracing::warn!(target: LOG, "stream {key:?}: {why}: lowering its replicas from {} to the {had} that nats-server ran", self.replicas);
+            self.replicas = had;
+        } else if waited >= PLACEMENT_WAIT {
+            return Err(ImportError(format!(
+                "{why}: it needs {} servers with its placement's tags and room for its max_bytes",
+                self.replicas
+            )));
         }
         Ok(())
     }
@@ -161,7 +192,10 @@ impl Transfer<'_> {
         if call.contains([' ', '\t', '\r', '\n']) {
             return Err(ImportError(format!("{call:?}: a name has white space")).into());
         }
-        self.request(&format!("$JS.API.{call}"), &to_json(body), REQUEST_TIMEOUT)
+        // A restore whose response comes too late is abandoned, and the next one is no faster.
+        let wait =
+            if call.starts_with("STREAM.RESTORE.") { CHUNK_TIMEOUT } else { REQUEST_TIMEOUT };
+        self.request(&format!("$JS.API.{call}"), &to_json(body), wait)
     }
 
     /// The info of a stream or consumer from its leader, if it exists.
@@ -191,6 +225,7 @@ impl Transfer<'_> {
                 ImportError("jetwake already has another stream of this name".into()).into()
             );
         }
+        self.replicas = info["config"]["num_replicas"].as_i64().unwrap_or(self.replicas);
         let verified = self.verify(&info["state"]).and_then(|()| {
             consumers.iter().try_for_each(|consumer| self.complete_consumer(name, consumer))
         });
@@ -200,6 +235,9 @@ impl Transfer<'_> {
         }
         verified?;
         self.progress.add(messages.saturating_sub(self.sent));
+        if let Some(kept) = info["state"]["messages"].as_u64().filter(|it| it < messages) {
+            tracing::warn!(target: LOG, "stream {key:?}: its limits or retention keep {kept} of the {messages} messages in the store");
+        }
         let (messages, consumers) = (&info["state"]["messages"], consumers.len());
         tracing::info!(target: LOG, "imported stream {key:?}: {messages} messages, {consumers} consumers");
         Ok(())
@@ -217,9 +255,15 @@ impl Transfer<'_> {
         config.metadata.insert(RESTORE_CREATED.into(), definition.created.to_string());
         let positions = self.messages.and_then(|it| it.positions.lines());
         config.metadata.extend(positions.map(|it| (RESTORE_POSITIONS.into(), it)));
+        config.num_replicas = self.replicas;
+        if let Some(last) = self.messages.and_then(|it| it.unclaimed) {
+            tracing::warn!(target: LOG, "stream {:?}: keeping the messages up to {last} that match no consumer, for one that nats-server had in memory", self.job.key);
+            config.metadata.insert(UNCLAIMED_THROUGH.into(), last.to_string());
+        }
         for consumer in &self.job.consumers {
             if let Some(state) = consumer.state_within(self.last()) {
-                let (mut config, created) = (consumer.config(), consumer.definition.created);
+                let (mut config, created) =
+                    (consumer.config(self.replicas), consumer.definition.created);
                 config.metadata.insert(RESTORE_CREATED.into(), created.to_string());
                 writer.consumer(&config, &state, 0);
             }
@@ -291,7 +335,8 @@ impl Transfer<'_> {
 
     /// Verifies a restored consumer, or creates one that has no state.
     fn complete_consumer(&mut self, stream: &str, consumer: &Chosen<'_>) -> Result<(), Setback> {
-        let (name, config) = (format!("{stream}.{}", consumer.name), consumer.config());
+        let (name, config) =
+            (format!("{stream}.{}", consumer.name), consumer.config(self.replicas));
         match (self.info("CONSUMER", &name)?, consumer.state_within(self.last())) {
             (None, None) => {
                 let request = json!({ "stream_name": stream, "config": config });
@@ -322,15 +367,21 @@ fn expect(what: &str, found: &Value, expected: u64) -> Result<(), Setback> {
 }
 
 impl Chosen<'_> {
-    fn config(&self) -> ConsumerConfig {
-        ConsumerConfig { name: self.name.into(), ..self.definition.config.clone() }
+    fn config(&self, max_replicas: i64) -> ConsumerConfig {
+        let num_replicas = self.definition.config.num_replicas.min(max_replicas);
+        ConsumerConfig { name: self.name.into(), num_replicas, ..self.definition.config.clone() }
     }
 
     /// The state for a stream that ends at `last`; a crash can leave a consumer beyond that. Returns
     /// `None` if the deliver policy has yet to choose the start.
     fn state_within(&self, last: u64) -> Option<ConsumerState> {
-        let from_start = self.definition.config.deliver_policy == DeliverPolicy::All;
-        let mut state = self.state.cloned().or_else(|| from_start.then(ConsumerState::default))?;
+        let config = &self.definition.config;
+        // With its state lost, any message of an interest stream may be waiting for it.
+        let from_start =
+            config.deliver_policy == DeliverPolicy::All || config.mem_storage && self.has_interest;
+        let mut start = ConsumerState::default();
+        start.delivered.stream = Sequence::new(config.opt_start_seq.saturating_sub(1));
+        let mut state = self.state.cloned().or(from_start.then_some(start))?;
         let ConsumerState { delivered, ack_floor, pending, redelivered } = &mut state;
         delivered.consumer = delivered.consumer.max(ack_floor.consumer);
         delivered.stream = delivered.stream.max(ack_floor.stream);

@@ -1,6 +1,5 @@
 //! What a server tells the others about its store. The same files give the same inventory.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use jetwake::ids::PeerId;
@@ -72,10 +71,4 @@ pub(crate) struct Replica {
 pub(crate) struct ConsumerReplica {
     pub(crate) log: LogPosition,
     pub(crate) state: Option<ConsumerState>,
-}
-
-/// Orders the states of one consumer from earlier to later.
-pub(crate) fn progress(state: &ConsumerState) -> impl Ord + use<> {
-    let ConsumerState { delivered, ack_floor, pending, .. } = state;
-    (delivered.consumer, Reverse(pending.len()), delivered.stream, ack_floor.stream)
 }

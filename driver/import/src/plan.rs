@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use jetwake::ids::PeerId;
 use jetwake::wire::{ConsumerConfig, ConsumerState, RetentionPolicy, StorageType};
 
-use crate::inventory::{Catalog, Definition, Inventory, StreamEntry, key, progress};
+use crate::inventory::{Catalog, Definition, Inventory, StreamEntry, key};
 use crate::{ImportError, LOG, Result};
 
 /// The inventories by the names of their servers.
@@ -30,6 +30,8 @@ pub(crate) struct Chosen<'a> {
     pub(crate) name: &'a str,
     pub(crate) definition: &'a Definition<ConsumerConfig>,
     pub(crate) state: Option<&'a ConsumerState>,
+    /// Whether its stream removes the messages that it skips.
+    pub(crate) has_interest: bool,
 }
 
 /// The most advanced catalog, and its server.
@@ -144,6 +146,7 @@ impl<'a> Job<'a> {
                 return Ok(None);
             }
         }
+        let has_interest = definition.config.retention == RetentionPolicy::Interest;
         for (name, definition) in consumers {
             if definition.config.direct || self.serves_local_copy(catalog, &definition.config) {
                 continue;
@@ -152,12 +155,14 @@ impl<'a> Job<'a> {
                 let own = own.consumers.get(name).filter(|own| definition.includes(server, own))?;
                 Some(Candidate { server, group: &own.group, replica: held.consumers.get(name)? })
             });
-            let best = definition.best(replicas, |it| (it.log, it.state.as_ref().map(progress)));
+            // Equal logs have the same acks, so a replica with fewer pending has missed deliveries.
+            let known = |it: &ConsumerState| (it.delivered.consumer, it.pending.len());
+            let best = definition.best(replicas, |it| (it.log, it.state.as_ref().map(known)));
             let best = best.map_err(|why| format!("consumer {name:?}: {why}"))?;
             let state = best.and_then(|(_, replica)| replica.state.as_ref());
             // A client replaces its ordered consumer.
             if !definition.config.mem_storage || !definition.config.durable_name.is_empty() {
-                self.consumers.push(Chosen { name, definition, state });
+                self.consumers.push(Chosen { name, definition, state, has_interest });
             }
         }
         Ok(Some(self))

@@ -216,7 +216,7 @@ fn resume(target: &Target, old: Journal, fresh: Journal) -> Result<Journal> {
     let Some(key) = changed else { return Ok(old) };
     let why = format!(
         "nats-server has changed {key:?} since the import. On every server, either move {data_dir:?} \
-         away to import again, or move the directories beside it away to keep jetwake's data"
+         away to import again, or move each account's `streams` and `_js_` away to keep jetwake's data"
     );
     Err(ImportError::at(store_dir, why))
 }

@@ -1,11 +1,13 @@
 //! The directory `jetstream` of a nats-server, which is only read.
 
 mod blocks;
+mod capacity;
 mod consumer;
 pub(crate) mod files;
 mod index;
 mod meta;
 mod raft;
+mod removals;
 mod sources;
 pub(crate) mod stream;
 mod tail;
@@ -15,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 use jetwake::ids::PeerId;
 use jetwake::wire::api_level::{API_LEVEL, REQUIRED_LEVEL};
-use jetwake::wire::{ConsumerConfig, StreamConfig};
+use jetwake::wire::{ConsumerConfig, RetentionPolicy, StreamConfig};
 
 use self::blocks::Blocks;
 use self::files::{Checksum, MAX_STATE, MetaFile, directories, name, read};
@@ -147,14 +149,21 @@ impl Store {
                 tracing::warn!(target: LOG, "skipping {dir:?}: nats-server has no such stream");
                 continue;
             };
-            let consumers = consumers.iter().map(|(name, it)| {
+            let replicas = consumers.iter().map(|(name, it)| {
                 let (dir, group) = (dir.join("obs").join(name), group(&it.group));
                 (name.clone(), consumer::read_replica(&dir, &it.config, group.as_deref()))
             });
             let found =
                 Messages::scan(dir, &definition.config, group(&definition.group).as_deref());
+            // Only a cluster has a record of the consumers in memory.
+            let found = found.and_then(|it| match definition.config.retention {
+                RetentionPolicy::Interest if !self.is_clustered() => {
+                    it.find_unclaimed(consumers.values().map(|it| &it.config))
+                }
+                _ => Ok(it),
+            });
             let replica = found.as_ref().map(Messages::replica).map_err(Clone::clone);
-            held.insert(key.clone(), Held { replica, consumers: consumers.collect() });
+            held.insert(key.clone(), Held { replica, consumers: replicas.collect() });
             messages.extend(found.map(|found| (key.clone(), found)));
         }
         Ok(Scan { inventory: Inventory { catalog, held }, messages })

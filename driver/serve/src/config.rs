@@ -240,7 +240,7 @@ impl Config {
         self.is_open() && !verifies && !is_loopback((&*self.host, 0))
     }
 
-    /// The directory of jetwake's own files: the `store_dir`, or `jetstream/_jetwake` in it. Existing
+    /// The directory of jetwake's own files: the `store_dir`, or `jetstream/$G/_jetwake` in it. Existing
     /// data is found in either. New data goes to the second with [`nats_defaults`](Self::nats_defaults),
     /// because a container's volume may cover only `jetstream`, and beside nats-server's store or the log.
     pub fn data_dir(&self) -> Option<PathBuf> {
@@ -249,7 +249,11 @@ impl Config {
         let has_log =
             log.zip(store.canonicalize().ok()).is_some_and(|(log, dir)| log.starts_with(dir));
         let is_shared = self.nats_defaults || has_log || store.join("jetstream").is_dir();
-        Some(if is_shared && !has_data(&store) { store.join("jetstream/_jetwake") } else { store })
+        Some(if is_shared && !has_data(&store) {
+            store.join("jetstream/$G/_jetwake")
+        } else {
+            store
+        })
     }
 
     /// Whether a server has already used the [data directory](Self::data_dir).

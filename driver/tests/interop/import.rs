@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use async_nats::Client;
+use async_nats::{Client, HeaderMap, Subject};
 use futures_util::StreamExt;
 use jetwake::random::Random;
 use serde_json::{Value, json};
@@ -37,6 +37,13 @@ fn swap(bed: &mut Bed, server: usize, flags: &[&str]) {
     let mut command = serve(bed, server);
     command.arg("--until-stdin-closes").args(flags).env("JETWAKE_NATS_DEFAULTS", "true");
     bed.launch(server, &mut command);
+}
+
+/// Replaces the first `count` servers by a cluster.
+fn swap_cluster(bed: &mut Bed, ports: &Ports, count: usize) {
+    let routes = (0..count).map(|it| format!("{}={}", bed::name(it), ports.address(it)));
+    let flags = ["--routes", &Vec::from_iter(routes).join(","), "--insecure-plaintext"];
+    (0..count).for_each(|server| swap(bed, server, &flags));
 }
 
 /// Connects as early as the server allows.
@@ -71,17 +78,22 @@ async fn consume(client: &Client, stream: &str, acks: &[bool]) {
     let request = json!({"stream_name": stream, "config": config});
     granted(client, &format!("CONSUMER.CREATE.{stream}.C"), &request).await;
     for is_acked in acks {
-        let (inbox, next) = (client.new_inbox(), format!("$JS.API.CONSUMER.MSG.NEXT.{stream}.C"));
-        let mut messages = client.subscribe(inbox.clone()).await.unwrap();
-        let pull = async || {
-            client.publish_with_reply(next.clone(), inbox.clone(), "1".into()).await.unwrap();
-            tokio::time::timeout(bed::PATIENCE, messages.next()).await.unwrap()?.reply
-        };
-        let ack = eventually("a delivery", pull).await;
+        let ack = fetch(client, stream).await;
         if *is_acked {
             client.request(ack, "+ACK".into()).await.unwrap();
         }
     }
+}
+
+/// Takes a message from the consumer `C`, and returns the subject for its ack.
+async fn fetch(client: &Client, stream: &str) -> Subject {
+    let (inbox, next) = (client.new_inbox(), format!("$JS.API.CONSUMER.MSG.NEXT.{stream}.C"));
+    let mut messages = client.subscribe(inbox.clone()).await.unwrap();
+    let pull = async || {
+        client.publish_with_reply(next.clone(), inbox.clone(), "1".into()).await.unwrap();
+        tokio::time::timeout(bed::PATIENCE, messages.next()).await.unwrap()?.reply
+    };
+    eventually("a delivery", pull).await
 }
 
 async fn reaches(client: &Client, stream: &str, field: &str, value: u64) {
@@ -112,6 +124,7 @@ async fn dump_of(client: &Client, names: &[&str]) -> Vec<String> {
         );
         if let Ok(info) = api(client, &format!("CONSUMER.INFO.{name}.C"), &none).await {
             add(&info, "/delivered/stream_seq /ack_floor/stream_seq /num_ack_pending /num_pending");
+            add(&info, "/num_redelivered");
         }
         for seq in 1..=info["state"]["last_seq"].as_u64().unwrap() {
             let found = api(client, &format!("STREAM.MSG.GET.{name}"), &json!({"seq": seq})).await;
@@ -123,11 +136,21 @@ async fn dump_of(client: &Client, names: &[&str]) -> Vec<String> {
 
 async fn assert_dump(client: &Client, expected: &[String]) {
     let found = dump(client).await;
-    found.iter().zip(expected).for_each(|(found, expected)| assert_eq!(found, expected));
-    assert_eq!(found.len(), expected.len());
+    let only =
+        |a: &[String], b: &[String]| Vec::from_iter(a.iter().filter(|it| !b.contains(it)).cloned());
+    assert!(
+        found == expected,
+        "found {:#?}, expected {:#?}",
+        only(&found, expected),
+        only(expected, &found)
+    );
 }
 
-with_both_releases!(a_server_swaps_goes_back_and_swaps_again, a_cluster_takes_the_best_replicas);
+with_both_releases!(
+    a_server_swaps_goes_back_and_swaps_again,
+    a_cluster_takes_the_best_replicas,
+    logs_neither_add_messages_nor_acknowledge_them
+);
 
 async fn a_server_swaps_goes_back_and_swaps_again(release: Release) {
     let Some(mut bed) = single(release).await else { return };
@@ -161,7 +184,7 @@ async fn a_server_swaps_goes_back_and_swaps_again(release: Release) {
     serve(&bed, 0).run().fails(1, "set JETWAKE_NATS_DEFAULTS=true or run `jetwake import");
     let check = jetwake(&["import", "--check", utf8(&dir)]).run().succeeds();
     assert_contains(check, "8 streams, 2 consumers");
-    assert!(!dir.join("jetstream/_jetwake").exists());
+    assert!(!dir.join("jetstream/$G/_jetwake").exists());
     // Without its name, the server imports again.
     let name = if release == Release::Newest { "S1" } else { "other" };
     jetwake(&["import", "--name", name, utf8(&dir)]).run().succeeds();
@@ -185,12 +208,17 @@ async fn a_server_swaps_goes_back_and_swaps_again(release: Release) {
     assert_dump(&first_client(&bed, 0).await, &after).await;
     bed.stop(0);
     assert!(files(&dir) == theirs, "a file of nats-server has changed");
+    // nats-server's health check takes each of these for an account.
+    for entry in fs::read_dir(dir.join("jetstream")).unwrap() {
+        let name = entry.unwrap().file_name();
+        assert!(["$G", "APP", "LAB"].iter().any(|it| name == *it), "{name:?}");
+    }
 
     bed.run(0).await;
     assert_eq!(store(&bed.client(0).await, "KV.back", "").await, 9);
     bed.stop(0);
     serve(&bed, 0).run().fails(1, "away to import again");
-    fs::remove_dir_all(dir.join("jetstream/_jetwake")).unwrap();
+    fs::remove_dir_all(dir.join("jetstream/$G/_jetwake")).unwrap();
     swap(&mut bed, 0, &[]);
     assert_eq!(store(&first_client(&bed, 0).await, "KV.again", "").await, 10);
 }
@@ -302,8 +330,142 @@ async fn a_cluster_takes_the_best_replicas(release: Release) {
         granted(&client, &format!("STREAM.DELETE.{name}"), &none).await;
     }
     bed.stop(2);
-    fs::remove_dir_all(bed.dir(2).join("jetstream/_jetwake")).unwrap();
+    fs::remove_dir_all(bed.dir(2).join("jetstream/$G/_jetwake")).unwrap();
     swap(&mut bed, 2, &flags);
     let names = granted(&first_client(&bed, 2).await, "STREAM.NAMES", &none).await;
     assert_eq!(names["streams"], json!(["S", "VOLATILE", "WORN"]));
+}
+
+#[tokio::test]
+async fn messages_wait_for_a_consumer_in_memory_and_consumers_outlast_their_limit() {
+    let Some(mut bed) = single(Release::Newest).await else { return };
+    let client = bed.client(0).await;
+    let add = async |stream: &str, config: Value| {
+        let call = format!("CONSUMER.CREATE.{stream}.{}", config["durable_name"].as_str().unwrap());
+        granted(&client, &call, &json!({"stream_name": stream, "config": config})).await;
+    };
+    let interest = json!({"name": "I", "subjects": ["I.*"], "retention": "interest"});
+    create(&client, &interest).await;
+    add("I", json!({"durable_name": "C", "ack_policy": "explicit", "mem_storage": true})).await;
+    fill(&client, interest.clone(), 3, 5).await;
+    create(&client, &json!({"name": "MANY"})).await;
+    for name in ["A", "B"] {
+        add("MANY", json!({"durable_name": name})).await;
+    }
+    if Release::has_newest() {
+        granted(&client, "STREAM.UPDATE.MANY", &json!({"name": "MANY", "max_consumers": 1})).await;
+    }
+    for declaration in ["STREAM.CREATE.I", "STREAM.UPDATE.I"] {
+        bed.stop(0);
+        swap(&mut bed, 0, &[]);
+        let client = first_client(&bed, 0).await;
+        granted(&client, declaration, &interest).await;
+        store(&client, "I.unwanted", "").await;
+        reaches(&client, "I", "messages", 3).await;
+    }
+    let client = first_client(&bed, 0).await;
+    reaches(&client, "MANY", "consumer_count", 2).await;
+    consume(&client, "I", &[true; 3]).await;
+    reaches(&client, "I", "messages", 0).await;
+}
+
+async fn logs_neither_add_messages_nor_acknowledge_them(release: Release) {
+    let Some(mut bed) = Bed::start(&Plan::of(release, 3)).await else { return };
+    let client = bed.client(0).await;
+    let replicated = async |mut config: Value, count: usize| {
+        // With this key, the files of 2.10 look like those of 2.11.
+        config["metadata"] = json!({"_nats.req.level": "0"});
+        config["num_replicas"] = 3.into();
+        fill(&client, config, count, 5).await;
+    };
+
+    // The consumer's log begins after its first deliveries.
+    fill(&client, json!({"name": "GROWN"}), 5, 5).await;
+    consume(&client, "GROWN", &[false, false]).await;
+    let grown = json!({"name": "GROWN", "subjects": ["GROWN.*"], "num_replicas": 3});
+    granted(&client, "STREAM.UPDATE.GROWN", &grown).await;
+    eventually("the new replicas", async || {
+        let info = api(&client, "CONSUMER.INFO.GROWN.C", &json!({})).await?;
+        ensure([0, 1].iter().all(|it| info["cluster"]["replicas"][it]["current"] == true), info)
+    })
+    .await;
+    client.request(fetch(&client, "GROWN").await, "+ACK".into()).await.unwrap();
+
+    let interest = json!({"name": "I", "retention": "interest"});
+    replicated(interest, 0).await;
+    let config = json!({
+        "durable_name": "C", "ack_policy": "explicit", "deliver_policy": "new", "mem_storage": true
+    });
+    granted(&client, "CONSUMER.CREATE.I.C", &json!({"stream_name": "I", "config": config})).await;
+    replicated(json!({"name": "NAK"}), 1).await;
+    consume(&client, "NAK", &[]).await;
+    for nak in ["-NAK", "-NAK", r#"-NAK {"delay": 900000000000}"#] {
+        client.request(fetch(&client, "NAK").await, nak.into()).await.unwrap();
+    }
+
+    replicated(json!({"name": "AGAIN"}), 2).await;
+    consume(&client, "AGAIN", &[]).await;
+    let [first, _] = [fetch(&client, "AGAIN").await, fetch(&client, "AGAIN").await];
+    client.request(first, "-NAK".into()).await.unwrap();
+    consume(&client, "AGAIN", &[true]).await;
+    store(&client, "I.1", "").await;
+
+    for (name, filter) in [("KEY", "KEY.1"), ("KEYS", "*.1"), ("SNAPSHOT", "SNAPSHOT.1")] {
+        replicated(json!({"name": name, "max_msgs_per_subject": 1}), 9).await;
+        granted(&client, &format!("STREAM.PURGE.{name}"), &json!({"filter": filter})).await;
+    }
+    store(&client, "KEYS.1", "after the purge").await;
+
+    let once = json!({
+        "name": "ONCE", "discard": "new", "max_msgs_per_subject": 1, "discard_new_per_subject": true
+    });
+    for (config, header) in [
+        (json!({"name": "ROLLUP"}), "Nats-Rollup"),
+        (json!({"name": "ID"}), "Nats-Expected-Last-Msg-Id"),
+        (json!({"name": "COUNT", "discard": "new", "max_msgs": 3}), "Other"),
+        (json!({"name": "BYTES", "discard": "new", "max_bytes": 150}), "Other"),
+        (once, "Other"),
+    ] {
+        // nats-server 2.15 halts a replicated stream at this refusal.
+        if config["name"] == "ID" && release.effective() == Release::Newest {
+            continue;
+        }
+        let subject = format!("{}.1", config["name"].as_str().unwrap());
+        replicated(config, 3).await;
+        // A snapshot follows the first refusal.
+        for _ in 0..2 {
+            let mut headers = HeaderMap::new();
+            headers.insert(header, "all");
+            let ack = client.request_with_headers(subject.clone(), headers, "".into()).await;
+            assert_contains(String::from_utf8_lossy(&ack.unwrap().payload), "err_code");
+        }
+    }
+    for server in 0..3 {
+        // It fails if the server has just made one.
+        let _ = bed.snapshot(server, "SNAPSHOT").await;
+    }
+    let (before, ports) = (dump(&client).await, Ports::claim());
+    (0..3).for_each(|server| bed.kill(server));
+    swap_cluster(&mut bed, &ports, 3);
+    assert_dump(&first_client(&bed, 0).await, &before).await;
+}
+
+#[tokio::test]
+async fn a_stream_goes_on_without_the_replica_of_a_removed_server() {
+    let Some(mut bed) = Bed::start(&Plan::of(Release::Newest, 3)).await else { return };
+    let (client, system, ports) = (bed.client(0).await, bed.system(0).await, Ports::claim());
+    fill(&client, json!({"name": "S", "num_replicas": 3}), 3, 5).await;
+    bed.stop(2);
+    bed.leader(META).await;
+    granted(&system, "SERVER.REMOVE", &json!({"peer": bed::name(2)})).await;
+    eventually("the removal", async || {
+        let info = api(&client, "STREAM.INFO.S", &json!({})).await?;
+        ensure(info["cluster"]["replicas"].as_array().is_some_and(|it| it.len() == 1), info)
+    })
+    .await;
+    (0..2).for_each(|server| bed.stop(server));
+    swap_cluster(&mut bed, &ports, 2);
+    let info = granted(&first_client(&bed, 0).await, "STREAM.INFO.S", &json!({})).await;
+    assert_eq!([&info["config"]["num_replicas"], &info["state"]["messages"]], [2, 3]);
+    assert_contains(bed.log(0) + &bed.log(1), "lowering its replicas from 3 to the 2");
 }

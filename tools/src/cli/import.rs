@@ -15,7 +15,7 @@ const MAX_PAYLOAD: usize = 63 << 20;
 
 /// Import the streams and consumers of a stopped nats-server.
 ///
-/// It changes none of nats-server's files, and writes to DIR/jetstream/_jetwake, where `jetwake
+/// It changes none of nats-server's files, and writes to DIR/jetstream/$G/_jetwake, where `jetwake
 /// serve --dir DIR` finds the result. The servers of a cluster must compare their replicas, so there
 /// it checks the store, and has the next start import it.
 #[derive(Args)]

@@ -1,37 +1,76 @@
 //! The state of a consumer's replica.
 
+use std::cmp::Reverse;
+use std::error::Error;
 use std::path::Path;
 
 use jetwake::consumer::Consumer;
 use jetwake::ids::Index;
-use jetwake::wire::{ConsumerConfig, ConsumerState};
+use jetwake::wire::{ConsumerConfig, ConsumerOp, ConsumerState};
 
 use super::files::{MAX_STATE, read};
-use super::raft::Log;
-use crate::inventory::{ConsumerReplica, progress};
-use crate::{At, Result};
+use super::raft::{Entry, Log};
+use crate::inventory::ConsumerReplica;
+use crate::{At, LOG, Result};
 
-/// Reads `o.dat`. nats-server writes it with a delay, so the group's log may be ahead.
+/// Replays the group's log onto `o.dat`. nats-server writes that file with a delay, and the log lacks
+/// what happened before a restore or a change of replicas.
 pub(super) fn read_replica(
     dir: &Path,
     config: &ConsumerConfig,
     group: Option<&Path>,
 ) -> Result<ConsumerReplica> {
     let (path, mut replica) = (dir.join("o.dat"), ConsumerReplica::default());
-    if let Some(file) = read(&path, MAX_STATE)?.filter(|file| !file.is_empty()) {
-        replica.state = Some(ConsumerState::decode(&file).at(&path)?.0);
+    let file = read(&path, MAX_STATE)?.filter(|file| !file.is_empty());
+    if let Some(file) = &file {
+        replica.state = Some(ConsumerState::decode(file).at(&path)?.0);
     }
     if let Some(group) = group {
-        let (log, mut logged) = (Log::open(group)?, Consumer::new(config.clone()));
-        let mut is_sound = log.snapshot.iter().all(|it| logged.install(Index::ZERO, it).is_ok());
-        replica.log = log.replay(|entry| {
-            is_sound = is_sound && logged.apply(entry, false).is_ok();
+        let mut logged = Consumer::new(config.clone());
+        let mut fault = file.and_then(|it| apply(&mut logged, Entry::Snapshot(&it)).err());
+        replica.log = Log::open(group)?.replay(|entry| {
+            fault = fault.take().or_else(|| apply(&mut logged, entry).err());
             Ok(())
         })?;
-        let stored = replica.state.clone().unwrap_or_default();
-        if is_sound && progress(logged.state()) > progress(&stored) {
+        if let Some(why) = fault {
+            tracing::warn!(target: LOG, "cannot replay {group:?}: {why}: using only {path:?}");
+        } else if replica.state.is_some() || *logged.state() != ConsumerState::default() {
             replica.state = Some(logged.state().clone());
         }
     }
     Ok(replica)
+}
+
+/// Upstream: `applyConsumerEntries` in `server/jetstream_cluster.go`.
+fn apply(consumer: &mut Consumer, entry: Entry<'_>) -> Result<(), Box<dyn Error>> {
+    match entry {
+        Entry::Snapshot(data) => {
+            if progress(&ConsumerState::decode(data)?.0) >= progress(consumer.state()) {
+                consumer.install(Index::ZERO, data)?;
+            }
+        }
+        Entry::Normal(data) => {
+            let (mut op, max) = (ConsumerOp::decode(data)?, consumer.config().max_deliver);
+            if let ConsumerOp::Delivered { consumer: first, stream, count, .. } = &mut op {
+                // With a count above 1, jetwake would take either for the end of the message's deliveries.
+                let is_repetition = match consumer.state().pending.get(stream) {
+                    // A delayed NAK.
+                    Some(it) => it.sequence == *first && (max <= 0 || *count <= max.unsigned_abs()),
+                    // The state already has the outcome.
+                    None => *stream <= consumer.state().delivered.stream,
+                };
+                if is_repetition {
+                    *count = 1;
+                }
+            }
+            consumer.apply(&op.to_bytes(), false)?;
+        }
+    }
+    Ok(())
+}
+
+/// Orders the states of one consumer from earlier to later.
+fn progress(state: &ConsumerState) -> impl Ord + use<> {
+    let ConsumerState { delivered, ack_floor, pending, .. } = state;
+    (delivered.consumer, Reverse(pending.len()), delivered.stream, ack_floor.stream)
 }

@@ -8,19 +8,24 @@ use jetwake::wire::{
 };
 
 use super::files::{limits, read};
-use super::raft::Log;
+use super::raft::{Entry, Log};
 use crate::inventory::{Catalog, Definition, StreamEntry, key};
 use crate::{At, Result};
 
 pub(super) fn read_catalog(dir: &Path) -> Result<Catalog> {
     let (log, mut catalog, limits) = (Log::open(dir)?, Catalog::default(), limits());
-    if let Some(data) = log.snapshot.as_ref().filter(|data| !data.is_empty()) {
-        for listed in MetaSnapshot::decode(data, &limits).at(dir)?.streams {
-            let key = catalog.assign(listed.stream);
-            listed.consumers.into_iter().for_each(|it| catalog.assign_consumer(&key, it));
-        }
-    }
     catalog.position = log.replay(|entry| {
+        let entry = match entry {
+            Entry::Normal(entry) => entry,
+            Entry::Snapshot(data) => {
+                catalog.streams.clear();
+                for listed in MetaSnapshot::decode(data, &limits)?.streams {
+                    let key = catalog.assign(listed.stream);
+                    listed.consumers.into_iter().for_each(|it| catalog.assign_consumer(&key, it));
+                }
+                return Ok(());
+            }
+        };
         match MetaOp::decode(entry, &limits)? {
             MetaOp::UpdateStream(it)
                 if !catalog.streams.contains_key(&key_of(&it.client, &it.config.name)) => {}

@@ -17,7 +17,13 @@ use crate::{At, ImportError, Result};
 pub(super) struct Log {
     blocks: Blocks,
     start: LogPosition,
-    pub(super) snapshot: Option<Bytes>,
+    snapshot: Option<Bytes>,
+}
+
+pub(super) enum Entry<'a> {
+    /// The snapshot's file, or a state that a leader has sent to new replicas through the log.
+    Snapshot(&'a Bytes),
+    Normal(&'a Bytes),
 }
 
 impl Log {
@@ -38,12 +44,15 @@ impl Log {
         Ok(log)
     }
 
-    /// Visits the normal entries after the snapshot, and returns the end of the log.
+    /// Visits the snapshot and the entries after it, and returns the end of the log.
     pub(super) fn replay(
         &self,
-        mut apply: impl FnMut(&Bytes) -> Result<(), Box<dyn std::error::Error>>,
+        mut apply: impl FnMut(Entry<'_>) -> Result<(), Box<dyn std::error::Error>>,
     ) -> Result<LogPosition> {
         let (mut end, dir) = (self.start, &self.blocks.dir);
+        if let Some(data) = self.snapshot.as_ref().filter(|data| !data.is_empty()) {
+            apply(Entry::Snapshot(data)).at(&dir.with_file_name("snapshots"))?;
+        }
         self.blocks.each(|record| {
             if record.is_removal || record.sequence <= end.index {
                 return Ok(());
@@ -52,7 +61,11 @@ impl Log {
             }
             let append = AppendEntry::decode(&Bytes::copy_from_slice(record.payload)).at(dir)?;
             end = LogPosition { term: append.term.get(), index: record.sequence };
-            append.entries.data_of(EntryKind::Normal).iter().try_for_each(&mut apply).at(dir)
+            append.entries.iter().try_for_each(|entry| match entry.kind {
+                EntryKind::Normal => apply(Entry::Normal(&entry.data)).at(dir),
+                EntryKind::Snapshot => apply(Entry::Snapshot(&entry.data)).at(dir),
+                _ => Ok(()),
+            })
         })?;
         Ok(end)
     }

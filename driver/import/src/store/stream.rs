@@ -4,13 +4,14 @@
 use std::path::Path;
 
 use jetwake::ids::Sequence;
-use jetwake::wire::{SequenceSet, StreamConfig};
+use jetwake::subject::matches;
+use jetwake::wire::{ConsumerConfig, SequenceSet, StreamConfig};
 
 use super::blocks::{Blocks, Record};
 use super::index::Index;
 use super::raft::Log;
 use super::sources::Positions;
-use super::tail::Tail;
+use super::tail::{Stored, Tail};
 use crate::inventory::{LogPosition, Replica};
 use crate::run::Pace;
 use crate::{ImportError, LOG, Result};
@@ -24,6 +25,8 @@ pub(crate) struct Messages {
     pub(crate) positions: Positions,
     /// Whether the index is current. Otherwise the stream's limits may have removed more messages.
     pub(crate) is_exact: bool,
+    /// The last message of an interest stream that matches no known consumer.
+    pub(crate) unclaimed: Option<u64>,
 }
 
 impl Messages {
@@ -60,12 +63,9 @@ impl Messages {
         }
         let mut log = LogPosition::default();
         if let Some(group) = group {
-            // Before 2.12, a leader wrote a message before its ack, and logged refused ones too.
-            let writes_late = match &index {
-                Some(index) => index.version >= 3,
-                None => config.metadata.contains_key("_nats.req.level"),
-            };
-            log = tail.read(&Log::open(group)?, config, writes_late, &mut live)?;
+            let stored =
+                Stored { blocks: &blocks, config, version: index.as_ref().map(|it| it.version) };
+            log = tail.read(&Log::open(group)?, &stored, &mut live)?;
             tail.records().for_each(|record| positions.note(&record));
         }
         let listed = index.as_ref().and_then(|it| it.spans.last()).map_or(0, |it| it.last);
@@ -77,7 +77,27 @@ impl Messages {
         }
         let last = tail.last.max(index.map_or(0, |it| it.last));
         let is_exact = is_current && tail.records().next().is_none();
-        Ok(Self { blocks, live, tail, log, last, positions, is_exact })
+        Ok(Self { blocks, live, tail, log, last, positions, is_exact, unclaimed: None })
+    }
+
+    pub(super) fn find_unclaimed<'a>(
+        self,
+        consumers: impl Iterator<Item = &'a ConsumerConfig>,
+    ) -> Result<Self> {
+        let (mut filters, mut unclaimed) = (Vec::new(), None);
+        for ConsumerConfig { filter_subject, filter_subjects, .. } in consumers {
+            if filter_subject.is_empty() && filter_subjects.is_empty() {
+                return Ok(self);
+            }
+            filters.extend(filter_subjects.iter().chain([filter_subject]).map(String::as_bytes));
+        }
+        self.each::<ImportError>(|record| {
+            let record =
+                record.filter(|it| !filters.iter().any(|filter| matches(filter, it.subject)));
+            unclaimed = record.map(|it| it.sequence).or(unclaimed);
+            Ok(())
+        })?;
+        Ok(Self { unclaimed, ..self })
     }
 
     pub(crate) const fn count(&self) -> u64 {
