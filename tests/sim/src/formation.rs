@@ -62,6 +62,9 @@ struct World {
     /// The server whose removal was requested, and the first record at which it was seen committed.
     removal: Option<(usize, Option<jetwake::ids::Index>)>,
     faults: BTreeSet<&'static str>,
+    /// Whether one of two members was emptied. It may have added a server that is now empty too, so
+    /// the other cannot know that it has every record.
+    may_need_rescue: bool,
 }
 
 /// Runs one seed, and returns the kinds of fault that it had.
@@ -92,7 +95,18 @@ impl World {
         };
         let servers = (0..count).map(server).collect();
         let (agenda, leaders, identity, removal, faults) = Default::default();
-        Self { now: EPOCH, dice, shape, servers, agenda, leaders, identity, removal, faults }
+        Self {
+            now: EPOCH,
+            dice,
+            shape,
+            servers,
+            agenda,
+            leaders,
+            identity,
+            removal,
+            faults,
+            may_need_rescue: false,
+        }
     }
 
     fn routes(&self, at: usize) -> Vec<Route> {
@@ -142,10 +156,18 @@ impl World {
         }
         self.servers.iter_mut().for_each(|server| server.is_cut_off = false);
         all.clone().for_each(|at| self.start(at));
-        for _ in 0..24 {
+        for round in 1..=24 {
             self.advance(Duration::from_secs(5))?;
             if all.clone().all(|at| self.problem(at).is_none()) {
                 return Ok(());
+            }
+            let is_stuck =
+                |at: &usize| self.problem(*at).is_some_and(|it| it.contains("jetwake rescue"));
+            if let Some(at) = all.clone().find(is_stuck).filter(|_| self.may_need_rescue) {
+                // The rescue also ends memberships, which must not pass for that removal.
+                self.removal.take_if(|(_, committed)| committed.is_none());
+                let request = Request::Rescue { confirm: true, group: None };
+                self.handle(at, Event::Request { id: RequestId::new(round), group: META, request });
             }
         }
         Err(format!("no complete cluster: {:?}", Vec::from_iter(all.map(|at| self.problem(at)))))
@@ -166,6 +188,7 @@ impl World {
     fn disturb(&mut self, at: usize) -> Result<(), String> {
         let (draw, leader) = (self.dice.below(8), self.leader());
         let has_spare = self.has_intact_quorum_without(at);
+        let is_pair = self.status(at).is_some_and(|status| status.members.len() == 2);
         let server = &mut self.servers[at];
         let fault = match (draw, leader) {
             _ if server.process.is_none() || server.is_cut_off => {
@@ -190,6 +213,7 @@ impl World {
                 (server.process, server.roster, server.disk) = (None, None, MemoryDisk::new());
                 server.noticed = self.now + Duration::from_secs(8 * (draw - 3));
                 self.faults.insert("empty disk");
+                self.may_need_rescue |= is_pair;
                 return self.replace_disk(at);
             }
             (5, _) if has_spare => {
@@ -221,7 +245,7 @@ impl World {
         self.advance(Duration::from_secs(4))
     }
 
-    /// Whether the server is a member, and all members run with their data, so that none needs a rescue.
+    /// Whether the server is a member, and all members run with their data.
     fn has_intact_quorum_without(&self, at: usize) -> bool {
         let Some(led) = self.leader().and_then(|it| self.status(it)) else { return false };
         let is_member =
