@@ -389,7 +389,7 @@ impl Config {
         config.jetstream.insert(jetstream.clone()).accounts.clone_from(&self.accounts);
         if !self.node.limits.contains_key("message") {
             let limit = &mut config.settings.limits.message;
-            // Whoever sets the limits on peers' messages may go beyond.
+            // An explicit limit on messages between peers overrides this.
             let is_raised = self.node.limits.contains_key("peer_message");
             let most = if is_raised { MAX_ROUTED_PAYLOAD } else { MAX_STORED_PAYLOAD };
             *limit = (*limit)

@@ -32,7 +32,7 @@ pub struct Cluster {
     /// The certificates with which the servers authenticate each other.
     pub tls: Option<TlsFiles>,
     /// Whether the servers may use plain TCP although they are not all on loopback, or clients need
-    /// credentials. Whoever reaches that port has all rights.
+    /// credentials. Any host that reaches that port has all rights.
     pub insecure_plaintext: bool,
     /// Whether to keep the addresses of the servers from clients.
     pub no_advertise: bool,
@@ -160,7 +160,7 @@ impl Config {
             None => "reaches the port",
         };
         self.has_open_routes().then(|| {
-            format!("the routes on {listen} have no TLS: whoever {who} can read and delete all data; configure cluster.tls")
+            format!("the routes on {listen} have no TLS: any host that {who} can read and delete all data; configure cluster.tls")
         })
     }
 

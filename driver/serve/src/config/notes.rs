@@ -42,13 +42,13 @@ impl Config {
     fn open_doors(&self) -> Vec<String> {
         let mut doors = Vec::new();
         if self.is_exposed() {
-            doors.push(format!("clients need no credentials on {}: whoever reaches the port can read and delete all data; configure users", self.host));
+            doors.push(format!("clients need no credentials on {}: any host that reaches the port can read and delete all data; configure users", self.host));
         }
         doors.extend(self.websocket_warnings());
         if let Some(http) =
             self.http.as_deref().filter(|it| self.nats_defaults && !is_loopback(*it))
         {
-            doors.push(format!("monitoring needs no credentials on {http}: whoever reaches the port sees the names of streams and clients"));
+            doors.push(format!("monitoring needs no credentials on {http}: any host that reaches the port sees the names of streams and clients"));
         }
         let is_outside_accounts = |(position, login): (usize, &super::Login)| {
             let place = self.places.get(&position.to_string());
