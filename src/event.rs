@@ -361,7 +361,13 @@ pub enum Event {
     CancelRelay(RequestId),
     /// Replaces the configured members of the meta group, for a driver that learns them from other
     /// servers. It has no effect after the group's [`Opened`](Self::Opened).
-    MetaMembers(Vec<String>),
+    MetaMembers {
+        /// The servers.
+        names: Vec<String>,
+        /// Whether the group was founded while this process ran with an empty disk. That disk has then
+        /// lost no vote, so a quorum can elect a leader without the other members.
+        is_new: bool,
+    },
 }
 
 /// The number of client sessions at which a new one evicts the least recently used.

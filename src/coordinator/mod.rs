@@ -108,7 +108,7 @@ impl Coordinator {
             | Event::WatchFitness
             | Event::Stopping
             | Event::RecoverGroups
-            | Event::MetaMembers(_)
+            | Event::MetaMembers { .. }
             | Event::ServerTold { .. } => Share::All,
             Event::Written { through: id } | Event::WrittenAhead(id) if out.awaits_write(id) => {
                 Share::Part
@@ -136,9 +136,9 @@ impl Coordinator {
                 name_servers(host, host.groups.peers.values().cloned().collect());
                 host.groups.listen(Channel::Recovery);
             }
-            Event::MetaMembers(names) => {
+            Event::MetaMembers { names, is_new } => {
                 if host.groups.meta.is_some_and(|id| self.ledger.is_opening(id)) {
-                    host.set_members(names);
+                    host.set_members(names, is_new);
                 }
             }
             Event::ServerTold { peer, server } => server_report::receive(host, peer, *server),
@@ -236,6 +236,7 @@ impl Coordinator {
             ToCoordinator::ServeClients(streams) => host.with_meta(|it| it.serve_clients(streams)),
             ToCoordinator::ServeAccounts(all) => host.with_meta(|it| it.serve_accounts(all)),
             ToCoordinator::Capacity(server) => {
+                self.report.hasten();
                 host.groups.pace.options.server.iter_mut().for_each(|own| own.clone_from(&server))
             }
             ToCoordinator::ServersNamed(names) => name_servers(host, names),

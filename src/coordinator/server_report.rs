@@ -52,6 +52,11 @@ impl ServerReport {
         }
     }
 
+    /// Makes the next report due now.
+    pub(super) const fn hasten(&mut self) {
+        self.sent = None;
+    }
+
     pub(super) fn send(&mut self, host: &mut MetaHost, used: Resources) {
         (self.used, self.is_measuring) = (used, false);
         let (others, groups) = (host.group().map(|it| it.raft.others().clone()), &mut host.groups);

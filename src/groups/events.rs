@@ -164,7 +164,7 @@ impl Groups {
             | Event::StartRelay
             | Event::Relay { .. }
             | Event::CancelRelay(_)
-            | Event::MetaMembers(_)
+            | Event::MetaMembers { .. }
             | Event::Client(_) => {}
         }
     }

@@ -13,6 +13,7 @@ use crate::event::Opened;
 use crate::exchange::ToShard;
 use crate::ids::PeerId;
 use crate::internal::submitted::Submitted;
+use crate::raft::Founding;
 
 #[derive(Debug)]
 pub(crate) struct MetaHost {
@@ -59,7 +60,7 @@ impl MetaHost {
     }
 
     /// Replaces the configured members of a group that has not opened. If it is new, the first one campaigns early.
-    pub(crate) fn set_members(&mut self, mut names: Vec<String>) {
+    pub(crate) fn set_members(&mut self, mut names: Vec<String>, is_new: bool) {
         let Groups { meta, config, peers: known, .. } = &mut self.groups;
         let Some(configured) = meta.and_then(|id| config.groups.get_mut(id.0 as usize)) else {
             return;
@@ -75,6 +76,9 @@ impl MetaHost {
                 group.raft.prefer();
             }
             group.raft.begin_with(&peers, &Opened::default());
+            if is_new {
+                group.raft.set_founding(Founding::New);
+            }
             if let Some(meta) = group.meta_mut() {
                 meta.name_servers(known);
             }

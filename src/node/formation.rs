@@ -80,6 +80,7 @@ impl Card {
         let texts = names.chain(self.servers.keys()).chain(self.servers.values());
         let mut texts = [&self.name, &self.address].into_iter().chain(texts).enumerate();
         texts.all(|(at, text)| at < 5 * MAX_SERVERS && (1..=MAX_TEXT).contains(&text.len()))
+            && self.charter.as_ref().is_none_or(|it| it.founders.len() <= 2 * MAX_SERVERS)
     }
 }
 
@@ -123,9 +124,11 @@ pub struct Formation {
 }
 
 fn same_name(name: &str, first: &str, second: &str) -> String {
-    format!(
-        "the servers at {first} and {second} are both named {name:?}: give each its own server_name"
-    )
+    format!("the servers at {first} and {second} {}", both_named(name))
+}
+
+fn both_named(name: &str) -> String {
+    format!("are both named {name:?}: give each its own server_name")
 }
 
 impl Formation {
@@ -173,9 +176,12 @@ impl Formation {
             .map(|(what, _)| format!("not a member of a cluster: waiting for {what}"))
     }
 
-    /// Makes a server that is not a member unhealthy and unready, and explains a missing leader.
+    /// Makes a server that is not a member unhealthy and unready. Refusals count if it has no
+    /// leader or no peer.
     pub fn examine(&self, checkup: &mut Checkup) {
-        if checkup.groups.iter().any(|it| it.name == META_GROUP && it.status.leader.is_none()) {
+        if checkup.groups.iter().any(|it| it.name == META_GROUP && it.status.leader.is_none())
+            || self.contacts.met.is_empty()
+        {
             checkup.problems.extend(self.contacts.refusals());
         }
         let Some(problem) = self.problem() else { return };
@@ -295,7 +301,9 @@ impl Formation {
         }
         contacts.expire(now, is_needed);
         self.update_card();
-        let awaited = self.found(now).or_else(|| self.awaited_addition());
+        let rival = self.rival();
+        let has_no_peers = self.is_reading || rival.is_some();
+        let awaited = self.found(now).or(rival).or_else(|| self.awaited_addition());
         let since = self.waiting.take().map_or(now, |(_, since)| since);
         self.waiting = awaited.filter(|_| self.own.jetstream).map(|what| (what, since));
         if let Some(problem) = self.problem().filter(|_| now.since(since) >= FIRST_WARNING) {
@@ -311,7 +319,7 @@ impl Formation {
             self.stored.as_ref() != Some(roster)
                 && self.may_store.take_if(|at| *at <= now).is_some()
         });
-        let peers = if self.is_reading { BTreeMap::new() } else { self.peers() };
+        let peers = if has_no_peers { BTreeMap::new() } else { self.peers() };
         Step {
             calls: self.contacts.begin_calls(now),
             store,
@@ -372,10 +380,18 @@ impl Formation {
         if plan.seeds < 3 && now.since(since) < FOUNDING_DELAY {
             return Some("the call of an existing cluster, before it founds one".into());
         }
-        self.charter =
-            Some(Charter { id: self.own.process, members: plan.members, ..Charter::default() });
+        self.charter = Some(plan.charter);
         self.update_card();
         None
+    }
+
+    /// Describes another process that a member takes for this server. Two of one name could each
+    /// complete a quorum, so this one withdraws meanwhile.
+    fn rival(&self) -> Option<String> {
+        let members = self.charter.as_ref()?.members.iter();
+        let mut refusals = members.filter_map(|member| self.contacts.refusal_of(member));
+        let why = refusals.find(|why| why.ends_with(&both_named(&self.own.name)))?;
+        Some(format!("another process to stop, because {why}"))
     }
 
     fn awaited_addition(&self) -> Option<String> {
@@ -385,6 +401,9 @@ impl Formation {
         Some(match charter.has_removed(me) {
             true => format!("{command}, because an operator has removed this server"),
             false if self.own.joins || self.has_older_peer() => command,
+            false if !self.contacts.met.values().any(|it| it.card.servers.contains_key(me)) => {
+                "a member to reach this server: check cluster.advertise and the firewall".into()
+            }
             false => format!("the leader of {:?} to add this server", charter.members),
         })
     }
@@ -428,9 +447,11 @@ impl Formation {
             }
             None => return None,
         };
+        let founding = self.charter.as_ref().zip(own.process);
+        let is_new = founding.is_some_and(|(charter, own)| charter.founders.contains(&own));
         self.own.has_data = true;
         Some([
-            Event::MetaMembers(members.into_iter().collect()),
+            Event::MetaMembers { names: members.into_iter().collect(), is_new },
             Event::ServersNamed(self.servers()),
             Event::Opened { group, disk: self.unopened.take()? },
         ])

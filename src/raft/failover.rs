@@ -5,7 +5,7 @@
 //! election timeout and ends the leader's lease here. The members that still reach the leader ignore
 //! the campaign, and the candidate follows again at the leader's next heartbeat.
 
-use super::{Context, Follower, Raft, State};
+use super::{Context, Follower, Founding, Raft, State};
 use crate::ids::{Index, PeerId};
 use crate::time::Duration;
 
@@ -89,7 +89,12 @@ impl Raft {
     /// Ends the suspicion of a leader that this node has reached again, and greets a follower.
     pub(crate) fn peer_connected(&mut self, context: &mut Context<'_>, peer: PeerId) {
         self.hasten_election(context, peer);
+        // The founders of a cluster are still connecting during its first election.
+        let founds = self.self_managed && !self.assigned && self.founding == Founding::New;
+        let founds = founds && self.last_index() == Index::ZERO && self.leader().is_none();
         match &mut self.state {
+            State::Follower(_) if founds => self.announce(context),
+            State::Candidate(_) if founds => self.member_announced(context, peer),
             State::Follower(follower) if follower.leader == Some(peer) => {
                 follower.end_suspicion(context);
             }

@@ -1,4 +1,4 @@
-//! The first election of a group that a meta group of jetwake nodes has just created.
+//! The first election of a new meta group of jetwake nodes, or of a group that it has just created.
 //!
 //! A client waits for this election, so the preferred member campaigns as soon as it has opened the
 //! group. Its vote request can reach a server that has not opened the group yet, and is then lost.
@@ -30,7 +30,7 @@ impl Raft {
 
     fn awaits_first_election(&self) -> bool {
         let is_new = self.founding == Founding::New && self.terms.promised() == Term::ZERO;
-        self.assigned && is_new && self.is_intact()
+        self.has_only_jetwake_members() && is_new && self.is_intact()
     }
 
     /// Whether this member campaigns without waiting for a timeout.
@@ -65,7 +65,7 @@ impl Raft {
         }
     }
 
-    fn announce(&self, context: &mut Context<'_>) {
+    pub(super) fn announce(&self, context: &mut Context<'_>) {
         let request = view!(self).vote_request(Term::ZERO);
         context.out.push(self.subjects.to_voters(self.others().clone(), None, request));
     }
@@ -73,7 +73,8 @@ impl Raft {
     /// Repeats what a member may have missed before it announced itself.
     pub(super) fn member_announced(&mut self, context: &mut Context<'_>, peer: PeerId) {
         self.hasten_election(context, peer);
-        if !self.assigned || self.term() != Term::new(1) || !self.others().contains(&peer) {
+        let is_new = self.assigned || self.self_managed && self.founding == Founding::New;
+        if !is_new || self.term() != Term::new(1) || !self.others().contains(&peer) {
             if context.pace.options.quick_rejoin {
                 self.greet(context, peer);
             }

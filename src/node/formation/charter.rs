@@ -22,6 +22,9 @@ pub struct Charter {
     pub(super) index: Index,
     pub(super) members: BTreeSet<String>,
     pub(super) former: BTreeMap<String, Departure>,
+    /// The [processes](super::Card::process) of the founders, while the index is zero.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) founders: BTreeSet<u64>,
 }
 
 /// The way in which a server has left the meta group.

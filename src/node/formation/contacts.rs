@@ -74,6 +74,11 @@ impl Contacts {
             .map(|it| format!("refused: {}", self.describe(it)))
     }
 
+    /// The reason why a server and this one are not peers, after the last call.
+    pub(super) fn refusal_of(&self, server: &str) -> Option<&str> {
+        self.targets.get(self.addresses.get(server)?).filter(|it| it.is_refused)?.error.as_deref()
+    }
+
     fn servers_at(&self, route: &Route) -> Option<&BTreeSet<String>> {
         self.targets.get(&route.address).map(|it| &it.servers).filter(|it| !it.is_empty())
     }

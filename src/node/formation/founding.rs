@@ -9,12 +9,12 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::Card;
 use super::contacts::Contacts;
+use super::{Card, Charter};
 
 /// The cluster that this server may found.
 pub(super) struct Plan {
-    pub(super) members: BTreeSet<String>,
+    pub(super) charter: Charter,
     pub(super) seeds: usize,
 }
 
@@ -50,17 +50,19 @@ pub(super) fn plan(own: &Card, contacts: &Contacts) -> Result<Plan, String> {
     let seeds = reach.iter().filter(|(name, all)| all.iter().all(|other| leads_to(other, name)));
     let may_found = |name: &&String| cards.get(name).is_some_and(|card| !card.joins);
     let seeds: Vec<&String> = seeds.map(|(name, _)| *name).filter(may_found).collect();
-    let members: BTreeSet<_> = cards
-        .values()
-        .filter(|card| card.jetstream && !card.joins)
-        .map(|card| card.name.clone())
-        .collect();
+    let founders = cards.values().filter(|card| card.jetstream && !card.joins);
+    let charter = Charter {
+        id: own.process,
+        members: founders.clone().map(|card| card.name.clone()).collect(),
+        founders: founders.filter_map(|card| card.process).collect(),
+        ..Charter::default()
+    };
     match seeds.first() {
         _ if own.joins => Err("a running cluster, because of --joins".into()),
-        _ if members.len() < 2 => Err("a second server with JetStream".into()),
+        _ if charter.members.len() < 2 => Err("a second server with JetStream".into()),
         Some(first) if **first != own.name => Err(format!("{first:?} to found the cluster")),
         None => Err("a seed that runs without --joins".into()),
-        _ => Ok(Plan { members, seeds: seeds.len() }),
+        _ => Ok(Plan { charter, seeds: seeds.len() }),
     }
 }
 

@@ -45,3 +45,29 @@ fn a_roster_of_version_1_opens_unless_it_is_damaged() {
         assert_eq!(Roster::decode(&damaged), None);
     }
 }
+
+#[test]
+fn a_server_names_what_keeps_it_from_its_members() {
+    let card = |name: &str| Card {
+        name: name.into(),
+        address: name.into(),
+        process: Some(1),
+        jetstream: true,
+        charter: Some(charter(Some(1), Index::new(9), "a b")),
+        ..Card::default()
+    };
+    let mut formation = Formation::new(card("c"));
+    formation.set_routes(["a", "b"].map(|it| Route { address: it.into(), name: None }).into());
+    formation.step(Time::ZERO);
+    let reaching = Card { servers: [("c".into(), "c".into())].into(), ..card("b") };
+    for (address, response, peers, problem) in [
+        ("a", Ok(card("a")), 1, "to reach this server"),
+        ("b", Ok(reaching.clone()), 2, "to add this server"),
+        ("b", Err(same_name("c", "elsewhere", "c")), 0, "another process to stop"),
+        ("b", Ok(reaching), 2, "to add this server"),
+    ] {
+        formation.called(Time::ZERO, address, Ok([response].into()));
+        assert_eq!(formation.step(Time::ZERO).peers.len(), peers, "{problem}");
+        assert!(formation.problem().unwrap().contains(problem), "{problem}");
+    }
+}

@@ -288,10 +288,28 @@ impl World {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+
+    #[test]
+    fn founders_elect_a_leader_at_once_although_one_of_them_vanishes() {
+        for seed in 0..8 {
+            let mut world = World { shape: Shape::Others, ..World::new(seed) };
+            let mut all = Vec::from_iter(0..world.servers.len());
+            all.sort_by_key(|at| &world.servers[*at].name);
+            all.iter().for_each(|at| world.start(*at));
+            while world.identity.is_none() {
+                world.advance(Duration::from_millis(1)).unwrap();
+            }
+            world.servers[all[1]].process = None;
+            world.advance(Duration::from_millis(1500)).unwrap();
+            assert_eq!(world.leader(), Some(all[0]), "seed {seed}");
+        }
+    }
+
     #[test]
     fn every_configuration_forms_one_cluster() {
-        let faults = (0..40).flat_map(|seed| super::run(seed).unwrap());
-        let faults = std::collections::BTreeSet::from_iter(faults);
+        let faults = (0..40).flat_map(|seed| run(seed).unwrap());
+        let faults = BTreeSet::from_iter(faults);
         assert_eq!(faults.len(), 7, "{faults:?}");
     }
 }
