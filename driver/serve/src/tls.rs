@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use jetwake::Time;
 use jetwake_net::transport::authorities::{
-    Authorities, Purpose, REVOKED, describe, warn_of_expiry,
+    Authorities, KEYS, Purpose, REVOKED, describe, warn_of_expiry,
 };
 use jetwake_net::transport::pem;
 use ring::digest::{SHA256, digest};
@@ -35,7 +35,6 @@ use x509_parser::prelude::{X509Certificate, parse_x509_certificate};
 use crate::config::ClientTls;
 use crate::config::access::TlsVersion;
 
-const KEYS: &str = "keys must be RSA with 2,048 bits or more, P-256, P-384 or Ed25519, and ECDSA must not use SHA-512";
 /// Parts of the errors of rustls, each with a remedy.
 const REMEDIES: [(&str, &str); 10] = [
     ("UnknownIssuer", "its CA must be in ca_file, and the client must send any intermediates"),
@@ -74,7 +73,10 @@ tokio::task_local! {
 
 /// A verifier that notes whose certificate it refuses.
 #[derive(Debug)]
-struct Naming(Arc<dyn ClientCertVerifier>);
+struct Naming {
+    chains: Arc<dyn ClientCertVerifier>,
+    authorities: Arc<Authorities>,
+}
 
 impl ClientCertVerifier for Naming {
     fn verify_client_cert(
@@ -83,17 +85,20 @@ impl ClientCertVerifier for Naming {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.0.verify_client_cert(own, intermediates, now).inspect_err(|_| {
+        if self.authorities.lists(own, Purpose::Client, now) {
+            return Ok(ClientCertVerified::assertion());
+        }
+        self.chains.verify_client_cert(own, intermediates, now).inspect_err(|_| {
             _ = REFUSED.try_with(|it| it.set(presented([own].into_iter().chain(intermediates))));
         })
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.0.client_auth_mandatory()
+        self.chains.client_auth_mandatory()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
+        self.chains.root_hint_subjects()
     }
 
     fn verify_tls12_signature(
@@ -102,7 +107,7 @@ impl ClientCertVerifier for Naming {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
+        self.chains.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -111,11 +116,11 @@ impl ClientCertVerifier for Naming {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
+        self.chains.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+        self.chains.supported_verify_schemes()
     }
 }
 
@@ -168,7 +173,7 @@ struct Rate {
 pub(crate) struct Tls {
     acceptor: TlsAcceptor,
     /// The issuers of the clients' certificates, if the server asks for any.
-    authorities: Option<Authorities>,
+    authorities: Option<Arc<Authorities>>,
     /// The files of the server's certificates and of those issuers, as they were loaded.
     files: Vec<(PathBuf, Vec<CertificateDer<'static>>)>,
     rate: Mutex<Rate>,
@@ -192,7 +197,7 @@ impl Tls {
             (_, false) => return Err("pinned_certs needs verify".into()),
             (None, true) => return Err("verify needs a ca_file".into()),
             (Some(file), true) => {
-                let authorities = Authorities::load(file).map_err(|why| explain(&why))?;
+                let authorities = Arc::new(Authorities::load(file).map_err(|why| explain(&why))?);
                 files.push((file.clone(), authorities.certificates.clone()));
                 let mut roots = RootCertStore::empty();
                 roots.add_parsable_certificates(authorities.certificates.clone());
@@ -202,10 +207,11 @@ impl Tls {
                 );
                 let verifier =
                     if tls.verifies() { verifier } else { verifier.allow_unauthenticated() };
-                let verifier = verifier
+                let chains = verifier
                     .build()
                     .map_err(|why| explain(&format!("{}: {why}", file.display())))?;
-                (builder.with_client_cert_verifier(Arc::new(Naming(verifier))), Some(authorities))
+                let verifier = Naming { chains, authorities: Arc::clone(&authorities) };
+                (builder.with_client_cert_verifier(Arc::new(verifier)), Some(authorities))
             }
         };
         let more = tls.more_certs.iter().map(|it| (&it.cert_file, &it.key_file));

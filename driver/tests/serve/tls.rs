@@ -4,6 +4,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, Issuer, KeyPair, PublicKeyData, SanType,
 };
@@ -160,6 +161,19 @@ async fn a_certificate_names_its_user_as_in_nats_server() {
     Client::named(&servers, "CN=both").connect(&servers, r#""pass":"p","#).unwrap();
     Client::new(&servers).connect(&servers, claim).unwrap_err();
     assert_eq!(Raw::connect(&servers.address(0), claim, "PING|").await.line().await, REFUSED);
+}
+
+#[tokio::test]
+async fn a_certificate_in_the_ca_file_needs_no_issuer() {
+    let (mut servers, _) = certified();
+    let [listed, sibling] = ["CN=a", "CN=b"].map(|names| Client::named(&servers, names));
+    let text = BASE64_STANDARD.encode(&listed.own.as_ref().unwrap().0);
+    let (file, pair) = (servers.path("listed.pem"), pair(&servers, "localhost"));
+    let pem = format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n");
+    std::fs::write(&file, pem).unwrap();
+    servers.start(0, &format!("tls {{ ca_file: {file:?}, {pair}, verify: true }}"), &[]).await;
+    listed.connect(&servers, "").unwrap();
+    sibling.connect(&servers, "").unwrap_err();
 }
 
 #[tokio::test]

@@ -20,6 +20,8 @@ use super::tls::TlsError;
 
 /// The cause for a certificate that its CA has revoked.
 pub const REVOKED: &str = "the certificate is revoked";
+/// The remedy for a certificate with an unsupported algorithm.
+pub const KEYS: &str = "keys must be RSA with 2,048 bits or more, P-256, P-384 or Ed25519, and ECDSA must not use SHA-512";
 
 /// The side of a connection that a certificate must be valid for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +50,14 @@ impl Authorities {
         Ok(Self { revoked: Revocations::load(path, &certificates)?, certificates })
     }
 
+    /// Whether a certificate is itself in the file, and valid. As in Go, it then needs no issuer, and
+    /// may be marked as a CA.
+    pub fn lists(&self, own: &CertificateDer<'_>, purpose: Purpose, now: UnixTime) -> bool {
+        self.certificates.contains(own)
+            && !self.revoked.contains(own)
+            && parse(own).is_ok_and(|it| fault(&it, None, purpose, now).is_ok())
+    }
+
     /// Checks a certificate, which its intermediates follow.
     ///
     /// # Errors
@@ -59,6 +69,9 @@ impl Authorities {
         now: UnixTime,
     ) -> Result<(), String> {
         let [own, intermediates @ ..] = chain else { return Err("there is no certificate".into()) };
+        if self.lists(own, purpose, now) {
+            return Ok(());
+        }
         let anchors = self
             .certificates
             .iter()
@@ -127,18 +140,20 @@ pub fn warn_of_expiry(path: &Path, certificates: &[CertificateDer<'_>], now: Tim
 fn check_issuer(der: &[u8], below: usize, purpose: Purpose, now: UnixTime) -> Result<(), String> {
     let (_, issuer) =
         parse_x509_certificate(der).map_err(|why| format!("an issuer is malformed: {why}"))?;
-    let fault = fault(&issuer, below, purpose, now.as_secs().cast_signed());
+    let fault = fault(&issuer, Some(below), purpose, now);
     fault.map_err(|fault| {
         format!("the certificate's issuer {:?} {fault}", issuer.subject().to_string())
     })
 }
 
+/// Checks an issuer, or without `below` a certificate that stands for itself.
 fn fault(
     issuer: &X509Certificate<'_>,
-    below: usize,
+    below: Option<usize>,
     purpose: Purpose,
-    now: i64,
+    now: UnixTime,
 ) -> Result<(), &'static str> {
+    let (now, issues) = (now.as_secs().cast_signed(), below.is_some());
     let malformed = |_| "has a malformed extension";
     let constraints = issuer.basic_constraints().map_err(malformed)?.map(|it| it.value);
     let usage = issuer.key_usage().map_err(malformed)?;
@@ -153,11 +168,11 @@ fn fault(
         (now < issuer.validity().not_before.timestamp(), "is not valid yet"),
         (now > issuer.validity().not_after.timestamp(), "has expired"),
         (
-            constraints.map_or(issuer.version() == X509Version::V3, |it| !it.ca),
+            issues && constraints.map_or(issuer.version() == X509Version::V3, |it| !it.ca),
             "is no certificate authority",
         ),
-        (usage.is_some_and(|it| !it.value.key_cert_sign()), "may not sign certificates"),
-        (depth.is_some_and(|most| below > most as usize), "allows fewer intermediates"),
+        (issues && usage.is_some_and(|it| !it.value.key_cert_sign()), "may not sign certificates"),
+        (depth.is_some_and(|most| below > Some(most as usize)), "allows fewer intermediates"),
         (!serves, "is not for this role, server or client"),
         (is_unknown, "has an unknown critical extension"),
     ];
@@ -247,6 +262,26 @@ mod tests {
             results,
             [0, 1, 2, 3, 4].map(|it| if it < 3 { Err(REVOKED.into()) } else { Ok(()) })
         );
+    }
+
+    #[test]
+    fn a_certificate_in_the_file_stands_for_itself_while_it_is_valid() {
+        let cases: [(Change, bool); 4] = [
+            (|_| {}, true),
+            (|it| it.not_after = date_time_ymd(2020, 1, 1), false),
+            (|it| it.not_before = date_time_ymd(4000, 1, 1), false),
+            (|it| it.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth], false),
+        ];
+        for (change, is_valid) in cases {
+            let mut params = CertificateParams::default();
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            change(&mut params);
+            let both = [(); 2]
+                .map(|()| params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().clone());
+            let file = Authorities { certificates: both[..1].into(), revoked: Default::default() };
+            let found = both.map(|it| file.check(&[it], Purpose::Client, UnixTime::now()).is_ok());
+            assert_eq!(found, [is_valid, false]);
+        }
     }
 
     #[test]

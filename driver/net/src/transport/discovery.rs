@@ -34,6 +34,10 @@ pub struct Routing {
     pub login: Option<String>,
     /// The check of incoming connections, if they need a login.
     pub check_login: Option<CheckLogin>,
+    /// A digest of what that check expects. A reload that changes it ends the open connections.
+    pub login_digest: Option<Vec<u8>>,
+    /// Whether a certificate that names hosts may lack that of its route.
+    pub accepts_any_host: bool,
     /// Whether certificates name hosts instead of servers, unless `jetwake certify` made them.
     pub certifies_hosts: bool,
 }
@@ -188,7 +192,7 @@ impl Transport {
 }
 
 impl Reloader {
-    /// Replaces the routes and logins. Open connections stay.
+    /// Replaces the routes and logins.
     #[doc(hidden)]
     pub fn set_routing(&self, routing: Routing) {
         let Some(shared) = self.0.upgrade() else { return };

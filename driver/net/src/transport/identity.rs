@@ -60,6 +60,13 @@ impl Identity {
         self.is_server && !self.from_certify
     }
 
+    /// Whether a wildcard covers a host name. Unlike Go, rustls takes none before a single label.
+    pub(super) fn has_wildcard_for(&self, host: &str) -> bool {
+        let mut domains = self.dns_names.iter().filter_map(|name| name.strip_prefix("*."));
+        let labels = host.split_once('.').filter(|_| host.parse::<std::net::IpAddr>().is_err());
+        labels.is_some_and(|(_, domain)| domains.any(|it| it.eq_ignore_ascii_case(domain)))
+    }
+
     /// Checks that this is the certificate of the server `name` and of no other server. `servers`
     /// are the server names that the caller knows.
     pub(super) fn check_server(&self, name: &str, servers: &[String]) -> Result<(), String> {
@@ -98,6 +105,15 @@ mod tests {
     use rcgen::{CertificateParams, DnType, KeyPair};
 
     use super::*;
+
+    #[test]
+    fn a_wildcard_covers_one_label_of_a_host_name() {
+        let params = CertificateParams::new(["*.nats", "*.0.0.1"].map(String::from)).unwrap();
+        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        let identity = Identity::of(certificate.der()).unwrap();
+        let hosts = ["a.NATS", "nats", "a.b.nats", "a.nats.org", "127.0.0.1"];
+        assert_eq!(hosts.map(|it| identity.has_wildcard_for(it)), hosts.map(|it| it == "a.NATS"));
+    }
 
     #[test]
     fn a_certificate_of_another_ca_is_a_servers_if_that_is_unambiguous() {

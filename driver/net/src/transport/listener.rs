@@ -18,7 +18,7 @@ use super::client_link::ClientLink;
 use super::connection::{ConnectionError, FrameReader, write_frame};
 use super::discovery::{CALLER, IDENTITY, respond};
 use super::frame::{FrameError, Kind};
-use super::reload::distrusted;
+use super::reload::Reloads;
 use super::rights::Rights;
 use super::tls::{Connection, Proof};
 use super::{Inbound, MAX_HANDSHAKES, Shared};
@@ -68,7 +68,7 @@ pub(super) async fn listen(listener: TcpListener, shared: Arc<Shared>) {
                     let (shared, clients) = (Arc::clone(&shared), Arc::clone(&clients));
                     let peers = Arc::clone(&peers);
                     tasks.spawn(async move {
-                        let reloads = shared.security.subscribe();
+                        let reloads = Reloads::from_now(&shared);
                         let handshake = timeout(shared.bounds.handshake, handshake(stream, &shared));
                         let done = tokio::select! {
                             done = handshake => {
@@ -82,7 +82,7 @@ pub(super) async fn listen(listener: TcpListener, shared: Arc<Shared>) {
                                 shared.counters.connections_accepted.add(1);
                                 tokio::select! {
                                     biased;
-                                    why = distrusted(reloads, proof.as_ref()) => Err(why),
+                                    why = reloads.distrusted(proof.as_ref()) => Err(why),
                                     ended = accepted.serve(address, &shared, &clients, &peers) => ended,
                                 }
                             }

@@ -18,7 +18,7 @@ use super::connection::{ConnectionError, FrameReader, write_frame, write_hello};
 use super::discovery::IDENTITY;
 use super::frame::{FrameError, Kind};
 use super::outbox::Outbox;
-use super::reload::distrusted;
+use super::reload::Reloads;
 use super::tls::{Connection, Proof, Security};
 use super::{Inbound, Shared};
 use crate::LOG;
@@ -45,19 +45,29 @@ pub(crate) struct Dialed {
     pub(crate) hello: Hello,
 }
 
-/// Connects to an address and exchanges hellos. The other side's certificate must contain `name`.
+/// Connects to an address and exchanges hellos. The other side's certificate must contain `name`,
+/// or with nats-server's defaults the address's host.
 pub(crate) async fn dial(
     security: &Security,
     name: &str,
     address: &str,
     own: &Hello,
 ) -> Result<Dialed, ConnectionError> {
-    let secured = security.connect(connect(address).await?, Some(name)).await?;
+    let takes_host = std::env::var("JETWAKE_NATS_DEFAULTS")
+        .is_ok_and(|it| ["true", "1", "yes", "on"].contains(&&*it.to_lowercase()));
+    let secured = security.connect(connect(address).await?, (!takes_host).then_some(name)).await?;
+    let host = address.rsplit_once(':').map_or(address, |it| it.0).trim_matches(['[', ']']);
+    let proof = secured.1.as_ref().filter(|_| takes_host);
+    let names_host = proof.is_some_and(|it| it.identity.may_name_hosts() && it.is_valid_for(host));
+    if !names_host && proof.is_some_and(|it| !it.is_valid_for(name)) {
+        let why = format!("the certificate is valid for neither {name:?} nor {host:?}");
+        return Err(ConnectionError::Identity(why));
+    }
     let login = std::env::var("JETWAKE_ROUTE_LOGIN").ok().filter(|login| !login.is_empty());
     let (dialed, proof) = exchange_hellos(secured, own, login).await?;
     // A caller that dials by host accepts any server there. One that dials by name compares the
     // name in the hello itself.
-    if let Some(proof) = proof.filter(|_| dialed.hello.name == name) {
+    if let Some(proof) = proof.filter(|_| !names_host && dialed.hello.name == name) {
         proof.identity.check_server(name, &[]).map_err(ConnectionError::Identity)?;
     }
     Ok(dialed)
@@ -132,7 +142,7 @@ impl PeerLink {
         let mut pause = bounds.reconnect_min;
         let mut failures = 0_u32;
         loop {
-            let reloads = shared.security.subscribe();
+            let reloads = Reloads::from_now(&shared);
             let attempt = timeout(bounds.handshake, self.dial(shared)).await;
             let was_down = matches!(&attempt, Ok(Err(ConnectionError::Io(error)))
                 if error.kind() == std::io::ErrorKind::ConnectionRefused);
@@ -147,7 +157,7 @@ impl PeerLink {
                     *connected = true;
                     let ended = tokio::select! {
                         ended = self.serve(dialed, shared) => ended,
-                        ended = distrusted(reloads, proof.as_ref()) => ended,
+                        ended = reloads.distrusted(proof.as_ref()) => ended,
                     };
                     self.outbox.close();
                     tracing::warn!(target: LOG, peer = self.name, address = self.address, "connection lost: {ended}");

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::connection::ConnectionError;
+use super::discovery::Routing;
 use super::outbox::Outbox;
 use super::peer_link::{PeerLink, keep_connected};
 use super::tls::{Connection, Proof, Security};
@@ -98,8 +99,8 @@ impl Shared {
         let (security, routing) = (self.security.borrow().clone(), self.routing());
         let (stream, proof) =
             security.connect(stream, name.filter(|_| !routing.certifies_hosts)).await?;
-        let route =
-            routing.routes.iter().find(|it| routing.certifies_hosts && it.address == address);
+        let checks_host = routing.certifies_hosts && !routing.accepts_any_host;
+        let route = routing.routes.iter().find(|it| checks_host && it.address == address);
         if let Some((route, proof)) =
             route.zip(proof.as_ref().filter(|it| it.identity.may_name_hosts()))
         {
@@ -156,16 +157,38 @@ pub(super) async fn warn_of_expiry(shared: Arc<Shared>) {
     }
 }
 
-/// Completes when reloaded certificates no longer admit a connection. `security` must have been
-/// subscribed before the connection's handshake.
-pub(super) async fn distrusted(
-    mut security: watch::Receiver<Security>,
-    proof: Option<&Proof>,
-) -> ConnectionError {
-    while security.changed().await.is_ok() {
-        if let Err(why) = security.borrow_and_update().recheck(proof) {
-            return ConnectionError::Identity(why);
+/// The reloads since a time before a connection's handshake.
+pub(super) struct Reloads {
+    security: watch::Receiver<Security>,
+    routing: Option<watch::Receiver<Routing>>,
+    login_digest: Option<Vec<u8>>,
+}
+
+impl Reloads {
+    pub(super) fn from_now(shared: &Shared) -> Self {
+        let routing = shared.discovery.as_ref().map(|it| it.routing.subscribe());
+        let login_digest = routing.as_ref().and_then(|it| it.borrow().login_digest.clone());
+        Self { security: shared.security.subscribe(), routing, login_digest }
+    }
+
+    /// Completes when the certificates no longer admit the connection, or it needs another login.
+    pub(super) async fn distrusted(self, proof: Option<&Proof>) -> ConnectionError {
+        let Self { mut security, routing, login_digest } = self;
+        let is_new = |it: &Routing| it.login_digest.is_some() && it.login_digest != login_digest;
+        let revoked = async {
+            while security.changed().await.is_ok() {
+                if let Err(why) = security.borrow_and_update().recheck(proof) {
+                    return ConnectionError::Identity(why);
+                }
+            }
+            ConnectionError::Stopping
+        };
+        tokio::select! {
+            biased;
+            why = revoked => why,
+            Some(()) = async { routing?.wait_for(is_new).await.ok().map(drop) } => {
+                ConnectionError::Identity("cluster.authorization has changed".into())
+            }
         }
     }
-    ConnectionError::Stopping
 }

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::body::Role;
 use super::connection::{ConnectionError, FrameReader, write_hello};
 use super::listener::admit;
-use super::reload::distrusted;
+use super::reload::Reloads;
 use super::tls::{Connection, Proof};
 use super::{MAX_HANDSHAKES, Shared, Transport};
 use crate::LOG;
@@ -130,13 +130,13 @@ async fn run_one<F: Future<Output = ()>>(
     handshake: impl Future<Output = Established>,
     serve: &impl Fn(Route) -> F,
 ) -> bool {
-    let (reloads, limit) = (shared.security.subscribe(), shared.bounds.handshake);
+    let (reloads, limit) = (Reloads::from_now(shared), shared.bounds.handshake);
     match timeout(limit, handshake).await.unwrap_or(Err(ConnectionError::Silent(limit))) {
         Ok((route, proof)) => {
             let (id, mut peers) = (PeerId::from_name(&route.name), shared.peers.subscribe());
             tokio::select! {
                 () = serve(route) => {}
-                _ = distrusted(reloads, proof.as_ref()) => {}
+                _ = reloads.distrusted(proof.as_ref()) => {}
                 _ = peers.wait_for(|peers| !peers.contains_key(&id)) => {}
             }
             true

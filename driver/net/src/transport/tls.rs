@@ -22,7 +22,7 @@ use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::{self, CertificateError, ClientConfig, ServerConfig, version};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::authorities::{Authorities, Purpose};
+use super::authorities::{Authorities, KEYS, Purpose};
 use super::expiry::Expiry;
 use super::identity::Identity;
 use super::pem;
@@ -117,7 +117,7 @@ impl Security {
     pub fn load(files: &TlsFiles) -> Result<Self, TlsError> {
         let provider = Arc::new(ring::default_provider());
         let authorities = Arc::new(Authorities::load(&files.ca)?);
-        let trust = Arc::new(Trust::new(&files.ca, &authorities.certificates)?);
+        let trust = Arc::new(Trust::new(&files.ca, Arc::clone(&authorities))?);
         let chain = pem::certificates(&files.certificate)?;
         let key = pem::key(&files.key)?;
         let expiries = Expiry::of(files, &chain, &authorities.certificates)?;
@@ -239,7 +239,11 @@ fn check_own(
     trust: &Trust,
     chain: &[CertificateDer<'_>],
 ) -> Result<(), TlsError> {
-    use CertificateError::{BadSignature, Revoked, UnknownIssuer};
+    use CertificateError::{
+        BadSignature, Other, Revoked, UnknownIssuer,
+        UnsupportedSignatureAlgorithmContext as Algorithm,
+        UnsupportedSignatureAlgorithmForPublicKeyContext as KeyAlgorithm,
+    };
     let Some((own, intermediates)) = chain.split_first() else { return Ok(()) };
     let (certificate, ca) = (&files.certificate, files.ca.display());
     match trust.verify_client_cert(own, intermediates, UnixTime::now()) {
@@ -249,6 +253,12 @@ fn check_own(
         }
         Err(why @ rustls::Error::InvalidCertRevocationList(_)) => {
             return Err(TlsError::file(&files.ca, REVOCATIONS, why));
+        }
+        Err(rustls::Error::InvalidCertificate(Algorithm { .. } | KeyAlgorithm { .. })) => {
+            return Err(TlsError::file(certificate, "a supported signature", KEYS));
+        }
+        Err(rustls::Error::InvalidCertificate(Other(why))) => {
+            tracing::warn!(target: LOG, "a server with {ca} refuses {}: {why}", certificate.display());
         }
         // Not an error: the other side's CA file may differ from this one.
         Err(rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature)) => {
@@ -288,7 +298,7 @@ impl Proof {
         let pair = certificate.zip(ServerName::try_from(host).ok());
         pair.is_some_and(|(certificate, host)| {
             rustls::client::verify_server_name(&certificate, &host).is_ok()
-        })
+        }) || self.identity.has_wildcard_for(host)
     }
 
     fn new(

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
-use tokio_rustls::rustls::client::{VerifierBuilderError, WebPkiServerVerifier};
+use tokio_rustls::rustls::client::{
+    VerifierBuilderError, WebPkiServerVerifier, verify_server_name,
+};
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
@@ -16,6 +18,7 @@ use tokio_rustls::rustls::{
     RootCertStore, SignatureScheme,
 };
 
+use super::authorities::{Authorities, Purpose};
 use super::identity::Identity;
 use super::pem;
 use super::tls::TlsError;
@@ -30,13 +33,14 @@ pub(super) const REVOCATIONS: &str = "valid revocation lists in PEM";
 pub(super) struct Trust {
     clients: Arc<dyn ClientCertVerifier>,
     servers: Arc<WebPkiServerVerifier>,
+    authorities: Arc<Authorities>,
 }
 
 impl Trust {
     /// Trusts `authorities`, which were read from `ca`, and applies that file's revocation lists.
-    pub(super) fn new(ca: &Path, authorities: &[CertificateDer<'_>]) -> Result<Self, TlsError> {
+    pub(super) fn new(ca: &Path, authorities: Arc<Authorities>) -> Result<Self, TlsError> {
         let mut roots = RootCertStore::empty();
-        for root in authorities {
+        for root in &authorities.certificates {
             roots.add(root.clone()).map_err(|why| TlsError::file(ca, AUTHORITY, why))?;
         }
         let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
@@ -52,6 +56,7 @@ impl Trust {
         Ok(Self {
             clients: clients.build().map_err(failed)?,
             servers: servers.build().map_err(failed)?,
+            authorities,
         })
     }
 }
@@ -67,7 +72,13 @@ impl ServerCertVerifier for Trust {
     ) -> Result<ServerCertVerified, Error> {
         use CertificateError::{NotValidForName, NotValidForNameContext};
         // rustls checks the name last, after the chain and the revocation lists.
-        match self.servers.verify_server_cert(certificate, intermediates, name, ocsp, now) {
+        let mut verified =
+            self.servers.verify_server_cert(certificate, intermediates, name, ocsp, now);
+        if verified.is_err() && self.authorities.lists(certificate, Purpose::Server, now) {
+            verified = verify_server_name(&certificate.try_into()?, name)
+                .map(|()| ServerCertVerified::assertion());
+        }
+        match verified {
             Err(Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }))
                 if name.to_str() == ANY_SERVER =>
             {
@@ -108,7 +119,9 @@ impl ClientCertVerifier for Trust {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let as_client = self.clients.verify_client_cert(certificate, intermediates, now);
-        if !as_client.as_ref().is_err_and(is_wrong_purpose) {
+        if self.authorities.lists(certificate, Purpose::Client, now) {
+            return Ok(ClientCertVerified::assertion());
+        } else if !as_client.as_ref().is_err_and(is_wrong_purpose) {
             return as_client;
         }
         // A restricted certificate has the usage serverAuth instead of clientAuth. Version 0.1.0

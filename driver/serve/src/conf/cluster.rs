@@ -24,7 +24,11 @@ pub(super) fn cluster(setting: &Setting<'_>, config: &mut Config) -> Result<()> 
     block.set("no_advertise", &mut cluster.no_advertise, Setting::boolean)?;
     block.set("insecure_plaintext", &mut cluster.insecure_plaintext, Setting::boolean)?;
     if let Some(setting) = block.take("tls")? {
-        let ClientTls { cert_file: certificate, key_file: key, ca_file, .. } = tls(&setting)?;
+        let mut keys = setting.block()?;
+        if config.nats_defaults {
+            keys.set("insecure", &mut cluster.insecure_hosts, Setting::boolean)?;
+        }
+        let ClientTls { cert_file: certificate, key_file: key, ca_file, .. } = tls(&setting, keys)?;
         let ca = ca_file.ok_or_else(|| setting.error("expected a ca_file"))?;
         cluster.tls = Some(TlsFiles { ca, certificate, key });
     }

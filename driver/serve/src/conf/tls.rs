@@ -26,8 +26,8 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
 
 /// The block of a cluster. Routes always use TLS 1.3 and verify both certificates; any further
 /// restriction is refused.
-pub(super) fn tls(setting: &Setting<'_>) -> Result<ClientTls> {
-    let tls = client_tls(setting, None)?;
+pub(super) fn tls(setting: &Setting<'_>, block: Block<'_>) -> Result<ClientTls> {
+    let tls = read_keys(setting, block, None)?;
     // `cipher_suites` restricts only TLS 1.2.
     let unenforced = [
         ("verify_and_map", tls.verify_and_map),
@@ -46,7 +46,15 @@ pub(super) fn tls(setting: &Setting<'_>) -> Result<ClientTls> {
 
 /// The block of a listener, which may have its own default for `timeout`.
 pub(super) fn client_tls(setting: &Setting<'_>, timeout: Option<Duration>) -> Result<ClientTls> {
-    let (mut block, mut tls) = (setting.block()?, ClientTls::new("", ""));
+    read_keys(setting, setting.block()?, timeout)
+}
+
+fn read_keys(
+    setting: &Setting<'_>,
+    mut block: Block<'_>,
+    timeout: Option<Duration>,
+) -> Result<ClientTls> {
+    let mut tls = ClientTls::new("", "");
     let mut pairs = Vec::from_iter(files(setting, &mut block)?);
     for item in block.take("certs certificates")?.iter().flat_map(Setting::items) {
         let mut pair = item.block()?;

@@ -44,6 +44,8 @@ pub struct Cluster {
     pub authorization: Option<Credentials>,
     /// The [`Credentials::Password`] that this server gives. The default is `authorization`.
     pub login: Option<Credentials>,
+    /// With nats-server's defaults, whether a server's certificate may lack the host of its route.
+    pub insecure_hosts: bool,
 }
 
 impl Cluster {
@@ -184,13 +186,18 @@ impl Config {
         }
         let invalid = |why| ServeError::setting("cluster.authorization", why);
         let check_login = authorization.as_ref().map(url::checker).transpose().map_err(invalid)?;
-        let login = login
-            .as_ref()
-            .or(authorization.as_ref())
-            .map(url::login)
-            .transpose()
-            .map_err(invalid)?;
-        Ok(Routing { routes, advertise, login, check_login, certifies_hosts: self.nats_defaults })
+        let [given, expected] =
+            [login, authorization].map(|it| it.as_ref().map(url::login).transpose());
+        let (given, expected) = (given.map_err(invalid)?, expected.map_err(invalid)?);
+        Ok(Routing {
+            routes,
+            advertise,
+            check_login,
+            login_digest: expected.as_deref().map(url::sum),
+            login: given.or(expected),
+            accepts_any_host: self.cluster.insecure_hosts,
+            certifies_hosts: self.nats_defaults,
+        })
     }
 
     pub(super) fn add_cluster(&self, node: &mut ServerConfig) -> Result<(), ServeError> {

@@ -136,6 +136,7 @@ async fn a_single_server_grows_to_three_and_refuses_another_ones_data() {
     servers.formed(2).await;
     servers.join(2, &[0, 1, 2], &tls(2)).await;
     servers.logs(2, "the data of different clusters").await;
+    eventually("a failed check", async || servers.get(2, "/healthz").await.0 == 503).await;
     servers.publish(2, 2).await;
     servers.empty(2);
     servers.join(2, &[0, 1, 2], &tls(1)).await;
@@ -194,7 +195,7 @@ async fn servers_without_names_or_jetstream_route_messages_past_their_seed() {
 }
 
 #[tokio::test]
-async fn a_new_password_closes_no_connection() {
+async fn a_new_password_shuts_out_a_server_until_it_has_reloaded() {
     let mut servers = Servers::new();
     // The dead route of a server without JetStream does not delay the founding.
     servers.swap(2, &servers.block(2, &[1, 3], LOGIN), &[]).await;
@@ -205,10 +206,13 @@ async fn a_new_password_closes_no_connection() {
     servers.logs(2, "cannot reach the route").await;
     servers.stop(2);
     create_orders(&servers.client(0).await, 2).await;
-    servers.configure(0, &servers.block(0, &[0, 1], LOGIN).replace("a=b", "new"));
-    servers.process(0).signal(rustix::process::Signal::HUP);
-    let is_refused = async || servers.log(0).matches("wrong user or password").count() > 3;
-    eventually("refused calls", is_refused).await;
+    for (index, routes) in [(0, 0), (1, 1)] {
+        servers.configure(index, &servers.block(index, &[0, 1], LOGIN).replace("a=b", "new"));
+        servers.process(index).signal(rustix::process::Signal::HUP);
+        servers.logs(0, "wrong user or password").await;
+        eventually("the routes", async || servers.get(0, "/varz").await.1["routes"] == routes)
+            .await;
+    }
     servers.publish(1, 1).await;
 }
 
@@ -217,7 +221,7 @@ async fn servers_share_a_certificate_that_names_the_host_of_their_routes() {
     let (mut servers, key) = (Servers::new(), rcgen::KeyPair::generate().unwrap());
     let write = |name: &str, pem: String| std::fs::write(servers.path(name), pem).unwrap();
     let [ca, stranger] = ["ca", "stranger"].map(|name| {
-        let mut params = rcgen::CertificateParams::default();
+        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.distinguished_name.push(rcgen::DnType::CommonName, name);
         rcgen::CertifiedIssuer::self_signed(params, rcgen::KeyPair::generate().unwrap()).unwrap()
@@ -231,6 +235,7 @@ async fn servers_share_a_certificate_that_names_the_host_of_their_routes() {
         write(name, params.signed_by(&key, issuer).unwrap().pem());
     }
     write("ca", ca.pem());
+    write("ca.key", ca.key().serialize_pem());
     write("key", key.serialize_pem());
     let dir = servers.path("").display().to_string();
     let tls = |name| {
@@ -244,6 +249,24 @@ async fn servers_share_a_certificate_that_names_the_host_of_their_routes() {
         servers.waits_for(1, why).await;
         servers.stop(0);
     }
-    servers.join(0, &[0], &tls("right")).await;
-    servers.formed(2).await;
+    // The CA's own certificate is also a server's, as after `openssl req -x509`.
+    for keys in [
+        tls("right"),
+        tls("elsewhere").replace(" }", ", insecure: true }"),
+        tls("ca").replace("key' ", "ca.key' "),
+    ] {
+        servers.stop(1);
+        for index in 0..2 {
+            servers.join(index, &[0], &keys).await;
+        }
+        servers.formed(2).await;
+        if keys == tls("right") {
+            let mut info = jetwake(&["info", "--cluster", "shop", "--node"]);
+            info.arg(format!("n0={}", servers.address(6))).current_dir(&dir);
+            info.args(["--ca", "ca", "--certificate", "right", "--key", "key"]);
+            info.run().fails(1, "not valid for name");
+            info.env("JETWAKE_NATS_DEFAULTS", "true").run().succeeds();
+        }
+        servers.stop(0);
+    }
 }

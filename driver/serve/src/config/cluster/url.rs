@@ -60,10 +60,13 @@ pub(super) fn login(credentials: &Credentials) -> Result<String, String> {
     }
 }
 
+/// The digest of a login. The time that a comparison of two takes reveals nothing about the password.
+pub(super) fn sum(login: &str) -> Vec<u8> {
+    digest(&SHA256, login.as_bytes()).as_ref().to_vec()
+}
+
 /// The check of a hello's login against a user with a password or its bcrypt hash.
 pub(super) fn checker(credentials: &Credentials) -> Result<CheckLogin, String> {
-    // The time that a comparison of digests takes reveals nothing about the password.
-    let sum = |text: &str| digest(&SHA256, text.as_bytes()).as_ref().to_vec();
     let (mut user, valid, hashing) = (login(credentials)?, OnceLock::new(), Mutex::new(()));
     let expected = sum(&user);
     let hash = user.split_off(credentials.name().len() + 1);
