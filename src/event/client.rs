@@ -96,4 +96,7 @@ pub enum ClientEvent {
     EnabledAccounts(Vec<String>),
     /// Replaces the node's quotas. Send it after the options, and whenever they change.
     Quotas(Box<Quotas>),
+    /// Whether the driver keeps the clients out while it imports streams. Meanwhile no consumer counts
+    /// as inactive, and the [quotas](Self::Quotas) do not apply.
+    Importing(bool),
 }

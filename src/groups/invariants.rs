@@ -59,6 +59,12 @@ impl Groups {
                 return Err(format!("group {} sleeps without pulses from {peer}", group.id));
             }
         }
+        let in_flight = |id| Some(self.stream(id)?.leadership()?.bytes());
+        if let Some(id) = self.usage.publishing().find(|id| in_flight(*id).unwrap_or(0) == 0) {
+            return Err(format!(
+                "a quota counts publishes that group {id} no longer has in flight"
+            ));
+        }
         let is_own = |id: &GroupId| *id != NO_GROUP && Some(*id) != self.meta;
         self.check_open("a name", self.names.values().copied().filter(is_own))?;
         self.check_open("a subscription", self.out.subscribers().filter(is_own))

@@ -99,6 +99,8 @@ pub(crate) struct ClientLink {
     pub(crate) enabled: bool,
     /// Whether the connection is a leaf connection, which can deliver to consumers.
     pub(crate) leaf: bool,
+    /// See [`ClientEvent::Importing`](crate::event::ClientEvent::Importing).
+    pub(crate) is_importing: bool,
     /// `$JS.<domain>.API.`; empty without a domain.
     domain_api: Bytes,
     /// The server's limit; `None` while there is no connection.

@@ -125,6 +125,11 @@ impl Usage {
         *in_flight = [0, 1].map(|at| in_flight[at] + now[at] - before[at]);
     }
 
+    /// The streams whose publishes in flight count towards a quota.
+    pub(crate) fn publishing(&self) -> impl Iterator<Item = GroupId> {
+        self.metered.values().flat_map(|it| it.flights.keys().copied())
+    }
+
     /// Like [`stored`](Self::stored), for a stream that holds `own` bytes. The account's bytes leave
     /// only as much of `limit` as the account's quota lets each replica add.
     pub(crate) fn stored_for(

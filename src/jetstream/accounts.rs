@@ -18,7 +18,7 @@ use crate::event::{ClientEvent, Request};
 use crate::exchange::{ToCoordinator, ToShard};
 use crate::groups::Groups;
 use crate::ids::{GroupId, RequestId};
-use crate::options::AccountOptions;
+use crate::options::{AccountOptions, Quotas};
 use crate::time::Time;
 use crate::wake::Wake;
 use crate::wire::ClientInfo;
@@ -35,6 +35,8 @@ pub(crate) struct Accounts {
     unfollowed: Vec<usize>,
     /// Whether the global account ran last.
     has_global_run: bool,
+    /// The configured quotas, which an import suspends.
+    quotas: Quotas,
 }
 
 fn select(groups: &mut Groups, number: usize) {
@@ -68,6 +70,7 @@ impl Accounts {
             agenda: Agenda::default(),
             unfollowed: Vec::new(),
             has_global_run: false,
+            quotas: Quotas::default(),
         }
     }
 
@@ -160,6 +163,13 @@ impl Accounts {
         Ok(())
     }
 
+    fn apply_quotas(&mut self, groups: &mut Groups) {
+        let quotas = (!groups.out.clients.is_importing).then(|| self.quotas.clone());
+        groups.usage.set_quotas(quotas.unwrap_or_default());
+        self.share_limits(groups);
+        self.with_each(groups, |account, groups| account.parts.link.review_quota(groups));
+    }
+
     /// Passes the accounts' limits to the meta group.
     fn share_limits(&self, groups: &mut Groups) {
         let accounts = self.further.iter().filter_map(|it| it.link().limits.clone()).collect();
@@ -222,9 +232,12 @@ impl Accounts {
                 }
             }
             ClientEvent::Quotas(quotas) => {
-                groups.usage.set_quotas(*quotas);
-                self.share_limits(groups);
-                self.with_each(groups, |account, groups| account.parts.link.review_quota(groups));
+                self.quotas = *quotas;
+                self.apply_quotas(groups);
+            }
+            ClientEvent::Importing(_) => {
+                self.with_each(groups, |account, groups| account.handle(groups, event.clone()));
+                self.apply_quotas(groups);
             }
             ClientEvent::EnabledAccounts(names) => enable_only(groups, &names),
             ClientEvent::OfAccount(number, event) => {

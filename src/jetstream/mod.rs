@@ -102,6 +102,10 @@ impl JetStream {
             | ClientEvent::EnabledAccounts(_)
             | ClientEvent::Quotas(_)
             | ClientEvent::OfAccount(..) => {}
+            ClientEvent::Importing(is_importing) => {
+                groups.out.clients.is_importing = is_importing;
+                self.parts.delivery.restart_inactivity(groups);
+            }
             ClientEvent::Stopping => self.parts.delivery.stop(groups, &mut self.parts.link),
             ClientEvent::Congested(congested) => {
                 self.parts.link.congested = congested;

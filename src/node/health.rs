@@ -194,6 +194,12 @@ pub fn created(node: &Node, group: GroupId) -> Option<GoTime> {
     })
 }
 
+/// The bytes of an account's replicas on all servers, in memory and in files, as far as this one has
+/// heard. The global account has the number 0.
+pub fn account_bytes(node: &Node, number: usize) -> Option<[u64; 2]> {
+    Some(node.shard.jetstream.link(number)?.bytes_in_cluster(&node.shard.groups))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -17,6 +17,9 @@ pub const RESTORE_CREATED: &str = "_jetwake.restore.created";
 /// The metadata key under which a restore may state the stream's positions in its sources, as one
 /// `Nats-Stream-Source` a line. They replace those that its messages name.
 pub const RESTORE_POSITIONS: &str = "_jetwake.restore.positions";
+/// The metadata key under which a restore may list peer IDs, separated by spaces. The stream goes to
+/// these servers if they suit it.
+pub const RESTORE_PEERS: &str = "_jetwake.restore.peers";
 /// The metadata key of the last sequence that an interest stream keeps while no consumer's filter
 /// matches it. An import sets it for the consumers that nats-server had only in memory.
 pub const UNCLAIMED_THROUGH: &str = "_jetwake.unclaimed_through";

@@ -103,7 +103,7 @@ pub(crate) use self::retention::expiry::Age;
 pub use crate::internal::open_batches::OpenBatches;
 pub(crate) use fetch::{Fetched, Reader};
 pub(crate) use from_backup::RESTORE_MARK;
-pub use from_backup::{RESTORE_CREATED, RESTORE_POSITIONS, UNCLAIMED_THROUGH};
+pub use from_backup::{RESTORE_CREATED, RESTORE_PEERS, RESTORE_POSITIONS, UNCLAIMED_THROUGH};
 pub(crate) use origins::{Origins, Progress, source_field, source_key};
 pub use publish::Proposal;
 pub(crate) use publish::copy::NotCopied;

@@ -5,7 +5,7 @@ use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use jetwake::ids::Sequence;
-use jetwake::stream::{RESTORE_CREATED, RESTORE_POSITIONS, UNCLAIMED_THROUGH};
+use jetwake::stream::{RESTORE_CREATED, RESTORE_PEERS, RESTORE_POSITIONS, UNCLAIMED_THROUGH};
 use jetwake::wire::{
     BackupWriter, ConsumerConfig, ConsumerState, DeliverPolicy, RetentionPolicy, StreamInfoState,
 };
@@ -28,6 +28,8 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(40);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// An S2 chunk of padding without contents.
 const PADDING: &[u8] = &[0xfe, 0, 0, 0];
+/// Fewer sequences than a stream skips after it has lost its data.
+const SKIPPED: u64 = 1 << 31;
 const STREAM_NOT_FOUND: u64 = 10059;
 const CONSUMER_NOT_FOUND: u64 = 10014;
 const RESTORE_FAILED: u64 = 10062;
@@ -226,6 +228,10 @@ impl Transfer<'_> {
             );
         }
         self.replicas = info["config"]["num_replicas"].as_i64().unwrap_or(self.replicas);
+        if self.bytes.is_none() && self.was_emptied(name, &info["state"])? {
+            self.api(&format!("STREAM.DELETE.{name}"), &json!({}))?;
+            return Err(Setback::Wait("a server has lost its copy".into()));
+        }
         let verified = self.verify(&info["state"]).and_then(|()| {
             consumers.iter().try_for_each(|consumer| self.complete_consumer(name, consumer))
         });
@@ -243,6 +249,24 @@ impl Transfer<'_> {
         Ok(())
     }
 
+    /// Whether an earlier copy of the stream, or of a consumer, was on a disk that has been emptied.
+    /// It then has no message that the store lacks.
+    fn was_emptied(&mut self, stream: &str, state: &Value) -> Result<bool, Setback> {
+        let last = state["last_seq"].as_u64().unwrap_or(0);
+        if last != self.last() {
+            return Ok(state["messages"] == 0 && last.wrapping_sub(self.last()) >= SKIPPED);
+        }
+        for consumer in &self.job.consumers {
+            if consumer.state.is_some_and(|it| it.delivered.consumer > Sequence::ZERO)
+                && let Some(info) = self.info("CONSUMER", &format!("{stream}.{}", consumer.name))?
+                && info["delivered"]["consumer_seq"] == 0
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     fn last(&self) -> u64 {
         let start = self.job.stream.definition.config.first_seq.saturating_sub(1);
         self.messages.map_or(0, |it| it.last).max(start)
@@ -255,6 +279,8 @@ impl Transfer<'_> {
         config.metadata.insert(RESTORE_CREATED.into(), definition.created.to_string());
         let positions = self.messages.and_then(|it| it.positions.lines());
         config.metadata.extend(positions.map(|it| (RESTORE_POSITIONS.into(), it)));
+        let peers = Vec::from_iter(definition.peers.iter().map(ToString::to_string));
+        config.metadata.insert(RESTORE_PEERS.into(), peers.join(" "));
         config.num_replicas = self.replicas;
         if let Some(last) = self.messages.and_then(|it| it.unclaimed) {
             tracing::warn!(target: LOG, "stream {:?}: keeping the messages up to {last} that match no consumer, for one that nats-server had in memory", self.job.key);
@@ -376,9 +402,12 @@ impl Chosen<'_> {
     /// `None` if the deliver policy has yet to choose the start.
     fn state_within(&self, last: u64) -> Option<ConsumerState> {
         let config = &self.definition.config;
-        // With its state lost, any message of an interest stream may be waiting for it.
-        let from_start =
-            config.deliver_policy == DeliverPolicy::All || config.mem_storage && self.has_interest;
+        // With its state lost, any message may be waiting for it.
+        let from_start = match config.deliver_policy {
+            DeliverPolicy::All => true,
+            _ if config.mem_storage => self.has_interest,
+            policy => policy != DeliverPolicy::ByStartTime,
+        };
         let mut start = ConsumerState::default();
         start.delivered.stream = Sequence::new(config.opt_start_seq.saturating_sub(1));
         let mut state = self.state.cloned().or(from_start.then_some(start))?;

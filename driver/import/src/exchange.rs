@@ -1,15 +1,17 @@
 //! How the servers of a cluster learn each other's inventories and progress.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use jetwake::ids::PeerId;
 use serde::{Deserialize, Serialize};
 
 use crate::client::Client;
 use crate::inventory::Inventory;
+use crate::journal::Journal;
 use crate::store::files::Checksum;
-use crate::{Result, parse_json, to_json};
+use crate::{Result, Standby, parse_json, to_json};
 
 /// Every server gets the requests on this subject.
 const SUBJECT: &str = "$SYS.REQ.SERVER.PING.IMPORT";
@@ -31,6 +33,8 @@ pub(crate) struct Status {
     pub(crate) server: String,
     /// `None` if the server has no store of the cluster.
     pub(crate) stage: Option<Stage>,
+    /// The id of its journal. A new data directory may lack streams that others have restored.
+    pub(crate) journal: u64,
     /// The digest of its inventory, once it has read its store.
     pub(crate) inventory: Option<u64>,
 }
@@ -41,6 +45,12 @@ struct PartRequest {
     offset: usize,
 }
 
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct StatusRequest {
+    /// The servers of the old cluster, as far as the sender knows.
+    pub(crate) awaited: BTreeSet<PeerId>,
+}
+
 /// What a server answers when the others ask about the import.
 #[derive(Debug)]
 pub struct Board(Mutex<Posted>);
@@ -49,6 +59,7 @@ pub struct Board(Mutex<Posted>);
 struct Posted {
     status: Status,
     inventory: Vec<u8>,
+    standby: Option<Standby>,
 }
 
 pub(crate) fn digest(bytes: &[u8]) -> u64 {
@@ -59,7 +70,7 @@ impl Board {
     /// The board of a server that has nothing to import.
     pub fn new(server: &str) -> Self {
         let status = Status { server: server.into(), ..Status::default() };
-        Self(Mutex::new(Posted { status, inventory: Vec::new() }))
+        Self(Mutex::new(Posted { status, inventory: Vec::new(), standby: None }))
     }
 
     /// The response to a request on `$SYS.REQ.SERVER.PING.IMPORT`, unless that is for another server.
@@ -72,9 +83,22 @@ impl Board {
         (server == posted.status.server).then(|| rest[..rest.len().min(PART)].into())
     }
 
-    pub(crate) fn post_stage(&self, stage: Stage) {
+    /// Returns the server's part once, if it has no store and the request awaits it.
+    pub fn take_standby(&self, request: &[u8]) -> Option<Standby> {
         let mut posted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        posted.status.stage = Some(stage);
+        let StatusRequest { awaited } = parse_json(request).ok()?;
+        let is_awaited = awaited.contains(&PeerId::from_name(&posted.status.server));
+        posted.standby.take_if(|_| is_awaited)
+    }
+
+    pub(crate) fn post_standby(&self, standby: Standby) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).standby =
+            Some(standby).filter(|it| !it.journal.is_joint);
+    }
+
+    pub(crate) fn post_stage(&self, &Journal { stage, id, .. }: &Journal) {
+        let mut posted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        (posted.status.stage, posted.status.journal) = (Some(stage), id);
         if stage == Stage::Done {
             posted.inventory = Vec::new();
         }
@@ -89,7 +113,10 @@ impl Board {
 
 /// The last that each server has said, this one included.
 #[derive(Default)]
-pub(crate) struct Peers(pub(crate) BTreeMap<String, Peer>);
+pub(crate) struct Peers {
+    pub(crate) all: BTreeMap<String, Peer>,
+    pub(crate) request: StatusRequest,
+}
 
 #[derive(Default)]
 pub(crate) struct Peer {
@@ -98,19 +125,29 @@ pub(crate) struct Peer {
 }
 
 impl Peers {
-    /// Asks all servers for their status, and fetches the inventories that are new.
-    pub(crate) fn refresh(&mut self, client: &mut Client) -> Result<()> {
-        client.send(SUBJECT, b"");
+    pub(crate) fn are_done(&self) -> bool {
+        self.all.values().any(|peer| peer.status.stage == Some(Stage::Done))
+    }
+
+    /// Asks all servers for their status.
+    pub(crate) fn ask(&mut self, client: &mut Client) -> Result<()> {
+        client.send(SUBJECT, &to_json(&self.request));
         // Distant servers need longer, but most clusters should not wait for that.
         let wait =
             Duration::from_millis(if client.requests.is_multiple_of(8) { 1000 } else { 100 });
         while let Some(response) = client.response(wait)? {
             let Ok(status) = parse_json::<Status>(&response) else { continue };
-            let peer = self.0.entry(status.server.clone()).or_default();
+            let peer = self.all.entry(status.server.clone()).or_default();
             peer.inventory.take_if(|_| peer.status.inventory != status.inventory);
             peer.status = status;
         }
-        for Peer { status, inventory } in self.0.values_mut() {
+        Ok(())
+    }
+
+    /// Does that, and fetches the inventories that are new.
+    pub(crate) fn refresh(&mut self, client: &mut Client) -> Result<()> {
+        self.ask(client)?;
+        for Peer { status, inventory } in self.all.values_mut() {
             let mut json = Vec::new();
             while inventory.is_none() && status.inventory.is_some() {
                 let request = PartRequest { server: status.server.clone(), offset: json.len() };

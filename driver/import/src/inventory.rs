@@ -6,7 +6,7 @@ use jetwake::ids::PeerId;
 use jetwake::wire::{ConsumerConfig, ConsumerState, GoTime, StreamConfig};
 use serde::{Deserialize, Serialize};
 
-use crate::Result;
+use crate::{ImportError, Result};
 
 /// Identifies a stream. Its name has no slash.
 pub(crate) fn key(account: &str, stream: &str) -> String {
@@ -16,26 +16,29 @@ pub(crate) fn key(account: &str, stream: &str) -> String {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Inventory {
     pub(crate) catalog: Catalog,
+    /// The reason why the server cannot read its meta group. Its catalog is then empty, until it has
+    /// borrowed another server's.
+    pub(crate) fault: Option<ImportError>,
     /// The streams of that catalog whose files this server has.
     pub(crate) held: BTreeMap<String, Held>,
 }
 
 /// All streams that exist, as far as one server knows.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Catalog {
     pub(crate) position: LogPosition,
     pub(crate) peers: BTreeSet<PeerId>,
     pub(crate) streams: BTreeMap<String, StreamEntry>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct StreamEntry {
     pub(crate) account: String,
     pub(crate) definition: Definition<StreamConfig>,
     pub(crate) consumers: BTreeMap<String, Definition<ConsumerConfig>>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Definition<C> {
     pub(crate) config: C,
     pub(crate) created: GoTime,
@@ -65,6 +68,15 @@ pub(crate) struct Replica {
     pub(crate) log: LogPosition,
     pub(crate) last: u64,
     pub(crate) messages: u64,
+    pub(crate) unexplained: Unexplained,
+}
+
+/// The gaps between a replica's blocks of which it has recorded no removal.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Unexplained {
+    pub(crate) sequences: u64,
+    /// The last gap that the stream's limits cannot have caused either.
+    pub(crate) lost: Option<std::ops::RangeInclusive<u64>>,
 }
 
 #[derive(Default, Serialize, Deserialize)]

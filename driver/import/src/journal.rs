@@ -16,11 +16,20 @@ const FILE: &str = "import";
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Journal {
     pub(crate) stage: Stage,
+    /// Tells this data directory from an earlier one.
+    #[serde(default)]
+    pub(crate) id: u64,
     pub(crate) server: String,
     /// Whether the data directory belongs to a cluster.
     pub(crate) is_clustered: bool,
     /// Whether the data directory was created for this import.
     pub(crate) is_new: bool,
+    /// Whether the server has had a plan, before which it copies nothing.
+    #[serde(default)]
+    pub(crate) has_planned: bool,
+    /// Whether the server has a part in the import of a cluster, so that its stage concerns the others.
+    #[serde(default)]
+    pub(crate) is_joint: bool,
     pub(crate) fingerprints: BTreeMap<String, u64>,
 }
 

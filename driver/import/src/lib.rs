@@ -14,6 +14,7 @@ mod inventory;
 mod journal;
 mod plan;
 mod run;
+mod standby;
 mod store;
 
 use std::fmt::Display;
@@ -22,6 +23,7 @@ use std::path::Path;
 pub use client::{Dial, Pipe};
 pub use exchange::Board;
 pub use run::{Import, Target};
+pub use standby::Standby;
 pub use store::{Store, Summary};
 
 /// The `tracing` target of this crate.

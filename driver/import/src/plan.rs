@@ -6,9 +6,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use jetwake::ids::PeerId;
-use jetwake::wire::{ConsumerConfig, ConsumerState, RetentionPolicy, StorageType};
+use jetwake::wire::{ConsumerConfig, ConsumerState, RetentionPolicy, StorageType, StreamConfig};
 
-use crate::inventory::{Catalog, Definition, Inventory, StreamEntry, key};
+use crate::inventory::{Catalog, Definition, Inventory, Replica, StreamEntry, key};
 use crate::{ImportError, LOG, Result};
 
 /// The inventories by the names of their servers.
@@ -36,7 +36,8 @@ pub(crate) struct Chosen<'a> {
 
 /// The most advanced catalog, and its server.
 pub(crate) fn newest<'a>(all: &Inventories<'a>) -> Option<(&'a str, &'a Catalog)> {
-    all.iter().map(|(server, it)| (*server, &it.catalog)).max_by_key(|(_, it)| it.position)
+    let intact = all.iter().filter(|(_, it)| it.fault.is_none());
+    intact.map(|(server, it)| (*server, &it.catalog)).max_by_key(|(_, it)| it.position)
 }
 
 /// Returns the jobs in the order in which they start, or all streams that cannot be imported.
@@ -105,7 +106,7 @@ impl<C> Definition<C> {
                 Err(why) => faults.push(format!("server {server:?}: {why}")),
             }
         }
-        if faults.len() > self.peers.len() / 2 || readable.is_empty() && !faults.is_empty() {
+        if !faults.is_empty() && readable.len() < self.peers.len().div_ceil(2) {
             return Err(faults.join("; "));
         }
         faults.iter().for_each(|why| tracing::warn!(target: LOG, "{why}: using another replica"));
@@ -121,6 +122,40 @@ struct Candidate<'a, R> {
     replica: &'a Result<R>,
 }
 
+/// The replica with the most advanced log, unless it has lost messages that another one has.
+fn best_of_stream<'a>(
+    key: &str,
+    definition: &Definition<StreamConfig>,
+    replicas: impl Iterator<Item = Candidate<'a, Replica>> + Clone,
+) -> Result<Option<(&'a str, &'a Replica)>, String> {
+    let current = replicas.clone().filter(|it| it.group == definition.group);
+    let readable: Vec<_> =
+        current.filter_map(|it| Some((it.server, it.replica.as_ref().ok()?))).collect();
+    // The blocks of a replica without a log have only committed messages.
+    let logless = readable.iter().filter(|(_, it)| it.log.term == 0);
+    let committed = logless.map(|(_, it)| it.last).max().unwrap_or(0);
+    let best = definition.best(replicas, |it| {
+        let completeness = Reverse((it.unexplained.sequences, it.messages));
+        (!it.is_behind, it.last >= committed, it.log.term, it.last, it.log.index, completeness)
+    })?;
+    let Some((server, chosen)) = best else { return Ok(None) };
+    if let Some(gap) = &chosen.unexplained.lost
+        && let Some((other, _)) = readable.iter().find(|(_, it)| {
+            it.unexplained.lost.is_none() && it.last >= *gap.end() && it.messages > chosen.messages
+        })
+    {
+        return Err(format!(
+            "server {server:?} has the most advanced replica, but lacks the messages {gap:?}, which \
+             {other:?} may have: move the stream's directory away on the servers not to use"
+        ));
+    }
+    let (found, all) = (readable.len(), definition.peers.len());
+    if found < all.div_ceil(2) {
+        tracing::warn!(target: LOG, "stream {key:?}: found {found} of {all} replicas, so acknowledged messages may be missing");
+    }
+    Ok(best)
+}
+
 impl<'a> Job<'a> {
     fn choose(mut self, all: &Inventories<'a>, catalog: &Catalog) -> Result<Option<Self>, String> {
         let Self { key, stream: StreamEntry { definition, consumers, .. }, .. } = self;
@@ -133,9 +168,7 @@ impl<'a> Job<'a> {
             group: &own.definition.group,
             replica: &held.replica,
         });
-        match definition.best(replicas, |it| {
-            (!it.is_behind, it.log.term, it.last, it.log.index, Reverse(it.messages))
-        })? {
+        match best_of_stream(key, definition, replicas)? {
             Some((_, replica)) if replica.is_behind => {
                 return Err("every replica lacks messages that its Raft log covers".into());
             }
@@ -160,6 +193,9 @@ impl<'a> Job<'a> {
             let best = definition.best(replicas, |it| (it.log, it.state.as_ref().map(known)));
             let best = best.map_err(|why| format!("consumer {name:?}: {why}"))?;
             let state = best.and_then(|(_, replica)| replica.state.as_ref());
+            if best.is_none() && !definition.config.mem_storage {
+                tracing::warn!(target: LOG, "stream {key:?}: no server has the state of consumer {name:?}, so it may deliver messages again");
+            }
             // A client replaces its ordered consumer.
             if !definition.config.mem_storage || !definition.config.durable_name.is_empty() {
                 self.consumers.push(Chosen { name, definition, state, has_interest });

@@ -10,10 +10,11 @@ use jetwake::ids::PeerId;
 use crate::client::{Client, Dial};
 use crate::copy::copy_all;
 use crate::exchange::{Board, Peer, Peers, Stage, digest};
+use crate::inventory::Catalog;
 use crate::journal::Journal;
 use crate::plan::{Inventories, newest, plan};
 use crate::store::{Scan, Store};
-use crate::{At, ImportError, LOG, Result, now, to_json};
+use crate::{At, ImportError, LOG, Result, Standby, now, to_json};
 
 /// The time for which a server with a fault stays, so that the others learn of it.
 const LINGER: Duration = Duration::from_secs(2);
@@ -70,7 +71,7 @@ impl Import {
     /// An import is needed but not allowed, or nats-server has used its store since the import.
     pub fn prepare(target: Target, board: &Arc<Board>) -> Result<Option<Self>> {
         let Target { store_dir, data_dir, server, is_clustered, .. } = &target;
-        let store = Store::open(store_dir)?;
+        let mut store = Store::open(store_dir)?;
         let lock = store.as_ref().map(|it| File::open(&it.root).at(&it.root)).transpose()?;
         // Some network file systems cannot lock a directory. The node locks its own anyway.
         if matches!(lock.as_ref().map(File::try_lock), Some(Err(std::fs::TryLockError::WouldBlock)))
@@ -80,11 +81,22 @@ impl Import {
         let fingerprints = store.as_ref().map(Store::fingerprints).transpose()?.unwrap_or_default();
         let (stage, server, is_clustered) = (Stage::Begun, server.clone(), *is_clustered);
         let is_new = !data_dir.join("format").exists();
-        let fresh = Journal { stage, server, is_clustered, is_new, fingerprints };
+        let id = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64;
+        let fresh = Journal {
+            stage,
+            id,
+            server,
+            is_clustered,
+            is_new,
+            has_planned: false,
+            is_joint: false,
+            fingerprints,
+        };
         // Without a store, a damaged journal is no reason to stay down.
         let old =
             Journal::read(data_dir).or_else(|why| store.as_ref().map_or(Ok(None), |_| Err(why)));
-        let journal = match old? {
+        let remedy = "If the import was complete, move each account's `streams` and `_js_` away";
+        let mut journal = match old.map_err(|why| ImportError(format!("{why}\n{remedy}")))? {
             Some(old) => resume(&target, old, fresh)?,
             None if store.is_none() || target.may_import || data_dir.exists() => fresh,
             None => {
@@ -96,11 +108,18 @@ impl Import {
                 return Err(ImportError::at(store_dir, why));
             }
         };
+        if let Some(store) = store.as_mut().filter(|_| journal.stage != Stage::Done) {
+            if is_clustered {
+                store.infer_cluster();
+            }
+            journal.is_joint = store.is_clustered();
+        }
         let groups = store.as_ref().and_then(|store| store.groups.as_ref());
-        if groups.is_some() || journal.stage == Stage::Done && !journal.fingerprints.is_empty() {
-            board.post_stage(journal.stage);
+        if groups.is_some() || journal.stage == Stage::Done && journal.is_joint {
+            board.post_stage(&journal);
         }
         if journal.stage == Stage::Done {
+            board.post_standby(Standby { journal, data_dir: data_dir.clone() });
             return Ok(None);
         } else if let Some(groups) = groups.filter(|_| !is_clustered) {
             let why = "this store belongs to a cluster: start all its servers with their routes, or \
@@ -134,7 +153,12 @@ impl Import {
             })?;
             tracing::info!(target: LOG, "the import is complete after {:.1?}", start.elapsed());
         }
-        if self.target.serves { self.enter(Stage::Done) } else { Ok(()) }
+        if self.target.serves {
+            self.enter(Stage::Done)?;
+            let (journal, data_dir) = (self.journal, self.target.data_dir);
+            self.board.post_standby(Standby { journal, data_dir });
+        }
+        Ok(())
     }
 
     fn enter(&mut self, stage: Stage) -> Result<()> {
@@ -144,24 +168,46 @@ impl Import {
 
     fn import(&mut self, store: &Store, dial: &dyn Dial) -> Result<()> {
         let server = self.target.server.clone();
-        let scan = store.scan(&server)?;
         if !store.is_clustered() {
+            let scan = store.scan(store.catalog(&server)?);
             return self.copy_share(&[(&*server, &scan.inventory)].into(), 0, &scan, dial);
         }
-        self.board.post_inventory(&scan.inventory);
-        let (mut peers, mut pace) = (Peers::default(), Pace::new());
+        let (mut peers, mut pace, mut scan) = (Peers::default(), Pace::new(), Scan::default());
+        let catalog = store.catalog(&server);
         let mut client = Client::new(dial.dial(None));
+        match catalog {
+            Ok(catalog) => scan = scan_aloud(store, catalog, &mut peers, &mut client)?,
+            Err(why) => {
+                tracing::warn!(target: LOG, "{why}: using another server's meta group");
+                scan.inventory.fault = Some(why);
+            }
+        }
+        self.board.post_inventory(&scan.inventory);
         loop {
             peers.refresh(&mut client)?;
+            if peers.are_done() {
+                break;
+            }
             let awaited = match next_step(&peers, &server) {
                 Step::Finish => break,
                 Step::Wait(awaited) => awaited,
+                Step::Fail(why) => {
+                    std::thread::sleep(LINGER);
+                    return Err(why);
+                }
+                Step::Borrow(catalog) => {
+                    let fault = scan.inventory.fault.take();
+                    scan = scan_aloud(store, catalog.clone(), &mut peers, &mut client)?;
+                    scan.inventory.fault = fault;
+                    self.board.post_inventory(&scan.inventory);
+                    continue;
+                }
                 Step::Copy(_, digest) if self.journal.stage == Stage::Copied(digest) => continue,
                 Step::Copy(all, digest) => {
                     drop(client);
                     let copied = self.copy_share(&all, digest, &scan, dial);
                     copied.inspect_err(|_| std::thread::sleep(LINGER))?;
-                    self.board.post_stage(self.journal.stage);
+                    self.board.post_stage(&self.journal);
                     client = Client::new(dial.dial(None));
                     continue;
                 }
@@ -171,7 +217,7 @@ impl Import {
             }
         }
         self.enter(Stage::Done)?;
-        self.board.post_stage(Stage::Done);
+        self.board.post_stage(&self.journal);
         Ok(())
     }
 
@@ -184,6 +230,8 @@ impl Import {
     ) -> Result<()> {
         let mut jobs = plan(all)?;
         jobs.retain(|job| job.server == self.target.server);
+        self.journal.has_planned = true;
+        self.journal.write(&self.target.data_dir)?;
         copy_all(&jobs, scan, dial, self.target.is_clustered)?;
         if let Some(store) = Store::open(&self.target.store_dir)?
             && let Some(key) = self.journal.changed(&store.fingerprints()?)
@@ -194,6 +242,23 @@ impl Import {
         }
         self.enter(Stage::Copied(digest))
     }
+}
+
+/// Scans a store, and meanwhile tells the servers without one to keep their clients out.
+fn scan_aloud(
+    store: &Store,
+    catalog: Catalog,
+    peers: &mut Peers,
+    client: &mut Client,
+) -> Result<Scan> {
+    peers.request.awaited.clone_from(&catalog.peers);
+    std::thread::scope(|scope| {
+        let scan = scope.spawn(|| store.scan(catalog));
+        while !scan.is_finished() {
+            peers.ask(client)?;
+        }
+        Ok(scan.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
 }
 
 /// Returns the journal with which a server that has one goes on.
@@ -214,6 +279,14 @@ fn resume(target: &Target, old: Journal, fresh: Journal) -> Result<Journal> {
         return Ok(Journal { is_new: true, ..fresh });
     }
     let Some(key) = changed else { return Ok(old) };
+    if old.stage == Stage::Begun && !old.has_planned {
+        return Ok(Journal { fingerprints: fresh.fingerprints, ..old });
+    } else if old.stage == Stage::Begun && old.is_new {
+        let why = format!(
+            "{key:?} has changed during the import. On every server, move {data_dir:?} away to import again"
+        );
+        return Err(ImportError::at(store_dir, why));
+    }
     let why = format!(
         "nats-server has changed {key:?} since the import. On every server, either move {data_dir:?} \
          away to import again, or move each account's `streams` and `_js_` away to keep jetwake's data"
@@ -223,18 +296,20 @@ fn resume(target: &Target, old: Journal, fresh: Journal) -> Result<Journal> {
 
 enum Step<'a> {
     Wait(String),
+    Fail(ImportError),
+    /// Read this server's replicas with another one's catalog.
+    Borrow(&'a Catalog),
     /// Restore this server's share of the plan for these inventories, which have this digest.
     Copy(Inventories<'a>, u64),
     Finish,
 }
 
-fn next_step<'a>(Peers(peers): &'a Peers, server: &str) -> Step<'a> {
-    if peers.values().any(|peer| peer.status.stage == Some(Stage::Done)) {
-        return Step::Finish;
-    }
+fn next_step<'a>(Peers { all: peers, .. }: &'a Peers, server: &str) -> Step<'a> {
     let read = peers.iter().filter_map(|(name, peer)| Some((&**name, peer.inventory.as_ref()?)));
     let mut all: Inventories<'a> = read.collect();
-    let Some((author, catalog)) = newest(&all) else { return Step::Wait("its own server".into()) };
+    let Some((author, catalog)) = newest(&all) else {
+        return Step::Wait("a server that has read its meta group".into());
+    };
     let has_told = |peer: &&Peer| peer.inventory.is_some() || peer.status.stage.is_none();
     let present: Vec<_> = peers.values().filter(has_told).map(|it| &it.status.server).collect();
     let is_absent = |id: &&PeerId| present.iter().all(|name| PeerId::from_name(name) != **id);
@@ -246,7 +321,21 @@ fn next_step<'a>(Peers(peers): &'a Peers, server: &str) -> Step<'a> {
         ));
     }
     all.retain(|name, _| *name == author || catalog.peers.contains(&PeerId::from_name(name)));
-    let digests: Vec<_> = all.keys().map(|name| (name, peers[*name].status.inventory)).collect();
+    let faults = all.iter().filter_map(|(name, it)| Some((name, it.fault.as_ref()?)));
+    let faults: Vec<_> = faults.map(|(name, why)| format!("server {name:?}: {why}")).collect();
+    if faults.len() > catalog.peers.len() / 2 {
+        return Step::Fail(ImportError(faults.join("\n")));
+    }
+    match all.iter().find(|(_, it)| it.fault.is_some() && it.catalog.peers.is_empty()) {
+        Some((name, _)) if *name == server => return Step::Borrow(catalog),
+        Some((name, _)) => return Step::Wait(format!("{name:?} to read its store")),
+        None => {}
+    }
+    let digests: Vec<_> = all
+        .keys()
+        .map(|name| &peers[*name].status)
+        .map(|it| (&it.server, it.journal, it.inventory))
+        .collect();
     let digest = digest(&to_json(&digests));
     let is_busy = |name: &&str| peers[*name].status.stage != Some(Stage::Copied(digest));
     match all.keys().copied().filter(is_busy).collect::<Vec<_>>() {

@@ -4,6 +4,7 @@ mod blocks;
 mod capacity;
 mod consumer;
 pub(crate) mod files;
+mod gaps;
 mod index;
 mod meta;
 mod raft;
@@ -49,6 +50,7 @@ pub struct Summary {
 }
 
 /// A store whose files have been checked.
+#[derive(Default)]
 pub(crate) struct Scan {
     pub(crate) inventory: Inventory,
     pub(crate) messages: BTreeMap<String, Messages>,
@@ -80,13 +82,21 @@ impl Store {
         self.groups.is_some()
     }
 
+    /// Takes a store with replicated streams for a cluster's, although it has lost its Raft groups.
+    pub(crate) fn infer_cluster(&mut self) {
+        let mut files = (self.streams.values())
+            .filter_map(|dir| MetaFile::<StreamConfig>::read(dir, &name(dir)).ok()?);
+        if self.groups.is_none() && files.any(|it| it.config.num_replicas > 1) {
+            self.groups = Some(self.root.join("$SYS/_js_"));
+        }
+    }
+
     /// The accounts that have streams. The scan reports a meta group that cannot be read.
     pub(crate) fn accounts(&self) -> BTreeSet<String> {
-        let Some(groups) = &self.groups else {
-            return self.streams.keys().map(|key| account_of(key).into()).collect();
-        };
-        let catalog = meta::read_catalog(&groups.join("_meta_")).unwrap_or_default();
-        catalog.streams.into_values().map(|stream| stream.account).collect()
+        match self.groups.as_ref().and_then(|it| meta::read_catalog(&it.join("_meta_")).ok()) {
+            Some(catalog) => catalog.streams.into_values().map(|stream| stream.account).collect(),
+            None => self.streams.keys().map(|key| account_of(key).into()).collect(),
+        }
     }
 
     /// Reads all messages and consumer states, and verifies their checksums.
@@ -94,7 +104,8 @@ impl Store {
     /// # Errors
     /// Names the first file that cannot be read.
     pub fn check(&self) -> Result<Summary> {
-        let (Scan { inventory, messages }, mut summary) = (self.scan("")?, Summary::default());
+        let (Scan { inventory, messages }, mut summary) =
+            (self.scan(self.catalog("")?), Summary::default());
         for held in inventory.held.into_values() {
             summary.messages += held.replica?.messages;
             summary.consumers += held.consumers.len();
@@ -133,12 +144,16 @@ impl Store {
         Ok(all)
     }
 
-    /// Reads the store of the named server. A replica's fault is kept, since another may be intact.
-    pub(crate) fn scan(&self, server: &str) -> Result<Scan> {
-        let catalog = match &self.groups {
-            Some(groups) => meta::read_catalog(&groups.join("_meta_"))?,
-            None => self.list(PeerId::from_name(server))?,
-        };
+    /// The streams and consumers that the named server knows of.
+    pub(crate) fn catalog(&self, server: &str) -> Result<Catalog> {
+        match &self.groups {
+            Some(groups) => meta::read_catalog(&groups.join("_meta_")),
+            None => self.list(PeerId::from_name(server)),
+        }
+    }
+
+    /// Reads the replicas of those. A replica's fault is kept, since another may be intact.
+    pub(crate) fn scan(&self, catalog: Catalog) -> Scan {
         let group = |name: &str| Some(self.groups.as_ref()?.join(name)).filter(|it| it.is_dir());
         let (mut held, mut messages, mut pace) = (BTreeMap::new(), BTreeMap::new(), Pace::new());
         for (done, (key, dir)) in self.streams.iter().enumerate() {
@@ -166,7 +181,7 @@ impl Store {
             held.insert(key.clone(), Held { replica, consumers: replicas.collect() });
             messages.extend(found.map(|found| (key.clone(), found)));
         }
-        Ok(Scan { inventory: Inventory { catalog, held }, messages })
+        Scan { inventory: Inventory { catalog, held, fault: None }, messages }
     }
 
     /// The streams and consumers of a single server.

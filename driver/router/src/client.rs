@@ -169,9 +169,11 @@ impl Router {
         id
     }
 
-    /// Adds a client within the server's process, which needs no credentials.
+    /// Adds a client within the server's process, which needs no credentials and no free connection.
     pub fn accept_as(&mut self, now: Time, user: Arc<User>) -> ConnectionId {
+        let most = core::mem::replace(&mut self.limits.max_connections, usize::MAX);
         let id = self.accept(now, None, String::new());
+        self.limits.max_connections = most;
         let client = self.client_mut(id);
         (client.login, client.policy) = (Login::Checking, None);
         (client.connect.verbose, client.connect.headers, client.connect.no_responders) =

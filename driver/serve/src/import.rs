@@ -4,11 +4,13 @@ use std::sync::{Arc, Weak};
 use std::task::{Wake, Waker};
 use std::time::Duration;
 
+use jetwake::event::ClientEvent;
 use jetwake::options::AccountOptions;
-use jetwake_import::{Board, Dial, Import, Pipe, Store, Target};
+use jetwake_import::{Board, Dial, Import, Pipe, Standby, Store, Target};
 use jetwake_router::{ConnectionId, Role, User};
 
 use crate::config::{ACCOUNT_NAME, Config, GLOBAL};
+use crate::server::close_clients;
 use crate::shared::Shared;
 use crate::{LOG, ServeError, Server};
 
@@ -62,10 +64,16 @@ impl Importer {
     }
 
     /// Holds the clients back, and answers the other servers from now on.
-    pub(crate) fn attach(&self, shared: &Shared) {
-        let board = Arc::clone(&self.board);
-        shared.import.get_or_init(|| Box::new(move |request| board.answer(request)));
-        shared.importing.send_replace(self.import.is_some() || !self.serves);
+    pub(crate) fn attach(&self, shared: &Arc<Shared>) {
+        let (board, server) = (Arc::clone(&self.board), Arc::downgrade(shared));
+        let answer = move |request: &[u8]| {
+            if let Some((standby, shared)) = board.take_standby(request).zip(server.upgrade()) {
+                stand_by(standby, shared);
+            }
+            board.answer(request)
+        };
+        shared.import.get_or_init(|| Box::new(answer));
+        hold_clients(shared, self.import.is_some() || !self.serves);
     }
 
     /// Imports, and then admits the clients or stops the server. Dropping the future ends the import.
@@ -78,18 +86,45 @@ impl Importer {
             .spawn(move || done.send(import.run(&local)))
             .map_err(ServeError::io("start a thread"))?;
         let failure = tokio::select! {
-            failure = server.failure() => failure,
-            result = result => match result {
-                Ok(Ok(())) => {
-                    server.shared.importing.send_replace(!self.serves);
-                    return Ok(server);
-                }
-                Ok(Err(error)) => error.into(),
-                Err(_) => ServeError::setting("import", "its thread ended"),
-            },
-        };
+                    failure = server.failure() => failure,
+                    result = result => match result {
+                        Ok(Ok(())) => {
+        hold_clients(&server.shared, !self.serves);
+                            return Ok(server);
+                        }
+                        Ok(Err(error)) => error.into(),
+                        Err(_) => ServeError::setting("import", "its thread ended"),
+                    },
+                };
         server.stop().await?;
         Err(failure)
+    }
+}
+
+fn hold_clients(shared: &Shared, holds: bool) {
+    if *shared.importing.borrow() != holds {
+        shared.with(|state| state.settings.push(ClientEvent::Importing(holds)));
+        shared.importing.send_replace(holds);
+    }
+}
+
+/// Keeps the clients out of a server that replaces a lost one, while the others import.
+fn stand_by(standby: Standby, shared: Arc<Shared>) {
+    let run = move || {
+        // The connection ends with the server.
+        let running = Arc::new(());
+        let local = Local { shared: Arc::clone(&shared), running: Arc::downgrade(&running) };
+        let hold = || {
+            hold_clients(&shared, true);
+            close_clients(&shared);
+        };
+        if let Err(why) = standby.run(&local, hold) {
+            tracing::warn!(target: LOG, "no longer waiting for the import: {why}");
+        }
+        hold_clients(&shared, false);
+    };
+    if let Err(why) = std::thread::Builder::new().name("import".into()).spawn(run) {
+        tracing::warn!(target: LOG, "cannot wait for the import: {why}");
     }
 }
 

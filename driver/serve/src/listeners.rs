@@ -108,6 +108,7 @@ async fn accept<F: Future<Output = ()> + Send + 'static>(
     while let Ok(socket) = Arc::clone(sockets).acquire_owned().await {
         match listener.accept().await {
             Ok((stream, address)) => {
+                let _ = shared.importing.subscribe().wait_for(|importing| !importing).await;
                 let address = SocketAddr::new(address.ip().to_canonical(), address.port());
                 let _ = stream.set_nodelay(true);
                 let shared = Arc::clone(shared);

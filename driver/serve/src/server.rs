@@ -330,6 +330,10 @@ fn client_ids(shared: &Shared) -> Vec<ConnectionId> {
     })
 }
 
+pub(crate) fn close_clients(shared: &Shared) {
+    client_ids(shared).into_iter().for_each(|id| close_client(shared, id));
+}
+
 fn close_client(shared: &Shared, id: ConnectionId) {
     shared.with(|state| {
         // A route may have the ID by now.
@@ -408,7 +412,6 @@ async fn run_clients(
     let stop = stopped(phases.clone());
     let accepting = Arc::clone(&shared);
     tokio::spawn(async move {
-        let _ = accepting.importing.subscribe().wait_for(|importing| !importing).await;
         tokio::select! {
             () = listeners.accept(accepting) => {}
             _ = phases.wait_for(|accepts| !accepts) => {}
@@ -419,6 +422,6 @@ async fn run_clients(
         Some(ended) => drop(ended.await),
         None => stop.await,
     }
-    client_ids(&shared).into_iter().for_each(|id| close_client(&shared, id));
+    close_clients(&shared);
     let _ = timeout(CLOSE_TIMEOUT, no_clients(&shared)).await;
 }

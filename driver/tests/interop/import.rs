@@ -286,9 +286,10 @@ async fn a_cluster_takes_the_best_replicas(release: Release) {
         consume(&client, name, &[true, false]).await;
     }
     let mut before = dump(&client).await;
-    for name in ["S", "GONE", "WORN"] {
+    for name in ["S", "GONE", "UNLOGGED", "WORN"] {
         fill(&client, json!({"name": name, "num_replicas": 3}), 4, 5).await;
     }
+    fill(&client, json!({"name": "TORN", "num_replicas": 3, "max_bytes": 100_000}), 16, 5000).await;
     fill(&client, json!({"name": "VOLATILE", "num_replicas": 3, "storage": "memory"}), 0, 0).await;
     consume(&client, "S", &[true]).await;
     // The last server wins a tie, so it is the one to miss the further changes.
@@ -296,13 +297,17 @@ async fn a_cluster_takes_the_best_replicas(release: Release) {
     bed.leader(META).await;
     granted(&client, "STREAM.DELETE.GONE", &none).await;
     store(&client, "S.late", "").await;
+    store(&client, "UNLOGGED.late", "").await;
+    let unlogged = |server| stream_file(&bed, server, "UNLOGGED/msgs/1.blk");
+    let size = |server| fs::metadata(unlogged(server)).unwrap().len();
+    eventually("the delayed write", async || size(0) > size(2).max(4 * 45)).await;
     consume(&client, "S", &[false, true]).await;
     eventually("the ack", async || {
         let info = api(&client, "CONSUMER.INFO.S.C", &none).await?;
         ensure(info["num_ack_pending"] == 1, info)
     })
     .await;
-    before.extend(dump_of(&client, &["S", "VOLATILE", "WORN"]).await);
+    before.extend(dump_of(&client, &["S", "TORN", "UNLOGGED", "VOLATILE", "WORN"]).await);
     for server in 0..2 {
         bed.kill(server);
         // As if the kill had come before the delayed writes.
@@ -313,6 +318,17 @@ async fn a_cluster_takes_the_best_replicas(release: Release) {
         }
     }
     fs::write(stream_file(&bed, 1, "WORN/msgs/1.blk"), [[40, 0, 0, 0]; 20].concat()).unwrap();
+    fs::remove_file(stream_file(&bed, 1, "TORN/msgs/2.blk")).unwrap();
+    let _ = fs::remove_file(stream_file(&bed, 1, "TORN/msgs/index.db"));
+    for (path, contents) in files(&bed.dir(0)).into_iter().chain(files(&bed.dir(1))) {
+        if path.starts_with(bed.dir(0)) && path.ends_with("_meta_/peers.idx") {
+            fs::remove_file(path).unwrap();
+        } else if utf8(&path).contains("/_js_/S-")
+            && String::from_utf8_lossy(&contents).contains("UNLOGGED.late")
+        {
+            fs::remove_dir_all(path.ancestors().nth(2).unwrap()).unwrap();
+        }
+    }
     serve(&bed, 0).env("JETWAKE_NATS_DEFAULTS", "true").run().fails(1, "belongs to a cluster");
 
     let ports = Ports::claim();
@@ -320,6 +336,10 @@ async fn a_cluster_takes_the_best_replicas(release: Release) {
     let flags = ["--routes", &routes, "--insecure-plaintext"];
     (1..3).for_each(|server| swap(&mut bed, server, &flags));
     bed.logs(2, "the import waits for the servers").await;
+    // An operator may still repair files.
+    bed.kill(2);
+    fs::write(stream_file(&bed, 2, "S/obs/C/o.dat"), "").unwrap();
+    swap(&mut bed, 2, &flags);
     swap(&mut bed, 0, &flags);
     let client = first_client(&bed, 0).await;
     assert_dump(&client, &before).await;
@@ -333,7 +353,7 @@ async fn a_cluster_takes_the_best_replicas(release: Release) {
     fs::remove_dir_all(bed.dir(2).join("jetstream/$G/_jetwake")).unwrap();
     swap(&mut bed, 2, &flags);
     let names = granted(&first_client(&bed, 2).await, "STREAM.NAMES", &none).await;
-    assert_eq!(names["streams"], json!(["S", "VOLATILE", "WORN"]));
+    assert_eq!(names["streams"], json!(["S", "TORN", "UNLOGGED", "VOLATILE", "WORN"]));
 }
 
 #[tokio::test]
@@ -367,6 +387,41 @@ async fn messages_wait_for_a_consumer_in_memory_and_consumers_outlast_their_limi
     reaches(&client, "MANY", "consumer_count", 2).await;
     consume(&client, "I", &[true; 3]).await;
     reaches(&client, "I", "messages", 0).await;
+}
+
+#[tokio::test]
+async fn lowered_limits_and_an_empty_state_lose_nothing() {
+    let Some(mut bed) = single(Release::Newest).await else { return };
+    let client = bed.client(0).await;
+    let mut limited = json!({"name": "L", "subjects": ["L.*"], "max_bytes": 100_000});
+    fill(&client, limited.clone(), 16, 5000).await;
+    fill(&client, json!({"name": "I", "retention": "interest"}), 0, 0).await;
+    let config = json!({"durable_name": "C", "ack_policy": "explicit", "deliver_policy": "new"});
+    granted(&client, "CONSUMER.CREATE.I.C", &json!({"stream_name": "I", "config": config})).await;
+    store(&client, "I.1", "").await;
+    client.drain().await.unwrap();
+    bed.stop(0);
+    let path = stream_file(&bed, 0, "L/msgs/index.db");
+    let index = fs::read(&path).unwrap();
+    bed.run(0).await;
+    let client = bed.client(0).await;
+    limited["max_msgs"] = 2.into();
+    granted(&client, "STREAM.UPDATE.L", &limited).await;
+    let before = dump(&client).await;
+    client.drain().await.unwrap();
+    bed.kill(0);
+    // As if the kill had come before the delayed writes.
+    fs::write(path, index).unwrap();
+    fs::write(stream_file(&bed, 0, "I/obs/C/o.dat"), "").unwrap();
+
+    let mut command = serve(&bed, 0);
+    let limits = ACCOUNTS.replace("enabled", "{ max_file: 1000 }") + "max_connections: 1";
+    fs::write(bed.path("ours0.conf"), format!("listen: {}\n{limits}", bed.address(0))).unwrap();
+    bed.launch(0, command.arg("--until-stdin-closes").env("JETWAKE_NATS_DEFAULTS", "true"));
+    let client = first_client(&bed, 0).await;
+    assert_dump(&client, &before).await;
+    let ack = client.request("I.2", "".into()).await.unwrap();
+    assert_contains(String::from_utf8_lossy(&ack.payload), "10002");
 }
 
 async fn logs_neither_add_messages_nor_acknowledge_them(release: Release) {
@@ -468,4 +523,44 @@ async fn a_stream_goes_on_without_the_replica_of_a_removed_server() {
     let info = granted(&first_client(&bed, 0).await, "STREAM.INFO.S", &json!({})).await;
     assert_eq!([&info["config"]["num_replicas"], &info["state"]["messages"]], [2, 3]);
     assert_contains(bed.log(0) + &bed.log(1), "lowering its replicas from 3 to the 2");
+}
+
+#[tokio::test]
+async fn a_lost_server_and_an_emptied_one_wait_for_the_whole_import() {
+    let Some(mut bed) = Bed::start(&Plan::of(Release::Newest, 3)).await else { return };
+    let (client, ports, mut names) = (bed.client(0).await, Ports::claim(), Vec::new());
+    for name in ["A", "B", "C", "D", "E", "F", "G", "H", "I"] {
+        fill(&client, json!({"name": name}), 3, 5).await;
+        consume(&client, name, &[true]).await;
+        names.extend(Some(name).filter(|_| !stream_file(&bed, 2, name).exists()));
+    }
+    fill(&client, json!({"name": "R", "num_replicas": 3}), 3, 5).await;
+    let before = dump_of(&client, &[&names[..], &["R"]].concat()).await;
+    (0..3).for_each(|server| bed.stop(server));
+    let groups = tree(&bed.dir(0)).into_iter().find(|it| it.ends_with("_meta_/peers.idx")).unwrap();
+    fs::remove_dir_all(groups.ancestors().nth(2).unwrap()).unwrap();
+    fs::remove_dir_all(bed.dir(2)).unwrap();
+    let routes = [0, 1, 2].map(|it| format!("{}={}", bed::name(it), ports.address(it))).join(",");
+    let flags = ["--routes", &routes, "--insecure-plaintext"];
+    (1..3).for_each(|server| swap(&mut bed, server, &flags));
+    bed.logs(2, "clients must wait").await;
+    swap(&mut bed, 0, &flags);
+    let client = first_client(&bed, 2).await;
+    assert_dump(&client, &before).await;
+    for name in names {
+        let info = granted(&client, &format!("STREAM.INFO.{name}"), &json!({})).await;
+        let holder = usize::from(stream_file(&bed, 1, name).exists());
+        assert_eq!(info["cluster"]["leader"], bed::name(holder), "{name}");
+    }
+
+    // As if all had been killed just before the end, and one had then lost jetwake's files.
+    first_client(&bed, 0).await;
+    (0..3).for_each(|server| bed.kill(server));
+    let own = |server| bed.dir(server).join("jetstream/$G/_jetwake");
+    fs::remove_dir_all(own(1)).unwrap();
+    for server in [0, 2] {
+        fs::remove_file(own(server).join("import")).unwrap();
+    }
+    swap_cluster(&mut bed, &ports, 3);
+    assert_dump(&first_client(&bed, 0).await, &before).await;
 }

@@ -618,6 +618,7 @@ impl Dispatcher {
         let threshold = positive(config.inactive_threshold).or(default)?;
         let threshold = match &self.push {
             _ if !turn.is_connected() || !self.serving => return None,
+            _ if turn.context.out.clients.is_importing => return None,
             Some(push) if push.bound => return None,
             Some(_) => threshold,
             None if self.is_awaiting_acks(turn) => return None,

@@ -195,15 +195,22 @@ impl Delivery {
     /// Handles the loss or the establishment of the connection.
     pub(super) fn connection_changed(&mut self, groups: &mut Groups) {
         self.stalled.clear();
-        for (id, dispatcher) in &mut self.dispatchers {
+        for dispatcher in self.dispatchers.values_mut() {
             // The clients of waiting requests may have missed messages, and must ask again.
             if groups.out.clients.is_connected() {
                 for inbox in dispatcher.pulls.take_inboxes() {
                     send_status(&mut groups.out, inbox, LEADERSHIP_CHANGE);
                 }
             }
-            dispatcher.active = groups.now;
             dispatcher.acks.review(groups.now);
+        }
+        self.restart_inactivity(groups);
+    }
+
+    /// Gives every consumer its whole `inactive_threshold` from now on.
+    pub(super) fn restart_inactivity(&mut self, groups: &Groups) {
+        for (id, dispatcher) in &mut self.dispatchers {
+            dispatcher.active = groups.now;
             self.due.insert(*id);
         }
     }

@@ -72,10 +72,8 @@ impl Link {
         if !groups.usage.is_metering() {
             return;
         }
-        let elsewhere = [0, 1].map(|at| {
-            let all = self.usages(groups).map(|it| it.bytes[at]).fold(0, u64::saturating_add);
-            all - self.accounting.bytes[at]
-        });
+        let all = self.bytes_in_cluster(groups);
+        let elsewhere = [0, 1].map(|at| all[at] - self.accounting.bytes[at]);
         if groups.usage.set_elsewhere(&self.account, elsewhere) {
             self.accounting.announce_at.get_or_insert(groups.now + REPEAT_INTERVAL);
         }
@@ -91,6 +89,11 @@ impl Link {
         others.retain(|peer, _| groups.peers.contains_key(peer));
         others.insert(peer, usage);
         self.review_quota(groups);
+    }
+
+    /// The bytes of all replicas, in memory and in files.
+    pub(crate) fn bytes_in_cluster(&self, groups: &Groups) -> [u64; 2] {
+        [0, 1].map(|at| self.usages(groups).map(|it| it.bytes[at]).fold(0, u64::saturating_add))
     }
 
     /// The usage of each server in the cluster.

@@ -114,6 +114,17 @@ fn a_single_replica_is_not_inactive_while_its_connection_is_lost() {
 }
 
 #[test]
+fn a_consumer_is_not_inactive_while_an_import_keeps_its_clients_out() {
+    let mut client = Client::new();
+    client.script("consumer {\"inactive_threshold\":1000000000}");
+    let leader = client.leader();
+    client.servers.client_event(leader, jetwake::event::ClientEvent::Importing(true));
+    client.servers.wait(Duration::from_secs(10));
+    client.servers.client_event(leader, jetwake::event::ClientEvent::Importing(false));
+    client.script("wait 900 \n info \n wait 300 \n info => {\"error\":{\"err_code\":10014}}");
+}
+
+#[test]
 fn a_client_that_never_acks_is_limited_by_the_node_and_delays_no_other_consumer() {
     let servers = Servers::serving_with(3, |config, _| config.limits.consumer_pending = 3);
     let mut client = Client::of(servers);

@@ -22,6 +22,8 @@ pub(crate) struct Record<'a> {
     pub(crate) time: i64,
     /// Whether it says that the sequence has no message.
     pub(crate) is_removal: bool,
+    /// The number of its block, or 0 if only the log has it.
+    pub(crate) block: u64,
     pub(crate) subject: &'a [u8],
     pub(crate) header: &'a [u8],
     pub(crate) payload: &'a [u8],
@@ -89,7 +91,7 @@ impl Blocks {
                     };
                 };
                 if record.sequence != 0 {
-                    visit(record)?;
+                    visit(Record { block: *number, ..record })?;
                 }
             }
         }
@@ -124,7 +126,7 @@ fn decode_record<'a>(rest: &mut Cursor<'a>, checksum: &Checksum) -> Option<Recor
     let (header, payload) = (fields.take(header)?, fields.0);
     let sequence = marked & !(ERASED | TOMBSTONE);
     let is_removal = marked != sequence;
-    is_intact.then_some(Record { sequence, time, is_removal, subject, header, payload })
+    is_intact.then_some(Record { sequence, time, is_removal, block: 0, subject, header, payload })
 }
 
 /// Whether the end of a block is the start of one record, and not records after a corrupt length.

@@ -21,7 +21,10 @@ pub(super) fn read_replica(
     group: Option<&Path>,
 ) -> Result<ConsumerReplica> {
     let (path, mut replica) = (dir.join("o.dat"), ConsumerReplica::default());
-    let file = read(&path, MAX_STATE)?.filter(|file| !file.is_empty());
+    let mut file = read(&path, MAX_STATE)?;
+    if file.take_if(|file| file.is_empty()).is_some() {
+        tracing::warn!(target: LOG, "{path:?} is empty: the consumer may deliver messages again");
+    }
     if let Some(file) = &file {
         replica.state = Some(ConsumerState::decode(file).at(&path)?.0);
     }

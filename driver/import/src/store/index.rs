@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use jetwake::ids::Sequence;
-use jetwake::wire::SequenceSet;
+use jetwake::wire::{SequenceSet, StreamConfig};
 
 use super::blocks::{Blocks, End};
 use super::files::{Checksum, Cursor, MAX_STATE, limits, read};
@@ -22,6 +22,10 @@ pub(super) struct Index {
     /// The blocks with messages.
     pub(super) spans: Vec<Span>,
     pub(super) end: End,
+    messages: u64,
+    bytes: u64,
+    /// The most messages of one subject.
+    per_subject: u64,
 }
 
 pub(super) struct Span {
@@ -49,11 +53,13 @@ impl Index {
     fn decode(file: &Bytes) -> Option<Self> {
         let mut rest = Cursor(file);
         let &[MAGIC, version @ 1..=4] = rest.take(2)? else { return None };
-        let [_messages, _bytes, _first] = [rest.varint()?, rest.varint()?, rest.varint()?];
+        let [messages, bytes, _first] = [rest.varint()?, rest.varint()?, rest.varint()?];
         let (base, last, mut time) = (rest.signed()?, rest.varint()?, rest.signed()?);
+        let mut per_subject = 0;
         for _ in 0..rest.varint()? {
             if !rest.text()?.is_empty() {
                 let [total, _first_block] = [rest.varint()?, rest.varint()?];
+                per_subject = total.max(per_subject);
                 if total > 1 || version >= 4 {
                     rest.varint()?;
                 }
@@ -80,7 +86,24 @@ impl Index {
             }
         }
         let end = End { block: rest.varint()?, checksum: rest.fixed::<8>()? };
-        (last < 1 << 62).then_some(Self { version, last, time, spans, end })
+        (last < 1 << 62).then_some(Self {
+            version,
+            last,
+            time,
+            spans,
+            end,
+            messages,
+            bytes,
+            per_subject,
+        })
+    }
+
+    /// Whether the limits have been lowered since. That removes messages without any write to a block.
+    pub(super) fn exceeds(&self, config: &StreamConfig) -> bool {
+        let exceeds = |count: u64, limit: i64| limit > 0 && count > limit.unsigned_abs();
+        exceeds(self.messages, config.max_msgs)
+            || exceeds(self.bytes, config.max_bytes)
+            || exceeds(self.per_subject, config.max_msgs_per_subject)
     }
 
     pub(super) fn has(&self, sequence: u64) -> bool {

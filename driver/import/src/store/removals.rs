@@ -12,6 +12,8 @@ use super::blocks::Record;
 /// For each filter, the last purged sequence.
 #[derive(Default)]
 pub(super) struct Purges {
+    /// The last sequence that any purge may have removed.
+    pub(super) last: u64,
     literal: BTreeMap<Vec<u8>, u64>,
     wildcard: BTreeMap<Vec<u8>, u64>,
 }
@@ -20,8 +22,9 @@ impl Purges {
     /// Like nats-server's recovery, ignores a purge with `keep`, which would now count other messages.
     pub(super) fn add(&mut self, purge: StreamPurge) {
         let request = purge.request.unwrap_or_default();
+        let last = purge.last.get().min(request.before.get().wrapping_sub(1));
+        self.last = self.last.max(last);
         if request.keep == 0 {
-            let last = purge.last.get().min(request.before.get().wrapping_sub(1));
             let filter = if request.filter.is_empty() { ">" } else { &request.filter };
             let all =
                 if filter.contains(['*', '>']) { &mut self.wildcard } else { &mut self.literal };

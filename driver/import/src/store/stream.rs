@@ -8,11 +8,12 @@ use jetwake::subject::matches;
 use jetwake::wire::{ConsumerConfig, SequenceSet, StreamConfig};
 
 use super::blocks::{Blocks, Record};
+use super::gaps::Gaps;
 use super::index::Index;
 use super::raft::Log;
 use super::sources::Positions;
 use super::tail::{Stored, Tail};
-use crate::inventory::{LogPosition, Replica};
+use crate::inventory::{LogPosition, Replica, Unexplained};
 use crate::run::Pace;
 use crate::{ImportError, LOG, Result};
 
@@ -21,6 +22,7 @@ pub(crate) struct Messages {
     live: SequenceSet,
     tail: Tail,
     log: LogPosition,
+    unexplained: Unexplained,
     pub(crate) last: u64,
     pub(crate) positions: Positions,
     /// Whether the index is current. Otherwise the stream's limits may have removed more messages.
@@ -34,13 +36,27 @@ impl Messages {
     pub(super) fn scan(dir: &Path, config: &StreamConfig, group: Option<&Path>) -> Result<Self> {
         let blocks = Blocks::of(dir)?;
         let (index, end) = (Index::read(&blocks)?, blocks.end()?);
-        let is_current = index.as_ref().is_some_and(|it| {
+        let is_current = index.as_ref().filter(|it| !it.exceeds(config)).is_some_and(|it| {
             it.end == end || it.end.block == end.block && end.checksum == 0 && it.spans.is_empty()
         });
         let mut positions = Positions::read(dir, &config.sources)?;
         let (mut live, mut tail) = (SequenceSet::new(), Tail::default());
-        let mut pace = Pace::new();
+        let (mut pace, mut gaps, mut block) = (Pace::new(), Gaps::default(), 0);
         let torn = blocks.each::<ImportError>(|record| {
+            if !is_current
+                && record.sequence > tail.last
+                && std::mem::replace(&mut block, record.block) != record.block
+                && !record.is_removal
+            {
+                for absent in gaps.add(tail.last + 1..=record.sequence - 1) {
+                    if index
+                        .as_ref()
+                        .is_none_or(|it| absent.get() > it.last || it.has(absent.get()))
+                    {
+                        live.insert(absent);
+                    }
+                }
+            }
             // An old index does not describe a sequence that was used again after a truncation.
             let is_gone = index.as_ref().is_some_and(|it| {
                 (is_current || record.sequence <= it.last && record.time <= it.time)
@@ -68,6 +84,11 @@ impl Messages {
             log = tail.read(&Log::open(group)?, &stored, &mut live)?;
             tail.records().for_each(|record| positions.note(&record));
         }
+        let unexplained = gaps.finish(&mut live, config, tail.purges.last);
+        // Without a log, a purge of the first messages may leave no trace.
+        if let Some(gap) = unexplained.lost.as_ref().filter(|it| *it.start() > 1) {
+            tracing::warn!(target: LOG, "{:?} has neither the messages {gap:?} nor their removal: a block may be lost", blocks.dir);
+        }
         let listed = index.as_ref().and_then(|it| it.spans.last()).map_or(0, |it| it.last);
         if listed > tail.last {
             let why = format!("the messages end at {}, but index.db has {listed}", tail.last);
@@ -77,7 +98,17 @@ impl Messages {
         }
         let last = tail.last.max(index.map_or(0, |it| it.last));
         let is_exact = is_current && tail.records().next().is_none();
-        Ok(Self { blocks, live, tail, log, last, positions, is_exact, unclaimed: None })
+        Ok(Self {
+            blocks,
+            live,
+            tail,
+            log,
+            unexplained,
+            last,
+            positions,
+            is_exact,
+            unclaimed: None,
+        })
     }
 
     pub(super) fn find_unclaimed<'a>(
@@ -104,9 +135,9 @@ impl Messages {
         self.live.len()
     }
 
-    pub(super) const fn replica(&self) -> Replica {
-        let is_behind = self.tail.needed > self.last;
-        Replica { is_behind, log: self.log, last: self.last, messages: self.count() }
+    pub(super) fn replica(&self) -> Replica {
+        let (is_behind, unexplained) = (self.tail.needed > self.last, self.unexplained.clone());
+        Replica { is_behind, log: self.log, last: self.last, messages: self.count(), unexplained }
     }
 
     /// Visits the messages in order, and `None` for each other record.

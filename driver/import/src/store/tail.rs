@@ -37,7 +37,7 @@ pub(super) struct Tail {
     transform: Option<Transform>,
     messages: Vec<Logged>,
     bytes: usize,
-    purges: Purges,
+    pub(super) purges: Purges,
     /// What the blocks hold, once a message needs it.
     usage: Option<Usage>,
 }
@@ -63,6 +63,7 @@ impl Logged {
             sequence: *sequence,
             time: message.timestamp(),
             is_removal: false,
+            block: 0,
             subject: subject.as_deref().unwrap_or(message.subject()),
             header: message.header(),
             payload: message.payload(),

@@ -7,7 +7,7 @@
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use crate::cluster::meta::Meta;
@@ -21,7 +21,7 @@ use crate::jetstream::api::request::ApiRequest;
 use crate::jetstream::api::rules::consumer_request::Action;
 use crate::jetstream::api::rules::requests::Asked;
 use crate::random::Random;
-use crate::stream::{RESTORE_CREATED, RESTORE_MARK, RESTORE_POSITIONS};
+use crate::stream::{RESTORE_CREATED, RESTORE_MARK, RESTORE_PEERS, RESTORE_POSITIONS};
 use crate::wire::{ApiError, DiscardPolicy, GoTime, StreamAssignment, StreamChange, StreamConfig};
 
 /// Proposes a change, or returns it to the shard with the error.
@@ -78,8 +78,16 @@ fn decide(
                 open.discard = DiscardPolicy::Old;
             }
             let positions = open.metadata.remove_entry(RESTORE_POSITIONS);
-            let request = ApiRequest::CreateStream { config: open, pedantic: false };
-            let mut decided = match meta.decide(request, asked, random) {
+            let wanted = open.metadata.remove(RESTORE_PEERS).map(|peers| {
+                let members = asked.members.iter().copied();
+                Vec::from_iter(members.filter(|id| peers.contains(&id.to_string())))
+            });
+            let mut place = |members| {
+                let request = ApiRequest::CreateStream { config: open.clone(), pedantic: false };
+                meta.decide(request, Asked { members, ..asked }, random)
+            };
+            let placed = wanted.as_deref().map(&mut place).filter(Result::is_ok);
+            let mut decided = match placed.unwrap_or_else(|| place(asked.members)) {
                 Ok((decided, waiting)) if waiting.new => decided,
                 Err(error) if !error.is(&ApiError::STREAM_NAME_EXIST) => return Err(error),
                 _ => return Err(ApiError::STREAM_NAME_EXIST_RESTORE_FAILED),
