@@ -169,7 +169,14 @@ fn clients_of_the_routers_get_what_is_promised() {
     };
     assert_covers(
         &play_from(1, "clients_of_the_routers_get_what_is_promised", &options, run),
-        &["acks confirmed", "crashes", "messages pulled", "messages pushed", "routes lost"],
+        &[
+            "acks confirmed",
+            "crashes",
+            "messages pulled",
+            "messages pushed",
+            "publishes refused by quotas",
+            "routes lost",
+        ],
     );
 }
 

@@ -27,6 +27,8 @@ pub(crate) struct JetStreamSample {
     pub(crate) next: Option<GroupId>,
     /// The names of the further accounts.
     accounts: Vec<String>,
+    /// The bytes of each account on all servers, in memory and in files.
+    account_bytes: BTreeMap<String, [u64; 2]>,
     domain: String,
     max_memory: u64,
     max_storage: u64,
@@ -117,7 +119,11 @@ impl JetStreamSample {
         });
         let (server, counters) = (node.options().server.as_ref(), node.client_counters());
         let signed = |bytes: ByteCount| bytes.get().min(i64::MAX as u64);
+        let numbered = [GLOBAL].into_iter().chain(accounts.iter().map(String::as_str)).zip(0..);
         Self {
+            account_bytes: numbered
+                .filter_map(|(name, at)| Some((name.into(), health::account_bytes(node, at)?)))
+                .collect(),
             replicas: replicas.collect(),
             next: rest.next().map(|(id, _)| id),
             accounts,
@@ -236,6 +242,9 @@ impl JetStreamSample {
         let describe = |(name, streams): (&str, Vec<(&Replica, Value)>)| {
             let mut account = self.stats(streams.iter().map(|(_, info)| info));
             (account["name"], account["id"]) = (name.into(), name.into());
+            if let Some(&bytes) = self.account_bytes.get(name) {
+                [account["memory"], account["storage"]] = bytes.map(Value::from);
+            }
             // Upstream: `accountDetail`, which reports an account's limits under these names.
             let limits = about.accounts.get(name).copied().unwrap_or_default();
             for (key, limit) in

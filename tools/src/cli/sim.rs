@@ -202,7 +202,8 @@ impl Shape {
             Kind::Serve => {
                 let routed =
                     |state| if state == "leaf connections lost" { "routes lost" } else { state };
-                jetstream::STATES.iter().copied().map(routed).collect()
+                let states = jetstream::STATES.iter().copied().map(routed);
+                states.chain(["publishes refused by quotas"]).collect()
             }
             Kind::Mixed => [STATES, jetstream::STATES].concat(),
             _ => STATES.to_vec(),

@@ -17,6 +17,8 @@ use crate::{ConnectionId, Role, Router, Rules};
 
 /// Maximum requests of one account that wait for the driver. Further ones get no response.
 const MAX_REQUESTS: usize = 64;
+/// That maximum for the system account, whose tools ask about all accounts at once.
+const MAX_SYSTEM_REQUESTS: usize = 1024;
 /// Maximum bytes of a request's payload.
 const MAX_REQUEST_BYTES: usize = 8192;
 /// Maximum bytes of a response, which must fit into a route's frame.
@@ -128,7 +130,8 @@ impl Router {
 
     pub(crate) fn queue_request(&mut self, space: Space, message: &Message<'_>) {
         let (waiting, text) = (&mut self.requests.waiting, String::from_utf8_lossy);
-        if waiting.iter().filter(|it| it.space == space).count() < MAX_REQUESTS
+        let most = if space == Space::System { MAX_SYSTEM_REQUESTS } else { MAX_REQUESTS };
+        if waiting.iter().filter(|it| it.space == space).count() < most
             && message.payload.len() <= MAX_REQUEST_BYTES
         {
             waiting.push_back(Request {

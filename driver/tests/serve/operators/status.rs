@@ -123,6 +123,11 @@ async fn a_full_account_a_removed_server_and_a_start_without_a_quorum_are_explai
         &servers.get(0, "/jsz?acc=APP").await.1,
         json!({ "/account_details/0/reserved_storage": 31_500 }),
     );
+    eventually("the usage of all three replicas", async || {
+        let (_, page) = servers.get(0, "/jsz?acc=APP").await;
+        page["account_details"][0]["memory"] == 3 * page["memory"].as_u64().unwrap()
+    })
+    .await;
     shows(".problem li", "APP · 95 % of max_file").await;
 
     servers.kill(2);

@@ -10,6 +10,7 @@ use jetwake::wire::ClientInfo;
 use super::driver::Driver;
 use super::perform::CONTRACT;
 use super::promises::Promises;
+use super::quota::Quota;
 use super::{Cluster, Due};
 use crate::dice::Dice;
 use crate::faults::Fault;
@@ -36,6 +37,7 @@ pub(super) struct JetStream {
     pub(super) server: Server,
     pub(super) clients: Clients,
     pub(super) promises: Promises,
+    pub(super) quota: Option<Quota>,
     /// Whether the workers have stopped pulling.
     stopped: bool,
 }
@@ -58,6 +60,7 @@ pub(super) enum Step {
     ClientsAct,
     Publish(ClientMessage),
     Route(Segment),
+    RaiseQuota,
 }
 
 impl Cluster {
@@ -78,15 +81,22 @@ impl Cluster {
         }
         let clients = Clients::new(plan, setup.client_interval * 4, &mut server, dice.fork());
         let promises = Promises::default();
-        let jetstream =
-            Box::new(JetStream { dice: dice.fork(), server, clients, promises, stopped: false });
+        let quota = Quota::draw(Dice::new(!dice.clone().bits())).filter(|_| is_routed);
+        let jetstream = Box::new(JetStream {
+            dice: dice.fork(),
+            server,
+            clients,
+            promises,
+            quota,
+            stopped: false,
+        });
         let mut cluster =
             Self::create(dice.bits(), setup, None, Some(jetstream), Some(Box::new(driver)));
         cluster.schedule(Time::ZERO, Step::ClientsAct);
         cluster
     }
 
-    fn schedule(&mut self, at: Time, step: Step) {
+    pub(super) fn schedule(&mut self, at: Time, step: Step) {
         self.agenda.put(at, Due::JetStream(Box::new(step)));
     }
 
@@ -128,6 +138,7 @@ impl Cluster {
         jetstream.server.routers.iter_mut().for_each(|routers| routers.stop(self.now, machine));
         let (incarnation, until) = (self.incarnations[machine.0], self.now);
         self.schedule(self.now + RECONNECT, Step::Connect { machine, incarnation, until });
+        self.start_quota(machine);
     }
 
     /// Closes the connection of a process that has died. Its last output may still arrive.
@@ -207,6 +218,7 @@ impl Cluster {
                     routers.arrive(now, segment);
                 }
             }
+            Step::RaiseQuota => self.raise_quota(),
             Step::ClientsAct if *stopped => {}
             Step::ClientsAct => {
                 clients.draining = self.healed;
@@ -229,7 +241,7 @@ impl Cluster {
         }
     }
 
-    /// Whether a delivery, or a client's message other than a pull, is on its way.
+    /// Whether a delivery, a reload, or a client's message other than a pull, is on its way.
     pub(super) fn has_client_traffic(&self) -> bool {
         self.agenda.any(|due| match due {
             Due::JetStream(step) => match &**step {
@@ -238,6 +250,7 @@ impl Cluster {
                     !message.subject.starts_with(b"$JS.API.CONSUMER.MSG.NEXT.")
                 }
                 Step::Arrival(_, Frame::ToServer(ClientCommand::Deliver { .. }))
+                | Step::RaiseQuota
                 | Step::Route(_) => true,
                 _ => false,
             },
@@ -256,6 +269,7 @@ impl Cluster {
             return false;
         }
         let (now, until, leader) = (self.now, self.now + lasts, self.leader(group));
+        self.lower_quota(until);
         let Some(jetstream) = self.jetstream.as_deref_mut() else { return false };
         let JetStream { server, clients, dice, .. } = jetstream;
         let machine = leader.filter(|_| dice.chance(500_000)).unwrap_or(victim);

@@ -22,6 +22,7 @@ mod losses;
 mod perform;
 mod probes;
 mod promises;
+mod quota;
 mod reader;
 mod relayed;
 mod rescue;

@@ -7,6 +7,7 @@ use jetwake::config::GroupKind;
 use jetwake::event::ClientMessage;
 use jetwake::ids::{GroupId, Index, Sequence};
 use jetwake::raft::Status;
+use jetwake::stream::UNCLAIMED_THROUGH;
 use jetwake::subject::matches;
 use jetwake::time::Duration;
 use jetwake::wire::{ConsumerOp, DeliverPolicy, DiscardPolicy, RetentionPolicy, StreamSource};
@@ -161,6 +162,13 @@ impl Promises {
         links.filter(move |(_, it)| it.name == stream && selects(it, subject)).map(|it| it.0)
     }
 
+    /// Whether an imported interest stream must keep a message for a consumer that may yet come.
+    fn is_unclaimed(&self, stream: &Reference, at: Sequence, message: &StreamMessage) -> bool {
+        let last = stream.config().metadata.get(UNCLAIMED_THROUGH).and_then(|it| it.parse().ok());
+        Some(at.get()) <= last
+            && self.consumers_of(&stream.config().name, &message.subject).next().is_none()
+    }
+
     /// Finds the reason for a removal.
     fn explain(
         &mut self,
@@ -181,7 +189,8 @@ impl Promises {
         let consumers = || self.consumers_of(name, &message.subject);
         let readers = Readers {
             acked: consumers().any(|(_, deliveries)| deliveries.is_acked(*sequence)),
-            waiting: consumers().find(waits).map(|(name, _)| name.as_str()),
+            waiting: (consumers().find(waits).map(|(name, _)| name.as_str()))
+                .or(self.is_unclaimed(stream, *sequence, message).then_some("any consumer")),
             copied: self.copies_of(name, &message.subject).next().is_some(),
         };
         let reason = account.explain(stream.config(), removal, &readers, now);
@@ -315,6 +324,15 @@ impl Cluster {
             && self.advance(self.now + LONGEST_RETRY)
         {
             self.await_promises();
+        }
+        let are_void = self.jetstream.as_ref().is_some_and(|it| it.promises.are_void);
+        // The servers repeat their usage within that time.
+        if !are_void
+            && self.check_usage().is_err()
+            && self.advance(self.now + LONGEST_RETRY)
+            && let Err((rule, what)) = self.check_usage()
+        {
+            self.violate(rule, what);
         }
     }
 
@@ -580,6 +598,10 @@ impl Cluster {
                 Err(what) => return self.violate(schedules::RULE, what),
             }
         }
+        let model = self.model(promises.group(ORDERS));
+        let held = model.messages().iter();
+        let kept = held.filter(|(at, it)| promises.is_unclaimed(model, **at, &it.message)).count();
+        self.coverage.add("unclaimed messages kept", kept as u64);
         let copies = [
             (FED, "messages sourced through a consumer"),
             ("MIRROR", "messages mirrored"),

@@ -25,6 +25,7 @@ const KEYS: usize = 2;
 /// The `err_code`s of a wrong expected sequence: with the actual one, and without.
 const WRONG_LAST_SEQUENCE: u64 = 10071;
 const WRONG_LAST_SEQUENCE_CONSTANT: u64 = 10164;
+const ACCOUNT_RESOURCES_EXCEEDED: u64 = 10002;
 const NO_MESSAGE_FOUND: u64 = 10037;
 
 /// A request that awaits its response.
@@ -59,7 +60,7 @@ struct Worker {
 #[derive(Debug)]
 pub(crate) struct Clients {
     dice: Dice,
-    plan: Plan,
+    pub(crate) plan: Plan,
     /// The mean time between two publishes.
     pub(crate) interval: Duration,
     /// The changes that have not succeeded yet, by subject, each with the time of its next attempt.
@@ -67,7 +68,8 @@ pub(crate) struct Clients {
     /// Whether a configuration may differ from the planned one.
     has_updated: bool,
     requests: BTreeMap<u64, Request>,
-    numbered: u64,
+    /// The number of the next publish or request.
+    pub(crate) numbered: u64,
     /// The last `Nats-Msg-Id` of each stream.
     ids: BTreeMap<&'static str, u64>,
     /// The stream, the sequence and the number of each acknowledged publish.
@@ -462,6 +464,9 @@ impl Clients {
                     self.keys.got(key, floor, revision);
                     self.reached.push("key gets answered");
                 }
+            }
+            Request::Publish(_) if error["err_code"] == ACCOUNT_RESOURCES_EXCEEDED => {
+                self.reached.push("publishes refused by quotas");
             }
             _ if !error.is_null() => {}
             Request::Publish(stream) => {

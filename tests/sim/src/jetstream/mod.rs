@@ -56,4 +56,5 @@ pub const STATES: &[&str] = &[
     "streams changed",
     "streams created",
     "truncations",
+    "unclaimed messages kept",
 ];

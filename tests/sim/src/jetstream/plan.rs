@@ -1,5 +1,6 @@
 //! The streams and consumers of a run, as the JSON that a client sends to create them.
 
+use jetwake::stream::UNCLAIMED_THROUGH;
 use serde_json::{Value, json};
 
 use crate::dice::{Dice, PerMillion};
@@ -133,7 +134,13 @@ impl Plan {
         self.streams.iter().any(|it| it["name"] == stream)
     }
 
-    /// Adds fast batches, cron schedules and durable sourcing, each to a quarter of the runs.
+    /// Whether a publish to a stream may make room for itself.
+    pub(crate) fn may_evict(&self, stream: &str) -> bool {
+        stream == ORDERS && (self.updates || self.streams[0]["max_msgs"].is_u64())
+    }
+
+    /// Adds fast batches, cron schedules and durable sourcing, each to a quarter of the runs. Half of
+    /// the interest streams get the mark of an import.
     fn add_newer_features(&mut self, machines: usize, dice: &mut Dice) {
         let mut streams = Vec::new();
         if dice.chance(250_000) {
@@ -154,6 +161,9 @@ impl Plan {
         for mut stream in streams {
             stream["num_replicas"] = one_of(dice, [1, 3, 3, 3]).min(machines).into();
             self.streams.insert(4, stream);
+        }
+        if self.streams[0]["retention"] == "interest" && dice.chance(500_000) {
+            self.streams[0]["metadata"] = json!({ UNCLAIMED_THROUGH: "20" });
         }
     }
 
