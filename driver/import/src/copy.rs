@@ -16,7 +16,7 @@ use crate::plan::{Chosen, Job};
 use crate::run::Pace;
 use crate::store::Scan;
 use crate::store::stream::Messages;
-use crate::{ImportError, LOG, Result, now, parse_json, to_json};
+use crate::{ImportError, LOG, Result, Target, now, parse_json, to_json};
 
 /// The restores that a node receives at a time.
 const WORKERS: usize = 8;
@@ -86,11 +86,13 @@ impl Progress {
     }
 }
 
+/// `is_new` is whether the data directory was created for this import.
 pub(crate) fn copy_all(
     jobs: &[Job<'_>],
     scan: &Scan,
     dial: &dyn Dial,
-    is_clustered: bool,
+    target: &Target,
+    is_new: bool,
 ) -> Result<()> {
     let (total, pace) = (jobs.iter().map(|job| job.messages).sum(), Mutex::new(Pace::new()));
     let progress = &Progress { total, pace, sent: 0.into(), failure: OnceLock::new() };
@@ -102,9 +104,18 @@ pub(crate) fn copy_all(
             let client = Client::new(dial.dial(Some(&job.stream.account)));
             let messages = scan.messages.get(job.key);
             let replicas = job.stream.definition.config.num_replicas;
-            let copy =
-                Transfer { job, replicas, messages, client, chunk, progress, sent: 0, bytes: None };
-            if let Err(why) = copy.run(is_clustered) {
+            let copy = Transfer {
+                job,
+                replicas,
+                messages,
+                client,
+                chunk,
+                progress,
+                is_new,
+                sent: 0,
+                bytes: None,
+            };
+            if let Err(why) = copy.run(target.is_clustered) {
                 let _ = progress.failure.set(ImportError(format!("stream {:?}: {why}", job.key)));
             }
         }
@@ -121,6 +132,7 @@ struct Transfer<'a> {
     client: Client,
     chunk: usize,
     progress: &'a Progress,
+    is_new: bool,
     /// The messages that count towards the progress.
     sent: u64,
     /// The size of the messages, if this process has restored them.
@@ -228,9 +240,10 @@ impl Transfer<'_> {
             );
         }
         self.replicas = info["config"]["num_replicas"].as_i64().unwrap_or(self.replicas);
-        if self.bytes.is_none() && self.was_emptied(name, &info["state"])? {
+        if self.is_new && self.bytes.is_none() && self.was_emptied(name, &info["state"])? {
+            tracing::warn!(target: LOG, "stream {key:?}: a server has lost its copy: importing it again");
             self.api(&format!("STREAM.DELETE.{name}"), &json!({}))?;
-            return Err(Setback::Wait("a server has lost its copy".into()));
+            return Err(Setback::Wait("its deletion".into()));
         }
         let verified = self.verify(&info["state"]).and_then(|()| {
             consumers.iter().try_for_each(|consumer| self.complete_consumer(name, consumer))
@@ -260,6 +273,7 @@ impl Transfer<'_> {
             if consumer.state.is_some_and(|it| it.delivered.consumer > Sequence::ZERO)
                 && let Some(info) = self.info("CONSUMER", &format!("{stream}.{}", consumer.name))?
                 && info["delivered"]["consumer_seq"] == 0
+                && info["created"] == json!(consumer.definition.created)
             {
                 return Ok(true);
             }

@@ -4,6 +4,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use jetwake::ids::PeerId;
 use jetwake::wire::{ConsumerConfig, ConsumerState, RetentionPolicy, StorageType, StreamConfig};
@@ -139,7 +140,12 @@ fn best_of_stream<'a>(
         (!it.is_behind, it.last >= committed, it.log.term, it.last, it.log.index, completeness)
     })?;
     let Some((server, chosen)) = best else { return Ok(None) };
-    if let Some(gap) = &chosen.unexplained.lost
+    // Servers do not lose the same block, so a limit that has since been lifted caused such a gap.
+    let is_shared = |gap: &RangeInclusive<u64>| {
+        let gaps = readable.iter().filter_map(|(_, it)| it.unexplained.lost.as_ref());
+        gaps.filter(|it| it.start() <= gap.end() && gap.start() <= it.end()).count() > 1
+    };
+    if let Some(gap) = chosen.unexplained.lost.as_ref().filter(|gap| !is_shared(gap))
         && let Some((other, _)) = readable.iter().find(|(_, it)| {
             it.unexplained.lost.is_none() && it.last >= *gap.end() && it.messages > chosen.messages
         })

@@ -197,7 +197,8 @@ impl Import {
                 }
                 Step::Borrow(catalog) => {
                     let fault = scan.inventory.fault.take();
-                    scan = scan_aloud(store, catalog.clone(), &mut peers, &mut client)?;
+                    scan =
+                        scan_aloud(store, store.borrow(catalog.clone()), &mut peers, &mut client)?;
                     scan.inventory.fault = fault;
                     self.board.post_inventory(&scan.inventory);
                     continue;
@@ -232,7 +233,7 @@ impl Import {
         jobs.retain(|job| job.server == self.target.server);
         self.journal.has_planned = true;
         self.journal.write(&self.target.data_dir)?;
-        copy_all(&jobs, scan, dial, self.target.is_clustered)?;
+        copy_all(&jobs, scan, dial, &self.target, self.journal.is_new)?;
         if let Some(store) = Store::open(&self.target.store_dir)?
             && let Some(key) = self.journal.changed(&store.fingerprints()?)
         {
@@ -308,7 +309,7 @@ fn next_step<'a>(Peers { all: peers, .. }: &'a Peers, server: &str) -> Step<'a> 
     let read = peers.iter().filter_map(|(name, peer)| Some((&**name, peer.inventory.as_ref()?)));
     let mut all: Inventories<'a> = read.collect();
     let Some((author, catalog)) = newest(&all) else {
-        return Step::Wait("a server that has read its meta group".into());
+        return Step::Wait("a server that can read its meta group: if none can, move `_js_` away on one, and start it without routes".into());
     };
     let has_told = |peer: &&Peer| peer.inventory.is_some() || peer.status.stage.is_none();
     let present: Vec<_> = peers.values().filter(has_told).map(|it| &it.status.server).collect();

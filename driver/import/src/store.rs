@@ -152,7 +152,21 @@ impl Store {
         }
     }
 
-    /// Reads the replicas of those. A replica's fault is kept, since another may be intact.
+    /// Another server's catalog, without the streams whose files here belong to a deleted namesake.
+    pub(crate) fn borrow(&self, mut catalog: Catalog) -> Catalog {
+        catalog.streams.retain(|key, StreamEntry { definition, .. }| {
+            let created = || {
+                let dir = self.streams.get(key)?;
+                MetaFile::<StreamConfig>::read(dir, &name(dir)).ok()??.created.unix_nanos()
+            };
+            definition.peers.len() == 1
+                || self.groups.as_ref().is_some_and(|it| it.join(&definition.group).is_dir())
+                || created() >= definition.created.unix_nanos()
+        });
+        catalog
+    }
+
+    /// Reads the replicas of a catalog's streams. A replica's fault is kept, since another may be intact.
     pub(crate) fn scan(&self, catalog: Catalog) -> Scan {
         let group = |name: &str| Some(self.groups.as_ref()?.join(name)).filter(|it| it.is_dir());
         let (mut held, mut messages, mut pace) = (BTreeMap::new(), BTreeMap::new(), Pace::new());

@@ -288,7 +288,11 @@ impl Config {
     pub fn check(&self) -> Result<(), ServeError> {
         self.check_clients()?;
         crate::login::Gate::new(self)?;
-        self.node_config().map(drop)
+        self.node_config()?;
+        if self.is_clustered() {
+            crate::routes_only::security(self)?;
+        }
+        Ok(())
     }
 
     /// An error about a setting, with its place if it comes from a file.

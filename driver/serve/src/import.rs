@@ -68,7 +68,7 @@ impl Importer {
         let (board, server) = (Arc::clone(&self.board), Arc::downgrade(shared));
         let answer = move |request: &[u8]| {
             if let Some((standby, shared)) = board.take_standby(request).zip(server.upgrade()) {
-                stand_by(standby, shared);
+                stand_by(standby, Arc::clone(&board), shared);
             }
             board.answer(request)
         };
@@ -109,7 +109,7 @@ fn hold_clients(shared: &Shared, holds: bool) {
 }
 
 /// Keeps the clients out of a server that replaces a lost one, while the others import.
-fn stand_by(standby: Standby, shared: Arc<Shared>) {
+fn stand_by(standby: Standby, board: Arc<Board>, shared: Arc<Shared>) {
     let run = move || {
         // The connection ends with the server.
         let running = Arc::new(());
@@ -118,7 +118,7 @@ fn stand_by(standby: Standby, shared: Arc<Shared>) {
             hold_clients(&shared, true);
             close_clients(&shared);
         };
-        if let Err(why) = standby.run(&local, hold) {
+        if let Err(why) = standby.run(&board, &local, hold) {
             tracing::warn!(target: LOG, "no longer waiting for the import: {why}");
         }
         hold_clients(&shared, false);

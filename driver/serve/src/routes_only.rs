@@ -17,7 +17,7 @@ use crate::error::ServeError;
 /// A handle that applies new routes and certificates.
 pub(crate) struct RoutesOnly(Reloader);
 
-fn security(config: &Config) -> Result<Security, StartError> {
+pub(crate) fn security(config: &Config) -> Result<Security, StartError> {
     Ok(config.cluster.tls.as_ref().map_or(Ok(Security::Plaintext), Security::load)?)
 }
 

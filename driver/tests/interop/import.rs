@@ -558,9 +558,59 @@ async fn a_lost_server_and_an_emptied_one_wait_for_the_whole_import() {
     (0..3).for_each(|server| bed.kill(server));
     let own = |server| bed.dir(server).join("jetstream/$G/_jetwake");
     fs::remove_dir_all(own(1)).unwrap();
-    for server in [0, 2] {
-        fs::remove_file(own(server).join("import")).unwrap();
-    }
+    let journal = own(0).join("import");
+    fs::write(&journal, fs::read_to_string(&journal).unwrap().replace("Done", "Begun")).unwrap();
+    fs::remove_file(own(2).join("import")).unwrap();
     swap_cluster(&mut bed, &ports, 3);
     assert_dump(&first_client(&bed, 0).await, &before).await;
+}
+
+#[tokio::test]
+async fn deleted_streams_and_messages_stay_deleted() {
+    let Some(mut bed) = Bed::start(&Plan::of(Release::Newest, 3)).await else { return };
+    let (client, ports) = (bed.client(0).await, Ports::claim());
+    let config = |name| json!({"name": name, "num_replicas": 3, "max_bytes": 100_000});
+    fill(&client, config("AGAIN"), 9, 5).await;
+    fill(&client, config("HOLE"), 16, 5000).await;
+    (0..3).for_each(|server| bed.stop(server));
+    let early = [0, 1].map(|server| files(&stream_file(&bed, server, "HOLE/msgs")));
+    for server in 0..3 {
+        bed.run(server).await;
+    }
+    let client = bed.client(0).await;
+    // nats-server places a stream only on servers that it has met.
+    create(&client, &config("MET")).await;
+    bed.stop(2);
+    bed.leader(META).await;
+    granted(&client, "STREAM.DELETE.AGAIN", &json!({})).await;
+    fill(&client, config("AGAIN"), 2, 7).await;
+    for seq in 7..=12 {
+        granted(&client, "STREAM.MSG.DELETE.HOLE", &json!({"seq": seq, "no_erase": true})).await;
+    }
+    let before = dump(&client).await;
+    (0..2).for_each(|server| bed.kill(server));
+    // As if the kill had come between the removal of the block and the delayed writes.
+    for (path, contents) in early.into_iter().flatten().filter(|it| !it.0.ends_with("2.blk")) {
+        fs::write(path, contents).unwrap();
+    }
+    let peers = tree(&bed.dir(2)).into_iter().find(|it| it.ends_with("_meta_/peers.idx"));
+    fs::remove_file(peers.unwrap()).unwrap();
+    swap_cluster(&mut bed, &ports, 3);
+    assert_dump(&first_client(&bed, 0).await, &before).await;
+}
+
+#[tokio::test]
+async fn an_old_volume_keeps_no_client_from_a_cluster_in_use() {
+    let Some(mut bed) = Bed::start(&Plan::of(Release::Newest, 3)).await else { return };
+    let ports = Ports::claim();
+    fill(&bed.client(0).await, json!({"name": "S", "num_replicas": 3}), 1, 5).await;
+    (0..3).for_each(|server| bed.stop(server));
+    (0..2).for_each(|server| fs::remove_dir_all(bed.dir(server)).unwrap());
+    swap_cluster(&mut bed, &ports, 2);
+    fill(&first_client(&bed, 0).await, json!({"name": "S", "num_replicas": 2}), 2, 5).await;
+    let routes = [0, 2].map(|it| format!("{}={}", bed::name(it), ports.address(it))).join(",");
+    swap(&mut bed, 2, &["--routes", &routes, "--insecure-plaintext"]);
+    bed.logs(2, "already has another stream").await;
+    assert!(!bed.log(0).contains("clients must wait"));
+    assert_eq!(store(&first_client(&bed, 0).await, "S.next", "").await, 3);
 }

@@ -44,7 +44,8 @@ impl Gaps {
         for gap in self.0 {
             let (first, last) = (*gap.start(), *gap.end());
             let left = witnesses(gap).filter(|it| live.remove(*it)).count();
-            if left > 0 && last > purged && last >= config.first_seq {
+            // The deletion that empties a block writes no tombstone.
+            if left > usize::from(first < last) && last > purged && last >= config.first_seq {
                 found.sequences += last - first + 1;
                 if !(removes_any || removes_first && first == 1) {
                     found.lost = Some(first..=last);

@@ -17,6 +17,9 @@ use crate::inventory::{LogPosition, Replica, Unexplained};
 use crate::run::Pace;
 use crate::{ImportError, LOG, Result};
 
+/// Maximum messages of an index that are looked for in the log, because no block has them.
+const MAX_ABSENT: usize = 1 << 16;
+
 pub(crate) struct Messages {
     blocks: Blocks,
     live: SequenceSet,
@@ -73,8 +76,10 @@ impl Messages {
             }
             Ok(())
         })?;
+        let mut absent = Vec::new();
         if let Some(index) = index.as_ref().filter(|_| is_current) {
-            check_complete(index, &live, &blocks, config)?;
+            absent.extend(listed_only(index, &live, config).take(MAX_ABSENT));
+            absent.iter().for_each(|it| _ = live.insert(it.sequence));
             tail.last = index.last;
         }
         let mut log = LogPosition::default();
@@ -83,6 +88,16 @@ impl Messages {
                 Stored { blocks: &blocks, config, version: index.as_ref().map(|it| it.version) };
             log = tail.read(&Log::open(group)?, &stored, &mut live)?;
             tail.records().for_each(|record| positions.note(&record));
+        }
+        // Since 2.12, a block can go before the last one has the tombstones or messages that emptied it.
+        let may_have_evicted = tail.records().next().is_some()
+            && config.max_msgs.max(config.max_bytes).max(config.max_msgs_per_subject) > 0;
+        for &Absent { block, sequence } in &absent {
+            let is_removed = !live.remove(sequence) || sequence.get() <= tail.purges.last;
+            if !(is_removed || may_have_evicted) || absent.len() == MAX_ABSENT {
+                let path = blocks.dir.join(format!("{block}.blk"));
+                return Err(ImportError::at(&path, format!("message {sequence} is missing")));
+            }
         }
         let unexplained = gaps.finish(&mut live, config, tail.purges.last);
         // Without a log, a purge of the first messages may leave no trace.
@@ -165,24 +180,23 @@ impl Messages {
     }
 }
 
-/// Checks that the blocks have every message that a current index lists.
-fn check_complete(
+struct Absent {
+    block: u64,
+    sequence: Sequence,
+}
+
+/// The messages that a current index lists, and the blocks lack.
+fn listed_only(
     index: &Index,
     live: &SequenceSet,
-    blocks: &Blocks,
     config: &StreamConfig,
-) -> Result<()> {
+) -> impl Iterator<Item = Absent> {
     let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as i64;
-    for span in &index.spans {
-        // Expiry deletes a block without a trace.
-        let has_expired = config.max_age > 0 && span.last_time < now.saturating_sub(config.max_age);
-        let is_lost = |it: &Sequence| !live.contains(*it) && !span.deleted.contains(*it);
-        if !has_expired
-            && let Some(lost) = (span.first..=span.last).map(Sequence::new).find(is_lost)
-        {
-            let path = blocks.dir.join(format!("{}.blk", span.block));
-            return Err(ImportError::at(&path, format!("message {lost} is missing")));
-        }
-    }
-    Ok(())
+    // Expiry deletes a block without a trace.
+    let oldest = if config.max_age > 0 { now.saturating_sub(config.max_age) } else { i64::MIN };
+    index.spans.iter().filter(move |span| span.last_time >= oldest).flat_map(|span| {
+        let is_absent = |it: &Sequence| !live.contains(*it) && !span.deleted.contains(*it);
+        let absent = (span.first..=span.last).map(Sequence::new).filter(is_absent);
+        absent.map(|sequence| Absent { block: span.block, sequence })
+    })
 }

@@ -142,7 +142,7 @@ impl PeerLink {
         let mut pause = bounds.reconnect_min;
         let mut failures = 0_u32;
         loop {
-            let reloads = Reloads::from_now(&shared);
+            let reloads = Reloads::from_now(shared);
             let attempt = timeout(bounds.handshake, self.dial(shared)).await;
             let was_down = matches!(&attempt, Ok(Err(ConnectionError::Io(error)))
                 if error.kind() == std::io::ErrorKind::ConnectionRefused);

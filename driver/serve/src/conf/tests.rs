@@ -98,6 +98,10 @@ fn errors_name_the_line_and_the_key_but_no_secret() {
         ("cluster { routes: [nats://a:secret@n1:x] }", "expected HOST or HOST:PORT"),
         ("cluster { routes: [nats://a:secret@n1, nats://b:c@n2] }", "the same user and password"),
         ("cluster { routes: ['n1=a:1', 'n1=b:1'] }", "are both named"),
+        (
+            "cluster { routes: ['jetwake=a:1', 'b=b:1'], tls { ca_file: no.pem, cert_file: c, key_file: k } }",
+            "no.pem",
+        ),
         ("cluster { permissions { import: a } }", "cluster.permissions"),
         ("cluster { routes: ['jetwake=10.0.0.1:1', 'b=10.0.0.2:1'] }", "--insecure-plaintext"),
         (&format!("cluster {{ {routes}, authorization {{ password: a }} }}"), "without a user"),
