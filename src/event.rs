@@ -368,6 +368,9 @@ pub enum Event {
         /// lost no vote, so a quorum can elect a leader without the other members.
         is_new: bool,
     },
+    /// The servers that an operator has removed from the meta group. One that has missed its removal
+    /// would otherwise join again after a rescue.
+    ServersRemoved(Vec<String>),
 }
 
 /// The number of client sessions at which a new one evicts the least recently used.

@@ -109,6 +109,7 @@ impl Coordinator {
             | Event::Stopping
             | Event::RecoverGroups
             | Event::MetaMembers { .. }
+            | Event::ServersRemoved(_)
             | Event::ServerTold { .. } => Share::All,
             Event::Written { through: id } | Event::WrittenAhead(id) if out.awaits_write(id) => {
                 Share::Part
@@ -140,6 +141,10 @@ impl Coordinator {
                 if host.groups.meta.is_some_and(|id| self.ledger.is_opening(id)) {
                     host.set_members(names, is_new);
                 }
+            }
+            Event::ServersRemoved(names) => {
+                host.groups.pace.cluster.removed =
+                    names.iter().map(|it| PeerId::from_name(it)).collect();
             }
             Event::ServerTold { peer, server } => server_report::receive(host, peer, *server),
             Event::DeadlineReached => {

@@ -165,6 +165,7 @@ impl Groups {
             | Event::Relay { .. }
             | Event::CancelRelay(_)
             | Event::MetaMembers { .. }
+            | Event::ServersRemoved(_)
             | Event::Client(_) => {}
         }
     }

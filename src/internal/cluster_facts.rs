@@ -13,6 +13,8 @@ pub(crate) struct ClusterFacts {
     pub(crate) knows_assignments: bool,
     /// The other servers whose names are known.
     pub(crate) servers: Vec<PeerId>,
+    /// See [`Event::ServersRemoved`](crate::event::Event::ServersRemoved).
+    pub(crate) removed: Vec<PeerId>,
     /// The committed members of the meta group; empty unless this server knows its assignments.
     pub(crate) meta_members: Vec<PeerId>,
     /// The lowest number of a stream's update since the meta group's last rescue; zero without one.

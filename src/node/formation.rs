@@ -119,6 +119,8 @@ pub struct Formation {
     waiting: Option<(String, Time)>,
     /// The server that this leader last tried to add, and the time.
     added: (String, Time),
+    /// The removed servers that the node knows of.
+    removed: Vec<String>,
     /// The recent warnings, with the times at which they were logged.
     warnings: BTreeMap<String, Option<Time>>,
 }
@@ -424,11 +426,18 @@ impl Formation {
         self.observe(&status);
         let leads = node.leadership(group).is_some_and(|it| it.takes_proposals);
         let peer = leads.then(|| self.next_to_add(now, &status)).flatten();
-        Vec::from_iter(peer.map(|peer| Event::Request {
-            id,
-            group,
-            request: Request::AddPeer { peer },
-        }))
+        let added =
+            peer.map(|peer| Event::Request { id, group, request: Request::AddPeer { peer } });
+        self.announce_removals().into_iter().chain(added).collect()
+    }
+
+    fn announce_removals(&mut self) -> Option<Event> {
+        let charter = self.charter.as_ref()?;
+        let removed = charter.former.keys().filter(|server| charter.has_removed(server));
+        removed.clone().ne(&self.removed).then(|| {
+            self.removed = removed.cloned().collect();
+            Event::ServersRemoved(self.removed.clone())
+        })
     }
 
     fn open(&mut self, group: GroupId) -> Option<[Event; 3]> {

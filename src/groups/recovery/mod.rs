@@ -302,7 +302,9 @@ fn answer_poll(groups: &mut Groups, sender: PeerId, poll: Poll) {
     let rejoins = incarnation.is_some() && poll.rejoins.map(Incarnation::of) == incarnation;
     if let Some(id) = find(groups, &poll.group) {
         groups.with(id, |group, context| {
-            if rejoins && group.wanted.is_none() {
+            let is_removed =
+                group.meta().is_some() && context.pace.cluster.removed.contains(&sender);
+            if rejoins && group.wanted.is_none() && !is_removed {
                 readmit(group, context, sender);
             }
             if let Some(census) = &mut group.census {

@@ -22,7 +22,7 @@ pub struct Charter {
     pub(super) index: Index,
     pub(super) members: BTreeSet<String>,
     pub(super) former: BTreeMap<String, Departure>,
-    /// The [processes](super::Card::process) of the founders, while the index is zero.
+    /// The [processes](super::Card::process) of the founders, until the members change.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) founders: BTreeSet<u64>,
 }
@@ -71,6 +71,9 @@ impl Charter {
             self.members.append(&mut older.members);
         }
         let is_rescued = Incarnation::of_index(older.index) < Incarnation::of_index(self.index);
+        if self.founders.is_empty() && self.members == older.members && !is_rescued {
+            self.founders = older.founders;
+        }
         // Without an identity, index zero marks a guess from the routes.
         if older.id.is_some() || older.index > Index::ZERO {
             for server in older.members {

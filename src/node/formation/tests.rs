@@ -36,6 +36,15 @@ fn only_a_removal_within_an_incarnation_is_an_operators() {
 }
 
 #[test]
+fn the_founders_outlast_the_first_election_but_no_change_of_members() {
+    let mut merged = Charter { founders: [7].into(), ..charter(Some(1), Index::ZERO, "a b") };
+    for (index, members, founders) in [(1, "a b", 1), (2, "a b c", 0)] {
+        merged.merge(charter(Some(1), Index::new(index), members));
+        assert_eq!(merged.founders.len(), founders);
+    }
+}
+
+#[test]
 fn a_roster_of_version_1_opens_unless_it_is_damaged() {
     let file = include_bytes!("../../../fuzz/corpus/formation/roster");
     assert_eq!(Roster::decode(file).unwrap().charter, charter(Some(7), Index::new(3), "a b"));

@@ -307,6 +307,16 @@ mod tests {
     }
 
     #[test]
+    fn a_server_that_missed_its_removal_stays_out_after_a_rescue() {
+        let mut world = World::new(126);
+        world.play().unwrap();
+        assert!(world.removal.is_some_and(|(_, committed)| committed.is_some()));
+        assert!(
+            world.leaders.keys().any(|term| term.get() >> crate::records::INCARNATION_SHIFT > 0)
+        );
+    }
+
+    #[test]
     fn every_configuration_forms_one_cluster() {
         let faults = (0..40).flat_map(|seed| run(seed).unwrap());
         let faults = BTreeSet::from_iter(faults);
