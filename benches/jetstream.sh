@@ -3,7 +3,8 @@
 # Needs Linux and Go, and 10 GB of disk for the purge. JETWAKE and NATS_SERVER name programs to use
 # instead of building them.
 # --headline selects the headline rows. --kafka adds Kafka, and needs Java 17 and Maven.
-# Usage: jetstream.sh [--headline | --kafka] [-list] [-threads] [-serve] [-run REGEXP] [-systems REGEXP] [-runs 3] [-scale 1] [-dir DIR]
+# Usage: jetstream.sh [--headline | --kafka] [-list] [-threads] [-counts] [-serve] [-baseline PROGRAM]
+#     [-run REGEXP] [-systems REGEXP] [-runs 3] [-scale 1] [-dir DIR]
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 target=${CARGO_TARGET_DIR:-$root/target}

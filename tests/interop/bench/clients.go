@@ -35,13 +35,18 @@ func concurrentGets(c *cluster) []float64 {
 
 // bucketRate is rate with 32 clients of the bucket B.
 func (c *cluster) bucketRate(count int, step func(jetstream.KeyValue, int)) float64 {
-	all, closeAll := c.connections(32)
+	return clientRate(c, 32, count, func(js jetstream.JetStream) jetstream.KeyValue { return must(js.KeyValue(c.ctx, "B")) }, step)
+}
+
+// clientRate is rate with so many clients, each with a connection of its own.
+func clientRate[T any](c *cluster, clients, count int, open func(jetstream.JetStream) T, step func(T, int)) float64 {
+	all, closeAll := c.connections(clients)
 	defer closeAll()
-	idle := make(chan jetstream.KeyValue, len(all))
+	idle := make(chan T, len(all))
 	for _, nc := range all {
-		idle <- must(must(jetstream.New(nc)).KeyValue(c.ctx, "B"))
+		idle <- open(must(jetstream.New(nc)))
 	}
-	return rate(count, len(all), func(number int) {
+	return c.rate(count, len(all), func(number int) {
 		own := <-idle
 		defer func() { idle <- own }()
 		step(own, number)

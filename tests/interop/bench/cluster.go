@@ -23,13 +23,15 @@ type system string
 const (
 	// Three jetwake nodes as leaves of one plain nats-server, or with -serve on their own.
 	jetwake system = "jetwake"
+	// The same with the program of -baseline.
+	baseline system = "baseline"
 	// Three nats-servers that fsync every write.
 	natsAlways system = "always"
 	// Three nats-servers with the default, which acknowledges before the fsync.
 	natsDefault system = "default"
 )
 
-var systems = []system{jetwake, natsAlways, natsDefault, kafkaFlush, kafkaDefault}
+var systems = []system{jetwake, baseline, natsAlways, natsDefault, kafkaFlush, kafkaDefault}
 
 // A node is one process.
 type node struct {
@@ -50,6 +52,10 @@ type cluster struct {
 	hub *node
 	nc  *nats.Conn
 	js  jetstream.JetStream
+	// The jetwake program.
+	program string
+	// The result of counted.
+	counts []float64
 }
 
 // freeAddresses returns distinct loopback addresses that nothing listens on.
@@ -87,12 +93,12 @@ func (c *cluster) start() {
 		}
 		if c.system == jetwake && *serve {
 			n.url = clients[i]
-			n.arguments = append([]string{*jetwakeProgram, "serve"}, server(n.name, fmt.Sprintf(
+			n.arguments = append([]string{c.program, "serve"}, server(n.name, fmt.Sprintf(
 				"server_name: %s\nlisten: %q\nhttp: %q\njetstream { store_dir: %q }\ncluster { routes: [n1=%s, n2=%s, n3=%s] }\n",
 				n.name, clients[i], monitors[i], n.data, peers[0], peers[1], peers[2]))[1:]...)
 		} else if c.system == jetwake {
 			n.url = hub
-			n.arguments = []string{*jetwakeProgram, "node", "--name", n.name, "--listen", peers[i], "--http", monitors[i],
+			n.arguments = []string{c.program, "node", "--name", n.name, "--listen", peers[i], "--http", monitors[i],
 				"--dir", n.data, "--insecure-plaintext", "--jetstream", "--nats-leaf", "nats://" + leaves,
 				"--peer", fmt.Sprintf("n1=%s,n2=%s,n3=%s", peers[0], peers[1], peers[2])}
 		} else {
@@ -219,7 +225,16 @@ func (c *cluster) connectToLeader(name string) (follower *node) {
 
 // counter reads a number from a "NAME: VALUE" file of the process.
 func (n *node) counter(file, name string) float64 {
-	text := string(must(os.ReadFile(fmt.Sprintf("/proc/%d/%s", n.process.Process.Pid, file))))
+	return counter(fmt.Sprintf("/proc/%d/%s", n.process.Process.Pid, file), name)
+}
+
+// tasks are the directories of the process's threads.
+func (n *node) tasks() []string {
+	return must(filepath.Glob(fmt.Sprintf("/proc/%d/task/*", n.process.Process.Pid)))
+}
+
+func counter(file, name string) float64 {
+	text := string(must(os.ReadFile(file)))
 	_, rest, _ := strings.Cut(text, "\n"+name+":")
 	return must(strconv.ParseFloat(strings.Fields(rest)[0], 64))
 }
@@ -232,7 +247,7 @@ func (n *node) cpuSeconds() float64 {
 
 // nodeThreadSeconds is the processor time of the thread that runs jetwake's core.
 func (n *node) nodeThreadSeconds() (seconds float64) {
-	for _, task := range must(filepath.Glob(fmt.Sprintf("/proc/%d/task/*", n.process.Process.Pid))) {
+	for _, task := range n.tasks() {
 		if name, _ := os.ReadFile(task + "/comm"); string(name) == "node\n" {
 			seconds += cpuSeconds(task + "/stat")
 		}

@@ -272,7 +272,7 @@ func jepsen() {
 			return []float64{float64(lost), float64(len(h.acked))}
 		}
 		table += "| " + one.what
-		for _, s := range systems {
+		for _, s := range []system{jetwake, natsAlways, natsDefault} {
 			var lost, acked float64
 			for round := 0; round < *runs && matches(*systemFilter, string(s)); round++ {
 				figures, err := measure(s, play)

@@ -18,19 +18,21 @@ import (
 )
 
 var (
-	jetwakeProgram = flag.String("jetwake", "jetwake", "the jetwake program")
-	serverProgram  = flag.String("nats-server", "nats-server", "the nats-server program")
-	filter         = flag.String("run", "", "a regular expression that selects workloads by name")
-	systemFilter   = flag.String("systems", "", "a regular expression that selects among jetwake, always, default, kafka-flush and kafka-default")
-	kafkaClasspath = flag.String("kafka", "", "a file with Kafka's class path, to include it in the workload batched")
-	threads        = flag.Bool("threads", false, "also print the processor time of jetwake's node thread")
-	runs           = flag.Int("runs", 3, "runs of each workload on each system")
-	scale          = flag.Float64("scale", 1, "a factor for the number of messages and streams")
-	parent         = flag.String("dir", os.TempDir(), "a directory on the disk to measure")
-	timeout        = flag.Duration("timeout", 15*time.Minute, "the time limit of one run")
-	serve          = flag.Bool("serve", false, "connect clients to jetwake serve, without a nats-server in front")
-	list           = flag.Bool("list", false, "list the workloads and exit")
-	countLosses    = flag.Bool("jepsen", false, "count lost messages under faults instead of measuring speed")
+	jetwakeProgram  = flag.String("jetwake", "jetwake", "the jetwake program")
+	baselineProgram = flag.String("baseline", "", "another jetwake program to compare with")
+	counts          = flag.Bool("counts", false, "also count wake-ups, system calls and fsyncs per operation; needs perf, and access to tracepoints")
+	serverProgram   = flag.String("nats-server", "nats-server", "the nats-server program")
+	filter          = flag.String("run", "", "a regular expression that selects workloads by name")
+	systemFilter    = flag.String("systems", "", "a regular expression that selects among jetwake, baseline, always, default, kafka-flush and kafka-default")
+	kafkaClasspath  = flag.String("kafka", "", "a file with Kafka's class path, to include it in the workload batched")
+	threads         = flag.Bool("threads", false, "also print the processor time of jetwake's node thread")
+	runs            = flag.Int("runs", 3, "runs of each workload on each system")
+	scale           = flag.Float64("scale", 1, "a factor for the number of messages and streams")
+	parent          = flag.String("dir", os.TempDir(), "a directory on the disk to measure")
+	timeout         = flag.Duration("timeout", 15*time.Minute, "the time limit of one run")
+	serve           = flag.Bool("serve", false, "connect clients to jetwake serve, without a nats-server in front")
+	list            = flag.Bool("list", false, "list the workloads and exit")
+	countLosses     = flag.Bool("jepsen", false, "count lost messages under faults instead of measuring speed")
 )
 
 // A workload produces one figure for each of its rows.
@@ -61,22 +63,26 @@ func main() {
 	}
 	table := "| work | jetwake | nats-server, `sync_interval: always` | ratio | nats-server, default | ratio | target |\n" +
 		"|---|---|---|---|---|---|---|\n"
-	var besideKafka, threadTable string
+	var besideKafka, besideBaseline, threadTable, countTable string
 	failed := false
 	for _, w := range chosen {
-		results := map[system][][]float64{}
+		results, counted := map[system][][]float64{}, map[system][][]float64{}
 		for round := range *runs {
 			for turn := range systems {
 				// Each round starts with another system.
 				s := systems[(round+turn)%len(systems)]
-				if !matches(*systemFilter, string(s)) || s.isKafka() && (*kafkaClasspath == "" || w.name != kafkaWorkload) {
+				if !matches(*systemFilter, string(s)) || s == baseline && *baselineProgram == "" || s.isKafka() && (*kafkaClasspath == "" || w.name != kafkaWorkload) {
 					continue
 				}
 				figures, err := measure(s, func(c *cluster) []float64 {
 					if s.isKafka() {
 						return produce(c)
 					}
-					return append(w.run(c), c.busiestThread()...)
+					figures := append(w.run(c), c.busiestThread()...)
+					if c.counts != nil {
+						counted[s] = append(counted[s], c.counts)
+					}
+					return figures
 				})
 				if err != nil {
 					log.Printf("%s on %s FAILED: %v", w.name, s, err)
@@ -91,6 +97,17 @@ func main() {
 			own, always, usual := median(results[jetwake], place), median(results[natsAlways], place), median(results[natsDefault], place)
 			cells := []string{r.what, format(own), format(always), format(own / always), format(usual), format(own / usual), r.target}
 			table += tableRow(cells...)
+			before := median(results[baseline], place)
+			besideBaseline += tableRow(r.what, format(own), format(before), format(own/before))
+		}
+		for _, s := range systems {
+			if all := counted[s]; all != nil {
+				cells := []string{w.name, string(s)}
+				for place := range all[0] {
+					cells = append(cells, format(median(all, place)))
+				}
+				countTable += tableRow(cells...)
+			}
 		}
 		if own, flush, usual := median(results[jetwake], 0), median(results[kafkaFlush], 0), median(results[kafkaDefault], 0); flush > 0 || usual > 0 {
 			besideKafka = "\n| work | jetwake | Kafka, `flush.messages=1` | ratio | Kafka, default | ratio |\n|---|---|---|---|---|---|\n" +
@@ -99,6 +116,12 @@ func main() {
 		threadTable += tableRow(w.name, format(median(results[jetwake], len(w.rows))), format(median(results[jetwake], len(w.rows)+1)))
 	}
 	fmt.Printf("Medians of %d runs at scale %v, with 3 replicas. A ratio is jetwake over its peer.\n\n%s", *runs, *scale, table+besideKafka)
+	if *baselineProgram != "" {
+		fmt.Print("\n| work | jetwake | baseline | ratio |\n|---|---|---|---|\n", besideBaseline)
+	}
+	if *counts {
+		fmt.Print(countsHeader, countTable)
+	}
 	if *threads {
 		fmt.Print("\n| workload | busiest node thread, s | % of its process |\n|---|---|---|\n", threadTable)
 	}
@@ -125,7 +148,10 @@ func measure(s system, run func(*cluster) []float64) (figures []float64, err err
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), *timeout)
 	defer cancel()
-	c := &cluster{system: s, dir: dir, ctx: ctx}
+	c := &cluster{system: s, dir: dir, ctx: ctx, program: *jetwakeProgram}
+	if s == baseline {
+		c.system, c.program = jetwake, *baselineProgram
+	}
 	defer func() {
 		c.close()
 		if cause := recover(); cause != nil {

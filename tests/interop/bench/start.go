@@ -38,7 +38,7 @@ func start(c *cluster) []float64 {
 		check(os.WriteFile(file, fmt.Appendf(nil, "listen: %q\njetstream { store_dir: %q%s }\n", n.url, n.data, sync), 0o600))
 		n.arguments = []string{*serverProgram, "-c", file}
 		if c.system == jetwake {
-			n.arguments = []string{*jetwakeProgram, "serve", "-c", file}
+			n.arguments = []string{c.program, "serve", "-c", file}
 		}
 		c.nodes = append(c.nodes, n)
 

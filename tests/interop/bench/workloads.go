@@ -36,7 +36,6 @@ var workloads = []workload{
 		{"disk bytes per payload byte, 16 KiB", "at most 1.3"},
 		{"the three replicas' writes, % of the disk's rate of synced appends", "70"}}, publishLarge},
 	{"publish-many", []row{{"pipelined publish to 1,000 streams, 128 B, messages/s", "0.6 of one stream"}}, publishMany},
-	{"latency", []row{{"one publish at a time, median µs", "0.6x"}}, latency},
 	{"catchup", []row{{"catchup of 2,000,000 x 256 B, MB/s", "3x the default"}}, catchup},
 	{"start", []row{
 		{"start with 10,000,000 messages after a kill, s", "0.5x the default"},
@@ -183,7 +182,8 @@ func publish(c *cluster, count, size int) []float64 {
 	count = scaled(count)
 	c.oneStream()
 	before := c.written()
-	perSecond := c.fill(count, size, oneSubject)
+	var perSecond float64
+	c.counted(count, func() { perSecond = c.fill(count, size, oneSubject) })
 	c.awaitCurrent("S")
 	// Background work, such as compaction, also counts.
 	time.Sleep(3 * time.Second)
@@ -210,18 +210,11 @@ func publishMany(c *cluster) []float64 {
 		subjects[number] = fmt.Sprint("S", number, ".a")
 		must(c.js.Publish(c.ctx, subjects[number], nil))
 	})
-	return []float64{c.fill(scaled(300_000), 128, func(number int) string { return subjects[number%len(subjects)] })}
-}
-
-func latency(c *cluster) []float64 {
-	c.oneStream()
-	times := make([]float64, scaled(5000))
-	for number := range times {
-		start := time.Now()
-		must(c.js.Publish(c.ctx, "S.a", payload(number, 128)))
-		times[number] = float64(time.Since(start).Microseconds())
-	}
-	return []float64{middle(times)}
+	count, perSecond := scaled(300_000), 0.0
+	c.counted(count, func() {
+		perSecond = c.fill(count, 128, func(number int) string { return subjects[number%len(subjects)] })
+	})
+	return []float64{perSecond}
 }
 
 // secondsToStart starts a node, and waits until it is healthy and its replica of S is current.

@@ -79,6 +79,13 @@ func delivery(c *cluster) []float64 {
 	count := scaled(20_000)
 	c.oneStream()
 	consumer := must(c.js.CreateConsumer(c.ctx, "S", jetstream.ConsumerConfig{Durable: "C", AckPolicy: jetstream.AckExplicitPolicy}))
+	var times []float64
+	c.counted(count, func() { times = c.deliveryTimes(consumer, count) })
+	slices.Sort(times)
+	return []float64{times[count/2], times[count*99/100]}
+}
+
+func (c *cluster) deliveryTimes(consumer jetstream.Consumer, count int) (times []float64) {
 	start := time.Now()
 	go func() {
 		// A failure shows as a missing delivery.
@@ -87,14 +94,12 @@ func delivery(c *cluster) []float64 {
 			_, _ = c.js.PublishAsync("S.a", append(binary.BigEndian.AppendUint64(nil, uint64(time.Since(start))), payload(number, 120)...))
 		}
 	}()
-	var times []float64
 	c.consume(consumer, count, func(message jetstream.Msg) {
 		sent := time.Duration(binary.BigEndian.Uint64(message.Data()))
 		times = append(times, float64((time.Since(start) - sent).Microseconds()))
 		check(message.Ack())
 	})
-	slices.Sort(times)
-	return []float64{times[count/2], times[count*99/100]}
+	return times
 }
 
 func concurrentPuts(c *cluster) []float64 {
