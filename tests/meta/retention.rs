@@ -86,6 +86,30 @@ fn a_work_queue_removes_acknowledged_and_terminated_messages_only() {
     expect(&mut servers, &[2, 3, 5]);
 }
 
+#[test]
+fn a_flow_of_acks_shares_removals_unless_a_limit_counts_the_messages() {
+    for (retention, max_msgs, expected) in
+        [("workqueue", -1, 9..20), ("interest", -1, 9..20), ("workqueue", 50, 40..41)]
+    {
+        let mut servers = with_stream(retention);
+        let mut config = servers.js("STREAM.INFO.S", "")["config"].take();
+        config["max_msgs"] = max_msgs.into();
+        servers.js_configure("UPDATE", &config);
+        servers.js_consumer("S", "A", json!({}));
+        publish(&mut servers, &"a".repeat(41));
+        let (acks, mut counts) = (pull(&mut servers, "A", 41), BTreeSet::new());
+        for subject in &acks[1..] {
+            servers.client_send(subject, "", "", "+ACK");
+            servers.wait(Duration::from_millis(3));
+            counts.insert(servers.stored(0, "S"));
+        }
+        assert!(expected.contains(&counts.len()), "{retention} {max_msgs}: {counts:?}");
+        assert_eq!(servers.js("STREAM.INFO.S", "")["state"]["messages"], 1);
+        ack(&mut servers, &acks[0], "+ACK");
+        expect(&mut servers, &[]);
+    }
+}
+
 /// A stream's retention when deliveries are exhausted, and after a later update.
 const POLICIES: [(&str, &str); 3] =
     [("workqueue", "workqueue"), ("interest", "interest"), ("limits", "interest")];

@@ -19,6 +19,7 @@
 //! and `cleanupNoInterestMessages` in `server/consumer.go`.
 
 mod barrier;
+mod cadence;
 mod inquiry;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use self::barrier::Barriers;
+use self::cadence::Cadence;
 use self::inquiry::Inquiries;
 use super::sourcing::{Hold, Sourcing};
 use crate::canary::inject_bug;
@@ -131,6 +133,7 @@ struct Leading {
     /// The barrier that the batch waits for; `None` once it is proposed.
     barrier: Option<u64>,
     resume_at: Time,
+    cadence: Cadence,
     /// The barrier that publishes without interest wait for, and their number.
     publishes: Option<(u64, u64)>,
 }
@@ -161,6 +164,8 @@ struct View<'a> {
     /// The visits of one search.
     step: usize,
     unclaimed_through: Option<Sequence>,
+    /// Whether a message that waits for its removal counts towards a limit of the stream.
+    is_limited: bool,
 }
 
 impl View<'_> {
@@ -338,6 +343,9 @@ impl Retained {
             true => self.step(&mut own, view, slots, barriers),
             false => Next::Wait,
         };
+        if let Next::Propose(batch) = &next {
+            own.cadence.proposed(view.now, batch.len());
+        }
         self.leading = Some(own);
         next
     }
@@ -367,6 +375,10 @@ impl Retained {
         self.has_settled |= self.inquiries.applied();
         if view.now < own.resume_at {
             return Next::WaitUntil(own.resume_at);
+        }
+        let may_wait = !view.is_limited && self.inquiries.is_idle() && self.orphans.is_empty();
+        if let Some(end) = own.cadence.pause(view.now).filter(|_| may_wait) {
+            return Next::WaitUntil(end);
         }
         let acked_first = self.is_work_queue && core::mem::take(&mut own.acked_first);
         if acked_first && self.collect_acked(own, view, slots) {
@@ -697,14 +709,16 @@ impl Retention {
         groups.slots.with_consumers(id, |group, consumers| {
             retained.review_rescue(group, &groups.pace.cluster, &mut groups.out);
             let StateMachine::Stream(stream) = &mut group.machine else { return };
-            let (index, holds) = (stream.index(), sourcing.holds_on(key));
+            let (index, config, holds) = (stream.index(), stream.config(), sourcing.holds_on(key));
             let view = View {
                 index,
                 holds,
                 limits: &groups.config.limits,
                 now,
                 step: groups.pace.work.step(),
-                unclaimed_through: stream.config().unclaimed_through(),
+                unclaimed_through: config.unclaimed_through(),
+                is_limited: config.max_msgs.max(config.max_bytes).max(config.max_msgs_per_subject)
+                    > 0,
             };
             match group.leading {
                 _ if !stream.is_current() || stream.is_applying() => {}
