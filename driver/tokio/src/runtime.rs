@@ -317,7 +317,7 @@ impl<S: Storage> Runtime<S> {
             backlogs.extend(
                 (0..self.transport.account_count()).map(|it| self.node.account_backlog(it)),
             );
-            let mut probe = None;
+            let (mut probe, mut has_waited) = (None, false);
             tokio::select! {
                 biased;
                 () = &mut stop, if stop_at.is_none() => {
@@ -345,6 +345,17 @@ impl<S: Storage> Runtime<S> {
                 // The timer would round the pause between two steps up to a millisecond. On a busy machine,
                 // the disk's thread and the sockets' would wait for this one's time slice.
                 () = std::future::ready(()), if is_stepping => std::thread::yield_now(),
+                // Polled only if nothing else is ready.
+                () = async { has_waited = true; std::future::pending().await } => {}
+            }
+            if !has_waited {
+                // Let the socket tasks send the last turn's output and read input for this one.
+                tokio::task::yield_now().await;
+            }
+            while events.len() < MAX_DISK_EVENTS_PER_TURN
+                && let Ok(event) = disk.try_recv()
+            {
+                events.push(event);
             }
             while batches.len() < MAX_BATCHES_PER_TURN
                 && let Ok(batch) = inbound.try_recv()
@@ -356,8 +367,6 @@ impl<S: Storage> Runtime<S> {
             if let Some(probe) = probe.or_else(|| self.monitor.as_mut()?.probes.try_recv().ok()) {
                 self.answer_probe(probe);
             }
-            // Let the socket tasks send this turn's output and read input for the next.
-            tokio::task::yield_now().await;
         }
         self.leave().await;
         self.hub.stop().await;
