@@ -176,6 +176,10 @@ async fn perform(job: Job, shared: Arc<Shared>, store: StoreRoster) {
             shared.form(|formation, now| formation.called(now, &address, result));
         }
         Job::Store(roster) => {
+            // The first roster lets the meta group open, which may then serve within milliseconds.
+            if shared.form(|formation, _| formation.is_opening()) == Some(true) {
+                shared.await_routes().await;
+            }
             let result = tokio::task::spawn_blocking(move || store(&roster).map(|()| roster)).await;
             let result = result.unwrap_or_else(|why| Err(why.to_string()));
             shared.form(|formation, now| formation.stored(now, result));

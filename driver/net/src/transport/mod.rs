@@ -241,6 +241,7 @@ struct Shared {
     counters: Arc<Counters>,
     /// Takes the incoming routes, if the node has a NATS router.
     routes: std::sync::OnceLock<mpsc::Sender<std::net::TcpStream>>,
+    routed: routes::Routed,
     discovery: Option<discovery::Discovery>,
 }
 
@@ -302,6 +303,7 @@ impl Transport {
             inbound,
             counters: Arc::default(),
             routes: std::sync::OnceLock::new(),
+            routed: routes::Routed::default(),
         });
         shared.form(|_, _| ()).unwrap_or_else(|| shared.set_peers(peers));
         let mut peer_names = shared.peer_names.subscribe();

@@ -151,6 +151,7 @@ impl PeerLink {
                     tracing::info!(target: LOG, peer = self.name, address = self.address, "connected");
                     (failures, pause) = (0, bounds.reconnect_min);
                     self.outbox.open(dialed.hello.largest);
+                    shared.routed.reachable.notify_waiters();
                     if !report(shared, self.id, true).await {
                         return;
                     }

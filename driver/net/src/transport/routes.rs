@@ -5,14 +5,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use jetwake::ids::PeerId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::body::Role;
 use super::connection::{ConnectionError, FrameReader, write_hello};
@@ -24,6 +25,8 @@ use crate::LOG;
 
 /// Neither a frame nor a TLS record begins like this.
 const MAGIC: &[u8; 8] = b"JWROUTE1";
+/// Maximum time that a new member waits for its routes.
+const MAX_WAIT: Duration = Duration::from_secs(3);
 
 /// An authenticated connection to the router of a peer.
 pub struct Route {
@@ -55,6 +58,26 @@ impl Transport {
     #[doc(hidden)]
     pub fn close_port(&mut self) {
         self.tasks.abort_all();
+    }
+}
+
+/// The state of the routes that the rest of the transport needs.
+#[derive(Debug, Default)]
+pub(super) struct Routed {
+    /// The peer of each open route.
+    open: watch::Sender<Vec<PeerId>>,
+    /// Signals that a peer's Raft connection has begun.
+    pub(super) reachable: Notify,
+}
+
+impl Shared {
+    /// Waits for a limited time until every peer has a route. Without one, the response of a leader
+    /// on that server would not reach its client.
+    pub(super) async fn await_routes(&self) {
+        let peers = Vec::from_iter(self.peers.borrow().keys().copied());
+        let mut open = self.routed.open.subscribe();
+        let all = open.wait_for(|open| peers.iter().all(|peer| open.contains(peer)));
+        let _ = timeout(MAX_WAIT, all).await;
     }
 }
 
@@ -114,13 +137,15 @@ async fn redial<F: Future<Output = ()>>(
     serve: impl Fn(Route) -> F,
 ) {
     while shared.peers.borrow().contains_key(&id) {
+        let reachable = shared.routed.reachable.notified();
         // The peer's Raft connection reports failures, and shows when dialing is worthwhile.
         let peer = shared.peers.borrow().get(&id).filter(|peer| peer.outbox.is_open()).cloned();
         let failed = match peer {
             Some(peer) => !run_one(&shared, dial(&peer.name, &peer.address, &shared), &serve).await,
             None => false,
         };
-        sleep(if failed { shared.bounds.reconnect_max } else { shared.bounds.reconnect_min }).await;
+        let pause = if failed { shared.bounds.reconnect_max } else { shared.bounds.reconnect_min };
+        let _ = timeout(pause, reachable).await;
     }
 }
 
@@ -134,11 +159,14 @@ async fn run_one<F: Future<Output = ()>>(
     match timeout(limit, handshake).await.unwrap_or(Err(ConnectionError::Silent(limit))) {
         Ok((route, proof)) => {
             let (id, mut peers) = (PeerId::from_name(&route.name), shared.peers.subscribe());
+            shared.routed.open.send_modify(|open| open.push(id));
             tokio::select! {
                 () = serve(route) => {}
                 _ = reloads.distrusted(proof.as_ref()) => {}
                 _ = peers.wait_for(|peers| !peers.contains_key(&id)) => {}
             }
+            // A newer route to the same peer keeps its entry.
+            shared.routed.open.send_modify(|open| _ = open.extract_if(.., |it| *it == id).next());
             true
         }
         Err(error) => {

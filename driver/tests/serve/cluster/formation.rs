@@ -115,6 +115,20 @@ async fn a_cluster_grows_from_a_seed_and_outlives_its_disk_and_addresses() {
 }
 
 #[tokio::test]
+async fn a_new_cluster_has_its_routes_before_its_leader() {
+    let mut servers = Servers::new();
+    for index in 0..3 {
+        servers.join(index, &[0, 1, 2], "").await;
+    }
+    servers.formed(3).await;
+    for log in (0..3).map(|index| servers.log(index)) {
+        let has_no_leader = |line: &&str| !line.contains("leader=") || line.contains("none");
+        let before: String = log.lines().take_while(has_no_leader).collect();
+        assert!(before.matches("route established").count() >= 2, "{log}");
+    }
+}
+
+#[tokio::test]
 async fn a_single_server_grows_to_three_and_refuses_another_ones_data() {
     let mut servers = Servers::new();
     for index in [0, 2] {
