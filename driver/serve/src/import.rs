@@ -86,16 +86,16 @@ impl Importer {
             .spawn(move || done.send(import.run(&local)))
             .map_err(ServeError::io("start a thread"))?;
         let failure = tokio::select! {
-                    failure = server.failure() => failure,
-                    result = result => match result {
-                        Ok(Ok(())) => {
-        hold_clients(&server.shared, !self.serves);
-                            return Ok(server);
-                        }
-                        Ok(Err(error)) => error.into(),
-                        Err(_) => ServeError::setting("import", "its thread ended"),
-                    },
-                };
+            failure = server.failure() => failure,
+            result = result => match result {
+                Ok(Ok(())) => {
+                    hold_clients(&server.shared, !self.serves);
+                    return Ok(server);
+                }
+                Ok(Err(error)) => error.into(),
+                Err(_) => ServeError::setting("import", "its thread ended"),
+            },
+        };
         server.stop().await?;
         Err(failure)
     }

@@ -92,11 +92,16 @@ impl Messages {
         // Since 2.12, a block can go before the last one has the tombstones or messages that emptied it.
         let may_have_evicted = tail.records().next().is_some()
             && config.max_msgs.max(config.max_bytes).max(config.max_msgs_per_subject) > 0;
+        let mut reported = None;
         for &Absent { block, sequence } in &absent {
-            let is_removed = !live.remove(sequence) || sequence.get() <= tail.purges.last;
-            if !(is_removed || may_have_evicted) || absent.len() == MAX_ABSENT {
-                let path = blocks.dir.join(format!("{block}.blk"));
-                return Err(ImportError::at(&path, format!("message {sequence} is missing")));
+            let path = || blocks.dir.join(format!("{block}.blk"));
+            let is_live = live.remove(sequence);
+            let may_be_removed = may_have_evicted || sequence.get() <= tail.purges.last;
+            if (is_live && !may_be_removed) || absent.len() == MAX_ABSENT {
+                return Err(ImportError::at(&path(), format!("message {sequence} is missing")));
+            }
+            if is_live && reported.replace(block) != Some(block) {
+                tracing::warn!(target: LOG, "{:?} lacks message {sequence}, which index.db lists: a limit or a purge removed it, or the block is lost", path());
             }
         }
         let unexplained = gaps.finish(&mut live, config, tail.purges.last);
