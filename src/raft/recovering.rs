@@ -61,7 +61,10 @@ impl Raft {
             previous_members: self.membership.before_pending(self.log.commit()).iter().collect(),
             is_outlived: self.census.is_outlived,
             has_leader: self.leader().is_some(),
-            is_complete: self.may_lead && self.recovery.tail().is_none(),
+            // The leader counts on this member only after the ack that ends its catchup.
+            is_complete: self.may_lead
+                && self.recovery.tail().is_none()
+                && self.state.catchup().is_none(),
             ..self.recovery.tail().map_or(known, |tail| tail.replica(&self.log))
         }
     }

@@ -431,8 +431,10 @@ fn a_rolling_restart_loses_nothing_of_a_stream_in_memory() {
 
 #[test]
 fn a_server_is_needed_until_a_restarted_peer_has_copied_its_stream_in_memory() {
-    for replicas in [2, 3] {
+    for (seed, replicas) in (0..).zip([2, 3, 3, 3, 3, 3, 3]) {
         let mut servers = cluster(3, replicas, "memory");
+        // With some seeds, both followers restart within one heartbeat of their leader.
+        servers.servers.iter_mut().for_each(|it| it.config.seed += seed * 10);
         servers.compact("S");
         for at in (0..3).cycle().take(6) {
             servers.handle(at, Event::LameDuck);
