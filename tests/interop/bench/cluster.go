@@ -245,25 +245,22 @@ func (n *node) cpuSeconds() float64 {
 	return cpuSeconds(fmt.Sprintf("/proc/%d/stat", n.process.Process.Pid))
 }
 
-// nodeThreadSeconds is the processor time of the thread that runs jetwake's core.
-func (n *node) nodeThreadSeconds() (seconds float64) {
-	for _, task := range n.tasks() {
-		if name, _ := os.ReadFile(task + "/comm"); string(name) == "node\n" {
-			seconds += cpuSeconds(task + "/stat")
-		}
-	}
-	return seconds
-}
-
-// busiestThread returns the seconds of the busiest node thread, and its percentage of its process.
+// busiestThread returns the seconds of the busiest thread of any node, its percentage of its process,
+// and the seconds of all nodes.
 func (c *cluster) busiestThread() []float64 {
-	figures := []float64{0, 0}
+	var most, share, total float64
 	for _, n := range c.nodes {
-		if n.process != nil && n.nodeThreadSeconds() > figures[0] {
-			figures = []float64{n.nodeThreadSeconds(), 100 * n.nodeThreadSeconds() / n.cpuSeconds()}
+		if n.process == nil {
+			continue
+		}
+		total += n.cpuSeconds()
+		for _, task := range n.tasks() {
+			if seconds := cpuSeconds(task + "/stat"); seconds > most {
+				most, share = seconds, 100*seconds/n.cpuSeconds()
+			}
 		}
 	}
-	return figures
+	return []float64{most, share, total}
 }
 
 // cpuSeconds reads the user and system time from a stat file, where Linux counts it in hundredths.

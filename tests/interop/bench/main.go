@@ -25,7 +25,7 @@ var (
 	filter          = flag.String("run", "", "a regular expression that selects workloads by name")
 	systemFilter    = flag.String("systems", "", "a regular expression that selects among jetwake, baseline, always, default, kafka-flush and kafka-default")
 	kafkaClasspath  = flag.String("kafka", "", "a file with Kafka's class path, to include it in the workload batched")
-	threads         = flag.Bool("threads", false, "also print the processor time of jetwake's node thread")
+	threads         = flag.Bool("threads", false, "also print the processor time of jetwake's busiest thread")
 	runs            = flag.Int("runs", 3, "runs of each workload on each system")
 	scale           = flag.Float64("scale", 1, "a factor for the number of messages and streams")
 	parent          = flag.String("dir", os.TempDir(), "a directory on the disk to measure")
@@ -113,7 +113,11 @@ func main() {
 			besideKafka = "\n| work | jetwake | Kafka, `flush.messages=1` | ratio | Kafka, default | ratio |\n|---|---|---|---|---|---|\n" +
 				tableRow(w.rows[0].what, format(own), format(flush), format(own/flush), format(usual), format(own/usual))
 		}
-		threadTable += tableRow(w.name, format(median(results[jetwake], len(w.rows))), format(median(results[jetwake], len(w.rows)+1)))
+		for _, s := range []system{jetwake, baseline} {
+			if all, at := results[s], len(w.rows); *threads && len(all) > 0 {
+				threadTable += tableRow(w.name, string(s), format(median(all, at)), format(median(all, at+1)), format(median(all, at+2)))
+			}
+		}
 	}
 	fmt.Printf("Medians of %d runs at scale %v, with 3 replicas. A ratio is jetwake over its peer.\n\n%s", *runs, *scale, table+besideKafka)
 	if *baselineProgram != "" {
@@ -123,7 +127,7 @@ func main() {
 		fmt.Print(countsHeader, countTable)
 	}
 	if *threads {
-		fmt.Print("\n| workload | busiest node thread, s | % of its process |\n|---|---|---|\n", threadTable)
+		fmt.Print("\n| workload | system | busiest thread, s | % of its process | all nodes, s |\n|---|---|---|---|---|\n", threadTable)
 	}
 	if failed {
 		log.Fatal("some runs failed, and are not in the medians")

@@ -35,7 +35,10 @@ var workloads = []workload{
 		{"pipelined publish, 16 KiB, messages/s", "1.7x"},
 		{"disk bytes per payload byte, 16 KiB", "at most 1.3"},
 		{"the three replicas' writes, % of the disk's rate of synced appends", "70"}}, publishLarge},
-	{"publish-many", []row{{"pipelined publish to 1,000 streams, 128 B, messages/s", "0.6 of one stream"}}, publishMany},
+	{"publish-many", []row{{"pipelined publish to 1,000 streams, 128 B, messages/s", "0.6 of one stream"}},
+		func(c *cluster) []float64 { return publishMany(c, scaled(1000), 300_000) }},
+	{"shards", []row{{"pipelined publish to 64 streams, 128 B, messages/s", ""}},
+		func(c *cluster) []float64 { return publishMany(c, 64, 1_000_000) }},
 	{"catchup", []row{{"catchup of 2,000,000 x 256 B, MB/s", "3x the default"}}, catchup},
 	{"start", []row{
 		{"start with 10,000,000 messages after a kill, s", "0.5x the default"},
@@ -203,14 +206,14 @@ func publishLarge(c *cluster) []float64 {
 	return append(figures, 100*3*figures[0]*size/(appends*block))
 }
 
-func publishMany(c *cluster) []float64 {
-	subjects := make([]string, scaled(1000))
+func publishMany(c *cluster, streams, messages int) []float64 {
+	subjects := make([]string, streams)
 	rate(len(subjects), 16, func(number int) {
 		c.createStream(fmt.Sprint("S", number))
 		subjects[number] = fmt.Sprint("S", number, ".a")
 		must(c.js.Publish(c.ctx, subjects[number], nil))
 	})
-	count, perSecond := scaled(300_000), 0.0
+	count, perSecond := scaled(messages), 0.0
 	c.counted(count, func() {
 		perSecond = c.fill(count, 128, func(number int) string { return subjects[number%len(subjects)] })
 	})
