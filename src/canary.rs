@@ -130,4 +130,6 @@ canaries! {
     SleepOutlivesPairing = 90, "A group sleeps on after a member's node has restarted or fallen silent";
     PartnerSleepsOn = 91, "A member sleeps on after its leader or follower has woken";
     RemovesAtOnce = 95, "A stream removes any number of messages in one event";
+    ShardTakesNodeIds = 96, "A shard takes the completion of another shard's write for that of its own";
+    ErasedBeforeShardCloses = 97, "A deleted group is erased before its shard has closed it";
 }

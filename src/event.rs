@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{
     ByteCount, CheckpointId, GroupId, Index, LoadId, PeerId, RequestId, Sequence, StoreId, WriteId,
 };
-use crate::options::Options;
+use crate::options::{Options, Sharding};
 use crate::subject::Subject;
 use crate::time::Duration;
 
@@ -371,6 +371,11 @@ pub enum Event {
     /// The servers that an operator has removed from the meta group. One that has missed its removal
     /// would otherwise join again after a rescue.
     ServersRemoved(Vec<String>),
+    /// Divides the assigned streams among shards, which [`poll_with`](crate::node::Node::poll_with)
+    /// can run on several threads. It must be the first event, and has no effect without a meta group.
+    ///
+    /// With several shards, the node's queries reflect an event only once its commands have been polled.
+    Shards(Sharding),
 }
 
 /// The number of client sessions at which a new one evicts the least recently used.

@@ -1,4 +1,5 @@
-//! The messages between a node's coordinator and its shard, which share no mutable state.
+//! The messages between a node's coordinator and its shards, which share no mutable state. The
+//! [pool](crate::pool) makes several shards appear to the coordinator as one.
 //!
 //! Messages arrive once and in order. The commands that a part has issued before a message reach the
 //! driver before those that the message causes. These rules rely on that:
@@ -7,7 +8,7 @@
 //! * A pulse reports a deletion only once the shard has [confirmed](ToShard::Confirm) it.
 //! * A passed barrier, or the answer to a read, follows the assignments that it covers.
 //!
-//! The node delivers all messages before it returns to the driver, which bounds their number.
+//! The node delivers all messages before its driver has polled the last command, which bounds their number.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -35,7 +36,7 @@ use crate::raft::Members;
 use crate::subject::Subject;
 use crate::time::{Duration, Time};
 use crate::wire::control::recovery::StuckList;
-use crate::wire::control::{RecoveryMessage, SleepChange};
+use crate::wire::control::{ClientMessage, Control, RecoveryMessage, SleepChange, Usage};
 use crate::wire::{ApiError, ClientInfo, ConsumerConfig, GoTime, StreamConfig};
 
 #[derive(Debug)]
@@ -79,6 +80,18 @@ pub(crate) enum ToShard {
         fields: Value,
     },
     Published(Box<PeerMessage>),
+    Sibling(Box<ToSibling>),
+}
+
+/// A message from one shard to another.
+#[derive(Clone, Debug)]
+pub(crate) enum ToSibling {
+    /// What other nodes could send too, and so may be late.
+    Control(Control),
+    /// A client's API request about one of the recipient's streams. Those for the meta group keep their order.
+    Api { account: usize, message: ClientMessage, is_for_meta: bool },
+    /// For the home shard, an addition to an account's usage. Its numbers wrap around.
+    Usage { account: usize, added: Usage },
 }
 
 #[derive(Debug)]
@@ -119,7 +132,7 @@ pub(crate) enum ToCoordinator {
 }
 
 /// A message from another node, or from the other part of this one.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct PeerMessage {
     pub(crate) from: Option<PeerId>,
     pub(crate) subject: Subject,
@@ -137,7 +150,7 @@ impl PeerMessage {
 }
 
 /// A batch of changes to the assignments.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Reassignment {
     pub(crate) changes: Changes,
     /// One for each change.
@@ -146,7 +159,7 @@ pub(crate) struct Reassignment {
 }
 
 /// What the meta log says about the groups that a batch may open, by their names.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Openings {
     /// The initial members of those that are new to this server's disk.
     pub(crate) founders: BTreeMap<String, Option<Vec<PeerId>>>,
@@ -155,7 +168,7 @@ pub(crate) struct Openings {
 }
 
 /// What the coordinator knows about the cluster, after each step of the meta group.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ClusterView {
     pub(crate) peers: BTreeMap<PeerId, String>,
     pub(crate) facts: ClusterFacts,
@@ -164,7 +177,7 @@ pub(crate) struct ClusterView {
 }
 
 /// This server's replica of the meta group.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct MetaStatus {
     pub(crate) id: GroupId,
     pub(crate) name: GroupName,
@@ -186,7 +199,7 @@ pub(crate) struct MetaStatus {
 }
 
 /// What decides whether a replica responds to a request that all members receive.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Presence {
     pub(crate) members: Members,
     pub(crate) leader: Option<PeerId>,
@@ -196,7 +209,7 @@ pub(crate) struct Presence {
 }
 
 /// The state after a tick or a pulse.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Liveness {
     pub(crate) contacts: Contacts,
     pub(crate) fitness: Fitness,
@@ -204,7 +217,7 @@ pub(crate) struct Liveness {
     pub(crate) news: PeerNews,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct PeerNews {
     /// The peers whose pairing began or ended.
     pub(crate) changed: Vec<PeerId>,

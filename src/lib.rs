@@ -192,6 +192,7 @@ pub mod machine;
 pub mod memory;
 pub mod node;
 pub mod options;
+mod pool;
 #[doc(hidden)]
 pub mod raft;
 mod relay;

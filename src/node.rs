@@ -8,6 +8,7 @@
 //! * [`Node::poll`] returns the next command. Once the queued commands are drained, it batches each
 //!   group's new proposals into an append entry, so a driver that handles all ready events before
 //!   polling gets larger batches.
+//! * [`Node::poll_with`] does the same, and lends the node's [shards](Event::Shards) to other threads.
 //! * [`Node::deadline`] returns when to send [`Event::DeadlineReached`].
 //! * [`Node::status`], [`Node::health`] and [`Node::check_invariants`] are read-only.
 
@@ -30,8 +31,9 @@ mod validate_config;
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::string::ToString;
 
-use crate::command::{Command, RequestError};
+use crate::command::{Command, Report, RequestError};
 use crate::config::{Config, ConfigError};
 use crate::coordinator::{Coordinator, Share};
 use crate::event::Event;
@@ -39,10 +41,11 @@ use crate::exchange::PeerMessage;
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::ids::GroupId;
-use crate::shard::Shard;
+use crate::pool::{Inline, Pool};
 use crate::time::Time;
 
 pub use crate::internal::client_link::ClientCounters;
+pub use crate::pool::{Executor, Job};
 pub use crate::wake::Wake;
 #[doc(hidden)]
 pub use compat::Unsound;
@@ -54,7 +57,7 @@ pub use setup::Setup;
 #[derive(Debug)]
 pub struct Node {
     coordinator: Box<Coordinator>,
-    shard: Shard,
+    pool: Pool,
     /// The commands from before the end of the coordinator's last step.
     commands: VecDeque<Command>,
 }
@@ -66,6 +69,7 @@ impl Node {
     /// # Errors
     /// [`ConfigError`] names the first invalid field.
     pub fn start(now: Time, config: Config, setup: &Setup) -> Result<Self, ConfigError> {
+        crate::pool::check(setup.sharding)?;
         let mut node = Self::new(config)?;
         setup.events(node.config()).into_iter().for_each(|event| node.handle(now, event));
         Ok(node)
@@ -79,7 +83,7 @@ impl Node {
     pub fn new(config: Config) -> Result<Self, ConfigError> {
         validate_config::check(&config)?;
         let coordinator = Box::new(Coordinator::new(config.clone()));
-        let mut node = Self { coordinator, shard: Shard::new(config), commands: VecDeque::new() };
+        let mut node = Self { coordinator, pool: Pool::new(config), commands: VecDeque::new() };
         node.exchange();
         Ok(node)
     }
@@ -88,28 +92,34 @@ impl Node {
     ///
     /// Time never runs backwards: a `now` earlier than that of a previous event counts as the
     /// previous event's time. An event that breaks the contract causes a
-    /// [`Report::Misuse`](crate::command::Report::Misuse).
+    /// [`Report::Misuse`].
     pub fn handle(&mut self, now: Time, mut event: Event) {
-        self.shard.groups.set_time(now);
+        if let Event::Shards(sharding) = event
+            && let Err(error) = self.pool.divide(sharding)
+        {
+            let report = Report::Refused { from: None, why: error.to_string() };
+            self.commands.push_back(Command::Report { group: None, report });
+        }
+        self.pool.home.groups.set_time(now);
         self.coordinator.host.groups.set_time(now);
         if !self.admit(&mut event) {
             return;
         }
         if let Event::Received { from, subject, reply, payload } = event {
             from.into_iter().for_each(|peer| self.coordinator.note_message(peer));
-            if let Some(message) = self.shard.receive(PeerMessage { from, subject, reply, payload })
+            if let Some(message) = self.pool.receive(PeerMessage { from, subject, reply, payload })
             {
-                self.coordinate(|coordinator| coordinator.receive(message));
+                self.coordinate_in_turn(|coordinator| coordinator.receive(message));
             }
             return self.exchange();
         }
         match self.coordinator.share_in(&event) {
-            Share::None => self.shard.handle(event),
-            Share::All => self.coordinate(|coordinator| coordinator.handle(event)),
+            Share::None => self.pool.handle(event),
+            Share::All => self.coordinate_in_turn(|coordinator| coordinator.handle(event)),
             Share::Part => {
-                self.coordinate(|coordinator| coordinator.handle(event.clone()));
+                self.coordinate_in_turn(|coordinator| coordinator.handle(event.clone()));
                 self.exchange();
-                self.shard.handle(event);
+                self.pool.handle(event);
             }
         }
         self.exchange();
@@ -117,12 +127,23 @@ impl Node {
 
     /// Returns the next command. Call it until it returns `None`.
     pub fn poll(&mut self) -> Option<Command> {
+        self.poll_with(&mut Inline)
+    }
+
+    /// Like [`poll`](Self::poll), and with the same result. The executor runs the [shards](Event::Shards)
+    /// that have work, if the node has several.
+    ///
+    /// # Panics
+    /// If the executor does not put every job back.
+    pub fn poll_with(&mut self, executor: &mut dyn Executor) -> Option<Command> {
         let mut command = loop {
-            if let Some(command) = self.commands.pop_front().or_else(|| self.shard.next_command()) {
+            if let Some(command) =
+                self.commands.pop_front().or_else(|| self.pool.home.next_command())
+            {
                 break command;
             } else if self.coordinator.is_due() {
-                self.coordinate(Coordinator::run);
-            } else if !self.shard.run() {
+                self.coordinate_in_turn(Coordinator::run);
+            } else if !self.pool.run(executor) {
                 return None;
             }
             self.exchange();
@@ -133,34 +154,43 @@ impl Node {
         {
             *leader = self.group_at(*group).and_then(|group| group.raft.other_leader().ok());
         }
-        self.coordinator.ledger.issued(&command, self.shard.groups.now);
+        self.coordinator.ledger.issued(&command, self.pool.home.groups.now);
         Some(command)
     }
 
     /// Returns when to send [`Event::DeadlineReached`], and why; `None` if no timer is running.
     /// While commands are waiting to be polled, the deadline is the time of the last event.
     pub fn deadline(&self) -> Option<(Time, Wake)> {
-        if !self.commands.is_empty() || self.shard.is_due() || self.coordinator.is_due() {
-            return Some((self.shard.groups.now, Wake::Commands));
+        if !self.commands.is_empty() || self.pool.is_due() || self.coordinator.is_due() {
+            return Some((self.pool.home.groups.now, Wake::Commands));
         }
-        self.shard.deadline().into_iter().chain(self.coordinator.deadline()).min()
+        self.pool.deadline().into_iter().chain(self.coordinator.deadline()).min()
     }
 
-    /// Delivers the messages between the two parts until none is left.
+    /// Delivers the messages between the coordinator and the shards until none is left.
     fn exchange(&mut self) {
         loop {
             while let Some(message) = self.coordinator.next_message() {
-                self.shard.hear(message);
+                self.pool.hear(message);
             }
-            let Some(message) = self.shard.next_message() else { return };
+            let Some(message) = self.pool.next_message() else { return };
             self.coordinate(|coordinator| coordinator.hear(message));
         }
+    }
+
+    /// Runs a step of the coordinator, after the shards have handled all earlier events.
+    fn coordinate_in_turn(&mut self, step: impl FnOnce(&mut Coordinator)) {
+        if self.pool.catch_up() {
+            self.exchange();
+        }
+        self.coordinate(step);
     }
 
     /// Runs a step of the coordinator. The driver gets the commands of both parts in the order of
     /// their steps, and with ascending ids.
     fn coordinate(&mut self, step: impl FnOnce(&mut Coordinator)) {
-        let Self { coordinator, shard, commands } = self;
+        let (coordinator, shard, commands) =
+            (&mut self.coordinator, &mut self.pool.home, &mut self.commands);
         commands.extend(core::iter::from_fn(|| shard.next_command()));
         coordinator.host.groups.out.number_after(&shard.groups.out);
         step(coordinator);
@@ -170,7 +200,7 @@ impl Node {
 
     /// The groups of the part that runs this one.
     fn part(&self, group: GroupId) -> &Groups {
-        let of_shard = &self.shard.groups;
+        let of_shard = &self.pool.of_group(group).groups;
         if Some(group) == of_shard.meta { &self.coordinator.host.groups } else { of_shard }
     }
 

@@ -9,10 +9,12 @@ use crate::time::Duration;
 mod clients;
 mod quotas;
 mod server;
+mod sharding;
 
 pub use clients::{AccountOptions, ClientOptions, ConfiguredStream};
 pub use quotas::{AccountQuota, Quotas, StorageQuota};
 pub use server::ServerOptions;
+pub use sharding::Sharding;
 
 /// Settings that a driver passes with [`Event::Options`](crate::event::Event::Options). Start from
 /// [`Options::default`], which is how a node behaves without that event.

@@ -7,10 +7,12 @@ use crate::command::Command;
 use crate::config::Config;
 use crate::event::{Event, StateMachineEvent};
 use crate::exchange::{PeerMessage, ShardStatus, ToCoordinator, ToShard};
+use crate::groups::assigned::to_erase;
 use crate::groups::control::NO_GROUP;
 use crate::groups::handover::Handover;
 use crate::groups::machines::is_of_machine;
 use crate::groups::recovery::{self, Superseded, Tickets};
+use crate::groups::siblings::{Siblings, pass_on};
 use crate::groups::view::View;
 use crate::groups::{Groups, liveness};
 use crate::ids::ByteCount;
@@ -25,13 +27,13 @@ use crate::wire::control::Channel;
 pub(crate) struct Shard {
     pub(crate) groups: Groups,
     pub(crate) jetstream: Accounts,
-    relay: Option<Relay>,
+    pub(crate) relay: Option<Relay>,
     handover: Handover,
 }
 
 impl Shard {
-    pub(crate) fn new(config: Config) -> Self {
-        let (groups, handover) = (Groups::new(config, false), Handover::default());
+    pub(crate) fn new(config: Config, siblings: Siblings) -> Self {
+        let (groups, handover) = (Groups::new(config, Some(siblings)), Handover::default());
         Self { groups, jetstream: Accounts::new(), relay: None, handover }
     }
 
@@ -98,7 +100,11 @@ impl Shard {
                         jetstream.follow_change(groups, change);
                     }
                 }
-                changes.gone.into_iter().for_each(|name| groups.erase_deleted(name));
+                for name in &changes.gone {
+                    if let Some(name) = to_erase(groups, name) {
+                        groups.out.push(Command::EraseGroup(name));
+                    }
+                }
             }
             ToShard::Cluster(view) => View::update(groups, *view),
             ToShard::Liveness(view) => {
@@ -113,7 +119,9 @@ impl Shard {
             ToShard::Confirm { is_isolated } => {
                 groups.tell(ToCoordinator::Confirmed(status(groups, is_isolated)))
             }
-            ToShard::Measure => groups.tell(ToCoordinator::Measured(used_resources(groups))),
+            ToShard::Measure => {
+                groups.tell(ToCoordinator::Measured(add_resources(Resources::default(), groups)))
+            }
             ToShard::Survey(mut listing) => {
                 Tickets::list(groups, &mut listing);
                 groups.tell(ToCoordinator::Surveyed(listing));
@@ -127,6 +135,7 @@ impl Shard {
                 outcome => groups.out.push(outcome),
             },
             ToShard::Published(message) => _ = self.dispatch(*message),
+            ToShard::Sibling(message) => jetstream.hear_sibling(groups, *message),
             ToShard::Committed(_)
             | ToShard::Inquire(_)
             | ToShard::Passed(_)
@@ -212,6 +221,7 @@ impl Shard {
             && let Some(channel) = Channel::of(subject.as_bytes())
         {
             let control = groups.admit_control(channel, &message)?;
+            let control = pass_on(groups, control)?;
             jetstream.receive(groups, control);
         } else if let Some(relay) =
             relay.as_mut().filter(|it| id == NO_GROUP && it.listens_to(subject))
@@ -242,7 +252,10 @@ impl Shard {
     }
 }
 
-fn status(Groups { slots, assigned, out, .. }: &Groups, is_isolated: bool) -> ShardStatus {
+pub(crate) fn status(
+    Groups { slots, assigned, out, .. }: &Groups,
+    is_isolated: bool,
+) -> ShardStatus {
     let disconnected = out.links().filter(|link| link.enabled && !link.is_connected());
     ShardStatus {
         groups: slots.len(),
@@ -252,9 +265,8 @@ fn status(Groups { slots, assigned, out, .. }: &Groups, is_isolated: bool) -> Sh
     }
 }
 
-/// Adds up what each stream has stored or reserved with `max_bytes`, whichever is more.
-fn used_resources(groups: &Groups) -> Resources {
-    let mut used = Resources::default();
+/// Adds what each stream has stored or reserved with `max_bytes`, whichever is more.
+pub(crate) fn add_resources(mut used: Resources, groups: &Groups) -> Resources {
     for group in groups.slots.iter() {
         used.replicated_assets += u64::from(!group.raft.others().is_empty());
         let Some(config) = group.stream().map(|stream| stream.config()) else { continue };

@@ -54,6 +54,7 @@ const LAYERS: &[&str] = &[
     "jetstream",
     "relay",
     "shard",
+    "pool",
     "coordinator",
     "node",
     "trace",
@@ -233,6 +234,7 @@ fn nothing_reaches_the_api_through_its_former_paths() {
 fn the_coordinator_and_the_shard_do_not_name_each_others_state() {
     let of_shard = [
         "crate::shard",
+        "crate::pool",
         "crate::relay",
         "jetstream::Accounts",
         "groups.view",
@@ -244,7 +246,7 @@ fn the_coordinator_and_the_shard_do_not_name_each_others_state() {
         let is_in = |homes: &[&str]| homes.iter().any(|home| file.starts_with(home));
         let foreign: &[&str] = match () {
             () if is_in(&["coordinator", "jetstream/api/meta"]) => &of_shard,
-            () if is_in(&["shard.rs", "jetstream", "relay"]) => &of_coordinator,
+            () if is_in(&["shard.rs", "pool", "jetstream", "relay"]) => &of_coordinator,
             () => &[],
         };
         assert_eq!(foreign.iter().find(|name| source.contains(*name)), None, "{}", file.display());

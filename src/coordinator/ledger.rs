@@ -3,7 +3,7 @@
 use alloc::collections::{BTreeMap, VecDeque};
 
 use super::disk_watch::{DiskWatch, Oldest};
-use crate::command::{Command, LogChange, PageOperation, StoreChange};
+use crate::command::{Command, LogChange, Misuse, PageOperation, StoreChange};
 use crate::event::{Event, StateMachineEvent};
 use crate::groups::Groups;
 use crate::groups::group::Group;
@@ -24,9 +24,9 @@ const MAX_HEALTH_VISITS: usize = 1 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     /// The last log write that the driver polled.
-    pub(crate) last_write: WriteId,
+    last_write: WriteId,
     /// The last store write that the driver polled.
-    pub(crate) last_store: StoreId,
+    last_store: StoreId,
     /// The groups that wait for `Opened`, and since when; `None` for a configured group, which
     /// waits since the node's first event.
     opening: BTreeMap<GroupId, Option<Time>>,
@@ -53,9 +53,27 @@ impl Ledger {
         self.opening.contains_key(&group)
     }
 
-    /// The pending load or read with this id.
-    pub(crate) fn load(&self, id: LoadId) -> Option<AwaitedCommand> {
-        self.loads.get(&id).map(|load| load.command)
+    pub(crate) fn check_write(&self, found: WriteId) -> Result<(), Misuse> {
+        let issued = self.last_write;
+        if found <= issued { Ok(()) } else { Err(Misuse::WriteNotIssued { found, issued }) }
+    }
+
+    pub(crate) fn check_store(&self, found: StoreId) -> Result<(), Misuse> {
+        let issued = self.last_store;
+        if found <= issued { Ok(()) } else { Err(Misuse::StoreNotIssued { found, issued }) }
+    }
+
+    /// Checks that the load is pending and, if `kind` is given, that it is of this kind.
+    pub(crate) fn check_load(
+        &self,
+        id: LoadId,
+        kind: Option<AwaitedCommand>,
+    ) -> Result<(), Misuse> {
+        match self.loads.get(&id).map(|load| load.command) {
+            None => Err(Misuse::UnknownLoad(id)),
+            Some(load) if kind.is_some_and(|kind| kind != load) => Err(Misuse::WrongCompletion(id)),
+            Some(_) => Ok(()),
+        }
     }
 
     pub(super) fn oldest(&self) -> Oldest {

@@ -91,6 +91,13 @@ impl Assigned {
     }
 }
 
+/// Forgets the group of a deleted stream or consumer. Returns its name unless it is open or already erased.
+pub(crate) fn to_erase(groups: &mut Groups, name: &str) -> Option<GroupName> {
+    // A group with an invalid name was never opened, and is on no disk.
+    let name = GroupName::new(name).ok()?;
+    (!groups.assigned.removed.forget(&name) && !groups.names.contains_key(&name)).then_some(name)
+}
+
 impl Groups {
     /// The group of a stream that the meta group assigned to this server; `None` unless it is
     /// running here.
@@ -137,6 +144,7 @@ impl Groups {
     /// Applies one of the meta group's assignment changes to the local groups.
     pub(crate) fn follow_change(&mut self, change: &Change) {
         match change {
+            _ if !super::siblings::owns(self, change.stream()) => {}
             Change::StreamAssigned(key)
             | Change::StreamUpdated(key)
             | Change::StreamRemoved(key) => self.settle_stream(key),
@@ -149,15 +157,6 @@ impl Groups {
             Change::ConsumerAssigned(key, name) | Change::ConsumerRemoved(key, name) => {
                 self.settle_consumer(key, name);
             }
-        }
-    }
-
-    /// Erases the group of a deleted stream or consumer, unless it is open or already erased.
-    pub(crate) fn erase_deleted(&mut self, name: String) {
-        // A group with an invalid name was never opened, and is on no disk.
-        let Ok(name) = GroupName::new(name) else { return };
-        if !self.assigned.removed.forget(&name) && !self.names.contains_key(&name) {
-            self.out.push(Command::EraseGroup(name));
         }
     }
 
@@ -378,6 +377,9 @@ impl Groups {
             StateMachine::Consumer(consumer) => core::mem::take(&mut consumer.released.acked),
             _ => BTreeSet::new(),
         };
+        if let Some(stream) = group.stream() {
+            self.usage.count_stream(group.account, stream.config().storage, -1);
+        }
         group.close(&mut self.context());
         self.usage.changed_by_type(group.account, group.charged, [0; 2]);
         self.usage.set_in_flight(group.account, id, None);

@@ -166,6 +166,7 @@ impl Groups {
             | Event::CancelRelay(_)
             | Event::MetaMembers { .. }
             | Event::ServersRemoved(_)
+            | Event::Shards(_)
             | Event::Client(_) => {}
         }
     }

@@ -26,7 +26,7 @@ pub(crate) struct MetaHost {
 
 impl MetaHost {
     pub(crate) fn new(config: Config) -> Self {
-        let mut groups = Groups::new(config, true);
+        let mut groups = Groups::new(config, None);
         groups.out.submitted = Submitted::of_coordinator();
         Self { groups, mail: VecDeque::new(), is_view_stale: true }
     }

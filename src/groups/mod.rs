@@ -1,5 +1,5 @@
 //! Raft groups, each connected to its state machine, and the state that they share. The coordinator
-//! has one set of them, with only the meta group, and the shard has another.
+//! has one set of them, with only the meta group, and each shard has another.
 //!
 //! Nothing here calls JetStream. It acts on a group through [`Groups::with`], and learns of changes
 //! from the [`Journal`].
@@ -12,7 +12,7 @@
 // `machines` has the plain groups that are created at run time. `liveness` follows the peers.
 // `disk_repair` and `recovery` bring damaged groups back into service.
 // `view` follows the coordinator, and `handover` passes on the leaderships of an unfit server.
-mod assigned;
+pub(crate) mod assigned;
 pub(crate) mod consumer;
 pub(crate) mod control;
 mod disk_repair;
@@ -39,6 +39,7 @@ mod replica_gc;
 mod resizing;
 pub(crate) mod routing;
 mod scale_up;
+pub(crate) mod siblings;
 pub(crate) mod slots;
 mod state_machine_events;
 mod step;
@@ -111,9 +112,10 @@ pub(crate) struct Groups {
     pub(crate) out: Outbox,
     /// The messages for the coordinator.
     pub(crate) mail: VecDeque<ToCoordinator>,
+    pub(crate) siblings: siblings::Siblings,
     budget: Budget,
     pub(crate) pace: Pace,
-    batches: OpenBatches,
+    pub(crate) batches: OpenBatches,
     pub(crate) usage: Usage,
     pub(crate) slots: Slots,
     /// The number of groups ever opened, which is the id of the next one.
@@ -151,8 +153,9 @@ fn budget(limits: &Limits) -> Budget {
 }
 
 impl Groups {
-    /// Creates the meta group of a valid configuration, or else all its other groups.
-    pub(crate) fn new(config: Config, is_coordinator: bool) -> Self {
+    /// Creates the meta group of a valid configuration, or for the home shard all its other groups.
+    pub(crate) fn new(config: Config, shard: Option<siblings::Siblings>) -> Self {
+        let (is_coordinator, siblings) = (shard.is_none(), shard.unwrap_or_default());
         let seed = Random::salt(config.seed, &config.name);
         let me = PeerId::from_name(&config.name);
         let mut groups = Self {
@@ -166,6 +169,7 @@ impl Groups {
             }),
             out: Outbox::new(),
             mail: VecDeque::new(),
+            siblings,
             budget: budget(&config.limits),
             pace: Pace::default(),
             batches: OpenBatches::default(),
@@ -196,6 +200,8 @@ impl Groups {
             if let GroupKind::Meta(meta) = &config.kind {
                 groups.meta = Some(GroupId(index));
                 groups.cluster.clone_from(&meta.cluster);
+            } else if !groups.siblings.is_home() {
+                continue;
             }
             groups.names.insert(config.name.clone(), GroupId(index));
             if matches!(config.kind, GroupKind::Meta(_)) == is_coordinator {
@@ -215,6 +221,7 @@ impl Groups {
         group.account = account;
         match &mut group.machine {
             StateMachine::Stream(stream) => {
+                self.usage.count_stream(account, stream.config().storage, 1);
                 stream.set_domain(&self.config.domain);
                 stream.is_suspended = self.usage.is_disabled(account);
             }

@@ -2,11 +2,11 @@
 
 use super::journal::Entry;
 use super::{Groups, recovery};
-use crate::cluster::assignments::Assignments;
+use crate::cluster::assignments::{Assignments, StreamKey};
 use crate::exchange::{ClusterView, Fence, MetaStatus, Openings, Reassignment};
 use crate::ids::GroupId;
 use crate::time::Time;
-use crate::wire::StorageType;
+use crate::wire::{GoTime, StorageType};
 
 #[derive(Debug, Default)]
 pub(crate) struct View {
@@ -56,6 +56,13 @@ impl View {
         }
         if has_learned {
             recovery::assignments_known(groups);
+        }
+    }
+
+    /// Marks the stream that was created at this time as offline.
+    pub(crate) fn stop_stream(&mut self, key: &StreamKey, created: GoTime, why: &str) {
+        if self.assignments.stream(key).is_some_and(|it| it.assignment.created == created) {
+            self.assignments.stop_stream(key, why.into());
         }
     }
 

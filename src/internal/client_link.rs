@@ -22,6 +22,8 @@ use crate::wire::ClientInfo;
 /// The prefix of API subjects.
 pub(crate) const API: &str = "$JS.API.";
 
+/// The queue group in which a stream's replicas share its direct gets. Upstream: `dgetGroup`.
+pub(crate) const DIRECT_GET_QUEUE: &[u8] = b"_sys_";
 /// The first id of the requests that the node makes for NATS clients.
 pub(crate) const FIRST_CLIENT_REQUEST: u64 = 1 << 63;
 
@@ -43,6 +45,8 @@ pub(crate) enum Route {
     Source(GroupId),
     /// The backups and restores: their chunks and acknowledgements.
     Transfer,
+    /// The shard with this number, which has the actual route.
+    Worker(u8),
 }
 
 /// A subject and a queue group.
@@ -88,6 +92,37 @@ pub struct ClientCounters {
     pub undeliverable: u64,
 }
 
+impl ClientCounters {
+    pub(crate) fn add(&mut self, other: Self) {
+        let Self {
+            received,
+            unrouted,
+            sent,
+            over_backlog,
+            unconnected,
+            oversized,
+            ignored_acks,
+            api_requests,
+            api_errors,
+            refusals,
+            undeliverable,
+        } = other;
+        self.received += received;
+        self.unrouted += unrouted;
+        self.sent += sent;
+        self.over_backlog += over_backlog;
+        self.unconnected += unconnected;
+        self.oversized += oversized;
+        self.ignored_acks += ignored_acks;
+        self.api_requests += api_requests;
+        self.api_errors += api_errors;
+        self.undeliverable += undeliverable;
+        for (code, count) in refusals {
+            *self.refusals.entry(code).or_default() += count;
+        }
+    }
+}
+
 /// The state of the connection.
 #[derive(Debug, Default)]
 pub(crate) struct ClientLink {
@@ -107,6 +142,8 @@ pub(crate) struct ClientLink {
     pub(super) max_payload: Option<u64>,
     /// The subscriptions of each route, as the server knows them.
     pub(super) subscriptions: BTreeMap<Route, Vec<Subscription>>,
+    /// The subscriptions of the workers.
+    pub(super) of_workers: BTreeSet<(Subscription, u8)>,
     /// The routes and queue groups of each subject.
     pub(super) routes: FilterTree<Vec<(Route, Bytes)>>,
     /// Responses to the requests that the node made for NATS clients.
@@ -184,11 +221,13 @@ impl ClientLink {
 
     /// The routes that subscribe to a subject as it arrived.
     pub(crate) fn routes(&self, subject: &[u8], found: &mut Vec<Route>) {
+        let mut has_get = false;
         self.routes.matching(subject, &mut |routes| {
-            for (route, _) in routes {
+            for (route, queue) in routes {
                 // An origin and its mirrors share one queue subscription for direct gets.
-                let gets = |route: &Route| matches!(route, Route::DirectGet(_));
-                if !found.iter().any(|other| other == route || gets(other) && gets(route)) {
+                let is_surplus =
+                    queue == DIRECT_GET_QUEUE && core::mem::replace(&mut has_get, true);
+                if !is_surplus && !found.contains(route) {
                     found.push(*route);
                 }
             }

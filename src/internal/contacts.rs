@@ -17,7 +17,7 @@ pub(crate) struct Contact {
     pub(crate) heard: Option<Time>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Contacts {
     /// The least time without a message after which a peer is silent; zero if none is watched.
     pub(crate) silence: Duration,

@@ -1,6 +1,6 @@
 //! A queue of commands waiting to be polled, and the ids assigned to them.
 //!
-//! The coordinator and the shard each have one. Its commands leave in the order in which they were
+//! The coordinator and each shard have one. Its commands leave in the order in which they were
 //! issued, and their ids increase across its groups.
 
 mod clients;
@@ -57,6 +57,8 @@ pub struct Outbox {
     pub(crate) direct_gets: BTreeSet<GroupId>,
     /// See [`SystemAccount`](crate::event::ClientEvent::SystemAccount).
     pub(crate) has_system_account: bool,
+    /// Whether the home shard keeps the subscriptions for clients, also while there is no connection.
+    pub(crate) is_of_worker: bool,
     /// The injected bug, for code that has no access to `Limits`.
     #[cfg(feature = "canaries")]
     pub(crate) canary: Option<crate::canary::Canary>,
@@ -183,7 +185,7 @@ impl Outbox {
                     | Route::DirectGet(id)
                     | Route::Consumer(id)
                     | Route::Source(id) => Some(id),
-                    Route::Api | Route::Transfer => None,
+                    Route::Api | Route::Transfer | Route::Worker(_) => None,
                 },
             );
         self.listening.keys().copied().chain(routes)
@@ -217,8 +219,7 @@ impl Outbox {
 
     /// Requests a change to a group's log.
     pub fn write(&mut self, group: GroupId, change: LogChange) -> WriteId {
-        let id = self.last_write.next();
-        self.last_write = id;
+        let id = self.unused_write();
         self.writing.push_back((id, group));
         self.push(Command::Write { id, group, change });
         id
@@ -231,8 +232,7 @@ impl Outbox {
 
     /// Requests a change to a group's store; `mark` is the store's position after the change.
     pub fn store(&mut self, group: GroupId, change: StoreChange, mark: StoreMark) -> StoreId {
-        let id = self.last_store.next();
-        self.last_store = id;
+        let id = self.unused_store();
         self.storing.push_back((id, group));
         self.push(Command::Store { id, group, change, mark });
         id
@@ -319,6 +319,16 @@ impl Outbox {
     }
 
     /// An id that no command has.
+    pub(crate) fn unused_write(&mut self) -> WriteId {
+        self.last_write = self.last_write.next();
+        self.last_write
+    }
+
+    pub(crate) fn unused_store(&mut self) -> StoreId {
+        self.last_store = self.last_store.next();
+        self.last_store
+    }
+
     pub(crate) fn unused_load(&mut self) -> LoadId {
         self.last_load = self.last_load.next();
         self.last_load

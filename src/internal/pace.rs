@@ -17,7 +17,7 @@ use crate::time::{Time, WallClock};
 /// [`Context`](crate::context::Context) is exhaustive and cannot get new fields.
 #[derive(Debug, Default)]
 pub struct Pace {
-    next: Time,
+    pub(crate) next: Time,
     pub(crate) wall: WallClock,
     pub(crate) options: Options,
     pub(crate) pairs: Contacts,
@@ -26,10 +26,13 @@ pub struct Pace {
     pub(crate) disk_full: bool,
     /// See [`Event::DiskExhausted`](crate::event::Event::DiskExhausted).
     pub(crate) disk_exhausted: bool,
-    /// The bytes of messages in the node's streams: those in memory, and those in files.
+    /// The bytes of messages in the shard's streams: those in memory, and those in files.
     pub(crate) stored: [u64; 2],
     /// Streams whose bytes are not fully counted yet, because they are still reading their stores.
     pub(crate) uncounted: BTreeSet<GroupId>,
+    /// The sum of `stored` in the other shards, and whether any of those has uncounted streams.
+    pub(crate) stored_elsewhere: [u64; 2],
+    pub(crate) is_counting_elsewhere: bool,
     pub(crate) outdated: Outdated,
     pub(crate) cluster: ClusterFacts,
     pub(crate) work: Scheduler,
@@ -45,6 +48,11 @@ impl Pace {
     /// Sets the options, for a test that runs a group without a node.
     pub fn set_options(&mut self, options: Options) {
         self.options = options;
+    }
+
+    /// The bytes of messages in all shards: those in memory, and those in files.
+    pub(crate) fn stored_on_node(&self) -> [u64; 2] {
+        [0, 1].map(|at| self.stored[at] + self.stored_elsewhere[at])
     }
 
     /// Replaces one stream's share of `stored`.

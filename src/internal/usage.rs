@@ -35,6 +35,25 @@ pub struct Usage {
     quotas: Quotas,
     /// The accounts whose bytes in the whole cluster have a limit.
     metered: BTreeMap<AccountNumber, Metered>,
+    /// By account, the streams of this shard in memory and in files.
+    streams: BTreeMap<AccountNumber, [u64; 2]>,
+    numbers: BTreeMap<String, AccountNumber>,
+    /// By account, the bytes that the publishes in flight in other shards will add.
+    flying_elsewhere: BTreeMap<AccountNumber, [u64; 2]>,
+    /// What the other shards have yet to learn, if there are any.
+    pub(crate) unshared: Option<BTreeMap<AccountNumber, Growth>>,
+}
+
+/// The change of an account's bytes in one shard, in memory and in files. The numbers wrap around.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Growth {
+    stored: [u64; 2],
+    in_flight: [u64; 2],
+}
+
+/// Replaces one part of a sum.
+pub(crate) fn replace_part(sum: &mut [u64; 2], before: [u64; 2], now: [u64; 2]) {
+    *sum = [0, 1].map(|at| sum[at].wrapping_add(now[at]).wrapping_sub(before[at]));
 }
 
 #[derive(Debug)]
@@ -50,8 +69,9 @@ struct Metered {
 impl Usage {
     /// Returns the account's handle for constant-time access, adding the account if it is new.
     pub fn account(&mut self, name: &str) -> AccountNumber {
-        let known = self.accounts.iter().position(|(account, _)| account == name);
+        let known = self.numbers.get(name).map(|number| number.0);
         AccountNumber(known.unwrap_or_else(|| {
+            self.numbers.insert(name.into(), AccountNumber(self.accounts.len()));
             self.accounts.push((name.into(), 0));
             self.by_type.push([0; 2]);
             self.accounts.len() - 1
@@ -84,7 +104,11 @@ impl Usage {
     }
 
     pub(crate) fn set_quotas(&mut self, quotas: Quotas) {
-        self.metered.clear();
+        for (account, old) in core::mem::take(&mut self.metered) {
+            if let Some(growth) = self.growth(account) {
+                replace_part(&mut growth.in_flight, old.in_flight, [0; 2]);
+            }
+        }
         for (name, &quota) in &quotas.accounts {
             if quota.memory.total.or(quota.files.total).is_some() {
                 let account = self.account(name);
@@ -122,7 +146,61 @@ impl Usage {
                 bytes * config.num_replicas.clamp(1, 64).unsigned_abs();
             flights.insert(id, now);
         }
-        *in_flight = [0, 1].map(|at| in_flight[at] + now[at] - before[at]);
+        replace_part(in_flight, before, now);
+        if let Some(growth) = self.growth(account) {
+            replace_part(&mut growth.in_flight, before, now);
+        }
+    }
+
+    fn growth(&mut self, account: AccountNumber) -> Option<&mut Growth> {
+        Some(self.unshared.as_mut()?.entry(account).or_default())
+    }
+
+    /// Takes one account's name and change, for the other shards.
+    pub(crate) fn next_growth(&mut self) -> Option<(String, Growth)> {
+        let (account, growth) = self.unshared.as_mut()?.pop_first()?;
+        Some((self.accounts.get(account.0)?.0.clone(), growth))
+    }
+
+    /// Counts a change in another shard.
+    pub(crate) fn grown_elsewhere(&mut self, name: &str, growth: Growth) {
+        let account = self.account(name);
+        replace_part(self.flying_elsewhere.entry(account).or_default(), [0; 2], growth.in_flight);
+        let Some(bytes) = self.by_type.get_mut(account.0) else { return };
+        let before = bytes.iter().sum();
+        replace_part(bytes, [0; 2], growth.stored);
+        let now = bytes.iter().sum();
+        self.changed(account, (before, now));
+    }
+
+    /// An account's bytes of one type on this node, and those that its publishes in flight will add.
+    fn taken(&self, account: AccountNumber, at: usize) -> u64 {
+        let own = self.metered.get(&account).map(|it| &it.in_flight);
+        let parts = [self.by_type.get(account.0), own, self.flying_elsewhere.get(&account)];
+        parts.into_iter().flatten().map(|bytes| bytes[at]).sum()
+    }
+
+    /// Counts a stream that was opened or closed.
+    pub(crate) fn count_stream(
+        &mut self,
+        account: AccountNumber,
+        storage: StorageType,
+        change: i64,
+    ) {
+        let count = &mut self.streams.entry(account).or_default()
+            [usize::from(storage == StorageType::File)];
+        *count = count.saturating_add_signed(change);
+    }
+
+    /// Whether so many more bytes would exceed a quota that applies to one of this shard's streams.
+    pub(crate) fn is_near_quota(&self, bytes: u64) -> bool {
+        self.metered.iter().any(|(account, Metered { quota, elsewhere, .. })| {
+            let Some(streams) = self.streams.get(account) else { return false };
+            [quota.memory.total, quota.files.total].into_iter().enumerate().any(|(at, total)| {
+                let needed = || elsewhere[at].saturating_add(self.taken(*account, at) + bytes);
+                streams[at] > 0 && total.is_some_and(|total| total < needed())
+            })
+        })
     }
 
     /// The streams whose publishes in flight count towards a quota.
@@ -140,14 +218,14 @@ impl Usage {
         limit: u64,
     ) -> Stored {
         let mut stored = self.stored(account);
-        if let Some(Metered { quota, elsewhere, in_flight, .. }) = self.metered.get(&account)
+        if let Some(Metered { quota, elsewhere, .. }) = self.metered.get(&account)
             && let Some(total) = quota.of(config.storage).total
         {
             let at = usize::from(config.storage == StorageType::File);
             let replicas = config.num_replicas.max(1).unsigned_abs();
             // The announcements lag, but the other replicas are about to hold as much as this one.
             let elsewhere = elsewhere[at].max(own.saturating_mul(replicas - 1));
-            let here = self.by_type.get(account.0).map_or(0, |bytes| bytes[at]) + in_flight[at];
+            let here = self.taken(account, at);
             let room = total.saturating_sub(here).saturating_sub(elsewhere) / replicas;
             stored.account = stored.account.max(limit.saturating_sub(room));
         }
@@ -166,6 +244,9 @@ impl Usage {
         {
             *bytes = [0, 1].map(|at| (bytes[at] + now[at]).saturating_sub(before[at]));
             self.changed(account, (before.iter().sum(), now.iter().sum()));
+            if let Some(growth) = self.growth(account) {
+                replace_part(&mut growth.stored, before, now);
+            }
         }
     }
 

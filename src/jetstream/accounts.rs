@@ -15,7 +15,7 @@ use crate::cluster::assignments::Change;
 use crate::cluster::committed::Served;
 use crate::command::{Command, Report};
 use crate::event::{ClientEvent, Request};
-use crate::exchange::{ToCoordinator, ToShard};
+use crate::exchange::{ToCoordinator, ToShard, ToSibling};
 use crate::groups::Groups;
 use crate::ids::{GroupId, RequestId};
 use crate::options::{AccountOptions, Quotas};
@@ -226,7 +226,9 @@ impl Accounts {
     pub(crate) fn handle(&mut self, groups: &mut Groups, event: ClientEvent) {
         match event {
             ClientEvent::ServeAccounts(accounts) => {
-                if let Err(why) = self.serve_further(groups, accounts) {
+                if let Err(why) = self.serve_further(groups, accounts)
+                    && groups.siblings.is_home()
+                {
                     let report = Report::Refused { from: None, why: why.into() };
                     groups.out.push(Command::Report { group: None, report });
                 }
@@ -299,6 +301,21 @@ impl Accounts {
         };
         let number = groups.out.account_number(name);
         self.with(groups, number, |account, groups| account.hear(groups, message));
+    }
+
+    /// Passes another shard's message to the account that it concerns.
+    pub(crate) fn hear_sibling(&mut self, groups: &mut Groups, message: ToSibling) {
+        match message {
+            ToSibling::Control(control) => self.receive(groups, control),
+            ToSibling::Api { account, message, .. } => {
+                self.with(groups, account, |it, groups| {
+                    it.api.handle_message(groups, &mut it.parts, message, None)
+                });
+            }
+            ToSibling::Usage { account, added } => {
+                self.with(groups, account, |it, groups| it.parts.link.add_usage(groups, added));
+            }
+        }
     }
 
     /// Lets every part note the changes to groups, and those that lower parts have made.

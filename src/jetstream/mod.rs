@@ -30,6 +30,7 @@ use crate::cluster::assignments::Change;
 use crate::event::{ClientEvent, ClientMessage};
 use crate::exchange::{ToCoordinator, ToShard};
 use crate::groups::Groups;
+use crate::groups::siblings::owns;
 use crate::ids::{GroupId, PeerId};
 use crate::internal::client_link::Route;
 use crate::options::ServerOptions;
@@ -168,7 +169,7 @@ impl JetStream {
         }
         if !message.header.is_empty() {
             let is_publish = |route: &Route| matches!(route, Route::Publish(_));
-            if !self.routes.iter().any(is_publish) {
+            if !self.routes.iter().any(|it| is_publish(it) || matches!(it, Route::Worker(_))) {
                 self.parts.link.report_hop(groups, Hop::of(groups, &message, None), None);
             }
             // A stream checks such a message without storing it. Nothing else may act on it.
@@ -196,6 +197,8 @@ impl JetStream {
                 }
                 Route::Source(group) => sourcing.handle_message(groups, group, message),
                 Route::Transfer => transfers.handle_message(groups, message),
+                // The worker gets its own copy.
+                Route::Worker(_) => {}
             }
         }
     }
@@ -242,14 +245,14 @@ impl JetStream {
         match notice {
             Notice::Responding(reply) => self.api.cancel_response(groups, link, &reply),
             Notice::Usage(usage) => link.record_usage(groups, sender, usage),
-            Notice::Disconnected => {
+            Notice::Disconnected if groups.siblings.is_home() => {
                 self.api.note_disconnected(groups, sender);
                 if connected {
                     send_notice(groups, Notice::Connected);
                 }
             }
             Notice::Connected if !connected => self.api.hand_over(groups, sender),
-            Notice::Connected | Notice::InAccount(..) => {}
+            Notice::Connected | Notice::Disconnected | Notice::InAccount(..) => {}
             Notice::Publish(message) => {
                 link.store_locally(groups, &message.subject, &message);
             }
@@ -311,7 +314,9 @@ impl JetStream {
         self.follow(groups);
         self.parts.retention.follow_change(groups, change);
         self.parts.sourcing.follow_change(groups, change);
-        self.parts.transfers.follow_change(groups, change);
+        if owns(groups, change.stream()) {
+            self.parts.transfers.follow_change(groups, change);
+        }
         self.follow(groups);
     }
 

@@ -7,18 +7,18 @@ use super::Node;
 use crate::command::{Command, Misuse, Report};
 use crate::event::{Event, StateMachineEvent};
 use crate::groups::group::{Group, StateMachine};
-use crate::ids::{GroupId, Index, LoadId, StoreId, WriteId};
+use crate::ids::{GroupId, Index};
 use crate::raft::{Awaited, AwaitedCommand};
 
 impl Node {
     /// Returns the commands of a group that the driver has polled and not completed, oldest first.
     /// Of a long backlog of records to apply, it lists the oldest and the last.
     pub fn awaited(&self, group: GroupId) -> Vec<Awaited> {
-        let started = self.shard.groups.started.unwrap_or(self.shard.groups.now);
+        let started = self.pool.home.groups.started.unwrap_or(self.pool.home.groups.now);
         let mut awaited: Vec<_> = self
             .coordinator
             .ledger
-            .of(group, started, (self.shard.groups.now, usize::MAX))
+            .of(group, started, (self.pool.home.groups.now, usize::MAX))
             .collect();
         awaited.sort_by_key(|awaited| awaited.since);
         awaited
@@ -34,9 +34,10 @@ impl Node {
     /// The rule that the event breaks.
     pub fn check_event(&self, event: &Event) -> Result<(), Misuse> {
         use AwaitedCommand::{Load, LoadSnapshot, Read};
+        let ledger = &self.coordinator.ledger;
         match *event {
             Event::Request { id, .. } | Event::Submit { id, .. }
-                if self.shard.groups.out.submitted.contains(id)
+                if self.pool.shards().any(|it| it.groups.out.submitted.contains(id))
                     || self.coordinator.host.groups.out.submitted.contains(id) =>
             {
                 Err(Misuse::RepeatedRequest(id))
@@ -45,25 +46,27 @@ impl Node {
             Event::Assigned { group, .. }
             | Event::ConfigurationLogged { group }
             | Event::SelfManaged { group } => self.check_not_opened(group, Misuse::AfterOpened),
-            Event::Written { through } | Event::WrittenAhead(through) => self.check_write(through),
-            Event::WriteFailed { group, write, .. } => {
-                self.known(group).and(self.check_write(write))
+            Event::Written { through } | Event::WrittenAhead(through) => {
+                ledger.check_write(through)
             }
-            Event::Stored { through } | Event::StoredAhead(through) => self.check_store(through),
+            Event::WriteFailed { group, write, .. } => {
+                self.known(group).and(ledger.check_write(write))
+            }
+            Event::Stored { through } | Event::StoredAhead(through) => ledger.check_store(through),
             Event::StoreSynced { group, through } => {
-                self.opened_group(group).and(self.check_store(through))
+                self.opened_group(group).and(ledger.check_store(through))
             }
             Event::StoreFailed { group, .. } => self.known(group).map(drop),
             Event::Loaded { load, ref records } => {
-                self.check_load(load, Some(Load(load)))?;
+                ledger.check_load(load, Some(Load(load)))?;
                 if records.is_empty() { Err(Misuse::EmptyLoad(load)) } else { Ok(()) }
             }
             Event::Read { load, .. }
             | Event::Summaries { load, .. }
             | Event::PageRead { load, .. }
-            | Event::MessagesLost { load, .. } => self.check_load(load, Some(Read(load))),
-            Event::SnapshotLoaded { load, .. } => self.check_load(load, Some(LoadSnapshot(load))),
-            Event::LoadFailed { load, .. } => self.check_load(load, None),
+            | Event::MessagesLost { load, .. } => ledger.check_load(load, Some(Read(load))),
+            Event::SnapshotLoaded { load, .. } => ledger.check_load(load, Some(LoadSnapshot(load))),
+            Event::LoadFailed { load, .. } => ledger.check_load(load, None),
             Event::Applied { group, through }
             | Event::Machine { group, says: StateMachineEvent::Processed { through, .. } } => {
                 self.check_progress(group, through)
@@ -86,7 +89,8 @@ impl Node {
     /// event, which it may have corrected.
     pub(super) fn admit(&mut self, event: &mut Event) -> bool {
         if let Err(misuse) = self.check_event(event) {
-            self.shard
+            self.pool
+                .home
                 .groups
                 .out
                 .push(Command::Report { group: None, report: Report::Misuse(misuse) });
@@ -107,13 +111,13 @@ impl Node {
                 _ => return false,
             }
         }
-        self.coordinator.ledger.completed(event, self.shard.groups.now);
+        self.coordinator.ledger.completed(event, self.pool.home.groups.now);
         true
     }
 
     /// The group, or `None` if it was closed.
     fn known(&self, id: GroupId) -> Result<Option<&Group>, Misuse> {
-        match u64::from(id.0) < self.shard.groups.groups_opened {
+        match u64::from(id.0) < self.pool.home.groups.groups_opened {
             true => Ok(self.group_at(id)),
             false => Err(Misuse::UnknownGroup(id)),
         }
@@ -136,25 +140,6 @@ impl Node {
         match self.known(id)? {
             Some(_) if !self.coordinator.ledger.is_opening(id) => Err(late(id)),
             _ => Ok(()),
-        }
-    }
-
-    fn check_write(&self, found: WriteId) -> Result<(), Misuse> {
-        let issued = self.coordinator.ledger.last_write;
-        if found <= issued { Ok(()) } else { Err(Misuse::WriteNotIssued { found, issued }) }
-    }
-
-    fn check_store(&self, found: StoreId) -> Result<(), Misuse> {
-        let issued = self.coordinator.ledger.last_store;
-        if found <= issued { Ok(()) } else { Err(Misuse::StoreNotIssued { found, issued }) }
-    }
-
-    /// Checks that the load is pending and, if `kind` is given, that it is of this kind.
-    fn check_load(&self, id: LoadId, kind: Option<AwaitedCommand>) -> Result<(), Misuse> {
-        match self.coordinator.ledger.load(id) {
-            None => Err(Misuse::UnknownLoad(id)),
-            Some(load) if kind.is_some_and(|kind| kind != load) => Err(Misuse::WrongCompletion(id)),
-            Some(_) => Ok(()),
         }
     }
 

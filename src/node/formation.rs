@@ -417,7 +417,7 @@ impl Formation {
     /// Follows the meta group, and returns events for the node. Call it when the group has applied a
     /// record, and about once in each [`TICK`]. Nothing needs the responses to the requests.
     pub fn follow(&mut self, now: Time, node: &Node, id: RequestId) -> Vec<Event> {
-        let Some(group) = node.shard.groups.meta else { return Vec::new() };
+        let Some(group) = node.pool.home.groups.meta else { return Vec::new() };
         if self.is_opening() {
             return self.open(group).map_or(Vec::new(), Vec::from);
         }

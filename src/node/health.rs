@@ -115,7 +115,7 @@ impl Checkup {
     }
 
     fn add_groups(&mut self, node: &Node, names: &Names, now: Time) {
-        let (me, mut detailed, mut unhealthy) = (node.shard.groups.me, 0, 0);
+        let (me, mut detailed, mut unhealthy) = (node.pool.home.groups.me, 0, 0);
         for (id, named) in names.groups() {
             let Some((status, health)) = node.status(id).zip(node.health(id, now)) else {
                 continue;
@@ -160,7 +160,7 @@ impl Checkup {
             self.assigned_streams += u64::from(key.account != crate::machine::ACCOUNT);
             self.assigned_consumers += stream.consumers().len() as u64;
             if let Some(why) = stream.offline()
-                && stream.assignment.group.peers.contains(&node.shard.groups.me)
+                && stream.assignment.group.peers.contains(&node.pool.home.groups.me)
             {
                 self.totals.entry(Kind::Stream).or_default().unhealthy += 1;
                 if self.problems.len() < MAX_DESCRIBED {
@@ -180,7 +180,7 @@ pub fn storage_problem(limit: &str) -> String {
 fn is_starting(node: &Node, group: GroupId, now: Time) -> bool {
     let created = created(node, group).and_then(|it| u64::try_from(it.unix_nanos()?).ok());
     // A replica from before the start may have data to recover.
-    let started = node.shard.groups.started.unwrap_or(now);
+    let started = node.pool.home.groups.started.unwrap_or(now);
     created.map(Time::from_nanos).is_some_and(|at| at >= started && now.since(at) < STARTUP_GRACE)
 }
 
@@ -197,7 +197,7 @@ pub fn created(node: &Node, group: GroupId) -> Option<GoTime> {
 /// The bytes of an account's replicas on all servers, in memory and in files, as far as this one has
 /// heard. The global account has the number 0.
 pub fn account_bytes(node: &Node, number: usize) -> Option<[u64; 2]> {
-    Some(node.shard.jetstream.link(number)?.bytes_in_cluster(&node.shard.groups))
+    Some(node.pool.home.jetstream.link(number)?.bytes_in_cluster(&node.pool.home.groups))
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use crate::machine::{ACCOUNT, PlacedGroup};
 use crate::options::Options;
 use crate::raft::{self, Health};
 use crate::relay::lookup::find;
+use crate::shard::Shard;
 use crate::time::Time;
 use crate::wire::ApiError;
 use crate::wire::control::Unfit;
@@ -35,31 +36,32 @@ pub struct InvariantViolation {
 impl Node {
     /// The configuration that the node was created with.
     pub const fn config(&self) -> &Config {
-        &self.shard.groups.config
+        &self.pool.home.groups.config
     }
 
     /// The options from the last [`Event::Options`](crate::Event::Options).
     pub const fn options(&self) -> &Options {
-        &self.shard.groups.pace.options
+        &self.pool.home.groups.pace.options
     }
 
     /// Looks up an open group by name.
     pub fn group(&self, name: &GroupName) -> Option<GroupId> {
-        self.shard.groups.names.get(name).copied()
+        self.pool.shards().find_map(|shard| shard.groups.names.get(name).copied())
     }
 
     /// The open groups in ascending order: those of the configuration, and then those that the meta
     /// group has assigned to this server.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> {
         let configured = self.config().groups.len() as u32;
-        (0..configured)
-            .map(GroupId)
-            .chain(self.shard.groups.ids().filter(move |id| id.0 >= configured))
+        let open = self.pool.shards().flat_map(|shard| shard.groups.ids());
+        let mut assigned: Vec<_> = open.filter(|id| id.0 >= configured).collect();
+        assigned.sort();
+        (0..configured).map(GroupId).chain(assigned)
     }
 
     /// Returns a group's Raft state; `None` if there is no such group.
     pub fn status(&self, group: GroupId) -> Option<raft::Status> {
-        self.group_at(group).map(|group| group.raft.status_with(&self.shard.groups.pace.pairs))
+        self.group_at(group).map(|group| group.raft.status_with(&self.pool.home.groups.pace.pairs))
     }
 
     /// Returns the `applied` index of a group's [`status`](Self::status), cheaply enough to call
@@ -78,7 +80,7 @@ impl Node {
     /// Returns whether this replica of a group is current at `now`, and if not, why; `None` if
     /// there is no such group. A `now` before the last event counts as that event's time.
     pub fn health(&self, group: GroupId, now: Time) -> Option<Health> {
-        let (groups, now) = (&self.shard.groups, now.max(self.shard.groups.now));
+        let (groups, now) = (&self.pool.of_group(group).groups, now.max(self.pool.home.groups.now));
         let health = self.part(group).health(group, now)?;
         Some(self.coordinator.ledger.unless_overdue(groups, self.group_at(group)?, now, health))
     }
@@ -98,19 +100,19 @@ impl Node {
     /// Before an orderly stop, a driver then sends [`Event::LameDuck`](crate::event::Event::LameDuck),
     /// upon which the node asks its peers, and runs on for a limited time while this holds.
     pub fn is_needed(&self) -> bool {
-        crate::groups::recovery::is_needed(&self.shard.groups)
+        self.pool.shards().any(|shard| crate::groups::recovery::is_needed(&shard.groups))
     }
 
     /// Returns a consumer's replica; `None` if the group is not a consumer's.
     pub fn consumer(&self, group: GroupId) -> Option<&Consumer> {
-        self.shard.groups.consumer(group)
+        self.part(group).consumer(group)
     }
 
     /// Bytes in flight for all stream catchups that the node serves. This exceeds
     /// [`Limits::stream_catchups_in_flight`](crate::limits::Limits::stream_catchups_in_flight) only
-    /// if a single catchup does.
+    /// if a single catchup exceeds its shard's part of that.
     pub const fn catchup_bytes(&self) -> u64 {
-        self.shard.groups.catchup_bytes()
+        self.pool.catchup_bytes()
     }
 
     /// The meta group's assignments, as far as this node has applied them; `None` if the node has
@@ -122,19 +124,19 @@ impl Node {
     /// The group of a stream that the meta group assigned to this server; `None` unless it is
     /// running here.
     pub fn assigned_stream(&self, key: &StreamKey) -> Option<GroupId> {
-        self.shard.groups.assigned_stream(key)
+        self.pool.of_stream(key).groups.assigned_stream(key)
     }
 
     /// The group of a consumer that the meta group assigned to this server; `None` unless it is
     /// running here.
     pub fn assigned_consumer(&self, key: &StreamKey, name: &str) -> Option<GroupId> {
-        self.shard.groups.assigned_consumer(key, name)
+        self.pool.of_stream(key).groups.assigned_consumer(key, name)
     }
 
     /// The stream for which the meta group assigned a group to this server, and the consumer's name
     /// if it is a consumer's group. `None` for a configured or closed group.
     pub fn assigned_to(&self, group: GroupId) -> Option<(&StreamKey, Option<&str>)> {
-        let assigned = &self.shard.groups.assigned;
+        let assigned = &self.part(group).assigned;
         let consumer = || assigned.consumer_of(group).map(|(key, name)| (key, Some(name)));
         assigned.stream_of(group).map(|key| (key, None)).or_else(consumer)
     }
@@ -142,19 +144,19 @@ impl Node {
     /// The plain groups that the meta group has placed, by kind and name, as far as this node has
     /// applied its log.
     pub fn placed_groups(&self) -> impl Iterator<Item = PlacedGroup> {
-        self.shard.groups.placed_groups()
+        self.pool.home.groups.placed_groups()
     }
 
     /// Looks up a plain group that the meta group has placed.
     pub fn placed_group(&self, kind: &str, name: &str) -> Option<PlacedGroup> {
-        self.shard.groups.placed_group(kind, name)
+        self.pool.home.groups.placed_group(kind, name)
     }
 
     /// The kind and name of a plain group that the meta group placed on this server. A driver calls it
     /// for each [`Command::OpenGroup`](crate::Command::OpenGroup), to create the state machine.
     pub fn placed_as(&self, group: GroupId) -> Option<(&str, &str)> {
         let key =
-            self.shard.groups.assigned.stream_of(group).filter(|key| key.account == ACCOUNT)?;
+            self.pool.home.groups.assigned.stream_of(group).filter(|key| key.account == ACCOUNT)?;
         Some(key.name.split_once('/').unwrap_or(("", &key.name)))
     }
 
@@ -168,26 +170,29 @@ impl Node {
     /// Like [`client_backlog`](Self::client_backlog), for the account with this number. See
     /// [`ServeAccounts`](crate::event::ClientEvent::ServeAccounts).
     pub fn account_backlog(&self, number: u32) -> u64 {
-        self.shard.jetstream.link(number as usize).map_or(0, |link| link.backlog())
+        let links = self.pool.shards().filter_map(|shard| shard.jetstream.link(number as usize));
+        links.map(|link| link.backlog()).sum()
     }
 
     /// The totals of the service to NATS clients.
     pub const fn client_counters(&self) -> &ClientCounters {
-        &self.shard.groups.out.clients.counters
+        &self.pool.home.groups.out.clients.counters
     }
 
     /// Whether the node is connected to the NATS server for clients; `None` if it serves none.
     pub const fn clients_connected(&self) -> Option<bool> {
-        let link = &self.shard.groups.out.clients;
+        let link = &self.pool.home.groups.out.clients;
         if link.enabled { Some(link.max_payload().is_some()) } else { None }
     }
 
     /// The name of a storage limit that the node's streams have reached, so that it refuses
     /// publishes: `stored_bytes`, `max_file_store` or `max_memory_store`.
     pub fn reached_storage_limit(&self) -> Option<&'static str> {
-        let ([memory, files], server) =
-            (self.shard.groups.pace.stored, self.shard.groups.pace.options.server.as_ref());
-        if memory.saturating_add(files) >= self.shard.groups.config.limits.stored_bytes.get() {
+        let ([memory, files], server) = (
+            self.pool.home.groups.pace.stored_on_node(),
+            self.pool.home.groups.pace.options.server.as_ref(),
+        );
+        if memory.saturating_add(files) >= self.pool.home.groups.config.limits.stored_bytes.get() {
             Some("stored_bytes")
         } else if files > server?.disk.get() {
             Some("max_file_store")
@@ -198,12 +203,13 @@ impl Node {
 
     /// Whether this node leads a consumer, and takes its pull requests and acks now.
     pub fn delivers(&self, consumer: GroupId) -> bool {
-        self.shard.jetstream.delivers(&self.shard.groups, consumer)
+        let shard = self.pool.of_group(consumer);
+        shard.jetstream.delivers(&shard.groups, consumer)
     }
 
     /// This node's replica of a group, if it has one.
     pub fn replica(&self, address: &Address) -> Option<GroupId> {
-        Some(find(&self.shard.groups, address).ok()?.replica()?.id)
+        Some(find(&self.pool.of_address(address).groups, address).ok()?.replica()?.id)
     }
 
     /// The servers of a group, as far as this node knows them.
@@ -211,14 +217,14 @@ impl Node {
     /// # Errors
     /// If it knows no such group.
     pub fn servers_of(&self, address: &Address) -> Result<Vec<PeerId>, ApiError> {
-        find(&self.shard.groups, address).map(|found| found.servers())
+        find(&self.pool.of_address(address).groups, address).map(|found| found.servers())
     }
 
     /// Whether this node is a member or learner of a group, and its state machine has neither failed nor
     /// fallen [behind](crate::command::Report::Behind). If not, [`Event::Relay`](crate::Event::Relay)
     /// serves a client better than this replica does. A start may take `election_min`.
     pub fn keeps_up(&self, group: GroupId) -> bool {
-        let Groups { now, started, config, .. } = &self.shard.groups;
+        let Groups { now, started, config, .. } = &self.pool.home.groups;
         self.group_at(group).is_some_and(|group| {
             let age = now.since(group.created.max(started.unwrap_or(*now)));
             group.keeps_up() && (age < config.timers.election_min || !group.is_starting())
@@ -228,7 +234,11 @@ impl Node {
     /// Returns the work done so far that grows with the data. The difference across one event and
     /// its commands measures how long that event delayed others, without a clock.
     pub fn work(&self) -> Work {
-        self.shard.groups.pace.work.meter.read()
+        let all = self.pool.shards().map(|shard| shard.groups.pace.work.meter.read());
+        all.fold(Work::default(), |sum, it| Work {
+            visited: sum.visited.wrapping_add(it.visited),
+            removed: sum.removed.wrapping_add(it.removed),
+        })
     }
 
     /// Checks the node's internal invariants. Simulations, fuzz targets and tests may call it
@@ -240,20 +250,21 @@ impl Node {
     /// # Errors
     /// The first [`InvariantViolation`] found.
     pub fn check_invariants(&self) -> Result<(), InvariantViolation> {
-        for group in self.shard.groups.slots.iter().chain(self.coordinator.host.group()) {
+        let of_shards = self.pool.shards().flat_map(|shard| shard.groups.slots.iter());
+        for group in of_shards.chain(self.coordinator.host.group()) {
             group
-                .check_invariants(&self.shard.groups.config.limits)
+                .check_invariants(&self.pool.home.groups.config.limits)
                 .map_err(|what| InvariantViolation { group: group.raft.name().clone(), what })?;
         }
-        let shared = match self.assignments() == self.shard.groups.assignments() {
-            true => self.shard.groups.check_invariants(),
-            false => Err("the shard's assignments differ from the meta group's".into()),
-        };
-        shared.and_then(|()| self.shard.jetstream.check_invariants(&self.shard.groups)).map_err(
-            |what| {
-                let group = GroupName::new("node").expect("the name has only letters");
-                InvariantViolation { group, what }
-            },
-        )
+        let shared = self.pool.shards().try_for_each(|Shard { groups, jetstream, .. }| {
+            if self.assignments() != groups.assignments() {
+                return Err("a shard's assignments differ from the meta group's".into());
+            }
+            groups.check_invariants().and_then(|()| jetstream.check_invariants(groups))
+        });
+        shared.map_err(|what| {
+            let group = GroupName::new("node").expect("the name has only letters");
+            InvariantViolation { group, what }
+        })
     }
 }

@@ -1,12 +1,11 @@
 //! The settings with which the `jetwake` program starts a node.
 
-use alloc::vec;
 use alloc::vec::Vec;
 
 use crate::config::{Config, GroupKind};
 use crate::event::Event;
 use crate::ids::GroupId;
-use crate::options::Options;
+use crate::options::{Options, Sharding};
 use crate::time::Duration;
 
 /// The argument of [`Node::start`](super::Node::start). The default is what the `jetwake` program uses.
@@ -27,6 +26,8 @@ pub struct Setup {
     pub sets_aside: bool,
     /// Whether the disk can erase ranges, for [`Event::EraseRanges`]. Default: true.
     pub erases_ranges: bool,
+    /// See [`Event::Shards`]. Default: one shard.
+    pub sharding: Sharding,
 }
 
 impl Default for Setup {
@@ -38,6 +39,7 @@ impl Default for Setup {
             resident_messages: Some(2_000_000),
             sets_aside: true,
             erases_ranges: true,
+            sharding: Sharding::new(1),
         }
     }
 }
@@ -53,12 +55,14 @@ impl Setup {
             options.server.get_or_insert_default();
         }
         let silence = self.silence.unwrap_or_else(|| config.timers.peer_silence());
-        let mut events = vec![
+        let mut events =
+            Vec::from_iter((self.sharding.count != 1).then_some(Event::Shards(self.sharding)));
+        events.extend([
             Event::Options(options.into()),
             Event::WatchPeers { silence },
             Event::WatchFitness,
             Event::StartRelay,
-        ];
+        ]);
         events.extend(self.sets_aside.then_some(Event::RecoverGroups));
         events.extend(self.erases_ranges.then_some(Event::EraseRanges));
         events.extend(self.resident_messages.map(|resident| Event::PageIndexes { resident }));

@@ -24,7 +24,7 @@ const MAX_CALLERS: usize = 4096;
 
 #[derive(Debug)]
 pub(super) struct Callee {
-    run: u64,
+    pub(super) run: u64,
     taken: BTreeMap<(PeerId, u64), Taken>,
     /// The requests that their groups have yet to decide. Each group limits its own.
     submitted: BTreeMap<RequestId, (Sender, GroupId, Next)>,

@@ -18,7 +18,7 @@ use crate::wire::control::Unfit;
 
 #[derive(Debug, Default)]
 pub(super) struct Caller {
-    run: u64,
+    pub(super) run: u64,
     /// The last number of a call or a search, and of an attempt.
     number: u64,
     serial: u64,
@@ -29,7 +29,7 @@ pub(super) struct Caller {
     attempts: BTreeMap<u64, u64>,
     routes: BTreeMap<Address, Route>,
     /// The address of each route's search.
-    searches: BTreeMap<u64, Address>,
+    pub(super) searches: BTreeMap<u64, Address>,
     /// The time at which to go on with the routes that wait, and to look for silent servers.
     review_at: Option<Time>,
     meta: MetaRead,

@@ -69,11 +69,16 @@ impl<'a> Found<'a> {
     }
 }
 
+/// The account and the stream that an address names.
+pub(crate) fn split_name(name: &str) -> (&str, &str) {
+    name.split_once('/').unwrap_or((ClientInfo::GLOBAL_ACCOUNT, name))
+}
+
 pub(crate) fn find<'a>(groups: &'a Groups, address: &Address) -> Result<Found<'a>, ApiError> {
     let configured = |id| replica(groups, id).map(Found::Configured);
     let assigned = |group: &'a RaftGroup| Found::Assigned(group, named(groups, &group.name));
     let stream = |name: &str| {
-        let (account, name) = name.split_once('/').unwrap_or((ClientInfo::GLOBAL_ACCOUNT, name));
+        let (account, name) = split_name(name);
         let key = StreamKey { account: account.into(), name: name.into() };
         groups.assignment(&key).filter(|_| account != ACCOUNT)
     };

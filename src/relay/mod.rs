@@ -134,6 +134,21 @@ impl Relay {
     }
 }
 
+/// Returns a test for whether another server's message concerns the relay of a shard.
+pub(crate) fn concerns(payload: &[u8]) -> impl Fn(&Relay, &Groups) -> bool + use<> {
+    let message = postcard::from_bytes::<(PeerId, Message)>(payload).map(|(_, message)| message);
+    move |Relay { caller, callee, .. }, groups| match &message {
+        Ok(Message::Find(name, _)) => {
+            groups.names.get(name).is_some_and(|id| Some(*id) != groups.meta)
+        }
+        Ok(Message::Leads { search, .. }) => caller.searches.contains_key(search),
+        Ok(Message::Perform(order)) => order.run == callee.run,
+        Ok(Message::Result((run, _), _)) => *run == caller.run,
+        Ok(Message::Cancel(_)) => true,
+        Err(_) => false,
+    }
+}
+
 /// Submits a request whose outcome the relay intercepts.
 fn submit(
     groups: &mut Groups,

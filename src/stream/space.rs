@@ -40,7 +40,8 @@ impl NoSpace {
         if context.pace.disk_full && needed > 0 {
             return Err(Self::DiskFull);
         }
-        if !context.pace.uncounted.is_empty() && limit < Limits::default().stored_bytes.get() {
+        let is_counting = !context.pace.uncounted.is_empty() || context.pace.is_counting_elsewhere;
+        if is_counting && limit < Limits::default().stored_bytes.get() {
             return Err(Self::Counting);
         }
         Ok(())
@@ -54,7 +55,7 @@ impl NoSpace {
         staged: u64,
     ) -> Result<(), Self> {
         let Some(server) = &context.pace.options.server else { return Ok(()) };
-        let [memory, files] = context.pace.stored;
+        let [memory, files] = context.pace.stored_on_node();
         let (stored, setting, limit) = match storage {
             StorageType::Memory => (memory, "max_memory_store", server.memory.get()),
             StorageType::File => (files, "max_file_store", server.disk.get()),

@@ -85,7 +85,15 @@ fn entries(archive: &[u8]) -> Vec<BackupEntry> {
     let mut reader = BackupReader::default();
     reader.push(archive);
     let next = || reader.next_entry(&Limits::default()).expect("the archive is valid");
-    let entries = std::iter::from_fn(next).collect();
+    let mut entries: Vec<_> = std::iter::from_fn(next).collect();
+    // The consumers are in the order in which their leaders responded.
+    let name = |entry: &BackupEntry| match entry {
+        BackupEntry::Consumer(config, _) => Some(config.name.clone()),
+        _ => None,
+    };
+    entries
+        .chunk_by_mut(|a, b| name(a).and(name(b)).is_some())
+        .for_each(|run| run.sort_by_key(name));
     reader.finish().expect("the archive is complete");
     entries
 }

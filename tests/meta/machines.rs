@@ -125,6 +125,7 @@ impl Servers {
     fn start(&mut self, at: usize) {
         self.kill(at);
         let mut setup = Setup::default();
+        setup.sharding.count = self.servers[at].shards;
         setup.options.clients = Some(Default::default());
         setup.options.server.get_or_insert_default().tags = vec![kind_tag("tape"), server_name(at)];
         self.servers[at].node =

@@ -34,6 +34,7 @@ mod rig;
 mod room;
 mod schedules;
 mod service;
+mod shards;
 mod sourcing;
 mod stalls;
 mod stream_configs;

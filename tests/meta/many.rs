@@ -185,7 +185,8 @@ fn deleted_streams_and_consumers_leave_no_memory_behind() {
     };
     churn(1000..1150);
     let kept = measure(|| churn(1150..1300)).bytes_current;
-    assert!(kept < 1000, "300 groups left {kept} bytes");
+    // Removals can make each shard's table of subscriptions grow once.
+    assert!(kept < 1000 * cluster.servers[0].shards as i64, "300 groups left {kept} bytes");
     assert_eq!(cluster.node(0).groups().collect::<Vec<_>>(), [META]);
 }
 
@@ -266,9 +267,15 @@ fn a_stream_frees_its_buffers_when_it_falls_asleep() {
 #[test]
 fn an_idle_stream_or_consumer_takes_little_memory() {
     const COUNT: usize = 50;
-    let base = heap(asleep(1, 0));
+    let servers = asleep(1, 0);
+    // Each worker has its own index of the assignments.
+    let workers = match servers.servers[0].shards {
+        1 => 0,
+        count => count as i64,
+    };
+    let base = heap(servers);
     let each = |servers| (heap(servers) - base) / COUNT as i64;
     let (stream, consumer) = (each(asleep(1 + COUNT, 0)), each(asleep(1, COUNT)));
     println!("{stream} bytes for a stream, and {consumer} for a consumer");
-    assert!(stream <= 16 * 1024 && consumer <= 12 * 1024);
+    assert!(stream <= (16 + workers) * 1024 && consumer <= (12 + workers) * 1024);
 }

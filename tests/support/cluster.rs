@@ -49,6 +49,8 @@ pub(crate) struct Server {
     pub(crate) config: Config,
     /// The options that the node receives when it starts.
     pub(crate) options: Option<Options>,
+    /// The shards of its next node. `JETWAKE_THREADS` sets the default.
+    pub(crate) shards: usize,
     pub(crate) peer: PeerId,
     pub(crate) node: Option<Node>,
     pub(crate) disk: MemoryDisk,
@@ -105,6 +107,8 @@ impl<H: Hooks + Default> Cluster<H> {
             Server {
                 config: Config { name: name.clone(), domain, seed, limits, timers, groups },
                 options: None,
+                shards: std::env::var("JETWAKE_THREADS")
+                    .map_or(1, |it| it.parse().expect("a number")),
                 peer: PeerId::from_name(name),
                 node: None,
                 disk: MemoryDisk::new(),
@@ -142,7 +146,11 @@ impl<H: Hooks> Cluster<H> {
     /// Creates a server's node and queues its options. Its groups are not open yet.
     pub(crate) fn create_node(&mut self, at: usize) {
         let server = &mut self.servers[at];
-        server.node = Some(Node::new(server.config.clone()).expect("a valid configuration"));
+        let node =
+            server.node.insert(Node::new(server.config.clone()).expect("a valid configuration"));
+        if server.shards > 1 {
+            node.handle(self.now, Event::Shards(jetwake::options::Sharding::new(server.shards)));
+        }
         let options = server.options.clone().map(Box::new);
         self.ready.extend(options.map(|options| (at, Event::Options(options))));
     }

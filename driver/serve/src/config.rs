@@ -95,6 +95,9 @@ pub struct Config {
     pub node: RawSettings,
     /// The file that records the node's run for `jetwake replay`, if any. It is not encrypted.
     pub trace_file: Option<PathBuf>,
+    /// The number of shards for the streams that clients create, each with a thread: 1 to 64. By default,
+    /// it is `JETWAKE_THREADS`, or else half of the cores and at most 8.
+    pub threads: Option<usize>,
     /// For the program: the file for its process ID.
     pub pid_file: Option<PathBuf>,
     /// For the program: the directory for a file with its addresses.
@@ -156,6 +159,7 @@ impl Config {
             lame_duck_duration: Duration::from_mins(2),
             node: RawSettings::default(),
             trace_file: None,
+            threads: None,
             pid_file: None,
             ports_file_dir: None,
             log_file: None,
@@ -390,6 +394,7 @@ impl Config {
             self.add_cluster(&mut config)?;
         }
         config.trace.clone_from(&self.trace_file);
+        config.threads = self.threads;
         config.jetstream.insert(jetstream.clone()).accounts.clone_from(&self.accounts);
         if !self.node.limits.contains_key("message") {
             let limit = &mut config.settings.limits.message;

@@ -1,6 +1,7 @@
 //! Three servers: routing, a kill, a lame duck, and a lost quorum.
 
 mod formation;
+mod threads;
 
 use async_nats::jetstream;
 use futures_util::StreamExt;
@@ -15,6 +16,10 @@ async fn start(servers: &mut Servers, index: usize) {
 }
 
 async fn start_with(servers: &mut Servers, index: usize, conf: &str) {
+    start_with_flags(servers, index, conf, &[]).await;
+}
+
+async fn start_with_flags(servers: &mut Servers, index: usize, conf: &str, more: &[&str]) {
     let routes: Vec<_> =
         (0..3).map(|at| format!("n{at}={}", servers.ports.address(6 + at))).collect();
     let [ca, certificate, key] =
@@ -30,7 +35,7 @@ async fn start_with(servers: &mut Servers, index: usize, conf: &str) {
         ["--timer", "heartbeat=100ms"],
         ["--timer", "lost_quorum=3s"],
     ];
-    servers.start(index, conf, flags.as_flattened()).await;
+    servers.start(index, conf, &[flags.as_flattened(), more].concat()).await;
 }
 
 #[tokio::test]

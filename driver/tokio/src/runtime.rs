@@ -6,13 +6,14 @@
 //!
 //! Each iteration (a *turn*) passes all ready input to the node, up to a limit, and then performs
 //! all resulting commands. This batches I/O: a turn's messages to one peer share a frame, as do its
-//! responses to one client, and its writes share an fsync. A turn never blocks. Network and disk
+//! responses to one client, and its writes share an fsync. A turn waits only for its shards. Network and disk
 //! I/O happen between turns or on other threads.
 
 mod log;
 mod monitoring;
 mod peers;
 mod requests;
+pub(crate) mod threads;
 mod throttle;
 
 use std::collections::BTreeMap;
@@ -188,6 +189,7 @@ pub enum RuntimeError {
 /// The event loop of one node, with its clock, transport and storage.
 pub struct Runtime<S> {
     node: Node,
+    threads: threads::Threads,
     clock: Clock,
     transport: Transport,
     storage: S,
@@ -246,6 +248,7 @@ impl<S: Storage> Runtime<S> {
             transport,
             storage,
             observer,
+            threads: threads::Threads::default(),
             interest: Interest::default(),
             requests: OpenRequests::default(),
             names,
@@ -497,7 +500,7 @@ impl<S: Storage> Runtime<S> {
     /// Returns the node's next command. The state machines' events follow once there is none.
     fn next_command(&mut self, now: Time) -> Option<Command> {
         loop {
-            let command = self.node.poll();
+            let command = self.node.poll_with(&mut self.threads);
             match (&mut self.observer, &command) {
                 (Some(observer), Some(command)) => observer.command(command),
                 (Some(observer), None) => observer.drained(),

@@ -235,6 +235,7 @@ impl<S: Storage> StorageServer<S> {
             tracing::error!(target: LOG, "the peers will refuse this node: {error}");
         }
         server.check_accounts(attach.is_some())?;
+        let shards = crate::runtime::threads::shard_count(server.threads)?;
         let mut config = server.core(seed)?;
         config.domain = domain.unwrap_or(config.domain);
         if let PeerTransport::Nats(access) = &settings.way {
@@ -295,6 +296,10 @@ impl<S: Storage> StorageServer<S> {
             Reloader { started: Arc::new(server.clone()), transport: transport.reloader() };
         let ((mut setup, events), clock) =
             (server.setup(transport.client_options()), Clock::start());
+        setup.sharding.count = shards;
+        if shards > 1 && server.jetstream.is_some() {
+            tracing::info!(target: LOG, "streams run in {shards} shards");
+        }
         setup.resident_messages =
             resident_messages().or(setup.resident_messages).filter(|_| !in_memory);
         if let Backend::Own(own) = &mut disk {

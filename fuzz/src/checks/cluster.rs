@@ -177,6 +177,7 @@ impl<'a> Cluster<'a> {
             let machine =
                 Adapter::new(PLAIN, Sessions::new(Directory::default(), 2), &config.limits);
             disk.start(&config);
+            setup.sharding.count = seed as usize;
             let mut node = Node::start(now, config, &setup).expect("a valid configuration");
             node.handle(now, machine.started(ByteCount::MAX));
             let accounts = vec![AccountOptions::new("A".into())];

@@ -15,7 +15,7 @@ use super::{Assigned, AssignedConsumer, Assignments, Change, StreamKey};
 const MAX_SHARED_CONSUMERS: usize = 32;
 
 /// The part of the assignments that one [`Change`] names.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Delta {
     Stream(Option<Arc<Assigned>>),
     Consumer { name: String, state: Option<Arc<AssignedConsumer>>, stream_offline: Option<String> },

@@ -106,12 +106,36 @@ impl Outbox {
         if !routes.is_empty() {
             self.clients.routes.insert(&subject, routes);
         }
-        if !shared && self.clients.max_payload.is_some() {
+        if !shared && (self.is_of_worker || self.clients.max_payload.is_some()) {
             self.push_for_clients(match add {
                 true => ClientCommand::Subscribe { subject, queue },
                 false => ClientCommand::Unsubscribe { subject, queue },
             });
         }
+    }
+
+    /// Queues a worker's command for clients. Its subscriptions become routes of this outbox.
+    pub(crate) fn push_for_worker(&mut self, worker: u8, command: ClientCommand) {
+        let (account, inner) = match &command {
+            ClientCommand::ForAccount(number, inner) => (*number as usize, &**inner),
+            other => (0, other),
+        };
+        let (ClientCommand::Subscribe { subject, queue }
+        | ClientCommand::Unsubscribe { subject, queue }) = inner
+        else {
+            return self.push(Command::Client(command));
+        };
+        let (entry, add) = (
+            ((subject.clone(), queue.clone()), worker),
+            matches!(inner, ClientCommand::Subscribe { .. }),
+        );
+        self.select_account(account);
+        self.change_subscription(Route::Worker(worker), entry.0.clone(), add);
+        match add {
+            true => self.clients.of_workers.insert(entry),
+            false => self.clients.of_workers.remove(&entry),
+        };
+        self.select_account(0);
     }
 
     /// Ends the subscriptions of a closed group.
@@ -128,8 +152,9 @@ impl Outbox {
     /// Records the state of the connection, and issues all subscriptions on a new one.
     pub(crate) fn set_client_connection(&mut self, max_payload: Option<u64>) {
         self.clients.max_payload = max_payload;
-        if max_payload.is_some() {
+        if max_payload.is_some() && !self.is_of_worker {
             let mut all: Vec<_> = self.clients.subscriptions.values().flatten().cloned().collect();
+            all.extend(self.clients.of_workers.iter().map(|(it, _)| it.clone()));
             all.sort_unstable();
             all.dedup();
             for (subject, queue) in all {

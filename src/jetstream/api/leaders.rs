@@ -48,7 +48,7 @@ struct ServerRemoval {
 
 impl Api {
     pub(crate) fn schedule_hand_over(&mut self, groups: &Groups) {
-        let disconnected = !groups.out.clients.is_connected();
+        let disconnected = groups.siblings.is_home() && !groups.out.clients.is_connected();
         self.hand_over_at = disconnected.then_some(groups.now + HAND_OVER_INTERVAL);
     }
 

@@ -10,15 +10,12 @@ use super::Api;
 use crate::groups::Groups;
 use crate::groups::group::StateMachine;
 use crate::ids::{GroupId, PeerId, Term};
-use crate::internal::client_link::{API, Route};
+use crate::internal::client_link::{API, DIRECT_GET_QUEUE, Route};
 use crate::jetstream::link::{Asset, Link};
 use crate::jetstream::parts::Parts;
 use crate::raft::Health;
 use crate::time::Time;
 use crate::wire::PeerInfo;
-
-/// The queue group in which a stream's replicas share its direct gets. Upstream: `dgetGroup`.
-const DIRECT_GET_QUEUE: &[u8] = b"_sys_";
 
 /// A group's state at its last review.
 #[derive(Debug, Default)]

@@ -16,7 +16,9 @@ use super::streams::{
     serve_message_delete, serve_purge, serve_stream_info,
 };
 use crate::event::{ClientMessage, Request};
+use crate::exchange::ToSibling;
 use crate::groups::Groups;
+use crate::groups::siblings::{Recipient, shard_of};
 use crate::ids::GroupId;
 use crate::internal::api_json::is_empty;
 use crate::internal::client_link::{API, Route};
@@ -110,6 +112,12 @@ impl Api {
     ) {
         let subject = message.subject.clone();
         let call = Call::parse(&subject);
+        let shard = shard_of(groups, &parts.link.account, call.stream);
+        if !call.stream.is_empty() && shard != groups.siblings.number {
+            let is_for_meta = call.scope() == Scope::Cluster;
+            let request = ToSibling::Api { account: parts.link.number, message, is_for_meta };
+            return groups.siblings.mail.push_back((Recipient::Shard(shard), request));
+        }
         // A node does not start if its probe finds a JetStream that is not jetwake, and a node of
         // the first release sends no header with it.
         if call.kind == ResponseType::AccountInfo
@@ -177,7 +185,7 @@ impl Api {
 }
 
 pub(crate) fn subscribe_to_api(groups: &mut Groups, link: &Link) {
-    let subjects: &[&str] = match link.options.api {
+    let subjects: &[&str] = match link.options.api && groups.siblings.is_home() {
         false => &[],
         true if link.takes_whole_api(groups) => &[">"],
         true => &SUBJECTS,

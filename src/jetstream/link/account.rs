@@ -7,9 +7,12 @@
 use alloc::collections::BTreeMap;
 
 use super::{Link, send_notice};
+use crate::exchange::ToSibling;
 use crate::groups::Groups;
+use crate::groups::siblings::{HOME, Recipient};
 use crate::ids::PeerId;
 use crate::time::{Duration, Time};
+use crate::usage::replace_part;
 use crate::wire::control::{Notice, Usage};
 
 /// The delay after which a change in a node's usage is announced.
@@ -19,11 +22,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(super) struct Accounting {
-    /// This node's bytes of messages in memory and on disk.
-    bytes: [u64; 2],
-    /// The API requests that this node answered, and those with an error among them.
-    requests: u64,
-    errors: u64,
+    own: Usage,
     others: BTreeMap<PeerId, Usage>,
     announce_at: Option<Time>,
 }
@@ -34,26 +33,47 @@ impl Accounting {
     }
 }
 
+fn add(sum: &mut Usage, usage: Usage) {
+    replace_part(&mut sum.bytes, [0; 2], usage.bytes);
+    sum.requests += usage.requests;
+    sum.errors += usage.errors;
+}
+
 impl Link {
     /// Replaces a replica's bytes in memory and on disk.
-    pub(crate) fn change_usage(&mut self, groups: &Groups, before: [u64; 2], after: [u64; 2]) {
+    pub(crate) fn change_usage(&mut self, groups: &mut Groups, before: [u64; 2], after: [u64; 2]) {
         if before != after {
-            let bytes = &mut self.accounting.bytes;
-            *bytes = [0, 1].map(|index| bytes[index] - before[index] + after[index]);
-            self.schedule_usage_announcement(groups);
+            let bytes = [0, 1].map(|at| after[at].wrapping_sub(before[at]));
+            self.add_usage(groups, Usage { bytes, ..Usage::default() });
+        }
+    }
+
+    /// Adds to the node's usage, which the home shard keeps.
+    pub(crate) fn add_usage(&mut self, groups: &mut Groups, usage: Usage) {
+        if groups.siblings.is_home() {
+            add(&mut self.accounting.own, usage);
+            return self.schedule_usage_announcement(groups);
+        }
+        let mail = &mut groups.siblings.mail;
+        match mail.back_mut() {
+            Some((_, ToSibling::Usage { account, added })) if *account == self.number => {
+                add(added, usage)
+            }
+            _ => mail.push_back((
+                Recipient::Shard(HOME),
+                ToSibling::Usage { account: self.number, added: usage },
+            )),
         }
     }
 
     pub(super) fn count_api_request(&mut self, groups: &mut Groups, failed: bool) {
         groups.out.clients.counters.api_requests += 1;
         groups.out.clients.counters.api_errors += u64::from(failed);
-        self.accounting.requests += 1;
-        self.accounting.errors += u64::from(failed);
-        self.schedule_usage_announcement(groups);
+        self.add_usage(groups, Usage { bytes: [0; 2], requests: 1, errors: failed.into() });
     }
 
     pub(crate) fn schedule_usage_announcement(&mut self, groups: &Groups) {
-        if self.options.api && !self.takes_whole_api(groups) {
+        if groups.siblings.is_home() && self.options.api && !self.takes_whole_api(groups) {
             let due = groups.now + ANNOUNCEMENT_DELAY;
             self.accounting.announce_at =
                 Some(self.accounting.announce_at.map_or(due, |it| it.min(due)));
@@ -62,7 +82,7 @@ impl Link {
 
     pub(crate) fn announce_usage_if_due(&mut self, groups: &mut Groups) {
         if self.accounting.announce_at.take_if(|due| *due <= groups.now).is_some() {
-            send_notice(groups, Notice::Usage(self.own_usage()));
+            send_notice(groups, Notice::Usage(self.accounting.own));
             self.review_quota(groups);
         }
     }
@@ -73,15 +93,10 @@ impl Link {
             return;
         }
         let all = self.bytes_in_cluster(groups);
-        let elsewhere = [0, 1].map(|at| all[at] - self.accounting.bytes[at]);
-        if groups.usage.set_elsewhere(&self.account, elsewhere) {
+        let elsewhere = [0, 1].map(|at| all[at] - self.accounting.own.bytes[at]);
+        if groups.usage.set_elsewhere(&self.account, elsewhere) && groups.siblings.is_home() {
             self.accounting.announce_at.get_or_insert(groups.now + REPEAT_INTERVAL);
         }
-    }
-
-    const fn own_usage(&self) -> Usage {
-        let Accounting { bytes, requests, errors, .. } = self.accounting;
-        Usage { bytes, requests, errors }
     }
 
     pub(crate) fn record_usage(&mut self, groups: &mut Groups, peer: PeerId, usage: Usage) {
@@ -104,6 +119,6 @@ impl Link {
             .others
             .iter()
             .filter(move |it| members.is_none_or(|all| all.contains(it.0)));
-        others.map(|(_, usage)| *usage).chain([self.own_usage()])
+        others.map(|(_, usage)| *usage).chain([self.accounting.own])
     }
 }

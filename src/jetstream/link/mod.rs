@@ -37,6 +37,7 @@ use crate::config::GroupKind;
 use crate::exchange::ToCoordinator;
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
+use crate::groups::siblings::pass_on;
 use crate::ids::{GroupId, PeerId, Term};
 use crate::options::{AccountOptions, ClientOptions, ConfiguredStream};
 use crate::stream::header_field;
@@ -221,13 +222,20 @@ impl Link {
     }
 }
 
-/// Sends a notice to the links of all other nodes.
+/// Sends a notice to the links of all other nodes, and of the other shards if it is for another stream.
 pub(super) fn send_notice(groups: &mut Groups, mut notice: Notice) {
+    use Notice::{Connected, Disconnected, FastBatch, Responding, Usage};
+    let is_for_nodes =
+        matches!(notice, Responding(_) | Usage(_) | Disconnected | Connected | FastBatch(..));
     if groups.out.clients.number > 0 {
         let inner = postcard::to_allocvec(&notice).unwrap_or_default();
         notice = Notice::InAccount(groups.out.clients.account().into(), inner.into());
     }
+    let control = Control::Service(groups.me, notice);
     if groups.peers.keys().any(|peer| *peer != groups.me) {
-        groups.broadcast_control(Destination::Subscribers, &Control::Service(groups.me, notice));
+        groups.broadcast_control(Destination::Subscribers, &control);
+    }
+    if !is_for_nodes {
+        pass_on(groups, control);
     }
 }

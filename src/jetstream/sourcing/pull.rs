@@ -15,11 +15,12 @@ use super::{Sourcing, Transport, assigned_part};
 use crate::cluster::assignments::StreamKey;
 use crate::command::Message;
 use crate::groups::Groups;
+use crate::groups::siblings::owns;
 use crate::ids::{GroupId, PeerId};
 use crate::jetstream::link::{Link as AccountLink, identity};
 use crate::stream::index::Filters;
 use crate::time::{Duration, Time};
-use crate::wire::control::{Batch, Control, Exchange, Request, Ticket};
+use crate::wire::control::{Batch, Exchange, Request, Ticket};
 use crate::wire::{ApiError, GoTime};
 
 /// The first pause before a request is repeated. It doubles up to `MAX_DOUBLINGS` times.
@@ -102,6 +103,7 @@ impl Sourcing {
             let sequence = mirror.index().last_matching(&Filters::default())?;
             Some((sequence, mirror.index().times_of(sequence)?.1))
         });
+        let is_in_sibling = !owns(groups, &key);
         let request = Request {
             ticket: Ticket { group: group.0, link: pull.id, from },
             account: key.account,
@@ -129,13 +131,12 @@ impl Sourcing {
         if self.open_session(groups, groups.me, request.clone()) && pull.unanswered == 1 {
             return;
         }
-        if let Some(server) = pull.server.filter(|server| *server != groups.me) {
+        if let Some(server) = pull.server.filter(|server| is_in_sibling || *server != groups.me) {
             peers = alloc::vec![server];
         }
-        let (request, me) =
-            (Control::Source(groups.me, Exchange::Request(request), Vec::new()), groups.me);
-        for peer in peers.into_iter().filter(|peer| *peer != me) {
-            groups.send_control(peer, &request);
+        peers.retain(|peer| is_in_sibling || *peer != groups.me);
+        for peer in peers {
+            self.exchange_with(groups, peer, Exchange::Request(request.clone()), Vec::new());
         }
     }
 

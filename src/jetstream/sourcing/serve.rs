@@ -12,6 +12,7 @@ use crate::cluster::assignments::StreamKey;
 use crate::command::Message;
 use crate::groups::Groups;
 use crate::groups::group::Group;
+use crate::groups::siblings::pass_on;
 use crate::ids::{GroupId, GroupName, LoadId, PeerId, Sequence};
 use crate::jetstream::link::identity;
 use crate::raft::Health;
@@ -71,7 +72,9 @@ impl Sourcing {
         let (key, from) = ((sender, request.ticket.link), request.ticket.from);
         let Some(index) = servable(groups, id, sender, &request) else {
             let known = self.sessions.get_mut(&id).and_then(|all| all.remove(&key));
-            if known.is_some() && sender != groups.me {
+            let is_local =
+                sender == groups.me && groups.group_at(GroupId(request.ticket.group)).is_some();
+            if known.is_some() && !is_local {
                 self.exchange_with(
                     groups,
                     sender,
@@ -118,9 +121,11 @@ impl Sourcing {
         exchange: Exchange,
         messages: Vec<Message>,
     ) {
-        match to == groups.me {
-            true => self.handle_exchange(groups, to, exchange, messages),
-            false => groups.send_control(to, &Control::Source(groups.me, exchange, messages)),
+        let control = Control::Source(groups.me, exchange, messages);
+        if to != groups.me {
+            groups.send_control(to, &control);
+        } else if let Some(Control::Source(_, exchange, messages)) = pass_on(groups, control) {
+            self.handle_exchange(groups, to, exchange, messages);
         }
     }
 

@@ -41,10 +41,15 @@ pub fn hunt_on(
     engine: Option<StartEngine>,
 ) -> Hunt {
     let mut options = Options { canary: Some(canary), ..options.clone() };
-    // Half of the mixed runs have no stream, and few of them move one.
+    // Half of the mixed runs have no stream, and few of them have a meta group.
     if options.groups == Groups::Mixed && canary.number() >= OF_STREAMS {
-        let moves = canary == Canary::GoneBeforeCaughtUp;
-        options.groups = if moves { Groups::Meta } else { Groups::Stream };
+        let assigns = matches!(
+            canary,
+            Canary::GoneBeforeCaughtUp
+                | Canary::ShardTakesNodeIds
+                | Canary::ErasedBeforeShardCloses
+        );
+        options.groups = if assigns { Groups::Meta } else { Groups::Stream };
     }
     let needs_damage = matches!(canary, Canary::VotesByReadableLog | Canary::SequencesReused);
     // Among all faults, too few runs reach these bugs.

@@ -119,6 +119,11 @@ pub(super) struct NodeArguments {
     #[arg(long = "limit", value_name = "NAME=VALUE", value_parser = limit)]
     limits: Vec<(String, toml::Value)>,
 
+    /// The number of threads that run the streams which clients create, from 1 to 64 [default:
+    /// JETWAKE_THREADS, or else half of the cores and at most 8].
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=64))]
+    threads: Option<u8>,
+
     #[command(flatten)]
     tls: TlsArguments,
 
@@ -225,8 +230,10 @@ pub(super) fn limit(text: &str) -> Result<(String, toml::Value), String> {
 pub(super) fn run(mut arguments: NodeArguments) -> Result<(), Failure> {
     let trace = arguments.trace.take().map(|path| flag_path("trace", &path)).transpose()?;
     let until_stdin_closes = arguments.until_stdin_closes;
+    let threads = arguments.threads.map(usize::from);
     let sources = sources(arguments)?;
-    let config = sources.load().map_err(|error| failure(&sources, error))?;
+    let mut config = sources.load().map_err(|error| failure(&sources, error))?;
+    config.threads = threads;
     block_on(async {
         let (stop, hangup) = (stop_signal(until_stdin_closes)?, signal(SignalKind::hangup())?);
         let Some(server) = start(&config, trace.as_deref()).await? else { return Ok(()) };

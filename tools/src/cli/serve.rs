@@ -118,6 +118,11 @@ pub(super) struct ServeArguments {
     #[arg(long, alias = "log_size_limit", value_name = "BYTES")]
     log_size_limit: Option<u64>,
 
+    /// The number of threads that run the streams which clients create, from 1 to 64 [default:
+    /// JETWAKE_THREADS, or else half of the cores and at most 8].
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=64))]
+    threads: Option<u8>,
+
     /// Record every event of JetStream in a file, unencrypted, for `jetwake replay`.
     #[arg(long, value_name = "FILE")]
     trace_file: Option<PathBuf>,
@@ -233,6 +238,7 @@ impl ServeArguments {
         config.node.timers = self.timers.iter().cloned().collect();
         config.node.limits.extend(self.limits.iter().cloned());
         config.log_size_limit = self.log_size_limit.unwrap_or(config.log_size_limit);
+        config.threads = self.threads.map(usize::from);
         config.trace_file =
             self.trace_file.as_ref().map(|it| flag_path("trace-file", it)).transpose()?;
         config.pid_file = self.pid.clone().or(config.pid_file);

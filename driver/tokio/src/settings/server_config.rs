@@ -35,6 +35,9 @@ pub struct ServerConfig {
     pub encryption: Option<crate::disk::Encryption>,
     /// The file that records the run for `jetwake replay`, if any. It is not encrypted.
     pub trace: Option<PathBuf>,
+    /// The number of shards for the streams that clients create, each with a thread: 1 to 64. By default,
+    /// it is `JETWAKE_THREADS`, or else half of the cores and at most 8.
+    pub threads: Option<usize>,
     /// The routes from which `jetwake serve` finds its peers and the members of its meta group.
     #[doc(hidden)]
     pub routing: Option<crate::transport::discovery::Routing>,
@@ -56,6 +59,7 @@ impl From<Settings> for ServerConfig {
             encryption,
             trace,
             leaf_streams,
+            threads: None,
             routing: None,
         }
     }

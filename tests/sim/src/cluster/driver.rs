@@ -34,6 +34,8 @@ const SMALL_LIMITS: PerMillion = 250_000;
 const SMALL_STEPS: PerMillion = 330_000;
 /// The share of runs in which indexes keep only a few messages in memory.
 const SMALL_INDEXES: PerMillion = 330_000;
+/// The share of a sharded node's messages and writes after which its turn goes on.
+const LONG_TURNS: PerMillion = 300_000;
 /// The visits of a node's default step.
 const DEFAULT_STEP: u32 = 4096;
 /// The most messages, subjects and filters that one event may visit.
@@ -62,6 +64,8 @@ pub(crate) struct Driver {
     /// The logs whose compaction a disk is about to request.
     surveyed: BTreeSet<(Machine, GroupId)>,
     pub(super) dice: Dice,
+    /// Draws the shards of each process, and the lengths of its turns.
+    shard_dice: Dice,
     /// The storage engines, if the run uses them instead of the disk model.
     pub(super) engines: Option<Engines>,
 }
@@ -71,6 +75,7 @@ pub(crate) struct Driver {
 struct Host {
     /// Whether an operator is about to stop the process.
     is_lame: bool,
+    is_sharded: bool,
     room: Room,
     /// The lag of the wall clock relative to the monotonic clock of the running process.
     behind: Duration,
@@ -138,6 +143,7 @@ impl Driver {
             unlimited_damage: recovers && own.chance(UNLIMITED_DAMAGE),
             pages: vec![MemoryDisk::new(); setup.machines],
             hosts,
+            shard_dice: own.fork(),
             surveyed: BTreeSet::new(),
             dice,
             engines,
@@ -237,7 +243,23 @@ impl Cluster {
         let mut setup = jetwake::Setup::default();
         setup.options = driver.options.clone();
         (setup.silence, setup.resident_messages) = (Some(driver.watching.1), Some(driver.resident));
+        if matches!(self.setup.groups[0], GroupKind::Meta(_)) {
+            setup.sharding.count = 1 + driver.shard_dice.place(4);
+            if driver.shard_dice.chance(500_000) {
+                setup.sharding.delay =
+                    driver.shard_dice.duration(&(Duration::ZERO..Duration::from_millis(20)));
+            }
+        }
+        host.is_sharded = setup.sharding.count > 1;
+        self.coverage.add("starts with several shards", host.is_sharded.into());
         Node::start(clock.shows(self.now), config, &setup)
+    }
+
+    /// Whether a node is polled only after its next event, so that several shards run in one round.
+    pub(super) fn extends_turn(&mut self, machine: Machine, event: &Event) -> bool {
+        let driver = self.driver.as_mut().filter(|it| it.hosts[machine.0].is_sharded);
+        matches!(event, Event::Received { .. } | Event::Client(_) | Event::Written { .. })
+            && driver.is_some_and(|it| it.shard_dice.chance(LONG_TURNS))
     }
 
     /// Describes the simulator's own state machine of a plain group to its node, as the program does.

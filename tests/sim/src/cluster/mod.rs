@@ -563,9 +563,17 @@ impl Cluster {
         {
             self.addresses.connect(machine, to);
         }
+        let extends_turn = self.extends_turn(machine, &event);
         node.handle(shown, event);
         self.log_commits(machine, &node, &before);
         self.follow_assigned(machine, &node);
+        if extends_turn {
+            self.coverage.count("events that share a turn");
+            let process = &mut self.processes[machine.0];
+            process.note_deadline(self.now, node.deadline(), self.setup.slack);
+            process.node = Some(node);
+            return;
+        }
         let lives = self.drain(machine, &mut node);
         if let Some(before) = work {
             self.check_work(machine, node.work().since(before));

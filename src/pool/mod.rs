@@ -1,0 +1,274 @@
+//! A node's shards: the *home* shard, and the *workers* that run the assigned streams if there are several.
+//!
+//! The home shard handles its events at once. A worker's are queued until the driver polls. Then all
+//! workers with input run in one *round*, independently of each other, and the pool appends their
+//! commands to the home shard's in the order of their numbers. So the result does not depend on threads.
+//!
+//! * `events` routes the driver's events, and `mail` the messages of the coordinator and the shards.
+//! * `job` runs one worker, and `numbering` translates the ids of its commands.
+
+mod events;
+mod job;
+mod mail;
+mod numbering;
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::vec::Vec;
+
+pub(crate) use self::job::Inline;
+use self::job::Worker;
+pub use self::job::{Executor, Job};
+use self::mail::Mail;
+use crate::cluster::assignments::StreamKey;
+use crate::command::Command;
+use crate::config::{Config, ConfigError};
+use crate::event::Address;
+use crate::groups::Groups;
+use crate::groups::siblings::{HOME, Siblings, shard_of};
+use crate::ids::{ByteCount, GroupId};
+use crate::internal::client_link::Route;
+use crate::internal::hashed::HashMap;
+use crate::options::Sharding;
+use crate::random::Random;
+use crate::relay::lookup::split_name;
+use crate::shard::Shard;
+use crate::subject::Subject;
+use crate::time::Time;
+use crate::wake::Wake;
+use crate::wire::control::Channel;
+
+/// The room in a quota below which the workers with its streams run one after the other.
+const QUOTA_MARGIN: u64 = 256 << 20;
+
+#[derive(Debug)]
+pub(crate) struct Pool {
+    pub(crate) home: Shard,
+    workers: Vec<Worker>,
+    /// The worker that subscribes to each of the peers' subjects.
+    subscribers: HashMap<Subject, usize>,
+    mail: Mail,
+    /// The weight of the events that wait for a round.
+    queued: u64,
+    /// The atomic batches that they begin.
+    new_batches: usize,
+    /// Buffers for the routes of one message, and the jobs of one round.
+    routes: Vec<Route>,
+    jobs: Vec<Job>,
+}
+
+pub(crate) fn check(Sharding { count, .. }: Sharding) -> Result<(), ConfigError> {
+    match count {
+        1..=Sharding::MAX => Ok(()),
+        _ => Err(ConfigError {
+            field: "sharding.count".into(),
+            why: format!("found {count}, expected 1 to {}", Sharding::MAX),
+        }),
+    }
+}
+
+impl Pool {
+    pub(crate) fn new(config: Config) -> Self {
+        let home = Shard::new(config, Siblings::default());
+        let (workers, subscribers, mail, queued, new_batches, routes, jobs) = Default::default();
+        Self { home, workers, subscribers, mail, queued, new_batches, routes, jobs }
+    }
+
+    /// Creates the workers. It must precede every event.
+    pub(crate) fn divide(&mut self, sharding: Sharding) -> Result<(), ConfigError> {
+        check(sharding)?;
+        let (home, Sharding { count, delay }) = (&mut self.home.groups, sharding);
+        if home.started.is_some() {
+            return Err(ConfigError {
+                field: "sharding".into(),
+                why: "must be the first event".into(),
+            });
+        } else if count == 1 || home.meta.is_none() {
+            return Ok(());
+        }
+        (home.siblings.workers, self.mail.delay) = (count, delay);
+        for number in 1..=count {
+            let mut config = home.config.clone();
+            config.seed = Random::salt(config.seed, &format!("shard {number}"));
+            let budget = &mut config.limits.stream_catchups_in_flight;
+            *budget = ByteCount::new((budget.get() / count as u64).max(1));
+            let mut shard = Shard::new(config, Siblings::new(number, count));
+            shard.groups.out.is_of_worker = true;
+            self.workers.push(Worker::new(shard));
+        }
+        self.groups_mut().for_each(|it| it.usage.unshared = Some(BTreeMap::new()));
+        Ok(())
+    }
+
+    /// All shards, in the order of their numbers.
+    pub(crate) fn shards(&self) -> impl Iterator<Item = &Shard> {
+        core::iter::once(&self.home).chain(self.workers.iter().map(|it| &*it.shard))
+    }
+
+    fn groups_mut(&mut self) -> impl Iterator<Item = &mut Groups> {
+        let of_workers = self.workers.iter_mut().map(|it| &mut it.shard.groups);
+        core::iter::once(&mut self.home.groups).chain(of_workers)
+    }
+
+    fn shard(&self, number: usize) -> &Shard {
+        if number == HOME { &self.home } else { &self.workers[number - 1].shard }
+    }
+
+    fn shard_mut(&mut self, number: usize) -> &mut Shard {
+        if number == HOME { &mut self.home } else { &mut self.workers[number - 1].shard }
+    }
+
+    /// The number of the first worker that is meant, or else of the home shard.
+    fn find(&self, is_meant: impl Fn(&Groups) -> bool) -> usize {
+        self.workers.iter().find(|it| is_meant(&it.shard.groups)).map_or(HOME, Worker::number)
+    }
+
+    /// The shard that runs a group, or else the home shard.
+    pub(crate) fn of_group(&self, id: GroupId) -> &Shard {
+        self.shard(self.find(|groups| groups.group_at(id).is_some()))
+    }
+
+    pub(crate) fn of_stream(&self, key: &StreamKey) -> &Shard {
+        self.shard(shard_of(&self.home.groups, &key.account, &key.name))
+    }
+
+    pub(crate) fn of_address(&self, address: &Address) -> &Shard {
+        match address {
+            Address::Configured(id) => self.of_group(*id),
+            Address::Stream(name) | Address::Consumer(name, _) => {
+                let (account, stream) = split_name(name);
+                self.shard(shard_of(&self.home.groups, account, stream))
+            }
+            Address::Meta | Address::Placed(..) => &self.home,
+        }
+    }
+
+    /// The number of the worker that subscribes to a subject, or else of the home shard.
+    fn subscriber(&self, subject: &Subject) -> usize {
+        let by_wildcard = || self.subscribers.get(&subject.with_last_wildcard()?);
+        self.subscribers.get(subject).or_else(by_wildcard).copied().unwrap_or(HOME)
+    }
+
+    pub(crate) const fn catchup_bytes(&self) -> u64 {
+        let (mut sum, mut workers) = (self.home.groups.catchup_bytes(), self.workers.as_slice());
+        while let [first, rest @ ..] = workers {
+            (sum, workers) = (sum + first.shard.groups.catchup_bytes(), rest);
+        }
+        sum
+    }
+
+    /// Whether it has a command, or [`run`](Self::run) has work.
+    pub(crate) fn is_due(&self) -> bool {
+        self.home.is_due() || self.workers.iter().any(|worker| worker.is_due)
+    }
+
+    pub(crate) fn deadline(&self) -> Option<(Time, Wake)> {
+        let of_workers = self.workers.iter().filter_map(|worker| worker.deadline);
+        of_workers.chain(self.home.deadline()).chain(self.mail.deadline()).min()
+    }
+
+    /// Runs a step of the home shard, or else a round. Returns whether there was work.
+    pub(crate) fn run(&mut self, executor: &mut dyn Executor) -> bool {
+        if self.home.run() {
+            return true;
+        } else if !self.workers.iter().any(|worker| worker.is_due) {
+            (self.queued, self.new_batches) = (0, 0);
+            return false;
+        }
+        self.share_totals();
+        // In one round, each worker could use all that is left of a limit.
+        let home = &self.home.groups;
+        let lacks_batches =
+            self.new_batches > home.config.limits.node_batches.saturating_sub(home.batches.count());
+        for at in 0..self.workers.len() {
+            let worker = &mut self.workers[at];
+            if worker.is_due
+                && (lacks_batches || worker.shard.groups.usage.is_near_quota(QUOTA_MARGIN))
+            {
+                worker.run();
+                self.collect(at + 1);
+                self.share_totals();
+                return true;
+            }
+        }
+        self.jobs.extend(self.workers.extract_if(.., |worker| worker.is_due).map(Job));
+        let due = self.jobs.iter().fold(0_u64, |bits, job| bits | 1 << job.shard());
+        executor.run(&mut self.jobs);
+        self.workers.extend(self.jobs.drain(..).map(|job| job.0));
+        self.workers.sort_unstable_by_key(Worker::number);
+        let count = self.home.groups.siblings.workers;
+        assert!(
+            self.workers.iter().map(Worker::number).eq(1..=count),
+            "the executor has kept a job"
+        );
+        (0..count).filter(|at| due >> at & 1 == 1).for_each(|at| self.collect(at + 1));
+        self.share_totals();
+        (self.queued, self.new_batches) = (0, 0);
+        true
+    }
+
+    /// Has the workers handle their queued input on this thread. Returns whether there are any.
+    pub(crate) fn catch_up(&mut self) -> bool {
+        (1..=self.workers.len()).for_each(|number| self.step(number));
+        (self.queued, self.new_batches) = (0, 0);
+        !self.workers.is_empty()
+    }
+
+    /// Has one worker handle its queued input. Only such a step opens groups, so their ids are unique.
+    fn step(&mut self, number: usize) {
+        let (home, worker) = (&mut self.home.groups, &mut self.workers[number - 1]);
+        if !worker.input.is_empty() {
+            worker.shard.groups.groups_opened = home.groups_opened;
+            worker.take_input();
+            home.groups_opened = worker.shard.groups.groups_opened;
+            self.collect(number);
+            self.share_totals();
+        }
+    }
+
+    /// Takes a worker's commands, counters and messages.
+    fn collect(&mut self, number: usize) {
+        let Shard { groups: Groups { out, .. }, relay, .. } = &mut self.home;
+        let Worker { shard, commands, numbering, .. } = &mut self.workers[number - 1];
+        for mut command in commands.drain(..) {
+            match command {
+                Command::Client(command) => {
+                    out.push_for_worker(number as u8, command);
+                    continue;
+                }
+                // The home shard has the subscriptions that belong to no group.
+                Command::Subscribe(ref it)
+                    if Channel::of(it.as_bytes()).is_some()
+                        || relay.as_ref().is_some_and(|relay| relay.listens_to(it)) =>
+                {
+                    continue;
+                }
+                Command::Subscribe(ref it) => _ = self.subscribers.insert(it.clone(), number),
+                Command::Unsubscribe(ref it) => _ = self.subscribers.remove(it),
+                _ => numbering.issue(&mut command, out),
+            }
+            out.push(command);
+        }
+        out.clients.counters.add(core::mem::take(&mut shard.groups.out.clients.counters));
+        self.mail.collect(shard);
+        self.pass_news(number);
+    }
+
+    /// Tells each shard what the others have taken of the node's limits.
+    fn share_totals(&mut self) {
+        let (mut stored, mut uncounted, mut batches, mut scrub) = ([0; 2], 0, 0, Time::ZERO);
+        for Groups { pace, batches: own, .. } in self.groups_mut() {
+            own.elsewhere = 0;
+            stored = [0, 1].map(|at| stored[at] + pace.stored[at]);
+            uncounted += pace.uncounted.len();
+            batches += own.count();
+            scrub = scrub.max(pace.next);
+        }
+        for Groups { pace, batches: own, .. } in self.groups_mut() {
+            pace.stored_elsewhere = [0, 1].map(|at| stored[at] - pace.stored[at]);
+            pace.is_counting_elsewhere = uncounted > pace.uncounted.len();
+            own.elsewhere = batches - own.count();
+            pace.next = scrub;
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Nodes with several shards. With `JETWAKE_THREADS`, the other tests run on such nodes too.
+
+use jetwake::command::{Command, Report};
+use jetwake::event::{ClientEvent, ClientMessage, Event};
+use jetwake::ids::ByteCount;
+use jetwake::node::{Executor, Job};
+use jetwake::options::{Quotas, Sharding};
+use jetwake::time::Duration;
+use jetwake::{Node, Setup};
+use serde_json::json;
+
+use crate::rig::nats::json;
+use crate::rig::{Servers, code, ok};
+
+const SETTLE: Duration = Duration::from_secs(20);
+/// With four shards, each has some of these streams.
+const STREAMS: usize = 16;
+const BEGIN: &str = "NATS/1.0\r\nNats-Batch-Id: b\r\nNats-Batch-Sequence: 1\r\n\r\n";
+const COMMIT: &str =
+    "NATS/1.0\r\nNats-Batch-Id: b\r\nNats-Batch-Sequence: 2\r\nNats-Batch-Commit: 1\r\n\r\n";
+
+fn restart(servers: &mut Servers, shards: &[usize]) {
+    servers.servers.iter_mut().zip(shards).for_each(|(server, count)| server.shards = *count);
+    servers.restart_as_they_are();
+    servers.wait(SETTLE);
+}
+
+fn names() -> impl Iterator<Item = String> + Clone {
+    (0..STREAMS).map(|at| format!("S{at}"))
+}
+
+fn messages(servers: &mut Servers, stream: &str) -> usize {
+    ok(servers.js(&format!("STREAM.INFO.{stream}"), ""))["state"]["messages"].as_u64().unwrap()
+        as usize
+}
+
+fn single() -> Servers {
+    let mut servers = Servers::serving(1);
+    restart(&mut servers, &[4]);
+    names().for_each(|name| _ = servers.js_create(json!({ "name": name, "allow_atomic": true })));
+    servers.listen("reply.>", "");
+    servers
+}
+
+/// Passes a client's message to the node, which is not polled.
+fn queue(servers: &mut Servers, subject: &str, header: &str, payload: &str) {
+    let [subject, reply, header, payload] =
+        [subject, &format!("reply.{subject}"), header, payload].map(|it| it.to_owned().into());
+    let (now, message) = (servers.now, ClientMessage { subject, reply, header, payload });
+    servers.node_mut(0).handle(now, Event::Client(ClientEvent::Message(message)));
+}
+
+fn burst(servers: &mut Servers, header: &str, bytes: usize) {
+    names().for_each(|name| queue(servers, &name, header, &"x".repeat(bytes)));
+}
+
+/// Polls the node, and returns the number of responses without an error.
+fn successes(servers: &mut Servers) -> usize {
+    servers.handle(0, Event::DeadlineReached);
+    servers.wait(Duration::from_secs(1));
+    servers
+        .received("reply.>")
+        .iter()
+        .filter(|it| it.payload.is_empty() || code(&json(it)).is_none())
+        .count()
+}
+
+#[test]
+fn streams_feed_each_other_whatever_the_shards_of_each_node_and_start() {
+    for count in [1, 3] {
+        let mut servers = Servers::serving(count);
+        restart(&mut servers, &[4, 2, 3]);
+        for name in names() {
+            let republish = json!({ "src": name, "dest": "REPUBLISHED" });
+            servers
+                .js_create(json!({ "name": name, "num_replicas": count, "republish": republish }));
+            servers.js_consumer(
+                &name,
+                "C",
+                json!({ "deliver_subject": "DELIVERED", "ack_policy": "none" }),
+            );
+        }
+        let sources = Vec::from_iter(names().map(|name| json!({ "name": name })));
+        servers.js_create(json!({ "name": "SOURCED", "sources": sources }));
+        servers.js_create(json!({ "name": "REPUBLISHED" }));
+        servers.js_create(json!({ "name": "DELIVERED" }));
+        for (round, shards) in (1..).zip([[4, 2, 3], [1, 4, 7], [3, 1, 2]]) {
+            restart(&mut servers, &shards);
+            names().for_each(|name| assert_eq!(servers.js_publish(&name, "x")["seq"], round));
+            servers.wait(SETTLE);
+            let copies =
+                ["SOURCED", "REPUBLISHED", "DELIVERED"].map(|it| messages(&mut servers, it));
+            assert_eq!(copies, [round * STREAMS; 3], "{shards:?}");
+        }
+        ok(servers.js("ACCOUNT.PURGE.$G", ""));
+        servers.wait(SETTLE);
+        assert_eq!(servers.js("INFO", "")["storage"], 0);
+        assert_eq!(servers.complaints, [""; 0]);
+    }
+}
+
+/// Runs each job on a thread, and returns them in reverse. It notes the size of the largest round.
+struct Reversed(usize);
+
+impl Executor for Reversed {
+    fn run(&mut self, jobs: &mut Vec<Job>) {
+        self.0 = self.0.max(jobs.len());
+        jobs.reverse();
+        std::thread::scope(|scope| jobs.iter_mut().for_each(|job| _ = scope.spawn(|| job.run())));
+    }
+}
+
+#[test]
+fn threads_change_no_command() {
+    let (mut plain, mut threaded, mut executor) = (single(), single(), Reversed(0));
+    [&mut plain, &mut threaded].into_iter().for_each(|servers| burst(servers, "", 1000));
+    let expected = Vec::from_iter(std::iter::from_fn(|| plain.node_mut(0).poll()));
+    assert!(expected.iter().filter(|it| matches!(it, Command::Write { .. })).count() >= STREAMS);
+    let found =
+        Vec::from_iter(std::iter::from_fn(|| threaded.node_mut(0).poll_with(&mut executor)));
+    assert!(found == expected);
+    assert_eq!(executor.0, 4);
+}
+
+#[test]
+fn the_shards_of_one_round_do_not_each_use_the_rest_of_a_quota() {
+    for is_batch in [false, true] {
+        let (mut servers, mut quotas) = (single(), Quotas::default());
+        quotas.accounts.entry("$G".into()).or_default().files.total = Some(500_000);
+        servers.handle(0, Event::Client(ClientEvent::Quotas(quotas.into())));
+        burst(&mut servers, if is_batch { BEGIN } else { "" }, 100_000);
+        if is_batch {
+            assert_eq!(successes(&mut servers), STREAMS);
+            burst(&mut servers, COMMIT, 0);
+        }
+        assert_eq!(successes(&mut servers), 4);
+    }
+}
+
+#[test]
+fn the_open_batches_and_the_backlog_of_all_shards_add_up() {
+    let mut servers = single();
+    servers.servers[0].config.limits.node_batches = 5;
+    restart(&mut servers, &[4]);
+    burst(&mut servers, BEGIN, 0);
+    assert_eq!(successes(&mut servers), 5);
+    burst(&mut servers, "", 10_000);
+    while servers.node_mut(0).poll().is_some() {}
+    assert!(servers.node(0).client_backlog() > 10_000 * STREAMS as u64);
+}
+
+#[test]
+fn changes_of_streams_in_different_shards_keep_their_order() {
+    let mut servers = single();
+    for name in names() {
+        let config = json!({ "name": format!("NEW{name}"), "subjects": [name] });
+        queue(&mut servers, &format!("$JS.API.STREAM.DELETE.{name}"), "", "");
+        queue(&mut servers, &format!("$JS.API.STREAM.CREATE.NEW{name}"), "", &config.to_string());
+    }
+    assert_eq!(successes(&mut servers), 2 * STREAMS);
+}
+
+#[test]
+fn a_storage_limit_counts_the_streams_of_all_shards() {
+    for limit in ["stored_bytes", "max_file_store"] {
+        let mut servers = single();
+        let (server, bytes) = (&mut servers.servers[0], ByteCount::new(5000));
+        match limit {
+            "stored_bytes" => server.config.limits.stored_bytes = bytes,
+            _ => server.options.as_mut().unwrap().server.get_or_insert_default().disk = bytes,
+        }
+        restart(&mut servers, &[4]);
+        let codes = names().map(|name| code(&servers.js_publish(&name, &"x".repeat(1000))));
+        assert_eq!(codes.filter(Option::is_none).count(), 5, "{limit}");
+        assert_eq!(servers.node(0).reached_storage_limit(), Some(limit));
+    }
+}
+
+#[test]
+fn an_invalid_or_late_division_is_refused() {
+    let mut servers = single();
+    let (now, mut setup) = (servers.now, Setup::default());
+    for count in [0, Sharding::MAX + 1] {
+        setup.sharding.count = count;
+        let error = Node::start(now, servers.servers[0].config.clone(), &setup).unwrap_err();
+        assert_eq!(error.field, "sharding.count");
+    }
+    servers.node_mut(0).handle(now, Event::Shards(Sharding::new(2)));
+    let report = servers.node_mut(0).poll();
+    assert!(matches!(report, Some(Command::Report { report: Report::Refused { .. }, .. })));
+    names().for_each(|name| _ = ok(servers.js_publish(&name, "")));
+}
