@@ -26,6 +26,9 @@ pub(super) struct Chunk {
     /// The rows after those.
     rows: Rows,
     layout: Layout,
+    /// A bound on the messages' sizes, if their timestamps are known not to decrease. Removals leave
+    /// that true, so a page that was read for one is written again without a look at each row.
+    max_size: Option<u32>,
 }
 
 /// The relation between a chunk's offsets and its rows.
@@ -42,12 +45,19 @@ impl Chunk {
     /// Creates an empty chunk whose next message has this offset.
     pub(super) fn new(start: usize) -> Self {
         let layout = Layout::Dense { start, holes: None, holes_set: 0 };
-        Self { page: None, rows: Rows::default(), layout }
+        Self { page: None, rows: Rows::default(), layout, max_size: None }
     }
 
     /// Creates a packed chunk with a message for each sequence.
     pub(super) fn packed(messages: &[Values]) -> Self {
-        Self { rows: Rows::packed(messages), ..Self::new(0) }
+        let is_sorted =
+            messages.is_sorted_by_key(|it| it[Column::Timestamp as usize].cast_signed());
+        let sizes = messages.iter().map(|it| it[Column::Size as usize] as u32);
+        Self {
+            rows: Rows::packed(messages),
+            max_size: sizes.max().filter(|_| is_sorted),
+            ..Self::new(0)
+        }
     }
 
     /// The number of rows in the page.
@@ -71,6 +81,7 @@ impl Chunk {
     /// Appends a message to a chunk that is not sealed.
     pub(super) fn push(&mut self, values: Values) {
         self.rows.push(values);
+        self.max_size = None;
     }
 
     /// Extends a chunk that is not sealed, so that its next message has the offset `end`.
@@ -143,15 +154,18 @@ impl Chunk {
     /// Replaces the rows with a page, and returns that. A chunk whose timestamps decrease keeps its
     /// rows, because the first and the last would not bound the others.
     pub(super) fn page_out(&mut self) -> Option<Bytes> {
-        let (first, row) = self.oldest_first(0).next().filter(|_| !self.is_paged())?;
-        let (last, _) = self.newest_first().next()?;
-        let mut times = [row?.get(Column::Timestamp).cast_signed(); 2];
-        let (mut is_sorted, mut max_size) = (true, 0);
-        self.visit(Column::Timestamp, |time| {
-            is_sorted &= core::mem::replace(&mut times[1], time.cast_signed()) <= times[1];
-        });
-        self.visit(Column::Size, |size| max_size = max_size.max(size as u32));
-        let (bytes, checksum) = page::encode(is_sorted.then_some(&self.rows)?)?;
+        let (first, oldest) = self.oldest_first(0).next().filter(|_| !self.is_paged())?;
+        let (last, newest) = self.newest_first().next()?;
+        let times = [oldest?, newest?].map(|row| row.get(Column::Timestamp).cast_signed());
+        if self.max_size.is_none() {
+            let (mut is_sorted, mut latest, mut max_size) = (true, times[0], 0);
+            self.visit(Column::Timestamp, |time| {
+                is_sorted &= core::mem::replace(&mut latest, time.cast_signed()) <= latest;
+            });
+            self.visit(Column::Size, |size| max_size = max_size.max(size as u32));
+            self.max_size = is_sorted.then_some(max_size);
+        }
+        let (max_size, (bytes, checksum)) = (self.max_size?, page::encode(&self.rows)?);
         let (rows, messages) = (self.len() as u16, self.live() as u16);
         let (ends, links) = ([first as u16, last as u16], Vec::new());
         self.page = Some(Box::new(Page { rows, messages, ends, times, max_size, checksum, links }));
@@ -177,7 +191,7 @@ impl Chunk {
                 // Offsets end at 2,047.
                 offsets.push(offset as u16);
             }
-            *self = Self { page: None, rows, layout: Layout::Sparse(offsets) };
+            (self.rows, self.layout) = (rows, Layout::Sparse(offsets));
         }
         self.rows.shrink();
     }

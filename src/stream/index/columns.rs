@@ -7,14 +7,24 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Values of equal width, each stored as its excess over `base`.
 #[derive(Debug, Serialize, Deserialize)]
 struct Bits {
     base: u64,
     width: u32,
+    #[serde(serialize_with = "write_words", deserialize_with = "read_words")]
     words: Box<[u64]>,
+}
+
+/// Writes plain bytes, because words whose bits are all used make slow and long varints.
+fn write_words<S: Serializer>(words: &[u64], to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_bytes(words.iter().map(|it| it.to_le_bytes()).collect::<Vec<_>>().as_flattened())
+}
+
+fn read_words<'a, D: Deserializer<'a>>(from: D) -> Result<Box<[u64]>, D::Error> {
+    Ok(<&[u8]>::deserialize(from)?.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect())
 }
 
 /// The lowest value, and the bits that the excess of the highest needs.
