@@ -11,6 +11,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use twox_hash::XxHash3_64;
 
 use super::fetch::{Donor, Repair, Repaired, Salvage, Supplier};
 use super::incomplete::{self, PersistedCatchup};
@@ -29,6 +30,9 @@ use crate::time::Time;
 use crate::wire::{
     CatchupState, RangeDigest, StreamMessageView, StreamState, SummaryReader, SyncRequest,
 };
+
+/// The subjects whose numbers are remembered between the summaries of one read.
+const RECENT_SUBJECTS: usize = 1024;
 
 /// The state of a restore after an input. The error describes why the store cannot be used.
 pub(crate) type Outcome = Result<Restored, String>;
@@ -286,8 +290,9 @@ impl Restore {
             return Ok(Restored::Partly);
         }
         let contents = &mut *turn.contents;
+        let recent = &mut [None; RECENT_SUBJECTS];
         let indexed =
-            summaries.iter().try_for_each(|it| index_summary(contents, it, self.mark.last));
+            summaries.iter().try_for_each(|it| index_summary(contents, recent, it, self.mark.last));
         contents.index.finish_bulk();
         if indexed.is_none() {
             let after = contents.index.last();
@@ -445,7 +450,15 @@ impl Restore {
 
 /// Adds the live messages of a summary to the index. Returns `None` if one cannot be decoded, is
 /// out of order, or comes after `last`.
-fn index_summary(contents: &mut Contents, stored: &StoredSummary, last: Sequence) -> Option<()> {
+///
+/// Each summary names its subjects again, so `recent` has their numbers in the index. Its hash needs no
+/// key, because a collision only costs the usual lookup.
+fn index_summary<'a>(
+    contents: &mut Contents,
+    recent: &mut [Option<(&'a [u8], u32)>; RECENT_SUBJECTS],
+    stored: &'a StoredSummary,
+    last: Sequence,
+) -> Option<()> {
     let (mut reader, mut subjects) = (SummaryReader::new(&stored.summary), Vec::new());
     let mut live = &stored.live[..];
     while !reader.is_done() {
@@ -460,12 +473,23 @@ fn index_summary(contents: &mut Contents, stored: &StoredSummary, last: Sequence
             subjects.resize(message.subject_number + 1, None);
         }
         let subject = subjects.get_mut(message.subject_number)?;
+        let slot = subject
+            .is_none()
+            .then(|| XxHash3_64::oneshot(message.subject) as usize % RECENT_SUBJECTS);
+        if let Some((text, number)) = slot.and_then(|at| recent[at])
+            && text == message.subject
+        {
+            *subject = Some(number);
+        }
         let added = message.sequence <= last
             && match message.header {
                 None => contents.add_summarized(&message, Fields::NONE, subject),
                 Some(header) => contents.add_summarized(&message, &Fields::of(header), subject),
             };
         added.then_some(())?;
+        if let Some(at) = slot {
+            recent[at] = subject.map(|number| (message.subject, number));
+        }
     }
     Some(())
 }
@@ -484,6 +508,33 @@ mod tests {
         let lost = LostMessages { first, last: first, count: Some(1), damage };
         assert_eq!(restore.handle_lost(turn, lost), Ok(Restored::Partly));
         restore
+    }
+
+    #[test]
+    fn summaries_with_more_subjects_than_are_remembered_keep_them_apart() {
+        let subject = |at: u64| format!("s.{}", at % 1500).into_bytes();
+        let summaries = [1, 2001].map(|first| {
+            let record =
+                |at| StreamMessageView { subject: &subject(at), ..Default::default() }.to_bytes();
+            let records: Vec<_> = (first..first + 2000).map(|at| record(at).unwrap()).collect();
+            let messages = (first..).map(Sequence::new).zip(records.iter().map(|it| &it[..]));
+            let mut summary = Vec::new();
+            assert!(crate::wire::summarize(messages, &mut summary));
+            StoredSummary::new(summary.into(), [(Sequence::ZERO, Sequence::MAX)].into())
+        });
+        with_replica(0, |turn| {
+            let recent = &mut [None; RECENT_SUBJECTS];
+            for summary in &summaries {
+                index_summary(turn.contents, recent, summary, Sequence::MAX).unwrap();
+            }
+            turn.contents.index.finish_bulk();
+            for at in 1..=4000 {
+                assert_eq!(
+                    turn.contents.index.subject_of(Sequence::new(at)).unwrap().0,
+                    subject(at)
+                );
+            }
+        });
     }
 
     #[test]
