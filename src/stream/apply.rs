@@ -116,6 +116,7 @@ impl Stream {
         match self.apply_entries(context, &mut changes, (index, entry, record)) {
             Ok(()) => self.serve_waiting(context),
             Err(ApplyError::Unfinished) => {
+                self.contents.read_ahead(context, entry);
                 let (entry, record) = (entry.clone(), record.clone());
                 let until = self.contents.index.resume_at(context.now);
                 self.suspension.begin(Unfinished { index, entry, record, changes }, until);
@@ -410,6 +411,8 @@ impl Stream {
             let now = message.timestamp;
             inject_bug!(context.limits, EndsByOwnClock, now = context.wall_time().as_timestamp());
             self.contents.expire(now, &mut changes.removed)?;
+            // Once it is added, a message that waits would count both as stored and as in flight.
+            self.contents.require_evicted(message.subject)?;
             let (offset, length) = match (&subject, &header) {
                 (None, None) => changes.place(record, data)?,
                 _ => changes.copy(record, &message)?,

@@ -1,25 +1,53 @@
 //! Decides whether a stream's index is [paged](super::index), and handles the results of its reads.
 
 use alloc::format;
+use alloc::vec::Vec;
 
 use super::Stream;
+use super::contents::Contents;
 use crate::context::Context;
 use crate::ids::LoadId;
+use crate::internal::work::Exhausted;
 use crate::outbox::Outbox;
-use crate::wire::{RetentionPolicy, StorageType};
+use crate::wire::{AppendEntry, EntryKind, Op, StorageType, StreamMessageView};
+
+/// The entries of a waiting record whose pages are read together.
+const READ_AHEAD: usize = 16;
+
+impl Contents {
+    /// Checks that the message which a new one evicts from its subject is not in a page.
+    #[inline]
+    pub(super) fn require_evicted(&self, subject: &[u8]) -> Result<(), Exhausted> {
+        if !self.index.is_paging() || self.only_adds() {
+            return Ok(());
+        }
+        self.retention.evicted_by(&self.index, subject).map_or(Ok(()), |it| self.index.require(it))
+    }
+
+    /// Has the pages read from which a record's next messages will probably evict, while it waits for
+    /// one. Writes to random keys would otherwise wait for one read after the other.
+    pub(super) fn read_ahead(&self, context: &Context<'_>, record: &AppendEntry) {
+        if self.retention.per_subject.is_none() || !self.index.awaits_page() {
+            return;
+        }
+        let entries = record.entries.views().filter(|(kind, _)| *kind == EntryKind::Normal);
+        for (_, data) in entries.skip(self.applied.entries as usize).take(READ_AHEAD) {
+            if Op::of(data) == Ok(Op::Message)
+                && let Ok(message) =
+                    StreamMessageView::decode(data, &mut Vec::new(), context.limits)
+            {
+                _ = self.require_evicted(message.subject);
+            }
+        }
+    }
+}
 
 impl Stream {
     /// Writes the pages that exceed the index's memory, and reads those that it needs.
     pub(crate) fn exchange_pages(&mut self, context: &mut Context<'_>) {
-        let Some(mut resident) = context.pace.resident_messages else { return };
+        let is_file = self.config.storage == StorageType::File;
+        let Some(resident) = context.pace.resident_messages.filter(|_| is_file) else { return };
         let index = &mut self.contents.index;
-        // The other streams remove old messages all the time, and would wait for a read each time.
-        if self.config.storage != StorageType::File
-            || self.config.retention != RetentionPolicy::Limits
-            || self.config.max_msgs_per_subject > 0
-        {
-            (resident, _) = (u64::MAX, index.require_all());
-        }
         index.write_pages((context.out, self.group), context.now, resident);
         if index.is_paging() {
             context.pace.paging.insert(self.group);

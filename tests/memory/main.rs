@@ -9,5 +9,6 @@ mod formats;
 mod golden;
 mod index;
 mod large_state;
+mod pages;
 mod wire;
 mod wire_json;

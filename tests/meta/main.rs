@@ -21,6 +21,7 @@ mod many;
 mod moving;
 mod moving_meanwhile;
 mod offline;
+mod paged_retention;
 mod paging;
 mod placement;
 mod recovery;

@@ -106,7 +106,10 @@ impl Claims {
         });
         if applied.is_some() {
             let own = Filters::new(filters(consumer.config()));
+            // A message whose subject is in a page is claimed. If it matches these filters, no other
+            // consumer asks for it.
             let is_own = |it: &Sequence| {
+                let index = index.filter(|index| index.require(*it).is_ok());
                 index.and_then(|index| index.subject_of(*it)).is_some_and(|(it, _)| own.matches(it))
             };
             let held = consumer.state().pending.keys().copied().chain(consumer.extensions.dead());

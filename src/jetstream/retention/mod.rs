@@ -13,7 +13,8 @@
 //! * Neither removes a message that a mirror or source has yet to copy, or whose dead letter waits.
 //!
 //! Unless a batch consists of a work queue's acknowledged messages, the leader passes a
-//! [`barrier`] between finding it and proposing it.
+//! [`barrier`] between finding it and proposing it. It checks each message before and after that. Either
+//! check leaves out the messages whose subjects are in pages, and takes them up once those are read.
 //!
 //! Upstream: `ackMsg` and `checkForInterest` in `server/stream.go`, `checkStateForInterestStream`
 //! and `cleanupNoInterestMessages` in `server/consumer.go`.
@@ -43,7 +44,7 @@ use crate::groups::slots::Slots;
 use crate::ids::{GroupId, Index, Sequence, Term};
 use crate::internal::cluster_facts::ClusterFacts;
 use crate::internal::filter_tree::FilterTree;
-use crate::internal::work::Allowance;
+use crate::internal::work::{Allowance, Exhausted};
 use crate::limits::Limits;
 use crate::outbox::Outbox;
 use crate::raft::Incarnation;
@@ -60,6 +61,8 @@ const MAX_BATCH: usize = 4096;
 const YIELD: Duration = Duration::from_millis(1);
 /// The pause after the group rejected a removal.
 const RETRY: Duration = Duration::from_millis(50);
+/// The longest pause while pages are read. It ends before they leave the memory again.
+const MAX_PAUSE_FOR_PAGES: Duration = Duration::from_millis(500);
 
 /// The state of retention on one node.
 #[derive(Debug, Default)]
@@ -132,6 +135,15 @@ struct Leading {
     batch: Vec<Sequence>,
     /// The barrier that the batch waits for; `None` once it is proposed.
     barrier: Option<u64>,
+    /// The messages whose first check waits for a page. No others are collected meanwhile.
+    unchecked: Vec<Sequence>,
+    /// The messages that have passed their barrier, and wait for their second check.
+    confirmed: Vec<Sequence>,
+    /// For each link of a work queue with pages, its filters and the acknowledged messages that it is
+    /// known to hold. Every step passes those, and must not read their pages again.
+    held: BTreeMap<Holder, (Filters, BTreeSet<Sequence>)>,
+    /// Whether the last search for acknowledged messages left out some for their pages.
+    awaits_page: bool,
     resume_at: Time,
     cadence: Cadence,
     /// The barrier that publishes without interest wait for, and their number.
@@ -169,27 +181,30 @@ struct View<'a> {
 }
 
 impl View<'_> {
-    /// Whether a mirror or source has yet to copy a message.
-    fn is_held(&self, sequence: Sequence) -> bool {
-        let mut behind = self.holds.values().filter(|hold| hold.through < sequence);
-        inject_bug!(self.limits, SourceHoldsOtherSubjects, { return behind.next().is_some() });
-        behind.any(|hold| {
-            self.index.subject_of(sequence).is_some_and(|(it, _)| hold.filters.matches(it))
-        })
+    /// A mirror or source that has yet to copy a message.
+    fn holder_of(&self, sequence: Sequence) -> Result<Option<&Holder>, Exhausted> {
+        for (holder, hold) in self.holds.iter().filter(|(_, hold)| hold.through < sequence) {
+            inject_bug!(self.limits, SourceHoldsOtherSubjects, { return Ok(Some(holder)) });
+            self.index.require(sequence)?;
+            if self.index.subject_of(sequence).is_some_and(|(it, _)| hold.filters.matches(it)) {
+                return Ok(Some(holder));
+            }
+        }
+        Ok(None)
     }
 
-    /// Drops the removed messages from a set, and copies those that are not held until `batch` is
+    /// Drops the removed messages from a set, and copies those that are not held until the batch is
     /// full. Returns the number of held messages that it passed.
-    fn take_acked(&self, acked: &mut BTreeSet<Sequence>, batch: &mut Vec<Sequence>) -> u64 {
+    fn take_acked(&self, acked: &mut BTreeSet<Sequence>, own: &mut Leading) -> u64 {
         let unfiltered = self.holds.values().filter(|hold| hold.filters.matches_all());
         let end = unfiltered.fold(self.index.last(), |end, hold| end.min(hold.through));
         let (mut next, mut held) = (Sequence::ZERO, 0);
-        while batch.len() < MAX_BATCH
+        while own.batch.len() < MAX_BATCH
             && let Some(&sequence) = acked.range(next..).next().filter(|at| **at <= end)
         {
             match self.index.contains(sequence) {
-                true if self.is_held(sequence) => held += 1,
-                true => batch.push(sequence),
+                true if own.may_be_held(*self, sequence) => held += 1,
+                true => own.batch.push(sequence),
                 false => drop(acked.remove(&sequence)),
             }
             next = sequence.next();
@@ -224,6 +239,24 @@ impl Leading {
                 None => drop(self.checked.insert(holder.clone(), Sequence::ZERO)),
             }
         }
+        self.held.retain(|holder, (filters, held)| {
+            let hold = holds.get(holder).filter(|hold| hold.filters == *filters);
+            hold.inspect(|hold| *held = held.split_off(&hold.through.next())).is_some()
+        });
+    }
+
+    /// Whether a link has yet to copy an acknowledged message, or only a page can tell.
+    fn may_be_held(&mut self, view: View<'_>, sequence: Sequence) -> bool {
+        if self.held.values().any(|(_, held)| held.contains(&sequence)) {
+            return true;
+        }
+        let holder = view.holder_of(sequence);
+        if let (Ok(Some(holder)), true) = (holder, view.index.is_paging()) {
+            let new = || (view.holds[holder].filters.clone(), BTreeSet::new());
+            self.held.entry(holder.clone()).or_insert_with(new).1.insert(sequence);
+        }
+        self.awaits_page |= holder.is_err();
+        holder != Ok(None)
     }
 
     /// Adds the messages that links have copied since the last check. Returns whether there are more.
@@ -360,17 +393,19 @@ impl Retained {
         if own.barrier.is_some_and(|barrier| !barriers.is_passed(barrier)) {
             return Next::WaitForBarrier;
         }
-        if own.barrier.is_some() && !self.unapplied.is_empty() {
-            return Next::Wait;
-        }
         own.batch.retain(|sequence| view.index.contains(*sequence));
         if own.barrier.take().is_some() {
-            self.keep_unneeded(&mut own.batch, view, slots);
-            if !own.batch.is_empty() {
-                return Next::Propose(own.batch.clone());
-            }
+            own.confirmed = core::mem::take(&mut own.batch);
         } else if !core::mem::take(&mut own.batch).is_empty() {
             (own.sweep_again, own.resume_at) = (true, view.now + RETRY);
+        }
+        if self.unapplied.is_empty() {
+            own.batch = self.take_unneeded(&mut own.confirmed, view, slots);
+        }
+        if !own.batch.is_empty() {
+            return Next::Propose(own.batch.clone());
+        } else if !own.confirmed.is_empty() {
+            return Next::Wait;
         }
         self.has_settled |= self.inquiries.applied();
         if view.now < own.resume_at {
@@ -384,16 +419,20 @@ impl Retained {
         if acked_first && self.collect_acked(own, view, slots) {
             return Next::Propose(own.batch.clone());
         }
-        let mut more = false;
-        if !self.is_work_queue {
-            more = self.collect_candidates(own, view, slots);
-        } else if core::mem::take(&mut own.sweep_again) {
-            own.checked.values_mut().for_each(|checked| *checked = Sequence::ZERO);
+        let mut more = !own.unchecked.is_empty();
+        if !more {
+            if !self.is_work_queue {
+                more = self.collect_candidates(own, view, slots);
+            } else if core::mem::take(&mut own.sweep_again) {
+                own.checked.values_mut().for_each(|checked| *checked = Sequence::ZERO);
+            }
+            more |= own.collect_copied(view);
+            own.batch.sort_unstable();
+            own.batch.dedup();
+            own.unchecked = core::mem::take(&mut own.batch);
         }
-        more |= own.collect_copied(view);
-        own.batch.sort_unstable();
-        own.batch.dedup();
-        self.keep_unneeded(&mut own.batch, view, slots);
+        own.batch = self.take_unneeded(&mut own.unchecked, view, slots);
+        more |= !own.unchecked.is_empty();
         if !more && !self.is_work_queue {
             self.inquiries.collected();
         }
@@ -402,7 +441,7 @@ impl Retained {
             Next::WaitForBarrier
         } else if self.is_work_queue && self.collect_acked(own, view, slots) {
             Next::Propose(own.batch.clone())
-        } else if more {
+        } else if core::mem::take(&mut own.awaits_page) || more {
             own.resume_at = own.resume_at.max(view.now + YIELD);
             Next::WaitUntil(own.resume_at)
         } else {
@@ -413,18 +452,23 @@ impl Retained {
 
     /// Fills a work queue's batch with acknowledged messages. Returns whether there are any.
     fn collect_acked(&mut self, own: &mut Leading, view: View<'_>, slots: &mut Slots) -> bool {
-        let mut held = view.take_acked(&mut self.orphans, &mut own.batch);
+        own.awaits_page = false;
+        let mut held = view.take_acked(&mut self.orphans, own);
         self.releasing.retain(|id| {
             slots.consumer_mut(*id).is_some_and(|consumer| {
-                held += view.take_acked(&mut consumer.released.acked, &mut own.batch);
+                held += view.take_acked(&mut consumer.released.acked, own);
                 !consumer.released.acked.is_empty()
             })
         });
-        if own.batch.len() < MAX_BATCH {
+        if own.batch.len() < MAX_BATCH && !own.awaits_page {
             self.inquiries.collected();
         }
+        // Limits may have removed messages that a link still holds.
+        own.held.retain(|_, (_, known)| known.len() as u64 <= 2 * view.index.messages());
         // Every step passes the held messages again, so pauses bound their share of the processor.
-        own.resume_at = view.now + Duration::from_millis(held / 1000);
+        let pause = Duration::from_millis(held / 1000);
+        own.resume_at =
+            view.now + if own.awaits_page { pause.min(MAX_PAUSE_FOR_PAGES) } else { pause };
         own.batch.sort_unstable();
         own.batch.dedup();
         !own.batch.is_empty()
@@ -477,9 +521,14 @@ impl Retained {
         left == 0 || restart || !self.releasing.is_empty()
     }
 
-    /// Keeps the stored messages that no consumer, mirror or source needs. In a work queue, those
-    /// must also have been copied.
-    fn keep_unneeded(&self, batch: &mut Vec<Sequence>, view: View<'_>, slots: &Slots) {
+    /// Returns the stored messages that no consumer, mirror or source needs. In a work queue, those
+    /// must also have been copied. Leaves only the messages that wait for a page in `from`.
+    fn take_unneeded(
+        &self,
+        from: &mut Vec<Sequence>,
+        view: View<'_>,
+        slots: &Slots,
+    ) -> Vec<Sequence> {
         let replica = |id| slots.consumer(id);
         let needs = |consumer: &Consumer, sequence: Sequence| {
             inject_bug!(view.limits, DeadLettersForgotten, {
@@ -492,6 +541,8 @@ impl Retained {
             });
             consumer.needs(sequence)
         };
+        let mut batch = core::mem::take(from);
+        from.extend(batch.extract_if(.., |sequence| view.index.require(*sequence).is_err()));
         batch.retain(|&sequence| {
             let Some((subject, _)) = view.index.subject_of(sequence) else { return false };
             let (mut matched, mut needed) = (false, false);
@@ -511,8 +562,11 @@ impl Retained {
                 !needed && Some(sequence) > self.kept_through.max(unclaimed)
             };
             let mut others = self.with_letters.iter().copied().filter_map(replica);
-            unneeded && !view.is_held(sequence) && !others.any(|it| it.awaits_outcome(sequence))
+            unneeded
+                && view.holder_of(sequence) == Ok(None)
+                && !others.any(|it| it.awaits_outcome(sequence))
         });
+        batch
     }
 }
 
@@ -724,8 +778,6 @@ impl Retention {
                 _ if !stream.is_current() || stream.is_applying() => {}
                 // The assignment is outdated.
                 _ if stream.config().retention == RetentionPolicy::Limits => {}
-                // The stream had limits as its policy until now.
-                _ if index.require_all().is_err() => {}
                 Some(term) => next = retained.lead((term, stream), view, consumers, barriers),
                 None => retained.follow(index, consumers),
             }

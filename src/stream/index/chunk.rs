@@ -352,6 +352,20 @@ mod tests {
     }
 
     #[test]
+    fn a_page_has_the_bounds_of_the_rows_that_were_added_since_it_was_last_written() {
+        let mut chunk = Chunk::new(0);
+        for size in [30, 90] {
+            chunk.push([5, 0, size, 0, 0]);
+            let page = chunk.page_out().unwrap();
+            assert_eq!(chunk.page_of(0).unwrap().max_size, size as u32);
+            chunk.page_in(&page).unwrap();
+        }
+        chunk.push([4, 0, 30, 0, 0]);
+        assert_eq!(chunk.page_out(), None);
+        assert_eq!(Chunk::packed(&[[5, 0, 30, 0, 0], [4, 0, 30, 0, 0]]).page_out(), None);
+    }
+
+    #[test]
     fn runs_of_bits_have_their_ends() {
         assert_eq!(ones(0, LENGTH), [u64::MAX; _]);
         assert_eq!(ones(5, 5), [0; _]);

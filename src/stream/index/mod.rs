@@ -311,10 +311,10 @@ impl StreamIndex {
         (subject.messages > max).then_some(subject.first)
     }
 
-    /// The size of a subject's oldest message, if the subject has at least `count`.
-    pub(super) fn oldest_size_at(&self, subject: &[u8], count: u64) -> Option<u32> {
+    /// A subject's oldest message, if the subject has at least `count`.
+    pub(super) fn oldest_at(&self, subject: &[u8], count: u64) -> Option<Sequence> {
         let subject = self.subjects.get(self.subjects.find(subject)?)?;
-        self.max_size_of(subject.first).filter(|_| subject.messages >= count)
+        (subject.messages >= count).then_some(subject.first)
     }
 
     /// The number of messages in `first..=last`. The cost is linear in the chunks of the range.

@@ -30,6 +30,13 @@ use crate::wire::{ApiError, DiscardPolicy, StreamConfig};
 
 type Result<T, E = ApiError> = core::result::Result<T, E>;
 
+const AWAITS_PAGE: &str = "the size of the replaced message is being read";
+
+/// Whether a check must be repeated once the index has read a page.
+pub(super) fn awaits_page(error: &ApiError) -> bool {
+    error.is(&ApiError::STREAM_STORE_FAILED) && error.description == AWAITS_PAGE
+}
+
 /// The reason why a message is not proposed.
 pub(in crate::stream) enum Refusal {
     Error(ApiError),
@@ -448,13 +455,17 @@ impl Checks<'_> {
         let single = self.is_single
             && staged.messages == 0
             && self.leadership.messages_of(flight.subject) == 0;
-        let evicted = retention.evicted_by(index, subject).filter(|_| single);
+        let evicted = single.then(|| retention.evicted_by(index, subject)).flatten();
         if evicted.is_none() && retention.messages.is_some_and(|max| messages > max) {
             return full("maximum messages exceeded");
         }
-        let grows = evicted.is_none_or(|evicted| evicted < flight.bytes);
-        if grows && retention.bytes.is_some_and(|max| bytes > max) {
-            return full("maximum bytes exceeded");
+        if retention.bytes.is_some_and(|max| bytes > max) {
+            if evicted.is_some_and(|at| index.require(at).is_err()) {
+                return full(AWAITS_PAGE);
+            }
+            if evicted.and_then(|at| index.get(at)).is_none_or(|it| flight.bytes > it.size.into()) {
+                return full("maximum bytes exceeded");
+            }
         }
         // A rollup removes the subject's other messages.
         let per_subject =

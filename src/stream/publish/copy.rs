@@ -37,7 +37,7 @@ pub(crate) enum NotCopied {
 
 impl From<ApiError> for NotCopied {
     fn from(error: ApiError) -> Self {
-        Self::Refused(error)
+        if super::checks::awaits_page(&error) { Self::Busy } else { Self::Refused(error) }
     }
 }
 

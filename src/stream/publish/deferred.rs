@@ -1,4 +1,4 @@
-//! Publishes and copies that meet a limit of a work queue or interest stream.
+//! Publishes and copies that meet a limit of a work queue or interest stream, or need a page.
 //!
 //! A removal is a commit of its own, so such a stream briefly has messages that nobody needs.
 //! Invariant: those make no publish fail, and one without interest evicts no other message. A publish
@@ -38,12 +38,15 @@ enum Reason {
     /// It has no room and no known interest. It only takes a sequence, once a barrier has shown that
     /// this node knows all consumers. A schedule without interest is then refused.
     Barrier,
+    /// It fits only if the message that it replaces is as large, and that size is in a page. The read
+    /// ends this wait, or else the leadership.
+    Page,
 }
 
 /// The waiting publishes of one leadership.
 #[derive(Debug, Default)]
 pub(crate) struct Deferred {
-    /// Whether retention runs for this leadership. Nothing waits otherwise.
+    /// Whether retention runs for this leadership. Otherwise, publishes wait only for pages.
     enabled: bool,
     /// The publishes in order, each with the end of its wait.
     queue: VecDeque<(Time, Waiting)>,
@@ -74,8 +77,12 @@ impl Deferred {
     }
 
     /// Whether a publish may have to wait.
-    pub(super) const fn is_enabled(&self) -> bool {
-        self.enabled
+    pub(super) fn is_enabled(&self) -> bool {
+        self.enabled || !self.queue.is_empty()
+    }
+
+    pub(super) const fn await_page(&mut self) {
+        self.reason = Reason::Page;
     }
 
     fn wants(&self, subject: &[u8]) -> bool {
@@ -144,6 +151,7 @@ impl Publisher<'_> {
         let ready = match deferred.reason {
             Reason::Room => settled,
             Reason::Removal => false,
+            Reason::Page => return None,
             Reason::Barrier => deferred.confirmed > deferred.decided,
         };
         Some(if ready || changed { now } else { *until })
@@ -155,8 +163,9 @@ impl Publisher<'_> {
         context: &mut Context<'_>,
         mut waiting: Waiting,
     ) -> Option<Proposal> {
+        let is_paging = self.contents.index.is_paging();
         let deferred = self.deferred();
-        if !deferred.enabled {
+        if !deferred.is_enabled() && !is_paging {
             return self.attempt(context, waiting, false).ok().flatten();
         }
         let until = context.now + MAX_WAIT;
@@ -213,9 +222,11 @@ impl Publisher<'_> {
         until: Time,
     ) -> Result<Option<Proposal>, Waiting> {
         let stored = if waiting.trace() == Trace::Only { &[] } else { waiting.messages() };
-        let (unwanted, reason) =
-            self.weigh(stored, matches!(waiting, Waiting::Message(..))).unwrap_or_default();
-        let in_time = context.now < until && self.config.retention != RetentionPolicy::Limits;
+        let enabled = self.deferred().enabled;
+        let weighed = self.weigh(stored, matches!(waiting, Waiting::Message(..)));
+        let (unwanted, reason) = weighed.filter(|_| enabled).unwrap_or_default();
+        let in_time =
+            enabled && context.now < until && self.config.retention != RetentionPolicy::Limits;
         let sequence = self.copied_through().next();
         let deferred = self.deferred();
         deferred.reason = reason;
@@ -275,7 +286,7 @@ impl Publisher<'_> {
                 deferred.copy_awaits = deferred.copy_awaits.max(barrier);
                 Err(NotCopied::Busy)
             }
-            Reason::Removal => Err(NotCopied::Busy),
+            Reason::Removal | Reason::Page => Err(NotCopied::Busy),
         }
     }
 
@@ -317,8 +328,8 @@ impl Publisher<'_> {
         }
         let takes_room = |at: Sequence| {
             at > index.last() && self.leadership.messages() > 0
-                || index.require(at).is_ok()
-                    && index.subject_of(at).is_some_and(|(subject, _)| !deferred.wants(subject))
+                || index.require(at).is_err()
+                || index.subject_of(at).is_some_and(|(subject, _)| !deferred.wants(subject))
         };
         (evicts && deferred.last_unwanted.is_some_and(takes_room))
             .then_some((None, Reason::Removal))

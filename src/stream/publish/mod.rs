@@ -204,7 +204,7 @@ impl<'a> Publisher<'a> {
     }
 
     /// Validates a publish, and returns its proposal or responds to the client. With `may_wait`, a
-    /// publish that finds the stream full is returned as the error instead.
+    /// publish that finds the stream full is returned as the error instead. So is one that needs a page.
     fn attempt(
         &mut self,
         context: &mut Context<'_>,
@@ -212,15 +212,23 @@ impl<'a> Publisher<'a> {
         may_wait: bool,
     ) -> Result<Option<Proposal>, Waiting> {
         let (request, trace) = (waiting.request(), waiting.trace());
-        let kept = (may_wait && self.config.discard == DiscardPolicy::New).then(|| waiting.clone());
+        let may_return = may_wait || self.is_single && self.contents.index.is_paging();
+        let kept =
+            (may_return && self.config.discard == DiscardPolicy::New).then(|| waiting.clone());
         let decided = match waiting {
             Waiting::Message(request, message) => self.decide(context, Some(request), message),
             Waiting::Batch(request, messages) => {
                 self.commit(context, request, messages).map_err(Refusal::Error)
             }
         };
-        if let Some(waiting) = kept.filter(|_| decided.as_ref().is_err_and(Refusal::is_full)) {
-            return Err(waiting);
+        if let (Some(waiting), Err(refusal)) = (kept, &decided) {
+            if matches!(refusal, Refusal::Error(error) if checks::awaits_page(error)) {
+                self.deferred().await_page();
+                return Err(waiting);
+            }
+            if may_wait && refusal.is_full() {
+                return Err(waiting);
+            }
         }
         // A duplicate's ack must not come from the cut-off leader of a deleted stream.
         let is_confirmed_duplicate = |refused: &Refusal| {

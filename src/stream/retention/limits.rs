@@ -4,6 +4,7 @@
 //! `server/filestore.go`. Evictions follow from the messages alone, so they are the same on every
 //! replica.
 
+use crate::ids::Sequence;
 use crate::stream::index::StreamIndex;
 use crate::wire::{DiscardPolicy, StorageType, StreamConfig};
 
@@ -44,9 +45,13 @@ impl RetentionLimits {
         }
     }
 
-    /// The size of the message that a new one on this subject evicts by the per-subject limit.
-    pub(in crate::stream) fn evicted_by(&self, index: &StreamIndex, subject: &[u8]) -> Option<u64> {
-        index.oldest_size_at(subject, self.per_subject?).map(u64::from)
+    /// The message that a new one on this subject evicts by the per-subject limit.
+    pub(in crate::stream) fn evicted_by(
+        &self,
+        index: &StreamIndex,
+        subject: &[u8],
+    ) -> Option<Sequence> {
+        index.oldest_at(subject, self.per_subject?)
     }
 
     /// Whether the stream must evict its first message. With `DiscardPolicy::New`, the leader has

@@ -1,14 +1,14 @@
 //! Performs the commands of nodes on the simulated network, disks and state machines.
 
 use jetwake::command::{
-    Answer, Command, Destination, LogChange, Misuse, Report, Role, StoreChange,
+    Answer, Command, Destination, LogChange, Misuse, PageOperation, Report, Role, StoreChange,
 };
 use jetwake::config::GroupKind;
 use jetwake::event::{Event, StateMachineEvent};
 use jetwake::ids::{GroupId, Index, PeerId, RequestId, Term};
 use jetwake::time::Time;
-use jetwake::wire::SnapshotTransfer;
 use jetwake::wire::control::Unfit;
+use jetwake::wire::{RetentionPolicy, SnapshotTransfer};
 
 use super::bounded::Refusal;
 use super::{Cluster, Due, Requester};
@@ -83,7 +83,19 @@ impl Cluster {
                 let work = self.disks[machine.0].read(now, id, group, (first, last), most);
                 self.try_disk(machine, group, work);
             }
-            Command::Page { .. } => self.perform_page(machine, command),
+            Command::Page { group, ref operation } => {
+                let stream =
+                    self.histories.get(group.0 as usize).and_then(|it| it.reference.as_ref());
+                if let (PageOperation::Read { .. }, Some(stream)) = (operation, stream) {
+                    self.coverage.count(match stream.config().retention {
+                        RetentionPolicy::WorkQueue => "pages of work queues read",
+                        RetentionPolicy::Interest => "pages of interest streams read",
+                        _ if stream.config().max_msgs_per_subject > 0 => "pages of buckets read",
+                        _ => "pages of other streams read",
+                    });
+                }
+                self.perform_page(machine, command);
+            }
             Command::Answer { id, answer } => self.answer(machine, id, answer),
             Command::Relayed { id, result } => self.relayed(machine, id, result),
             Command::Outcome { id, outcome, .. } => self.outcome(machine, id, outcome),
