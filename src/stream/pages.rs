@@ -13,6 +13,8 @@ use crate::wire::{AppendEntry, EntryKind, Op, StorageType, StreamMessageView};
 
 /// The entries of a waiting record whose pages are read together.
 const READ_AHEAD: usize = 16;
+/// A bucket keeps a message in memory for each key, up to this multiple of the resident messages.
+const MAX_KEYS_PER_RESIDENT: u64 = 16;
 
 impl Contents {
     /// Checks that the message which a new one evicts from its subject is not in a page.
@@ -48,6 +50,9 @@ impl Stream {
         let is_file = self.config.storage == StorageType::File;
         let Some(resident) = context.pace.resident_messages.filter(|_| is_file) else { return };
         let index = &mut self.contents.index;
+        // A key takes far more memory than its message, and a write to it would wait for the page.
+        let keys = if self.config.max_msgs_per_subject > 0 { index.subjects() as u64 } else { 0 };
+        let resident = keys.clamp(resident, resident.saturating_mul(MAX_KEYS_PER_RESIDENT));
         index.write_pages((context.out, self.group), context.now, resident);
         if index.is_paging() {
             context.pace.paging.insert(self.group);

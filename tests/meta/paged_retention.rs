@@ -122,6 +122,17 @@ fn replicas_of_a_bucket_evict_the_same_revisions_with_and_without_pages() {
 }
 
 #[test]
+fn a_bucket_keeps_one_message_in_memory_for_each_key_up_to_a_limit() {
+    for (resident, is_paged) in [(1000, false), (500, true)] {
+        let mut servers = with_stream(&[Some(resident)], &json!({"max_msgs_per_subject": 1}));
+        fill(&mut servers, 15_000, "", |number| format!("K.{number}"));
+        rest(&mut servers);
+        fill(&mut servers, 15, "", |number| format!("K.{}", number * 1000));
+        assert_eq!(servers.pages_read > 0, is_paged);
+    }
+}
+
+#[test]
 fn a_record_reads_the_pages_of_its_evictions_together() {
     let mut servers = with_stream(&[Some(0)], &json!({"max_msgs_per_subject": 2048}));
     fill(&mut servers, 10 * 2048, "", |number| format!("K.{}", (number - 1) / 2048));
@@ -138,7 +149,7 @@ fn a_full_bucket_compares_a_value_with_the_exact_size_of_the_one_that_it_replace
         let more = json!({
             "retention": retention, "max_msgs_per_subject": 1, "discard": "new", "max_bytes": 112,
         });
-        let mut servers = with_stream(&[Some(2)], &more);
+        let mut servers = with_stream(&[Some(0)], &more);
         for (key, value) in [("K.a", "12"), ("K.b", "123456789"), ("K.c", "12")] {
             ok(servers.js_publish(key, value));
         }
@@ -174,7 +185,7 @@ fn a_corrupt_page_makes_an_interest_stream_remove_nothing() {
 #[test]
 fn a_put_that_waits_for_a_page_counts_once_towards_a_limit() {
     let more = json!({"max_msgs_per_subject": 1, "discard": "new", "max_msgs": 5});
-    let mut servers = with_stream(&[Some(2)], &more);
+    let mut servers = with_stream(&[Some(0)], &more);
     fill(&mut servers, 3, "", |number| format!("K.{number}"));
     rest(&mut servers);
     for key in ["K.1", "K.4"] {
