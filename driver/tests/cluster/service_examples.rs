@@ -156,7 +156,7 @@ fn the_archive_sends_a_state_in_parts_and_continues_after_a_kill() {
         start(servers, 2);
         let status = ask(servers, 2, "status");
         let counts: Vec<usize> = status.split(' ').filter_map(|word| word.parse().ok()).collect();
-        assert_eq!(counts[0], documents, "{status}");
+        assert_eq!(counts.first(), Some(&documents), "{status}");
         for number in [0, documents - 1] {
             assert!(ask(servers, 2, &format!("get {number}")) == document(number), "{number}");
         }
