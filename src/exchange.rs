@@ -86,7 +86,7 @@ pub(crate) enum ToShard {
 /// A message from one shard to another.
 #[derive(Clone, Debug)]
 pub(crate) enum ToSibling {
-    /// What other nodes could send too, and so may be late.
+    /// A control message. The recipient tolerates a delay, as it does for a peer's.
     Control(Control),
     /// A client's API request about one of the recipient's streams. Those for the meta group keep their order.
     Api { account: usize, message: ClientMessage, is_for_meta: bool },

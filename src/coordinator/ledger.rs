@@ -63,7 +63,7 @@ impl Ledger {
         if found <= issued { Ok(()) } else { Err(Misuse::StoreNotIssued { found, issued }) }
     }
 
-    /// Checks that the load is pending and, if `kind` is given, that it is of this kind.
+    /// Checks that the load is pending, and that it matches `kind` unless that is `None`.
     pub(crate) fn check_load(
         &self,
         id: LoadId,

@@ -1,6 +1,6 @@
 //! A shard's place among those of its node, and its messages for the others.
 //!
-//! Invariant: a stream's name alone decides its shard. So a stream shares that with its consumers, its
+//! Invariant: a stream's account and name decide its shard. So it shares the shard with its consumers, its
 //! predecessors and the API requests about it.
 
 use alloc::collections::VecDeque;
