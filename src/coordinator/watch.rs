@@ -187,7 +187,7 @@ impl Watch {
 
     /// Sends a pulse without waiting for the next tick.
     fn greet(&mut self, groups: &mut Groups, to: PeerId) {
-        if let Some(pulse) = self.pairs.greeting(to) {
+        if let Some(pulse) = self.pairs.greeting(groups.now, to) {
             self.send_pulse(groups, to, pulse);
         }
     }

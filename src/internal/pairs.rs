@@ -178,9 +178,13 @@ impl Pairs {
         }
     }
 
-    /// A pulse for a peer that has just connected, so that the pairing need not wait for a tick.
-    pub(crate) fn greeting(&mut self, to: PeerId) -> Option<Pulse> {
-        self.peers.get_mut(&to).filter(|pair| pair.session != 0).map(|pair| pair.pulse(0))
+    /// A pulse between the ticks, so that neither the pairing nor the lease has to wait for one.
+    pub(crate) fn greeting(&mut self, now: Time, to: PeerId) -> Option<Pulse> {
+        let pair = self.peers.get_mut(&to)?;
+        if pair.session == 0 {
+            pair.renew(now, self.seed);
+        }
+        Some(pair.pulse(0))
     }
 
     /// Queues a change for the next tick, if the peer is paired.

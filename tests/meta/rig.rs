@@ -259,6 +259,12 @@ impl Servers {
     }
 
     pub(crate) fn start(&mut self, at: usize) {
+        self.start_without_disk(at);
+        self.open_disk(at);
+        self.run();
+    }
+
+    pub(crate) fn start_without_disk(&mut self, at: usize) {
         self.servers[at].config.seed += 100;
         self.create_node(at);
         let silence = self.servers[at].config.timers.peer_silence();
@@ -271,8 +277,6 @@ impl Servers {
             self.queue(at, Event::PageIndexes { resident });
         }
         self.start_serving(at);
-        self.open_disk(at);
-        self.run();
     }
 
     /// Kills a server's process. Its disk stays.

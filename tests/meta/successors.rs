@@ -5,7 +5,7 @@ use jetwake::status::Unfit;
 use jetwake::time::Duration;
 use serde_json::json;
 
-use crate::rig::{META, Servers, code, ok, published};
+use crate::rig::{META, Servers, code, ok, published, server_name};
 
 const SECOND: Duration = Duration::from_secs(1);
 const ID: &str = "NATS/1.0\r\nNats-Msg-Id: 1\r\n\r\n";
@@ -128,6 +128,31 @@ fn a_server_that_reconnects_asks_its_peer_first() {
     assert!(confirms(&mut servers, holder));
     servers.handle(holder, Event::Connected(servers.peer(servers.meta_leader())));
     assert!(!confirms(&mut servers, holder));
+}
+
+#[test]
+fn a_cluster_that_forms_after_its_first_tick_has_leases_before_the_second() {
+    let mut servers = Servers::serving(3);
+    servers.stop_each(0..3);
+    for (at, server) in servers.servers.iter_mut().enumerate() {
+        (server.disk, server.config.groups[0].members) =
+            (Default::default(), vec![server_name(at)]);
+    }
+    (0..3).for_each(|at| servers.start_without_disk(at));
+    servers.wait(SECOND / 100);
+    let began = servers.now;
+    for at in 0..3 {
+        servers.handle(
+            at,
+            Event::MetaMembers { names: (0..3).map(server_name).collect(), is_new: true },
+        );
+        servers.open_disk(at);
+    }
+    servers.wait(SECOND / 100);
+    create(&mut servers, "K", 3, true);
+    assert!(servers.now.since(began) < SECOND / 5, "{:?}", servers.now.since(began));
+    let leader = servers.stream_leader("K").unwrap();
+    assert!(confirms(&mut servers, leader));
 }
 
 #[test]
