@@ -301,8 +301,8 @@ pub enum Command {
     },
 }
 
-/// An operation on the pages of a stream's index. Pages need no fsync: a node builds them again at
-/// each start.
+/// An operation on the pages of a stream's index. Pages need no fsync: a node can build them again
+/// from the store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum PageOperation {
@@ -322,8 +322,20 @@ pub enum PageOperation {
         /// The page's number in its group.
         number: u64,
     },
-    /// Discard all pages of the group.
+    /// Discard all pages of the group, and its saved index.
     Forget,
+    /// Keep these bytes for the next start, together with the group's pages as they are now. A driver may
+    /// lose them. Only after [`Event::SaveIndexes`](crate::event::Event::SaveIndexes).
+    ///
+    /// They are void if the store loses an earlier change, and after [`StoreChange::Clear`] or
+    /// [`StoreChange::Mend`]. They contain subjects, so an erasure must overwrite them too.
+    Save(Bytes),
+    /// Bring back the pages of the last [`Save`](Self::Save), if it is not void and all of them are intact.
+    /// Complete it with [`Event::IndexLoaded`](crate::event::Event::IndexLoaded) in either case.
+    Load {
+        /// The id to pass back with the result.
+        id: LoadId,
+    },
 }
 
 /// A snapshot file of a group.

@@ -376,6 +376,18 @@ pub enum Event {
     ///
     /// With several shards, the node's queries reflect an event only once its commands have been polled.
     Shards(Sharding),
+    /// Lets the streams with [pages](Self::PageIndexes) save their index, so that a start reads only the
+    /// later messages. The members of a group may differ in this.
+    SaveIndexes,
+    /// Completes [`PageOperation::Load`](crate::command::PageOperation::Load).
+    IndexLoaded {
+        /// The id of the operation.
+        load: LoadId,
+        /// The bytes that were saved, or none.
+        index: Bytes,
+        /// The messages that the store has now: ascending, inclusive ranges. Unused without `index`.
+        live: Vec<(Sequence, Sequence)>,
+    },
 }
 
 /// The number of client sessions at which a new one evicts the least recently used.

@@ -244,6 +244,10 @@ impl MemoryDisk {
         match operation {
             PageOperation::Write { number, page } => drop(self.pages.insert((group, number), page)),
             PageOperation::Forget => self.pages.retain(|(other, _), _| *other != group),
+            PageOperation::Save(_) => {}
+            PageOperation::Load { id: load } => {
+                return Some(Event::IndexLoaded { load, index: Bytes::new(), live: Vec::new() });
+            }
             PageOperation::Read { id: load, number } => {
                 return Some(match self.pages.remove(&(group, number)) {
                     Some(page) => Event::PageRead { load, page },

@@ -113,7 +113,10 @@ impl Ledger {
             }
             Command::Read { id, group, .. }
             | Command::ReadSummaries { id, group, .. }
-            | Command::Page { group, operation: PageOperation::Read { id, .. } } => {
+            | Command::Page {
+                group,
+                operation: PageOperation::Read { id, .. } | PageOperation::Load { id },
+            } => {
                 self.loads.insert(id, awaited(group, AwaitedCommand::Read(id)));
             }
             Command::LoadSnapshot { id, group, .. } => {
@@ -183,6 +186,7 @@ impl Ledger {
             | Event::Read { load, .. }
             | Event::Summaries { load, .. }
             | Event::PageRead { load, .. }
+            | Event::IndexLoaded { load, .. }
             | Event::MessagesLost { load, .. }
             | Event::SnapshotLoaded { load, .. }
             | Event::LoadFailed { load, .. } => drop(self.loads.remove(&load)),

@@ -38,6 +38,8 @@ pub struct Pace {
     pub(crate) work: Scheduler,
     /// See [`Event::PageIndexes`](crate::event::Event::PageIndexes).
     pub(crate) resident_messages: Option<u64>,
+    /// See [`Event::SaveIndexes`](crate::event::Event::SaveIndexes).
+    pub(crate) saves_indexes: bool,
     /// See [`Event::EraseRanges`](crate::event::Event::EraseRanges).
     pub(crate) erases_ranges: bool,
     /// The streams whose index may have pages.

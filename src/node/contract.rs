@@ -64,6 +64,7 @@ impl Node {
             Event::Read { load, .. }
             | Event::Summaries { load, .. }
             | Event::PageRead { load, .. }
+            | Event::IndexLoaded { load, .. }
             | Event::MessagesLost { load, .. } => ledger.check_load(load, Some(Read(load))),
             Event::SnapshotLoaded { load, .. } => ledger.check_load(load, Some(LoadSnapshot(load))),
             Event::LoadFailed { load, .. } => ledger.check_load(load, None),

@@ -20,7 +20,8 @@ pub struct Setup {
     pub shared: Vec<GroupId>,
     /// Replaces [`Timers::peer_silence`](crate::limits::Timers::peer_silence) in [`Event::WatchPeers`].
     pub silence: Option<Duration>,
-    /// See [`Event::PageIndexes`]; `None` if the disk keeps no pages. Default: 2,000,000.
+    /// See [`Event::PageIndexes`] and [`Event::SaveIndexes`]; `None` if the disk keeps no pages.
+    /// Default: 2,000,000.
     pub resident_messages: Option<u64>,
     /// Whether the disk can set a group aside, for [`Event::RecoverGroups`]. Default: true.
     pub sets_aside: bool,
@@ -66,6 +67,7 @@ impl Setup {
         events.extend(self.sets_aside.then_some(Event::RecoverGroups));
         events.extend(self.erases_ranges.then_some(Event::EraseRanges));
         events.extend(self.resident_messages.map(|resident| Event::PageIndexes { resident }));
+        events.extend(self.resident_messages.map(|_| Event::SaveIndexes));
         events.extend(own.map(|(group, _)| Event::SelfManaged { group }));
         events
     }

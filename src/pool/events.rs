@@ -126,6 +126,7 @@ impl Pool {
             | Event::Read { load, .. }
             | Event::Summaries { load, .. }
             | Event::PageRead { load, .. }
+            | Event::IndexLoaded { load, .. }
             | Event::MessagesLost { load, .. }
             | Event::SnapshotLoaded { load, .. }
             | Event::LoadFailed { load, .. } => {

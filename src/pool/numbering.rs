@@ -62,7 +62,10 @@ impl Numbering {
             | Command::LoadSnapshot { id, .. }
             | Command::Read { id, .. }
             | Command::ReadSummaries { id, .. }
-            | Command::Page { operation: PageOperation::Read { id, .. }, .. } => {
+            | Command::Page {
+                operation: PageOperation::Read { id, .. } | PageOperation::Load { id },
+                ..
+            } => {
                 let own = core::mem::replace(id, out.unused_load());
                 self.loads.insert(*id, own);
             }

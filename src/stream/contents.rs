@@ -204,7 +204,12 @@ impl Contents {
     /// Tracks a message that the index has taken. At a start, `message` has no payload, and its
     /// header only the lines that a summary keeps.
     #[inline]
-    fn added(&mut self, sequence: Sequence, message: &StreamMessageView<'_>, fields: &Fields<'_>) {
+    pub(super) fn added(
+        &mut self,
+        sequence: Sequence,
+        message: &StreamMessageView<'_>,
+        fields: &Fields<'_>,
+    ) {
         let timestamp = message.timestamp;
         self.last_time = timestamp;
         self.lifetimes.added(sequence, timestamp, fields.ttl);

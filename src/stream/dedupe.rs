@@ -155,6 +155,12 @@ impl Dedupe {
         }
     }
 
+    /// The first message whose id is within the window.
+    pub(super) fn oldest(&self, now: i64) -> Option<Sequence> {
+        let current = self.ids.iter().filter(|id| now.saturating_sub(id.timestamp) < self.window);
+        current.map(|id| id.sequence).filter(|sequence| *sequence > Sequence::ZERO).min()
+    }
+
     fn hash(&self, id: &[u8]) -> u128 {
         self.hasher.hash(id).as_u128()
     }

@@ -671,7 +671,8 @@ impl Stream {
         let comparison = self.scrubber.deadline(&self.contents, &self.peers);
         let comparison = comparison.map(|time| (time, Wake::Comparison));
         let others = expiry.into_iter().chain(publisher).chain(comparison);
-        let step = self.suspension.until.into_iter().chain(self.suspension.search);
+        let restore = if let Phase::Restoring(it) = &self.phase { it.next_step() } else { None };
+        let step = self.suspension.until.into_iter().chain(self.suspension.search).chain(restore);
         let step = step.chain(self.contents.index.paging_deadline()).map(|time| (time, Wake::Work));
         catchup.into_iter().chain(others).chain(step).min()
     }

@@ -1,10 +1,11 @@
-//! Decides whether a stream's index is [paged](super::index), and handles the results of its reads.
+//! Decides whether a stream's index is [paged](super::index) and saved, and handles the results of its reads.
 
 use alloc::format;
 use alloc::vec::Vec;
 
 use super::Stream;
 use super::contents::Contents;
+use crate::command::{Command, PageOperation};
 use crate::context::Context;
 use crate::ids::LoadId;
 use crate::internal::work::Exhausted;
@@ -17,6 +18,23 @@ const READ_AHEAD: usize = 16;
 const MAX_KEYS_PER_RESIDENT: u64 = 16;
 
 impl Contents {
+    /// Saves the index if that is due, and the store has been sent all its changes.
+    fn save_index(&mut self, context: &mut Context<'_>, interval: u64, is_stored: bool) {
+        let may_save =
+            context.pace.saves_indexes && is_stored && !self.schedules.needs_all_messages();
+        if !self.index.is_save_due(context.now, interval, may_save.then_some(self.erased_at)) {
+            return;
+        }
+        // A start takes ids and TTLs from the summaries, and needs the id of the last message.
+        let ids = self.dedupe.oldest(context.wall_time().as_timestamp());
+        let tracked = ids.into_iter().chain(self.lifetimes.oldest(&self.index));
+        if let Some(index) = self.index.save(tracked.fold(self.index.last(), Ord::min)) {
+            context
+                .out
+                .push(Command::Page { group: self.group, operation: PageOperation::Save(index) });
+        }
+    }
+
     /// Checks that the message which a new one evicts from its subject is not in a page.
     #[inline]
     pub(super) fn require_evicted(&self, subject: &[u8]) -> Result<(), Exhausted> {
@@ -57,6 +75,8 @@ impl Stream {
         if index.is_paging() {
             context.pace.paging.insert(self.group);
             index.read_pages(context.out, self.group);
+            let is_stored = self.is_current() && self.is_between_records();
+            self.contents.save_index(context, resident, is_stored);
         }
     }
 
@@ -79,7 +99,10 @@ impl Stream {
         let index = &mut self.contents.index;
         let read = |page| index.page_read(context.now, load, page).ok_or("wrong checksum");
         match result.and_then(read) {
-            Ok(()) => self.suspension.hasten_step(context.now),
+            Ok(()) => {
+                self.suspension.hasten_step(context.now);
+                self.with_restore(context, |restore, turn| restore.reconcile(turn));
+            }
             Err(why) => self.stop(
                 context,
                 format!("a page of the index cannot be read, and a restart rebuilds it: {why}"),

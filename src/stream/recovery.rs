@@ -29,7 +29,7 @@ const MUST_CATCH_UP: &str = "the stream must catch up to a snapshot";
 
 impl Stream {
     /// Passes an input to the restore, if one is in progress.
-    pub(super) fn with_restore(
+    pub(crate) fn with_restore(
         &mut self,
         context: &mut Context<'_>,
         input: impl FnOnce(&mut Restore, &mut Turn<'_, '_>) -> restore::Outcome,

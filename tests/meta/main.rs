@@ -33,6 +33,7 @@ mod resizing;
 mod retention;
 mod rig;
 mod room;
+mod saved_indexes;
 mod schedules;
 mod service;
 mod shards;

@@ -361,6 +361,10 @@ impl File for ReadOnly<Box<dyn File>> {
         Ok(())
     }
 
+    fn length(&self) -> io::Result<u64> {
+        self.0.length()
+    }
+
     fn truncate(&self, _: u64) -> io::Result<()> {
         Ok(())
     }

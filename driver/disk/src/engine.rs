@@ -11,6 +11,7 @@ mod compression;
 mod erasure;
 mod reads;
 mod reclaim;
+mod saved_indexes;
 mod space;
 mod start;
 mod verify;
@@ -35,6 +36,7 @@ pub(crate) use self::space::RESERVE;
 use self::space::Room;
 use self::verify::{Protector, Verifier};
 use crate::failure::{WriteError, damage};
+use crate::pages::PageJob;
 use crate::reader::{Job, Reader, Wanted};
 use crate::segment::Position;
 use crate::state::{ASIDE, Change, State, encode};
@@ -211,9 +213,11 @@ impl Engine {
                 let disk = self.open_group(group, &name, true);
                 (self.out.report)(Event::Opened { group, disk });
             }
+            Command::Page { group, operation } => self.page(group, operation),
             Command::SetAside(group) => self.set_aside(group),
             Command::CloseGroup(group) => {
                 self.open.remove(&group);
+                (self.out.jobs)(Job::Page(PageJob::Closed(group)));
                 self.in_memory(command);
             }
             Command::EraseGroup(ref name) => {
@@ -346,7 +350,11 @@ impl Engine {
         self.compression.observe(number, &change);
         self.encoded.clear();
         self.encoded = encode(&(number, &change), std::mem::take(&mut self.encoded));
+        let saved = self.state.saved_indexes.len();
         self.state.apply(number, change).map_err(|why| self.refused(number, &why))?;
+        if self.state.saved_indexes.len() < saved {
+            (self.out.jobs)(Job::Page(PageJob::Void { number }));
+        }
         self.writer.push(&self.encoded);
         self.indexed.stale = true;
         self.reclaim.changed();

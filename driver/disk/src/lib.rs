@@ -18,6 +18,7 @@
 //! | `segments/0000000001.sum`, … | the parity of each segment |
 //! | `segments/synced` | the position up to which the segments were fsynced |
 //! | `segments/index`, `index.backup` | the state of all groups as of one position in the segments |
+//! | `segments/1.pages`, `1.saved`, … | the index of a large stream, which the node can build again |
 //! | `segments/reserve.1`, … | space that is given up when the disk is full |
 
 mod blocks;
@@ -48,6 +49,7 @@ mod replay;
 mod restore;
 #[doc(hidden)]
 pub mod roster;
+mod saved_index;
 mod segment;
 #[cfg(any(test, feature = "fuzzing", feature = "simulation"))]
 mod simulated;
@@ -426,11 +428,8 @@ impl Disk {
     }
 
     fn queue(&self, command: Command) -> Option<Command> {
-        if let Command::Page { group, operation } = command {
-            // `has_ended` reports a thread that has panicked.
-            self.reader.submit(Job::Page(group, operation));
-            return None;
-        }
+        // `has_ended` reports a thread that has panicked.
+        let command = pages::divert(command, |job| drop(self.reader.submit(Job::Page(job))))?;
         let refused = match &command {
             Command::Write { .. }
             | Command::Load { .. }
@@ -441,11 +440,9 @@ impl Disk {
             | Command::ReadSummaries { .. }
             | Command::OpenGroup { .. }
             | Command::CloseGroup(_)
-            | Command::EraseGroup(_) => self.writer.submit(command),
-            Command::SetAside(group) => {
-                self.reader.submit(Job::Page(*group, PageOperation::Forget));
-                self.writer.submit(command)
-            }
+            | Command::EraseGroup(_)
+            | Command::SetAside(_)
+            | Command::Page { .. } => self.writer.submit(command),
             _ => return Some(command),
         };
         if let Some(command) = refused {
@@ -463,6 +460,7 @@ impl Disk {
             Command::Load { id, .. }
             | Command::LoadSnapshot { id, .. }
             | Command::ReadSummaries { id, .. }
+            | Command::Page { operation: PageOperation::Load { id }, .. }
             | Command::Read { id, .. } => Event::LoadFailed { load: id, failure },
             Command::Store { group, .. } | Command::SyncStore { group, .. } => {
                 Event::StoreFailed { group, failure }
@@ -497,7 +495,13 @@ impl Disk {
 /// durable in the log.
 fn is_urgent(command: &Command) -> bool {
     let Command::Store { change, .. } = command else {
-        return !matches!(command, Command::Page { .. });
+        return !matches!(
+            command,
+            Command::Page {
+                operation: PageOperation::Write { .. } | PageOperation::Read { .. },
+                ..
+            }
+        );
     };
     match change {
         StoreChange::Messages { block, .. } => block.len() as u64 >= engine::SMALL_BYTES,

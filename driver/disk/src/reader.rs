@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
 use bytes::Bytes;
-use jetwake::command::{PageOperation, Place};
+use jetwake::command::Place;
 use jetwake::event::{Damage, Damaged, Event, Failure, LostMessages, StoredMessage, StoredSummary};
 use jetwake::ids::{GroupId, LoadId, Sequence};
 
@@ -18,7 +18,7 @@ use crate::blocks::{Block, Run, decode_summary, decode_table};
 use crate::codec::{self, Cipher};
 use crate::engine::Overwrite;
 use crate::failure::{damage, from_io, is_corrupt, is_of_bad_disk, is_out_of_descriptors};
-use crate::pages::Pages;
+use crate::pages::{PageJob, Pages};
 use crate::parity::{self, Parity};
 use crate::segment::{self, Extent, Seed};
 use crate::volume::{File, Volume, await_descriptor, unless_missing, write_zeros};
@@ -90,8 +90,8 @@ pub(crate) enum Job {
     Overwrite(Overwrite),
     /// Delete a segment, after overwriting `shred` bytes of it.
     Delete { segment: u32, shred: u64 },
-    /// Keep or return a page of an index. The engine has no part in this.
-    Page(GroupId, PageOperation),
+    /// Keep or return a page of an index.
+    Page(PageJob),
     /// Report an event after the results of the earlier jobs.
     Report(Box<Event>),
 }
@@ -171,7 +171,7 @@ impl Reader {
                 }
                 return None;
             }
-            Job::Page(group, operation) => return self.pages.perform(group, operation),
+            Job::Page(job) => return self.pages.perform(job),
             Job::Protect { segment, length, queued: _queued } => {
                 let protected = self.volume.open(&segment::name(segment)).and_then(|file| {
                     Parity::open(&*self.volume, segment, self.seed)?.complete(&*file, length)

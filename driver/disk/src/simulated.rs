@@ -289,6 +289,10 @@ impl File for Handle {
         bytes.map(Vec::from).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
+    fn length(&self) -> io::Result<u64> {
+        Ok(self.0.files().inodes.get(&self.1).map_or(0, |inode| inode.cached.len() as u64))
+    }
+
     /// A write that fails is partly done.
     fn write(&self, offset: u64, pieces: &[&[u8]]) -> io::Result<()> {
         let available = self.0.space().map_or(u64::MAX, |space| space.available);

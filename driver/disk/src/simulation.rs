@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 
 use jetwake::command::Command;
 use jetwake::event::{Event, Opened};
@@ -27,6 +27,7 @@ pub struct SimulatedDisk {
     memory: MemoryDisk,
     from_memory: Vec<Event>,
     jobs: Receiver<Job>,
+    page_jobs: Sender<Job>,
     events: Receiver<Event>,
 }
 
@@ -49,6 +50,7 @@ impl SimulatedDisk {
         (files.random, files.sector) = (seed, Some(PAGE as usize));
         let volume = Simulated::new(files);
         let ((job, jobs), (event, events)) = (channel(), channel());
+        let page_jobs = job.clone();
         let out = Outputs {
             report: Arc::new(move |one| drop(event.send(one))),
             jobs: Box::new(move |one| drop(job.send(one))),
@@ -68,6 +70,7 @@ impl SimulatedDisk {
                 memory,
                 from_memory,
                 jobs,
+                page_jobs,
                 events,
             },
             opened,
@@ -77,7 +80,9 @@ impl SimulatedDisk {
     /// Performs a disk command. Writes to files wait for [`commit`](Self::commit).
     pub fn execute(&mut self, command: Command) {
         let take = |it| self.from_memory.extend(memory_lane::perform(&mut self.memory, it));
-        if let Some(command) = self.lane.divert(command, take) {
+        let command =
+            crate::pages::divert(command, |job| drop(self.page_jobs.send(Job::Page(job))));
+        if let Some(command) = command.and_then(|it| self.lane.divert(it, take)) {
             self.engine.execute(command);
         }
     }

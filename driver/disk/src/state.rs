@@ -37,6 +37,10 @@ pub(crate) struct State {
     /// erased messages, each with a count of its erasures. The index has them after the state.
     #[serde(skip)]
     pub(crate) in_place: BTreeMap<u32, u64>,
+    /// The checksums of each group's last two saved indexes, because the file may lag. The index has them
+    /// after the state.
+    #[serde(skip)]
+    pub(crate) saved_indexes: BTreeMap<u64, [u64; 2]>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -159,6 +163,8 @@ pub(crate) enum Change {
     /// Records a loss.
     Found(Damaged),
     Rename(String),
+    /// Declares that the saved index with this checksum describes the store.
+    SavedIndex(u64),
 }
 
 /// The reason why messages are removed.
@@ -200,6 +206,7 @@ impl Change {
             | Self::Place { .. }
             | Self::DropParts
             | Self::Rename(_)
+            | Self::SavedIndex(_)
             | Self::Found(_) => Vec::new(),
         }
     }
@@ -222,7 +229,19 @@ impl State {
         }
         let group = self.groups.get_mut(&number).ok_or("the group does not exist")?;
         let erase = matches!(change, Change::Erase);
+        let voids_index = match &change {
+            Change::SavedIndex(sum) => {
+                let valid = self.saved_indexes.entry(number).or_insert([*sum; 2]);
+                *valid = [valid[1], *sum];
+                false
+            }
+            Change::Store { cause, mark, .. } => *cause != Cause::Deleted || mark.first > mark.last,
+            other => matches!(other, Change::Erase | Change::Rename(_)),
+        };
         group.apply(change)?;
+        if voids_index {
+            self.saved_indexes.remove(&number);
+        }
         if group.erased_at.take_if(|index| erase || *index <= group.before).is_some() {
             for segment in std::mem::take(&mut group.copies) {
                 if self.to_shred.insert(segment) {
@@ -301,7 +320,7 @@ impl Group {
     fn apply(&mut self, change: Change) -> Result<(), String> {
         let (before, end) = (self.before, self.last());
         match change {
-            Change::Create { .. } => {}
+            Change::Create { .. } | Change::SavedIndex(_) => {}
             Change::Erase => self.drop_records(0..self.log.len()),
             Change::Append { index, data } => {
                 if Some(index) != end.checked_add(1) {

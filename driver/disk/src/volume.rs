@@ -62,6 +62,7 @@ pub(crate) trait File: Send {
     fn prefetch(&self, _offset: u64, _length: u64) {}
     /// Writes the pieces one after another.
     fn write(&self, offset: u64, pieces: &[&[u8]]) -> io::Result<()>;
+    fn length(&self) -> io::Result<u64>;
     fn truncate(&self, length: u64) -> io::Result<()>;
     /// Makes an empty file occupy `length` bytes.
     fn allocate(&self, length: u64) -> io::Result<()>;
@@ -238,6 +239,10 @@ impl File for Handle {
             IoSlice::advance_slices(&mut left, written);
         }
         Ok(())
+    }
+
+    fn length(&self) -> io::Result<u64> {
+        Ok(self.file.metadata()?.len())
     }
 
     fn truncate(&self, length: u64) -> io::Result<()> {

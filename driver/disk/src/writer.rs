@@ -157,6 +157,12 @@ impl Writer {
         self.queue.push_back(std::mem::replace(&mut self.open, Batch { at, ..Batch::default() }));
     }
 
+    /// Whether an extent is staged, or its segment exists and is long enough.
+    pub(crate) fn has(&self, extent: Extent) -> bool {
+        let end = extent.offset.saturating_add(extent.stored().into());
+        extent.position() >= self.written || self.segments.get(&extent.segment) >= Some(&end)
+    }
+
     /// Says where a reader finds an extent, which may still be staged.
     pub(crate) fn source(&self, extent: Extent) -> Source {
         let find = |batch: &Batch| {

@@ -7,6 +7,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::page::{self, Page};
 use super::rows::{Column, Row, Rows, Values};
@@ -19,7 +20,7 @@ const LENGTH: usize = CHUNK as usize;
 pub(in crate::stream) type Bits = [u64; LENGTH / 64];
 
 /// One chunk.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Chunk {
     /// The first rows, while the driver has them.
     page: Option<Box<Page>>,
@@ -32,7 +33,7 @@ pub(super) struct Chunk {
 }
 
 /// The relation between a chunk's offsets and its rows.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 enum Layout {
     /// A row for each sequence from `start` on. `holes` has a bit for each row without a message,
     /// and is `None` while there is no such row.
@@ -122,6 +123,11 @@ impl Chunk {
     pub(super) fn page_of(&self, offset: usize) -> Option<&Page> {
         let page = self.page.as_deref()?;
         (self.row_number(offset)? < page.rows.into()).then_some(page)
+    }
+
+    /// The number of messages whose rows are in the page.
+    pub(super) fn absent(&self) -> u64 {
+        self.page.as_ref().map_or(0, |page| page.messages.into())
     }
 
     pub(super) const fn is_paged(&self) -> bool {

@@ -1,10 +1,11 @@
 //! What the index keeps of rows that the driver has, and the encoding of those rows.
 //!
-//! A page lives no longer than its node, so its encoding needs no version.
+//! A page outlives its node only with a [saved index](super::saved), whose version covers it.
 
 use alloc::vec::Vec;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
 use super::rows::{Column, Rows};
@@ -13,7 +14,7 @@ use super::rows::{Column, Rows};
 const MAX_LINKS: usize = 256;
 
 /// The description of a page.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Page {
     /// The number of rows, which are the first of their chunk.
     pub(super) rows: u16,

@@ -5,10 +5,11 @@
 //! calls [`StreamIndex::require`], and continues later if that fails.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use super::chunk::{CHUNK, Chunk};
+use super::saved::Saving;
 use super::{StreamIndex, place};
 use crate::command::{Command, PageOperation};
 use crate::ids::{GroupId, LoadId, Sequence};
@@ -33,7 +34,7 @@ const RETRY: Duration = Duration::from_millis(1);
 #[derive(Debug, Default)]
 pub(super) struct Paging {
     /// The number of messages whose rows the driver has.
-    absent: u64,
+    pub(super) absent: u64,
     /// The sealed chunks that may be written. The oldest goes first.
     candidates: BTreeSet<u64>,
     /// The chunks that were read, each with the end of its stay.
@@ -52,9 +53,18 @@ pub(super) struct Paging {
     kept_until: Time,
     /// The time at which more pages are written, if no other step comes first.
     resumes: Option<Time>,
+    pub(super) saving: Saving,
 }
 
 impl Paging {
+    pub(super) fn new(sealed: &BTreeMap<u64, Chunk>, tail: &Chunk) -> Box<Self> {
+        let resident =
+            sealed.iter().filter(|(_, chunk)| !chunk.is_paged() || chunk.has_outgrown_page());
+        let candidates: BTreeSet<_> = resident.map(|(number, _)| *number).collect();
+        let absent = sealed.values().chain([tail]).map(Chunk::absent).sum();
+        Box::new(Self { absent, sealed: candidates.len(), candidates, ..Self::default() })
+    }
+
     pub(super) fn chunk_sealed(&mut self, number: u64) {
         self.candidates.insert(number);
         self.sealed += 1;
@@ -130,9 +140,11 @@ impl StreamIndex {
         if self.awaits_page() { now + RETRY } else { Scheduler::after_step(now) }
     }
 
-    /// The time of the next call of [`write_pages`](Self::write_pages).
+    /// The time of the next call of [`write_pages`](Self::write_pages) and
+    /// [`is_save_due`](Self::is_save_due).
     pub(in crate::stream) fn paging_deadline(&self) -> Option<Time> {
-        self.paging.as_ref()?.resumes
+        let paging = self.paging.as_ref()?;
+        paging.resumes.into_iter().chain(paging.saving.deadline).min()
     }
 
     /// Whether the index may have pages.
@@ -154,10 +166,7 @@ impl StreamIndex {
             return;
         }
         let Self { paging, sealed, tail, .. } = self;
-        let paging = paging.get_or_insert_with(|| {
-            let candidates = sealed.keys().copied().collect();
-            Box::new(Paging { candidates, sealed: sealed.len(), ..Paging::default() })
-        });
+        let paging = paging.get_or_insert_with(|| Paging::new(sealed, tail));
         if core::mem::take(paging.keeps.get_mut()) || *paging.wants_all.get_mut() {
             paging.kept_until = now + HOLD;
         }

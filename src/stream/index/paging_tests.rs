@@ -43,6 +43,15 @@ impl Paged {
         (0..1000).find_map(attempt).expect("the operation ends")
     }
 
+    /// Replaces the index with one that is loaded from it.
+    fn reload(&mut self) {
+        let saved = self.index.save(Sequence::ZERO).unwrap();
+        let live = self.index.oldest_first(0).map(|it| [Sequence::new(it.0); 2].into()).collect();
+        self.index = StreamIndex::new(2);
+        let mut removals = self.index.load(&saved, live, Sequence::MAX).unwrap();
+        assert!(self.run(|it| removals.advance(it, &mut Allowance::new(4096))));
+    }
+
     fn rows_in_memory(&self) -> u64 {
         self.index.oldest_first(0).filter(|(_, subject)| subject.is_some()).count() as u64
     }
@@ -105,6 +114,9 @@ fn an_index_with_pages_gives_the_same_results_within_its_memory() {
             let [plain, paged] = both.each_mut().map(|own| {
                 own.now = own.now + Duration::from_millis(700);
                 own.step();
+                if round % 7 == 0 && own.index.is_paging() && own.index.messages > 0 {
+                    own.reload();
+                }
                 perform(own, kind, (at, filter))
             });
             assert_eq!(paged, plain, "seed {seed}, round {round}");
@@ -118,8 +130,56 @@ fn an_index_with_pages_gives_the_same_results_within_its_memory() {
         assert!(rows.0 <= resident + 2 * CHUNK && rows.1 > 20_000 && rows.2 > 30, "{rows:?}");
         paged.run(|index| index.require_all());
         for sequence in 0..=plain.index.last {
-            let values = |own: &Paged| own.index.slot(sequence).map(Row::values);
+            // A load frees the numbers of subjects early, so compare their texts.
+            let values = |own: &Paged| {
+                let [time, _, size, before, after] = own.index.slot(sequence)?.values();
+                let (subject, count) = own.index.subject_of(Sequence::new(sequence))?;
+                Some((subject.to_vec(), [count, time, size, before, after]))
+            };
             assert_eq!(values(paged), values(plain), "seed {seed}, message {sequence}");
         }
+    }
+}
+
+/// An index with messages 1 to 9,000, whose chunks have every form.
+fn sample() -> Paged {
+    let (index, (out, disk)) = (StreamIndex::new(1), Default::default());
+    let mut own = Paged { index, resident: 3000, now: Time::ZERO, out, disk, reads: 0 };
+    for at in (1..=9000).filter(|at| *at > 2100 || at % 50 == 1) {
+        let subject = format!("s.{}", at % 1000);
+        assert!(own.index.append(Sequence::new(at), subject.as_bytes(), 30, at as i64 / 100));
+        own.step();
+    }
+    own
+}
+
+#[test]
+fn the_encoding_changes_only_with_its_version() {
+    let saved = sample().index.save(Sequence::ZERO).unwrap();
+    assert_eq!(
+        saved.last_chunk().map(|it| u64::from_le_bytes(*it)),
+        Some(18_072_041_881_553_539_625)
+    );
+}
+
+#[test]
+fn a_saved_index_is_used_only_if_it_has_every_stored_message() {
+    for (first, end, expected) in [
+        (2101, 9000, Some(true)),
+        (5000, 9999, Some(true)),
+        (2100, 9000, Some(false)),
+        (2101, 8999, None),
+        (7000, 9000, None),
+    ] {
+        let (mut own, live @ (first, end)) = (sample(), (Sequence::new(first), Sequence::new(end)));
+        let saved = core::mem::replace(&mut own.index, StreamIndex::new(2)).save(end).unwrap();
+        let removals = own.index.load(&saved, [live].into(), end);
+        let used =
+            removals.map(|mut it| own.run(|index| it.advance(index, &mut Allowance::new(99))));
+        assert_eq!(
+            (used, own.index.first() == first),
+            (expected, expected == Some(true)),
+            "{live:?}"
+        );
     }
 }

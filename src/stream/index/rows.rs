@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::columns::Packed;
 
 /// A column of the table.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Column {
     /// The message's timestamp, in nanoseconds since the epoch.
     Timestamp,

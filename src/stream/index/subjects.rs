@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 
+use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
 use super::numbers::Numbers;
@@ -111,7 +112,7 @@ fn entry_of(pages: &mut [Page], number: u32) -> Option<&mut Entry> {
 }
 
 /// One subject.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Subject<'a> {
     text: &'a [u8],
     /// The number of messages, or zero if it has none left.
@@ -184,11 +185,46 @@ impl Subjects {
             return number;
         }
         let number = self.free.pop().unwrap_or_else(|| self.next_number());
+        self.insert(number, hash, text);
+        number
+    }
+
+    fn insert(&mut self, number: u32, hash: u64, text: &[u8]) {
         self.pages[number as usize / PAGE].put(number as usize % PAGE, text);
         self.tokens.insert(text, number);
         let hash_of = |number| self.hasher.hash(text_of(&self.pages, number).unwrap_or_default());
         self.numbers.insert(hash, number, hash_of);
-        number
+    }
+
+    /// The subject of each number from zero on, if it has a message.
+    pub(super) fn by_number(&self) -> impl Iterator<Item = Option<Subject<'_>>> {
+        let all =
+            self.pages.iter().flat_map(|page| page.entries.iter().map(|it| self.view(page, *it)));
+        all.map(|subject| Some(subject).filter(|it| it.messages > 0))
+    }
+
+    /// An upper bound on the memory of the items of [`by_number`](Self::by_number), with their texts.
+    pub(super) fn size(&self) -> usize {
+        self.pages
+            .iter()
+            .map(|it| it.texts.len() + it.entries.len() * size_of::<Subject<'_>>())
+            .sum()
+    }
+
+    /// Appends the next item of another set's [`by_number`](Self::by_number).
+    pub(super) fn push(&mut self, subject: Option<Subject<'_>>) {
+        let number = self.next_number();
+        let Some(Subject { text, messages, first, last }) = subject else {
+            self.pages[number as usize / PAGE].entries.push(FREE);
+            return self.free.push(number);
+        };
+        self.insert(number, self.hasher.hash(text), text);
+        let Some(entry) = entry_of(&mut self.pages, number) else { return };
+        entry.last = last;
+        if messages > 1 {
+            entry.history = self.histories.len() as u32;
+            self.histories.push((first, messages));
+        }
     }
 
     /// The lowest number that was never assigned. Adds its page if necessary.

@@ -6,3 +6,4 @@ pub(crate) mod rescan;
 pub(crate) mod restore;
 pub(super) mod skip;
 pub(super) mod store_check;
+mod summaries;

@@ -1,5 +1,6 @@
 //! Rebuilds a stream's index from its store, in reads of limited size, before anything is applied.
-//! A start reads only the messages' summaries, if the driver has them. A rescan reads the messages.
+//! A start loads the saved index and reads the summaries after it, as far as the driver has those. A
+//! rescan reads all messages.
 //!
 //! The store's mark is written atomically with the data it describes. So any sequence between its
 //! first and last that the store does not have was deleted. Messages that the store has but cannot
@@ -11,28 +12,28 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use twox_hash::XxHash3_64;
 
 use super::fetch::{Donor, Repair, Repaired, Salvage, Supplier};
 use super::incomplete::{self, PersistedCatchup};
 use super::rescan::SuspectRanges;
-use crate::command::{Command, Place, RepairRange, StoreChange};
+use crate::command::{Command, PageOperation, Place, RepairRange, StoreChange};
 use crate::context::Context;
 use crate::event::{LostMessages, StoreMark, StoredMessage, StoredSummary};
 use crate::ids::{Index, LoadId, PeerId, Sequence};
 use crate::stream::contents::Contents;
-use crate::stream::index::StreamIndex;
+use crate::stream::index::{Reconciliation, StreamIndex};
 use crate::stream::publish::header::Fields;
 use crate::stream::space::NoSpace;
 use crate::stream::turn::Turn;
 use crate::subject::Subject;
 use crate::time::Time;
 use crate::wire::{
-    CatchupState, RangeDigest, StreamMessageView, StreamState, SummaryReader, SyncRequest,
+    CatchupState, RangeDigest, StorageType, StreamMessageView, StreamState, SyncRequest,
 };
 
-/// The subjects whose numbers are remembered between the summaries of one read.
-const RECENT_SUBJECTS: usize = 1024;
+/// A stream that has had more messages asks for its saved index even if it needs no pages, because the
+/// number of resident messages may have been lower.
+const MAY_HAVE_SAVED: u64 = 2048;
 
 /// The state of a restore after an input. The error describes why the store cannot be used.
 pub(crate) type Outcome = Result<Restored, String>;
@@ -72,6 +73,12 @@ pub(crate) struct Restore {
     replaces: bool,
     /// The stream's state at the mark, if the store has been read before.
     state: Option<StreamState>,
+    /// Whether the current read is that of the saved index.
+    loads_index: bool,
+    /// The last sequence of the saved index, if that is in use.
+    indexed: Sequence,
+    /// The removals from the saved index, which precede all other reads, and their next step.
+    reconciliation: Option<(Reconciliation, Time)>,
 }
 
 impl Restore {
@@ -114,8 +121,70 @@ impl Restore {
             return None;
         }
         let mut restore = Self::new(mark, until, SuspectRanges::default());
-        restore.read(turn);
+        let (context, group) = (&mut *turn.context, turn.contents.group);
+        let resident = context.pace.resident_messages.filter(|_| context.pace.saves_indexes);
+        restore.loads_index = turn.contents.retention.storage == StorageType::File
+            && resident.is_some_and(|it| mark.last.get() > it.min(MAY_HAVE_SAVED));
+        if restore.loads_index {
+            restore.load = context.out.next_load(group);
+            context
+                .out
+                .push(Command::Page { group, operation: PageOperation::Load { id: restore.load } });
+        } else {
+            restore.read(turn);
+        }
         Some(restore)
+    }
+
+    /// Continues with the saved index, or without it if it is of no use.
+    pub(crate) fn handle_index(
+        &mut self,
+        turn: &mut Turn<'_, '_>,
+        load: LoadId,
+        saved: &[u8],
+        mut live: Vec<(Sequence, Sequence)>,
+    ) -> Outcome {
+        if !self.reads(load) || !self.loads_index {
+            return Ok(Restored::Partly);
+        }
+        if turn.contents.schedules.needs_all_messages() {
+            live.clear();
+        }
+        match turn.contents.index.load(saved, live, self.mark.last) {
+            Some(reconciliation) => {
+                self.indexed = turn.contents.index.last();
+                self.reconciliation = Some((reconciliation, turn.context.now));
+            }
+            None => self.read(turn),
+        }
+        self.reconcile(turn)
+    }
+
+    /// Takes a step of the removals from the saved index, if they are in progress.
+    pub(in crate::stream) fn reconcile(&mut self, turn: &mut Turn<'_, '_>) -> Outcome {
+        let Some((mut removals, _)) = self.reconciliation.take() else {
+            return Ok(Restored::Partly);
+        };
+        let (index, now) = (&mut turn.contents.index, turn.context.now);
+        match turn.context.pace.work.search(now, |allowance| removals.advance(index, allowance)) {
+            Ok(true) => {
+                self.first = self.first.max(removals.read_from);
+                self.read(turn);
+            }
+            Ok(false) => self.start_over(turn),
+            Err(_) => self.reconciliation = Some((removals, index.resume_at(now))),
+        }
+        Ok(Restored::Partly)
+    }
+
+    /// Discards the saved index, and reads the store from its start.
+    fn start_over(&mut self, turn: &mut Turn<'_, '_>) {
+        turn.contents.discard_messages(turn.context);
+        turn.contents.forget_messages();
+        turn.contents.restore(self.mark);
+        turn.contents.skip_to(self.mark.first.previous());
+        (self.first, self.indexed) = (self.mark.first, Sequence::ZERO);
+        self.read(turn);
     }
 
     /// Empties the index of a running replica. [`read`](Self::read) starts to rebuild it.
@@ -214,6 +283,11 @@ impl Restore {
         self.repair.as_ref().map(Repair::deadline)
     }
 
+    /// The time of the next step of [`reconcile`](Self::reconcile).
+    pub(in crate::stream) fn next_step(&self) -> Option<Time> {
+        self.reconciliation.as_ref().map(|(_, step)| *step)
+    }
+
     /// Whether this replica serves a request although its own repair is waiting. Otherwise replicas
     /// that are all damaged would wait for each other.
     ///
@@ -233,6 +307,7 @@ impl Restore {
 
     /// Starts the current read, or repairs the suspect range that starts there.
     pub(crate) fn read(&mut self, turn: &mut Turn<'_, '_>) {
+        self.loads_index = false;
         let (first, next_suspect) = (self.first, self.suspect.next());
         if let Some(run) = next_suspect.filter(|run| run.first <= first) {
             return self.start_repair(turn, run.as_lost());
@@ -290,11 +365,7 @@ impl Restore {
             return Ok(Restored::Partly);
         }
         let contents = &mut *turn.contents;
-        let recent = &mut [None; RECENT_SUBJECTS];
-        let indexed =
-            summaries.iter().try_for_each(|it| index_summary(contents, recent, it, self.mark.last));
-        contents.index.finish_bulk();
-        if indexed.is_none() {
+        if super::summaries::add(contents, summaries, self.indexed, self.mark.last).is_none() {
             let after = contents.index.last();
             return Err(format!("the store returned an invalid summary after message {after}"));
         }
@@ -318,7 +389,9 @@ impl Restore {
                 StreamMessageView::decode(&stored.record, &mut unpacked, turn.context.limits)
                     .map_err(|error| format!("cannot decode stored message {sequence}: {error}"))?;
             let fields = Fields::of(message.header);
-            if sequence > self.mark.last || !turn.contents.add(sequence, &message, &fields) {
+            if Sequence::ZERO < sequence && sequence <= self.indexed {
+                turn.contents.added(sequence, &message, &fields);
+            } else if sequence > self.mark.last || !turn.contents.add(sequence, &message, &fields) {
                 return Err(format!(
                     "the store returned message {sequence} out of order or out of range"
                 ));
@@ -332,6 +405,10 @@ impl Restore {
     fn finish(&mut self, turn: &mut Turn<'_, '_>) -> Outcome {
         let (mark, Turn { context, contents, .. }) = (self.mark, turn);
         contents.skip_to(mark.last);
+        if self.indexed > Sequence::ZERO {
+            contents.last_message_id.take_if(|_| !contents.index.contains(mark.last));
+            contents.lifetimes.look_ahead(&contents.index);
+        }
         if mark.last_time != 0 && !contents.index.contains(mark.last) {
             contents.last_time = mark.last_time;
         }
@@ -353,6 +430,11 @@ impl Restore {
     /// Starts the repair of messages that the current read found lost. Fails if the report is
     /// inconsistent or there is no other member.
     pub(crate) fn handle_lost(&mut self, turn: &mut Turn<'_, '_>, lost: LostMessages) -> Outcome {
+        if self.indexed > Sequence::ZERO {
+            // A repair can only append to the index.
+            self.start_over(turn);
+            return Ok(Restored::Partly);
+        }
         let LostMessages { first, last, .. } = lost;
         let taken_in = turn.contents.index.at_or_after(first).is_some();
         if taken_in || last < first.max(self.first) || first > self.mark.last {
@@ -385,8 +467,11 @@ impl Restore {
         supplier.map_or(Ok(Restored::Partly), |supplier| self.store_repair(turn, supplier))
     }
 
-    /// Handles the [`deadline`](Self::deadline), if it has expired.
+    /// Handles the [`deadline`](Self::deadline) or the [next step](Self::next_step), if it is due.
     pub(crate) fn handle_deadline(&mut self, turn: &mut Turn<'_, '_>) -> Outcome {
+        if self.next_step().is_some_and(|step| step <= turn.context.now) {
+            return self.reconcile(turn);
+        }
         let supplier = self.repair.as_mut().and_then(|it| it.handle_deadline(turn, self.supplier));
         supplier.map_or(Ok(Restored::Partly), |supplier| self.store_repair(turn, supplier))
     }
@@ -448,52 +533,6 @@ impl Restore {
     }
 }
 
-/// Adds the live messages of a summary to the index. Returns `None` if one cannot be decoded, is
-/// out of order, or comes after `last`.
-///
-/// Each summary names its subjects again, so `recent` has their numbers in the index. Its hash needs no
-/// key, because a collision only costs the usual lookup.
-fn index_summary<'a>(
-    contents: &mut Contents,
-    recent: &mut [Option<(&'a [u8], u32)>; RECENT_SUBJECTS],
-    stored: &'a StoredSummary,
-    last: Sequence,
-) -> Option<()> {
-    let (mut reader, mut subjects) = (SummaryReader::new(&stored.summary), Vec::new());
-    let mut live = &stored.live[..];
-    while !reader.is_done() {
-        let message = reader.read()?;
-        while live.first().is_some_and(|(_, end)| *end < message.sequence) {
-            live = &live[1..];
-        }
-        if live.first().is_none_or(|(start, _)| message.sequence < *start) {
-            continue;
-        }
-        if subjects.len() <= message.subject_number {
-            subjects.resize(message.subject_number + 1, None);
-        }
-        let subject = subjects.get_mut(message.subject_number)?;
-        let slot = subject
-            .is_none()
-            .then(|| XxHash3_64::oneshot(message.subject) as usize % RECENT_SUBJECTS);
-        if let Some((text, number)) = slot.and_then(|at| recent[at])
-            && text == message.subject
-        {
-            *subject = Some(number);
-        }
-        let added = message.sequence <= last
-            && match message.header {
-                None => contents.add_summarized(&message, Fields::NONE, subject),
-                Some(header) => contents.add_summarized(&message, &Fields::of(header), subject),
-            };
-        added.then_some(())?;
-        if let Some(at) = slot {
-            recent[at] = subject.map(|number| (message.subject, number));
-        }
-    }
-    Some(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -508,33 +547,6 @@ mod tests {
         let lost = LostMessages { first, last: first, count: Some(1), damage };
         assert_eq!(restore.handle_lost(turn, lost), Ok(Restored::Partly));
         restore
-    }
-
-    #[test]
-    fn summaries_with_more_subjects_than_are_remembered_keep_them_apart() {
-        let subject = |at: u64| format!("s.{}", at % 1500).into_bytes();
-        let summaries = [1, 2001].map(|first| {
-            let record =
-                |at| StreamMessageView { subject: &subject(at), ..Default::default() }.to_bytes();
-            let records: Vec<_> = (first..first + 2000).map(|at| record(at).unwrap()).collect();
-            let messages = (first..).map(Sequence::new).zip(records.iter().map(|it| &it[..]));
-            let mut summary = Vec::new();
-            assert!(crate::wire::summarize(messages, &mut summary));
-            StoredSummary::new(summary.into(), [(Sequence::ZERO, Sequence::MAX)].into())
-        });
-        with_replica(0, |turn| {
-            let recent = &mut [None; RECENT_SUBJECTS];
-            for summary in &summaries {
-                index_summary(turn.contents, recent, summary, Sequence::MAX).unwrap();
-            }
-            turn.contents.index.finish_bulk();
-            for at in 1..=4000 {
-                assert_eq!(
-                    turn.contents.index.subject_of(Sequence::new(at)).unwrap().0,
-                    subject(at)
-                );
-            }
-        });
     }
 
     #[test]

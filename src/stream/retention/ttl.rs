@@ -24,6 +24,8 @@ const SECOND: i64 = 1_000_000_000;
 /// Entries of deleted messages are never pruned below this many entries.
 const PRUNE_THRESHOLD: usize = 1024;
 const PRUNED_PER_MESSAGE: usize = 8;
+/// Maximum entries among which one step searches for the oldest message.
+const MAX_SEARCHED: usize = 65_536;
 
 /// A per-message time to live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -295,7 +297,22 @@ impl Lifetimes {
         }
     }
 
-    fn look_ahead(&mut self, index: &StreamIndex) {
+    /// A lower bound on the messages that have a TTL or are markers, if there are any.
+    pub(in crate::stream) fn oldest(&self, index: &StreamIndex) -> Option<Sequence> {
+        if self.ends.len() + self.forever.len() + self.marking.len() > MAX_SEARCHED {
+            return Some(index.first());
+        }
+        let all = self
+            .ends
+            .iter()
+            .map(|(_, sequence)| sequence)
+            .chain(&self.forever)
+            .chain(&self.marking);
+        all.copied().filter(|sequence| index.contains(*sequence)).min()
+    }
+
+    /// Finds the [next](Self::next) expiry time.
+    pub(in crate::stream) fn look_ahead(&mut self, index: &StreamIndex) {
         let aged = self.oldest_aging(index).map(|(end, _)| end);
         let by_ttl = self.first_end().map(|(end, _)| end);
         self.next = aged.into_iter().chain(by_ttl).min().unwrap_or(i64::MAX);

@@ -146,6 +146,11 @@ impl Schedules {
         self.persisted = persisted;
     }
 
+    /// Whether a start must pass every message to [`added`](Self::added).
+    pub(super) const fn needs_all_messages(&self) -> bool {
+        self.on || self.persisted.is_some()
+    }
+
     /// Each schedule's next firing time, by the sequence of its message.
     pub(super) fn times(&self) -> BTreeMap<Sequence, i64> {
         self.by_subject.values().map(|schedule| (schedule.sequence, schedule.next)).collect()

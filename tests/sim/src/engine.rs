@@ -19,6 +19,7 @@ pub const STATES: &[&str] = &[
     "files with a flipped bit",
     "groups with damage on two nodes",
     "repairs undone by a power cut",
+    "saved indexes loaded",
     "sectors overwritten",
     "starts of the real engine",
     "summaries read",

@@ -7,6 +7,7 @@ use jetwake::ids::{GroupId, GroupName, Index, LoadId};
 use super::{Engine, LogWatch, Open};
 use crate::blocks::Block;
 use crate::failure::{damage, into_damage};
+use crate::pages::PageJob;
 use crate::reader::{BlockSource, Job, Wanted};
 use crate::state::Change;
 
@@ -84,6 +85,7 @@ impl Engine {
             None => {}
         }
         self.open.insert(id, open);
+        (self.out.jobs)(Job::Page(PageJob::Opened { group: id, number }));
         opened
     }
 

@@ -13,6 +13,7 @@ use super::space::{RESERVE, Room};
 use super::{Engine, Indexed, Outputs, Overwriting, Protector, Reclaim, Sizes, Verifier, Waiting};
 use crate::failure::into_error;
 use crate::gaps::rewind_replicated;
+use crate::pages::{self, Pages};
 use crate::parity::{self, ParityWriter};
 use crate::reader::Reader;
 use crate::replay::End;
@@ -79,6 +80,7 @@ impl Engine {
                     tracing::info!(target: LOG, "{}: encrypting the existing data in the background", volume.path().display());
                     state.to_shred.extend(segments.keys());
                     state.in_place.clear();
+                    state.saved_indexes.clear();
                     degraded = true;
                 }
                 (state, Some(end))
@@ -122,6 +124,10 @@ impl Engine {
         state.to_shred.retain(|segment| segments.contains_key(segment));
         state.in_place.retain(|segment, _| state.to_shred.contains(segment));
         state.preserved.retain(|segment| segments.contains_key(segment));
+        let owners = files.keys().filter_map(|name| pages::owner(name));
+        for number in owners.filter(|it| !state.saved_indexes.contains_key(it)) {
+            Pages::new(volume.clone()).forget(number);
+        }
         indexed.stale = end != indexed.position;
         let writer = Writer::new(
             volume.clone(),
@@ -181,6 +187,7 @@ fn note_loss(
     continued: &BTreeSet<u64>,
     found: &Damage,
 ) {
+    state.saved_indexes.clear();
     for name in configured {
         if state.groups.values().all(|group| group.name != name.as_str()) {
             let number = state.groups.last_key_value().map_or(0, |(last, _)| last.wrapping_add(1));

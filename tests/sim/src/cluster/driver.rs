@@ -292,12 +292,14 @@ impl Cluster {
         }
     }
 
-    /// Keeps a page of an index, or returns it after the time of a load.
+    /// Keeps a page of an index, or returns it after the time of a load, unless an engine does.
     pub(super) fn perform_page(&mut self, machine: Machine, command: Command) {
+        if self.has_engines() {
+            return;
+        }
         let Some(pages) = self.driver.as_mut().map(|it| &mut it.pages[machine.0]) else { return };
         pages.perform(command);
         if let Some(event) = pages.poll().map(Box::new) {
-            self.coverage.count("pages of indexes read");
             let at = self.now + self.disks[machine.0].takes(|conditions| &conditions.load);
             let incarnation = self.incarnations[machine.0];
             self.agenda.put(at, Due::Event { machine, incarnation, event });
@@ -460,6 +462,8 @@ impl Cluster {
             Event::CompactLog(_) => "compactions requested by disks",
             Event::Corrupt { .. } => "corruption reported by disks",
             Event::Summaries { .. } => "summaries read",
+            Event::PageRead { .. } => "pages of indexes read",
+            Event::IndexLoaded { index, .. } if !index.is_empty() => "saved indexes loaded",
             _ => return,
         });
     }

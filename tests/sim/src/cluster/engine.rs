@@ -169,6 +169,7 @@ impl Cluster {
             Command::Load { .. }
             | Command::LoadSnapshot { .. }
             | Command::Read { .. }
+            | Command::Page { .. }
             | Command::ReadSummaries { .. } => {
                 (Step::Report, disk.takes(|conditions| &conditions.load))
             }
