@@ -74,9 +74,9 @@ impl Stream {
         index.write_pages((context.out, self.group), context.now, resident);
         if index.is_paging() {
             context.pace.paging.insert(self.group);
-            index.read_pages(context.out, self.group);
             let is_stored = self.is_current() && self.is_between_records();
             self.contents.save_index(context, resident, is_stored);
+            self.contents.index.read_pages(context.out, self.group);
         }
     }
 
@@ -103,10 +103,16 @@ impl Stream {
                 self.suspension.hasten_step(context.now);
                 self.with_restore(context, |restore, turn| restore.reconcile(turn));
             }
-            Err(why) => self.stop(
-                context,
-                format!("a page of the index cannot be read, and a restart rebuilds it: {why}"),
-            ),
+            Err(why) => {
+                // The restart must not load the same page.
+                context
+                    .out
+                    .push(Command::Page { group: self.group, operation: PageOperation::Forget });
+                self.stop(
+                    context,
+                    format!("a page of the index cannot be read, and a restart rebuilds it: {why}"),
+                );
+            }
         }
     }
 }

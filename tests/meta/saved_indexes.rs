@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use jetwake::command::Answer;
+use jetwake::command::{Answer, PageOperation};
 use jetwake::config::GroupKind;
 use jetwake::event::Request;
 use jetwake::ids::Sequence;
@@ -27,6 +27,8 @@ type Single = Cluster<OnEngine>;
 struct OnEngine {
     engine: Option<SimulatedDisk>,
     read_from: Option<u64>,
+    corrupts_pages: bool,
+    page_arrives: Time,
 }
 
 impl Hooks for OnEngine {
@@ -38,12 +40,25 @@ impl Hooks for OnEngine {
             Command::ReadSummaries { first, .. } => {
                 single.read_from = single.read_from.into_iter().chain([first.get()]).min();
             }
+            Command::Page { operation: PageOperation::Save(_), .. } => {
+                assert!(single.page_arrives <= single.now, "a page is on its way")
+            }
             _ => {}
         }
         let engine = single.engine.as_mut()?;
         engine.execute(command);
         engine.commit();
-        engine.events().into_iter().for_each(|event| single.queue(at, event));
+        for mut event in engine.events() {
+            let Event::PageRead { page, .. } = &mut event else {
+                single.queue(at, event);
+                continue;
+            };
+            if single.corrupts_pages {
+                page.clear();
+            }
+            single.page_arrives = single.now + SECOND / 50;
+            single.queue_after(SECOND / 50, at, event);
+        }
         None
     }
 }
@@ -183,6 +198,26 @@ fn a_start_does_without_files_that_are_damaged_or_of_another_store() {
         damage(&mut files);
         assert_eq!(compare(&settings, (files, now)), 1);
     }
+}
+
+#[test]
+fn a_save_waits_for_the_pages_that_are_being_read() {
+    for before in [4500, 6500, 8500] {
+        let mut single = filled(&json!({}), "");
+        single.wait(SECOND * 2);
+        call(&mut single, purge("", before));
+        single.wait(SECOND * 2);
+        assert_eq!(compare(&json!({}), stop(single)), 20_000);
+    }
+}
+
+#[test]
+fn a_page_that_halts_the_stream_is_not_loaded_again() {
+    let mut single = filled(&json!({}), "");
+    single.corrupts_pages = true;
+    single.ask(0, GROUP, delete(9000, true));
+    single.wait(SECOND);
+    assert_eq!(compare(&json!({}), stop(single)), 1);
 }
 
 #[test]

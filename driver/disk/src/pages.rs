@@ -268,6 +268,8 @@ impl Pages {
         self.layouts.insert(number, layout);
         places.sort_unstable_by_key(|place| place.offset);
         places.into_iter().try_for_each(|place| self.read(number, place).map(drop))?;
+        let path = self.volume.path().join(saved_index::name(number));
+        tracing::debug!(target: LOG, "{}: the saved index is intact", path.display());
         Ok(saved.slice_ref(index))
     }
 

@@ -44,7 +44,7 @@ pub(super) struct Paging {
     /// The numbers of the needed chunks, plus one; zero in a free place.
     wanted: [AtomicUsize; MAX_READS],
     /// The reads of those chunks, once they are issued.
-    loads: [Option<LoadId>; MAX_READS],
+    pub(super) loads: [Option<LoadId>; MAX_READS],
     /// Whether an operation needs all pages, and the chunk at which their reads continue.
     wants_all: AtomicBool,
     next_of_all: u64,
@@ -219,7 +219,9 @@ impl StreamIndex {
 
     /// Issues the reads of the pages that operations need.
     pub(crate) fn read_pages(&mut self, out: &mut Outbox, group: GroupId) {
-        let Some(paging) = &mut self.paging else { return };
+        let Some(paging) = self.paging.as_mut().filter(|it| !it.saving.awaits_reads) else {
+            return;
+        };
         if paging.absent == 0 {
             (*paging.wants_all.get_mut(), paging.next_of_all) = (false, 0);
         }

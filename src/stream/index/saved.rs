@@ -52,6 +52,9 @@ pub(super) struct Saving {
     not_before: Time,
     /// The end of the pause for which a save waits.
     pub(super) deadline: Option<Time>,
+    /// Whether a save waits for the pages that are being read, which neither the driver nor the index
+    /// has. No further read starts meanwhile.
+    pub(super) awaits_reads: bool,
 }
 
 /// Removes the messages from a loaded index that the store has removed since it was saved.
@@ -101,8 +104,10 @@ impl StreamIndex {
         erased_at: Option<Index>,
     ) -> bool {
         let changes = self.changes();
-        let Some(Paging { saving, absent, .. }) = self.paging.as_deref_mut() else { return false };
-        saving.deadline = None;
+        let Some(Paging { saving, absent, loads, .. }) = self.paging.as_deref_mut() else {
+            return false;
+        };
+        (saving.deadline, saving.awaits_reads) = (None, false);
         let Some(erased_at) = erased_at else { return false };
         if saving.erased_at.replace(erased_at).is_some_and(|earlier| earlier != erased_at) {
             (saving.changes, saving.not_before) = (None, now + PAUSE_AFTER_ERASURE);
@@ -114,6 +119,9 @@ impl StreamIndex {
             return false;
         } else if now < saving.not_before {
             saving.deadline = Some(saving.not_before);
+            return false;
+        } else if loads.iter().any(Option::is_some) {
+            saving.awaits_reads = true;
             return false;
         }
         (saving.changes, saving.not_before) = (Some(changes), now + PAUSE);

@@ -1,13 +1,13 @@
 //! A member halts only because of its own disk. If a leader contradicts a committed record, or a
-//! stream cannot apply one, the protocol has failed.
+//! stream cannot apply one, the protocol has failed. No fault harms a page of a running node.
 
 use jetwake::command::{Command, Report};
 
 use super::{Rule, Scene, Seen, Sight};
 use crate::network::Machine;
 
-/// The prefixes of the reasons for a halt in those two cases.
-const PROTOCOL_FAILURES: [&str; 2] = ["a leader contradicts", "log record "];
+/// The prefixes of the reasons for a halt in those cases.
+const PROTOCOL_FAILURES: [&str; 3] = ["a leader contradicts", "log record ", "a page of the index"];
 
 #[derive(Debug)]
 pub(super) struct HaltForCause;
