@@ -6,10 +6,11 @@ use jetwake::command::{Command, SnapshotFile};
 use jetwake::ids::{ByteCount, GroupId, GroupName, Index, LoadId, Sequence};
 
 use crate::engine::{Engine, Outputs, Sizes};
+use crate::pages::{PageJob, Pages};
 use crate::segment::{self, Header, Position, Seed};
 use crate::simulated::{Files, Simulated};
 use crate::state::State;
-use crate::{blocks, index, parity, volume::Volume, watermark};
+use crate::{blocks, index, parity, saved_index, volume::Volume, watermark};
 
 /// Sizes at which a few kilobytes exercise every part of the engine.
 pub(crate) const TINY: Sizes = Sizes { segment: 4096, block: 2048, reserve: 512, headroom: 8192 };
@@ -19,7 +20,8 @@ pub(crate) const TINY: Sizes = Sizes { segment: 4096, block: 2048, reserve: 512,
 ///
 /// The first byte of `input` says what the rest is: a segment, the changes of a batch, or the state
 /// in an index. The last two get valid checksums, which a fuzzer would not find. The same
-/// bytes are also the segment's parity and, if the first byte is 128 or more, the watermark.
+/// bytes are also the segment's parity, the layout of a saved index and, if the first byte is 128 or more,
+/// the watermark.
 pub fn read_files(input: &[u8]) {
     let Some((kind, bytes)) = input.split_first() else { return };
     // Tables have checksums of their own, so no input would reach their decoders through a file.
@@ -62,6 +64,14 @@ pub fn read_files(input: &[u8]) {
     }
 
     let volume: Arc<dyn Volume> = Arc::new(volume);
+    let _ = saved_index::write(&*volume, 0, bytes.to_vec(), &[]);
+    let valid = [saved_index::checksum(&[]); 2];
+    Pages::new(volume.clone()).perform(PageJob::Load {
+        id: LoadId::ZERO,
+        number: 0,
+        valid,
+        live: Vec::new(),
+    });
     let (jobs, queued) = std::sync::mpsc::channel();
     let out = Outputs { jobs: Box::new(move |job| drop(jobs.send(job))), ..Outputs::discarded() };
     let Ok(mut engine) = Engine::start(volume, TINY, &[], out) else { return };
