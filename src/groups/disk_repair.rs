@@ -10,6 +10,7 @@ use crate::canary::inject_bug;
 use crate::context::Context;
 use crate::event::{Damage, Damaged, Impairment};
 use crate::ids::{Index, Sequence};
+use crate::raft::Incarnation;
 use crate::raft::Position;
 use crate::wire::{DeleteRange, StorageType};
 
@@ -57,6 +58,9 @@ impl Group {
                 false => raft.census.is_sole,
             };
         stream.sole = Some(is_sole);
+        let is_renumbered = Incarnation::of_index(stream.applied()) >= Incarnation::of(raft.term());
+        let lost = stream.lost_in_rescue.or(survives.then_some(false)).filter(|_| !is_renumbered);
+        stream.lost_in_rescue = lost.map(|lost| lost || raft.is_intact());
     }
 
     /// Takes the next step in the recovery of a member that goes on alone. Returns whether there was

@@ -141,6 +141,8 @@ pub struct Stream {
     pub(crate) clock_lead: i64,
     /// Whether no other replica can supply what this one cannot read; `None` outside a node.
     pub(crate) sole: Option<bool>,
+    /// For the survivor of a rescue, until its log is renumbered: whether it may have given up messages.
+    pub(crate) lost_in_rescue: Option<bool>,
     /// The end of the log when this replica last gave up a corrupt record.
     pub(crate) gaps_through: Index,
     /// Whether the stream's account has no JetStream, so that it neither copies nor fires schedules.
@@ -342,6 +344,7 @@ impl Stream {
             suspension: resume::Suspension::default(),
             clock_lead: 0,
             sole: None,
+            lost_in_rescue: None,
             gaps_through: Index::ZERO,
             is_suspended: false,
             legacy: BTreeSet::new(),

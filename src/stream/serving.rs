@@ -127,6 +127,8 @@ impl Stream {
     /// one with all messages, and no member could lead before others have them.
     pub(super) fn end_served(&mut self, context: &mut Context<'_>) {
         while let Some(served) = self.server.next_ending() {
+            // A former member would take the loss for a removal, and remove its own intact copy.
+            let served = served.filter(|_| self.lost_in_rescue != Some(true));
             if let Phase::Restoring(restore) = &self.phase {
                 let state = served.and_then(|served| restore.final_state(served));
                 self.server.finish(context, state.map(|state| state.to_bytes()));

@@ -74,6 +74,7 @@ impl Stream {
         let index = &mut self.contents.index;
         if index.count(first, last) > 0 {
             index.remove_deleted([Deleted::Run(first, last)], &mut Ranges::default());
+            self.lost_in_rescue = self.lost_in_rescue.and(Some(true));
             self.notices.extend([not_served(lost), Notice::Renewing]);
         }
         let next = index.at_or_after(last.next());
@@ -90,6 +91,7 @@ impl Stream {
                 Salvage::Waiting => false,
                 Salvage::Continued => true,
                 Salvage::Lost(lost) => {
+                    self.lost_in_rescue = self.lost_in_rescue.and(Some(true));
                     self.notices.extend([not_served(&lost), Notice::Renewing]);
                     self.with_restore(context, |it, turn| it.read_on(turn, Some(lost.last.next())));
                     true
@@ -97,6 +99,7 @@ impl Stream {
             },
             Phase::CatchingUp(follower) => {
                 let Some(lost) = follower.give_up(turn) else { return false };
+                self.lost_in_rescue = self.lost_in_rescue.and(Some(true));
                 self.notices.extend((lost.first <= lost.last).then(|| not_served(&lost)));
                 self.notices.push_back(Notice::Renewing);
                 self.with_follower(context, Follower::advance);
