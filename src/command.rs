@@ -328,7 +328,7 @@ pub enum PageOperation {
     /// lose them. Only after [`Event::SaveIndexes`](crate::event::Event::SaveIndexes).
     ///
     /// They are void if the store loses an earlier change, and after [`StoreChange::Clear`] or
-    /// [`StoreChange::Mend`]. They contain subjects, so an erasure must overwrite them too.
+    /// a [repair](RepairRange). They contain subjects, so an erasure must overwrite them too.
     Save(Bytes),
     /// Bring back the pages of the last [`Save`](Self::Save), if it is not void and all of them are intact.
     /// Complete it with [`Event::IndexLoaded`](crate::event::Event::IndexLoaded) in either case.

@@ -141,7 +141,8 @@ pub struct Stream {
     pub(crate) clock_lead: i64,
     /// Whether no other replica can supply what this one cannot read; `None` outside a node.
     pub(crate) sole: Option<bool>,
-    /// For the survivor of a rescue, until its log is renumbered: whether it may have given up messages.
+    /// Whether this survivor of a rescue may have given up messages. `None` in any other replica, and
+    /// once the stream has reached the new incarnation.
     pub(crate) lost_in_rescue: Option<bool>,
     /// The end of the log when this replica last gave up a corrupt record.
     pub(crate) gaps_through: Index,

@@ -31,8 +31,8 @@ use crate::wire::{
     CatchupState, RangeDigest, StorageType, StreamMessageView, StreamState, SyncRequest,
 };
 
-/// A stream that has had more messages asks for its saved index even if it needs no pages, because the
-/// number of resident messages may have been lower.
+/// The last sequence above which a stream always asks for its saved index. An earlier run may have
+/// kept fewer messages resident, and saved one.
 const MAY_HAVE_SAVED: u64 = 2048;
 
 /// The state of a restore after an input. The error describes why the store cannot be used.
@@ -148,6 +148,7 @@ impl Restore {
             return Ok(Restored::Partly);
         }
         if turn.contents.schedules.needs_all_messages() {
+            // The index rejects a saved one for a store without messages, and has it discarded.
             live.clear();
         }
         match turn.contents.index.load(saved, live, self.mark.last) {
