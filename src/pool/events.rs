@@ -45,6 +45,7 @@ fn message_bytes(event: &Event) -> usize {
 
 impl Pool {
     /// Handles an event other than a peer's message.
+    #[inline]
     pub(crate) fn handle(&mut self, event: Event) {
         if self.workers.is_empty() {
             return self.home.handle(event);

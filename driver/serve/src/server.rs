@@ -1,6 +1,7 @@
 //! Assembles a server: the router, a thread for the node, and a thread for the connections.
 
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -94,7 +95,16 @@ impl Server {
         Self::start_with(config, importer).await
     }
 
-    pub(crate) async fn start_with(config: Config, importer: Importer) -> Result<Self, ServeError> {
+    /// The box has the sockets' tasks compiled in this crate, with its optimizations. Those of an `async fn`
+    /// would be compiled in the crate that awaits it.
+    pub(crate) fn start_with(
+        config: Config,
+        importer: Importer,
+    ) -> Pin<Box<dyn Future<Output = Result<Self, ServeError>> + Send>> {
+        Box::pin(Self::assemble(config, importer))
+    }
+
+    async fn assemble(config: Config, importer: Importer) -> Result<Self, ServeError> {
         config.check_clients()?;
         let (gate, node) = (Gate::new(&config)?, config.node_config()?);
         let listeners = Listeners::bind(&config)?;
