@@ -131,9 +131,9 @@ impl Block {
         u64::from(self.bytes) * messages.min(count) / count
     }
 
-    /// Whether [`live_bytes`](Self::live_bytes) is exact.
-    pub(crate) fn is_measured(&self) -> bool {
-        self.live_from(0) >= self.count.into()
+    /// Whether [`live_bytes`](Self::live_bytes) is exact, given the number of `live` messages.
+    pub(crate) fn is_measured(&self, live: u64) -> bool {
+        live >= self.count.into()
     }
 
     /// Takes the length of the live messages from the table. Without one, the estimate stands.
@@ -152,10 +152,10 @@ impl Block {
         self.bytes_of(self.live_from(0))
     }
 
-    /// An estimate of the bytes that the live messages take in their segment.
-    pub(crate) fn live_stored_bytes(&self) -> u64 {
-        let scaled = self.live_bytes() * u64::from(self.data.stored());
-        scaled.checked_div(self.data.length.into()).unwrap_or_else(|| self.live_bytes())
+    /// An estimate of the room that so many `bytes` of its messages take in their segment.
+    pub(crate) fn stored_size(&self, bytes: u64) -> u64 {
+        let scaled = bytes * u64::from(self.data.stored());
+        scaled.checked_div(self.data.length.into()).unwrap_or(bytes)
     }
 
     /// Removes ranges that ascend, in one pass over the runs that they touch.

@@ -94,13 +94,13 @@ struct Survey {
     footprints: BTreeMap<u64, Footprint>,
 }
 
-/// An estimate of the bytes that moving a block writes besides its messages.
-fn overhead(block: &Block) -> u64 {
+/// An estimate of the bytes that moving a block writes besides the `live` bytes of its messages.
+fn overhead(block: &Block, live: u64) -> u64 {
     // Both copies of the changes have two varints for each run.
     let run = 4 * u64::from(block.last().max(1).ilog2() / 7 + 1);
     let (table, data) = (u64::from(block.table.stored()), u64::from(block.data.length.max(1)));
     // A table that moves with its data describes only the live messages afterwards.
-    let live = if block.table.segment == block.data.segment { block.live_bytes() } else { data };
+    let live = if block.table.segment == block.data.segment { live } else { data };
     BLOCK_COST + run * block.live.len() as u64 + table * live.min(data) / data
 }
 
@@ -159,8 +159,8 @@ impl Engine {
         }
     }
 
-    fn is_small(&self, block: &Block) -> bool {
-        block.live_bytes() < self.sizes.block / SMALL_PER_BLOCK
+    const fn is_small(&self, live_bytes: u64) -> bool {
+        live_bytes < self.sizes.block / SMALL_PER_BLOCK
     }
 
     fn is_tiny(&self, block: &Block) -> bool {
@@ -202,10 +202,14 @@ impl Engine {
                         && self.is_tiny(next)
                 };
                 let saved = if blocks.peek().is_some_and(joins) { BLOCK_COST } else { 0 };
-                used.entry(block.table.segment).or_default().bytes += overhead(block) - saved;
-                let small = self.is_small(block).then_some(block.data.segment);
+                // Counting takes a step for each gap, so the survey does it once.
+                let messages = block.live_from(0);
+                let bytes = block.bytes_of(messages);
+                used.entry(block.table.segment).or_default().bytes +=
+                    overhead(block, bytes) - saved;
+                let small = self.is_small(bytes).then_some(block.data.segment);
                 let (data, live) =
-                    (used.entry(block.data.segment).or_default(), block.live_stored_bytes());
+                    (used.entry(block.data.segment).or_default(), block.stored_size(bytes));
                 match shared.binary_search(&block.data.position()) {
                     Ok(_) => {
                         footprint.logged_messages += live;
@@ -214,7 +218,7 @@ impl Engine {
                     Err(_) => data.bytes += live,
                 }
                 footprint.messages += live;
-                data.unmeasured += if block.is_measured() { 0 } else { live };
+                data.unmeasured += if block.is_measured(messages) { 0 } else { live };
                 data.neighbours += u64::from(small.is_some() && small == small_before);
                 small_before = small;
                 items += 1;
@@ -236,8 +240,9 @@ impl Engine {
         let selected = Vec::from_iter(uncertain.iter().rev().take(MAX_MEASURED).map(|it| it.1));
         self.reclaim.unmeasured.clear();
         for (number, group) in self.state.groups.iter().filter(|_| !selected.is_empty()) {
-            let is_selected =
-                |it: &&Block| selected.contains(&it.data.segment) && !it.is_measured();
+            let is_selected = |it: &&Block| {
+                selected.contains(&it.data.segment) && !it.is_measured(it.live_from(0))
+            };
             let blocks = group.blocks.iter().filter(is_selected);
             self.reclaim.unmeasured.extend(blocks.map(|block| (*number, block.first())));
         }
@@ -394,7 +399,7 @@ impl Engine {
             });
             let selected = |block: &&Block| {
                 self.must_leave(group, block)
-                    || merge.contains(&block.data.segment) && self.is_small(block)
+                    || merge.contains(&block.data.segment) && self.is_small(block.live_bytes())
             };
             let blocks = group.blocks.iter().filter(selected);
             queue.extend(blocks.map(|block| (number, Item::Block((block.first(), block.last())))));
@@ -500,7 +505,8 @@ impl Engine {
         let (mut messages, mut wanted, mut last) = (Vec::new(), Wanted::ALL, None);
         for block in group.blocks.overlapping((first, u64::MAX)) {
             let packed = u64::MAX - wanted.bytes;
-            let merges = self.reclaim.merged.contains(&block.data.segment) && self.is_small(block)
+            let merges = self.reclaim.merged.contains(&block.data.segment)
+                && self.is_small(block.live_bytes())
                 || last.is_some() && self.is_tiny(block);
             // A copy of the table would keep the subjects of erased messages.
             let shreds = self.is_in_the_way(group, block.table)
