@@ -16,7 +16,7 @@ use crate::event::{Resources, Server};
 use crate::exchange::{ShardStatus, ToShard};
 use crate::groups::Groups;
 use crate::groups::meta_host::MetaHost;
-use crate::ids::{ByteCount, Index, PeerId};
+use crate::ids::{ByteCount, Index, PeerId, Term};
 use crate::internal::outdated::{CURRENT, SKIPS_LETTERS};
 use crate::time::{Duration, Time};
 use crate::wire::StorageType;
@@ -33,17 +33,19 @@ pub(super) struct ServerReport {
     measured: Time,
     applied: Index,
     is_measuring: bool,
+    /// The meta group's term and its members at the last report.
+    audience: Option<(Term, Vec<PeerId>)>,
 }
 
 impl ServerReport {
-    /// Reports this server after the assignments have changed, and every two heartbeats.
+    /// Reports this server after a meta record has changed its resources, and every two heartbeats.
     pub(super) fn review(&mut self, host: &mut MetaHost, shard: ShardStatus) {
-        let Groups { now, pace, config, .. } = &host.groups;
+        let Groups { now, pace, .. } = &host.groups;
         let is_idle = pace.options.server.is_some() && !self.is_measuring;
         let Some(meta) = host.group().filter(|it| is_idle && !it.raft.is_opening()) else { return };
         let pause = PAUSE_PER_GROUP * u32::try_from(shard.groups).unwrap_or(u32::MAX);
         let may_measure = self.sent.is_none() || now.since(self.measured) >= pause;
-        let is_due = self.sent.is_none_or(|sent| now.since(sent) >= config.timers.heartbeat * 2);
+        let is_due = self.is_due(&host.groups);
         if may_measure && (is_due || meta.applied() != self.applied) {
             (self.measured, self.applied, self.is_measuring) = (*now, meta.applied(), true);
             host.tell(ToShard::Measure);
@@ -52,13 +54,25 @@ impl ServerReport {
         }
     }
 
+    fn is_due(&self, Groups { now, config, .. }: &Groups) -> bool {
+        self.sent.is_none_or(|sent| now.since(sent) >= config.timers.heartbeat * 2)
+    }
+
     /// Makes the next report due now.
     pub(super) const fn hasten(&mut self) {
         self.sent = None;
     }
 
     pub(super) fn send(&mut self, host: &mut MetaHost, used: Resources) {
-        (self.used, self.is_measuring) = (used, false);
+        self.is_measuring = false;
+        let audience = host
+            .group()
+            .map(|it| (it.raft.term(), it.raft.membership().at(it.applied()).iter().collect()));
+        // Many records, such as those of a watcher, change nothing in the report.
+        if used == self.used && audience == self.audience && !self.is_due(&host.groups) {
+            return;
+        }
+        (self.used, self.audience) = (used, audience);
         let (others, groups) = (host.group().map(|it| it.raft.others().clone()), &mut host.groups);
         let Some(own) = &groups.pace.options.server else { return };
         let marks = [

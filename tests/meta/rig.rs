@@ -63,6 +63,8 @@ pub(crate) struct Rig {
     pub(crate) dies: Option<(usize, usize)>,
     /// Reports that a group has halted or refused something.
     pub(crate) complaints: Vec<String>,
+    /// The number of reports that the servers have sent about themselves.
+    pub(crate) server_reports: usize,
     /// The number of snapshots of the meta group that were refused.
     pub(crate) refused_snapshots: usize,
     /// The messages whose index a stream keeps in memory, from a server's next start on.
@@ -137,6 +139,9 @@ impl Hooks for Rig {
             Command::OpenGroup { group, name, .. } => {
                 servers.groups[at].open.insert(*group, name.clone());
                 servers.groups[at].opened.insert(name.clone());
+            }
+            Command::Send { subject, .. } if subject.as_bytes() == "$JSC.SERVER" => {
+                servers.server_reports += 1
             }
             Command::SetAside(group) => {
                 servers.groups[at].roles.remove(group);

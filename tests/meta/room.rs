@@ -124,6 +124,25 @@ fn publishes_are_refused_while_the_streams_of_a_storage_type_exceed_the_capacity
 }
 
 #[test]
+fn a_server_reports_early_only_if_its_resources_have_changed() {
+    let mut servers = offering(3, |_| [1 << 20; 2]);
+    create(&mut servers, "S", "file", 3);
+    let [single, replicated] = [1, 3].map(|replicas| {
+        servers.server_reports = 0;
+        for at in 0..10 {
+            servers.wait(Duration::from_millis(10));
+            servers.js_consumer(
+                "S",
+                &format!("c{replicas}-{at}"),
+                json!({ "num_replicas": replicas }),
+            );
+        }
+        servers.server_reports
+    });
+    assert!(single <= 3 && replicated >= 30, "{single} and {replicated} reports");
+}
+
+#[test]
 fn a_replica_that_is_added_reports_no_damage() {
     let mut servers = offering(3, |_| [1 << 20; 2]);
     create(&mut servers, "S", "file", 1);
