@@ -383,6 +383,7 @@ impl Groups {
         group.close(&mut self.context());
         self.usage.changed_by_type(group.account, group.charged, [0; 2]);
         self.usage.set_in_flight(group.account, id, None);
+        self.usage.set_arriving(group.account, &mut group.arriving, [0; 2]);
         self.pace.count_stored(group.charged, [0; 2]);
         self.pace.uncounted.remove(&id);
         self.out.forget(id);

@@ -78,6 +78,8 @@ pub(crate) struct Group {
     pub(super) announced: Leadership,
     /// The bytes in memory and in files that are charged to `account`.
     pub(super) charged: [u64; 2],
+    /// Its share of the node's [arriving](crate::usage::arrivals) bytes.
+    pub(super) arriving: [u64; 2],
     /// The result of [`deadline_besides_raft`](Self::deadline_besides_raft) when the group was last
     /// settled.
     pub(super) other_deadline: Option<(Time, Wake)>,
@@ -195,6 +197,7 @@ impl Group {
             queries: Queries::default(),
             announced: Leadership::default(),
             charged: [0; 2],
+            arriving: [0; 2],
             other_deadline: None,
             at_rest: false,
             has_predecessor: false,

@@ -60,9 +60,12 @@ impl Groups {
             }
         }
         let in_flight = |id| Some(self.stream(id)?.leadership()?.bytes());
-        if let Some(id) = self.usage.publishing().find(|id| in_flight(*id).unwrap_or(0) == 0) {
+        let arriving = self.slots.iter().filter(|it| it.arriving != [0; 2]).map(|it| it.id);
+        if let Some(id) =
+            self.usage.publishing().chain(arriving).find(|id| in_flight(*id).unwrap_or(0) == 0)
+        {
             return Err(format!(
-                "a quota counts publishes that group {id} no longer has in flight"
+                "a limit counts publishes that group {id} no longer has in flight"
             ));
         }
         let is_own = |id: &GroupId| *id != NO_GROUP && Some(*id) != self.meta;

@@ -9,7 +9,9 @@ use crate::ids::{GroupId, LoadId, Sequence};
 use crate::stream::{Reader, Stream};
 use crate::time::Time;
 use crate::usage::Usage;
+use crate::usage::arrivals::near_limits;
 use crate::wake::Wake;
+use crate::wire::StorageType;
 
 /// The effect of a step on its group. Most steps under load and all steps at rest have a small one.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,7 +28,16 @@ pub(super) enum Effect {
 }
 
 #[inline]
-fn count_in_flight(usage: &mut Usage, group: &Group) {
+fn count_in_flight(usage: &mut Usage, group: &mut Group, near: [bool; 2]) {
+    let mut arriving = [0; 2];
+    if near != [false; 2]
+        && let Some(stream) = group.stream_mut()
+        && let at = usize::from(stream.config().storage == StorageType::File)
+        && near[at]
+    {
+        arriving[at] = stream.publisher().map_or(0, |mut it| it.growth_in_flight());
+    }
+    usage.set_arriving(group.account, &mut group.arriving, arriving);
     if usage.is_metering() {
         let flight = group.stream().and_then(|it| Some((it.config(), it.leadership()?.bytes())));
         usage.set_in_flight(group.account, group.id, flight);
@@ -143,18 +154,26 @@ impl Groups {
         let mut context =
             borrow_context!(self, group.account, self.stretch.of(group, &self.config));
         let names = Names { of_peers: &self.peers, cluster: &self.cluster };
+        let (stored, near) =
+            (context.stored, near_limits(context.stored, context.limits, context.pace));
+        // A stream counts its own publishes.
+        self.usage.set_arriving(group.account, &mut group.arriving, [0; 2]);
         if self.usage.is_metering()
             && let Some(stream) = group.stream()
         {
             let (own, limit) = (stream.stored_bytes(), context.limits.account_bytes.get());
-            // The stream counts its own publishes.
             self.usage.set_in_flight(group.account, id, None);
             context.stored = self.usage.stored_for(group.account, stream.config(), own, limit);
+        }
+        context.pace.arriving = self.usage.arrivals.node;
+        if context.pace.arriving != [0; 2] {
+            let expected = stored.account.saturating_add(self.usage.arrivals.of(group.account));
+            context.stored.account = context.stored.account.max(expected);
         }
         group.raft.count_pulses(&context.pace.pairs);
         let was_asleep = group.raft.is_asleep();
         let effect = step(group, &mut context, names);
-        count_in_flight(&mut self.usage, group);
+        count_in_flight(&mut self.usage, group, near);
         match effect {
             Effect::Queued => {
                 if group.raft.has_to_flush(&self.config.limits) {
@@ -173,7 +192,7 @@ impl Groups {
         if effect != Effect::Buffered {
             group.settle(&mut context);
         }
-        count_in_flight(&mut self.usage, group);
+        count_in_flight(&mut self.usage, group, near);
         let after = group.stored_by_type();
         let before = core::mem::replace(&mut group.charged, after);
         self.usage.changed_by_type(group.account, before, after);

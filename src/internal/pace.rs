@@ -33,6 +33,8 @@ pub struct Pace {
     /// The sum of `stored` in the other shards, and whether any of those has uncounted streams.
     pub(crate) stored_elsewhere: [u64; 2],
     pub(crate) is_counting_elsewhere: bool,
+    /// During a group's step, the bytes that the publishes in flight will add to the node's other streams.
+    pub(crate) arriving: [u64; 2],
     pub(crate) outdated: Outdated,
     pub(crate) cluster: ClusterFacts,
     pub(crate) work: Scheduler,

@@ -1,11 +1,16 @@
 //! Storage accounting: the message bytes on a node, in total and per account.
 
+pub(crate) mod arrivals;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use self::arrivals::{Arrivals, MARGIN, near_limits};
 use crate::ids::GroupId;
+use crate::limits::Limits;
 use crate::options::{AccountQuota, Quotas};
+use crate::pace::Pace;
 use crate::wire::{StorageType, StreamConfig};
 
 /// Message bytes, as streams count them.
@@ -40,6 +45,7 @@ pub struct Usage {
     numbers: BTreeMap<String, AccountNumber>,
     /// By account, the bytes that the publishes in flight in other shards will add.
     flying_elsewhere: BTreeMap<AccountNumber, [u64; 2]>,
+    pub(crate) arrivals: Arrivals,
     /// What the other shards have yet to learn, if there are any.
     pub(crate) unshared: Option<BTreeMap<AccountNumber, Growth>>,
 }
@@ -48,6 +54,7 @@ pub struct Usage {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Growth {
     stored: [u64; 2],
+    arriving: [u64; 2],
     in_flight: [u64; 2],
 }
 
@@ -152,6 +159,23 @@ impl Usage {
         }
     }
 
+    /// Replaces a stream's arriving bytes, of which the stream keeps the `counted` number.
+    #[inline]
+    pub(crate) fn set_arriving(
+        &mut self,
+        account: AccountNumber,
+        counted: &mut [u64; 2],
+        now: [u64; 2],
+    ) {
+        let before = core::mem::replace(counted, now);
+        if before != now {
+            self.arrivals.replace(account, before, now);
+            if let Some(growth) = self.growth(account) {
+                replace_part(&mut growth.arriving, before, now);
+            }
+        }
+    }
+
     fn growth(&mut self, account: AccountNumber) -> Option<&mut Growth> {
         Some(self.unshared.as_mut()?.entry(account).or_default())
     }
@@ -165,6 +189,7 @@ impl Usage {
     /// Counts a change in another shard.
     pub(crate) fn grown_elsewhere(&mut self, name: &str, growth: Growth) {
         let account = self.account(name);
+        self.arrivals.replace(account, [0; 2], growth.arriving);
         replace_part(self.flying_elsewhere.entry(account).or_default(), [0; 2], growth.in_flight);
         let Some(bytes) = self.by_type.get_mut(account.0) else { return };
         let before = bytes.iter().sum();
@@ -192,12 +217,20 @@ impl Usage {
         *count = count.saturating_add_signed(change);
     }
 
-    /// Whether so many more bytes would exceed a quota that applies to one of this shard's streams.
-    pub(crate) fn is_near_quota(&self, bytes: u64) -> bool {
+    /// Whether a storage limit or a quota is near for one of this shard's streams.
+    pub(crate) fn is_near_limit(&self, limits: &Limits, pace: &Pace) -> bool {
+        self.is_near_quota()
+            || self.streams.iter().any(|(account, streams)| {
+                let near = near_limits(self.stored(*account), limits, pace);
+                near.into_iter().zip(streams).any(|(is_near, count)| is_near && *count > 0)
+            })
+    }
+
+    fn is_near_quota(&self) -> bool {
         self.metered.iter().any(|(account, Metered { quota, elsewhere, .. })| {
             let Some(streams) = self.streams.get(account) else { return false };
             [quota.memory.total, quota.files.total].into_iter().enumerate().any(|(at, total)| {
-                let needed = || elsewhere[at].saturating_add(self.taken(*account, at) + bytes);
+                let needed = || elsewhere[at].saturating_add(self.taken(*account, at) + MARGIN);
                 streams[at] > 0 && total.is_some_and(|total| total < needed())
             })
         })

@@ -38,9 +38,6 @@ use crate::time::Time;
 use crate::wake::Wake;
 use crate::wire::control::Channel;
 
-/// The room in a quota below which the workers with its streams run one after the other.
-const QUOTA_MARGIN: u64 = 256 << 20;
-
 #[derive(Debug)]
 pub(crate) struct Pool {
     pub(crate) home: Shard,
@@ -182,9 +179,8 @@ impl Pool {
             self.new_batches > home.config.limits.node_batches.saturating_sub(home.batches.count());
         for at in 0..self.workers.len() {
             let worker = &mut self.workers[at];
-            if worker.is_due
-                && (lacks_batches || worker.shard.groups.usage.is_near_quota(QUOTA_MARGIN))
-            {
+            let Groups { usage, config, pace, .. } = &worker.shard.groups;
+            if worker.is_due && (lacks_batches || usage.is_near_limit(&config.limits, pace)) {
                 worker.run();
                 self.collect(at + 1);
                 self.share_totals();

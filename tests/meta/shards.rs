@@ -160,19 +160,60 @@ fn changes_of_streams_in_different_shards_keep_their_order() {
     assert_eq!(successes(&mut servers), 2 * STREAMS);
 }
 
+const STORAGE_LIMITS: [&str; 3] = ["stored_bytes", "max_file_store", "account_bytes"];
+
+/// A server on which one of the storage limits is 5,000 bytes.
+fn limited(limit: &str, shards: usize) -> Servers {
+    let mut servers = single();
+    let (server, bytes) = (&mut servers.servers[0], ByteCount::new(5000));
+    match limit {
+        "stored_bytes" => server.config.limits.stored_bytes = bytes,
+        "account_bytes" => server.config.limits.account_bytes = bytes,
+        _ => server.options.as_mut().unwrap().server.get_or_insert_default().disk = bytes,
+    }
+    restart(&mut servers, &[shards]);
+    servers
+}
+
 #[test]
 fn a_storage_limit_counts_the_streams_of_all_shards() {
     for limit in ["stored_bytes", "max_file_store"] {
-        let mut servers = single();
-        let (server, bytes) = (&mut servers.servers[0], ByteCount::new(5000));
-        match limit {
-            "stored_bytes" => server.config.limits.stored_bytes = bytes,
-            _ => server.options.as_mut().unwrap().server.get_or_insert_default().disk = bytes,
-        }
-        restart(&mut servers, &[4]);
+        let mut servers = limited(limit, 4);
         let codes = names().map(|name| code(&servers.js_publish(&name, &"x".repeat(1000))));
         assert_eq!(codes.filter(Option::is_none).count(), 5, "{limit}");
         assert_eq!(servers.node(0).reached_storage_limit(), Some(limit));
+    }
+}
+
+#[test]
+fn a_storage_limit_counts_the_publishes_in_flight() {
+    for (shards, streams) in [(1, 1), (1, STREAMS), (4, STREAMS)] {
+        let stored = STORAGE_LIMITS.map(|limit| {
+            let mut servers = limited(limit, shards);
+            [(); 2].map(|()| {
+                names().for_each(|name| _ = ok(servers.js(&format!("STREAM.PURGE.{name}"), "")));
+                for name in names().take(streams).cycle().take(STREAMS) {
+                    queue(&mut servers, &name, "", &"x".repeat(1000));
+                }
+                successes(&mut servers)
+            })
+        });
+        // The last message may cross a server's limit, but not an account's.
+        assert_eq!(stored, [[5; 2], [5; 2], [4; 2]], "{shards} shards, {streams} streams");
+    }
+}
+
+#[test]
+fn publishes_in_flight_that_evict_others_take_no_room() {
+    for (key, value) in [("max_bytes", 250), ("max_msgs", 1)] {
+        for limit in STORAGE_LIMITS {
+            let mut servers = limited(limit, 4);
+            for name in names() {
+                servers.js_configure("UPDATE", &json!({ "name": name, key: value }));
+            }
+            (0..10).for_each(|_| burst(&mut servers, "", 200));
+            assert_eq!(successes(&mut servers), 10 * STREAMS, "{key}, {limit}");
+        }
     }
 }
 

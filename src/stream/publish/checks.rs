@@ -26,7 +26,7 @@ use crate::stream::retention::limits::{RetentionLimits, allows_rollups};
 use crate::stream::retention::ttl::Ttl;
 use crate::stream::space::NoSpace;
 use crate::subject;
-use crate::wire::{ApiError, DiscardPolicy, StreamConfig};
+use crate::wire::{ApiError, DiscardPolicy, StorageType, StreamConfig};
 
 type Result<T, E = ApiError> = core::result::Result<T, E>;
 
@@ -163,13 +163,16 @@ impl Checks<'_> {
         self.check_space_after(context, Staged::NONE, length)
     }
 
-    /// An estimate of the most that the stream holds once its limits have evicted old messages for
-    /// those in flight, those staged and one more, which have `added` bytes.
-    fn bytes_after_evictions(&self, staged: &Staged, added: u64) -> u64 {
+    /// An estimate of the most that the stream grows by the messages in flight, those staged, and the
+    /// `next` one with so many bytes, once its limits have evicted old messages.
+    pub(super) fn growth(&self, staged: &Staged, next: Option<u64>) -> u64 {
+        let added = (self.leadership.bytes() + staged.bytes).saturating_add(next.unwrap_or(0));
         let (index, limits) = (&self.contents.index, RetentionLimits::of(self.config));
-        let new = self.leadership.messages() + staged.messages + 1;
-        let subjects =
-            index.subjects() + self.leadership.subject_count() + staged.subjects.len() + 1;
+        let new = self.leadership.messages() + staged.messages + u64::from(next.is_some());
+        let subjects = index.subjects()
+            + self.leadership.subject_count()
+            + staged.subjects.len()
+            + usize::from(next.is_some());
         let of_subjects = limits.per_subject.map(|each| each.saturating_mul(subjects as u64));
         let kept = limits.messages.into_iter().chain(of_subjects).min().unwrap_or(u64::MAX);
         let share = |bytes: u64, count: u64, kept: u64| {
@@ -180,30 +183,32 @@ impl Checks<'_> {
             index.messages(),
             kept.saturating_sub(new),
         ));
-        bytes.min(limits.bytes.unwrap_or(u64::MAX))
+        bytes.min(limits.bytes.unwrap_or(u64::MAX)).saturating_sub(index.bytes())
     }
 
     #[inline]
     fn check_space_after(&self, context: &Context<'_>, staged: &Staged, length: u64) -> Result<()> {
-        let growth = |added| {
-            self.bytes_after_evictions(staged, added).saturating_sub(self.contents.index.bytes())
+        let (storage, [memory, files]) = (self.config.storage, context.pace.arriving);
+        let is_file = storage == StorageType::File;
+        let is_full = |own: u64| {
+            let of_type = own + if is_file { files } else { memory };
+            NoSpace::check_capacity(context, storage, of_type).is_err()
+                || context.stored.node.saturating_add(own + memory + files)
+                    >= context.limits.stored_bytes.get()
         };
-        let batch = if staged.bytes > 0 { growth(staged.bytes) } else { 0 };
-        let disk_full = self.contents.quorum_lacks_room
-            || context.pace.disk_full && self.config.storage == crate::wire::StorageType::File;
-        let over_capacity = NoSpace::check_capacity(context, self.config.storage, batch).is_err();
-        if disk_full
-            || over_capacity
-            || context.stored.node.saturating_add(batch) >= context.limits.stored_bytes.get()
+        let ahead = self.leadership.bytes() + staged.bytes;
+        if self.contents.quorum_lacks_room
+            || context.pace.disk_full && is_file
+            || is_full(ahead) && is_full(self.growth(staged, None))
         {
             return Err(ApiError::INSUFFICIENT_RESOURCES);
         }
         // An empty message takes space too.
-        let added = (self.leadership.bytes() + staged.bytes).saturating_add(length.max(1));
+        let length = length.max(1);
         let exceeds = |bytes| {
             context.stored.account.saturating_add(bytes) > context.limits.account_bytes.get()
         };
-        if exceeds(added) && exceeds(growth(added)) {
+        if exceeds(ahead.saturating_add(length)) && exceeds(self.growth(staged, Some(length))) {
             return Err(ApiError::ACCOUNT_RESOURCES_EXCEEDED);
         }
         Ok(())

@@ -176,6 +176,11 @@ impl<'a> Publisher<'a> {
         self.leadership
     }
 
+    /// The bytes by which the publishes in flight will make the stream grow.
+    pub(crate) fn growth_in_flight(&mut self) -> u64 {
+        self.checks().growth(Staged::NONE, None)
+    }
+
     const fn checks(&mut self) -> Checks<'_> {
         let Self { config, leadership, contents, .. } = self;
         Checks { config, leadership, contents, is_single: self.is_single }
