@@ -50,8 +50,8 @@ func failover(c *cluster) (figures []float64) {
 	return figures
 }
 
-// slowestPublish publishes to S during an action and for two more seconds, and returns the longest
-// time between two acks in milliseconds.
+// slowestPublish publishes to S during an action and for six more seconds, in which the disk frees
+// the space of removed messages. It returns the longest time between two acks in milliseconds.
 func (c *cluster) slowestPublish(action func()) float64 {
 	ctx, stop := context.WithCancel(c.ctx)
 	defer stop()
@@ -69,7 +69,7 @@ func (c *cluster) slowestPublish(action func()) float64 {
 		result <- slowest
 	}()
 	action()
-	time.Sleep(2 * time.Second)
+	time.Sleep(6 * time.Second)
 	stop()
 	return (<-result).Seconds() * 1000
 }
