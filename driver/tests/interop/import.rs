@@ -295,6 +295,8 @@ async fn a_cluster_takes_the_best_replicas(release: Release) {
     // The last server wins a tie, so it is the one to miss the further changes.
     bed.stop(2);
     bed.leader(META).await;
+    // nats-server does not respond to the deletion of a stream whose leader has just stopped.
+    store(&client, "GONE.late", "").await;
     granted(&client, "STREAM.DELETE.GONE", &none).await;
     store(&client, "S.late", "").await;
     store(&client, "UNLOGGED.late", "").await;
