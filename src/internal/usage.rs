@@ -159,7 +159,7 @@ impl Usage {
         }
     }
 
-    /// Replaces a stream's arriving bytes, of which the stream keeps the `counted` number.
+    /// Sets a stream's arriving bytes, `counted`, to `now`, and updates the totals.
     #[inline]
     pub(crate) fn set_arriving(
         &mut self,

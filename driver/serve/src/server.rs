@@ -95,8 +95,8 @@ impl Server {
         Self::start_with(config, importer).await
     }
 
-    /// The box has the sockets' tasks compiled in this crate, with its optimizations. Those of an `async fn`
-    /// would be compiled in the crate that awaits it.
+    /// Boxes the future, so that the sockets' tasks are compiled with this crate's optimizations. An
+    /// `async fn` and its tasks are compiled in the crate that awaits it.
     pub(crate) fn start_with(
         config: Config,
         importer: Importer,

@@ -1,7 +1,7 @@
 //! Counts the *arriving* bytes: those that the publishes in flight will add to this node's streams.
 //! Without them, all publishes of a burst would find the same room below a storage limit.
 //!
-//! Only streams near a limit are counted, so that other publishes pay nothing for it.
+//! Only streams near a limit are counted, so that other publishes skip the estimate.
 
 use alloc::collections::BTreeMap;
 
