@@ -126,7 +126,8 @@ pub(crate) fn node_events(
     events.extend(
         new.jetstream.iter().map(|it| ClientEvent::Quotas(it.quotas(&new.accounts).into())),
     );
-    let changed = new.jetstream.as_ref().filter(|_| old.jetstream != new.jetstream);
+    let differs = old.jetstream != new.jetstream || old.accounts.len() != new.accounts.len();
+    let changed = node.jetstream.as_ref().filter(|_| differs);
     events.extend(changed.map(|it| ClientEvent::Capacity(it.server(&node.settings).into())));
     events
 }

@@ -83,6 +83,26 @@ async fn a_reload_adds_an_account_and_changes_its_limits() {
 }
 
 #[tokio::test]
+async fn account_bytes_limits_each_account_separately() {
+    let mut servers = Servers::new();
+    servers.start(0, "", &["--limit", "account_bytes=10000"]).await;
+    let account =
+        |name| format!("{name} {{ jetstream: on, users: [{{user: {name}, password: p}}] }}");
+    servers.configure(0, &format!("accounts {{ {}, {} }}", account("A"), account("B")));
+    servers.process(0).signal(Signal::HUP);
+    eventually("the reload", async || servers.log(0).contains("Reloaded server")).await;
+    for user in ["A", "B"] {
+        let login = ConnectOptions::with_user_and_password(user.into(), "p".into());
+        let context = async_nats::jetstream::new(login.connect(servers.address(0)).await.unwrap());
+        eventually("a stream", async || context.create_stream("S").await).await;
+        let publish = async || context.publish("S", vec![0; 4000].into()).await.unwrap().await;
+        publish().await.unwrap();
+        publish().await.unwrap();
+        assert_contains(publish().await.unwrap_err(), "10002");
+    }
+}
+
+#[tokio::test]
 async fn a_reload_that_lowers_max_connections_closes_the_excess() {
     let mut servers = Servers::new();
     servers.start(0, "", &[]).await;

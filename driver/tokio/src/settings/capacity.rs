@@ -18,7 +18,10 @@ impl JetStream {
             let used: u64 = usage.parts.iter().map(|(_, bytes)| bytes).sum();
             Some(share(usage.available?.saturating_add(used)))
         });
-        let limit = settings.limits.stored_bytes.min(settings.limits.account_bytes);
+        let mut limit = settings.limits.stored_bytes;
+        if self.accounts.is_empty() {
+            limit = limit.min(settings.limits.account_bytes);
+        }
         let mut server = ServerOptions::default();
         server.tags.clone_from(&self.tags);
         server.memory = ByteCount::new(memory.unwrap_or(DEFAULT_MEMORY)).min(limit);
