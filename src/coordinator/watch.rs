@@ -149,6 +149,10 @@ impl Watch {
         if groups.pace.fitness.receive(from, vitals.as_ref()) {
             self.schedule_review().suspects.push((from, Duration::ZERO));
         }
+        if let Some(vitals) = vitals.as_ref().filter(|_| !groups.pace.cluster.knows_assignments) {
+            let lag = vitals.wall.since(groups.wall_time());
+            groups.pace.cluster.clock_lag = groups.pace.cluster.clock_lag.max(lag);
+        }
         if let Some(age) = vitals.as_ref().map(|it| groups.wall_time().since(it.wall))
             && groups.pace.fitness.clocks.entry(from).or_default().note(age)
         {

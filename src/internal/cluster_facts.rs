@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 
 use crate::ids::PeerId;
+use crate::time::Duration;
 
 /// The facts that do not come from a group's own disk.
 #[derive(Clone, Debug, Default)]
@@ -11,6 +12,8 @@ pub(crate) struct ClusterFacts {
     pub(crate) recovers: bool,
     /// Whether this server has caught up with a meta leader since it started.
     pub(crate) knows_assignments: bool,
+    /// The most by which a peer's clock was ahead of this server's until then.
+    pub(crate) clock_lag: Duration,
     /// The other servers whose names are known.
     pub(crate) servers: Vec<PeerId>,
     /// See [`Event::ServersRemoved`](crate::event::Event::ServersRemoved).

@@ -186,6 +186,24 @@ fn an_only_replica_skips_sequences_although_its_emptied_server_has_recovered_the
 }
 
 #[test]
+fn an_emptied_stream_skips_sequences_although_the_clocks_are_behind_its_creation() {
+    for (count, replicas) in [(3, 1), (5, 2)] {
+        let mut servers = cluster(count, replicas, "file");
+        let hosts = servers.hosts("S");
+        servers.stop_each(hosts.iter().copied());
+        servers.wait(Duration::from_secs(15));
+        for host in hosts {
+            servers.lose_disk(host);
+            servers.start_without_disk(host);
+            servers.queue(host, Event::WallClockBehind { by: Duration::from_secs(60) });
+            servers.open_disk(host);
+        }
+        servers.wait(Duration::from_secs(30));
+        assert!(publish(&mut servers) > SKIPPED, "{replicas} replicas");
+    }
+}
+
+#[test]
 fn an_only_replica_that_returns_after_a_start_without_its_disk_passes_the_sequences_since() {
     for published in [0, 1] {
         let mut servers = cluster(3, 1, "file");

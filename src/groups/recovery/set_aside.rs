@@ -17,7 +17,11 @@ use crate::groups::Groups;
 use crate::groups::group::{Group, NewGroup, StateMachine};
 use crate::ids::{GroupId, GroupName, Index};
 use crate::raft::Incarnation;
+use crate::time::Duration;
 use crate::wire::control::Channel;
+
+/// The difference between two clocks that count as synchronized.
+const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
 
 /// The finding of a member that asks to be added again. It is stored, so its text must not change.
 const FORMER_MEMBER: &str = "empty, because the group was rescued without this member";
@@ -172,7 +176,11 @@ fn has_lost_replica(groups: &Groups, group: &Group, disk: &Opened) -> bool {
     if group.in_memory {
         return is_replicated || wanted.was_replicated();
     }
-    let started = groups.started.map(|started| groups.pace.wall.at(started).as_timestamp());
+    // A meta leader's clock has dated the group, so the start counts by the clock that is furthest ahead.
+    // A creation that is yet to come even by that clock proves nothing.
+    let by_peers =
+        |time| Some((groups.pace.wall.at(time) + groups.pace.cluster.clock_lag).as_timestamp());
+    let this_run = groups.started.and_then(by_peers)..=by_peers(groups.now + CLOCK_TOLERANCE);
     // An emptied server may have stopped just after it recovered the meta group's log. Only another
     // replica would still show that.
     let may_be_emptied =
@@ -180,6 +188,6 @@ fn has_lost_replica(groups: &Groups, group: &Group, disk: &Opened) -> bool {
     // A restore may state an earlier time of creation, and no client has seen its stream.
     let is_restored = group.stream().is_some_and(|it| it.config().restore_id().is_some());
     (is_replicated || !is_restored && !matches!(group.machine, StateMachine::Consumer(_)))
-        && group.info.created() < started
+        && !this_run.contains(&group.info.created())
         && groups.view.meta.as_ref().is_some_and(may_be_emptied)
 }
