@@ -43,6 +43,7 @@ use crate::groups::group::Group;
 use crate::ids::GroupId;
 use crate::pool::{Inline, Pool};
 use crate::time::Time;
+use crate::wake::earliest;
 
 pub use crate::internal::client_link::ClientCounters;
 pub use crate::pool::{Executor, Job};
@@ -114,12 +115,12 @@ impl Node {
             return self.exchange();
         }
         match self.coordinator.share_in(&event) {
-            Share::None => self.pool.handle(event),
+            Share::None => self.pool.handle(&mut event),
             Share::All => self.coordinate_in_turn(|coordinator| coordinator.handle(event)),
             Share::Part => {
                 self.coordinate_in_turn(|coordinator| coordinator.handle(event.clone()));
                 self.exchange();
-                self.pool.handle(event);
+                self.pool.handle(&mut event);
             }
         }
         self.exchange();
@@ -136,26 +137,35 @@ impl Node {
     /// # Panics
     /// If the executor does not put every job back.
     pub fn poll_with(&mut self, executor: &mut dyn Executor) -> Option<Command> {
-        let mut command = loop {
-            if let Some(command) =
-                self.commands.pop_front().or_else(|| self.pool.home.next_command())
-            {
-                break command;
+        while self.commands.is_empty() {
+            let home = &mut self.pool.home;
+            home.relay.iter_mut().for_each(|it| it.intercept(&mut home.groups));
+            if !home.groups.out.is_empty() {
+                break;
             } else if self.coordinator.is_due() {
                 self.coordinate_in_turn(Coordinator::run);
             } else if !self.pool.run(executor) {
                 return None;
             }
             self.exchange();
-        };
-        if let Command::Outcome {
-            group, outcome: Err(RequestError::NotLeader { leader }), ..
-        } = &mut command
-        {
-            *leader = self.group_at(*group).and_then(|group| group.raft.other_leader().ok());
         }
-        self.coordinator.ledger.issued(&command, self.pool.home.groups.now);
-        Some(command)
+        // A command is large, so it stays in its queue until the driver gets it.
+        let Groups { out, now, .. } = &mut self.pool.home.groups;
+        let queue = if self.commands.is_empty() { &mut out.commands } else { &mut self.commands };
+        let command = queue.front()?;
+        self.coordinator.ledger.issued(command, *now);
+        if let Command::Outcome { id, group, outcome: Err(RequestError::NotLeader { .. }) } =
+            *command
+        {
+            queue.pop_front();
+            let leader = self.group_at(group).and_then(|group| group.raft.other_leader().ok());
+            return Some(Command::Outcome {
+                id,
+                group,
+                outcome: Err(RequestError::NotLeader { leader }),
+            });
+        }
+        queue.pop_front()
     }
 
     /// Returns when to send [`Event::DeadlineReached`], and why; `None` if no timer is running.
@@ -164,11 +174,19 @@ impl Node {
         if !self.commands.is_empty() || self.pool.is_due() || self.coordinator.is_due() {
             return Some((self.pool.home.groups.now, Wake::Commands));
         }
-        self.pool.deadline().into_iter().chain(self.coordinator.deadline()).min()
+        earliest!(self.pool.deadline(), self.coordinator.deadline())
     }
 
     /// Delivers the messages between the coordinator and the shards until none is left.
+    #[inline]
     fn exchange(&mut self) {
+        if self.coordinator.host.has_mail() || self.pool.may_have_message() {
+            self.exchange_all();
+        }
+    }
+
+    #[inline(never)]
+    fn exchange_all(&mut self) {
         loop {
             while let Some(message) = self.coordinator.next_message() {
                 self.pool.hear(message);

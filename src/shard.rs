@@ -2,10 +2,12 @@
 //!
 //! It knows the meta group and the other servers only from the coordinator's [messages](crate::exchange).
 
+use core::mem::{replace, take};
+
 use crate::cluster::servers::Resources;
 use crate::command::Command;
 use crate::config::Config;
-use crate::event::{Event, StateMachineEvent};
+use crate::event::{Address, ClientEvent, Event, Request, StateMachineEvent, Task};
 use crate::exchange::{PeerMessage, ShardStatus, ToCoordinator, ToShard};
 use crate::groups::assigned::to_erase;
 use crate::groups::control::NO_GROUP;
@@ -15,12 +17,10 @@ use crate::groups::recovery::{self, Superseded, Tickets};
 use crate::groups::siblings::{Siblings, pass_on};
 use crate::groups::view::View;
 use crate::groups::{Groups, liveness};
-use crate::ids::ByteCount;
 use crate::jetstream::Accounts;
 use crate::relay::Relay;
 use crate::time::Time;
-use crate::wake::Wake;
-use crate::wire::StorageType;
+use crate::wake::{Wake, earliest};
 use crate::wire::control::Channel;
 
 #[derive(Debug)]
@@ -37,33 +37,39 @@ impl Shard {
         Self { groups, jetstream: Accounts::new(), relay: None, handover }
     }
 
-    /// Handles an event of the driver, other than a peer's message.
-    pub(crate) fn handle(&mut self, event: Event) {
+    /// Handles an event of the driver, other than a peer's message. It takes the event's contents in
+    /// place, because moving a whole event is slow.
+    pub(crate) fn handle(&mut self, event: &mut Event) {
         let Self { groups, jetstream, relay, .. } = self;
-        match event {
+        let whole = |event: &mut Event| replace(event, Event::DeadlineReached);
+        match *event {
             Event::StartRelay => _ = relay.get_or_insert_with(|| Relay::start(groups)),
-            Event::Relay { id, to, task } => {
+            Event::Relay { id, ref mut to, ref mut task } => {
+                let (to, task) =
+                    (replace(to, Address::Meta), replace(task, Task::Request(Request::Info)));
                 relay.get_or_insert_with(|| Relay::start(groups)).begin(groups, id, to, task);
             }
             Event::CancelRelay(id) => relay.iter_mut().for_each(|it| it.cancel(groups, id)),
             Event::Machine { group, says: StateMachineEvent::Served { id, ref result } } => {
                 relay.iter_mut().for_each(|it| it.served(groups, id, result.clone()));
                 if groups.group_at(group).is_some_and(|it| it.is_behind()) {
-                    groups.handle(event);
+                    groups.handle(whole(event));
                 }
             }
             Event::Disconnected(peer) => {
                 relay.iter_mut().for_each(|it| it.disconnected(groups, peer));
-                groups.handle(event);
+                groups.handle(whole(event));
             }
-            Event::ServersNamed(mut names) => {
+            Event::ServersNamed(ref mut names) => {
                 names.extend(groups.member_names());
-                groups.tell(ToCoordinator::ServersNamed(names));
+                groups.tell(ToCoordinator::ServersNamed(take(names)));
             }
-            Event::Request { id, group, request } => jetstream.request(groups, id, group, request),
-            Event::Submit { id, group, request } => {
-                groups.out.submitted.insert(id, group, &request);
-                jetstream.request(groups, id, group, request);
+            Event::Request { id, group, ref mut request } => {
+                jetstream.request(groups, id, group, replace(request, Request::Info))
+            }
+            Event::Submit { id, group, ref mut request } => {
+                groups.out.submitted.insert(id, group, request);
+                jetstream.request(groups, id, group, replace(request, Request::Info));
             }
             Event::DeadlineReached => {
                 jetstream.deadline_reached(groups);
@@ -71,11 +77,14 @@ impl Shard {
                 relay.iter_mut().for_each(|it| it.deadline_reached(groups));
             }
             Event::Options(_) => {
-                groups.handle(event);
+                groups.handle(whole(event));
                 jetstream.start(groups);
             }
-            Event::Client(event) => jetstream.handle(groups, event),
-            event => groups.handle(event),
+            Event::Client(ref mut event) => {
+                jetstream.handle(groups, replace(event, ClientEvent::Disconnected))
+            }
+            Event::Written { through } => groups.handle(Event::Written { through }),
+            _ => groups.handle(whole(event)),
         }
         self.finish();
     }
@@ -120,7 +129,7 @@ impl Shard {
                 groups.tell(ToCoordinator::Confirmed(status(groups, is_isolated)))
             }
             ToShard::Measure => {
-                groups.tell(ToCoordinator::Measured(add_resources(Resources::default(), groups)))
+                groups.tell(ToCoordinator::Measured(groups.footprint.add_to(Resources::default())))
             }
             ToShard::Survey(mut listing) => {
                 Tickets::list(groups, &mut listing);
@@ -149,34 +158,25 @@ impl Shard {
     pub(crate) fn run(&mut self) -> bool {
         if self.jetstream.run(&mut self.groups) {
             self.settle();
-        } else if self.groups.flush_next() {
+        } else if self.groups.next_flush().is_some() && self.groups.flush_next() {
             self.jetstream.follow(&mut self.groups);
         } else {
             return self.groups.read_pages()
-                || self.step_relay(Relay::run)
-                || self.step_relay(Relay::review);
+                || self.relay.is_some()
+                    && (self.step_relay(Relay::run) || self.step_relay(Relay::review));
         }
         true
     }
 
     pub(crate) fn next_command(&mut self) -> Option<Command> {
-        loop {
-            let command = self.groups.out.pop()?;
-            let (Some(relay), Command::Outcome { .. } | Command::Client(_)) =
-                (&mut self.relay, &command)
-            else {
-                return Some(command);
-            };
-            if let Some(other) = relay.intercept(&mut self.groups, command) {
-                return Some(other);
-            }
-        }
+        self.relay.iter_mut().for_each(|it| it.intercept(&mut self.groups));
+        self.groups.out.pop()
     }
 
     pub(crate) fn next_message(&mut self) -> Option<ToCoordinator> {
         let Groups { pace, out, mail, me, .. } = &mut self.groups;
         if !pace.pairs.news.is_empty() {
-            return Some(ToCoordinator::Contacts(core::mem::take(&mut pace.pairs.news)));
+            return Some(ToCoordinator::Contacts(take(&mut pace.pairs.news)));
         }
         let published = |message| ToCoordinator::Published(PeerMessage::own(*me, message).into());
         mail.pop_front().or_else(|| out.for_other_part.pop_front().map(published))
@@ -194,7 +194,7 @@ impl Shard {
 
     pub(crate) fn deadline(&self) -> Option<(Time, Wake)> {
         let relay = self.relay.as_ref().and_then(Relay::deadline).map(|time| (time, Wake::Request));
-        self.groups.deadline().into_iter().chain(self.jetstream.deadline()).chain(relay).min()
+        earliest!(self.groups.deadline(), self.jetstream.deadline(), relay)
     }
 
     /// Runs a step of the relay, and returns whether it had work.
@@ -238,7 +238,7 @@ impl Shard {
 
     fn finish(&mut self) {
         self.settle();
-        while self.step_relay(Relay::run) {}
+        while self.relay.as_ref().is_some_and(Relay::is_due) && self.step_relay(Relay::run) {}
     }
 
     /// Runs the work that a step causes between groups, including their messages to each other.
@@ -263,17 +263,4 @@ pub(crate) fn status(
         is_cut_off: is_isolated && slots.iter().any(|group| !group.raft.others().is_empty()),
         disconnected: disconnected.fold(0, |bits, link| bits | 1 << (link.number % 64)),
     }
-}
-
-/// Adds what each stream has stored or reserved with `max_bytes`, whichever is more.
-pub(crate) fn add_resources(mut used: Resources, groups: &Groups) -> Resources {
-    for group in groups.slots.iter() {
-        used.replicated_assets += u64::from(!group.raft.others().is_empty());
-        let Some(config) = group.stream().map(|stream| stream.config()) else { continue };
-        let reserved = u64::try_from(config.max_bytes).unwrap_or_default();
-        let sum =
-            if config.storage == StorageType::File { &mut used.disk } else { &mut used.memory };
-        *sum = ByteCount::new(sum.get().saturating_add(reserved.max(group.stored_bytes())));
-    }
-    used
 }

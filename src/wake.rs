@@ -34,9 +34,24 @@ pub enum Wake {
     Delivery,
     /// A mirror or source repeats a request, or its origin owes it a heartbeat.
     Sourcing,
-    /// A routed or relayed request, a requested snapshot, a learner's announcement or a check of a
+    /// A routed, relayed or held request, a requested snapshot, a learner's announcement or a check of a
     /// state machine's progress is due.
     Request,
     /// The next step of a long operation, such as a large purge, is due.
     Work,
 }
+
+/// The least of several optional deadlines. Every step computes some, and a chain of iterators takes
+/// several times the instructions.
+macro_rules! earliest {
+    ($only:expr $(,)?) => { $only };
+    ($first:expr, $($rest:expr),+ $(,)?) => {
+        match ($first, $crate::wake::earliest!($($rest),+)) {
+            (Some(one), Some(other)) => Some(one.min(other)),
+            (one, None) => one,
+            (None, other) => other,
+        }
+    };
+}
+
+pub(crate) use earliest;

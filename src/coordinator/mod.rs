@@ -35,7 +35,7 @@ use crate::ids::PeerId;
 use crate::jetstream::api::meta::{MetaApi, restore};
 use crate::jetstream::api::{hand_over_group, step_down};
 use crate::time::Time;
-use crate::wake::Wake;
+use crate::wake::{Wake, earliest};
 use crate::wire::control::{Channel, Control};
 
 #[derive(Debug)]
@@ -288,14 +288,13 @@ impl Coordinator {
     }
 
     pub(crate) fn deadline(&self) -> Option<(Time, Wake)> {
-        let deadlines = [
+        earliest!(
             self.host.groups.deadline(),
             self.watch.pairs.deadline().map(|time| (time, Wake::Heartbeat)),
             self.surveys.deadline().map(|time| (time, Wake::Request)),
             self.api.deadline().map(|time| (time, Wake::Info)),
             self.barriers.deadline().map(|time| (time, Wake::Expiry)),
-        ];
-        deadlines.into_iter().flatten().min()
+        )
     }
 
     /// Whether new clients should come to this server. If no other is fitter, they must.

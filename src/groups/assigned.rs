@@ -385,6 +385,7 @@ impl Groups {
         self.usage.set_in_flight(group.account, id, None);
         self.usage.set_arriving(group.account, &mut group.arriving, [0; 2]);
         self.pace.count_stored(group.charged, [0; 2]);
+        self.footprint.remove(&group);
         self.pace.uncounted.remove(&id);
         self.out.forget(id);
         self.timers.set(id, None);

@@ -46,6 +46,7 @@ impl Groups {
     }
 
     /// Whether a message for the subscriber `id` is within the size limit. If not, it is reported.
+    #[inline(always)]
     pub(crate) fn admit_size(&mut self, id: GroupId, message: &PeerMessage) -> bool {
         let (found, limit) = (message.payload.len() as u64, self.config.limits.peer_message.get());
         if found > limit {

@@ -24,6 +24,7 @@ impl Group {
     }
 
     /// Tells Raft and the stream whether this is the only replica.
+    #[inline(always)]
     pub(super) fn review_sole(&mut self, context: &Context<'_>) {
         let may_have_grown = may_have_grown(self, &context.pace.cluster);
         let (raft, cluster) = (&mut self.raft, &context.pace.cluster);
@@ -148,6 +149,7 @@ impl Group {
     }
 
     /// Returns whether a repair took a step, after which the group must settle again.
+    #[inline(always)]
     pub(super) fn repair_disk(&mut self, context: &mut Context<'_>) -> bool {
         if context.pace.options.repair_logs && self.recover_alone(context) {
             return true;

@@ -246,7 +246,7 @@ impl Groups {
         self.run_step(group, &mut |group, cx, names| {
             // The flush may wait for a disk that hangs, so a new timeout must be set now.
             let timeout = |group: &Group| match &group.machine {
-                StateMachine::Plain(plain) => plain.deadline(),
+                StateMachine::Plain(plain) => plain.timeout(),
                 _ => None,
             };
             let (before, was_due) = (group.raft.queued_bytes(), timeout(group));

@@ -28,7 +28,9 @@ pub(super) struct Flushes {
 
 impl Flushes {
     pub(super) fn insert(&mut self, group: GroupId) {
-        self.waiting.insert(group);
+        if self.waiting.first() != Some(&group) {
+            self.waiting.insert(group);
+        }
     }
 
     pub(super) fn remove(&mut self, group: GroupId) {

@@ -32,7 +32,7 @@ use crate::stream::{Stream, decode_snapshot};
 use crate::subject::{Kind, Subject};
 use crate::time::Time;
 use crate::usage::AccountNumber;
-use crate::wake::Wake;
+use crate::wake::{Wake, earliest};
 use crate::wire::{ApiError, ApiResponse, EntryKind, ResponseType, StorageType, WireError};
 
 /// A Raft instance and its state machine.
@@ -80,6 +80,8 @@ pub(crate) struct Group {
     pub(super) charged: [u64; 2],
     /// Its share of the node's [arriving](crate::usage::arrivals) bytes.
     pub(super) arriving: [u64; 2],
+    /// Its share of the [footprint](super::footprint).
+    pub(super) footprint: [u64; 3],
     /// The result of [`deadline_besides_raft`](Self::deadline_besides_raft) when the group was last
     /// settled.
     pub(super) other_deadline: Option<(Time, Wake)>,
@@ -198,6 +200,7 @@ impl Group {
             announced: Leadership::default(),
             charged: [0; 2],
             arriving: [0; 2],
+            footprint: [0; 3],
             other_deadline: None,
             at_rest: false,
             has_predecessor: false,
@@ -251,11 +254,11 @@ impl Group {
         let info = self.info.deadline().map(|time| (time, Wake::Info));
         let wanted = self.wanted.as_ref().and_then(ResizeTarget::deadline);
         let settings = self.settings.as_deref().and_then(MemberSettings::deadline);
-        let changes = self.changes.deadline().into_iter().chain(wanted).chain(settings).min();
+        let changes = earliest!(self.changes.deadline(), wanted, settings);
         let changes = changes.map(|time| (time, Wake::Members));
         let routed = self.routing.deadline().map(|time| (time, Wake::Request));
         let census = self.census.as_ref().map(|census| (census.deadline(), Wake::Repair));
-        machine.into_iter().chain(census).chain(info).chain(changes).chain(routed).min()
+        earliest!(machine, census, info, changes, routed)
     }
 
     pub(super) fn handle_deadline(&mut self, context: &mut Context<'_>) {
@@ -510,6 +513,10 @@ impl Group {
         loop {
             self.install(context);
             self.apply(context);
+            if self.stream().is_none() {
+                break;
+            }
+            super::charges::count_stored(self, context);
             if recovery::may_be_outdated(self, &context.pace.cluster) {
                 self.stream_mut().into_iter().for_each(Stream::keep_logged_config);
             }
@@ -538,7 +545,7 @@ impl Group {
         if let StateMachine::Plain(plain) = &mut self.machine {
             plain.log_capacity(context, &mut self.raft);
         }
-        if self.review_settings(context) {
+        if self.settings.is_some() && self.review_settings(context) {
             self.take_notices(context);
         }
         self.settle_queries(context);
@@ -553,6 +560,7 @@ impl Group {
         }
     }
 
+    #[inline(always)]
     fn install(&mut self, context: &mut Context<'_>) {
         self.replace_assignments(context);
         if self.is_applying() {

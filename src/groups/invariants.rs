@@ -6,6 +6,7 @@ use alloc::string::String;
 
 use super::Groups;
 use super::control::NO_GROUP;
+use super::footprint::Footprint;
 use super::group::{Group, StateMachine};
 use crate::ids::GroupId;
 use crate::limits::Limits;
@@ -46,6 +47,13 @@ impl Groups {
     pub(crate) fn check_invariants(&self) -> Result<(), String> {
         if !self.journal.is_empty() {
             return Err("JetStream has not followed all changes to the groups".into());
+        }
+        let footprint = Footprint::of(self.slots.iter());
+        if footprint != self.footprint {
+            return Err(format!(
+                "{:?} is counted, but the groups have {footprint:?}",
+                self.footprint
+            ));
         }
         for (at, what) in ["bytes in memory", "bytes in files"].into_iter().enumerate() {
             check_sum(

@@ -11,7 +11,7 @@ use crate::internal::usage::AccountNumber;
 /// A change to one group.
 #[derive(Debug)]
 pub(crate) enum Entry {
-    /// The group took a step and has settled.
+    /// The group took a step and has settled. The steps of plain groups concern no reader.
     Stepped(GroupId),
     /// The group was closed. A consumer leaves the acknowledged messages that are still stored.
     Closed(GroupId, BTreeSet<Sequence>),
@@ -64,7 +64,7 @@ impl Journal {
     pub(crate) fn read(&self, bookmark: &mut Bookmark) -> impl Iterator<Item = &Entry> + use<'_> {
         let seen = core::mem::replace(&mut bookmark.0, self.cleared + self.entries.len() as u64);
         let unseen = self.entries.get(seen.saturating_sub(self.cleared) as usize..);
-        unseen.into_iter().flatten().filter_map(|(entry, account)| {
+        unseen.unwrap_or_default().iter().filter_map(|(entry, account)| {
             account.is_none_or(|account| account == self.selected).then_some(entry)
         })
     }

@@ -12,6 +12,7 @@ use crate::event::Call;
 use crate::ids::{GroupId, Index, PeerId, Term};
 use crate::raft::Raft;
 use crate::time::Time;
+use crate::wake::earliest;
 
 /// The campaigns that a replica leaves out while it is behind. It may have the only complete log.
 const SKIPPED_CAMPAIGNS: u8 = 3;
@@ -41,7 +42,7 @@ type Stage = (Term, usize, Option<(PeerId, Time)>);
 impl Lag {
     pub(super) fn deadline(&self) -> Option<Time> {
         let due = self.mark.filter(|_| !self.is_behind).map(|(_, due)| due);
-        due.into_iter().chain(self.next.map(|(_, time)| time)).min()
+        earliest!(due, self.next.map(|(_, time)| time))
     }
 
     /// Takes a follower's report.
@@ -70,9 +71,12 @@ impl Lag {
         if stage != self.stage.0 || !raft.leads() {
             self.stage = (stage, raft.log().commit());
         }
-        self.reports.retain(|_, (_, at)| now.since(*at) < heartbeat * REPORT_LIFE);
-        let behind = self.reports.iter().filter(|(_, (applied, _))| applied.is_none());
-        raft.lagging.followers = behind.map(|(peer, _)| *peer).collect();
+        raft.lagging.followers.clear();
+        if !self.reports.is_empty() {
+            self.reports.retain(|_, (_, at)| now.since(*at) < heartbeat * REPORT_LIFE);
+            let behind = self.reports.iter().filter(|(_, (applied, _))| applied.is_none());
+            raft.lagging.followers.extend(behind.map(|(peer, _)| *peer));
+        }
 
         let due = self.next.take().filter(|(of, _)| *of == term).map(|(_, due)| due);
         let next = match raft.leader() {

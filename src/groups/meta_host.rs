@@ -25,6 +25,11 @@ pub(crate) struct MetaHost {
 }
 
 impl MetaHost {
+    /// Whether a message for the shards waits.
+    pub(crate) fn has_mail(&self) -> bool {
+        !self.mail.is_empty() || !self.groups.out.for_other_part.is_empty()
+    }
+
     pub(crate) fn new(config: Config) -> Self {
         let mut groups = Groups::new(config, None);
         groups.out.submitted = Submitted::of_coordinator();

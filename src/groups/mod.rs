@@ -11,13 +11,16 @@
 // responds to other servers. `routing` passes requests to leaders, and
 // `machines` has the plain groups that are created at run time. `liveness` follows the peers.
 // `disk_repair` and `recovery` bring damaged groups back into service.
+// `charges` and `footprint` count the bytes of streams.
 // `view` follows the coordinator, and `handover` passes on the leaderships of an unfit server.
 pub(crate) mod assigned;
+mod charges;
 pub(crate) mod consumer;
 pub(crate) mod control;
 mod disk_repair;
 mod events;
 mod flushes;
+mod footprint;
 pub(crate) mod group;
 pub(crate) mod handover;
 mod info;
@@ -78,7 +81,7 @@ use crate::random::Random;
 use crate::stream::Stream;
 use crate::time::Time;
 use crate::usage::{AccountNumber, Usage};
-use crate::wake::Wake;
+use crate::wake::{Wake, earliest};
 use crate::wire::{ApiError, ClientInfo, PublishAckResponse};
 
 /// Borrows the fields of [`Groups`] that make up a [`Context`] for an account. Unlike a method, it
@@ -117,6 +120,7 @@ pub(crate) struct Groups {
     pub(crate) pace: Pace,
     pub(crate) batches: OpenBatches,
     pub(crate) usage: Usage,
+    pub(crate) footprint: footprint::Footprint,
     pub(crate) slots: Slots,
     /// The number of groups ever opened, which is the id of the next one.
     pub(crate) groups_opened: u64,
@@ -174,6 +178,7 @@ impl Groups {
             pace: Pace::default(),
             batches: OpenBatches::default(),
             usage: Usage::default(),
+            footprint: footprint::Footprint::default(),
             slots: Slots::default(),
             groups_opened: config.groups.len() as u64,
             names: BTreeMap::new(),
@@ -228,6 +233,7 @@ impl Groups {
             StateMachine::Meta(meta) => meta.name_servers(self.peers.clone()),
             StateMachine::Plain(_) | StateMachine::Consumer(_) => {}
         }
+        self.footprint.update(&mut group);
         self.slots.insert(group);
         self.groups_opened = self.groups_opened.max(u64::from(id.0) + 1);
     }
@@ -284,7 +290,7 @@ impl Groups {
         let flush = self.next_flush().map(|time| (time, Wake::Commands));
         let free = self.pace.work.deadline().map(|time| (time, Wake::Work));
 
-        [flush, free, self.timers.deadline()].into_iter().flatten().min()
+        earliest!(flush, free, self.timers.deadline())
     }
 
     /// When the next group may flush, unless a write completes earlier; `None` if none waits.

@@ -17,6 +17,7 @@ use crate::machine::{SessionId, identity_of};
 use crate::outbox::Outbox;
 use crate::raft::{Committed, Installed, Raft};
 use crate::time::Time;
+use crate::wake::earliest;
 use crate::wire::{ApiError, EntryKind};
 
 /// The times that the state machine is asked for a requested snapshot, one heartbeat apart.
@@ -143,7 +144,9 @@ impl Plain {
 
     /// Responds to the proposals whose time has ended. They may still be committed.
     pub(super) fn expire(&mut self, context: &mut Context<'_>) {
-        if self.waiting.is_empty() || self.sweep.is_due(context.now) {
+        if self.waiting.is_empty() {
+            self.sweep = Sweep::default();
+        } else if self.sweep.is_due(context.now) {
             let late =
                 self.waiting.iter_mut().filter_map(|it| it.take_if(|it| it.until <= context.now));
             late.for_each(|it| {
@@ -228,8 +231,12 @@ impl Plain {
 
     pub(super) fn deadline(&self) -> Option<Time> {
         let snapshot = self.requested.as_ref().and_then(|it| it.ask_at);
-        let sweep = self.sweep.0.filter(|time| *time < NEVER);
-        [snapshot, sweep, self.lag.deadline()].into_iter().flatten().min()
+        earliest!(snapshot, self.timeout(), self.lag.deadline())
+    }
+
+    /// The time at which a proposal may expire.
+    pub(super) fn timeout(&self) -> Option<Time> {
+        self.sweep.0.filter(|time| *time < NEVER)
     }
 
     /// Records an accepted proposal that another member forwarded.

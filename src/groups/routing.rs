@@ -24,6 +24,7 @@ use crate::internal::submitted::{Caller, is_not_leader};
 use crate::raft::{Change, ChangeState, Committed, ReadIndex};
 use crate::subject::Subject;
 use crate::time::Time;
+use crate::wake::earliest;
 use crate::wire::{ApiError, EntryKind};
 
 /// The kind of entry that names the sender of the next one.
@@ -97,7 +98,7 @@ fn label(inbox: &Subject, serial: u64) -> Vec<u8> {
 impl Routing {
     pub(super) fn deadline(&self) -> Option<Time> {
         let sweep = self.sweep.0.filter(|_| self.len() > 0);
-        [sweep, self.retry_at, self.announce_at].into_iter().flatten().min()
+        earliest!(sweep, self.retry_at, self.announce_at)
     }
 
     fn len(&self) -> usize {
@@ -315,6 +316,7 @@ impl Group {
     }
 
     /// Sends the requests that have a leader, and completes the reads that are ready.
+    #[inline(always)]
     pub(super) fn settle_routed(&mut self, context: &mut Context<'_>) {
         if let Some(due) = self.routing.announce_at.as_mut().filter(|due| **due <= context.now) {
             *due = context.now + context.timers.heartbeat;

@@ -1,5 +1,6 @@
 //! Lends the node's shared state to one group for a step, and does the work that follows from it.
 
+use super::charges::Charge;
 use super::group::{Group, StateMachine};
 use super::info::Names;
 use super::journal::Entry;
@@ -8,10 +9,7 @@ use crate::context::Context;
 use crate::ids::{GroupId, LoadId, Sequence};
 use crate::stream::{Reader, Stream};
 use crate::time::Time;
-use crate::usage::Usage;
-use crate::usage::arrivals::near_limits;
-use crate::wake::Wake;
-use crate::wire::StorageType;
+use crate::wake::{Wake, earliest};
 
 /// The effect of a step on its group. Most steps under load and all steps at rest have a small one.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -25,23 +23,6 @@ pub(super) enum Effect {
     /// A stream added a catchup message to the block that it writes later, and only its size changed.
     Buffered,
     Any,
-}
-
-#[inline]
-fn count_in_flight(usage: &mut Usage, group: &mut Group, near: [bool; 2]) {
-    let mut arriving = [0; 2];
-    if near != [false; 2]
-        && let Some(stream) = group.stream_mut()
-        && let at = usize::from(stream.config().storage == StorageType::File)
-        && near[at]
-    {
-        arriving[at] = stream.publisher().map_or(0, |mut it| it.growth_in_flight());
-    }
-    usage.set_arriving(group.account, &mut group.arriving, arriving);
-    if usage.is_metering() {
-        let flight = group.stream().and_then(|it| Some((it.config(), it.leadership()?.bytes())));
-        usage.set_in_flight(group.account, group.id, flight);
-    }
 }
 
 impl Groups {
@@ -154,26 +135,13 @@ impl Groups {
         let mut context =
             borrow_context!(self, group.account, self.stretch.of(group, &self.config));
         let names = Names { of_peers: &self.peers, cluster: &self.cluster };
-        let (stored, near) =
-            (context.stored, near_limits(context.stored, context.limits, context.pace));
-        // A stream counts its own publishes.
-        self.usage.set_arriving(group.account, &mut group.arriving, [0; 2]);
-        if self.usage.is_metering()
-            && let Some(stream) = group.stream()
-        {
-            let (own, limit) = (stream.stored_bytes(), context.limits.account_bytes.get());
-            self.usage.set_in_flight(group.account, id, None);
-            context.stored = self.usage.stored_for(group.account, stream.config(), own, limit);
-        }
-        context.pace.arriving = self.usage.arrivals.node;
-        if context.pace.arriving != [0; 2] {
-            let expected = stored.account.saturating_add(self.usage.arrivals.of(group.account));
-            context.stored.account = context.stored.account.max(expected);
-        }
+        let charge = Charge::begin(&mut self.usage, group, &mut context);
         group.raft.count_pulses(&context.pace.pairs);
         let was_asleep = group.raft.is_asleep();
         let effect = step(group, &mut context, names);
-        count_in_flight(&mut self.usage, group, near);
+        if let Some(charge) = charge {
+            charge.count_in_flight(&mut self.usage, group);
+        }
         match effect {
             Effect::Queued => {
                 if group.raft.has_to_flush(&self.config.limits) {
@@ -184,24 +152,22 @@ impl Groups {
             Effect::Contact if group.leading.is_some() => return,
             Effect::Contact if group.at_rest => {
                 group.raft.note_leader(self.now);
-                let deadline = group.raft.deadline().into_iter().chain(group.other_deadline);
-                return self.set_timer(id, deadline.min());
+                let deadline = earliest!(group.raft.deadline(), group.other_deadline);
+                return self.set_timer(id, deadline);
             }
             effect => group.at_rest = effect == Effect::Contact && group.is_settled(),
         }
         if effect != Effect::Buffered {
             group.settle(&mut context);
         }
-        count_in_flight(&mut self.usage, group, near);
-        let after = group.stored_by_type();
-        let before = core::mem::replace(&mut group.charged, after);
-        self.usage.changed_by_type(group.account, before, after);
-        context.pace.count_stored(before, after);
+        if let Some(charge) = charge {
+            charge.end(&mut self.usage, group, &mut context);
+        }
         if effect == Effect::Buffered {
-            return;
+            return self.footprint.update(group);
         }
         self.has_changed = true;
-        if group.resize(&mut context) {
+        if group.wanted.is_some() && group.resize(&mut context) {
             self.resized.push(id);
         }
         if group.raft.is_asleep() {
@@ -214,6 +180,7 @@ impl Groups {
                 stream.release_memory();
             }
         }
+        self.footprint.update(group);
         self.pace.pairs.watch(group.raft.others());
         match &group.machine {
             StateMachine::Stream(stream) if stream.is_uncounted() => self.pace.uncounted.insert(id),
@@ -223,19 +190,23 @@ impl Groups {
             group.announce_leadership(&mut self.out);
         }
         group.other_deadline = group.deadline_besides_raft();
-        let deadline = group.raft.deadline().into_iter().chain(group.other_deadline).min();
+        let deadline = earliest!(group.raft.deadline(), group.other_deadline);
         if group.raft.has_to_flush(&self.config.limits) {
             self.flushes.insert(id);
         }
-        self.journal.push_for(group.account, Entry::Stepped(id));
+        if !matches!(group.machine, StateMachine::Plain(_)) {
+            self.journal.push_for(group.account, Entry::Stepped(id));
+        }
         self.set_timer(id, deadline);
     }
 
+    #[inline(always)]
     fn set_timer(&mut self, id: GroupId, deadline: Option<(Time, Wake)>) {
         // Each message postpones a follower's election. A node that sends pulses wakes often anyway,
         // so the earlier timer may stay, and find nothing due.
         let is_postponed = |(set, _): (Time, Wake)| matches!(deadline, Some((new, Wake::Election)) if self.now < set && set <= new);
-        if self.pace.pairs.peers.is_empty() || !self.timers.get(id).is_some_and(is_postponed) {
+        let set = self.timers.get(id);
+        if set != deadline && (self.pace.pairs.peers.is_empty() || !set.is_some_and(is_postponed)) {
             self.timers.set(id, deadline);
         }
     }

@@ -89,15 +89,7 @@ impl Group {
         }
     }
 
-    /// Bytes of messages in the group's store.
-    pub(crate) fn stored_bytes(&self) -> u64 {
-        match &self.machine {
-            StateMachine::Stream(stream) => stream.stored_bytes(),
-            StateMachine::Plain(_) | StateMachine::Consumer(_) | StateMachine::Meta(_) => 0,
-        }
-    }
-
-    /// The same, as bytes in memory and bytes in files.
+    /// The bytes of the group's messages, in memory and in files.
     pub(crate) fn stored_by_type(&self) -> [u64; 2] {
         let StateMachine::Stream(stream) = &self.machine else { return [0; 2] };
         match stream.config().storage {

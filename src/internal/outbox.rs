@@ -24,7 +24,7 @@ use crate::subject::Subject;
 /// A first-in, first-out queue of commands.
 #[derive(Debug, Default)]
 pub struct Outbox {
-    commands: VecDeque<Command>,
+    pub(crate) commands: VecDeque<Command>,
     last_write: WriteId,
     last_store: StoreId,
     last_load: LoadId,
@@ -307,9 +307,10 @@ impl Outbox {
         success: Success,
         answer: impl FnOnce() -> Answer,
     ) {
-        match self.submitted.succeed(id, success) {
-            Some(command) => self.push(command),
-            None => self.answer(id, answer()),
+        match self.submitted.succeed(id) {
+            Some(group) => self.push(Command::Outcome { id, group, outcome: Ok(success) }),
+            None if self.clients.owns(id) => self.answer_client(id, answer()),
+            None => self.push(Command::Answer { id, answer: answer() }),
         }
     }
 

@@ -33,8 +33,12 @@ pub struct Pace {
     /// The sum of `stored` in the other shards, and whether any of those has uncounted streams.
     pub(crate) stored_elsewhere: [u64; 2],
     pub(crate) is_counting_elsewhere: bool,
-    /// During a group's step, the bytes that the publishes in flight will add to the node's other streams.
+    /// During a stream's step, the bytes that the publishes in flight will add to the node's other streams.
     pub(crate) arriving: [u64; 2],
+    /// During a stream's step, whether no storage limit is near and no quota applies.
+    pub(crate) has_ample_room: bool,
+    /// If not, whether its account's other streams have publishes in flight.
+    pub(crate) account_has_arrivals: bool,
     pub(crate) outdated: Outdated,
     pub(crate) cluster: ClusterFacts,
     pub(crate) work: Scheduler,

@@ -132,10 +132,9 @@ impl Submitted {
     }
 
     /// Completes a request with a success that its JSON response does not describe in full. Returns
-    /// `None` if the driver wants that response instead.
-    pub(crate) fn succeed(&mut self, id: RequestId, success: Success) -> Option<Command> {
-        let (group, _) = self.pending.remove(&id)?;
-        Some(Command::Outcome { id, group, outcome: Ok(success) })
+    /// its group, or `None` if the driver wants that response instead.
+    pub(crate) fn succeed(&mut self, id: RequestId) -> Option<GroupId> {
+        self.pending.remove(&id).map(|(group, _)| group)
     }
 
     /// Completes a request with the command that its driver expects.

@@ -198,6 +198,13 @@ impl Usage {
         self.changed(account, (before, now));
     }
 
+    /// Whether a limit or quota counts publishes in flight of this account.
+    pub(crate) fn has_arrivals(&self, account: AccountNumber) -> bool {
+        let own = self.metered.get(&account).map(|it| &it.in_flight);
+        let mut metered = own.into_iter().chain(self.flying_elsewhere.get(&account));
+        self.arrivals.of(account) > 0 || metered.any(|bytes| *bytes != [0; 2])
+    }
+
     /// An account's bytes of one type on this node, and those that its publishes in flight will add.
     fn taken(&self, account: AccountNumber, at: usize) -> u64 {
         let own = self.metered.get(&account).map(|it| &it.in_flight);

@@ -319,7 +319,17 @@ impl Accounts {
     }
 
     /// Lets every part note the changes to groups, and those that lower parts have made.
+    #[inline]
     pub(crate) fn follow(&mut self, groups: &mut Groups) {
+        let sourcing = &self.global.parts.sourcing;
+        let has_notes = !sourcing.released.is_empty() || !sourcing.changed.is_empty();
+        if has_notes || !groups.journal.is_empty() || !self.further.is_empty() {
+            self.follow_each(groups);
+        }
+    }
+
+    #[inline(never)]
+    fn follow_each(&mut self, groups: &mut Groups) {
         self.global.follow(groups);
         if !self.further.is_empty() {
             let numbers = &mut self.unfollowed;
@@ -355,7 +365,7 @@ impl Accounts {
     /// Runs one part that is due, of each account in turn. Returns whether there was one.
     pub(crate) fn run(&mut self, groups: &mut Groups) -> bool {
         if self.further.is_empty() {
-            return self.global.run(groups);
+            return self.global.is_due(groups) && self.global.run(groups);
         }
         groups.out.answered.drain(..).for_each(|number| self.agenda.activate(number));
         self.has_global_run = !self.has_global_run && self.global.run(groups);

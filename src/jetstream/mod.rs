@@ -36,7 +36,7 @@ use crate::internal::client_link::Route;
 use crate::options::ServerOptions;
 use crate::stream::Trace;
 use crate::time::Time;
-use crate::wake::Wake;
+use crate::wake::{Wake, earliest};
 use crate::wire::control::{Channel, Control, LetterOffer, LetterReceipt, Notice};
 
 /// The state of one account's JetStream on one node.
@@ -321,6 +321,7 @@ impl JetStream {
     }
 
     /// Whether [`run`](Self::run) has work.
+    #[inline(always)]
     fn is_due(&self, groups: &Groups) -> bool {
         self.api.is_due(groups, &self.parts)
             || self.parts.delivery.is_due()
@@ -368,13 +369,12 @@ impl JetStream {
 
     /// The earliest timer of any part.
     fn deadline(&self) -> Option<(Time, Wake)> {
-        let deadlines = [
+        earliest!(
             self.api.deadline(&self.parts),
             self.parts.delivery.deadline(),
             self.parts.retention.deadline(),
             self.parts.sourcing.deadline(),
-        ];
-        deadlines.into_iter().flatten().min()
+        )
     }
 
     /// Handles the expired timers of all parts.

@@ -44,14 +44,14 @@ fn message_bytes(event: &Event) -> usize {
 }
 
 impl Pool {
-    /// Handles an event other than a peer's message.
+    /// Handles an event other than a peer's message, and takes its contents.
     #[inline]
-    pub(crate) fn handle(&mut self, event: Event) {
+    pub(crate) fn handle(&mut self, event: &mut Event) {
         if self.workers.is_empty() {
             return self.home.handle(event);
         }
-        self.make_room(message_bytes(&event));
-        self.route(event);
+        self.make_room(message_bytes(event));
+        self.route(core::mem::replace(event, Event::DeadlineReached));
     }
 
     /// Handles a peer's message, or returns it if no shard subscribes to its subject.
@@ -85,9 +85,9 @@ impl Pool {
         self.queued += OVERHEAD + bytes as u64;
     }
 
-    fn send(&mut self, number: usize, event: Event) {
+    fn send(&mut self, number: usize, mut event: Event) {
         match number {
-            HOME => self.home.handle(event),
+            HOME => self.home.handle(&mut event),
             _ => self.workers[number - 1].push(self.home.groups.now, event.into()),
         }
     }

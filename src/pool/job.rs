@@ -103,8 +103,8 @@ impl Worker {
             self.shard.groups.set_time(now);
             match input {
                 Input::Peer(message) => _ = self.shard.receive(message),
-                Input::Client(event) => self.shard.handle(Event::Client(event)),
-                Input::Event(event) => self.shard.handle(*event),
+                Input::Client(event) => self.shard.handle(&mut Event::Client(event)),
+                Input::Event(mut event) => self.shard.handle(&mut event),
                 Input::Message(message) => self.shard.hear(message),
             }
         }

@@ -15,7 +15,7 @@ use crate::groups::assigned::to_erase;
 use crate::groups::recovery::Tickets;
 use crate::groups::siblings::{HOME, Recipient, shard_of};
 use crate::ids::RequestId;
-use crate::shard::{Shard, add_resources, status};
+use crate::shard::{Shard, status};
 use crate::time::{Duration, Time};
 use crate::wake::Wake;
 use crate::wire::control::recovery::{Poll, Step};
@@ -73,7 +73,9 @@ impl Pool {
                     all.is_cut_off |= one.is_cut_off;
                 }
             }
-            ToCoordinator::Measured(used) => others.for_each(|it| *used = add_resources(*used, it)),
+            ToCoordinator::Measured(used) => {
+                others.for_each(|it| *used = it.footprint.add_to(*used))
+            }
             ToCoordinator::Surveyed(listing) => others.for_each(|it| Tickets::list(it, listing)),
             ToCoordinator::Stop(key, created, why) => {
                 others

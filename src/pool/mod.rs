@@ -35,7 +35,7 @@ use crate::relay::lookup::split_name;
 use crate::shard::Shard;
 use crate::subject::Subject;
 use crate::time::Time;
-use crate::wake::Wake;
+use crate::wake::{Wake, earliest};
 use crate::wire::control::Channel;
 
 #[derive(Debug)]
@@ -102,6 +102,15 @@ impl Pool {
         core::iter::once(&self.home).chain(self.workers.iter().map(|it| &*it.shard))
     }
 
+    /// False if [`next_message`](Self::next_message) has nothing to do.
+    pub(crate) fn may_have_message(&self) -> bool {
+        let Groups { pace, out, mail, .. } = &self.home.groups;
+        !(self.workers.is_empty()
+            && pace.pairs.news.is_empty()
+            && mail.is_empty()
+            && out.for_other_part.is_empty())
+    }
+
     fn groups_mut(&mut self) -> impl Iterator<Item = &mut Groups> {
         let of_workers = self.workers.iter_mut().map(|it| &mut it.shard.groups);
         core::iter::once(&mut self.home.groups).chain(of_workers)
@@ -161,7 +170,7 @@ impl Pool {
 
     pub(crate) fn deadline(&self) -> Option<(Time, Wake)> {
         let of_workers = self.workers.iter().filter_map(|worker| worker.deadline);
-        of_workers.chain(self.home.deadline()).chain(self.mail.deadline()).min()
+        earliest!(of_workers.min(), self.home.deadline(), self.mail.deadline())
     }
 
     /// Runs a step of the home shard, or else a round. Returns whether there was work.

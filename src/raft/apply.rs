@@ -29,6 +29,7 @@ impl Raft {
     /// Returns the next record that is committed and durable here, each record once. Also returns
     /// `None` while the record is being loaded from disk, and after the member has halted: its
     /// state machine may have failed on the previous record, leaving its state unknown.
+    #[inline(always)]
     pub fn next_committed(&mut self, context: &mut Context<'_>) -> Option<Committed> {
         if self.stands_aside() {
             return None;

@@ -365,8 +365,7 @@ impl Raft {
 
     /// Handles a leadership transfer, which the leader announces in an entry that names the target.
     fn follow_transfer(&mut self, context: &mut Context<'_>, entry: &AppendEntry) {
-        let mut parts = entry.entries.views();
-        let named = parts.find(|(kind, _)| *kind == EntryKind::LeaderTransfer);
+        let named = entry.entries.special().find(|(kind, _)| *kind == EntryKind::LeaderTransfer);
         let Some((_, named)) = named else { return };
         if let State::Follower(follower) = &mut self.state {
             follower.transfer = true;

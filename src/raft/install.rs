@@ -111,6 +111,7 @@ impl Raft {
 
     /// Returns the snapshot that the state machine must restore before it applies more records, or
     /// its next chunk. Each is returned once.
+    #[inline(always)]
     pub fn take_installed(&mut self, context: &mut Context<'_>) -> Option<Installed> {
         let admits = || !matches!(self.state, State::Halted(_)) && self.applies.admits_snapshot();
         if let Some(snapshot) = self.snapshots.take_scheduled(admits) {

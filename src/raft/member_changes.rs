@@ -264,6 +264,7 @@ impl Raft {
     /// Reports a change that was appended, committed or reverted. A leader that was removed steps
     /// down once its removal is committed. The node calls this after each step; it is cheap when
     /// nothing changed.
+    #[inline(always)]
     pub fn settle(&mut self, context: &mut Context<'_>) {
         if !self.state.is_running() {
             return;

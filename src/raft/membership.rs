@@ -151,7 +151,7 @@ impl Membership {
         let changes = |kind| {
             matches!(kind, EntryKind::PeerState | EntryKind::AddPeer | EntryKind::RemovePeer)
         };
-        if !entry.entries.views().any(|(kind, _)| changes(kind)) {
+        if !entry.entries.special().any(|(kind, _)| changes(kind)) {
             return Ok(None);
         }
         let mut members = self.current().clone();

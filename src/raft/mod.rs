@@ -77,7 +77,7 @@ use crate::outbox::Outbox;
 use crate::random::Random;
 use crate::subject::{self, Subject};
 use crate::time::Time;
-use crate::wake::Wake;
+use crate::wake::{Wake, earliest};
 use crate::wire::{AppendEntry, RecordRequest, WireError};
 
 use apply_progress::ApplyProgress;
@@ -417,7 +417,7 @@ impl Raft {
             State::Startup(_) | State::Halted(_) => None,
             State::Follower(follower) => {
                 let repair = self.recovery.deadline().map(|time| (time, Wake::Repair));
-                repair.into_iter().chain([follower.deadline()]).min()
+                earliest!(repair, Some(follower.deadline()))
             }
             State::Candidate(candidate) => Some((candidate.until, Wake::Election)),
             State::Leader(leader) => leader.deadline(),

@@ -140,16 +140,20 @@ impl Exchanges {
         Ok(())
     }
 
-    /// Takes a message to one of the inboxes. Returns any other command.
+    /// Whether a command is a message to one of the inboxes.
+    pub(super) fn awaits(&self, command: &ClientCommand) -> bool {
+        match command {
+            ClientCommand::Publish(ClientMessage { subject: to, .. })
+            | ClientCommand::Deliver { to, .. } => to.starts_with(self.prefix.as_bytes()),
+            _ => false,
+        }
+    }
+
+    /// Takes a message that it [awaits](Self::awaits).
     pub(super) fn intercept(&mut self, command: ClientCommand) -> Option<ClientCommand> {
-        let is_own = |inbox: &Bytes| inbox.starts_with(self.prefix.as_bytes());
         let (exchange, message) = match command {
-            ClientCommand::Publish(it) if is_own(&it.subject) => {
-                (self.open.get_mut(&it.subject)?, it)
-            }
-            ClientCommand::Deliver { to, message, .. } if is_own(&to) => {
-                (self.open.get_mut(&to)?, message)
-            }
+            ClientCommand::Publish(it) => (self.open.get_mut(&it.subject)?, it),
+            ClientCommand::Deliver { to, message, .. } => (self.open.get_mut(&to)?, message),
             other => return Some(other),
         };
         // A status has no reply subject, and ends a pull.

@@ -103,17 +103,33 @@ impl Relay {
         self.callee.exchanges.review(groups, jetstream, &mut self.post)
     }
 
-    /// Takes or replaces a command that results from a task. Returns any other.
-    pub(crate) fn intercept(&mut self, groups: &mut Groups, command: Command) -> Option<Command> {
+    /// Takes the results of tasks from the front of the outbox, until a command for the driver is there.
+    pub(crate) fn intercept(&mut self, groups: &mut Groups) {
+        while let Some(command) = groups.out.commands.pop_front_if(|it| self.awaits(it)) {
+            if let Some(other) = self.take_result(groups, command) {
+                return groups.out.commands.push_front(other);
+            }
+        }
+    }
+
+    /// Whether a command results from a task.
+    fn awaits(&self, command: &Command) -> bool {
+        match command {
+            Command::Outcome { id, .. } => self.caller.awaits(*id) || self.callee.awaits(*id),
+            Command::Client(command) => self.callee.exchanges.awaits(command),
+            _ => false,
+        }
+    }
+
+    /// Takes or replaces a command that it [awaits](Self::awaits).
+    fn take_result(&mut self, groups: &mut Groups, command: Command) -> Option<Command> {
         let Self { post, caller, callee } = self;
         match command {
             Command::Outcome { id, outcome, .. } if caller.awaits(id) => {
                 caller.meta_was_read(groups, post, outcome.is_ok());
                 None
             }
-            Command::Outcome { id, outcome, .. } if callee.awaits(id) => {
-                callee.decided(groups, post, id, outcome)
-            }
+            Command::Outcome { id, outcome, .. } => callee.decided(groups, post, id, outcome),
             Command::Client(command) => callee.exchanges.intercept(command).map(Command::Client),
             other => Some(other),
         }

@@ -82,7 +82,7 @@ use crate::raft::Position;
 use crate::subject::Subject;
 use crate::subject_transform::Transform;
 use crate::time::{Time, WallClock};
-use crate::wake::Wake;
+use crate::wake::{Wake, earliest};
 use crate::wire::{DiscardPolicy, PublishAckTemplate, StreamConfig};
 
 use catchup::cancel::Stopped;
@@ -666,7 +666,7 @@ impl Stream {
             Phase::Stopped(stopped) => stopped.deadline(),
             Phase::Opening | Phase::Current => None,
         };
-        let catchup = self.server.deadline().into_iter().chain(follower).min();
+        let catchup = earliest!(self.server.deadline(), follower);
         let expiry = self.expiry_deadline().map(|time| (time, Wake::Expiry));
         let wall = (!self.is_suspended).then_some(self.wall);
         let publisher =
@@ -674,11 +674,10 @@ impl Stream {
         let catchup = catchup.map(|time| (time, Wake::Catchup));
         let comparison = self.scrubber.deadline(&self.contents, &self.peers);
         let comparison = comparison.map(|time| (time, Wake::Comparison));
-        let others = expiry.into_iter().chain(publisher).chain(comparison);
         let restore = if let Phase::Restoring(it) = &self.phase { it.next_step() } else { None };
-        let step = self.suspension.until.into_iter().chain(self.suspension.search).chain(restore);
-        let step = step.chain(self.contents.index.paging_deadline()).map(|time| (time, Wake::Work));
-        catchup.into_iter().chain(others).chain(step).min()
+        let paging = self.contents.index.paging_deadline();
+        let step = earliest!(self.suspension.until, self.suspension.search, restore, paging);
+        earliest!(catchup, expiry, publisher, comparison, step.map(|time| (time, Wake::Work)))
     }
 
     /// Handles an expired [`deadline`](Self::deadline).

@@ -205,15 +205,85 @@ fn a_storage_limit_counts_the_publishes_in_flight() {
 
 #[test]
 fn publishes_in_flight_that_evict_others_take_no_room() {
-    for (key, value) in [("max_bytes", 250), ("max_msgs", 1)] {
-        for limit in STORAGE_LIMITS {
-            let mut servers = limited(limit, 4);
-            for name in names() {
-                servers.js_configure("UPDATE", &json!({ "name": name, key: value }));
+    const ROLLUP: &str = "NATS/1.0\r\nNats-Rollup: sub\r\n\r\n";
+    for (key, value, header) in [
+        ("max_bytes", json!(2000), ""),
+        ("max_msgs", json!(10), ""),
+        ("max_msgs_per_subject", json!(1), ""),
+        ("allow_rollup_hdrs", json!(true), ROLLUP),
+        ("retention", json!("interest"), ""),
+    ] {
+        for (limit, shards) in STORAGE_LIMITS.into_iter().flat_map(|it| [(it, 1), (it, 4)]) {
+            let mut servers = limited(limit, shards);
+            servers.js_create(json!({ "name": "K", "subjects": ["K.*"], key: value }));
+            for round in 1..=2 {
+                for (at, neighbour) in names().enumerate() {
+                    for key in 0..10 {
+                        queue(&mut servers, &format!("K.{key}"), header, &format!("{at:200}"));
+                    }
+                    queue(&mut servers, &neighbour, "", "");
+                }
+                assert_eq!(successes(&mut servers), 11 * STREAMS, "{key}, {limit}, round {round}");
             }
-            (0..10).for_each(|_| burst(&mut servers, "", 200));
-            assert_eq!(successes(&mut servers), 10 * STREAMS, "{key}, {limit}");
         }
+    }
+}
+
+#[test]
+fn small_publishes_in_flight_do_not_hide_large_ones() {
+    for (key, value) in [("max_msgs", STREAMS), ("max_msgs_per_subject", 1)] {
+        let stored = STORAGE_LIMITS.map(|limit| {
+            let mut servers = limited(limit, 1);
+            servers.js_create(json!({ "name": "K", "subjects": ["K.*"], key: value }));
+            (0..500).for_each(|_| queue(&mut servers, "K.small", "", ""));
+            names().for_each(|it| queue(&mut servers, &format!("K.{it}"), "", &"x".repeat(1000)));
+            successes(&mut servers) - 500
+        });
+        assert!(stored.iter().all(|it| (4..=5).contains(it)), "{key}: {stored:?}");
+    }
+}
+
+#[test]
+fn an_atomic_batch_needs_room_only_for_what_stays() {
+    let batch = |servers: &mut Servers, sizes: &[usize]| {
+        for (number, size) in (1..).zip(sizes) {
+            let header = if number == sizes.len() {
+                COMMIT.replace(": 2", ": #")
+            } else {
+                BEGIN.replace(": 1", ": #")
+            };
+            queue(
+                servers,
+                &format!("K.{}", number % 10),
+                &header.replace('#', &number.to_string()),
+                &"x".repeat(*size),
+            );
+        }
+        successes(servers) == sizes.len()
+    };
+    for (key, value) in [("max_msgs", 10), ("max_msgs_per_subject", 1)] {
+        for limit in STORAGE_LIMITS {
+            let mut servers = limited(limit, 1);
+            servers.js_create(
+                json!({ "name": "K", "subjects": ["K.*"], "allow_atomic": true, key: value }),
+            );
+            let skewed = [&[0; 200][..], &[1000; 10]].concat();
+            let stored = [&skewed[..], &[300; 10], &[300; 30]].map(|it| batch(&mut servers, it));
+            assert_eq!(stored, [false, true, true], "{key}, {limit}");
+        }
+    }
+}
+
+#[test]
+fn overwrites_in_flight_leave_all_room_to_other_streams() {
+    for limit in STORAGE_LIMITS {
+        let mut servers = limited(limit, 1);
+        servers.js_create(json!({ "name": "K", "max_msgs_per_subject": 1 }));
+        (0..50).for_each(|_| queue(&mut servers, "K", "", &"x".repeat(200)));
+        queue(&mut servers, "S0", BEGIN, &"x".repeat(4000));
+        queue(&mut servers, "S0", COMMIT, "");
+        queue(&mut servers, "K", "", &"x".repeat(100));
+        assert_eq!(successes(&mut servers), 53, "{limit}");
     }
 }
 

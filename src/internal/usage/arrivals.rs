@@ -1,7 +1,7 @@
-//! Counts the *arriving* bytes: those that the publishes in flight will add to this node's streams.
+//! Counts the *arriving* bytes: those that the publishes in flight may add to this node's streams.
 //! Without them, all publishes of a burst would find the same room below a storage limit.
 //!
-//! Only streams near a limit are counted, so that other publishes skip the estimate.
+//! Only streams near a limit are counted, so that other publishes skip this work.
 
 use alloc::collections::BTreeMap;
 

@@ -37,7 +37,7 @@ use crate::groups::Groups;
 use crate::groups::journal::Bookmark;
 use crate::ids::{GroupId, PeerId};
 use crate::time::Time;
-use crate::wake::Wake;
+use crate::wake::{Wake, earliest};
 
 /// The state of the API.
 #[derive(Debug, Default)]
@@ -101,10 +101,15 @@ impl Api {
 
     /// The time of the next timer of the API, the link or the transfers.
     pub(super) fn deadline(&self, parts: &Parts) -> Option<(Time, Wake)> {
-        let own = [self.standby.deadline(), self.unreported.deadline(), self.hand_over_at];
-        let timers = own.into_iter().chain([parts.link.deadline(), parts.transfers.deadline()]);
-        let timers = timers.flatten().chain(self.disconnected.values().copied());
-        timers.min().map(|time| (time, Wake::Info))
+        earliest!(
+            self.standby.deadline(),
+            self.unreported.deadline(),
+            self.hand_over_at,
+            parts.link.deadline(),
+            parts.transfers.deadline(),
+            self.disconnected.values().copied().min()
+        )
+        .map(|time| (time, Wake::Info))
     }
 
     /// Handles those timers that have expired.

@@ -132,6 +132,9 @@ impl Log {
         if index < self.base.index || index > self.last {
             return None;
         }
+        if let Some(last) = self.terms.back().filter(|run| run.index <= index) {
+            return Some(last.term);
+        }
         let runs = self.terms.partition_point(|run| run.index <= index);
         runs.checked_sub(1).and_then(|run| self.terms.get(run)).map(|run| run.term)
     }

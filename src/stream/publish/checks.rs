@@ -7,12 +7,14 @@
 //! later.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 use num_bigint::BigInt;
 
 use super::batch::{Origin, Published};
 use super::counter::Sum;
+use super::evictions::Evicted;
 use super::header::{self, Fields};
 use super::header_edit;
 use super::inflight::{Flight, Leadership};
@@ -24,9 +26,8 @@ use crate::stream::dedupe::Seen;
 use crate::stream::index::message_size;
 use crate::stream::retention::limits::{RetentionLimits, allows_rollups};
 use crate::stream::retention::ttl::Ttl;
-use crate::stream::space::NoSpace;
 use crate::subject;
-use crate::wire::{ApiError, DiscardPolicy, StorageType, StreamConfig};
+use crate::wire::{ApiError, DiscardPolicy, StreamConfig};
 
 type Result<T, E = ApiError> = core::result::Result<T, E>;
 
@@ -72,10 +73,12 @@ impl From<ApiError> for Refusal {
 pub(in crate::stream) struct Staged {
     /// The number of messages.
     pub(in crate::stream) messages: u64,
-    bytes: u64,
+    pub(super) bytes: u64,
     ids: BTreeSet<Bytes>,
-    /// The number of messages per subject hash.
-    subjects: BTreeMap<u64, u64>,
+    /// The sizes of the messages in order, and the same per subject hash.
+    pub(super) sizes: Vec<u64>,
+    pub(super) subjects: BTreeMap<u64, Vec<u64>>,
+    pub(super) evicted: Evicted,
     /// The expected last sequence per subject hash.
     expected: BTreeMap<u64, u64>,
     /// The sums of counters.
@@ -88,7 +91,9 @@ impl Staged {
         messages: 0,
         bytes: 0,
         ids: BTreeSet::new(),
+        sizes: Vec::new(),
         subjects: BTreeMap::new(),
+        evicted: Evicted::NONE,
         expected: BTreeMap::new(),
         sums: BTreeMap::new(),
     };
@@ -97,7 +102,9 @@ impl Staged {
     pub(in crate::stream) fn add(&mut self, checked: &Checked) {
         self.messages += 1;
         self.bytes += checked.flight.bytes;
-        *self.subjects.entry(checked.flight.subject).or_default() += 1;
+        self.sizes.push(checked.flight.bytes);
+        self.subjects.entry(checked.flight.subject).or_default().push(checked.flight.bytes);
+        self.evicted.add(&checked.flight);
         self.expected.extend(checked.expected);
         if let Some(sum) = &checked.sum {
             self.sums.insert(checked.stored.clone(), sum.clone());
@@ -157,63 +164,6 @@ impl Checks<'_> {
         self.check_size(context, length)
     }
 
-    /// Checks that the node and the account have room for a message.
-    #[inline]
-    pub(super) fn check_space(&self, context: &Context<'_>, length: u64) -> Result<()> {
-        self.check_space_after(context, Staged::NONE, length)
-    }
-
-    /// An estimate of the most that the stream grows by the messages in flight, those staged, and the
-    /// `next` one with so many bytes, once its limits have evicted old messages.
-    pub(super) fn growth(&self, staged: &Staged, next: Option<u64>) -> u64 {
-        let added = (self.leadership.bytes() + staged.bytes).saturating_add(next.unwrap_or(0));
-        let (index, limits) = (&self.contents.index, RetentionLimits::of(self.config));
-        let new = self.leadership.messages() + staged.messages + u64::from(next.is_some());
-        let subjects = index.subjects()
-            + self.leadership.subject_count()
-            + staged.subjects.len()
-            + usize::from(next.is_some());
-        let of_subjects = limits.per_subject.map(|each| each.saturating_mul(subjects as u64));
-        let kept = limits.messages.into_iter().chain(of_subjects).min().unwrap_or(u64::MAX);
-        let share = |bytes: u64, count: u64, kept: u64| {
-            bytes.div_ceil(count.max(1)).saturating_mul(kept).min(bytes)
-        };
-        let bytes = share(added, new, kept).saturating_add(share(
-            index.bytes(),
-            index.messages(),
-            kept.saturating_sub(new),
-        ));
-        bytes.min(limits.bytes.unwrap_or(u64::MAX)).saturating_sub(index.bytes())
-    }
-
-    #[inline]
-    fn check_space_after(&self, context: &Context<'_>, staged: &Staged, length: u64) -> Result<()> {
-        let (storage, [memory, files]) = (self.config.storage, context.pace.arriving);
-        let is_file = storage == StorageType::File;
-        let is_full = |own: u64| {
-            let of_type = own + if is_file { files } else { memory };
-            NoSpace::check_capacity(context, storage, of_type).is_err()
-                || context.stored.node.saturating_add(own + memory + files)
-                    >= context.limits.stored_bytes.get()
-        };
-        let ahead = self.leadership.bytes() + staged.bytes;
-        if self.contents.quorum_lacks_room
-            || context.pace.disk_full && is_file
-            || is_full(ahead) && is_full(self.growth(staged, None))
-        {
-            return Err(ApiError::INSUFFICIENT_RESOURCES);
-        }
-        // An empty message takes space too.
-        let length = length.max(1);
-        let exceeds = |bytes| {
-            context.stored.account.saturating_add(bytes) > context.limits.account_bytes.get()
-        };
-        if exceeds(ahead.saturating_add(length)) && exceeds(self.growth(staged, Some(length))) {
-            return Err(ApiError::ACCOUNT_RESOURCES_EXCEEDED);
-        }
-        Ok(())
-    }
-
     #[inline]
     pub(in crate::stream) fn check_size(&self, context: &Context<'_>, length: u64) -> Result<()> {
         let limit = u64::try_from(self.config.max_msg_size).ok().filter(|limit| *limit > 0);
@@ -271,7 +221,7 @@ impl Checks<'_> {
         }
         let rollup = fields.rollup.is_some();
         let parts = (&subject[..], &new_header[..], &payload[..]);
-        let flight = self.check_capacity(staged, parts, expected, rollup)?;
+        let flight = self.check_capacity(context, staged, parts, expected, rollup)?;
         // The limit would evict it at once, with all others, although its sender relies on it.
         let must_stay = fields.schedule.is_some() && origin.is_client()
             || fields.source.is_some_and(|it| it.starts_with(super::letters::ORIGIN.as_bytes()));
@@ -282,7 +232,7 @@ impl Checks<'_> {
                 .into());
         }
         if staged.messages > 0 {
-            self.check_space_after(context, staged, flight.bytes)?;
+            self.check_space_after(context, staged, (flight.bytes, flight.evicts.into()))?;
         }
         Ok(Checked { stored, header: new_header, payload, id, flight, expected, sum })
     }
@@ -434,6 +384,7 @@ impl Checks<'_> {
     #[inline]
     pub(super) fn check_capacity(
         &self,
+        context: &Context<'_>,
         staged: &Staged,
         (subject, header, payload): (&[u8], &[u8], &[u8]),
         expected: Option<(u64, u64)>,
@@ -442,13 +393,15 @@ impl Checks<'_> {
         // The limits that will be in effect when the message is applied.
         let (index, retention) = (&self.contents.index, RetentionLimits::of(self.config));
         let size = message_size(retention.storage, subject, header, payload).map(u64::from);
-        let flight = Flight {
+        let mut flight = Flight {
             sequence: self.leadership.sequence.plus(staged.messages),
             subject: self.leadership.hash(subject),
             bytes: size.ok_or(ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM)?,
             expected: expected.map(|(hash, _)| hash),
             adds: true,
+            evicts: 0,
         };
+        self.note_eviction(context, staged, (subject, rollup), &mut flight);
         if retention.discard != DiscardPolicy::New {
             return Ok(flight);
         }
@@ -476,7 +429,7 @@ impl Checks<'_> {
         let per_subject =
             self.config.discard_new_per_subject && !(rollup && allows_rollups(self.config));
         if let Some(max) = retention.per_subject.filter(|_| per_subject) {
-            let staged = staged.subjects.get(&flight.subject).copied().unwrap_or(0);
+            let staged = staged.subjects.get(&flight.subject).map_or(0, |sizes| sizes.len() as u64);
             let in_flight = self.leadership.messages_of(flight.subject) + staged + 1;
             if index.messages_of(subject) + in_flight > max {
                 return full("maximum messages per subject exceeded");

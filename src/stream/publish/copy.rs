@@ -85,13 +85,15 @@ impl Publisher<'_> {
         }
         self.checks().check_copy(context, subject, header, payload)?;
         let size = message_size(self.config.storage, subject, header, payload);
-        let flight = Flight {
+        let mut flight = Flight {
             sequence: self.leadership.sequence,
             subject: self.leadership.hash(subject),
             bytes: size.map_or(0, u64::from),
             expected: None,
             adds: true,
+            evicts: 0,
         };
+        self.checks().note_eviction(context, Staged::NONE, (subject, false), &mut flight);
         let view = StreamMessageView {
             subject,
             header,
@@ -147,7 +149,13 @@ impl Publisher<'_> {
             self.leadership.check_ready(context).map_err(|_| NotCopied::Busy)?;
             let stored = self.leadership.stored_subject(Staged::NONE, subject)?;
             let rollup = header::field(header, header::ROLLUP).is_some();
-            self.checks().check_capacity(Staged::NONE, (&stored, header, payload), None, rollup)?;
+            self.checks().check_capacity(
+                context,
+                Staged::NONE,
+                (&stored, header, payload),
+                None,
+                rollup,
+            )?;
         }
         self.copy(context, raft, message)
     }

@@ -66,6 +66,8 @@ pub(crate) struct Deferred {
     interest: Vec<Filters>,
     /// The last proposed message that none of them matched.
     last_unwanted: Option<Sequence>,
+    /// The bytes of such publishes since the stream last had none.
+    unwanted_bytes: u64,
     /// The message ids of the skips in flight, by proposed sequence.
     skipped: BTreeMap<Sequence, Bytes>,
 }
@@ -234,7 +236,8 @@ impl Publisher<'_> {
         match (reason, waiting) {
             (Reason::Room, waiting) => {
                 let proposal = self.attempt(context, waiting, in_time && !settled)?;
-                if let (Some(at), Some(_)) = (unwanted, &proposal) {
+                if let (Some(at), Some(proposal)) = (unwanted, &proposal) {
+                    self.deferred().unwanted_bytes = self.unwanted_bytes() + proposal.bytes();
                     self.deferred().last_unwanted = Some(sequence.plus(at));
                 }
                 Ok(proposal)
@@ -326,13 +329,23 @@ impl Publisher<'_> {
             };
             return Some((unwanted, reason));
         }
-        let takes_room = |at: Sequence| {
+        (evicts && self.has_unwanted()).then_some((None, Reason::Removal))
+    }
+
+    /// Whether the last message without interest still takes up room.
+    fn has_unwanted(&self) -> bool {
+        let (index, deferred) = (&self.contents.index, &self.leadership.deferred);
+        deferred.last_unwanted.is_some_and(|at| {
             at > index.last() && self.leadership.messages() > 0
                 || index.require(at).is_err()
                 || index.subject_of(at).is_some_and(|(subject, _)| !deferred.wants(subject))
-        };
-        (evicts && deferred.last_unwanted.is_some_and(takes_room))
-            .then_some((None, Reason::Removal))
+        })
+    }
+
+    /// An estimate of the most bytes that publishes without interest still take up.
+    pub(super) fn unwanted_bytes(&self) -> u64 {
+        let bytes = self.leadership.deferred.unwanted_bytes;
+        if bytes > 0 && self.has_unwanted() { bytes } else { 0 }
     }
 
     /// The proposal of an entry that takes a message's sequence and stores nothing.
@@ -341,7 +354,8 @@ impl Publisher<'_> {
         let (sequence, id) =
             (self.leadership.sequence, Bytes::copy_from_slice(id.unwrap_or_default()));
         self.leadership.deferred.skipped.insert(sequence, id.clone());
-        let flight = Flight { sequence, subject: 0, bytes: 0, expected: None, adds: false };
+        let flight =
+            Flight { sequence, subject: 0, bytes: 0, expected: None, adds: false, evicts: 0 };
         let proposal = Proposal::json(Bytes::new(), Some(request), PendingKind::Message(flight));
         let traced = Trace::of(&message.header) == Trace::WithStore;
         let [subject, header, payload] = [const { Bytes::new() }; 3];

@@ -14,7 +14,9 @@ use super::batch::{Batches, Published};
 use super::checks::Staged;
 use super::counter::Counters;
 use super::deferred::Deferred;
+use super::evictions::Evicted;
 use super::replies::Replies;
+use super::storage::Held;
 use super::{Proposal, refused};
 use crate::canary::inject_bug;
 use crate::context::Context;
@@ -26,7 +28,7 @@ use crate::stream::staging::StagedBatch;
 use crate::stream::transform::SubjectTransform;
 use crate::subject_transform::TooLong;
 use crate::time::{Duration, Time, WallClock};
-use crate::wake::Wake;
+use crate::wake::{Wake, earliest};
 use crate::wire::{ApiError, ResponseType};
 
 /// The delay before a configuration is proposed again after the group rejected the proposal.
@@ -66,6 +68,8 @@ pub(in crate::stream) struct Flight {
     pub(in crate::stream) expected: Option<u64>,
     /// Whether it counts as an additional message. A delete marker replaces others instead.
     pub(in crate::stream) adds: bool,
+    /// The [estimated](super::evictions) size of the message that it evicts, or zero.
+    pub(in crate::stream) evicts: u32,
 }
 
 /// The in-flight counts of one subject.
@@ -92,6 +96,7 @@ pub(crate) struct Leadership {
     /// Messages in flight, and their bytes.
     messages: u64,
     bytes: u64,
+    pub(super) evicted: Evicted,
     /// The id of the last proposed message, or `None` if it is unknown.
     pub(super) last_message_id: Option<Bytes>,
     /// Batches that their publishers have not committed yet.
@@ -100,6 +105,8 @@ pub(crate) struct Leadership {
     pub(super) counters: Counters,
     /// Publishes that wait for retention to make room.
     pub(super) deferred: Deferred,
+    /// Publishes that wait near a storage limit.
+    pub(super) held: Held,
     /// Dead letters in flight.
     pub(super) letters: super::letters::Proposed,
     /// Schedules that are firing.
@@ -205,8 +212,9 @@ impl Leadership {
             };
             out.answer(request, answer);
         }
-        for waiting in self.counters.into_waiting().chain(self.deferred.into_waiting()) {
-            out.answer(waiting.request(), refusal.clone());
+        let waiting = self.counters.into_waiting().chain(self.deferred.into_waiting());
+        for request in waiting.map(|it| it.request()).chain(self.held.into_requests()) {
+            out.answer(request, refusal.clone());
         }
     }
 
@@ -217,6 +225,7 @@ impl Leadership {
         if flight.adds {
             self.messages += 1;
             self.bytes += flight.bytes;
+            self.evicted.add(flight);
             self.in_flight_mut(flight.subject).messages += 1;
         }
         if let Some(expected) = flight.expected {
@@ -228,6 +237,7 @@ impl Leadership {
         if flight.adds {
             self.messages = self.messages.saturating_sub(1);
             self.bytes = self.bytes.saturating_sub(flight.bytes);
+            self.evicted.remove(flight);
             self.count_out(flight.subject, |found| &mut found.messages);
         }
         if let Some(expected) = flight.expected {
@@ -262,11 +272,6 @@ impl Leadership {
     pub(in crate::stream) fn messages_of(&self, hash: u64) -> u64 {
         let found = self.subjects.find(hash, |found| found.hash == hash);
         found.map_or(0, |found| u64::from(found.messages))
-    }
-
-    /// The subjects of the messages in flight.
-    pub(in crate::stream) fn subject_count(&self) -> usize {
-        self.subjects.len()
     }
 
     /// Messages in flight.
@@ -352,7 +357,8 @@ impl Leadership {
         })
     }
 
-    /// The next timeout of a batch or firing of a schedule. Without a clock, no schedule fires.
+    /// The next timeout of a batch, check of held publishes or firing of a schedule. Without a clock,
+    /// no schedule fires.
     pub(in crate::stream) fn deadline(
         &self,
         schedules: &Schedules,
@@ -360,11 +366,13 @@ impl Leadership {
     ) -> Option<(Time, Wake)> {
         let batch = self.batches.deadline().map(|time| (time, Wake::Batch));
         let firing = wall.and_then(|wall| self.firings.deadline(schedules, wall));
-        batch.into_iter().chain(firing.map(|time| (time, Wake::Schedule))).min()
+        let held = self.held.deadline().map(|time| (time, Wake::Request));
+        earliest!(batch, held, firing.map(|time| (time, Wake::Schedule)))
     }
 
     pub(in crate::stream) fn release_memory(&mut self) {
         self.pending.shrink_to_fit();
+        self.held.release_memory();
     }
 }
 

@@ -11,6 +11,7 @@ mod configure;
 pub(super) mod copy;
 pub(super) mod counter;
 mod deferred;
+mod evictions;
 pub(super) mod header;
 pub(super) mod header_edit;
 pub(super) mod inflight;
@@ -18,6 +19,7 @@ pub(super) mod letters;
 mod plain;
 mod removals;
 pub(super) mod replies;
+mod storage;
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -176,18 +178,13 @@ impl<'a> Publisher<'a> {
         self.leadership
     }
 
-    /// The bytes by which the publishes in flight will make the stream grow.
-    pub(crate) fn growth_in_flight(&mut self) -> u64 {
-        self.checks().growth(Staged::NONE, None)
-    }
-
     const fn checks(&mut self) -> Checks<'_> {
         let Self { config, leadership, contents, .. } = self;
         Checks { config, leadership, contents, is_single: self.is_single }
     }
 
-    /// Returns the proposal of a message, unless it waits or its client already has the response.
-    pub(super) fn publish(
+    /// Like [`publish`](Self::publish), for a message that is not held.
+    fn admit(
         &mut self,
         context: &mut Context<'_>,
         request: RequestId,
@@ -362,6 +359,9 @@ impl<'a> Publisher<'a> {
             if proposal.is_some() {
                 return proposal;
             }
+        }
+        if let Some(held) = self.next_held(context) {
+            return Some(held);
         }
         loop {
             let (schedule, message) = self.leadership.next_firing(&self.contents.schedules)?;

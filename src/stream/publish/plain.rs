@@ -34,13 +34,19 @@ impl Publisher<'_> {
             || self.leadership.deferred.is_enabled()
             || self.config.allow_msg_counter
             || subject.len() as u64 + length > COMPRESS_ABOVE
+            || self.must_hold(context, length)
             || self.checks().check_publish(context, (subject, origin), length).is_err()
         {
             return false;
         }
         self.catch_up_with_purges();
-        let flight =
-            self.checks().check_capacity(Staged::NONE, (subject, b"", payload), None, false);
+        let flight = self.checks().check_capacity(
+            context,
+            Staged::NONE,
+            (subject, b"", payload),
+            None,
+            false,
+        );
         let Ok(flight) = flight else { return false };
         let (sequence, timestamp) = (flight.sequence, context.wall_time().as_timestamp());
         let message =

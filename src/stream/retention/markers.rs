@@ -80,8 +80,14 @@ impl Markers {
         ));
         let (sequence, hash) = (leadership.sequence(), leadership.hash(&subject));
         // `expected` rejects publishes that expect this subject's last sequence meanwhile.
-        let flight =
-            Flight { sequence, subject: hash, bytes: 0, expected: Some(hash), adds: false };
+        let flight = Flight {
+            sequence,
+            subject: hash,
+            bytes: 0,
+            expected: Some(hash),
+            adds: false,
+            evicts: 0,
+        };
         let (stored, payload, id) = (subject.clone(), Bytes::new(), Bytes::new());
         let origin = Origin::Marker;
         let message = Published { subject, header: header.clone(), payload: Bytes::new(), origin };

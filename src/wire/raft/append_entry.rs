@@ -94,12 +94,14 @@ pub struct Entries {
     /// Every length has been validated, and the entries fill the region exactly.
     region: Bytes,
     count: u16,
+    /// Whether any entry is not of the kind [`EntryKind::Normal`].
+    has_special: bool,
 }
 
 impl Entries {
     /// No entries, as in a heartbeat.
     pub const fn empty() -> Self {
-        Self { region: Bytes::new(), count: 0 }
+        Self { region: Bytes::new(), count: 0, has_special: false }
     }
 
     /// The number of entries.
@@ -129,6 +131,12 @@ impl Entries {
         core::iter::from_fn(move || next_view(&mut rest))
     }
 
+    /// Like [`views`](Self::views), without the normal entries. If there are only those, it reads nothing.
+    pub(crate) fn special(&self) -> impl Iterator<Item = (EntryKind, &[u8])> {
+        let count = if self.has_special { self.len() } else { 0 };
+        self.views().take(count).filter(|(kind, _)| *kind != EntryKind::Normal)
+    }
+
     /// Collects the data of all entries of `kind`, in order. Allocates once; each item is a shared
     /// slice of the message.
     pub fn data_of(&self, kind: EntryKind) -> Vec<Bytes> {
@@ -144,18 +152,17 @@ impl Entries {
     }
 }
 
-/// The total length of `count` entries, or `None` if one has no kind or extends past `bytes`.
-fn entries_len(bytes: &[u8], count: u16) -> Option<usize> {
-    let mut rest = bytes;
+/// The total length of `count` entries, and whether any is special. Returns `None` if one has no kind
+/// or extends past `bytes`.
+fn measure_entries(bytes: &[u8], count: u16) -> Option<(usize, bool)> {
+    let (mut rest, mut kinds) = (bytes, 0);
     for _ in 0..count {
         let (length, entry) = rest.split_first_chunk()?;
         let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
-        if length == 0 {
-            return None;
-        }
+        kinds |= entry.get(..length)?.first()?;
         rest = entry.get(length..)?;
     }
-    Some(bytes.len() - rest.len())
+    Some((bytes.len() - rest.len(), kinds != EntryKind::Normal.as_u8()))
 }
 
 /// Splits the next entry off `rest`.
@@ -272,11 +279,13 @@ impl AppendEntry {
         let start = reader.offset();
         // The fast path builds no errors, which are large. Malformed input is walked again to find
         // the error.
-        match entries_len(reader.as_slice(), count) {
-            Some(length) => reader.skip("entries", length as u64)?,
+        let measured = measure_entries(reader.as_slice(), count);
+        match measured {
+            Some((length, _)) => reader.skip("entries", length as u64)?,
             None => Self::explain_entries(reader, count)?,
         }
-        Ok(Entries { region: message.slice(start..reader.offset()), count })
+        let has_special = measured.is_none_or(|(_, has_special)| has_special);
+        Ok(Entries { region: message.slice(start..reader.offset()), count, has_special })
     }
 
     #[cold]

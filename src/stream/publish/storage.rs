@@ -1,0 +1,207 @@
+//! Keeps a leader's publishes within the storage limits of its node and its account.
+//!
+//! What a message evicts is only [estimated](super::evictions) until it is applied. So a publish that may
+//! not fit beside those in flight is *held* until they are applied, and later ones wait behind it.
+
+use alloc::collections::VecDeque;
+
+use super::batch::Published;
+use super::checks::{Checks, Staged};
+use super::counter::Waiting;
+use super::{Proposal, Publisher};
+use crate::context::Context;
+use crate::ids::RequestId;
+use crate::stream::contents::Contents;
+use crate::stream::retention::limits::{RetentionLimits, allows_rollups};
+use crate::stream::space::NoSpace;
+use crate::time::{Duration, Time};
+use crate::wire::{ApiError, RetentionPolicy, StorageType, StreamConfig};
+
+/// The longest wait for other groups, which may have lost their quorum.
+const MAX_WAIT: Duration = Duration::from_secs(1);
+/// The interval at which a stream checks for room meanwhile.
+const RETRY_DELAY: Duration = Duration::from_millis(5);
+
+/// The held publishes of one leadership.
+#[derive(Debug, Default)]
+pub(super) struct Held {
+    queue: VecDeque<(RequestId, Published)>,
+    bytes: u64,
+    /// While the first waits for other groups, the time of the next check.
+    retry_at: Option<Time>,
+    /// The end of the wait for other groups. It also applies to the later publishes that find no room.
+    until: Option<Time>,
+}
+
+impl Held {
+    pub(super) const fn deadline(&self) -> Option<Time> {
+        self.retry_at
+    }
+
+    pub(super) fn release_memory(&mut self) {
+        self.queue.shrink_to_fit();
+    }
+
+    /// The requests to fail when the leadership ends.
+    pub(super) fn into_requests(self) -> impl Iterator<Item = RequestId> {
+        self.queue.into_iter().map(|(request, _)| request)
+    }
+}
+
+/// What a held publish waits for.
+enum Awaited {
+    /// Its stream's publishes in flight.
+    Own,
+    /// Those of other streams, or the meta group's barrier before a removal of messages without interest.
+    OtherGroups,
+}
+
+fn length(message: &Published) -> u64 {
+    message.header.len() as u64 + message.payload.len() as u64
+}
+
+/// Whether the node is full once a stream has grown by `own` bytes. The last message may cross its limits.
+#[inline]
+fn fills_node(context: &Context<'_>, storage: StorageType, own: u64) -> bool {
+    let [memory, files] = context.pace.arriving;
+    let of_type = own + if storage == StorageType::File { files } else { memory };
+    NoSpace::check_capacity(context, storage, of_type).is_err()
+        || context.stored.node.saturating_add(own + memory + files)
+            >= context.limits.stored_bytes.get()
+}
+
+/// The part of the `added` bytes by which a stream can still grow.
+fn within_max_bytes(config: &StreamConfig, contents: &Contents, added: u64) -> u64 {
+    let max = RetentionLimits::of(config).bytes.unwrap_or(u64::MAX);
+    added.min(max.saturating_sub(contents.index.bytes()))
+}
+
+const fn exceeds_account(context: &Context<'_>, own: u64) -> bool {
+    context.stored.account.saturating_add(own) > context.limits.account_bytes.get()
+}
+
+impl Checks<'_> {
+    /// Checks that the node and the account have room for a message.
+    #[inline]
+    pub(super) fn check_space(&self, context: &Context<'_>, length: u64) -> Result<(), ApiError> {
+        // An empty message takes space too.
+        let length = length.max(1);
+        self.check_space_after(context, Staged::NONE, (length, 0)).or_else(|error| {
+            let evicted = self.evicted_by_count(Staged::NONE, length).ok_or(error)?;
+            self.check_space_after(context, Staged::NONE, (length, evicted))
+        })
+    }
+
+    /// The same for a message that follows the staged ones, from the bytes that it adds and evicts.
+    #[inline]
+    pub(super) fn check_space_after(
+        &self,
+        context: &Context<'_>,
+        staged: &Staged,
+        (adds, evicts): (u64, u64),
+    ) -> Result<(), ApiError> {
+        let added = self.leadership.bytes() + staged.bytes;
+        let evicted = self.leadership.evicted.bytes + staged.evicted.bytes;
+        let growth = |added: u64, evicted| {
+            within_max_bytes(self.config, self.contents, added.saturating_sub(evicted))
+        };
+        if self.contents.quorum_lacks_room
+            || context.pace.disk_full && self.config.storage == StorageType::File
+            || fills_node(context, self.config.storage, growth(added, evicted))
+        {
+            return Err(ApiError::INSUFFICIENT_RESOURCES);
+        }
+        if exceeds_account(context, growth(added.saturating_add(adds), evicted + evicts)) {
+            return Err(ApiError::ACCOUNT_RESOURCES_EXCEEDED);
+        }
+        Ok(())
+    }
+}
+
+impl Publisher<'_> {
+    /// An estimate of how much the publishes in flight make the stream grow.
+    pub(crate) fn growth_in_flight(&self) -> u64 {
+        self.max_growth(self.leadership.bytes().saturating_sub(self.leadership.evicted.bytes))
+    }
+
+    fn max_growth(&self, added: u64) -> u64 {
+        within_max_bytes(self.config, self.contents, added)
+    }
+
+    /// Whether a new publish with `length` bytes of header and payload must be held.
+    #[inline]
+    pub(super) fn must_hold(&self, context: &Context<'_>, length: u64) -> bool {
+        !self.leadership.held.queue.is_empty()
+            || !context.pace.has_ample_room && self.awaited(context, length).is_some()
+    }
+
+    fn awaited(&self, context: &Context<'_>, length: u64) -> Option<Awaited> {
+        let (config, limits) = (self.config, RetentionLimits::of(self.config));
+        let evicts = limits.messages.or(limits.per_subject).is_some()
+            || allows_rollups(config)
+            || config.retention == RetentionPolicy::Interest;
+        // Such a stream takes only half of the room, because the other streams rely on its estimates.
+        let (in_flight, unwanted) = (self.leadership.bytes(), self.unwanted_bytes());
+        let own = unwanted + in_flight * if evicts { 2 } else { 1 };
+        let of_node = fills_node(context, config.storage, self.max_growth(own));
+        let of_account = exceeds_account(context, self.max_growth(own + length.max(1)));
+        if (of_node || of_account) && evicts && in_flight > 0 {
+            return Some(Awaited::Own);
+        }
+        let of_others = (of_node || of_account) && unwanted > 0
+            || of_node && context.pace.arriving != [0; 2]
+            || of_account && context.pace.account_has_arrivals;
+        of_others.then_some(Awaited::OtherGroups)
+    }
+
+    /// Returns the proposal of a message, unless it waits or its client already has the response.
+    pub(in crate::stream) fn publish(
+        &mut self,
+        context: &mut Context<'_>,
+        request: RequestId,
+        message: Published,
+    ) -> Option<Proposal> {
+        if !self.must_hold(context, length(&message)) {
+            return self.admit(context, request, message);
+        }
+        let Held { queue, bytes, .. } = &mut self.leadership.held;
+        if queue.len() < context.limits.publishes_in_flight
+            && *bytes < context.limits.proposals_waiting.get()
+        {
+            *bytes += message.bytes();
+            queue.push_back((request, message));
+        } else {
+            let refused = Waiting::Message(request, message);
+            self.replies.refuse(context, &refused, ApiError::INSUFFICIENT_RESOURCES);
+        }
+        None
+    }
+
+    /// The proposal of the next held publish that may go on. Refuses those that do not fit.
+    pub(super) fn next_held(&mut self, context: &mut Context<'_>) -> Option<Proposal> {
+        self.leadership.held.retry_at = None;
+        loop {
+            let Some((_, first)) = self.leadership.held.queue.front() else {
+                self.leadership.held.until = None;
+                return None;
+            };
+            let (awaited, now) = (self.awaited(context, length(first)), context.now);
+            let held = &mut self.leadership.held;
+            match awaited {
+                Some(Awaited::Own) => return None,
+                Some(Awaited::OtherGroups) if held.until.is_none_or(|until| now < until) => {
+                    held.until.get_or_insert(now + MAX_WAIT);
+                    held.retry_at = Some(now + RETRY_DELAY);
+                    return None;
+                }
+                Some(Awaited::OtherGroups) => {}
+                None => held.until = None,
+            }
+            let (request, message) = held.queue.pop_front()?;
+            held.bytes -= message.bytes();
+            if let Some(proposal) = self.admit(context, request, message) {
+                return Some(proposal);
+            }
+        }
+    }
+}
