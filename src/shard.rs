@@ -83,6 +83,7 @@ impl Shard {
             Event::Client(ref mut event) => {
                 jetstream.handle(groups, replace(event, ClientEvent::Disconnected))
             }
+            // This frequent event is cheaper to rebuild than to move.
             Event::Written { through } => groups.handle(Event::Written { through }),
             _ => groups.handle(whole(event)),
         }

@@ -22,7 +22,7 @@ use crate::time::{Duration, Time};
 use crate::wire::StorageType;
 use crate::wire::control::{Channel, Control};
 
-/// A report takes time for each open group, so the free capacity is counted at most this often per group.
+/// The least time between two measurements of the free capacity, for each open group.
 const PAUSE_PER_GROUP: Duration = Duration::from_micros(100);
 
 #[derive(Debug, Default)]

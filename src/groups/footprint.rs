@@ -21,7 +21,7 @@ fn share_of(group: &Group) -> [u64; 3] {
 }
 
 impl Footprint {
-    /// Counts all groups from the start.
+    /// Adds up these groups, to check the running total.
     pub(super) fn of<'a>(groups: impl Iterator<Item = &'a Group>) -> Self {
         let mut total = Self::default();
         groups.for_each(|group| total.replace([0; 3], share_of(group)));

@@ -12,7 +12,7 @@ pub(crate) struct ClusterFacts {
     pub(crate) recovers: bool,
     /// Whether this server has caught up with a meta leader since it started.
     pub(crate) knows_assignments: bool,
-    /// The most by which a peer's clock was ahead of this server's until then.
+    /// The most by which a peer's clock was ahead of this server's before it knew the assignments.
     pub(crate) clock_lag: Duration,
     /// The other servers whose names are known.
     pub(crate) servers: Vec<PeerId>,

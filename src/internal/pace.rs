@@ -37,7 +37,7 @@ pub struct Pace {
     pub(crate) arriving: [u64; 2],
     /// During a stream's step, whether no storage limit is near and no quota applies.
     pub(crate) has_ample_room: bool,
-    /// If not, whether its account's other streams have publishes in flight.
+    /// During a stream's step, whether a limit counts publishes in flight of its account's other streams.
     pub(crate) account_has_arrivals: bool,
     pub(crate) outdated: Outdated,
     pub(crate) cluster: ClusterFacts,

@@ -176,8 +176,8 @@ fn has_lost_replica(groups: &Groups, group: &Group, disk: &Opened) -> bool {
     if group.in_memory {
         return is_replicated || wanted.was_replicated();
     }
-    // A meta leader's clock has dated the group, so the start counts by the clock that is furthest ahead.
-    // A creation that is yet to come even by that clock proves nothing.
+    // A meta leader set the time of creation, so compare it by the known clock that is furthest ahead.
+    // A time in the future shows a wrong clock, and the group then counts as older than this run.
     let by_peers =
         |time| Some((groups.pace.wall.at(time) + groups.pace.cluster.clock_lag).as_timestamp());
     let this_run = groups.started.and_then(by_peers)..=by_peers(groups.now + CLOCK_TOLERANCE);

@@ -1,7 +1,7 @@
 //! Estimates which messages a leader's proposals will evict, for the checks of storage limits.
 //!
-//! It knows the sizes of stored and staged messages. One in flight counts as being as large as the
-//! message that evicts it.
+//! Each message evicts one at most. A subject's stored messages all count with the size of its oldest,
+//! and a message in flight counts with the size of the one that evicts it.
 
 use super::checks::{Checks, Staged};
 use super::inflight::Flight;
