@@ -204,6 +204,23 @@ fn an_emptied_stream_skips_sequences_although_the_clocks_are_behind_its_creation
 }
 
 #[test]
+fn an_emptied_stream_skips_sequences_although_a_slow_clock_dates_it_to_the_restart() {
+    let mut servers = cluster(3, 1, "file");
+    let host = servers.hosts("S")[0];
+    let created = servers.assigned(host, "S").expect("an assignment").created;
+    servers.stop(host);
+    servers.wait(Duration::from_secs(15));
+    servers.lose_disk(host);
+    servers.start_without_disk(host);
+    let age = servers.now.as_timestamp() - created.unix_nanos().expect("a time");
+    let by = Duration::from_nanos(age as u64) + Duration::from_millis(50);
+    servers.queue(host, Event::WallClockBehind { by });
+    servers.open_disk(host);
+    servers.wait(Duration::from_secs(30));
+    assert!(publish(&mut servers) > SKIPPED);
+}
+
+#[test]
 fn an_only_replica_that_returns_after_a_start_without_its_disk_passes_the_sequences_since() {
     for published in [0, 1] {
         let mut servers = cluster(3, 1, "file");

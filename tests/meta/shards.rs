@@ -244,21 +244,45 @@ fn small_publishes_in_flight_do_not_hide_large_ones() {
 }
 
 #[test]
+fn streams_that_evict_small_messages_do_not_each_take_the_same_room() {
+    for key in ["max_msgs", "max_msgs_per_subject"] {
+        for (limit, is_applied) in
+            STORAGE_LIMITS.into_iter().flat_map(|it| [(it, false), (it, true)])
+        {
+            let (mut servers, streams) = (limited(limit, 1), names().take(6));
+            for name in streams.clone() {
+                ok(servers.js_configure("UPDATE", &json!({ "name": name, key: 4 })));
+            }
+            let send = |servers: &mut Servers, sizes: [usize; 4]| {
+                for size in sizes {
+                    streams.clone().for_each(|name| queue(servers, &name, "", &"x".repeat(size)));
+                }
+            };
+            send(&mut servers, [if is_applied { 400 } else { 0 }, 0, 0, 0]);
+            if is_applied {
+                successes(&mut servers);
+            }
+            send(&mut servers, [400; 4]);
+            successes(&mut servers);
+            let bytes = servers.js("INFO", "")["storage"].as_u64().unwrap();
+            assert!((4500..5500).contains(&bytes), "{key}, {limit}, {is_applied}: {bytes}");
+        }
+    }
+}
+
+/// Queues an atomic batch whose messages take turns on so many subjects of `K`.
+fn queue_batch(servers: &mut Servers, subjects: usize, sizes: &[usize]) {
+    for (number, size) in (1..).zip(sizes) {
+        let (header, old) = if number == sizes.len() { (COMMIT, ": 2") } else { (BEGIN, ": 1") };
+        let header = header.replace(old, &format!(": {number}"));
+        queue(servers, &format!("K.{}", number % subjects), &header, &"x".repeat(*size));
+    }
+}
+
+#[test]
 fn an_atomic_batch_needs_room_only_for_what_stays() {
     let batch = |servers: &mut Servers, sizes: &[usize]| {
-        for (number, size) in (1..).zip(sizes) {
-            let header = if number == sizes.len() {
-                COMMIT.replace(": 2", ": #")
-            } else {
-                BEGIN.replace(": 1", ": #")
-            };
-            queue(
-                servers,
-                &format!("K.{}", number % 10),
-                &header.replace('#', &number.to_string()),
-                &"x".repeat(*size),
-            );
-        }
+        queue_batch(servers, 10, sizes);
         successes(servers) == sizes.len()
     };
     for (key, value) in [("max_msgs", 10), ("max_msgs_per_subject", 1)] {
@@ -272,6 +296,71 @@ fn an_atomic_batch_needs_room_only_for_what_stays() {
             assert_eq!(stored, [false, true, true], "{key}, {limit}");
         }
     }
+}
+
+#[test]
+fn an_atomic_batch_gains_the_room_of_exactly_the_messages_that_it_evicts() {
+    let large_first = [&[2000][..], &[0; 9]].concat();
+    let small_first = [&[0][..], &[350; 9]].concat();
+    for keys in
+        [&["max_msgs_per_subject"][..], &["max_msgs"], &["max_msgs", "max_msgs_per_subject"]]
+    {
+        for (old, is_applied, size, fits) in [
+            (&large_first[..], true, 1000, false),
+            (&small_first, true, 300, true),
+            (&[0; 10], false, 1000, false),
+        ] {
+            for limit in STORAGE_LIMITS {
+                let mut servers = limited(limit, 1);
+                let mut config = json!({ "name": "K", "subjects": ["K.*"], "allow_atomic": true });
+                keys.iter().for_each(|key| config[key] = json!(10));
+                servers.js_create(config);
+                old.iter().for_each(|size| queue(&mut servers, "K.0", "", &"x".repeat(*size)));
+                let applied = if is_applied { successes(&mut servers) } else { 0 };
+                queue_batch(&mut servers, 1, &[size; 10]);
+                let all = applied + successes(&mut servers);
+                assert_eq!(all, 19 + usize::from(fits), "{keys:?}, {old:?}, {limit}");
+            }
+        }
+    }
+}
+
+#[test]
+fn small_copies_in_flight_do_not_hide_large_ones() {
+    let origin = json!({ "name": "O" });
+    for (key, value) in [("mirror", origin.clone()), ("sources", json!([origin]))] {
+        let mut servers = limited("max_file_store", 1);
+        servers.js_create(json!({ "name": "O", "storage": "memory" }));
+        for size in [[0; 20], [1000; 20]].concat() {
+            ok(servers.js_publish("O", &"x".repeat(size)));
+        }
+        servers.js_create(json!({ "name": "K", "max_msgs": 20, key: value }));
+        servers.wait(SETTLE);
+        let bytes = servers.js("STREAM.INFO.K", "")["state"]["bytes"].as_u64().unwrap();
+        assert!((5000..6200).contains(&bytes), "{key}: {bytes}");
+        servers.js_configure("UPDATE", &json!({ "name": "K", "max_msgs": 2, key: value }));
+        servers.wait(SETTLE);
+        assert_eq!(servers.js("STREAM.INFO.K", "")["state"]["last_seq"], 40, "{key}");
+    }
+}
+
+#[test]
+fn few_publishes_wait_for_another_stream_and_only_for_a_second() {
+    let mut servers = limited("max_file_store", 1);
+    servers.servers[0].config.limits.publishes_in_flight = 8;
+    restart(&mut servers, &[1]);
+    servers.with_slow_disk(0, |servers| {
+        queue(servers, "S0", "", &"x".repeat(5000));
+        (0..10).for_each(|_| queue(servers, "S1", "", ""));
+        servers.handle(0, Event::DeadlineReached);
+        for (millis, refused) in [(900, 2), (200, 8)] {
+            servers.wait(Duration::from_millis(millis));
+            let codes =
+                Vec::from_iter(servers.received("reply.>").iter().map(|it| code(&json(it))));
+            assert_eq!(codes, vec![Some(10023); refused]);
+        }
+    });
+    assert_eq!(successes(&mut servers), 1);
 }
 
 #[test]

@@ -277,6 +277,13 @@ impl StreamIndex {
         size.or_else(|| Some(chunk.page_of(offset)?.max_size))
     }
 
+    /// A message's size and its subject's next message, unless its row is in a page.
+    pub(super) fn size_and_successor(&self, sequence: Sequence) -> Option<(u64, Option<Sequence>)> {
+        let (number, offset) = place(sequence.get());
+        let size = self.chunk(number)?.get(offset)?.get(Column::Size);
+        Some((size, self.after(sequence.get()).map(Sequence::new)))
+    }
+
     /// The messages from a sequence on, each with its subject's number unless that is in a page.
     fn oldest_first(&self, from: u64) -> impl Iterator<Item = (u64, Option<u32>)> {
         let (first, offset) = place(from);

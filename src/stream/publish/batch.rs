@@ -14,13 +14,15 @@ use bytes::{Bytes, BytesMut};
 
 use super::checks::{Refusal, Staged};
 use super::counter::Waiting;
+use super::evictions::BatchEvictions;
 use super::header::{self, Fields, Trace};
 use super::{Part, Proposal, Publisher, header_edit};
 use crate::command::{Answer, Report};
 use crate::context::Context;
 use crate::ids::{GroupId, RequestId, Sequence};
+use crate::stream::index::stored_size;
 use crate::time::Time;
-use crate::wire::{API_LEVEL, ApiError, BatchMessageView, StreamMessageView};
+use crate::wire::{API_LEVEL, ApiError, BatchMessageView, StorageType, StreamMessageView};
 
 /// Maximum bytes of a batch id.
 const MAX_ID_BYTES: usize = 64;
@@ -114,6 +116,16 @@ impl Batches {
     /// The earliest timeout of a batch.
     pub(in crate::stream) fn deadline(&self) -> Option<Time> {
         self.open.values().map(|batch| batch.until).min()
+    }
+
+    /// The stored size of the buffered messages that a message with this header commits.
+    pub(super) fn committed_by(&self, header: &[u8]) -> u64 {
+        if self.open.is_empty() || header::field(header, header::BATCH_COMMIT).is_none() {
+            return 0;
+        }
+        let overhead = stored_size(StorageType::File, 0, true).map_or(0, u64::from);
+        let batch = header::field(header, header::BATCH_ID).and_then(|id| self.open.get(id));
+        batch.map_or(0, |it| it.bytes + overhead * it.messages.len() as u64)
     }
 
     /// Drops all batches, because the stream no longer allows them.
@@ -290,7 +302,7 @@ impl Publisher<'_> {
         messages: Vec<Published>,
     ) -> Result<Proposal, ApiError> {
         let time = context.wall_time().as_timestamp();
-        let mut staged = Staged::default();
+        let (mut staged, mut evictions) = (Staged::default(), BatchEvictions::default());
         let mut parts = Vec::with_capacity(messages.len());
         let count = messages.len();
         for (batch_sequence, message) in (1_u64..).zip(messages) {
@@ -301,13 +313,17 @@ impl Publisher<'_> {
                 let error = ApiError::ATOMIC_PUBLISH_UNSUPPORTED_HEADER_BATCH;
                 return Err(error.with(&[("header", header)]));
             }
-            let checked = match self.checks().check_header(context, &staged, &message) {
+            let mut checked = match self.checks().check_header(context, &staged, &message) {
                 Ok(checked) => checked,
                 Err(Refusal::Error(error)) => return Err(error),
                 Err(Refusal::Duplicate(_)) => {
                     return Err(ApiError::ATOMIC_PUBLISH_CONTAINS_DUPLICATE_MESSAGE);
                 }
             };
+            if !context.pace.has_ample_room {
+                let rollup = header::field(&checked.header, header::ROLLUP).is_some();
+                evictions.note(&self.checks(), (&checked.stored, rollup), &mut checked.flight);
+            }
             staged.add(&checked);
             let commit = batch_sequence == count as u64;
             let sum = checked.sum.map(|sum| (checked.stored, sum));
@@ -326,6 +342,7 @@ impl Publisher<'_> {
             let (flight, id) = (checked.flight, checked.id);
             parts.push(Part { data: data.freeze(), flight, id, sum });
         }
+        self.checks().check_batch_space(context, &parts)?;
         let proposal = Proposal::batch(request, parts, time);
         proposal.ok_or(ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH)
     }

@@ -7,14 +7,12 @@
 //! later.
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::vec::Vec;
 
 use bytes::Bytes;
 use num_bigint::BigInt;
 
 use super::batch::{Origin, Published};
 use super::counter::Sum;
-use super::evictions::Evicted;
 use super::header::{self, Fields};
 use super::header_edit;
 use super::inflight::{Flight, Leadership};
@@ -73,12 +71,10 @@ impl From<ApiError> for Refusal {
 pub(in crate::stream) struct Staged {
     /// The number of messages.
     pub(in crate::stream) messages: u64,
-    pub(super) bytes: u64,
+    bytes: u64,
     ids: BTreeSet<Bytes>,
-    /// The sizes of the messages in order, and the same per subject hash.
-    pub(super) sizes: Vec<u64>,
-    pub(super) subjects: BTreeMap<u64, Vec<u64>>,
-    pub(super) evicted: Evicted,
+    /// The number of messages per subject hash.
+    subjects: BTreeMap<u64, u64>,
     /// The expected last sequence per subject hash.
     expected: BTreeMap<u64, u64>,
     /// The sums of counters.
@@ -91,9 +87,7 @@ impl Staged {
         messages: 0,
         bytes: 0,
         ids: BTreeSet::new(),
-        sizes: Vec::new(),
         subjects: BTreeMap::new(),
-        evicted: Evicted::NONE,
         expected: BTreeMap::new(),
         sums: BTreeMap::new(),
     };
@@ -102,9 +96,7 @@ impl Staged {
     pub(in crate::stream) fn add(&mut self, checked: &Checked) {
         self.messages += 1;
         self.bytes += checked.flight.bytes;
-        self.sizes.push(checked.flight.bytes);
-        self.subjects.entry(checked.flight.subject).or_default().push(checked.flight.bytes);
-        self.evicted.add(&checked.flight);
+        *self.subjects.entry(checked.flight.subject).or_default() += 1;
         self.expected.extend(checked.expected);
         if let Some(sum) = &checked.sum {
             self.sums.insert(checked.stored.clone(), sum.clone());
@@ -230,9 +222,6 @@ impl Checks<'_> {
             return Err(ApiError::STREAM_STORE_FAILED
                 .with(&[("err", &"maximum bytes exceeded")])
                 .into());
-        }
-        if staged.messages > 0 {
-            self.check_space_after(context, staged, (flight.bytes, flight.evicts.into()))?;
         }
         Ok(Checked { stored, header: new_header, payload, id, flight, expected, sum })
     }
@@ -401,7 +390,7 @@ impl Checks<'_> {
             adds: true,
             evicts: 0,
         };
-        self.note_eviction(context, staged, (subject, rollup), &mut flight);
+        self.note_eviction(context, (subject, rollup), &mut flight);
         if retention.discard != DiscardPolicy::New {
             return Ok(flight);
         }
@@ -429,7 +418,7 @@ impl Checks<'_> {
         let per_subject =
             self.config.discard_new_per_subject && !(rollup && allows_rollups(self.config));
         if let Some(max) = retention.per_subject.filter(|_| per_subject) {
-            let staged = staged.subjects.get(&flight.subject).map_or(0, |sizes| sizes.len() as u64);
+            let staged = staged.subjects.get(&flight.subject).copied().unwrap_or(0);
             let in_flight = self.leadership.messages_of(flight.subject) + staged + 1;
             if index.messages_of(subject) + in_flight > max {
                 return full("maximum messages per subject exceeded");

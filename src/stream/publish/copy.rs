@@ -83,6 +83,9 @@ impl Publisher<'_> {
         if *sequence <= self.copied_through() {
             return Ok(());
         }
+        if self.must_delay_copy(context, header.len() + payload.len()) {
+            return Err(NotCopied::Busy);
+        }
         self.checks().check_copy(context, subject, header, payload)?;
         let size = message_size(self.config.storage, subject, header, payload);
         let mut flight = Flight {
@@ -93,7 +96,7 @@ impl Publisher<'_> {
             adds: true,
             evicts: 0,
         };
-        self.checks().note_eviction(context, Staged::NONE, (subject, false), &mut flight);
+        self.checks().note_eviction(context, (subject, false), &mut flight);
         let view = StreamMessageView {
             subject,
             header,
@@ -176,6 +179,9 @@ impl Publisher<'_> {
         let header = with_source(&message.header, source);
         self.checks()
             .check_configured(header.len() + payload.len() - letters::bytes_of_gaps(source))?;
+        if self.must_delay_copy(context, header.len() + payload.len()) {
+            return Err(NotCopied::Busy);
+        }
         self.checks().check_copy(context, &subject, &header, &payload)?;
         let message = Published { subject, header, payload, origin: Origin::Source };
         let waiting = || Waiting::Message(RequestId::new(0), message.clone());

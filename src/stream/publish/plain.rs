@@ -34,7 +34,7 @@ impl Publisher<'_> {
             || self.leadership.deferred.is_enabled()
             || self.config.allow_msg_counter
             || subject.len() as u64 + length > COMPRESS_ABOVE
-            || self.must_hold(context, length)
+            || self.must_hold(context, (0, length))
             || self.checks().check_publish(context, (subject, origin), length).is_err()
         {
             return false;

@@ -6,9 +6,9 @@
 use alloc::collections::VecDeque;
 
 use super::batch::Published;
-use super::checks::{Checks, Staged};
+use super::checks::Checks;
 use super::counter::Waiting;
-use super::{Proposal, Publisher};
+use super::{Part, Proposal, Publisher};
 use crate::context::Context;
 use crate::ids::RequestId;
 use crate::stream::contents::Contents;
@@ -56,10 +56,6 @@ enum Awaited {
     OtherGroups,
 }
 
-fn length(message: &Published) -> u64 {
-    message.header.len() as u64 + message.payload.len() as u64
-}
-
 /// Whether the node is full once a stream has grown by `own` bytes. The last message may cross its limits.
 #[inline]
 fn fills_node(context: &Context<'_>, storage: StorageType, own: u64) -> bool {
@@ -86,22 +82,36 @@ impl Checks<'_> {
     pub(super) fn check_space(&self, context: &Context<'_>, length: u64) -> Result<(), ApiError> {
         // An empty message takes space too.
         let length = length.max(1);
-        self.check_space_after(context, Staged::NONE, (length, 0)).or_else(|error| {
-            let evicted = self.evicted_by_count(Staged::NONE, length).ok_or(error)?;
-            self.check_space_after(context, Staged::NONE, (length, evicted))
+        self.check_space_after(context, (0, 0), (length, 0)).or_else(|error| {
+            let evicted = self.evicted_by_count().ok_or(error)?;
+            self.check_space_after(context, (0, 0), (length, evicted))
         })
     }
 
-    /// The same for a message that follows the staged ones, from the bytes that it adds and evicts.
-    #[inline]
-    pub(super) fn check_space_after(
+    /// Checks that they have room for what stays of an atomic batch.
+    pub(super) fn check_batch_space(
         &self,
         context: &Context<'_>,
-        staged: &Staged,
+        parts: &[Part],
+    ) -> Result<(), ApiError> {
+        let sum = |parts: &[Part]| {
+            let flights = || parts.iter().map(|part| &part.flight);
+            (flights().map(|it| it.bytes).sum(), flights().map(|it| u64::from(it.evicts)).sum())
+        };
+        let (earlier, last) = parts.split_at(parts.len().saturating_sub(1));
+        self.check_space_after(context, sum(earlier), sum(last))
+    }
+
+    /// Takes the bytes that the earlier messages of a batch add and evict, and the same for a message.
+    #[inline]
+    fn check_space_after(
+        &self,
+        context: &Context<'_>,
+        (added, evicted): (u64, u64),
         (adds, evicts): (u64, u64),
     ) -> Result<(), ApiError> {
-        let added = self.leadership.bytes() + staged.bytes;
-        let evicted = self.leadership.evicted.bytes + staged.evicted.bytes;
+        let added = self.leadership.bytes() + added;
+        let evicted = self.leadership.evicted.bytes + evicted;
         let growth = |added: u64, evicted| {
             within_max_bytes(self.config, self.contents, added.saturating_sub(evicted))
         };
@@ -128,21 +138,33 @@ impl Publisher<'_> {
         within_max_bytes(self.config, self.contents, added)
     }
 
-    /// Whether a new publish with `length` bytes of header and payload must be held.
+    /// Whether a new publish with these [needs](Self::needs) must be held.
     #[inline]
-    pub(super) fn must_hold(&self, context: &Context<'_>, length: u64) -> bool {
+    pub(super) fn must_hold(&self, context: &Context<'_>, needs: (u64, u64)) -> bool {
         !self.leadership.held.queue.is_empty()
-            || !context.pace.has_ample_room && self.awaited(context, length).is_some()
+            || !context.pace.has_ample_room && self.awaited(context, needs).is_some()
     }
 
-    fn awaited(&self, context: &Context<'_>, length: u64) -> Option<Awaited> {
+    /// Whether a copy must wait until those in flight are applied.
+    #[inline]
+    pub(super) fn must_delay_copy(&self, context: &Context<'_>, length: usize) -> bool {
+        !context.pace.has_ample_room
+            && matches!(self.awaited(context, (0, length as u64)), Some(Awaited::Own))
+    }
+
+    /// The bytes of the batch that a message commits, and those of its own header and payload.
+    fn needs(&self, Published { header, payload, .. }: &Published) -> (u64, u64) {
+        (self.leadership.batches.committed_by(header), header.len() as u64 + payload.len() as u64)
+    }
+
+    fn awaited(&self, context: &Context<'_>, (batch, length): (u64, u64)) -> Option<Awaited> {
         let (config, limits) = (self.config, RetentionLimits::of(self.config));
         let evicts = limits.messages.or(limits.per_subject).is_some()
             || allows_rollups(config)
             || config.retention == RetentionPolicy::Interest;
         // Such a stream takes only half of the room, because the other streams rely on its estimates.
         let (in_flight, unwanted) = (self.leadership.bytes(), self.unwanted_bytes());
-        let own = unwanted + in_flight * if evicts { 2 } else { 1 };
+        let own = unwanted + batch + in_flight * if evicts { 2 } else { 1 };
         let of_node = fills_node(context, config.storage, self.max_growth(own));
         let of_account = exceeds_account(context, self.max_growth(own + length.max(1)));
         if (of_node || of_account) && evicts && in_flight > 0 {
@@ -161,7 +183,7 @@ impl Publisher<'_> {
         request: RequestId,
         message: Published,
     ) -> Option<Proposal> {
-        if !self.must_hold(context, length(&message)) {
+        if !self.must_hold(context, self.needs(&message)) {
             return self.admit(context, request, message);
         }
         let Held { queue, bytes, .. } = &mut self.leadership.held;
@@ -185,7 +207,7 @@ impl Publisher<'_> {
                 self.leadership.held.until = None;
                 return None;
             };
-            let (awaited, now) = (self.awaited(context, length(first)), context.now);
+            let (awaited, now) = (self.awaited(context, self.needs(first)), context.now);
             let held = &mut self.leadership.held;
             match awaited {
                 Some(Awaited::Own) => return None,
