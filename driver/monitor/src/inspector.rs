@@ -10,19 +10,19 @@ use std::time::{Duration, SystemTime};
 use jetwake::GroupId;
 use jetwake_net::text::printable;
 use serde_json::{Value, json};
-use tokio::sync::{Mutex, mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::jetstream::{JetStreamSample, is_set, text};
+use super::pace::Pace;
 use super::raftz::raftz;
 use super::system::{add_process, now};
 use super::{AccountLimits, Infos, Peers, Probe, Purpose, Sample};
 
 /// Time for the event loop to answer a probe.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Minimum time between two probes. It limits the load that HTTP clients can put on the loop.
-const PROBE_INTERVAL: Duration = Duration::from_millis(20);
-/// Number of further probes, `APPLY_WAIT` apart, within which a group must apply its backlog.
+/// Number of further probes, `APPLY_WAIT` apart, within which a group must apply its backlog. None
+/// begins after `PROBE_TIMEOUT`.
 const APPLY_PROBES: u32 = 10;
 const APPLY_WAIT: Duration = Duration::from_millis(50);
 
@@ -86,8 +86,7 @@ pub(crate) async fn off_thread<T: Send + 'static>(
 #[derive(Clone)]
 pub struct Inspector {
     probes: mpsc::Sender<Probe>,
-    /// The earliest time of the next probe.
-    pace: Arc<Mutex<Instant>>,
+    pace: Arc<Pace>,
     about: watch::Sender<Arc<About>>,
     /// The address of the HTTP server.
     pub(crate) http: Arc<OnceLock<SocketAddr>>,
@@ -98,8 +97,7 @@ pub struct Inspector {
 
 impl Inspector {
     pub(crate) fn new(probes: mpsc::Sender<Probe>, about: About) -> Self {
-        let (pace, about) =
-            (Arc::new(Mutex::new(Instant::now())), watch::Sender::new(Arc::new(about)));
+        let (pace, about) = (Arc::new(Pace::new()), watch::Sender::new(Arc::new(about)));
         Self {
             probes,
             pace,
@@ -245,8 +243,11 @@ impl Inspector {
     /// Samples the node, and gives its groups a moment to apply their committed records.
     pub(crate) async fn sample(&self, purpose: Purpose) -> Result<Sample, String> {
         let mut sample = self.probe(purpose).await?;
+        let began = Instant::now();
         for _ in 0..APPLY_PROBES {
-            if !sample.health.groups.iter().any(|group| group.is_applying) {
+            if !sample.health.groups.iter().any(|group| group.is_applying)
+                || began.elapsed() > PROBE_TIMEOUT
+            {
                 break;
             }
             sleep(APPLY_WAIT).await;
@@ -256,11 +257,8 @@ impl Inspector {
     }
 
     pub(crate) async fn probe(&self, purpose: Purpose) -> Result<Sample, String> {
-        let mut next = self.pace.lock().await;
-        sleep_until(*next).await;
-        *next = Instant::now() + PROBE_INTERVAL;
-        drop(next);
-        self.ask(purpose).await
+        self.pace.wait().await;
+        self.ask(purpose).await.inspect(|sample| self.pace.charge(sample.cost))
     }
 
     pub(crate) async fn ask(&self, purpose: Purpose) -> Result<Sample, String> {
@@ -272,5 +270,26 @@ impl Inspector {
         timeout(PROBE_TIMEOUT, asked).await.ok().flatten().ok_or_else(|| {
             "the event loop does not answer: the node is starting, stopping or stalled\n".into()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn costly_health_checks_leave_most_of_the_time_to_the_event_loop() {
+        let (cost, began) = (Duration::from_millis(50), Instant::now());
+        let (probes, mut received) = mpsc::channel::<Probe>(1);
+        tokio::spawn(async move {
+            while let Some((_, reply)) = received.recv().await {
+                reply.send(Sample { cost, ..Sample::default() }).unwrap();
+            }
+        });
+        let inspector = Inspector::new(probes, About::default());
+        for _ in 0..3 {
+            inspector.check_health().await.unwrap();
+        }
+        assert!(began.elapsed() >= 2 * 3 * cost);
     }
 }

@@ -11,6 +11,7 @@ mod inspector;
 mod jetstream;
 mod latency;
 mod metrics;
+mod pace;
 mod probe;
 mod raftz;
 mod status;

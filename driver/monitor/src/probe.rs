@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use jetwake::node::health::Checkup;
 use jetwake::node::names::{Kind, Names};
@@ -66,6 +67,8 @@ pub struct Sample {
     pub open_requests: usize,
     /// The health of the server and its groups.
     pub health: Checkup,
+    /// The time that the loop took to check the health.
+    pub(crate) cost: Duration,
     pub(crate) commits: BTreeMap<GroupId, Latencies>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) drops: Arc<Drops>,
@@ -103,8 +106,10 @@ impl Sample {
             let infos = shown.map(|it| (it.id, Default::default())).collect();
             return Self { infos, jetstream, ..Self::default() };
         }
+        let began = Instant::now();
         let mut sample = Self {
             health: Checkup::new(node, names, now),
+            cost: began.elapsed(),
             counters: Arc::clone(transport.counters()),
             drops: Arc::clone(transport.drops()),
             certificate_expires: transport.certificate_expires(),
