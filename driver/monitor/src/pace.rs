@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep_until};
 const INTERVAL: Duration = Duration::from_millis(20);
 /// The further pause after a probe, as a multiple of its time in the loop, which grows with the groups.
 const PAUSE_PER_COST: u32 = 3;
-/// A probe also seems costly if the process was suspended meanwhile.
+/// The limit on that pause, because the measured time includes any suspension of the process.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) struct Pace {

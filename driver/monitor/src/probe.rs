@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use jetwake::node::health::Checkup;
 use jetwake::node::names::{Kind, Names};
@@ -10,6 +10,7 @@ use jetwake::node::{ClientCounters, Node};
 use jetwake::{GroupId, Time};
 use jetwake_net::transport::{Counters, Drops, Transport};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use crate::Commits;
 use crate::jetstream::JetStreamSample;

@@ -118,7 +118,7 @@ impl Batches {
         self.open.values().map(|batch| batch.until).min()
     }
 
-    /// The stored size of the buffered messages that a message with this header commits.
+    /// If this header commits an open batch, an upper bound on the stored size of its buffered messages.
     pub(super) fn committed_by(&self, header: &[u8]) -> u64 {
         if self.open.is_empty() || header::field(header, header::BATCH_COMMIT).is_none() {
             return 0;

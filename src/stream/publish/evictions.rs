@@ -15,7 +15,7 @@ use crate::stream::retention::limits::{RetentionLimits, allows_rollups};
 
 /// The most links that an estimate follows within a subject. That covers the longest history of a key.
 const MAX_LINKS: u64 = 64;
-/// The size with which an unknown message counts.
+/// The size with which an unknown message counts. Zero would mean that nothing is evicted.
 const UNKNOWN: u64 = 1;
 
 /// The sum of what several messages evict.

@@ -88,7 +88,7 @@ impl Checks<'_> {
         })
     }
 
-    /// Checks that they have room for what stays of an atomic batch.
+    /// Checks that the node and the account have room for what stays of an atomic batch.
     pub(super) fn check_batch_space(
         &self,
         context: &Context<'_>,
@@ -102,7 +102,7 @@ impl Checks<'_> {
         self.check_space_after(context, sum(earlier), sum(last))
     }
 
-    /// Takes the bytes that the earlier messages of a batch add and evict, and the same for a message.
+    /// Checks the room for a message. The first pair of byte counts is for the earlier messages of its batch.
     #[inline]
     fn check_space_after(
         &self,
