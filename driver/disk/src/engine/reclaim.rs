@@ -18,6 +18,8 @@ use crate::state::{Change, Group};
 const TICKS_PER_SURVEY: u64 = 2;
 /// The records and blocks that delay the next survey by one more tick.
 const ITEMS_PER_TICK: u64 = 100_000;
+/// The items that a group counts as, because its visits miss the processor's cache.
+const ITEMS_PER_GROUP: u64 = 8;
 /// The maximum number of segments that one survey selects for each kind of work.
 const MAX_SELECTED: usize = 32;
 /// More than the bytes of changes that moving a record or a chunk writes. A segment of moved data
@@ -225,7 +227,8 @@ impl Engine {
                 gaps += block.live.len() as u64 - 1;
             }
         }
-        self.reclaim.pause = TICKS_PER_SURVEY + items / ITEMS_PER_TICK;
+        let cost = items + ITEMS_PER_GROUP * footprints.len() as u64;
+        self.reclaim.pause = TICKS_PER_SURVEY + cost / ITEMS_PER_TICK;
         self.reclaim.items = items + gaps + footprints.len() as u64;
         Survey { used, footprints }
     }
