@@ -69,13 +69,18 @@ pub struct GroupHealth {
 impl Checkup {
     /// Examines a node. It takes time proportional to the groups and the assigned streams.
     pub fn new(node: &Node, names: &Names, now: Time) -> Self {
-        let unfit = node.unfit().map(|why| why.to_string());
-        let unready = unfit.clone().filter(|_| !node.wants_clients());
-        let problems = unfit.into_iter().chain(node.reached_storage_limit().map(storage_problem));
-        let mut checkup = Self { unready, problems: problems.collect(), ..Self::default() };
+        let mut checkup = Self::without_groups(node);
         checkup.add_groups(node, names, now);
         checkup.add_assignments(node);
         checkup
+    }
+
+    /// Examines only the server itself, which is enough for [`unready`](Self::unready).
+    pub fn without_groups(node: &Node) -> Self {
+        let unfit = node.unfit().map(|why| why.to_string());
+        let unready = unfit.clone().filter(|_| !node.wants_clients());
+        let problems = unfit.into_iter().chain(node.reached_storage_limit().map(storage_problem));
+        Self { unready, problems: problems.collect(), ..Self::default() }
     }
 
     /// One line for each reason why the server is unhealthy. Control characters are not escaped.

@@ -224,7 +224,7 @@ impl Inspector {
         }
         self.about().page("healthz", options).transpose()?;
         if is_set(options, &["js-server-only"]) {
-            return self.probe(Purpose::Health).await?.health.unready.map_or(Ok(()), Err);
+            return self.ask(Purpose::Readiness).await?.health.unready.map_or(Ok(()), Err);
         }
         if !is_set(options, &["js-meta-only"]) {
             return self.check_health().await;
@@ -291,5 +291,17 @@ mod tests {
             inspector.check_health().await.unwrap();
         }
         assert!(began.elapsed() >= 2 * 3 * cost);
+    }
+
+    #[tokio::test]
+    async fn a_readiness_check_overtakes_the_health_checks_that_wait() {
+        let (probes, mut received) = mpsc::channel::<Probe>(1);
+        let inspector = Inspector::new(probes, About::default());
+        inspector.pace.charge(PROBE_TIMEOUT);
+        tokio::spawn(async move {
+            let readiness = json!({ "js-server-only": true });
+            tokio::join!(inspector.check_health(), inspector.healthz(&readiness))
+        });
+        assert_eq!(received.recv().await.unwrap().0, Purpose::Readiness);
     }
 }

@@ -26,6 +26,8 @@ pub type Probe = (Purpose, oneshot::Sender<Sample>);
 /// The work that a probe needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
+    /// Check whether new clients should come to this server.
+    Readiness,
     /// Check the health of the groups.
     Health,
     /// Also get the infos of the groups that have metrics.
@@ -93,6 +95,9 @@ impl Sample {
         transport: &Transport,
         commits: &Commits,
     ) -> Self {
+        if purpose == Purpose::Readiness {
+            return Self { health: Checkup::without_groups(node), ..Self::default() };
+        }
         if let Purpose::Assignments { from } = purpose {
             return Self { placed: Placed::step(node, names, now, from), ..Self::default() };
         }
