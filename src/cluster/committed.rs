@@ -9,11 +9,13 @@ use super::meta::Meta;
 use crate::ids::PeerId;
 use crate::internal::filter_tree::any_collide;
 use crate::options::{AccountOptions, ConfiguredStream, Quotas};
+use crate::wire::control::EntryId;
 use crate::wire::{ApiError, MetaOp, RaftGroup, StorageType, StreamConfig};
 
-/// A change to a stream or consumer of which this server is a member.
-#[derive(Debug)]
+/// A change to a stream or consumer of which this server is a member, or that it has proposed.
+#[derive(Clone, Debug)]
 pub(crate) struct Committed {
+    pub(crate) entry: EntryId,
     pub(crate) account: String,
     pub(crate) stream: String,
     pub(crate) consumer: Option<String>,
@@ -22,6 +24,10 @@ pub(crate) struct Committed {
     pub(crate) operation: Operation,
     /// The reply subject of the client that waits, or empty.
     pub(crate) reply: String,
+    /// Whether this server has a replica.
+    pub(crate) is_member: bool,
+    /// Whether this server has proposed it.
+    pub(crate) is_own: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,7 +145,13 @@ impl Meta {
 
     /// Notes an entry that is about to be applied, unless it `is_replayed` from this server's disk.
     /// Takes its reply subject, so that no later entry inherits it.
-    pub(super) fn note_committed(&mut self, op: &mut MetaOp, is_replayed: bool) {
+    pub(super) fn note_committed(
+        &mut self,
+        op: &mut MetaOp,
+        entry: EntryId,
+        is_own: bool,
+        is_replayed: bool,
+    ) {
         let Some(clients) = &mut self.clients else { return };
         let (assigns, removes) = match op {
             MetaOp::AssignStream(_) | MetaOp::AssignConsumer(_) => (true, false),
@@ -174,17 +186,21 @@ impl Meta {
             _ => Operation::Update,
         };
         let mut note = |consumer: Option<&String>, group: &RaftGroup, reply| {
-            if group.peers.contains(&self.me) {
+            let is_member = group.peers.contains(&self.me);
+            if is_member || is_own && assigns {
                 let (stream, consumer, group) =
                     (key.name.clone(), consumer.cloned(), group.name.clone());
                 let account = key.account.clone();
                 clients.committed.push(Committed {
+                    entry,
                     account,
                     stream,
                     consumer,
                     group,
                     operation,
                     reply,
+                    is_member,
+                    is_own,
                 });
             }
         };

@@ -32,7 +32,7 @@ use crate::ids::{ByteCount, Index, PeerId};
 use crate::limits::Limits;
 use crate::stream::check_assigned;
 use crate::time::Time;
-use crate::wire::control::Unfit;
+use crate::wire::control::{EntryId, Unfit};
 use crate::wire::{
     MetaOp, MetaSnapshot, MetaStream, Op, RaftGroup, StreamAssignment, WireError, group_in,
 };
@@ -372,11 +372,12 @@ impl Meta {
         limits: &Limits,
     ) -> Result<Vec<Waiting>, MetaError> {
         let mut answered = Vec::new();
-        for entry in entries {
+        for (position, entry) in (0..).zip(entries) {
             let mut op = decode(&entry, limits)?;
             // A server that recovers its log may have responded to these requests before.
             let is_recovered = self.replay.is_some() && !self.is_after_lost_records(index);
-            self.note_committed(&mut op, index <= self.last_on_disk || is_recovered);
+            let id = EntryId { record: index, position };
+            self.note_committed(&mut op, id, own, index <= self.last_on_disk || is_recovered);
             self.note_entry_groups(index, &op);
             if let MetaOp::RemoveStream(stream) = &op {
                 self.deletions.note(index, Some(stream));

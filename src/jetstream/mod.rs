@@ -244,6 +244,8 @@ impl JetStream {
         let connected = groups.out.clients.is_connected();
         match notice {
             Notice::Responding(reply) => self.api.cancel_response(groups, link, &reply),
+            Notice::Reported(id) => self.api.note_reported(groups, id),
+            Notice::Remind(reminder) => self.api.take_reminder(groups, link, reminder),
             Notice::Usage(usage) => link.record_usage(groups, sender, usage),
             Notice::Disconnected if groups.siblings.is_home() => {
                 self.api.note_disconnected(groups, sender);

@@ -2,7 +2,7 @@
 //! response, or a message exceeds `max_payload`.
 
 use jetwake::config::{GroupConfig, GroupKind};
-use jetwake::event::Request;
+use jetwake::event::{Event, Request};
 use jetwake::ids::{ByteCount, GroupName};
 use jetwake::options::{ClientOptions, ConfiguredStream};
 use jetwake::time::Duration;
@@ -133,6 +133,92 @@ fn a_creation_that_a_deletion_overtakes_gets_a_response() {
     assert_eq!(json(&servers.received("_REQUEST.delete")[0])["success"], true);
     servers.wait(SECOND * 2);
     assert_eq!(servers.received("_REQUEST.*"), []);
+}
+
+#[test]
+fn a_creation_in_the_record_of_its_deletion_gets_no_second_response() {
+    let mut servers = Servers::serving(3);
+    servers.write_times.extend((0..3).map(|at| (at, SECOND / 20)));
+    for name in (0..20).map(|number| format!("S{number}")) {
+        let (reply, request) = (format!("_REQUEST.{name}"), config(&name, 3).to_string());
+        servers.client_queue(&format!("$JS.API.STREAM.CREATE.{name}"), &reply, "", &request);
+        servers.client_queue(&format!("$JS.API.STREAM.DELETE.{name}"), "", "", "");
+    }
+    servers.wait(SECOND * 5);
+    assert_eq!(servers.received("_REQUEST.S19").len(), 1);
+}
+
+#[test]
+fn creations_that_share_a_reply_subject_each_get_a_response() {
+    let mut servers = Servers::serving(3);
+    servers.listen("reply", "");
+    // Slow disks make the requests share records.
+    servers.write_times.extend((0..3).map(|at| (at, SECOND / 20)));
+    for name in ["A", "B"].repeat(100) {
+        let request = config(name, 3).to_string();
+        servers.client_queue(&format!("$JS.API.STREAM.CREATE.{name}"), "reply", "", &request);
+    }
+    servers.wait(SECOND * 5);
+    assert_eq!(servers.received("reply").len(), 200);
+}
+
+#[test]
+fn a_creation_gets_one_response_if_its_first_leader_never_serves() {
+    const STEP: Duration = Duration::from_millis(100);
+    for (is_killed, steps) in (1..8).flat_map(|steps| [(false, steps), (true, steps)]) {
+        let mut servers = Servers::serving(3);
+        servers.js_create(json!({"name": "S", "num_replicas": 3}));
+        let slow = servers.await_stream_leader("S").0;
+        servers.transfer_meta((slow + 1) % 3);
+        servers.listen("$JS.EVENT.ADVISORY.*.CREATED.>", "");
+        servers.listen("reply.>", "");
+        servers.write_times.insert(slow, STEP);
+        for name in ["A", "B", "C", "D", "E", "F"] {
+            let stream = json!({"name": name, "num_replicas": 3});
+            let consumer = json!({"stream_name": "S", "config": {"durable_name": name}});
+            for (action, request) in [("STREAM.CREATE", stream), ("CONSUMER.CREATE.S", consumer)] {
+                let [subject, reply] =
+                    ["$JS.API", "reply"].map(|prefix| format!("{prefix}.{action}.{name}"));
+                servers.client_send(&subject, &reply, "", &request.to_string());
+            }
+        }
+        servers.wait(STEP * steps - STEP / 2);
+        match is_killed {
+            true => servers.stop(slow),
+            false => servers.handle(slow, Event::LameDuck),
+        }
+        servers.wait(SECOND * 20);
+        let responses = servers.received("reply.>");
+        responses.iter().for_each(|it| _ = ok(json(it)));
+        let advisories = servers.received("$JS.EVENT.ADVISORY.*.CREATED.>").len();
+        assert_eq!((responses.len(), advisories), (12, 12), "{is_killed} {steps}");
+    }
+}
+
+#[test]
+fn a_server_that_learns_of_a_change_from_a_snapshot_responds_to_it() {
+    let mut servers = Servers::serving(3);
+    servers.js_create(json!({"name": "S"}));
+    servers.js_consumer("S", "old", json!({}));
+    let host = servers.hosts("S")[0];
+    servers.transfer_meta((host + 1) % 3);
+    servers.listen("reply.*", "");
+    servers.behind.insert(host);
+    for name in ["old", "new"] {
+        let config = json!({"durable_name": name, "ack_policy": "explicit", "max_deliver": 7});
+        let request = json!({"stream_name": "S", "config": config}).to_string();
+        let subject = format!("$JS.API.CONSUMER.CREATE.S.{name}");
+        servers.client_send(&subject, &format!("reply.{name}"), "", &request);
+    }
+    servers.wait(SECOND * 2);
+    assert_eq!(servers.received("reply.*"), []);
+    servers.snapshot_meta(servers.others(host));
+    servers.behind.clear();
+    servers.wait(SECOND * 10);
+    let responses = servers.received("reply.*");
+    let values: Vec<_> =
+        responses.iter().map(|it| json(it)["config"]["max_deliver"].take()).collect();
+    assert_eq!(values, [7, 7]);
 }
 
 #[test]

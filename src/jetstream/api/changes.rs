@@ -3,7 +3,7 @@
 //! The entry carries the client's reply subject, and every member of the stream or consumer keeps
 //! it until the group has a leader. That leader responds, after it has changed its subscriptions,
 //! and publishes the advisory. If it has not within a second, the meta leader responds in its place,
-//! except to a creation, which has no success without a leader.
+//! except to a creation, which has no success without a leader; see `creations`.
 //!
 //! Upstream: `processStreamLeaderChange` and `processClusterDeleteStream` in
 //! `server/jetstream_cluster.go`.
@@ -16,7 +16,8 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::Api;
-use super::responder::unapplied_commit;
+use super::creations::{Creations, LIFETIME};
+use super::responder::{applied_assignments, unapplied_commit};
 use super::streams::respond_with_consumer_info;
 use crate::cluster::committed::{Committed, Operation};
 use crate::groups::Groups;
@@ -25,16 +26,14 @@ use crate::ids::GroupId;
 use crate::jetstream::link::{Asset, Deferred, Link, send_notice};
 use crate::jetstream::parts::Parts;
 use crate::time::{Duration, Time};
-use crate::wire::control::Notice;
+use crate::wire::control::{EntryId, Notice, Reminder};
 use crate::wire::{
     ApiError, ApiResponse, ConsumerPauseResponse, GoTime, ResponseType, StreamInfoResponse,
 };
 
 /// The time that a group's leader has to respond before the meta leader does.
 const GROUP_RESPONSE_TIME: Duration = Duration::from_secs(1);
-/// The time after which a change is no longer reported, because its client has given up.
-const LIFETIME: Duration = Duration::from_secs(30);
-/// The interval at which both are checked.
+/// The interval at which unreported changes are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The committed changes that nobody has reported yet.
@@ -44,6 +43,7 @@ pub(super) struct Unreported {
     changes: BTreeMap<String, Vec<Change>>,
     /// On the meta leader, the responses in case the group's leader gives none, by reply subject.
     fallbacks: BTreeMap<Bytes, (Time, ResponseType, Bytes)>,
+    creations: Creations,
     next_check: Option<Time>,
 }
 
@@ -123,15 +123,36 @@ impl Api {
         }
     }
 
-    /// Takes a change to one of this server's groups that the meta group has applied.
+    /// Takes a change that the meta group has applied.
     pub(crate) fn note_committed(&mut self, groups: &Groups, committed: Committed) {
-        self.changed.extend(groups.names.get(committed.group.as_str()));
         let unreported = &mut self.unreported;
+        unreported.next_check.get_or_insert(groups.now + CHECK_INTERVAL);
+        if committed.is_own && creates(response_type(&committed)) {
+            unreported.creations.await_response(groups, &committed);
+        }
+        if !committed.is_member {
+            return;
+        }
+        self.changed.extend(groups.names.get(committed.group.as_str()));
         let changes = unreported.changes.entry(committed.group.clone()).or_default();
         if changes.len() < groups.config.limits.meta_requests {
             changes.push(Change { committed, since: groups.now, claimed: false });
         }
-        unreported.next_check.get_or_insert(groups.now + CHECK_INTERVAL);
+    }
+
+    /// Handles [`Notice::Reported`].
+    pub(crate) fn note_reported(&mut self, groups: &Groups, id: EntryId) {
+        self.unreported.creations.note_reported(groups.now, id);
+    }
+
+    /// Takes over the response to a creation, if this node serves its group and has applied it.
+    pub(crate) fn take_reminder(&mut self, groups: &Groups, link: &Link, reminder: Reminder) {
+        let group = groups.names.get(reminder.group.as_str()).and_then(|id| groups.group_at(*id));
+        if group.is_some_and(|group| link.is_serving(group))
+            && applied_assignments(groups) >= reminder.entry.record
+        {
+            self.note_committed(groups, reminder.into_change(&link.account));
+        }
     }
 
     /// Reports the changes to an open group, if that is up to this node.
@@ -153,8 +174,11 @@ impl Api {
             parts.delivery.review_consumer(groups, &parts.link, &parts.transfers, id);
         }
         changes.retain_mut(|change| {
-            if serving && !core::mem::replace(&mut change.claimed, true) {
-                self.claim(groups, &change.committed);
+            if serving
+                && !core::mem::replace(&mut change.claimed, true)
+                && !self.claim(groups, &change.committed)
+            {
+                return false;
             }
             let waits = updating && change.committed.operation == Operation::Update;
             if change.claimed && !waits {
@@ -167,11 +191,13 @@ impl Api {
         }
     }
 
-    /// Tells the meta leader that this node responds.
-    fn claim(&mut self, groups: &mut Groups, change: &Committed) {
-        if !creates(response_type(change)) {
-            self.announce_response(groups, &change.reply.clone().into());
+    /// Tells the meta leader that this node responds. Returns false if a node has already done so.
+    fn claim(&mut self, groups: &mut Groups, change: &Committed) -> bool {
+        if creates(response_type(change)) {
+            return self.unreported.creations.claim(groups, change);
         }
+        self.announce_response(groups, &change.reply.clone().into());
+        true
     }
 
     /// Reports the changes to a group that was closed. `responsible` is whether this node led
@@ -186,7 +212,9 @@ impl Api {
         let changes = self.unreported.changes.remove(name).unwrap_or_default();
         for Change { committed, .. } in changes.into_iter().filter(|one| responsible || one.claimed)
         {
-            self.claim(groups, &committed);
+            if !self.claim(groups, &committed) {
+                continue;
+            }
             let kind = response_type(&committed);
             let Committed { stream, consumer, operation, reply, .. } = committed;
             let (reply, asset) = (Bytes::from(reply), Asset { stream, consumer });
@@ -204,7 +232,7 @@ impl Api {
         }
     }
 
-    /// Sends the meta leader's responses that are due, and forgets the changes that are too old.
+    /// Sends the meta leader's responses and reminders that are due, and forgets the changes that are too old.
     pub(super) fn expire_changes(&mut self, groups: &mut Groups, link: &mut Link) {
         let (now, unreported) = (groups.now, &mut self.unreported);
         if unreported.next_check.is_none_or(|next| next > now) {
@@ -216,11 +244,18 @@ impl Api {
         });
         let due = unreported.fallbacks.extract_if(.., |_, (due, ..)| *due <= now);
         let due: Vec<_> = due.collect();
-        let idle = unreported.changes.is_empty() && unreported.fallbacks.is_empty();
+        let reminders = unreported.creations.take_due(now);
+        let idle = unreported.changes.is_empty()
+            && unreported.fallbacks.is_empty()
+            && unreported.creations.is_idle();
         unreported.next_check = (!idle).then_some(now + CHECK_INTERVAL);
         for (reply, (_, kind, json)) in due {
             self.announce_response(groups, &reply);
             link.respond(groups, &reply, kind, json);
+        }
+        for reminder in reminders {
+            send_notice(groups, Notice::Remind(reminder.clone()));
+            self.take_reminder(groups, link, reminder);
         }
     }
 }

@@ -8,12 +8,13 @@
 //! * `call` and `request` parse a request, and `rules` decides on a change.
 //! * `review` follows the local groups, and sets their subscriptions.
 //! * `route` routes requests, and `responder` selects the node that responds. `account`, `streams`
-//!   and `leaders` serve them. `changes` responds to committed changes of the meta group.
+//!   and `leaders` serve them. `changes` and `creations` respond to committed changes of the meta group.
 //! * `meta` is the meta leader's side, in the coordinator. The shard runs the rest.
 
 mod account;
 mod call;
 mod changes;
+mod creations;
 mod leaders;
 pub(crate) mod meta;
 pub mod request;

@@ -175,7 +175,7 @@ impl Api {
     }
 }
 
-fn applied_assignments(groups: &Groups) -> Index {
+pub(super) fn applied_assignments(groups: &Groups) -> Index {
     groups.view.meta.as_ref().map_or(Index::ZERO, |meta| meta.applied)
 }
 

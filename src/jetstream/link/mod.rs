@@ -224,9 +224,9 @@ impl Link {
 
 /// Sends a notice to the links of all other nodes, and of the other shards if it is for another stream.
 pub(super) fn send_notice(groups: &mut Groups, mut notice: Notice) {
-    use Notice::{Connected, Disconnected, FastBatch, Responding, Usage};
-    let is_for_nodes =
-        matches!(notice, Responding(_) | Usage(_) | Disconnected | Connected | FastBatch(..));
+    use Notice::{Connected, Disconnected, FastBatch, Remind, Reported, Responding, Usage};
+    let is_for_nodes = matches!(notice, Usage(_) | Disconnected | Connected | FastBatch(..))
+        || matches!(notice, Responding(_) | Reported(_) | Remind(_));
     if groups.out.clients.number > 0 {
         let inner = postcard::to_allocvec(&notice).unwrap_or_default();
         notice = Notice::InAccount(groups.out.clients.account().into(), inner.into());

@@ -23,7 +23,9 @@ pub use self::backup::Transfer;
 pub use self::pulse::{Pulse, SleepChange};
 pub use self::recovery::RecoveryMessage;
 pub use self::server::{Resources, Server};
-pub use self::service::{ClientMessage, LetterOffer, LetterReceipt, Notice, Usage};
+pub use self::service::{
+    ClientMessage, EntryId, LetterOffer, LetterReceipt, Notice, Reminder, Usage,
+};
 pub use self::source::{Batch, Exchange, Holder, Message, Request, Ticket};
 pub(crate) use self::vitals::{Condition, MetaProgress, Stamp};
 pub use self::vitals::{Unfit, Vitals};

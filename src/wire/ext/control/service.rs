@@ -6,6 +6,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::ids::Index;
+
 /// A message to all other nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Notice {
@@ -41,6 +43,30 @@ pub enum Notice {
     LetterOffer(String, LetterOffer),
     /// The reply to that.
     LetterReceipt(String, LetterReceipt),
+    /// The creation in this entry has its response.
+    Reported(EntryId),
+    /// A creation that the sender has proposed has no response yet.
+    Remind(Reminder),
+}
+
+/// An entry of the meta group's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct EntryId {
+    pub(crate) record: Index,
+    /// The number of operations before it in the record.
+    pub(crate) position: u64,
+}
+
+/// A committed creation, to which its group's leader should respond.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reminder {
+    pub(crate) entry: EntryId,
+    pub(crate) stream: String,
+    pub(crate) consumer: Option<String>,
+    pub(crate) group: String,
+    /// Whether the stream or consumer did not exist before.
+    pub(crate) is_new: bool,
+    pub(crate) reply: String,
 }
 
 /// A batch of a consumer's dead letters.
