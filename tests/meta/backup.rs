@@ -467,6 +467,16 @@ fn an_incomplete_stream_is_hidden_and_removed_whichever_server_crashes() {
 }
 
 #[test]
+fn a_restore_outlasts_a_slow_first_election() {
+    let mut servers = Servers::serving(3);
+    servers.write_times.extend((0..3).map(|at| (at, SECOND * 5 / 2)));
+    let subject = begin_restore(&mut servers, &config(json!({})));
+    servers.write_times.clear();
+    let response = upload(&mut servers, &subject, &archive(3, 8)).expect("a response");
+    assert_eq!(ok(response)["state"]["messages"], 3);
+}
+
+#[test]
 fn a_restore_is_not_acknowledged_without_a_quorum() {
     let archive = archive(20, 40_000);
     for (pause, why) in

@@ -23,6 +23,8 @@ use crate::wire::{ApiError, ResponseType, StreamConfig};
 
 /// The time without a sign of its restore after which a marked stream is removed.
 const LEASE: Duration = Duration::from_secs(5);
+/// The same before the first sign, which may need a second election.
+const FIRST_LEASE: Duration = Duration::from_secs(12);
 
 /// Upstream: `JSApiStreamRestoreRequest`.
 #[derive(Default, Deserialize)]
@@ -57,7 +59,7 @@ impl Transfers {
         };
         let marked = restore_id(groups, key).is_some();
         match marked {
-            true => self.leases.insert(key.clone(), groups.now + LEASE),
+            true => self.leases.insert(key.clone(), groups.now + FIRST_LEASE),
             false => self.leases.remove(key),
         };
         self.wake();
