@@ -195,6 +195,7 @@ pub mod options;
 mod pool;
 #[doc(hidden)]
 pub mod raft;
+mod recovery;
 mod relay;
 mod shard;
 pub mod status;

@@ -43,6 +43,7 @@ const LAYERS: &[&str] = &[
     "usage",
     "context",
     // Consensus, and the state machines.
+    "recovery",
     "raft",
     "consumer",
     "stream",

@@ -12,7 +12,8 @@ use crate::exchange::{ClusterView, MetaStatus, Openings, Reassignment, ToShard};
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::groups::meta_host::MetaHost;
-use crate::raft::{Health, Incarnation};
+use crate::raft::Health;
+use crate::recovery::Incarnation;
 use crate::wire::RetentionPolicy;
 use crate::wire::control::Channel;
 
@@ -74,7 +75,7 @@ impl Feed {
         let knows =
             meta.was_current() && !raft.receiving_snapshot() && raft.renumbers_to().is_none();
         facts.knows_assignments = knows;
-        if raft.census.enabled {
+        if raft.policy.takes_census {
             facts.first_update = Incarnation::of_index(applied).first_index().get();
             facts.meta_members = raft.membership().at(applied).iter().filter(|_| knows).collect();
         }

@@ -68,6 +68,8 @@ pub(crate) struct Group {
     pub(crate) rejoins_until: Time,
     /// The state of the other replicas, while the group has no leader.
     pub(super) census: Option<Box<Census>>,
+    /// Whether a consumer remembers sequences of this empty stream, which must then not start again.
+    pub(super) is_outlived: bool,
     /// Whether the group was opened with this member alone.
     pub(super) configured_alone: bool,
     /// Whether a restart empties this replica.
@@ -194,6 +196,7 @@ impl Group {
             settings: None,
             rejoins_until: Time::ZERO,
             census: None,
+            is_outlived: false,
             configured_alone: members == [me],
             in_memory: false,
             queries: Queries::default(),
@@ -506,7 +509,7 @@ impl Group {
     /// Exchanges the results of a step between Raft and the state machine, until neither has more.
     pub(super) fn settle(&mut self, context: &mut Context<'_>) {
         self.raft.settle(context);
-        self.review_sole(context);
+        recovery::alone::review(self, context);
         if let StateMachine::Plain(plain) = &mut self.machine {
             plain.check_recovered(context, &mut self.raft);
         }
@@ -517,7 +520,7 @@ impl Group {
                 break;
             }
             super::charges::count_stored(self, context);
-            if recovery::may_be_outdated(self, &context.pace.cluster) {
+            if recovery::facts(self, &context.pace.cluster).may_be_outdated() {
                 self.stream_mut().into_iter().for_each(Stream::keep_logged_config);
             }
             if !self.take_notices(context) {

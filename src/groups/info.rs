@@ -99,7 +99,7 @@ impl Group {
             (StateMachine::Stream(stream), Health::Healthy) => stream
                 .unresolved_difference()
                 .map_or(Health::Healthy, |(first, last)| Health::Differs { first, last }),
-            (_, health) if self.census.as_ref().is_some_and(|it| it.survivor().is_some()) => {
+            (_, health) if super::recovery::survivor(self).is_some() => {
                 Health::Stuck(alloc::format!("{health}; {}", super::recovery::STUCK))
             }
             (_, health) => health,

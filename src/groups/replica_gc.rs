@@ -17,7 +17,8 @@ use super::group::Group;
 use super::recovery::Superseded;
 use crate::command::Command;
 use crate::ids::{GroupId, GroupName, PeerId};
-use crate::raft::{Incarnation, Position};
+use crate::raft::Position;
+use crate::recovery::Incarnation;
 use crate::wire::RaftGroup;
 
 /// The local replicas of groups that removed this server.
@@ -70,7 +71,7 @@ impl Groups {
         for (id, at) in idle {
             if let Some(group) = self.remove_group(id) {
                 let incarnation = Incarnation::of(group.raft.term());
-                if group.raft.census.enabled && incarnation < Incarnation::of(at.term) {
+                if group.raft.policy.takes_census && incarnation < Incarnation::of(at.term) {
                     Superseded::keep_data(self, &group);
                 }
                 self.out.push(Command::CloseGroup(id));

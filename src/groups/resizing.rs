@@ -19,7 +19,8 @@ use crate::event::Opened;
 use crate::exchange::ToCoordinator;
 use crate::ids::{GroupId, PeerId};
 use crate::limits::Limits;
-use crate::raft::{Change, ChangeState, Incarnation, Members, Position, Raft};
+use crate::raft::{Change, ChangeState, Members, Position, Raft};
+use crate::recovery::Incarnation;
 use crate::time::Time;
 use crate::wire::control::Unfit;
 use crate::wire::{
@@ -135,7 +136,7 @@ impl ResizeTarget {
     /// removed, or a non-member has a newer replica, because a leader with an outdated assignment
     /// added it back. An only replica also reports a new incarnation, which no other disk would show.
     fn must_report(&self, raft: &Raft) -> bool {
-        let is_unrecorded = raft.census.enabled
+        let is_unrecorded = raft.policy.takes_census
             && self.assigned.len() == 1
             && Incarnation::of(raft.handed().term) > self.incarnation();
         let waits = self.drops_any() || is_unrecorded;
@@ -299,7 +300,7 @@ impl Group {
             return true;
         };
         if let StateMachine::Stream(stream) = &mut self.machine
-            && self.raft.census.enabled
+            && self.raft.policy.takes_census
             && !self.in_memory
             && wanted.members == [me]
             && !stream.check_store(context)

@@ -27,7 +27,8 @@ use super::health::Checkup;
 use super::names::META_GROUP;
 use crate::event::{Event, Opened, RecoveryStatus, Request};
 use crate::ids::{GroupId, Index, PeerId, RequestId};
-use crate::raft::{Incarnation, Status};
+use crate::raft::Status;
+use crate::recovery::Incarnation;
 use crate::time::{Duration, Time};
 
 /// The longest time between two steps.

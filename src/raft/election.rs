@@ -156,7 +156,7 @@ impl Raft {
         if Incarnation::of(request.term.max(request.last_term))
             < Incarnation::of(self.terms.current())
         {
-            self.census.outdated = Some(candidate);
+            self.sightings.note_outdated(candidate);
         }
         if request.term == Term::ZERO {
             // Term 0 is never used for elections: the sender, member or not, is probing for the
@@ -167,7 +167,7 @@ impl Raft {
             if reply.is_none() {
                 self.member_announced(context, candidate);
             }
-            let is_recovering = reply.is_some() && self.census.enabled;
+            let is_recovering = reply.is_some() && self.policy.takes_census;
             if is_recovering && self.others().contains(&candidate) {
                 self.note_prober(context, candidate);
             }
@@ -214,7 +214,7 @@ impl Raft {
         }
         // An intact initial member has lost no record, so its vote counts even with an empty log.
         // In a configured group, it became intact by finding every other member's log empty.
-        let has_founded = self.census.enabled && !self.assigned && self.is_intact();
+        let has_founded = self.policy.takes_census && !self.assigned && self.is_intact();
         let initial_member = self.founding.is_initial_member() || has_founded;
         inject_bug!(context.limits, WipedDiskVotes, initial_member = true);
         let response = VoteResponse {

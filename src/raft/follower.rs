@@ -209,10 +209,9 @@ impl Raft {
             return Ok(());
         }
         let would_discard = self.recovery.tail().is_some() || self.snapshots.is_missing(&self.log);
-        let is_early = self.census.enabled && context.now < self.census.doubts_until;
-        if would_discard && (is_early || self.census.leaderless.contains(&leader)) {
+        if would_discard && self.sightings.doubts(leader, context.now) {
             // A delayed message of a former leader must not cost records that no one else may have.
-            self.census.saw_newer = true;
+            self.sightings.note_claim();
             return Ok(());
         }
         self.recovery.leader_found();

@@ -63,7 +63,8 @@ impl Raft {
         holds!(processed <= applied, "{processed} is processed, but only {applied} dispatched");
         let covered = self.snapshots.covered().unwrap_or_default().index;
         holds!(
-            base.index <= covered || self.snapshots.is_missing(&self.log) && self.census.enabled,
+            base.index <= covered
+                || self.snapshots.is_missing(&self.log) && self.policy.takes_census,
             "{} is compacted, but the snapshot ends at {covered}",
             base.index
         );

@@ -16,7 +16,7 @@
 //! * Replication: `catchup`, `apply`, `compaction`, `install`, `loaded`.
 //! * Members: `member_changes`, `quorum`, `non_members`, `removed_replicas`.
 //! * Startup and failures: `startup`, `recovering`, `replay`, `sole_recovery`, `corruption`,
-//!   `incarnation`, `room`, `fail_stop`, `drop_reason`.
+//!   `sightings`, `room`, `fail_stop`, `drop_reason`.
 //! * Inspection: `status`, `health`, `idle`, `awaited`, `invariants`.
 
 mod apply;
@@ -34,7 +34,6 @@ mod follower;
 mod forward;
 mod health;
 mod idle;
-mod incarnation;
 #[cfg(feature = "canaries")]
 mod injected;
 mod install;
@@ -56,6 +55,7 @@ mod removed_replicas;
 mod replay;
 mod replica_reads;
 mod room;
+mod sightings;
 mod sleep;
 mod snapshot;
 mod sole_recovery;
@@ -75,6 +75,7 @@ use crate::ids::{GroupId, GroupName, Index, LoadId, LogSize, PeerId, Term, Write
 use crate::limits::Limits;
 use crate::outbox::Outbox;
 use crate::random::Random;
+use crate::recovery::{Company, Incarnation, Phase, Policy};
 use crate::subject::{self, Subject};
 use crate::time::Time;
 use crate::wake::{Wake, earliest};
@@ -98,7 +99,6 @@ use view::{Env, View, lend, view};
 pub use awaited::{Awaited, AwaitedCommand};
 pub use catchup::follower::{Cancelled, Catchup, Gap};
 pub use health::{Health, Lacking};
-pub(crate) use incarnation::Incarnation;
 pub(crate) use leader::APPEND_ENTRY_OVERHEAD;
 pub use leader::ProposeError;
 pub use log::Position;
@@ -162,7 +162,13 @@ pub struct Raft {
     founding: Founding,
     recovery: Recovery,
     record_server: RecordServer,
-    pub(crate) census: sole_recovery::CensusLink,
+    pub(crate) policy: Policy,
+    pub(crate) phase: Phase,
+    /// As of the group's last step.
+    pub(crate) company: Company,
+    pub(crate) sightings: sightings::Sightings,
+    /// See [`await_census`](Self::await_census).
+    awaits_census: bool,
     /// Whether this start found that the log may have lost its end, and discarded nothing itself.
     pub(crate) lost_only_log_end: bool,
     /// See [`take_started_empty`](Self::take_started_empty).
@@ -314,7 +320,11 @@ impl Raft {
             founding: Founding::Unknown,
             recovery: Recovery::default(),
             record_server: RecordServer::default(),
-            census: sole_recovery::CensusLink::default(),
+            policy: Policy::default(),
+            phase: Phase::default(),
+            company: Company::default(),
+            sightings: sightings::Sightings::default(),
+            awaits_census: false,
             lost_only_log_end: false,
             started_empty: false,
             corrupt_through: None,
@@ -336,7 +346,7 @@ impl Raft {
         reply: Option<Subject>,
         payload: &Bytes,
     ) {
-        if !self.state.is_running() || self.census.is_rescuing {
+        if !self.state.is_running() || self.phase.is_salvaging() {
             return;
         }
         self.wake(context);
@@ -362,10 +372,10 @@ impl Raft {
             self.handle_catchup_entry(context, subject, reply, payload)
         };
         if let Err(DropReason::FarTerm { term, current }) = handled
-            && self.census.enabled
+            && self.policy.takes_census
             && Incarnation::of(term) > Incarnation::of(current)
         {
-            self.census.saw_newer = true;
+            self.sightings.note_claim();
         } else if let Err(reason) = handled {
             let why = alloc::format!("{subject}: {reason}");
             context.out.report(self.group, Report::Refused { from, why });

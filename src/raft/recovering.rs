@@ -8,6 +8,7 @@ use super::{Context, Founding, Position, Raft, State, lend, send_to, view};
 use crate::event::{Damage, Damaged, Impairment};
 use crate::ids::{Index, PeerId, Term};
 use crate::outbox::Outbox;
+use crate::recovery::Company;
 use crate::subject::Subject;
 use crate::wire::control::recovery::{Condition, Replica};
 use crate::wire::{VoteRequest, VoteResponse};
@@ -45,7 +46,7 @@ impl Raft {
     /// This member's part of a replica's state in a census.
     pub(crate) fn describe(&self) -> Replica {
         let end = self.recovery.stored_end(&self.log);
-        let is_busy = self.census.is_rescuing || self.is_renumbering() && self.is_intact();
+        let is_busy = self.phase.is_salvaging() || self.is_renumbering() && self.is_intact();
         let condition = match self.state {
             State::Halted(_) => Condition::Halted,
             _ if self.is_opening() || is_busy => Condition::Busy,
@@ -59,7 +60,6 @@ impl Raft {
             last_index: end.index,
             members: self.members().iter().collect(),
             previous_members: self.membership.before_pending(self.log.commit()).iter().collect(),
-            is_outlived: self.census.is_outlived,
             has_leader: self.leader().is_some(),
             // The leader counts on this member only after the ack that ends its catchup.
             is_complete: self.may_lead
@@ -99,8 +99,9 @@ impl Raft {
             && self.is_new()
             && self.leader().is_some();
         let is_assigned_blank = self.assigned && self.recovery.is_blank();
-        let is_unproven = self.census.enabled && !self.census.is_sole && !is_assigned_blank;
-        if self.membership.others().is_empty() && is_unproven || self.census.is_rescuing {
+        let is_unproven =
+            self.policy.takes_census && self.company != Company::Nobody && !is_assigned_blank;
+        if self.membership.others().is_empty() && is_unproven || self.phase.is_salvaging() {
             // The lost records may have added members.
             return;
         }
@@ -119,7 +120,7 @@ impl Raft {
             self.probe_terms(context);
         }
         let quorum = self.members().quorum();
-        if let (true, State::Leader(leader)) = (self.census.in_memory, &mut self.state) {
+        if let (true, State::Leader(leader)) = (self.policy.in_memory, &mut self.state) {
             leader.peers.entry(peer).or_default().has_lost_votes = true;
             let followers = self.membership.others().iter().filter_map(|it| leader.peers.get(it));
             if followers.filter(|it| it.has_lost_votes).count() >= quorum {
@@ -155,7 +156,7 @@ impl Raft {
     /// majority of the members.
     fn finish_probe(&mut self, context: &mut Context<'_>, by_majority: bool) {
         let (is_blank, has_leader) = (self.recovery.is_blank(), self.leader().is_some());
-        if self.census.may_exist_elsewhere && is_blank {
+        if self.company == Company::AnyServer && is_blank {
             return;
         }
         let Some(promised) = self.recovery.probed_term(view!(self), has_leader) else { return };
@@ -178,7 +179,7 @@ impl Raft {
             if self.membership.end_probe(is_blank) {
                 self.members_changed();
             }
-            self.recovery.note_repaired(context.out, view!(self), self.census.enabled);
+            self.recovery.note_repaired(context.out, view!(self), self.policy.takes_census);
             self.become_intact(context);
         }
         self.campaign_early_if_preferred(context);
@@ -199,7 +200,7 @@ impl Raft {
             self.receiving_snapshot() || self.is_survivor() || self.snapshots.is_missing(&self.log)
         };
         if self.recovery.has_fetched(&self.log) && self.state.is_running() && !waits() {
-            self.recovery.note_repaired(context.out, view!(self), self.census.enabled);
+            self.recovery.note_repaired(context.out, view!(self), self.policy.takes_census);
             self.become_intact(context);
         }
     }

@@ -8,7 +8,6 @@
 //! the incarnation's first index. No index is then used twice, and every other replica needs that
 //! snapshot. The log alone shows that this step is due, so it survives a crash.
 
-use alloc::collections::BTreeSet;
 use alloc::vec;
 
 use bytes::Bytes;
@@ -18,43 +17,9 @@ use super::snapshot::{InlineSnapshot, Origin};
 use super::{Context, Incarnation, Members, Position, Raft, State, lend, view};
 use crate::command::Report;
 use crate::event::Damage;
-use crate::ids::{Index, PeerId, Term};
-use crate::time::Time;
+use crate::ids::{Index, Term};
+use crate::recovery::{Company, Phase};
 use crate::wire::{AppendEntryBuilder, EntryKind, PeerState};
-
-/// What a member and its group's census tell each other.
-#[derive(Debug, Default)]
-pub(crate) struct CensusLink {
-    /// Whether the group takes a census when it has no leader.
-    pub(crate) enabled: bool,
-    /// Whether the group goes on without consent after a loss.
-    pub(crate) in_memory: bool,
-    /// Whether a server besides the configured members may have records of a group that looks new.
-    pub(crate) may_exist_elsewhere: bool,
-    /// Whether something besides the log shows that the group has no other member. The log alone
-    /// proves nothing, because its lost records may have added members.
-    pub(crate) is_sole: bool,
-    /// Whether this survivor has yet to append its first record. It ignores its peers meanwhile.
-    pub(crate) is_rescuing: bool,
-    /// Whether this member has begun a rescue since its start.
-    has_rescued: bool,
-    /// Whether that rescue is known to keep every committed record.
-    pub(crate) is_lossless: bool,
-    /// Whether a consumer remembers sequences of this empty stream, which must then not start again.
-    pub(crate) is_outlived: bool,
-    /// See [`Raft::await_census`].
-    is_awaited: bool,
-    /// Whether a message has claimed a newer incarnation, or a leader that the census does not know.
-    pub(crate) saw_newer: bool,
-    /// The servers that knew no leader at their last response to the census.
-    pub(crate) leaderless: BTreeSet<PeerId>,
-    /// The time until which a leader's message may be older than this member's start.
-    pub(super) doubts_until: Time,
-    /// Whether a server has connected that may not be a member.
-    pub(crate) has_met_server: bool,
-    /// The sender of a message from an older incarnation.
-    pub(crate) outdated: Option<PeerId>,
-}
 
 impl Raft {
     /// Whether the log names this member and no other.
@@ -64,7 +29,9 @@ impl Raft {
 
     /// Whether this follower has no member to recover from.
     pub(super) fn is_sole_member(&self) -> bool {
-        self.census.is_sole && matches!(self.state, State::Follower(_)) && self.leader().is_none()
+        self.company == Company::Nobody
+            && matches!(self.state, State::Follower(_))
+            && self.leader().is_none()
     }
 
     /// Whether this member goes on alone after a loss, and has read all its records.
@@ -72,7 +39,7 @@ impl Raft {
         self.is_sole_member()
             && self.recovery.tail().is_none()
             && !self.receiving_snapshot()
-            && (self.census.is_rescuing
+            && (self.phase.is_salvaging()
                 || self.recovery.lacks_records() && self.term() > Term::ZERO && self.is_alone())
     }
 
@@ -134,9 +101,14 @@ impl Raft {
     }
 
     /// Makes this fenced member the survivor of a rescue.
-    pub(crate) fn begin_rescue(&mut self, context: &mut Context<'_>, incarnation: Incarnation) {
+    pub(crate) fn begin_rescue(
+        &mut self,
+        context: &mut Context<'_>,
+        incarnation: Incarnation,
+        is_lossless: bool,
+    ) {
         let (term, last) = (incarnation.first_term(), self.recovery.stored_end(&self.log).index);
-        (self.census.is_rescuing, self.census.has_rescued) = (true, true);
+        self.phase.salvage(is_lossless);
         context.out.report(self.group, Report::Rescued { term, last });
         self.terms.adopt(context.out, term);
     }
@@ -144,7 +116,7 @@ impl Raft {
     /// Whether a crash would still return this survivor to its old incarnation. It must give nothing
     /// up until then, or it would differ from the other replicas there.
     pub(crate) fn is_leaving_incarnation(&self) -> bool {
-        self.census.is_rescuing && !self.terms.is_durable()
+        self.phase.is_salvaging() && !self.terms.is_durable()
     }
 
     /// Gives up the lost records, and appends the state machine's `entry`, if any.
@@ -153,8 +125,11 @@ impl Raft {
         let alone = alone.to_bytes();
         let mut entries = vec![];
         // A log that has lost its incarnation's first snapshot must be renumbered again.
-        let renumbers = core::mem::take(&mut self.census.is_rescuing)
+        let renumbers = self.phase.is_salvaging()
             || Incarnation::of(self.log.last().term) < Incarnation::of(self.term());
+        if self.phase.is_salvaging() {
+            self.phase.renumber();
+        }
         entries.extend(renumbers.then(|| (EntryKind::PeerState, &alone[..])));
         entries.extend(entry.as_deref().map(|entry| (EntryKind::Normal, entry)));
         if !entries.is_empty() {
@@ -179,7 +154,7 @@ impl Raft {
     fn unreached_first_index(&self) -> Option<Index> {
         let is_known = self.recovery.tail().is_none_or(|tail| !tail.is_term_assumed());
         let last =
-            (self.census.enabled && is_known).then(|| self.recovery.stored_end(&self.log))?;
+            (self.policy.takes_census && is_known).then(|| self.recovery.stored_end(&self.log))?;
         Some(Incarnation::of(last.term).first_index()).filter(|first| last.index < *first)
     }
 
@@ -188,13 +163,13 @@ impl Raft {
     /// have completed the rescue and added members.
     pub(crate) fn is_survivor(&self) -> bool {
         let may_resume =
-            self.is_intact() || self.census.has_rescued && self.recovery.tail().is_none();
-        self.census.is_rescuing || may_resume && self.unreached_first_index().is_some()
+            self.is_intact() || self.phase == Phase::Renumbering && self.recovery.tail().is_none();
+        self.phase.is_salvaging() || may_resume && self.unreached_first_index().is_some()
     }
 
     /// Sets whether this member must not campaign, because a rescue may have superseded it.
     pub(crate) fn await_census(&mut self, context: &mut Context<'_>, waits: bool) {
-        let has_waited = core::mem::replace(&mut self.census.is_awaited, waits);
+        let has_waited = core::mem::replace(&mut self.awaits_census, waits);
         if waits && matches!(self.state, State::Candidate(_)) {
             self.become_follower(context, None);
         } else if has_waited && !waits {
@@ -204,7 +179,7 @@ impl Raft {
 
     /// Whether a rescue, or the question of one, keeps this member from campaigning.
     pub(super) fn is_held_back(&self) -> bool {
-        self.census.is_awaited || self.is_renumbering()
+        self.awaits_census || self.is_renumbering()
     }
 
     /// Whether this configured member has the whole log since a rescue, and no record has added it.

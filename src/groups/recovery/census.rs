@@ -9,14 +9,19 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::verdict::{Remedy, Verdict, View};
-use super::{describe, knows_target, may_be_outdated, recorded_incarnation, send};
+use super::{describe, facts, send};
 use crate::command::Report;
 use crate::context::Context;
 use crate::event::{Damage, Impairment};
-use crate::groups::group::{Group, StateMachine};
-use crate::ids::{Index, PeerId, Sequence, Term};
-use crate::raft::Incarnation;
+use crate::groups::group::Group;
+use crate::ids::{Index, PeerId, Sequence};
+use crate::internal::cluster_facts::ClusterFacts;
+use crate::limits::Timers;
+use crate::raft::Position;
+use crate::recovery::decide::{Action, Decision, Founding, decide, found_group, plan_rescue};
+use crate::recovery::facts::Findings;
+use crate::recovery::verdict::{Remedy, Verdict};
+use crate::recovery::{Facts, Incarnation, Phase};
 use crate::stream::{Donor, Stream};
 use crate::time::Time;
 use crate::wire::control::recovery::{Condition, Poll, Replica, Step};
@@ -55,7 +60,8 @@ pub(in crate::groups) struct Census {
     /// For a server that is about to stop, the time by which the others have responded if they can.
     stop_after: Option<Time>,
     verdict: Option<Verdict>,
-    is_stuck: bool,
+    /// The member that the last verdict would elect.
+    backed: Option<Candidate>,
     is_alone: bool,
     /// The time until which an operator's consent to a rescue from this replica holds.
     consent_until: Time,
@@ -67,6 +73,12 @@ pub(in crate::groups) struct Census {
 struct Moment {
     round: u64,
     time: Time,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Candidate {
+    peer: PeerId,
+    end: Position,
 }
 
 impl Census {
@@ -87,7 +99,7 @@ impl Census {
             was_named: false,
             stop_after: None,
             verdict: None,
-            is_stuck: false,
+            backed: None,
             is_alone: false,
             consent_until: Time::ZERO,
             snapshot_at: Time::ZERO,
@@ -103,9 +115,9 @@ impl Census {
         self.is_alone
     }
 
-    /// The best survivor, if the group needs a rescue.
-    pub(in crate::groups) fn survivor(&self) -> Option<PeerId> {
-        self.verdict.filter(|_| self.is_stuck).map(|verdict| verdict.survivor)
+    /// The replica from which a rescue would continue.
+    pub(super) fn survivor(&self) -> Option<PeerId> {
+        self.verdict.map(|verdict| verdict.survivor)
     }
 
     /// The other replicas that may have messages which this one cannot read, the likeliest first.
@@ -169,21 +181,22 @@ impl Census {
         (self.changed.round, self.next_round) = (self.round, context.now);
     }
 
-    /// Takes the response to a poll. Returns whether it is to one of this census.
-    pub(super) fn receive(&mut self, now: Time, peer: PeerId, nonce: u64, state: Replica) -> bool {
+    /// Notes a response. Returns whether it is the newest to a poll of this census.
+    pub(super) fn admit(&mut self, now: Time, peer: PeerId, nonce: u64) -> bool {
         let round = nonce.wrapping_sub(self.nonce);
         let previous = self.responses.get(&peer).map_or(0, |response| response.round);
         let is_new = previous < round && round <= self.round;
         if is_new {
             self.responses.insert(peer, Moment { round, time: now });
-            self.record(now, peer, state);
         }
         is_new
     }
 
-    fn record(&mut self, now: Time, peer: PeerId, state: Replica) {
+    pub(super) fn record(&mut self, phase: &mut Phase, now: Time, peer: PeerId, state: Replica) {
         if state.has_leader {
-            (self.led_at, self.is_stuck, self.consent_until) = (now, false, Time::ZERO);
+            self.led_at = now;
+            self.consent_until = Time::ZERO;
+            phase.get_unstuck();
         }
         let before = self.replicas.remove(&peer).map(|it| Replica { term: state.term, ..it });
         if before.as_ref() != Some(&state) {
@@ -192,14 +205,19 @@ impl Census {
         self.replicas.insert(peer, state);
     }
 
-    pub(super) fn view<'a>(&'a self, group: &'a Group, known: &'a [PeerId]) -> View<'a> {
-        let wanted = group.wanted.as_ref();
-        View {
-            me: group.raft.me(),
+    /// The facts of a group that has lent this census.
+    fn facts<'a>(&self, group: &'a Group, cluster: &'a ClusterFacts) -> Facts<'a> {
+        Facts { is_counted_alone: self.is_alone, ..facts(group, cluster) }
+    }
+
+    fn findings<'a>(&'a self, now: Time, timers: &'a Timers) -> Findings<'a> {
+        Findings {
             replicas: &self.replicas,
-            servers: wanted.map_or(known, |wanted| &wanted.assigned),
-            target: wanted.map(|wanted| &wanted.members[..]),
-            in_memory: group.in_memory,
+            leaderless_for: now.since(self.led_at),
+            unchanged_for: now.since(self.changed.time),
+            is_verifying: now < self.verify_until,
+            has_consent: now < self.consent_until,
+            timers,
         }
     }
 
@@ -241,7 +259,8 @@ impl Census {
         // The group has lent this census, and so cannot tell that it rejoins.
         let mut own = describe(group);
         own.takes_part |= self.rejoins && raft.last_index() > Index::ZERO;
-        self.record(now, raft.me(), own);
+        let me = raft.me();
+        self.record(&mut group.raft.phase, now, me, own);
         let oldest = self.responses.values().map(|it| it.round).min().unwrap_or(self.round);
         if oldest > self.changed.round {
             self.conclude(group, context);
@@ -259,7 +278,8 @@ impl Census {
     fn poll(&mut self, group: &Group, context: &mut Context<'_>) {
         self.round += 1;
         let raft = &group.raft;
-        let mut servers: BTreeSet<_> = self.view(group, &context.pace.cluster.servers).electorate();
+        let mut servers: BTreeSet<_> =
+            facts(group, &context.pace.cluster).view(&self.replicas).electorate();
         servers
             .extend(self.informant.iter().chain(raft.others().iter()).chain(self.responses.keys()));
         let poll = Poll {
@@ -273,151 +293,68 @@ impl Census {
         }
     }
 
-    fn highest_term(&self) -> Term {
-        self.replicas.values().map(|it| it.term.max(it.last_term)).max().unwrap_or_default()
-    }
-
     /// Acts on states that held at one time.
     fn conclude(&mut self, group: &mut Group, context: &mut Context<'_>) {
-        let (now, timers, me) = (context.now, context.timers, group.raft.me());
         self.settle_empty_founder(group, context);
-        let verdict = self.view(group, &context.pace.cluster.servers).judge();
-        let before = core::mem::replace(&mut self.verdict, verdict).and_then(|it| it.remedy);
-        let Some(verdict) = verdict else { return };
-        // Replicas that can elect a leader may first have to fetch messages from each other.
-        let is_stuck = match verdict.may_elect {
-            true => now.since(self.changed.time) >= timers.catchup_silence + timers.lost_quorum * 2,
-            false => now.since(self.led_at) >= timers.lost_quorum,
-        };
-        let knows_servers = group.wanted.is_none() || context.pace.cluster.knows_assignments;
-        let is_waiting = |it: &Replica| it.condition == Condition::AwaitsMetaGroup;
-        let is_informed = knows_servers && !self.replicas.values().any(is_waiting);
-        // A stream or consumer that the assignment names alone has nothing else to wait for.
-        let is_last = group.raft.census.is_sole
-            && matches!(group.machine, StateMachine::Stream(_) | StateMachine::Consumer(_));
-        // The stream may have moved to servers that a rescued meta group does not know of.
-        let may_be_elsewhere = !group.in_memory
-            && may_be_outdated(group, &context.pace.cluster)
-            && !self.replicas.values().any(Replica::has_records);
-        // A rescue gives up the records that it cannot read.
-        let has_corrupt_log = group.wanted.is_none() && group.raft.corrupt_through.is_some();
-        let has_no_choice = !may_be_elsewhere
-            && (verdict.remedy == Some(Remedy::Continue) && !has_corrupt_log
-                || is_stuck && verdict.is_complete && (group.in_memory || is_last)
-                || is_stuck && self.outlives_removed_servers(group, context));
-        self.vote_for_partner(group, context);
-        if is_informed && (has_no_choice || is_stuck && now < self.consent_until) {
-            if verdict.survivor == me {
-                self.rescue(group, context);
-            }
-            return;
+        let found = self.findings(context.now, context.timers);
+        let term = found.highest_term();
+        let decision = decide(group.raft.phase, &self.facts(group, &context.pace.cluster), &found);
+        self.verdict = decision.map(|it| it.verdict);
+        let backed = self.backed.take();
+        let Some(Decision { action, is_stuck, verdict }) = decision else { return };
+        if let Some(Remedy::Elect(peer)) = verdict.remedy {
+            let end = |it: &Replica| Position { index: it.last_index, term: it.last_term };
+            self.backed = self.replicas.get(&peer).map(|it| Candidate { peer, end: end(it) });
         }
-        if is_stuck && !self.is_alone && group.raft.is_alone() && group.raft.is_intact() {
-            // No former member has supplied the messages that this one cannot read.
-            return self.is_alone = true;
-        }
-        if !core::mem::replace(&mut self.is_stuck, is_stuck) && is_stuck {
+        let raft = &mut group.raft;
+        if !is_stuck {
+            raft.phase.get_unstuck();
+        } else if raft.phase != Phase::Stuck {
+            raft.phase.get_stuck();
             context.out.report(group.id, Report::Stuck(STUCK.into()));
         }
-        match verdict.remedy.filter(|_| is_informed) {
-            Some(Remedy::Elect(candidate, end)) => {
-                let votes = group.raft.vote_by(context, self.highest_term(), end);
-                if votes && candidate != me && before != verdict.remedy {
-                    let group = group.raft.name().as_str().into();
-                    send(context.out, me, candidate, Step::Campaign { group });
+        match action {
+            Action::Wait => {}
+            Action::VoteFor(peer) => {
+                let votes = self.backed.is_some_and(|it| raft.vote_by(context, term, it.end));
+                if votes && peer != raft.me() && backed != self.backed {
+                    let group = raft.name().as_str().into();
+                    send(context.out, raft.me(), peer, Step::Campaign { group });
                 }
             }
-            Some(Remedy::Alone) => self.is_alone = true,
-            Some(Remedy::Continue) | None => {}
+            Action::VoteForPartner => raft.vote_for_any_member(),
+            Action::GoOnAlone => self.is_alone = true,
+            Action::Rescue => self.rescue(group, context),
         }
     }
 
-    /// Whether an assigned group waits only for servers that have left the cluster, and can do without
-    /// them: it loses nothing, is in memory, or is a consumer that the meta group has moved off them.
-    /// The meta group's rescue also ends memberships, but is no consent to a stream's loss.
-    fn outlives_removed_servers(&self, group: &Group, context: &Context<'_>) -> bool {
-        let (view, cluster) = (self.view(group, &[]), &context.pace.cluster);
-        let mut missing = view.electorate();
-        missing.retain(|peer| !self.replicas.contains_key(peer));
-        let Some(target) = view.target.filter(|_| !missing.is_empty()) else { return false };
-        let is_moved_consumer = matches!(group.machine, StateMachine::Consumer(_))
-            && !target.iter().any(|peer| missing.contains(peer));
-        missing.iter().all(|peer| cluster.has_left(*peer))
-            && self.replicas.values().all(|it| it.condition != Condition::Halted)
-            && (group.in_memory && !may_be_outdated(group, cluster)
-                || is_moved_consumer
-                || knows_target(group, cluster) && view.has_everything(is_unused))
-    }
-
-    /// Lets an emptied member of a pair in memory vote for a partner that takes no census, because it
-    /// runs an earlier release. The partner campaigns only if it is intact, and then has everything.
-    fn vote_for_partner(&self, group: &mut Group, context: &Context<'_>) {
-        let is_pair =
-            group.wanted.as_ref().is_some_and(|it| it.assigned.len() == 2 && it.members.len() == 2);
-        if is_pair
-            && group.in_memory
-            && self.responses.is_empty()
-            && context.pace.cluster.knows_assignments
-        {
-            group.raft.vote_for_any_member();
-        }
-    }
-
-    /// Decides whether a configured group is new, or has grown beyond its emptied founders.
-    /// Servers that do not respond cannot keep a new group from starting.
     fn settle_empty_founder(&mut self, group: &mut Group, context: &mut Context<'_>) {
-        let own = self.replicas.get(&group.raft.me());
-        if !group.raft.census.may_exist_elsewhere
-            || own.is_none_or(|own| own.condition != Condition::New)
-        {
-            return;
+        let found = self.findings(context.now, context.timers);
+        match found_group(&self.facts(group, &context.pace.cluster), &found) {
+            Some(Founding::ExistsOn(peer)) => {
+                let what = format!("empty, but {peer} has records of the group");
+                let damage = Damage { file: Impairment::EMPTY_DISK.into(), offset: None, what };
+                group.raft.fence(context, damage);
+            }
+            Some(Founding::New) => self.is_alone = true,
+            None => {}
         }
-        if let Some((peer, _)) = self.replicas.iter().find(|(_, it)| it.has_records()) {
-            let what = format!("empty, but {peer} has records of the group");
-            let damage = Damage { file: Impairment::EMPTY_DISK.into(), offset: None, what };
-            return group.raft.fence(context, damage);
-        }
-        let have_responded = self.responses.len() >= context.pace.cluster.servers.len();
-        // A server that has just connected has time to respond.
-        let until = self.verify_until.max(self.led_at + context.timers.heartbeat * 2);
-        self.is_alone = self.replicas.values().all(|it| it.condition != Condition::Busy)
-            && (have_responded || context.now >= until);
     }
 
     /// Starts a new incarnation from this replica.
     fn rescue(&mut self, group: &mut Group, context: &mut Context<'_>) {
-        let me = group.raft.me();
-        let rank = context.pace.cluster.servers.iter().filter(|server| **server < me).count();
-        // Replicas that are all empty cannot know which incarnations the group has had.
-        let is_empty = !self.replicas.values().any(Replica::has_records);
-        let highest = Incarnation::of(self.highest_term());
-        let has_forgotten = is_empty && highest == Incarnation::default();
-        let recorded = recorded_incarnation(group);
-        // Jumps from a recorded incarnation add up, so they are shorter.
-        let spread = if recorded > highest { 16 } else { 4096 };
-        let rescues = 1 + if has_forgotten { context.random.bits() as u16 % spread } else { 0 };
-        let Some(incarnation) = highest.max(recorded).after(rescues, rank as u8) else {
+        let facts = self.facts(group, &context.pace.cluster);
+        let found = self.findings(context.now, context.timers);
+        let plan = plan_rescue(&facts, &found, || context.random.bits() as u16);
+        let Some(incarnation) = plan.incarnation else {
             return group.raft.stop(context, "the group has used up its incarnations".into());
         };
-        (self.is_stuck, self.rejoins, self.consent_until) = (false, false, Time::ZERO);
-        let lost: Vec<String> = (self.view(group, &[]).electorate().iter())
-            .filter(|peer| {
-                self.replicas.get(peer).is_none_or(|it| it.condition != Condition::Intact)
-            })
-            .map(|peer| format!("{peer}"))
-            .collect();
-        let what = match recorded > highest && lost.is_empty() {
-            true => "continuing without what this server stored in another data directory".into(),
-            false => format!("continuing without the records of [{}]", lost.join(", ")),
-        };
-        let file = if is_empty { Impairment::EMPTY_DISK } else { "log" }.into();
-        let is_replacement = self.outlives_removed_servers(group, context);
-        group.raft.census.is_lossless = recorded <= highest
-            && knows_target(group, &context.pace.cluster)
-            && self.view(group, &[]).has_everything(|it| is_replacement && is_unused(it));
-        group.raft.census.is_outlived |= self.replicas.values().any(|it| it.is_outlived);
-        group.raft.fence(context, Damage { file, offset: None, what });
-        group.raft.begin_rescue(context, incarnation);
+        let damage = describe_loss(&facts, &found);
+        group.is_outlived |= found.any(|it| it.is_outlived);
+        self.rejoins = false;
+        self.consent_until = Time::ZERO;
+        group.raft.fence(context, damage);
+        group.raft.begin_rescue(context, incarnation, plan.is_lossless);
         // Damage that no read has found yet must show before the other copies are set aside.
         if !group.in_memory && self.donors().iter().any(|it| it.last > Sequence::ZERO) {
             group.stream_mut().into_iter().for_each(Stream::request_rescan);
@@ -426,12 +363,21 @@ impl Census {
 
     /// Starts a new incarnation from an only replica, without asking any other server.
     pub(super) fn rescue_alone(&mut self, group: &mut Group, context: &mut Context<'_>) {
-        self.record(context.now, group.raft.me(), describe(group));
+        self.replicas.insert(group.raft.me(), describe(group));
         self.rescue(group, context);
     }
 }
 
-/// Whether a replica looks like that of a server which was assigned, but never added.
-fn is_unused(replica: &Replica) -> bool {
-    matches!(replica.condition, Condition::New | Condition::Empty)
+/// Says what a rescue goes without.
+fn describe_loss(facts: &Facts<'_>, found: &Findings<'_>) -> Damage {
+    let mut lost = facts.view_of_members(found.replicas).electorate();
+    lost.retain(|peer| found.replicas.get(peer).is_none_or(|it| it.condition != Condition::Intact));
+    let lost: Vec<String> = lost.iter().map(|peer| format!("{peer}")).collect();
+    let is_overtaken = facts.recorded_incarnation() > Incarnation::of(found.highest_term());
+    let what = match is_overtaken && lost.is_empty() {
+        true => "continuing without what this server stored in another data directory".into(),
+        false => format!("continuing without the records of [{}]", lost.join(", ")),
+    };
+    let file = if found.any(Replica::has_records) { "log" } else { Impairment::EMPTY_DISK };
+    Damage { file: file.into(), offset: None, what }
 }

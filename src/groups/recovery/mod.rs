@@ -1,13 +1,14 @@
 //! Brings a group that cannot elect a leader back into service.
 //!
-//! Its replicas take a `census` of each other, and reach a `verdict`. Unless that allows them to go on,
-//! the group is *stuck*, and waits for an operator's `rescue`. The replicas that a rescue has left
-//! behind are `set_aside`, and join again.
+//! This module acts, and [`crate::recovery`] decides. A replica takes a `census` of the others, and
+//! `gather` adds its own facts. A stuck group waits for an operator's `rescue`, whose survivor goes on
+//! `alone`. The replicas that it has left behind are `set_aside`, and join again.
 
+pub(super) mod alone;
 mod census;
+mod gather;
 mod rescue;
 mod set_aside;
-mod verdict;
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -16,6 +17,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 pub(super) use self::census::{Census, STUCK};
+pub(crate) use self::gather::facts;
+use self::gather::{describe, takes_part};
 pub(crate) use self::rescue::{MAX_LISTED, MAX_OPEN, Tickets, assigned_name, server_name};
 pub(crate) use self::set_aside::Superseded;
 use super::Groups;
@@ -24,9 +27,10 @@ use crate::command::{Command, Destination, LogChange};
 use crate::context::Context;
 use crate::event::{Damage, RecoveryStatus};
 use crate::ids::{GroupId, GroupName, Index, PeerId};
-use crate::internal::cluster_facts::ClusterFacts;
 use crate::outbox::Outbox;
-use crate::raft::{Change, ChangeError, Incarnation, Position};
+use crate::raft::{Change, ChangeError, Position};
+use crate::recovery::decide::{Encounter, meet, rescues_itself};
+use crate::recovery::{Incarnation, Phase};
 use crate::wire::control::recovery::{Condition, Poll, Replica, Step};
 use crate::wire::control::{Channel, Control, RecoveryMessage};
 
@@ -39,122 +43,41 @@ pub(crate) fn send(out: &mut Outbox, me: PeerId, to: PeerId, step: Step) {
     });
 }
 
-/// Whether the group may need this replica, as opposed to that of a learner or a removed server.
-fn takes_part(group: &Group) -> bool {
-    let is_assigned =
-        group.wanted.as_ref().is_some_and(|it| it.assigned.contains(&group.raft.me()));
-    is_assigned
-        || group.raft.may_be_elected()
-        || rejoins(group) && group.raft.last_index() > Index::ZERO
-}
-
 /// Whether a rescue has ended this server's membership in a configured group, and it asks to be added.
 pub(super) fn rejoins(group: &Group) -> bool {
     group.census.as_ref().is_some_and(|census| census.rejoins)
 }
 
-/// The state of a local replica.
-fn describe(group: &Group) -> Replica {
-    let mut replica = Replica { takes_part: takes_part(group), ..group.raft.describe() };
-    match &group.machine {
-        StateMachine::Stream(stream) => {
-            replica.stream = stream.holdings();
-            if replica.stream.is_none() && replica.exists() {
-                replica.condition = Condition::Busy;
-            }
-            let applied = stream.position();
-            replica.gap.take_if(|gap| *gap <= applied.index);
-            replica.commit = replica.commit.max(applied.index);
-            if applied.index > replica.last_index {
-                (replica.last_term, replica.last_index) = (applied.term, applied.index);
-            }
-        }
-        StateMachine::Plain(plain) => {
-            // The state machine does not know the term of its last record.
-            if Incarnation::of_index(plain.recovered) == Incarnation::of(replica.term) {
-                replica.gap.take_if(|gap| *gap <= plain.recovered);
-                replica.last_index = replica.last_index.max(plain.recovered);
-            }
-        }
-        StateMachine::Consumer(_) | StateMachine::Meta(_) => {}
-    }
-    // The records that it has lost may have added it.
-    replica.takes_part |=
-        group.wanted.is_none() && !group.raft.is_intact() && replica.has_records();
-    replica
+/// The best survivor, if the group needs a rescue.
+pub(super) fn survivor(group: &Group) -> Option<PeerId> {
+    group.census.as_ref().filter(|_| group.raft.phase == Phase::Stuck)?.survivor()
 }
 
 fn census<'a>(group: &'a mut Group, context: &mut Context<'_>) -> &'a mut Census {
     group.census.get_or_insert_with(|| Box::new(Census::new(context)))
 }
 
-/// Whether a stream's assignment is from before the meta group's last rescue. That may have lost
-/// updates of the stream, its move to other servers, or some of its consumers.
-pub(crate) fn may_be_outdated(group: &Group, cluster: &ClusterFacts) -> bool {
-    group.wanted.is_some()
-        && group.stream().is_some_and(|it| it.updates().desired < cluster.first_update)
-}
-
-/// Whether the assignment would show that the other members have removed this one. The meta group's
-/// rescue may have lost that, unless this replica has applied an update since.
-fn knows_target(group: &Group, cluster: &ClusterFacts) -> bool {
-    cluster.knows_assignments
-        && group.stream().map_or(0, |it| it.updates().logged) >= cluster.first_update
-}
-
-/// The newest incarnation of a group in files that the meta group knows of.
-fn recorded_incarnation(group: &Group) -> Incarnation {
-    group
-        .wanted
-        .as_ref()
-        .filter(|_| !group.in_memory)
-        .map(|it| it.incarnation())
-        .unwrap_or_default()
-}
-
-/// Whether this only replica's server has meanwhile run the group from another data directory.
-fn is_overtaken(group: &Group) -> bool {
-    let raft = &group.raft;
-    Incarnation::of(raft.term()) < recorded_incarnation(group)
-        && group.wanted.as_ref().is_some_and(|it| it.assigned == [raft.me()])
-        && raft.is_alone()
-        && raft.last_index() > Index::ZERO
-}
-
-/// Whether both this replica's log and the meta group's may have lost the addition of other members.
-/// It needs a new incarnation, or their records would mix with its own once they are assigned again.
-pub(super) fn may_have_grown(group: &Group, cluster: &ClusterFacts) -> bool {
-    let raft = &group.raft;
-    !raft.is_intact()
-        && !raft.is_survivor()
-        && !cluster.servers.is_empty()
-        && may_be_outdated(group, cluster)
-        && group.wanted.as_ref().is_some_and(|it| it.assigned == [raft.me()])
-        && describe(group).has_records()
-}
-
 /// Starts, advances or ends a group's census. Returns whether the group must settle again.
 pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
-    if !group.raft.census.enabled {
+    if !group.raft.policy.takes_census {
         return false;
     }
-    let cluster = &context.pace.cluster;
-    if cluster.knows_assignments
-        && (is_overtaken(group) || may_have_grown(group, cluster))
-        && describe(group).exists()
-    {
+    if group.raft.phase == Phase::Renumbering && !group.raft.is_survivor() {
+        group.raft.phase.finish_rescue();
+    }
+    if rescues_itself(&facts(group, &context.pace.cluster)) && describe(group).exists() {
         Census::new(context).rescue_alone(group, context);
         return true;
     }
-    if let Some(peer) = group.raft.census.outdated.take() {
+    if let Some(peer) = group.raft.sightings.take_outdated() {
         let (raft, term) = (&group.raft, group.raft.term());
         let step = Step::Superseded { group: raft.name().as_str().into(), term };
         send(context.out, raft.me(), peer, step);
     }
     let has_met_outsider = !group.raft.is_opening()
-        && core::mem::take(&mut group.raft.census.has_met_server)
+        && group.raft.sightings.take_visitor()
         && context.pace.cluster.servers.iter().any(|server| !group.has(*server));
-    if core::mem::take(&mut group.raft.census.saw_newer) || has_met_outsider {
+    if group.raft.sightings.take_claim() || has_met_outsider {
         census(group, context).verify(context, None);
     }
     if group.wanted.is_none() && group.routing.announce_at.is_none() && group.raft.was_left_out() {
@@ -181,11 +104,13 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
     let needs_leader = || raft.leader().is_none() && !raft.is_opening() && may_be_member();
     if raft.stands_aside() || !persists && !needs_leader() {
         group.census = None;
-        group.raft.census.leaderless.clear();
+        group.raft.phase.serve();
+        group.raft.sightings.forget_responses();
         group.raft.await_census(context, false);
         return false;
     }
     let mut census = group.census.take().unwrap_or_else(|| Box::new(Census::new(context)));
+    group.raft.phase.poll();
     let has_acted = census.advance(group, context);
     group.census = Some(census);
     has_acted
@@ -193,6 +118,7 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
 
 /// Wakes the groups that have waited until this server knows its assignments.
 pub(super) fn assignments_known(groups: &mut Groups) {
+    let is_overtaken = |it: &Group| facts(it, &groups.pace.cluster).is_overtaken();
     for id in groups.select(|it| it.wanted.is_some() && !it.raft.is_intact() || is_overtaken(it)) {
         groups.with(id, |_, _| {});
     }
@@ -205,7 +131,7 @@ pub(super) fn assignments_known(groups: &mut Groups) {
 pub(super) fn peer_connected(groups: &mut Groups, peer: PeerId) {
     for id in (0..groups.config.groups.len() as u32).map(GroupId) {
         if groups.slots.get(id).is_some_and(|it| it.raft.is_opening() || !it.has(peer)) {
-            groups.with(id, |group, _| group.raft.census.has_met_server = true);
+            groups.with(id, |group, _| group.raft.sightings.note_visitor());
         }
     }
 }
@@ -216,7 +142,7 @@ fn shared_in_memory(groups: &Groups) -> impl Iterator<Item = &Group> {
         let is_shared = group.wanted.as_ref().is_some_and(|wanted| wanted.assigned.len() > 1);
         group.in_memory
             && is_shared
-            && group.raft.census.enabled
+            && group.raft.policy.takes_census
             && !group.raft.stands_aside()
             && group.raft.last_index() > Index::ZERO
     })
@@ -269,7 +195,7 @@ pub(crate) fn receive(groups: &mut Groups, sender: PeerId, RecoveryMessage(step)
 
 /// The open group with this name, if it takes a census.
 fn find(groups: &Groups, name: &str) -> Option<GroupId> {
-    named(groups, name).filter(|group| group.raft.census.enabled).map(|group| group.id)
+    named(groups, name).filter(|group| group.raft.policy.takes_census).map(|group| group.id)
 }
 
 fn named<'a>(groups: &'a Groups, name: &str) -> Option<&'a Group> {
@@ -285,7 +211,7 @@ fn review_consumers(groups: &mut Groups, id: GroupId) -> Option<()> {
     let is_outlived = groups.assigned.consumers_of(key).filter_map(consumer).any(|group| {
         matches!(&group.machine, StateMachine::Consumer(it) if it.state().delivered.consumer.get() > 0)
     });
-    groups.slots.get_mut(id)?.raft.census.is_outlived |= is_outlived;
+    groups.slots.get_mut(id)?.is_outlived |= is_outlived;
     Some(())
 }
 
@@ -341,40 +267,32 @@ fn readmit(group: &mut Group, context: &mut Context<'_>, peer: PeerId) {
 }
 
 fn take_state(groups: &mut Groups, id: GroupId, sender: PeerId, nonce: u64, replica: Replica) {
-    let Some(Group { raft, census: Some(census), .. }) = groups.slots.get_mut(id) else { return };
-    let (own, other) = (Incarnation::of(raft.term()), Incarnation::of(replica.term));
-    let is_newer = other > own && !raft.is_opening();
-    census.was_named |= replica.has_records() && replica.members.contains(&groups.me);
-    // An impaired replica without a leader may need this one's messages.
-    let has_state = replica.exists()
-        && replica.last_index >= other.first_index()
-        && (replica.has_leader || replica.condition == Condition::Intact);
-    let has_leader = replica.has_leader;
+    let Some(group) = groups.slots.get_mut(id) else { return };
+    let encounter = meet(&facts(group, &groups.pace.cluster), &replica);
+    let Group { raft, census: Some(census), .. } = group else { return };
+    let is_named = replica.members.contains(&groups.me);
+    census.was_named |= replica.has_records() && is_named;
+    if !census.admit(groups.now, sender, nonce) {
+        return;
+    }
     // A log has every earlier record of the term in which it ends.
     let index = replica.commit.min(replica.last_index).min(raft.last_index());
     let committed = Position { index, term: replica.last_term };
-    let can_apply = !replica.is_term_assumed && replica.members.contains(&groups.me);
-    if !census.receive(groups.now, sender, nonce, replica) {
-        return;
-    }
-    match has_leader {
-        true => raft.census.leaderless.remove(&sender),
-        false => raft.census.leaderless.insert(sender),
-    };
-    if !is_newer {
-        // The other replica may need the messages in those records.
-        let committed = raft.committed_alone().or(can_apply.then_some(committed));
-        if let Some(committed) = committed.filter(|_| !has_leader) {
-            groups.with(id, |group, _| group.raft.learn_committed(committed));
+    let committed = (!replica.is_term_assumed && is_named).then_some(committed);
+    raft.sightings.note_response(sender, replica.has_leader);
+    census.record(&mut raft.phase, groups.now, sender, replica);
+    match encounter {
+        Encounter::Ignore => {}
+        Encounter::Apply => {
+            if let Some(committed) = raft.committed_alone().or(committed) {
+                groups.with(id, |group, _| group.raft.learn_committed(committed));
+            }
         }
-        return;
-    }
-    if has_state {
-        Superseded::set_aside(groups, id, other);
-    } else if raft.is_intact() {
-        // This replica stays in place, because it is the best one if the survivor is lost too.
-        let what = format!("{sender} knows of a rescue without this replica");
-        let damage = Damage { file: "log".into(), offset: None, what };
-        groups.with(id, |group, context| group.raft.fence(context, damage));
+        Encounter::Fence => {
+            let what = format!("{sender} knows of a rescue without this replica");
+            let damage = Damage { file: "log".into(), offset: None, what };
+            groups.with(id, |group, context| group.raft.fence(context, damage));
+        }
+        Encounter::SetAside(incarnation) => Superseded::set_aside(groups, id, incarnation),
     }
 }

@@ -65,7 +65,7 @@ impl Tickets {
                 list.undecided += u64::from(is_failing);
                 continue;
             };
-            match census.survivor() {
+            match super::survivor(group) {
                 None => {
                     list.undecided += u64::from(
                         group.raft.leader().is_none() && super::takes_part(group) || census.rejoins,
@@ -104,8 +104,8 @@ impl Tickets {
         };
         for &id in &ticket.groups {
             groups.with(id, |group, context| {
-                if let Some(census) = group.census.as_mut().filter(|it| it.survivor().is_some()) {
-                    census.consent(context);
+                if super::survivor(group).is_some() {
+                    super::census(group, context).consent(context);
                 }
             });
         }
@@ -167,8 +167,10 @@ pub(crate) fn assigned_name(key: &StreamKey, consumer: Option<&str>) -> String {
 }
 
 fn entry(groups: &Groups, group: &Group, census: &Census, name: String) -> StuckGroup {
+    let facts = super::facts(group, &groups.pace.cluster);
+    let view = facts.view_of_members(&census.replicas);
     let state = |peer| census.replicas.get(peer).cloned().unwrap_or_default();
-    let (own, servers) = (state(&groups.me), census.view(group, &[]).electorate());
+    let (own, servers) = (state(&groups.me), view.electorate());
     let (last, sequence) = (own.last_index, own.stream.unwrap_or_default().last);
     let (kind, mut may_lose) = match group.machine {
         StateMachine::Stream(_) => {
@@ -186,9 +188,7 @@ fn entry(groups: &Groups, group: &Group, census: &Census, name: String) -> Stuck
         ),
         StateMachine::Plain(_) => ("plain", format!("entries after record {last}")),
     };
-    if super::knows_target(group, &groups.pace.cluster)
-        && census.view(group, &[]).has_everything(|_| false)
-    {
+    if facts.knows_target() && view.has_everything(|_| false) {
         may_lose = "nothing".into();
     } else if !own.is_complete || own.condition == Condition::Impaired {
         may_lose.push_str("; also what the survivor cannot read");

@@ -8,20 +8,18 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
-use super::census;
+use super::gather::{facts, vacancy};
+use super::{alone, census};
 use crate::cluster::assignments::Change;
 use crate::command::{Command, LogChange, Report, SnapshotRefusal};
 use crate::event::{Damage, Impairment, Loss, Opened, RecoveryStatus, TermAndVote};
-use crate::exchange::{MetaStatus, ToCoordinator};
+use crate::exchange::ToCoordinator;
 use crate::groups::Groups;
 use crate::groups::group::{Group, NewGroup, StateMachine};
 use crate::ids::{GroupId, GroupName, Index};
-use crate::raft::Incarnation;
-use crate::time::Duration;
+use crate::recovery::decide::has_lost_replica;
+use crate::recovery::{Incarnation, Policy};
 use crate::wire::control::Channel;
-
-/// The difference between two clocks that count as synchronized.
-const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
 
 /// The finding of a member that asks to be added again. It is stored, so its text must not change.
 const FORMER_MEMBER: &str = "empty, because the group was rescued without this member";
@@ -126,13 +124,19 @@ impl Superseded {
     /// Starts a group from its disk. An empty replica of a group that has had records is marked first,
     /// so that it never helps to found the group again.
     pub(in crate::groups) fn open(groups: &mut Groups, id: GroupId, mut disk: Opened) {
-        let Some(group) = groups.slots.get(id) else { return };
+        let Some(group) = groups.slots.get_mut(id) else { return };
         let successor = groups.superseded.opening.remove(group.raft.name());
         let enabled = groups.pace.cluster.recovers
             && groups.pace.options.repair_logs
             && group.raft.has_only_jetwake_members();
+        group.raft.policy = Policy { takes_census: enabled, in_memory: group.in_memory };
         let is_unused = disk.is_blank() && disk.standing == RecoveryStatus::Unknown;
-        if enabled && is_unused && (successor.is_some() || has_lost_replica(groups, group, &disk)) {
+        let is_lost =
+            |it| has_lost_replica(&facts(it, &groups.pace.cluster), vacancy(groups, it, &disk));
+        if enabled
+            && is_unused
+            && (successor.is_some() || groups.slots.get(id).is_some_and(is_lost))
+        {
             let was_member = successor.is_some_and(|it| it.was_member);
             let what = if was_member { FORMER_MEMBER } else { "empty, but the group is not new" };
             let damage =
@@ -154,40 +158,12 @@ impl Superseded {
             _ => has_marked_disk,
         };
         groups.with(id, |group, context| {
-            (group.raft.census.enabled, group.raft.census.in_memory) = (enabled, group.in_memory);
             if enabled && rejoins && group.wanted.is_none() {
                 let census = census(group, context);
                 (census.rejoins, census.has_marked_disk) = (true, has_marked_disk);
             }
-            group.review_sole(context);
+            alone::review(group, context);
             group.open(context, disk);
         });
     }
-}
-
-/// Whether this server's empty replica of an assigned group may have had data before the server
-/// started, and it matters if all replicas are empty. A stream in files must not repeat its
-/// sequences, a plain group its indexes, and a replicated group its terms.
-fn has_lost_replica(groups: &Groups, group: &Group, disk: &Opened) -> bool {
-    let Some(wanted) = group.wanted.as_ref().filter(|_| !group.raft.is_new_to(disk)) else {
-        return false;
-    };
-    let is_replicated = wanted.assigned.len() > 1;
-    if group.in_memory {
-        return is_replicated || wanted.was_replicated();
-    }
-    // A meta leader set the time of creation, so compare it by the known clock that is furthest ahead.
-    // A time in the future shows a wrong clock, and the group then counts as older than this run.
-    let by_peers =
-        |time| Some((groups.pace.wall.at(time) + groups.pace.cluster.clock_lag).as_timestamp());
-    let this_run = groups.started.and_then(by_peers)..=by_peers(groups.now + CLOCK_TOLERANCE);
-    // An emptied server may have stopped just after it recovered the meta group's log. Only another
-    // replica would still show that.
-    let may_be_emptied =
-        |meta: &MetaStatus| meta.was_impaired || !is_replicated && !meta.others.is_empty();
-    // A restore may state an earlier time of creation, and no client has seen its stream.
-    let is_restored = group.stream().is_some_and(|it| it.config().restore_id().is_some());
-    (is_replicated || !is_restored && !matches!(group.machine, StateMachine::Consumer(_)))
-        && !this_run.contains(&group.info.created())
-        && groups.view.meta.as_ref().is_some_and(may_be_emptied)
 }

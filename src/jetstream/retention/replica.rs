@@ -12,7 +12,7 @@ use crate::command::Report;
 use crate::consumer::Consumer;
 use crate::groups::Groups;
 use crate::groups::group::Group;
-use crate::groups::recovery::may_be_outdated;
+use crate::groups::recovery::facts;
 use crate::groups::slots::Slots;
 use crate::ids::{GroupId, Index, Sequence, Term};
 use crate::internal::cluster_facts::ClusterFacts;
@@ -21,7 +21,7 @@ use crate::internal::work::{Allowance, Exhausted};
 use crate::jetstream::sourcing::Hold;
 use crate::limits::Limits;
 use crate::outbox::Outbox;
-use crate::raft::Incarnation;
+use crate::recovery::Incarnation;
 use crate::stream::Stream;
 use crate::stream::index::{Filters, StreamIndex};
 use crate::time::{Duration, Time};
@@ -265,7 +265,7 @@ impl Retained {
         out: &mut Outbox,
     ) {
         let was_rescued = || Incarnation::of(group.raft.term()) > Incarnation::default();
-        if !may_be_outdated(group, cluster) || was_rescued() {
+        if !facts(group, cluster).may_be_outdated() || was_rescued() {
             if let (Some(_), Some(own)) = (self.kept_through.take(), &mut self.leading) {
                 own.sweep_again = true;
             }

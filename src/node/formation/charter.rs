@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::MAX_SERVERS;
 use crate::ids::Index;
-use crate::raft::Incarnation;
+use crate::recovery::Incarnation;
 
 const HEADER: &str = "jetwake cluster 1 ";
 

@@ -2,7 +2,7 @@
 //!
 //! The bits of a term from 40 up are its incarnation, and so are those of a log index. No number of
 //! elections reaches the next incarnation, and a member rejects every message of a newer one as
-//! implausible (see `term`). Records of two incarnations therefore never mix.
+//! implausible (see Raft's `term`). Records of two incarnations therefore never mix.
 
 use crate::ids::{Index, Term};
 

@@ -4,27 +4,27 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
+use super::Incarnation;
 use crate::ids::{Index, PeerId, Term};
-use crate::raft::{Incarnation, Position};
 use crate::wire::control::recovery::{Condition, Replica};
 
 /// The state of a group's replicas at one time, and what the local server knows besides.
-pub(super) struct View<'a> {
-    pub(super) me: PeerId,
+pub(crate) struct View<'a> {
+    pub(crate) me: PeerId,
     /// The servers that respond, including this one.
-    pub(super) replicas: &'a BTreeMap<PeerId, Replica>,
+    pub(crate) replicas: &'a BTreeMap<PeerId, Replica>,
     /// The servers that may be members although no surviving log names them.
-    pub(super) servers: &'a [PeerId],
+    pub(crate) servers: &'a [PeerId],
     /// The members that the meta group wants; `None` for a configured group.
-    pub(super) target: Option<&'a [PeerId]>,
-    pub(super) in_memory: bool,
+    pub(crate) target: Option<&'a [PeerId]>,
+    pub(crate) in_memory: bool,
 }
 
 /// A way to go on that needs no operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Remedy {
-    /// This member's log, which ends here, has every committed record.
-    Elect(PeerId, Position),
+pub(crate) enum Remedy {
+    /// This member's log has every committed record.
+    Elect(PeerId),
     /// The local log is right in naming no other member.
     Alone,
     /// The survivor starts a new incarnation, because no operator could do better.
@@ -33,14 +33,14 @@ pub(super) enum Remedy {
 
 /// The result for a group in which no replica knows a leader or is busy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Verdict {
+pub(crate) struct Verdict {
     /// The replica from which a rescue would continue.
-    pub(super) survivor: PeerId,
+    pub(crate) survivor: PeerId,
     /// Whether the replicas that respond may still elect a leader.
-    pub(super) may_elect: bool,
+    pub(crate) may_elect: bool,
     /// Whether every server that could have a replica has described it.
-    pub(super) is_complete: bool,
-    pub(super) remedy: Option<Remedy>,
+    pub(crate) is_complete: bool,
+    pub(crate) remedy: Option<Remedy>,
 }
 
 impl Replica {
@@ -48,13 +48,18 @@ impl Replica {
         (self.last_term, self.last_index)
     }
 
-    pub(super) const fn exists(&self) -> bool {
+    pub(crate) const fn exists(&self) -> bool {
         use Condition::{Empty, Impaired, Intact, New};
         matches!(self.condition, New | Empty | Impaired | Intact)
     }
 
-    pub(super) fn has_records(&self) -> bool {
+    pub(crate) fn has_records(&self) -> bool {
         self.last_index > Index::ZERO
+    }
+
+    /// Whether it looks like the replica of a server that was assigned, but never added.
+    pub(crate) const fn is_unused(&self) -> bool {
+        matches!(self.condition, Condition::New | Condition::Empty)
     }
 
     /// Whether this replica has the state up to a record that `other` cannot read. A record that
@@ -87,7 +92,7 @@ impl View<'_> {
     }
 
     /// The servers that may have voted or acknowledged.
-    pub(super) fn electorate(&self) -> BTreeSet<PeerId> {
+    pub(crate) fn electorate(&self) -> BTreeSet<PeerId> {
         let newest = self.existing().max_by_key(|(_, it)| it.end());
         let logs = newest.into_iter().chain(self.best_intact(|_| true));
         let named = logs.flat_map(|(_, it)| it.members.iter().chain(&it.previous_members));
@@ -151,15 +156,14 @@ impl View<'_> {
             || may_have_changed && self.existing().any(|(_, it)| it.has_records())
             || self.existing().any(|(_, it)| it.commit > best.last_index)
             || self.existing().any(|(_, it)| Incarnation::of(it.term) > Incarnation::of(best.term));
-        let (peer, it) = self
+        let (peer, _) = self
             .best_intact(|it| is_witness(it) && (members.contains(it) || previous.contains(it)))?;
-        let end = Position { index: it.last_index, term: it.last_term };
-        (!is_unsafe).then_some(Remedy::Elect(peer, end))
+        (!is_unsafe).then_some(Remedy::Elect(peer))
     }
 
     /// Whether the local replica is in every quorum and can read everything, so that it has every
     /// committed record. `ignores` accepts the servers that cannot have become members meanwhile.
-    pub(super) fn has_everything(&self, ignores: impl Fn(&Replica) -> bool) -> bool {
+    pub(crate) fn has_everything(&self, ignores: impl Fn(&Replica) -> bool) -> bool {
         let Some(own) = self.replicas.get(&self.me) else { return false };
         let needs_me = |members: &[PeerId]| members.len() <= 2 && members.contains(&self.me);
         let is_known =
@@ -201,7 +205,7 @@ impl View<'_> {
     }
 
     /// Returns `None` if the group has a leader, or a replica's state is about to change.
-    pub(super) fn judge(&self) -> Option<Verdict> {
+    pub(crate) fn judge(&self) -> Option<Verdict> {
         if self.replicas.values().any(|it| it.has_leader || it.condition == Condition::Busy) {
             return None;
         }
@@ -232,7 +236,7 @@ impl View<'_> {
         let candidate = self.safe_candidate(|it| it.is_complete);
         let candidate = candidate.or_else(|| self.safe_candidate(|_| true)).filter(|_| is_complete);
         let can_lead = |(_, it): (_, &Replica)| it.is_complete && it.condition == Condition::Intact;
-        if let Some(Remedy::Elect(survivor, _)) = candidate
+        if let Some(Remedy::Elect(survivor)) = candidate
             && self.may_have_been_left(&survivor)
         {
             let remedy = Some(Remedy::Continue);
@@ -283,7 +287,7 @@ mod tests {
         let longest = replicas.values().map(|it| it.last_index).max();
         assert_eq!(Some(replicas[&verdict.survivor].last_index), longest);
         match verdict.remedy {
-            Some(Remedy::Elect(_, end)) if Some(end.index) == longest => "elect",
+            Some(Remedy::Elect(peer)) if Some(replicas[&peer].last_index) == longest => "elect",
             Some(Remedy::Continue) => "continue",
             None if !verdict.may_elect => "stuck",
             _ => "other",
@@ -362,7 +366,7 @@ mod tests {
             ([added, impaired(log(1, 7, 5))], false),
         ] {
             let remedy = judge_pair(replicas.clone()).remedy;
-            let found = matches!(remedy, Some(Remedy::Elect(peer, _)) if peer == pair()[0]);
+            let found = matches!(remedy, Some(Remedy::Elect(peer)) if peer == pair()[0]);
             assert_eq!(found, is_elected, "{replicas:?}");
         }
     }

@@ -1,0 +1,224 @@
+//! The rules of recovery. In each function, the first row that applies decides.
+//!
+//! Invariant: only [`Action::Rescue`], [`rescues_itself`] and the steps of [`alone`](super::alone) give
+//! up committed records.
+
+use super::facts::{Findings, Vacancy};
+use super::verdict::{Remedy, Verdict};
+use super::{Company, Facts, Incarnation, Kind, Phase};
+use crate::ids::PeerId;
+use crate::wire::control::recovery::{Condition, Replica};
+
+/// What a replica does after a census.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    /// Poll again.
+    Wait,
+    /// Vote by the end of this member's log, which has every committed record.
+    VoteFor(PeerId),
+    /// Vote for the other member of a pair, whatever its log.
+    VoteForPartner,
+    /// Act as the group's only member.
+    GoOnAlone,
+    /// Start a new incarnation.
+    Rescue,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Decision {
+    pub(crate) action: Action,
+    /// Whether the replica asks for an operator.
+    pub(crate) is_stuck: bool,
+    pub(crate) verdict: Verdict,
+}
+
+/// Decides on a census. Returns `None` if the group has a leader, or a replica's state is about to change.
+pub(crate) fn decide(phase: Phase, facts: &Facts<'_>, found: &Findings<'_>) -> Option<Decision> {
+    let verdict = facts.view(found.replicas).judge()?;
+    let timers = found.timers;
+    // Replicas that can elect a leader may first have to fetch messages from each other.
+    let is_overdue = match verdict.may_elect {
+        true => found.unchanged_for >= timers.catchup_silence + timers.lost_quorum * 2,
+        false => found.leaderless_for >= timers.lost_quorum,
+    };
+    let is_informed = (facts.assignment.is_none() || facts.cluster.knows_assignments)
+        && !found.any(|it| it.condition == Condition::AwaitsMetaGroup);
+    // A replica does not call an operator while the group helps itself.
+    let quietly = |action| Some(Decision { action, is_stuck: phase == Phase::Stuck, verdict });
+
+    let has_consent = is_overdue && found.has_consent;
+    if is_informed && (has_consent || needs_no_consent(facts, found, verdict, is_overdue)) {
+        return quietly(if verdict.survivor == facts.me { Action::Rescue } else { Action::Wait });
+    }
+    if is_overdue && !facts.is_counted_alone && facts.disk.is_alone && facts.disk.is_intact {
+        // No former member has supplied the messages that this one cannot read.
+        return quietly(Action::GoOnAlone);
+    }
+    let action = match verdict.remedy {
+        Some(Remedy::Elect(candidate)) if is_informed => Action::VoteFor(candidate),
+        Some(Remedy::Alone) if is_informed => Action::GoOnAlone,
+        _ if has_silent_partner(facts, found) => Action::VoteForPartner,
+        _ => Action::Wait,
+    };
+    Some(Decision { action, is_stuck: is_overdue, verdict })
+}
+
+/// Whether no operator could do better than a rescue.
+fn needs_no_consent(
+    facts: &Facts<'_>,
+    found: &Findings<'_>,
+    verdict: Verdict,
+    is_overdue: bool,
+) -> bool {
+    let in_memory = facts.policy.in_memory;
+    if !in_memory && facts.may_be_outdated() && !found.any(Replica::has_records) {
+        // The stream may have moved to servers that a rescued meta group does not know of.
+        return false;
+    }
+    // A rescue gives up the records that it cannot read.
+    let has_corrupt_log = facts.assignment.is_none() && facts.disk.is_corrupt;
+    let is_last = facts.company() == Company::Nobody && facts.kind.tolerates_gaps();
+    verdict.remedy == Some(Remedy::Continue) && !has_corrupt_log
+        || is_overdue && verdict.is_complete && (in_memory || is_last)
+        || is_overdue && outlives_removed_servers(facts, found)
+}
+
+/// Whether an assigned group waits only for servers that have left the cluster, and can do without
+/// them: it loses nothing, is in memory, or is a consumer that the meta group has moved off them.
+/// The meta group's rescue also ends memberships, but is no consent to a stream's loss.
+fn outlives_removed_servers(facts: &Facts<'_>, found: &Findings<'_>) -> bool {
+    let view = facts.view_of_members(found.replicas);
+    let mut missing = view.electorate();
+    missing.retain(|peer| !found.replicas.contains_key(peer));
+    let Some(target) = view.target.filter(|_| !missing.is_empty()) else { return false };
+    let is_moved_consumer =
+        facts.kind == Kind::Consumer && !target.iter().any(|peer| missing.contains(peer));
+    missing.iter().all(|peer| facts.cluster.has_left(*peer))
+        && !found.any(|it| it.condition == Condition::Halted)
+        && (facts.policy.in_memory && !facts.may_be_outdated()
+            || is_moved_consumer
+            || facts.knows_target() && view.has_everything(Replica::is_unused))
+}
+
+/// Whether the other member of a pair in memory may take no census, because it runs an earlier
+/// release. It campaigns only if it is intact, and then has everything.
+fn has_silent_partner(facts: &Facts<'_>, found: &Findings<'_>) -> bool {
+    facts.assignment.is_some_and(|it| it.servers.len() == 2 && it.target.len() == 2)
+        && facts.policy.in_memory
+        && facts.cluster.knows_assignments
+        && found.replicas.len() == 1
+}
+
+/// Whether an only replica starts a new incarnation without a census. Otherwise its records would mix
+/// with those of another data directory, or of members that are assigned again.
+#[inline]
+pub(crate) fn rescues_itself(facts: &Facts<'_>) -> bool {
+    facts.cluster.knows_assignments && (facts.is_overtaken() || facts.may_have_grown())
+}
+
+/// The start of a new incarnation.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Rescue {
+    /// `None` if the group has used up its incarnations.
+    pub(crate) incarnation: Option<Incarnation>,
+    /// Whether it keeps every committed record, so that a stream skips no sequence.
+    pub(crate) is_lossless: bool,
+}
+
+/// Plans a rescue from this replica. `draw` returns a random number.
+pub(crate) fn plan_rescue(
+    facts: &Facts<'_>,
+    found: &Findings<'_>,
+    draw: impl FnOnce() -> u16,
+) -> Rescue {
+    let rank = facts.cluster.servers.iter().filter(|server| **server < facts.me).count();
+    let highest = Incarnation::of(found.highest_term());
+    let recorded = facts.recorded_incarnation();
+    // Replicas that are all empty cannot know which incarnations the group has had.
+    let has_forgotten = !found.any(Replica::has_records) && highest == Incarnation::default();
+    // Jumps from a recorded incarnation add up, so they are shorter.
+    let spread = if recorded > highest { 16 } else { 4096 };
+    let rescues = 1 + if has_forgotten { draw() % spread } else { 0 };
+    let is_replacement = outlives_removed_servers(facts, found);
+    let view = facts.view_of_members(found.replicas);
+    Rescue {
+        incarnation: highest.max(recorded).after(rescues, rank as u8),
+        is_lossless: recorded <= highest
+            && facts.knows_target()
+            && view.has_everything(|it| is_replacement && it.is_unused()),
+    }
+}
+
+/// What a replica does about the state of one other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Encounter {
+    Ignore,
+    /// Apply the records that are known to be committed. The other replica may need their messages.
+    Apply,
+    /// Become impaired, but keep the data: it is the best if the survivor of a rescue is lost too.
+    Fence,
+    /// Set the data aside, and start empty in this incarnation.
+    SetAside(Incarnation),
+}
+
+/// Decides on one response to a census.
+pub(crate) fn meet(facts: &Facts<'_>, other: &Replica) -> Encounter {
+    let incarnation = Incarnation::of(other.term);
+    if incarnation <= Incarnation::of(facts.disk.term) || facts.disk.is_opening {
+        return if other.has_leader { Encounter::Ignore } else { Encounter::Apply };
+    }
+    // An impaired replica without a leader may need this one's messages.
+    let has_state = other.exists()
+        && other.last_index >= incarnation.first_index()
+        && (other.has_leader || other.condition == Condition::Intact);
+    if has_state {
+        Encounter::SetAside(incarnation)
+    } else if facts.disk.is_intact {
+        Encounter::Fence
+    } else {
+        Encounter::Ignore
+    }
+}
+
+/// Whether a configured group is new, or has grown beyond its emptied founders.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Founding {
+    New,
+    /// This server has records of the group.
+    ExistsOn(PeerId),
+}
+
+/// Decides for a founder with an empty disk; `None` while that is open, and for any other replica.
+/// Servers that do not respond cannot keep a new group from starting.
+pub(crate) fn found_group(facts: &Facts<'_>, found: &Findings<'_>) -> Option<Founding> {
+    let own = found.replicas.get(&facts.me)?;
+    if facts.company() != Company::AnyServer || own.condition != Condition::New {
+        return None;
+    }
+    if let Some((peer, _)) = found.replicas.iter().find(|(_, it)| it.has_records()) {
+        return Some(Founding::ExistsOn(*peer));
+    }
+    let have_responded = found.replicas.len() > facts.cluster.servers.len();
+    let has_waited = !found.is_verifying && found.leaderless_for >= found.timers.heartbeat * 2;
+    let is_new = !found.any(|it| it.condition == Condition::Busy) && (have_responded || has_waited);
+    is_new.then_some(Founding::New)
+}
+
+/// Whether an empty replica of an assigned group may have had data before its server started, and
+/// it matters if all replicas are empty. A stream in files must not repeat its sequences, a plain
+/// group its indexes, and a replicated group its terms.
+pub(crate) fn has_lost_replica(facts: &Facts<'_>, vacancy: Vacancy) -> bool {
+    let Some(assignment) = facts.assignment.filter(|_| !vacancy.is_new_to_disk) else {
+        return false;
+    };
+    let is_replicated = assignment.servers.len() > 1;
+    if facts.policy.in_memory {
+        return is_replicated || vacancy.was_replicated;
+    }
+    // An emptied server may have stopped just after it recovered the meta group's log. Only another
+    // replica would still show that.
+    let may_be_emptied = vacancy.was_meta_impaired || !is_replicated && vacancy.is_meta_replicated;
+    // A restore may state an earlier time of creation, and no client has seen its stream.
+    let matters = is_replicated || !vacancy.is_from_backup && facts.kind != Kind::Consumer;
+    matters && may_be_emptied && !vacancy.is_of_this_run
+}

@@ -1,0 +1,242 @@
+//! What a replica's disk, its assignment and its peers show, and what follows directly from that.
+
+use alloc::collections::BTreeMap;
+
+use super::Incarnation;
+use super::verdict::View;
+use crate::ids::{Index, PeerId, Term};
+use crate::internal::cluster_facts::ClusterFacts;
+use crate::limits::Timers;
+use crate::time::Duration;
+use crate::wire::control::recovery::Replica;
+
+/// The kind of a group's state machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Stream,
+    Consumer,
+    Meta,
+    Plain,
+}
+
+impl Kind {
+    /// Whether an only replica may give up a record without consent. That costs a stream its messages,
+    /// and a consumer a redelivery. Without a record of the meta group, a stream might lose a consumer,
+    /// and then the messages that it kept for it. Only an application knows what its records meant.
+    pub(crate) const fn tolerates_gaps(self) -> bool {
+        matches!(self, Self::Stream | Self::Consumer)
+    }
+}
+
+/// How a group recovers. It is fixed when the replica opens.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Policy {
+    /// Whether the group takes a census when it has no leader.
+    pub(crate) takes_census: bool,
+    /// Whether a restart empties the replica.
+    pub(crate) in_memory: bool,
+}
+
+/// Who else may have the group. A damaged log does not show that, because its lost records may have
+/// added members.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Company {
+    /// The members that the log names, and any that its lost records added.
+    #[default]
+    Members,
+    /// Any server: the group looks new, but may have grown beyond its configured members.
+    AnyServer,
+    /// Nobody, as something besides the log shows.
+    Nobody,
+}
+
+/// What the local replica knows without asking its peers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Facts<'a> {
+    pub(crate) me: PeerId,
+    pub(crate) kind: Kind,
+    pub(crate) policy: Policy,
+    pub(crate) disk: Disk<'a>,
+    /// `None` for a configured group.
+    pub(crate) assignment: Option<Assignment<'a>>,
+    /// Whether the group was opened with this member alone.
+    pub(crate) is_configured_alone: bool,
+    /// Whether a census has found no other member.
+    pub(crate) is_counted_alone: bool,
+    pub(crate) cluster: &'a ClusterFacts,
+}
+
+/// What the replica's own log and store show.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Disk<'a> {
+    pub(crate) is_opening: bool,
+    /// Whether it has every vote and every acknowledged record.
+    pub(crate) is_intact: bool,
+    /// Whether a snapshot has yet to replace a corrupt record.
+    pub(crate) is_corrupt: bool,
+    pub(crate) term: Term,
+    /// The end of the readable log.
+    pub(crate) last_index: Index,
+    /// Whether the log or a stream's store has any record, readable or not.
+    pub(crate) has_records: bool,
+    /// Whether the log names this member and no other.
+    pub(crate) is_alone: bool,
+    pub(crate) others: &'a [PeerId],
+    /// The other members, and those that the log has added or removed.
+    pub(crate) others_ever: &'a [PeerId],
+    /// Whether a rescue from this replica has begun and is not complete, also before a restart.
+    pub(crate) is_survivor: bool,
+    /// Whether a crash would still return that survivor to its old incarnation.
+    pub(crate) is_leaving_incarnation: bool,
+    /// The number of the last update in a stream's log.
+    pub(crate) update: u64,
+}
+
+/// What the meta group says about a group.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Assignment<'a> {
+    /// The servers that may have a replica. One is dropped only after its removal is committed.
+    pub(crate) servers: &'a [PeerId],
+    /// The members that the meta group wants.
+    pub(crate) target: &'a [PeerId],
+    pub(crate) incarnation: Incarnation,
+    /// The number of a stream's last update; `None` for other kinds.
+    pub(crate) update: Option<u64>,
+}
+
+/// What a census has found.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Findings<'a> {
+    /// The states of the servers that respond, including this one. All held at one time.
+    pub(crate) replicas: &'a BTreeMap<PeerId, Replica>,
+    /// The time since any replica knew a leader.
+    pub(crate) leaderless_for: Duration,
+    /// The time since a state changed, other than its term.
+    pub(crate) unchanged_for: Duration,
+    /// Whether a server has just connected or claimed a rescue, and has time to respond.
+    pub(crate) is_verifying: bool,
+    /// Whether an operator has agreed to a rescue from this replica.
+    pub(crate) has_consent: bool,
+    pub(crate) timers: &'a Timers,
+}
+
+impl Findings<'_> {
+    pub(crate) fn any(&self, holds: impl Fn(&Replica) -> bool) -> bool {
+        self.replicas.values().any(holds)
+    }
+
+    pub(crate) fn highest_term(&self) -> Term {
+        self.replicas.values().map(|it| it.term.max(it.last_term)).max().unwrap_or_default()
+    }
+}
+
+/// What a server knows about an assigned group of which its disk has nothing.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Vacancy {
+    /// Whether the meta group's log shows that the group has never been on this disk.
+    pub(crate) is_new_to_disk: bool,
+    pub(crate) was_replicated: bool,
+    /// Whether the time of its creation lies after this server's start.
+    pub(crate) is_of_this_run: bool,
+    /// Whether it is being restored from a backup.
+    pub(crate) is_from_backup: bool,
+    /// Whether this server's replica of the meta group has been impaired since the start.
+    pub(crate) was_meta_impaired: bool,
+    pub(crate) is_meta_replicated: bool,
+}
+
+impl<'a> Facts<'a> {
+    /// The replicas as seen with every server that may be a member.
+    pub(crate) fn view(&self, replicas: &'a BTreeMap<PeerId, Replica>) -> View<'a> {
+        let servers = self.assignment.map_or(&self.cluster.servers[..], |it| it.servers);
+        View { servers, ..self.view_of_members(replicas) }
+    }
+
+    /// Like `view`, with only the servers that a log or the assignment names.
+    pub(crate) fn view_of_members(&self, replicas: &'a BTreeMap<PeerId, Replica>) -> View<'a> {
+        View {
+            me: self.me,
+            replicas,
+            servers: self.assignment.map_or(&[], |it| it.servers),
+            target: self.assignment.map(|it| it.target),
+            in_memory: self.policy.in_memory,
+        }
+    }
+
+    fn is_assigned_alone(&self) -> bool {
+        self.assignment.is_some_and(|it| it.servers == [self.me])
+    }
+
+    /// Whether a stream's assignment is from before the meta group's last rescue. That may have lost
+    /// updates of the stream, its move to other servers, or some of its consumers.
+    pub(crate) fn may_be_outdated(&self) -> bool {
+        self.assignment.and_then(|it| it.update).is_some_and(|it| it < self.cluster.first_update)
+    }
+
+    /// Whether the assignment would show that the other members have removed this one. The meta group's
+    /// rescue may have lost that, unless this replica has applied an update since.
+    pub(crate) const fn knows_target(&self) -> bool {
+        self.cluster.knows_assignments && self.disk.update >= self.cluster.first_update
+    }
+
+    /// The newest incarnation of a group in files that the meta group knows of.
+    pub(crate) fn recorded_incarnation(&self) -> Incarnation {
+        let assignment = self.assignment.filter(|_| !self.policy.in_memory);
+        assignment.map(|it| it.incarnation).unwrap_or_default()
+    }
+
+    /// Whether this only replica's server has meanwhile run the group from another data directory.
+    pub(crate) fn is_overtaken(&self) -> bool {
+        Incarnation::of(self.disk.term) < self.recorded_incarnation()
+            && self.is_assigned_alone()
+            && self.disk.is_alone
+            && self.disk.last_index > Index::ZERO
+    }
+
+    /// Whether both this replica's log and the meta group's may have lost the addition of other members.
+    pub(crate) fn may_have_grown(&self) -> bool {
+        !self.disk.is_intact
+            && !self.disk.is_survivor
+            && !self.cluster.servers.is_empty()
+            && self.may_be_outdated()
+            && self.is_assigned_alone()
+            && self.disk.has_records
+    }
+
+    #[inline]
+    pub(crate) fn company(&self) -> Company {
+        let Self { disk, cluster, policy, .. } = self;
+        let is_named_alone = if self.assignment.is_some() {
+            self.is_assigned_alone() && cluster.knows_assignments && !self.may_have_grown()
+        } else {
+            // Another server may have been added since the configuration was written.
+            let is_current = !policy.takes_census || cluster.servers.is_empty();
+            self.is_configured_alone && disk.others.is_empty() && is_current
+        };
+        let is_alone = is_named_alone || disk.is_survivor || self.is_counted_alone && disk.is_alone;
+        if is_alone && !disk.is_leaving_incarnation {
+            Company::Nobody
+        } else if policy.takes_census
+            && !disk.is_intact
+            && self.assignment.is_none()
+            && !self.is_counted_alone
+            && cluster.servers.iter().any(|it| !disk.others.contains(it))
+        {
+            Company::AnyServer
+        } else {
+            Company::Members
+        }
+    }
+
+    /// Whether no other server has a stream's messages, so that it gives up those that it cannot read.
+    #[inline]
+    pub(crate) fn has_only_copy(&self) -> bool {
+        let is_sole = || self.company() == Company::Nobody;
+        if !self.disk.is_intact {
+            return !self.disk.is_opening && is_sole();
+        }
+        // An intact log knows the members, but a former one may still have its replica.
+        let mut assigned = self.assignment.iter().flat_map(|it| it.servers);
+        self.disk.is_alone && (is_sole() || !assigned.any(|it| self.disk.others_ever.contains(it)))
+    }
+}
