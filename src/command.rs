@@ -275,8 +275,8 @@ pub enum Command {
         /// The operation.
         operation: PageOperation,
     },
-    /// Move all data of an open group to a place where an operator can read it, because the group was
-    /// rescued without this replica. The group stays open under its id and name, and is empty. Complete
+    /// Move all data of an open group to a place where an operator can read it, because the group went
+    /// on without this replica. The group stays open under its id and name, and is empty. Complete
     /// it with [`Event::Opened`](crate::event::Event::Opened), after all its earlier commands.
     ///
     /// The move is atomic, and must be complete before any later log write becomes durable. Data in
@@ -299,6 +299,11 @@ pub enum Command {
         /// What to respond with.
         service: Service,
     },
+    /// Atomically replace the record of [`Event::Generations`](crate::event::Event::Generations), on the
+    /// volume of the logs, and fsync it. Complete it with
+    /// [`Event::GenerationsStored`](crate::event::Event::GenerationsStored); after a failure, try again.
+    /// It has at most 32 KiB, and only one is pending at a time. Only after that first event.
+    StoreGenerations(Bytes),
 }
 
 /// An operation on the pages of a stream's index. Pages need no fsync: a node can build them again

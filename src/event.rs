@@ -388,6 +388,13 @@ pub enum Event {
         /// The messages that the store has now: ascending, inclusive ranges. Unused without `index`.
         live: Vec<(Sequence, Sequence)>,
     },
+    /// Lets the node and its peers notice a disk that was restored or copied. It has the bytes of the last
+    /// [`Command::StoreGenerations`](crate::command::Command::StoreGenerations), or none for a new disk.
+    /// Send it after [`RecoverGroups`](Self::RecoverGroups) and [`WatchPeers`](Self::WatchPeers), and before
+    /// the first [`Event::Opened`].
+    Generations(Bytes),
+    /// Completes [`Command::StoreGenerations`](crate::command::Command::StoreGenerations).
+    GenerationsStored,
 }
 
 /// The number of client sessions at which a new one evicts the least recently used.

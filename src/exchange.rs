@@ -250,6 +250,8 @@ pub(crate) struct ShardStatus {
     pub(crate) is_cut_off: bool,
     /// A bit for each account without a connection.
     pub(crate) disconnected: u64,
+    /// The number of the last rollback, if all replicas have stored their response to it.
+    pub(crate) reviewed: u64,
 }
 
 /// A request to the meta group, an API request, or a rescue.

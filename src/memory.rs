@@ -63,6 +63,7 @@ pub struct MemoryDisk {
     unreported: Option<WriteId>,
     events: VecDeque<Event>,
     pages: BTreeMap<(GroupId, u64), Bytes>,
+    generations: Bytes,
 }
 
 #[derive(Clone, Debug)]
@@ -173,6 +174,10 @@ impl MemoryDisk {
                 self.page(group, PageOperation::Forget);
                 Event::Opened { group, disk: self.open(group, &name) }
             }
+            Command::StoreGenerations(record) => {
+                self.generations = record;
+                Event::GenerationsStored
+            }
             other => return Some(other),
         };
         // A later report of writes includes an earlier one.
@@ -218,6 +223,11 @@ impl MemoryDisk {
         self.events.clear();
         self.pages.clear();
         self.unreported = None;
+    }
+
+    /// The record for [`Event::Generations`].
+    pub fn generations(&self) -> Bytes {
+        self.generations.clone()
     }
 
     /// Whether a group is open under this id.

@@ -106,13 +106,23 @@ impl Node {
         if !self.admit(&mut event) {
             return;
         }
-        if let Event::Received { from, subject, reply, payload } = event {
-            from.into_iter().for_each(|peer| self.coordinator.note_message(peer));
-            if let Some(message) = self.pool.receive(PeerMessage { from, subject, reply, payload })
+        if let Event::Received { from, subject, .. } = &event
+            && self
+                .coordinator
+                .generations
+                .as_ref()
+                .is_some_and(|it| !it.lets_pass(now, *from, subject))
+        {
+            self.coordinate_in_turn(|coordinator| coordinator.handle(event));
+            self.exchange();
+            while let Some(held) = self.coordinator.generations.as_mut().and_then(|it| it.release())
             {
-                self.coordinate_in_turn(|coordinator| coordinator.receive(message));
+                deliver(self, held);
             }
-            return self.exchange();
+            return;
+        }
+        if let Event::Received { from, subject, reply, payload } = event {
+            return deliver(self, PeerMessage { from, subject, reply, payload });
         }
         match self.coordinator.share_in(&event) {
             Share::None => self.pool.handle(&mut event),
@@ -225,6 +235,16 @@ impl Node {
     fn group_at(&self, id: GroupId) -> Option<&Group> {
         self.part(id).group_at(id)
     }
+}
+
+/// Passes a peer's message to the part that subscribes to it.
+#[inline]
+fn deliver(node: &mut Node, message: PeerMessage) {
+    message.from.into_iter().for_each(|peer| node.coordinator.note_message(peer));
+    if let Some(message) = node.pool.receive(message) {
+        node.coordinate_in_turn(|coordinator| coordinator.receive(message));
+    }
+    node.exchange();
 }
 
 #[cfg(test)]

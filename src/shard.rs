@@ -254,12 +254,13 @@ impl Shard {
 }
 
 pub(crate) fn status(
-    Groups { slots, assigned, out, .. }: &Groups,
+    groups @ Groups { slots, assigned, out, .. }: &Groups,
     is_isolated: bool,
 ) -> ShardStatus {
     let disconnected = out.links().filter(|link| link.enabled && !link.is_connected());
     ShardStatus {
         groups: slots.len(),
+        reviewed: recovery::rollback::reviewed_through(groups),
         has_streams: assigned.has_streams(),
         is_cut_off: is_isolated && slots.iter().any(|group| !group.raft.others().is_empty()),
         disconnected: disconnected.fold(0, |bits, link| bits | 1 << (link.number % 64)),

@@ -72,8 +72,10 @@ impl Feed {
         let (meta, facts, applied) = (group.meta()?, &mut groups.pace.cluster, group.applied());
         // The disk must hold the assignments. After a rescue, only the renumbered log shows which of
         // them may be outdated.
-        let knows =
-            meta.was_current() && !raft.receiving_snapshot() && raft.renumbers_to().is_none();
+        let knows = meta.was_current()
+            && !raft.receiving_snapshot()
+            && raft.renumbers_to().is_none()
+            && !raft.recovery().is_forked();
         facts.knows_assignments = knows;
         if raft.policy.takes_census {
             facts.first_update = Incarnation::of_index(applied).first_index().get();

@@ -24,7 +24,7 @@ const MAX_HEALTH_VISITS: usize = 1 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     /// The last log write that the driver polled.
-    last_write: WriteId,
+    pub(super) last_write: WriteId,
     /// The last store write that the driver polled.
     last_store: StoreId,
     /// The groups that wait for `Opened`, and since when; `None` for a configured group, which

@@ -5,11 +5,13 @@
 //!   shard, `barriers` confirms that they are current, and `evacuation` moves replicas.
 //! * `watch` exchanges pulses, judges fitness with the `ledger` and `disk_watch`, and keeps the `lease`.
 //! * `server_report` tells the other servers about this one, and `surveys` collects their stuck groups.
+//! * `generations` finds the disks that went back in time.
 
 mod barriers;
 mod disk_watch;
 mod evacuation;
 mod feed;
+mod generations;
 mod lease;
 mod ledger;
 mod server_report;
@@ -19,6 +21,7 @@ mod watch;
 use self::barriers::Barriers;
 use self::evacuation::Evacuation;
 use self::feed::Feed;
+use self::generations::Generations;
 use self::ledger::Ledger;
 use self::server_report::{ServerReport, name_servers};
 use self::surveys::Surveys;
@@ -43,6 +46,7 @@ pub(crate) struct Coordinator {
     pub(crate) host: MetaHost,
     /// The node records the commands of both parts here, because they share one disk.
     pub(crate) ledger: Ledger,
+    pub(crate) generations: Option<Generations>,
     api: MetaApi,
     feed: Feed,
     barriers: Barriers,
@@ -67,6 +71,7 @@ impl Coordinator {
         let mut coordinator = Self {
             ledger: Ledger::new(config.groups.len()),
             host: MetaHost::new(config),
+            generations: None,
             api: MetaApi::default(),
             feed: Feed::default(),
             barriers: Barriers::default(),
@@ -108,6 +113,8 @@ impl Coordinator {
             | Event::WatchFitness
             | Event::Stopping
             | Event::RecoverGroups
+            | Event::Generations(_)
+            | Event::GenerationsStored
             | Event::MetaMembers { .. }
             | Event::ServersRemoved(_)
             | Event::ServerTold { .. } => Share::All,
@@ -127,11 +134,24 @@ impl Coordinator {
         }
     }
 
-    /// Handles an event in which it has a [share](Self::share_in).
+    /// Handles an event in which it has a [share](Self::share_in), or a message that may not pass yet.
     pub(crate) fn handle(&mut self, event: Event) {
         let host = &mut self.host;
+        self.generations.iter_mut().for_each(|it| it.note(&mut host.groups, &event));
         self.watch.note(&mut host.groups, &event);
         match event {
+            Event::Generations(stored) => {
+                self.generations.get_or_insert_with(|| Generations::start(host, &stored));
+            }
+            Event::Received { from, subject, reply, payload } => {
+                if let Some(generations) = &mut self.generations {
+                    generations.receive(
+                        host,
+                        PeerMessage { from, subject, reply, payload },
+                        self.ledger.last_write,
+                    );
+                }
+            }
             Event::RecoverGroups => {
                 host.groups.pace.cluster.recovers = true;
                 name_servers(host, host.groups.peers.values().cloned().collect());
@@ -149,6 +169,9 @@ impl Coordinator {
             Event::ServerTold { peer, server } => server_report::receive(host, peer, *server),
             Event::DeadlineReached => {
                 let has_ticked = self.watch.tick(&mut host.groups, self.shard);
+                if let Some(generations) = &mut self.generations {
+                    generations.tick(host, self.shard, self.ledger.last_write);
+                }
                 self.api.deadline_reached(host);
                 self.surveys.finish_due(host);
                 host.groups.deadline_reached();
@@ -288,9 +311,11 @@ impl Coordinator {
     }
 
     pub(crate) fn deadline(&self) -> Option<(Time, Wake)> {
+        let store = |it: &Generations| it.deadline(self.host.groups.now, self.ledger.last_write);
         earliest!(
             self.host.groups.deadline(),
             self.watch.pairs.deadline().map(|time| (time, Wake::Heartbeat)),
+            self.generations.as_ref().and_then(store).map(|time| (time, Wake::Recovery)),
             self.surveys.deadline().map(|time| (time, Wake::Request)),
             self.api.deadline().map(|time| (time, Wake::Info)),
             self.barriers.deadline().map(|time| (time, Wake::Expiry)),

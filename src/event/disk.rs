@@ -93,6 +93,20 @@ impl Impairment {
     pub const DAMAGES: usize = 16;
     /// The [`Damage::file`] that stands for an empty disk.
     pub(crate) const EMPTY_DISK: &str = "disk";
+    /// The one for a disk that went back in time.
+    pub(crate) const ROLLED_BACK: &str = "rollback";
+    /// The one for a log that may have left its group's history.
+    pub(crate) const FORKED: &str = "fork";
+
+    /// Whether the member may have committed records that its group has replaced with others.
+    pub fn is_of_fork(&self) -> bool {
+        self.found.iter().any(|damage| damage.file == Self::FORKED)
+    }
+
+    /// Whether the only finding is a disk that went back in time.
+    pub fn is_of_rollback(&self) -> bool {
+        !self.found.is_empty() && self.found.iter().all(|damage| damage.file == Self::ROLLED_BACK)
+    }
 
     /// Whether the only finding is an empty disk, which a new server also has.
     pub fn is_of_empty_disk(&self) -> bool {

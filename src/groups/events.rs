@@ -170,6 +170,8 @@ impl Groups {
             | Event::CancelRelay(_)
             | Event::MetaMembers { .. }
             | Event::ServersRemoved(_)
+            | Event::Generations(_)
+            | Event::GenerationsStored
             | Event::Shards(_)
             | Event::Client(_) => {}
         }

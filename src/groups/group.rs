@@ -70,6 +70,8 @@ pub(crate) struct Group {
     pub(super) census: Option<Box<Census>>,
     /// Whether a consumer remembers sequences of this empty stream, which must then not start again.
     pub(super) is_outlived: bool,
+    /// The number of the last rollback that this replica has responded to.
+    pub(super) reviewed: u64,
     /// Whether the group was opened with this member alone.
     pub(super) configured_alone: bool,
     /// Whether a restart empties this replica.
@@ -196,6 +198,7 @@ impl Group {
             settings: None,
             rejoins_until: Time::ZERO,
             census: None,
+            reviewed: 0,
             is_outlived: false,
             configured_alone: members == [me],
             in_memory: false,

@@ -39,7 +39,11 @@ impl View {
         ClusterView { peers, facts, outdated, meta }: ClusterView,
     ) {
         let has_learned = facts.knows_assignments && !groups.pace.cluster.knows_assignments;
+        let has_rollback = facts.last_rollback() > groups.pace.cluster.last_rollback();
         (groups.peers, groups.pace.cluster, groups.pace.outdated) = (peers, facts, outdated);
+        if has_rollback {
+            groups.select(|_| true).into_iter().for_each(|id| groups.with(id, |_, _| {}));
+        }
         let Some(meta @ MetaStatus { id, has_left, .. }) = meta else { return };
         let had_left = groups.view.meta.replace(meta).is_some_and(|it| it.has_left);
         (groups.view.openings, groups.view.is_changing) = (Openings::default(), false);

@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 
 use crate::ids::PeerId;
 use crate::time::Duration;
+use crate::wire::control::generation::Origin;
 
 /// The facts that do not come from a group's own disk.
 #[derive(Clone, Debug, Default)]
@@ -22,9 +23,27 @@ pub(crate) struct ClusterFacts {
     pub(crate) meta_members: Vec<PeerId>,
     /// The lowest number of a stream's update since the meta group's last rescue; zero without one.
     pub(crate) first_update: u64,
+    /// The rollbacks that some local replica may not have responded to, oldest first.
+    pub(crate) rollbacks: Vec<Rollback>,
+}
+
+/// This server's disk went back in time, or a peer's did and has been in use since.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Rollback {
+    /// Counts from one at each start.
+    pub(crate) number: u64,
+    pub(crate) server: PeerId,
+    pub(crate) origin: Origin,
+    /// Whether this server has found the rollback of its own disk in the first run after it.
+    pub(crate) is_of_this_run: bool,
 }
 
 impl ClusterFacts {
+    /// The number of the last rollback; zero without one.
+    pub(crate) fn last_rollback(&self) -> u64 {
+        self.rollbacks.last().map_or(0, |it| it.number)
+    }
+
     /// Whether an operator or a rescue has removed this server from the meta group.
     pub(crate) fn has_left(&self, server: PeerId) -> bool {
         !self.meta_members.is_empty() && !self.meta_members.contains(&server)

@@ -2,6 +2,8 @@
 
 use alloc::vec::Vec;
 
+use bytes::Bytes;
+
 use crate::config::{Config, GroupKind};
 use crate::event::Event;
 use crate::ids::GroupId;
@@ -29,6 +31,9 @@ pub struct Setup {
     pub erases_ranges: bool,
     /// See [`Event::Shards`]. Default: one shard.
     pub sharding: Sharding,
+    /// The disk's record for [`Event::Generations`], which the program passes too. It needs `sets_aside`.
+    /// Default: `None`, for a disk that keeps no such record.
+    pub generations: Option<Bytes>,
 }
 
 impl Default for Setup {
@@ -41,6 +46,7 @@ impl Default for Setup {
             sets_aside: true,
             erases_ranges: true,
             sharding: Sharding::new(1),
+            generations: None,
         }
     }
 }
@@ -65,6 +71,7 @@ impl Setup {
             Event::StartRelay,
         ]);
         events.extend(self.sets_aside.then_some(Event::RecoverGroups));
+        events.extend(self.generations.clone().filter(|_| self.sets_aside).map(Event::Generations));
         events.extend(self.erases_ranges.then_some(Event::EraseRanges));
         events.extend(self.resident_messages.map(|resident| Event::PageIndexes { resident }));
         events.extend(self.resident_messages.map(|_| Event::SaveIndexes));

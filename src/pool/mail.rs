@@ -71,6 +71,7 @@ impl Pool {
                     all.groups += one.groups;
                     all.has_streams |= one.has_streams;
                     all.is_cut_off |= one.is_cut_off;
+                    all.reviewed = all.reviewed.min(one.reviewed);
                 }
             }
             ToCoordinator::Measured(used) => {

@@ -19,11 +19,12 @@ use super::invariants::holds;
 use super::log::admission::LogMatch;
 use super::snapshot::is_snapshot;
 use super::{
-    Cancelled, Catchup, Context, DropReason, Log, Position, Raft, State, StateForm, View,
-    check_identity, lend, send_to, view,
+    Cancelled, Catchup, Context, DropReason, Log, LostState, Position, Raft, State, StateForm,
+    View, check_identity, lend, send_to, view,
 };
 use crate::canary::inject_bug;
 use crate::command::{Command, Destination, Report, Role};
+use crate::event::{Damage, Impairment};
 use crate::ids::{ByteCount, Index, PeerId};
 use crate::limits::Limits;
 use crate::outbox::Outbox;
@@ -195,6 +196,10 @@ impl Raft {
         }
         let term = entry.leader_term.max(entry.term);
         self.check_term(context, term)?;
+        if self.recovery.is_forked() {
+            self.sightings.note_leader(leader);
+            return Ok(());
+        }
         if self.recovery.is_blank() {
             self.not_new(context, format!("empty, but {leader} leads the group"));
         }
@@ -288,12 +293,17 @@ impl Raft {
     }
 
     /// Removes the record at `index`, whose term conflicts with the leader's, and all later ones.
-    /// Halts and returns false if that record is committed.
+    /// Returns false if that record is committed: this log has then left the group's history.
     fn drop_conflict(&mut self, context: &mut Context<'_>, index: Index) -> bool {
         inject_bug!(context.limits, UnknownTermConflicts, { return self.drop_entire_log(context) });
         if index <= self.log.commit() {
             let why = format!("a leader contradicts committed record {index}");
-            self.halt(context, why);
+            if self.policy.takes_census {
+                let damage = Damage { file: Impairment::FORKED.into(), offset: None, what: why };
+                self.fence(context, LostState::Everything, damage);
+            } else {
+                self.halt(context, why);
+            }
             return false;
         }
         self.truncate(context, index.previous());

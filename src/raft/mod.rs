@@ -106,6 +106,7 @@ pub use membership::{Change, ChangeError, ChangeState, Membership};
 pub use quorum::Members;
 pub(crate) use read_index::ReadIndex;
 pub use recovery::Founding;
+pub(crate) use recovery::LostState;
 pub use snapshot::Installed;
 pub use status::{PeerStatus, Status};
 
@@ -359,6 +360,10 @@ impl Raft {
         } else if *subject == self.subjects.catchup_progress {
             self.handle_catchup_progress(context, from, payload)
         } else if *subject == self.subjects.votes && RecordRequest::is_one(payload) {
+            if self.recovery.is_forked() {
+                // Its record may differ from the group's, despite an equal term and index.
+                return;
+            }
             self.record_server.serve(lend!(self, context), &mut self.loads, from, reply, payload)
         } else if self.recovery.tail().is_some_and(|tail| tail.listens_at(subject)) {
             self.handle_record_response(context, from, payload)

@@ -163,8 +163,12 @@ impl Raft {
         if promised > Term::ZERO {
             let is_newer = self.terms.current() < promised;
             // This member may have voted for any candidate in these terms. A vote for itself, which
-            // is never counted, prevents a second vote.
-            self.terms.claim(promised, self.me);
+            // is never counted, prevents a second vote. So does one that a restored disk still has.
+            let stored = self.terms.hard_state();
+            self.terms.claim(
+                promised,
+                stored.vote.filter(|_| stored.term == promised).unwrap_or(self.me),
+            );
             self.terms.persist(context.out);
             if is_newer {
                 self.become_follower(context, None);

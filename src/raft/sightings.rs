@@ -13,6 +13,8 @@ pub(crate) struct Sightings {
     has_visitor: bool,
     /// The sender of a message from an older incarnation.
     outdated: Option<PeerId>,
+    /// The leader whose messages a forked member ignores.
+    leader: Option<PeerId>,
     /// The servers that knew no leader at their last response to the census.
     leaderless: BTreeSet<PeerId>,
     /// The time until which a leader's message may be older than this member's start.
@@ -26,6 +28,14 @@ impl Sightings {
 
     pub(crate) fn take_claim(&mut self) -> bool {
         core::mem::take(&mut self.has_claim)
+    }
+
+    pub(super) const fn note_leader(&mut self, leader: PeerId) {
+        self.leader = Some(leader);
+    }
+
+    pub(crate) const fn take_leader(&mut self) -> Option<PeerId> {
+        self.leader.take()
     }
 
     pub(crate) const fn note_visitor(&mut self) {

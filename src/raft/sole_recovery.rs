@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::leader::append_entry_of;
 use super::snapshot::{InlineSnapshot, Origin};
-use super::{Context, Incarnation, Members, Position, Raft, State, lend, view};
+use super::{Context, Incarnation, LostState, Members, Position, Raft, State, lend, view};
 use crate::command::Report;
 use crate::event::Damage;
 use crate::ids::{Index, Term};
@@ -51,11 +51,17 @@ impl Raft {
 
     /// Stops voting, acknowledging and leading, also across a restart, because the log may be
     /// missing committed records.
-    pub(crate) fn fence(&mut self, context: &mut Context<'_>, damage: Damage) {
+    pub(crate) fn fence(&mut self, context: &mut Context<'_>, lost: LostState, damage: Damage) {
         self.wake(context);
         self.terms.drop_unsent();
-        self.recovery.lose_records(lend!(self, context), damage);
+        self.recovery.impair(lend!(self, context), lost, vec![damage]);
         self.become_follower(context, None);
+        if lost == LostState::Everything {
+            self.recovery.set_intact_since(None);
+            // `has_durable_term` now also covers the impairment.
+            self.terms.persist(context.out);
+            self.probe_terms(context);
+        }
     }
 
     /// Replaces a log that ends before the state machine's own storage with a snapshot of that.
@@ -113,10 +119,9 @@ impl Raft {
         self.terms.adopt(context.out, term);
     }
 
-    /// Whether a crash would still return this survivor to its old incarnation. It must give nothing
-    /// up until then, or it would differ from the other replicas there.
-    pub(crate) fn is_leaving_incarnation(&self) -> bool {
-        self.phase.is_salvaging() && !self.terms.is_durable()
+    /// Whether the last write of the term is durable, and with it all earlier writes.
+    pub(crate) fn has_durable_term(&self) -> bool {
+        self.terms.is_durable()
     }
 
     /// Gives up the lost records, and appends the state machine's `entry`, if any.

@@ -75,9 +75,9 @@ impl Terms {
         self.hard_state
     }
 
-    /// Enters a term with a vote for this member itself. The caller persists it.
-    pub(super) fn claim(&mut self, term: Term, me: PeerId) {
-        self.set(term, TermAndVote { term, vote: Some(me) });
+    /// Enters a term with a vote in it. The caller persists it.
+    pub(super) fn claim(&mut self, term: Term, candidate: PeerId) {
+        self.set(term, TermAndVote { term, vote: Some(candidate) });
     }
 
     /// Sets the vote in the promised term. The caller persists it.

@@ -6,7 +6,9 @@
 use super::facts::{Findings, Vacancy};
 use super::verdict::{Remedy, Verdict};
 use super::{Company, Facts, Incarnation, Kind, Phase};
-use crate::ids::PeerId;
+use crate::ids::{PeerId, Term};
+use crate::internal::cluster_facts::Rollback;
+use crate::wire::control::generation::Origin;
 use crate::wire::control::recovery::{Condition, Replica};
 
 /// What a replica does after a census.
@@ -18,7 +20,7 @@ pub(crate) enum Action {
     VoteFor(PeerId),
     /// Vote for the other member of a pair, whatever its log.
     VoteForPartner,
-    /// Act as the group's only member.
+    /// Act as if only the members in the local log can have the group.
     GoOnAlone,
     /// Start a new incarnation.
     Rescue,
@@ -34,7 +36,9 @@ pub(crate) struct Decision {
 
 /// Decides on a census. Returns `None` if the group has a leader, or a replica's state is about to change.
 pub(crate) fn decide(phase: Phase, facts: &Facts<'_>, found: &Findings<'_>) -> Option<Decision> {
-    let verdict = facts.view(found.replicas).judge()?;
+    let Some(verdict) = facts.view(found.replicas).judge() else {
+        return found_blindly(facts, found);
+    };
     let timers = found.timers;
     // Replicas that can elect a leader may first have to fetch messages from each other.
     let is_overdue = match verdict.may_elect {
@@ -74,6 +78,11 @@ fn needs_no_consent(
     if !in_memory && facts.may_be_outdated() && !found.any(Replica::has_records) {
         // The stream may have moved to servers that a rescued meta group does not know of.
         return false;
+    }
+    let is_new = !found.any(|it| it.exists() && it.condition != Condition::New);
+    if facts.kind == Kind::Plain && !in_memory && !is_new {
+        // Only the application knows what a lost record meant.
+        return is_overdue && outlives_removed_servers(facts, found);
     }
     // A rescue gives up the records that it cannot read.
     let has_corrupt_log = facts.assignment.is_none() && facts.disk.is_corrupt;
@@ -159,12 +168,32 @@ pub(crate) enum Encounter {
     Fence,
     /// Set the data aside, and start empty in this incarnation.
     SetAside(Incarnation),
+    /// Halt, because an application's state machine has applied records that the group has replaced.
+    Halt,
+    /// Keep the data, and have an operator choose between it and the group that serves.
+    StandOff,
 }
 
-/// Decides on one response to a census.
-pub(crate) fn meet(facts: &Facts<'_>, other: &Replica) -> Encounter {
+/// Decides on one response to a census. `has_called` is whether the sender's own message prompted the poll.
+pub(crate) fn meet(facts: &Facts<'_>, other: &Replica, has_called: bool) -> Encounter {
+    let own = Incarnation::of(facts.disk.term);
     let incarnation = Incarnation::of(other.term);
-    if incarnation <= Incarnation::of(facts.disk.term) || facts.disk.is_opening {
+    if other.condition == Condition::Forked {
+        // Neither its commits nor its rescue need be the group's.
+        return Encounter::Ignore;
+    }
+    if facts.disk.is_forked && incarnation <= own {
+        let serves = other.has_leader && other.condition == Condition::Intact;
+        let is_informed = facts.assignment.is_none() || facts.cluster.knows_assignments;
+        return match facts.kind {
+            _ if !serves || facts.disk.is_survivor => Encounter::Ignore,
+            _ if incarnation < own => Encounter::StandOff,
+            _ if !has_called || !is_informed => Encounter::Ignore,
+            Kind::Plain => Encounter::Halt,
+            Kind::Stream | Kind::Consumer | Kind::Meta => Encounter::SetAside(incarnation),
+        };
+    }
+    if incarnation <= own || facts.disk.is_opening {
         return if other.has_leader { Encounter::Ignore } else { Encounter::Apply };
     }
     // An impaired replica without a leader may need this one's messages.
@@ -180,6 +209,47 @@ pub(crate) fn meet(facts: &Facts<'_>, other: &Replica) -> Encounter {
     }
 }
 
+/// Whether a replica has known a leader since it opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Leadership {
+    NoneYet,
+    Current,
+    Lost,
+}
+
+/// The impairment that a rollback causes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Taint {
+    /// The log is an earlier state of the group's, which a leader can complete.
+    RolledBack,
+    /// The log may differ from the group's at equal terms and indexes.
+    Forked,
+}
+
+/// Decides what a rollback means for one replica.
+pub(crate) fn after_rollback(
+    facts: &Facts<'_>,
+    leadership: Leadership,
+    rollback: Rollback,
+) -> Option<Taint> {
+    let disk = &facts.disk;
+    if facts.policy.in_memory || !disk.has_records && disk.term == Term::ZERO {
+        None
+    } else if rollback.server != facts.me {
+        // That server may have formed a quorum without this one, which one of two cannot.
+        let may_be_bypassed = disk.others.len() > 1 && disk.others.contains(&rollback.server);
+        (may_be_bypassed && disk.has_records && leadership != Leadership::Current)
+            .then_some(Taint::Forked)
+    } else if disk.is_alone {
+        // It leads without asking anyone, although the group may have grown.
+        Some(Taint::Forked)
+    } else {
+        // What it has helped to commit since the rollback must stay.
+        let is_unused = rollback.is_of_this_run && leadership == Leadership::NoneYet;
+        (rollback.origin == Origin::RolledBack || is_unused).then_some(Taint::RolledBack)
+    }
+}
+
 /// Whether a configured group is new, or has grown beyond its emptied founders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Founding {
@@ -189,10 +259,9 @@ pub(crate) enum Founding {
 }
 
 /// Decides for a founder with an empty disk; `None` while that is open, and for any other replica.
-/// Servers that do not respond cannot keep a new group from starting.
+/// A minority of the known servers cannot keep a new group from starting.
 pub(crate) fn found_group(facts: &Facts<'_>, found: &Findings<'_>) -> Option<Founding> {
-    let own = found.replicas.get(&facts.me)?;
-    if facts.company() != Company::AnyServer || own.condition != Condition::New {
+    if !is_empty_founder(facts, found) {
         return None;
     }
     if let Some((peer, _)) = found.replicas.iter().find(|(_, it)| it.has_records()) {
@@ -200,8 +269,30 @@ pub(crate) fn found_group(facts: &Facts<'_>, found: &Findings<'_>) -> Option<Fou
     }
     let have_responded = found.replicas.len() > facts.cluster.servers.len();
     let has_waited = !found.is_verifying && found.leaderless_for >= found.timers.heartbeat * 2;
-    let is_new = !found.any(|it| it.condition == Condition::Busy) && (have_responded || has_waited);
+    let is_new = !found.any(|it| it.condition == Condition::Busy)
+        && (have_responded || has_waited && hears_majority(facts, found));
     is_new.then_some(Founding::New)
+}
+
+fn is_empty_founder(facts: &Facts<'_>, found: &Findings<'_>) -> bool {
+    facts.company() == Company::AnyServer
+        && found.replicas.get(&facts.me).is_some_and(|it| it.condition == Condition::New)
+}
+
+fn hears_majority(facts: &Facts<'_>, found: &Findings<'_>) -> bool {
+    found.replicas.len() * 2 > facts.cluster.servers.len() + 1
+}
+
+/// Founders that hear too few of the known servers found their group only with consent.
+fn found_blindly(facts: &Facts<'_>, found: &Findings<'_>) -> Option<Decision> {
+    let is_stuck = is_empty_founder(facts, found)
+        && facts.disk.others.iter().all(|it| found.replicas.contains_key(it))
+        && !hears_majority(facts, found)
+        && found.leaderless_for >= found.timers.lost_quorum;
+    let action = if found.has_consent { Action::GoOnAlone } else { Action::Wait };
+    let verdict =
+        Verdict { survivor: facts.me, may_elect: false, is_complete: false, remedy: None };
+    is_stuck.then_some(Decision { action, is_stuck, verdict })
 }
 
 /// Whether an empty replica of an assigned group may have had data before its server started, and

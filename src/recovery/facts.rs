@@ -72,6 +72,8 @@ pub(crate) struct Disk<'a> {
     pub(crate) is_opening: bool,
     /// Whether it has every vote and every acknowledged record.
     pub(crate) is_intact: bool,
+    /// Whether its log may have left the group's history.
+    pub(crate) is_forked: bool,
     /// Whether a snapshot has yet to replace a corrupt record.
     pub(crate) is_corrupt: bool,
     pub(crate) term: Term,
@@ -86,7 +88,8 @@ pub(crate) struct Disk<'a> {
     pub(crate) others_ever: &'a [PeerId],
     /// Whether a rescue from this replica has begun and is not complete, also before a restart.
     pub(crate) is_survivor: bool,
-    /// Whether a crash would still return that survivor to its old incarnation.
+    /// Whether a crash would still return that survivor to its old incarnation. It must give nothing
+    /// up until then, or it would differ from the other replicas there.
     pub(crate) is_leaving_incarnation: bool,
     /// The number of the last update in a stream's log.
     pub(crate) update: u64,

@@ -10,6 +10,7 @@ pub(crate) mod alone;
 pub(crate) mod decide;
 pub(crate) mod facts;
 mod incarnation;
+pub(crate) mod lineage;
 mod phase;
 pub(crate) mod verdict;
 

@@ -49,8 +49,17 @@ impl Replica {
     }
 
     pub(crate) const fn exists(&self) -> bool {
-        use Condition::{Empty, Impaired, Intact, New};
-        matches!(self.condition, New | Empty | Impaired | Intact)
+        self.has_lost() || matches!(self.condition, Condition::New | Condition::Intact)
+    }
+
+    /// Whether it may have lost votes or acknowledged records.
+    const fn has_lost(&self) -> bool {
+        self.is_displaced() || matches!(self.condition, Condition::Empty | Condition::Impaired)
+    }
+
+    /// Whether its own disk or another member's went back in time.
+    const fn is_displaced(&self) -> bool {
+        matches!(self.condition, Condition::RolledBack | Condition::Forked)
     }
 
     pub(crate) fn has_records(&self) -> bool {
@@ -115,7 +124,7 @@ impl View<'_> {
         };
         // An emptied member that was added at run time is named only in the logs of others.
         let is_named = |peer: &PeerId, it: &Replica| {
-            matches!(it.condition, Condition::Empty | Condition::Impaired)
+            it.has_lost()
                 && self.target.is_none()
                 && self.existing().any(|(_, other)| other.members.contains(peer))
         };
@@ -180,7 +189,7 @@ impl View<'_> {
     /// Those records may have removed `member`, and no assignment would show that.
     fn may_have_been_left(&self, member: &PeerId) -> bool {
         let Some(own) = self.replicas.get(member) else { return false };
-        let has_lost = |it| matches!(self.condition(it), Condition::Empty | Condition::Impaired);
+        let has_lost = |it| self.replicas.get(it).is_some_and(Replica::has_lost);
         // During a change of members, a quorum need not include this one.
         let is_pair = own.members.len() == 2
             && own.members.contains(member)
@@ -217,7 +226,8 @@ impl View<'_> {
         });
         let any = |condition| self.existing().any(|(_, it)| it.condition == condition);
         let holders = self.existing().filter(|(_, it)| it.has_records()).count();
-        let is_empty = holders == 0 && !any(Condition::Impaired);
+        let is_restored = self.existing().any(|(_, it)| it.is_displaced());
+        let is_empty = holders == 0 && !any(Condition::Impaired) && !is_restored;
         // An assignment drops a founder only after the group has run.
         let has_founders = self.electorate().iter().all(|peer| self.servers.contains(peer));
         if is_empty
@@ -244,10 +254,15 @@ impl View<'_> {
         }
         let may_elect =
             (has_quorum || candidate.is_some()) && (holders > 1 || self.existing().any(can_lead));
+        let is_undamaged = |(_, it): (_, &Replica)| {
+            it.is_complete && (it.is_displaced() || it.condition == Condition::Intact)
+        };
         let remedy = match () {
             () if !is_complete => None,
             () if may_elect => candidate,
             () if self.in_memory || is_empty => Some(Remedy::Continue),
+            // The operator chose these disks, and the survivor has most of what any of them has.
+            () if is_restored && self.existing().all(is_undamaged) => Some(Remedy::Continue),
             () => (self.target.is_none() && self.is_alone()).then_some(Remedy::Alone),
         };
         Some(Verdict { survivor: self.survivor()?, may_elect, is_complete, remedy })

@@ -209,6 +209,19 @@ fn a_session_depends_only_on_the_log_of_its_own_group() {
 }
 
 #[test]
+fn an_emptied_only_replica_waits_for_a_rescue() {
+    let mut servers = Servers::with_tape(3, on(2));
+    servers.open_session();
+    servers.servers[2].disk = Default::default();
+    servers.start(2);
+    servers.wait(SECOND * 60);
+    assert!(servers.propose(0, SessionId::OPEN).is_err());
+    servers.ask(0, META, Request::Rescue { confirm: true, group: None });
+    servers.wait(SECOND * 5);
+    servers.open_session();
+}
+
+#[test]
 fn sessions_keep_the_old_format_while_a_server_of_the_previous_release_runs() {
     let mut servers = Servers::with_tape(3, on(0));
     servers.kill(2);

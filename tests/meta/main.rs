@@ -37,6 +37,7 @@ mod saved_indexes;
 mod schedules;
 mod service;
 mod shards;
+mod small_cases;
 mod sourcing;
 mod stalls;
 mod stream_configs;

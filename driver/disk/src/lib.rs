@@ -14,6 +14,7 @@
 //! | `format`, `format.backup` | the format version |
 //! | `server`, `server.backup` | the name of the server that the directory belongs to |
 //! | `key`, `key.backup` | with [`Encryption`]: the key of the data, encrypted |
+//! | `generations` | how far this disk and those of the peers have come, which reveals a rollback |
 //! | `segments/0000000001.seg`, … | data, and the changes that refer to it |
 //! | `segments/0000000001.sum`, … | the parity of each segment |
 //! | `segments/synced` | the position up to which the segments were fsynced |
@@ -37,6 +38,7 @@ mod files;
 #[doc(hidden)]
 pub mod fuzzing;
 mod gaps;
+mod generations;
 mod index;
 mod keys;
 mod memory_lane;
@@ -69,6 +71,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
+use jetwake::bytes::Bytes;
 use jetwake::command::{Command, PageOperation, StoreChange};
 use jetwake::event::{Event, Failure, Opened};
 use jetwake::ids::{GroupId, GroupName};
@@ -214,6 +217,8 @@ pub struct Disk {
     reader: Worker<Job>,
     /// See [`separate_memory`](Self::separate_memory).
     memory: Option<MemoryThread>,
+    /// See [`keep_generations`](Self::keep_generations).
+    generations: Option<Worker<Bytes>>,
     report: Report,
     log_fsyncs: FsyncHook,
     store_fsyncs: FsyncHook,
@@ -347,6 +352,7 @@ impl Disk {
             writer,
             reader,
             memory: None,
+            generations: None,
             report,
             log_fsyncs,
             store_fsyncs,
@@ -384,6 +390,22 @@ impl Disk {
         })?;
         self.memory = Some(MemoryThread { lane: MemoryLane::default(), worker, is_urgent: false });
         Ok(())
+    }
+
+    /// Performs [`Command::StoreGenerations`] from now on, and returns the record for
+    /// [`Event::Generations`].
+    ///
+    /// # Errors
+    /// [`DiskError::Io`] if the file cannot be read. A corrupt one counts as empty.
+    pub fn keep_generations(&mut self) -> Result<Bytes, DiskError> {
+        let (file, record) = generations::GenerationsFile::open(self._dir.path())?;
+        let lock = self._dir.clone();
+        let report = self.report.clone();
+        self.generations = Some(Worker::start("disk-generation", channel(), move |queue| {
+            file.run(&queue, &report);
+            drop(lock);
+        })?);
+        Ok(record)
     }
 
     /// Queues a disk command without blocking. Its result arrives through `report`.
@@ -428,6 +450,11 @@ impl Disk {
     }
 
     fn queue(&self, command: Command) -> Option<Command> {
+        if let (Command::StoreGenerations(record), Some(worker)) = (&command, &self.generations) {
+            worker.submit(record.clone());
+            worker.wake();
+            return None;
+        }
         // `has_ended` reports a thread that has panicked.
         let command = pages::divert(command, |job| drop(self.reader.submit(Job::Page(job))))?;
         let refused = match &command {
@@ -473,6 +500,7 @@ impl Disk {
     pub fn has_ended(&self) -> bool {
         self.writer.has_ended()
             || self.reader.has_ended()
+            || self.generations.as_ref().is_some_and(Worker::has_ended)
             || self.memory.as_ref().is_some_and(|it| it.worker.has_ended())
     }
 
@@ -482,7 +510,11 @@ impl Disk {
     pub fn finish_within(&mut self, limit: Duration) -> bool {
         let has_written = self.writer.finish_within(limit);
         // The reader ends only after the writer.
-        self.reader.finish_within(if has_written { limit } else { Duration::ZERO }) && has_written
+        let limit = if has_written { limit } else { Duration::ZERO };
+        let has_read = self.reader.finish_within(limit);
+        self.generations.as_mut().is_none_or(|it| it.finish_within(limit))
+            && has_read
+            && has_written
     }
 
     /// Waits until all queued commands are complete and reported, and unlocks the directory.

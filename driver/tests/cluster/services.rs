@@ -534,6 +534,26 @@ async fn a_session_applies_each_entry_once_on_any_replica() {
 }
 
 #[tokio::test]
+async fn a_learner_is_the_survivor_of_an_emptied_only_member() {
+    let mut servers = Servers::new(2);
+    let add = |builder: &mut Builder| {
+        builder.initial_members(["n0"]).unwrap();
+        builder.machine("tape", Tape::default()).unwrap()
+    };
+    let tapes = servers.start_all(|_, builder| add(builder)).await;
+    leader(&tapes[..1]).await;
+    tapes[1].learn().await.unwrap();
+    assert_eq!(tapes[1].propose("ab").await, Ok(2));
+    servers.stop(0).await;
+    std::fs::remove_dir_all(servers.dir.path().join("n0")).unwrap();
+    let member = servers.start(0, add).await;
+    let rescue = Request::Rescue { confirm: true, group: None };
+    eventually("a rescue", async || member.request(rescue.clone()).await).await;
+    let read = eventually("a read", async || member.read(|tape| tape.bytes.clone()).await).await;
+    assert_eq!(read, b"ab");
+}
+
+#[tokio::test]
 async fn a_new_server_learns_without_a_vote_until_it_is_promoted() {
     let mut servers = Servers::new(2);
     let add = |builder: &mut Builder| {

@@ -164,3 +164,53 @@ async fn an_erasure_reaches_a_server_that_was_down() {
     start(&mut servers, 2).await;
     eventually("the erasure", async || !holds(2)).await;
 }
+
+#[tokio::test]
+async fn a_server_that_is_restored_from_a_snapshot_follows_the_stream_that_has_grown_since() {
+    let mut servers = Servers::new();
+    certify(&servers.path("certs"), "n0 n1 n2").succeeds();
+    for index in 0..3 {
+        start(&mut servers, index).await;
+    }
+    let info = create_orders(&servers.client(0).await, 1).await.cached_info().clone();
+    let host: usize = info.cluster.unwrap().leader.unwrap()[1..].parse().unwrap();
+    let context = jetstream::new(servers.client((host + 1) % 3).await);
+    let publish = async |id: &str| {
+        let message = jetstream::message::PublishMessage::build().message_id(id);
+        let ack = async || context.send_publish("orders.new", message.clone()).await?.await;
+        eventually("an ack", ack).await.sequence
+    };
+    let all_hold = async |servers: &Servers, count: u64| {
+        for index in 0..3 {
+            eventually("a current replica", async || {
+                let held = servers.get(index, "/jsz").await.1["messages"].take();
+                let health = servers.get(index, "/healthz").await;
+                ensure(held == count && health.0 == 200, (index, held, health))
+            })
+            .await;
+        }
+    };
+    assert_eq!(publish("a").await, 1);
+    servers.kill(host);
+    let snapshot = servers.path("snapshot");
+    let mut copy = std::process::Command::new("cp");
+    assert!(copy.arg("-a").args([&servers.dir(host), &snapshot]).status().unwrap().success());
+    start(&mut servers, host).await;
+    let grown = jetstream::stream::Config { num_replicas: 3, ..info.config };
+    eventually("the update", async || context.update_stream(grown.clone()).await).await;
+    eventually("three members", async || {
+        let info = context.get_stream("ORDERS").await.ok()?.cached_info().cluster.clone()?;
+        (info.replicas.iter().filter(|it| it.current).count() == 2).then_some(())
+    })
+    .await;
+    assert_eq!(publish("b").await, 2);
+    all_hold(&servers, 2).await;
+
+    servers.kill(host);
+    std::fs::remove_dir_all(servers.dir(host)).unwrap();
+    std::fs::rename(snapshot, servers.dir(host)).unwrap();
+    start(&mut servers, host).await;
+    servers.logs(host, "it was restored or copied").await;
+    assert_eq!(publish("c").await, 3);
+    all_hold(&servers, 3).await;
+}

@@ -119,7 +119,8 @@ const fn role_in(report: &Report) -> Option<(Role, bool)> {
 pub trait Storage {
     /// Starts a `Write`, `Load`, `LoadSnapshot`, `Store`, `SyncStore` or `Read` command. If the node
     /// has a meta group, also `OpenGroup`, `CloseGroup` and `EraseGroup`, and after
-    /// [`Event::PageIndexes`] also `Page`, and after [`Event::RecoverGroups`] `SetAside`. Must not block.
+    /// [`Event::PageIndexes`] also `Page`, after [`Event::RecoverGroups`] `SetAside`, and after
+    /// [`Event::Generations`] `StoreGenerations`. Must not block.
     fn perform(&mut self, command: Command);
 
     /// Whether the storage performs [`Command::SetAside`], which a rescue needs. If so,
@@ -575,6 +576,7 @@ impl<S: Storage> Runtime<S> {
                 | Command::ReadSummaries { .. }
                 | Command::Page { .. }
                 | Command::SetAside(_)
+                | Command::StoreGenerations(_)
                 | Command::Read { .. } => self.storage.perform(command),
                 Command::OpenGroup { .. } | Command::CloseGroup(_) | Command::EraseGroup(_) => {
                     self.note_group(&command);

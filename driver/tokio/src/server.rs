@@ -302,6 +302,9 @@ impl<S: Storage> StorageServer<S> {
         }
         setup.resident_messages =
             resident_messages().or(setup.resident_messages).filter(|_| !in_memory);
+        if let Backend::Disk(disk) = &mut disk {
+            setup.generations = Some(disk.keep_generations()?);
+        }
         if let Backend::Own(own) = &mut disk {
             // Earlier releases sent no such commands, so a storage may not know them.
             (setup.sets_aside, setup.erases_ranges, setup.resident_messages) =

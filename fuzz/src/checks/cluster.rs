@@ -90,6 +90,7 @@ impl<'a> Edit<'a> {
                     Some(b"SETTINGS") => b'a',
                     Some(b"SERVICE") => b'n',
                     Some(b"RECOVERY") => b'v',
+                    Some(b"GENERATION") => b'g',
                     _ if subject.as_bytes().starts_with(b"$JSC.") => b'j',
                     _ => return,
                 };
@@ -153,7 +154,7 @@ struct Cluster<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    fn start(disks: Vec<MemoryDisk>, edit: Edit<'a>, now: Time) -> Self {
+    fn start(disks: Vec<MemoryDisk>, mut edit: Edit<'a>, now: Time) -> Self {
         let members: Vec<_> = (1..=disks.len()).map(|number| format!("n{number}")).collect();
         let group = |name: &str, kind| GroupConfig {
             name: GroupName::new(name).expect("a valid name"),
@@ -178,6 +179,7 @@ impl<'a> Cluster<'a> {
                 Adapter::new(PLAIN, Sessions::new(Directory::default(), 2), &config.limits);
             disk.start(&config);
             setup.sharding.count = seed as usize;
+            edit.apply(b'H', setup.generations.insert(disk.generations()));
             let mut node = Node::start(now, config, &setup).expect("a valid configuration");
             node.handle(now, machine.started(ByteCount::MAX));
             let accounts = vec![AccountOptions::new("A".into())];
@@ -322,22 +324,22 @@ impl<'a> Cluster<'a> {
 }
 
 /// Edits the messages between two nodes: `c` calls, `r` the relay's messages, `a` announced
-/// settings, `n` service notices, `v` recovery steps, or `j` all others below `$JSC`.
+/// settings, `n` service notices, `v` recovery steps, `g` generations, or `j` all others below `$JSC`.
 pub fn peer_messages(input: &[u8]) {
-    let Some(edit) = Edit::of(input).filter(|edit| b"cranvj".contains(&edit.kind)) else { return };
+    let Some(edit) = Edit::of(input).filter(|edit| b"cranvjg".contains(&edit.kind)) else { return };
     let disks = vec![MemoryDisk::new(), MemoryDisk::new()];
     let mut cluster = Cluster::start(disks, edit, Time::from_nanos(1 << 60));
     cluster.create_assets();
     cluster.submit(META, &Request::Rescue { confirm: false, group: None });
     cluster.use_groups();
     cluster.run(0, Event::Client(ClientEvent::OfAccount(1, ClientEvent::Disconnected.into())));
-    cluster.check_unedited("cranvj");
+    cluster.check_unedited("cranvjg");
 }
 
 /// Edits what a node finds at a restart: a stream's `C` configuration, `S` schedules, `A` catchup
-/// state or `M` summaries, or the snapshot of `K` a consumer or `G` any other group.
+/// state or `M` summaries, or the snapshot of `K` a consumer or `G` any other group, or `H` the disk's generations.
 pub fn stored_state(input: &[u8]) {
-    let Some(edit) = Edit::of(input).filter(|edit| b"CSAMKG".contains(&edit.kind)) else { return };
+    let Some(edit) = Edit::of(input).filter(|edit| b"CSAMKGH".contains(&edit.kind)) else { return };
     let mut cluster = Cluster::start(vec![MemoryDisk::new()], edit, Time::from_nanos(1 << 60));
     cluster.create_assets();
     cluster.use_groups();
@@ -348,5 +350,5 @@ pub fn stored_state(input: &[u8]) {
     let disks = cluster.servers.into_iter().map(|server| server.disk).collect();
     let mut cluster = Cluster::start(disks, cluster.edit, cluster.now);
     cluster.use_groups();
-    cluster.check_unedited("CSAMKG");
+    cluster.check_unedited("CSAMKGH");
 }

@@ -17,7 +17,7 @@ use crate::groups::group::Group;
 use crate::ids::{Index, PeerId, Sequence};
 use crate::internal::cluster_facts::ClusterFacts;
 use crate::limits::Timers;
-use crate::raft::Position;
+use crate::raft::{LostState, Position};
 use crate::recovery::decide::{Action, Decision, Founding, decide, found_group, plan_rescue};
 use crate::recovery::facts::Findings;
 use crate::recovery::verdict::{Remedy, Verdict};
@@ -47,7 +47,7 @@ pub(in crate::groups) struct Census {
     responses: BTreeMap<PeerId, Moment>,
     /// The last change of `replicas`, other than of a term.
     changed: Moment,
-    /// A server that has claimed a newer incarnation. No local log need name it.
+    /// A server that has claimed a newer incarnation, or to lead beside a forked log. No local log need name it.
     informant: Option<PeerId>,
     /// The time until which the census runs even with a leader, to verify a newer incarnation.
     verify_until: Time,
@@ -123,7 +123,10 @@ impl Census {
     /// The other replicas that may have messages which this one cannot read, the likeliest first.
     pub(in crate::groups) fn donors(&self) -> Vec<Donor> {
         let donor = |peer: &PeerId| {
-            let replica = self.replicas.get(peer).filter(|it| it.exists())?;
+            let replica = self
+                .replicas
+                .get(peer)
+                .filter(|it| it.exists() && it.condition != Condition::Forked)?;
             let log = replica.gap.map_or(replica.last_index, |gap| gap.previous());
             Some(Donor { peer: *peer, last: Sequence::new(replica.stream?.last), log })
         };
@@ -161,6 +164,11 @@ impl Census {
         let soon = if context.now < self.verify_until { context.now + pause } else { context.now };
         self.next_round = self.next_round.min(soon);
         self.verify_until = context.now + context.timers.election_min;
+    }
+
+    /// Whether this server has recently made such a claim.
+    pub(super) fn verifies(&self, server: PeerId, now: Time) -> bool {
+        self.informant == Some(server) && now < self.verify_until
     }
 
     /// Whether a server has responded in the current round.
@@ -334,7 +342,7 @@ impl Census {
             Some(Founding::ExistsOn(peer)) => {
                 let what = format!("empty, but {peer} has records of the group");
                 let damage = Damage { file: Impairment::EMPTY_DISK.into(), offset: None, what };
-                group.raft.fence(context, damage);
+                group.raft.fence(context, LostState::Records, damage);
             }
             Some(Founding::New) => self.is_alone = true,
             None => {}
@@ -353,7 +361,7 @@ impl Census {
         group.is_outlived |= found.any(|it| it.is_outlived);
         self.rejoins = false;
         self.consent_until = Time::ZERO;
-        group.raft.fence(context, damage);
+        group.raft.fence(context, LostState::Records, damage);
         group.raft.begin_rescue(context, incarnation, plan.is_lossless);
         // Damage that no read has found yet must show before the other copies are set aside.
         if !group.in_memory && self.donors().iter().any(|it| it.last > Sequence::ZERO) {

@@ -30,6 +30,7 @@ pub(crate) fn facts<'a>(group: &'a Group, cluster: &'a ClusterFacts) -> Facts<'a
     let disk = Disk {
         is_opening: raft.is_opening(),
         is_intact: raft.is_intact(),
+        is_forked: raft.recovery().is_forked(),
         is_corrupt: raft.corrupt_through.is_some(),
         term: raft.term(),
         last_index: raft.last_index(),
@@ -39,7 +40,7 @@ pub(crate) fn facts<'a>(group: &'a Group, cluster: &'a ClusterFacts) -> Facts<'a
         others: raft.others(),
         others_ever: raft.others_ever(),
         is_survivor: raft.is_survivor(),
-        is_leaving_incarnation: raft.is_leaving_incarnation(),
+        is_leaving_incarnation: raft.phase.is_salvaging() && !raft.has_durable_term(),
         update: stream.map_or(0, |it| it.updates().logged),
     };
     let assignment = group.wanted.as_ref().map(|wanted| Assignment {
@@ -96,13 +97,14 @@ pub(super) fn vacancy(groups: &Groups, group: &Group, disk: &Opened) -> Vacancy 
     }
 }
 
-/// Whether the group may need this replica, as opposed to that of a learner or a removed server.
+/// Whether the group may need this replica, as opposed to that of a removed server.
 pub(super) fn takes_part(group: &Group) -> bool {
     let is_assigned =
         group.wanted.as_ref().is_some_and(|it| it.assigned.contains(&group.raft.me()));
     is_assigned
         || group.raft.may_be_elected()
-        || rejoins(group) && group.raft.last_index() > Index::ZERO
+        || (rejoins(group) || group.routing.announce_at.is_some())
+            && group.raft.last_index() > Index::ZERO
 }
 
 /// The state of a local replica.

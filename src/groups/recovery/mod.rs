@@ -2,12 +2,14 @@
 //!
 //! This module acts, and [`crate::recovery`] decides. A replica takes a `census` of the others, and
 //! `gather` adds its own facts. A stuck group waits for an operator's `rescue`, whose survivor goes on
-//! `alone`. The replicas that it has left behind are `set_aside`, and join again.
+//! `alone`. The replicas that it has left behind are `set_aside`, and join again. `rollback` marks
+//! the replicas that a restored disk has made unreliable.
 
 pub(super) mod alone;
 mod census;
 mod gather;
 mod rescue;
+pub(crate) mod rollback;
 mod set_aside;
 
 use alloc::boxed::Box;
@@ -25,14 +27,20 @@ use super::Groups;
 use super::group::{Group, StateMachine};
 use crate::command::{Command, Destination, LogChange};
 use crate::context::Context;
-use crate::event::{Damage, RecoveryStatus};
+use crate::event::{Damage, Impairment, RecoveryStatus};
 use crate::ids::{GroupId, GroupName, Index, PeerId};
 use crate::outbox::Outbox;
-use crate::raft::{Change, ChangeError, Position};
+use crate::raft::{Change, ChangeError, LostState, Position};
 use crate::recovery::decide::{Encounter, meet, rescues_itself};
 use crate::recovery::{Incarnation, Phase};
 use crate::wire::control::recovery::{Condition, Poll, Replica, Step};
 use crate::wire::control::{Channel, Control, RecoveryMessage};
+
+const FORKED: &str = "the state machine may have applied records that the group has replaced: start \
+    this server with an empty data directory, and without the state machine's own data";
+const STAND_OFF: &str = "other servers still run the group from before this replica's rescue: to keep \
+    their data, start this server with an empty directory; to keep this data, stop them and run \
+    `jetwake rescue`";
 
 pub(crate) fn send(out: &mut Outbox, me: PeerId, to: PeerId, step: Step) {
     out.push(Command::Send {
@@ -65,6 +73,9 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
     if group.raft.phase == Phase::Renumbering && !group.raft.is_survivor() {
         group.raft.phase.finish_rescue();
     }
+    if rollback::review(group, context) {
+        return true;
+    }
     if rescues_itself(&facts(group, &context.pace.cluster)) && describe(group).exists() {
         Census::new(context).rescue_alone(group, context);
         return true;
@@ -79,6 +90,9 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
         && context.pace.cluster.servers.iter().any(|server| !group.has(*server));
     if group.raft.sightings.take_claim() || has_met_outsider {
         census(group, context).verify(context, None);
+    }
+    if let Some(leader) = group.raft.sightings.take_leader() {
+        census(group, context).verify(context, Some(leader));
     }
     if group.wanted.is_none() && group.routing.announce_at.is_none() && group.raft.was_left_out() {
         census(group, context).rejoins = true;
@@ -268,7 +282,8 @@ fn readmit(group: &mut Group, context: &mut Context<'_>, peer: PeerId) {
 
 fn take_state(groups: &mut Groups, id: GroupId, sender: PeerId, nonce: u64, replica: Replica) {
     let Some(group) = groups.slots.get_mut(id) else { return };
-    let encounter = meet(&facts(group, &groups.pace.cluster), &replica);
+    let has_called = group.census.as_ref().is_some_and(|it| it.verifies(sender, groups.now));
+    let encounter = meet(&facts(group, &groups.pace.cluster), &replica, has_called);
     let Group { raft, census: Some(census), .. } = group else { return };
     let is_named = replica.members.contains(&groups.me);
     census.was_named |= replica.has_records() && is_named;
@@ -291,7 +306,19 @@ fn take_state(groups: &mut Groups, id: GroupId, sender: PeerId, nonce: u64, repl
         Encounter::Fence => {
             let what = format!("{sender} knows of a rescue without this replica");
             let damage = Damage { file: "log".into(), offset: None, what };
-            groups.with(id, |group, context| group.raft.fence(context, damage));
+            groups.with(id, |group, context| group.raft.fence(context, LostState::Records, damage));
+        }
+        Encounter::Halt => {
+            groups.with(id, |group, context| group.raft.stop(context, FORKED.into()))
+        }
+        Encounter::StandOff => {
+            let damage =
+                Damage { file: Impairment::FORKED.into(), offset: None, what: STAND_OFF.into() };
+            if !raft.recovery().found().contains(&damage) {
+                groups.with(id, |group, context| {
+                    group.raft.fence(context, LostState::Records, damage)
+                });
+            }
         }
         Encounter::SetAside(incarnation) => Superseded::set_aside(groups, id, incarnation),
     }

@@ -47,7 +47,7 @@ impl Superseded {
         let last = super::describe(old).last_index;
         if last > Index::ZERO && !old.in_memory {
             let what = format!(
-                "the group was rescued without this replica, whose data up to record {last} is set \
+                "the group went on without this replica, whose data up to record {last} is set \
                  aside: `jetwake check` lists and exports it"
             );
             groups.out.report(old.id, Report::SetAside(what));
@@ -161,6 +161,9 @@ impl Superseded {
             if enabled && rejoins && group.wanted.is_none() {
                 let census = census(group, context);
                 (census.rejoins, census.has_marked_disk) = (true, has_marked_disk);
+            }
+            if is_unused {
+                group.reviewed = context.pace.cluster.last_rollback();
             }
             alone::review(group, context);
             group.open(context, disk);

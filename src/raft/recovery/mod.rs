@@ -137,7 +137,7 @@ pub(super) enum IntactSince {
 
 /// The state that a member loses with an unreadable part of its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LostState {
+pub(crate) enum LostState {
     Votes,
     Records,
     Everything,
@@ -198,13 +198,18 @@ impl Recovery {
         matches!(&self.state, RecoveryState::Impaired(it, _) if it.is_of_empty_disk())
     }
 
+    /// Whether the log may have left the group's history, so that no leader can repair it.
+    pub(crate) fn is_forked(&self) -> bool {
+        matches!(&self.state, RecoveryState::Impaired(it, _) if it.is_of_fork())
+    }
+
     /// Whether the member has its votes, and still lacks records that its disk once had.
     pub(super) fn lacks_records(&self) -> bool {
         matches!(self.state, RecoveryState::Impaired(_, Repair::Fetching { .. }))
             && !self.is_of_empty_disk()
     }
 
-    pub(super) fn found(&self) -> &[Damage] {
+    pub(crate) fn found(&self) -> &[Damage] {
         &self.found
     }
 
@@ -286,6 +291,7 @@ impl Recovery {
         self.found.truncate(Impairment::DAMAGES);
         found.retain(|damage| !known.contains(damage));
         known.append(&mut found);
+        known.sort_by_key(|damage| damage.file != Impairment::FORKED);
         known.truncate(Impairment::DAMAGES);
         let impairment = Impairment { lost, found: known };
         let standing = RecoveryStatus::Impaired(impairment.clone());
@@ -418,7 +424,9 @@ impl Recovery {
         };
         let newer = !by_majority && log.term(log.durable()).is_some_and(|term| term > promised);
         let reached = leader_end.is_some_and(|leader_end| leader_end.end.index <= log.durable());
-        self.tail.is_none() && (newer || reached && !self.awaits_leader_end(log))
+        self.tail.is_none()
+            && !self.is_forked()
+            && (newer || reached && !self.awaits_leader_end(log))
     }
 
     /// Reports a recovery from other members, and notes whether a quorum needed one.
@@ -443,6 +451,8 @@ impl Recovery {
             RecoveryState::Intact => Condition::Intact,
             RecoveryState::Blank(_) => Condition::New,
             _ if self.is_of_empty_disk() && end == Index::ZERO => Condition::Empty,
+            _ if self.is_forked() => Condition::Forked,
+            RecoveryState::Impaired(ref it, _) if it.is_of_rollback() => Condition::RolledBack,
             RecoveryState::Impaired(..) => Condition::Impaired,
         }
     }
@@ -462,6 +472,11 @@ impl Recovery {
     pub(super) fn describe(&self, view: &View<'_>, leader: Option<PeerId>) -> Option<String> {
         if let Some(tail) = &self.tail {
             return Some(tail.describe(view));
+        }
+        if let RecoveryState::Impaired(it, _) = &self.state
+            && let Some(fork) = it.found.iter().rfind(|it| it.file == Impairment::FORKED)
+        {
+            return Some(format!("its log may differ from the group's: {}", fork.what));
         }
         let others = view.membership.others();
         if let Some(probe) = self.state.probe()

@@ -5,6 +5,7 @@
 //! fields and variants are never reordered, and an incompatible format needs a new subject.
 
 mod backup;
+pub(crate) mod generation;
 mod pulse;
 pub(crate) mod recovery;
 mod server;

@@ -63,6 +63,10 @@ pub(crate) enum Condition {
     Impaired,
     /// It has every vote and every acknowledged record.
     Intact,
+    /// Like `Impaired`, only because its disk went back in time.
+    RolledBack,
+    /// Like `Impaired`, and it may have committed records that the group has replaced with others.
+    Forked,
 }
 
 /// The state of one replica.
@@ -83,7 +87,7 @@ pub(crate) struct Replica {
     pub(crate) members: Vec<PeerId>,
     /// The members before an uncommitted change, and otherwise the same.
     pub(crate) previous_members: Vec<PeerId>,
-    /// Whether it is a member or is assigned, as opposed to a learner or a removed replica.
+    /// Whether it is a member, a learner or assigned, as opposed to a removed replica.
     pub(crate) takes_part: bool,
     /// Whether a consumer on this server remembers sequences of this empty stream.
     pub(crate) is_outlived: bool,

@@ -1,0 +1,57 @@
+//! Has each replica respond once to each rollback that its server learns of.
+
+use alloc::format;
+
+use super::facts;
+use crate::context::Context;
+use crate::event::{Damage, Impairment};
+use crate::groups::Groups;
+use crate::groups::group::Group;
+use crate::raft::LostState;
+use crate::recovery::decide::{Leadership, Taint, after_rollback};
+
+/// Responds to the next rollback. Returns whether there was one.
+pub(super) fn review(group: &mut Group, context: &mut Context<'_>) -> bool {
+    let cluster = &context.pace.cluster;
+    let Some(&rollback) = cluster.rollbacks.iter().find(|it| it.number > group.reviewed) else {
+        return false;
+    };
+    let raft = &group.raft;
+    if raft.is_opening() || raft.stands_aside() || raft.is_survivor() {
+        return false;
+    }
+    let leadership = match raft.leader() {
+        Some(_) => Leadership::Current,
+        None if group.info.had_leader => Leadership::Lost,
+        None => Leadership::NoneYet,
+    };
+    group.reviewed = rollback.number;
+    let file = match after_rollback(&facts(group, cluster), leadership, rollback) {
+        Some(Taint::RolledBack) => Impairment::ROLLED_BACK,
+        Some(Taint::Forked) => Impairment::FORKED,
+        None => return true,
+    };
+    let what = match rollback.server == group.raft.me() {
+        true => "a peer knows a later state of this disk, so it was restored or copied".into(),
+        false => format!("{} went on from an earlier state of its disk", rollback.server),
+    };
+    group.raft.fence(
+        context,
+        LostState::Everything,
+        Damage { file: file.into(), offset: None, what },
+    );
+    true
+}
+
+/// The number of the last rollback, if all replicas have stored their response to it; otherwise zero.
+pub(crate) fn reviewed_through(groups: &Groups) -> u64 {
+    let cluster = &groups.pace.cluster;
+    let last = cluster.last_rollback();
+    let is_done = |Group { raft, reviewed, .. }: &Group| {
+        !raft.is_opening()
+            && (!raft.policy.takes_census || *reviewed == last && raft.has_durable_term())
+    };
+    // Until then, the disk may have replicas that are not open.
+    let knows_all = groups.meta.is_none() || cluster.knows_assignments;
+    if last > 0 && knows_all && groups.slots.iter().all(is_done) { last } else { 0 }
+}

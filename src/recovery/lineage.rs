@@ -1,0 +1,84 @@
+//! Compares a disk's history with what a peer knows of it.
+//!
+//! A server announces only what is durable. A known generation that its history lacks therefore proves
+//! that the disk went back in time, however late the message is.
+
+use crate::wire::control::generation::{History, MAX_RUNS, Origin, Run};
+
+/// How a history relates to one that was announced before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lineage {
+    /// It has everything of that, or is of a newer disk.
+    Continues,
+    /// It lacks something before the run at this position, which may not have begun yet.
+    Departs(usize),
+    /// It has no run in common with that, and is older.
+    Predates,
+}
+
+impl History {
+    pub(crate) fn lineage(&self, known: &Self) -> Lineage {
+        let Some(last) = known.runs.last().filter(|_| self.disk <= known.disk) else {
+            return Lineage::Continues;
+        };
+        if self.disk < known.disk {
+            return Lineage::Predates;
+        }
+        let is_known = |run: &Run| known.runs.iter().any(|it| it.id == run.id);
+        let has_last = |run: &Run| run.id == last.id && run.generation >= last.generation;
+        match self.runs.iter().rposition(is_known) {
+            Some(at) if has_last(&self.runs[at]) => Lineage::Continues,
+            Some(at) => Lineage::Departs(at + 1),
+            None if self.runs.first().is_some_and(|it| it.generation > last.generation) => {
+                Lineage::Continues
+            }
+            None => Lineage::Predates,
+        }
+    }
+
+    /// Raises the generation, in the run with this id.
+    pub(crate) fn advance(&mut self, id: u64) {
+        match self.runs.last_mut() {
+            Some(run) if run.id == id => run.generation = run.generation.saturating_add(1),
+            _ => self.begin(id, Origin::Latest),
+        }
+    }
+
+    pub(crate) fn begin(&mut self, id: u64, origin: Origin) {
+        let generation = self.runs.last().map_or(0, |it| it.generation).saturating_add(1);
+        self.runs.push(Run { id, generation, origin });
+        self.runs.drain(..self.runs.len().saturating_sub(MAX_RUNS));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each letter is one generation in the run of that name.
+    fn history(disk: u64, generations: &str) -> History {
+        let mut history = History { disk, ..History::default() };
+        generations.bytes().for_each(|run| history.advance(run.into()));
+        history
+    }
+
+    #[test]
+    fn a_history_continues_another_only_if_it_has_its_last_generation() {
+        let long = "aabcdefghijklmnopqrs";
+        for (disk, own, known, expected) in [
+            (1, "aa", "", Lineage::Continues),
+            (1, "aa", "aa", Lineage::Continues),
+            (1, "aaab", "aa", Lineage::Continues),
+            (1, "aa", "aaa", Lineage::Departs(1)),
+            (1, "aa", "aab", Lineage::Departs(1)),
+            (1, "aacccc", "aaa", Lineage::Departs(1)),
+            (1, "abdddde", "abc", Lineage::Departs(2)),
+            (1, long, "aa", Lineage::Continues),
+            (1, "aa", long, Lineage::Predates),
+            (2, "x", "aaa", Lineage::Continues),
+            (0, "xxxx", "a", Lineage::Predates),
+        ] {
+            assert_eq!(history(disk, own).lineage(&history(1, known)), expected, "{own}, {known}");
+        }
+    }
+}
