@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::event::StoreMark;
+use crate::event::{AsideCopy, StoreMark};
 use crate::ids::{
     ByteCount, GroupId, GroupName, Index, LoadId, PeerId, RequestId, Sequence, StoreId, WriteId,
 };
@@ -304,6 +304,13 @@ pub enum Command {
     /// [`Event::GenerationsStored`](crate::event::Event::GenerationsStored); after a failure, try again.
     /// It has at most 32 KiB, and only one is pending at a time. Only after that first event.
     StoreGenerations(Bytes),
+    /// Send [`Event::Copies`](crate::event::Event::Copies) again, after all earlier commands. Only after
+    /// that event.
+    ListCopies,
+    /// Give a copy that was set aside its group's name again. That group is closed and empty. The move is
+    /// atomic, and must be complete before any later log write becomes durable. Only after
+    /// [`Event::Copies`](crate::event::Event::Copies).
+    Reinstate(AsideCopy),
 }
 
 /// An operation on the pages of a stream's index. Pages need no fsync: a node can build them again

@@ -24,7 +24,7 @@ mod routed;
 pub use crate::wire::control::{ClientMessage, Resources, Server};
 pub use client::ClientEvent;
 pub use disk::{
-    Damage, Damaged, Failure, Impairment, Loss, LostMessages, Opened, RecoveryStatus,
+    AsideCopy, Damage, Damaged, Failure, Impairment, Loss, LostMessages, Opened, RecoveryStatus,
     SnapshotFound, StoreMark, StoredMessage, StoredSummary, TermAndVote,
 };
 pub use relay::{Address, Task};
@@ -395,6 +395,11 @@ pub enum Event {
     Generations(Bytes),
     /// Completes [`Command::StoreGenerations`](crate::command::Command::StoreGenerations).
     GenerationsStored,
+    /// All replicas with messages that the disk has [set aside](crate::command::Command::SetAside). A rescue
+    /// lists them, and can continue from one. A driver that performs
+    /// [`ListCopies`](crate::command::Command::ListCopies) and
+    /// [`Reinstate`](crate::command::Command::Reinstate) sends this at its start, and to complete the former.
+    Copies(Vec<AsideCopy>),
 }
 
 /// The number of client sessions at which a new one evicts the least recently used.

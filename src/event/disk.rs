@@ -7,7 +7,7 @@ use core::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Index, PeerId, Sequence, Term};
+use crate::ids::{GroupName, Index, PeerId, Sequence, Term};
 
 /// The contents of a group's disk when it is opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +44,27 @@ impl Opened {
     pub fn is_blank(&self) -> bool {
         let written = self.snapshot.is_some() || self.log.is_some() || self.store.is_some();
         !written && self.vote.is_none() && self.damage.is_empty()
+    }
+}
+
+/// A stream's replica that was set aside.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AsideCopy {
+    /// The group that it belonged to.
+    pub group: GroupName,
+    /// Its own name on the disk.
+    pub name: String,
+    /// The number of its messages.
+    pub messages: u64,
+    /// Its last sequence.
+    pub last: Sequence,
+}
+
+impl AsideCopy {
+    /// Creates the value from its fields.
+    pub const fn new(group: GroupName, name: String, messages: u64, last: Sequence) -> Self {
+        Self { group, name, messages, last }
     }
 }
 

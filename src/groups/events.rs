@@ -129,6 +129,7 @@ impl Groups {
             Event::EraseRanges => self.pace.erases_ranges = true,
             Event::WorkPerStep(visits) => self.pace.work.set_step(visits),
             Event::PageIndexes { resident } => self.pace.resident_messages = Some(resident),
+            Event::Copies(copies) => super::recovery::Copies::update(self, copies),
             Event::SaveIndexes => self.pace.saves_indexes = true,
             Event::IndexLoaded { load, index, live } => self.with_read(load, |stream, cx| {
                 stream.with_restore(cx, |it, turn| it.handle_index(turn, load, &index, live));

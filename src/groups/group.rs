@@ -23,7 +23,7 @@ use crate::command::{Answer, Leadership, Report};
 use crate::config::{GroupConfig, GroupKind};
 use crate::consumer::{self, Consumer};
 use crate::context::Context;
-use crate::event::{Damaged, Failure, Opened, Request, StoreMark};
+use crate::event::{AsideCopy, Damaged, Failure, Opened, Request, StoreMark};
 use crate::ids::{GroupId, GroupName, Index, LoadId, PeerId, RequestId, Term};
 use crate::limits::Limits;
 use crate::raft::{self, Change, Raft, StateForm, Status};
@@ -72,6 +72,8 @@ pub(crate) struct Group {
     pub(super) is_outlived: bool,
     /// The number of the last rollback that this replica has responded to.
     pub(super) reviewed: u64,
+    /// The best of this stream's earlier replicas that the disk has set aside.
+    pub(super) copy: Option<Box<AsideCopy>>,
     /// Whether the group was opened with this member alone.
     pub(super) configured_alone: bool,
     /// Whether a restart empties this replica.
@@ -198,6 +200,7 @@ impl Group {
             settings: None,
             rejoins_until: Time::ZERO,
             census: None,
+            copy: None,
             reviewed: 0,
             is_outlived: false,
             configured_alone: members == [me],

@@ -143,6 +143,7 @@ pub(crate) struct Groups {
     /// Whether a step had an effect on which the assignments may depend.
     has_changed: bool,
     tickets: recovery::Tickets,
+    copies: recovery::Copies,
     pub(crate) superseded: recovery::Superseded,
     pub(crate) journal: Journal,
 }
@@ -189,6 +190,7 @@ impl Groups {
             flushes: Flushes::default(),
             has_changed: false,
             tickets: recovery::Tickets::default(),
+            copies: recovery::Copies::default(),
             superseded: recovery::Superseded::default(),
             meta: None,
             cluster: String::new(),
@@ -303,6 +305,7 @@ impl Groups {
         if self.meta.is_some() && !self.view.is_changing && core::mem::take(&mut self.has_changed) {
             self.report_resized();
             self.open_blank();
+            recovery::Copies::reinstate(self);
             self.erase_removed_replicas();
         }
     }

@@ -167,6 +167,7 @@ impl Groups {
             return self.footprint.update(group);
         }
         self.has_changed = true;
+        self.copies.follow(group);
         if group.wanted.is_some() && group.resize(&mut context) {
             self.resized.push(id);
         }

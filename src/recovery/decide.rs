@@ -24,6 +24,8 @@ pub(crate) enum Action {
     GoOnAlone,
     /// Start a new incarnation.
     Rescue,
+    /// Exchange the replica for its copy that was set aside, which then starts one.
+    Reinstate,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +54,11 @@ pub(crate) fn decide(phase: Phase, facts: &Facts<'_>, found: &Findings<'_>) -> O
 
     let has_consent = is_overdue && found.has_consent;
     if is_informed && (has_consent || needs_no_consent(facts, found, verdict, is_overdue)) {
-        return quietly(if verdict.survivor == facts.me { Action::Rescue } else { Action::Wait });
+        return quietly(match found.replicas.get(&facts.me).map(|it| it.condition) {
+            _ if verdict.survivor != facts.me => Action::Wait,
+            Some(Condition::SetAside) => Action::Reinstate,
+            _ => Action::Rescue,
+        });
     }
     if is_overdue && !facts.is_counted_alone && facts.disk.is_alone && facts.disk.is_intact {
         // No former member has supplied the messages that this one cannot read.
@@ -77,6 +83,10 @@ fn needs_no_consent(
     let in_memory = facts.policy.in_memory;
     if !in_memory && facts.may_be_outdated() && !found.any(Replica::has_records) {
         // The stream may have moved to servers that a rescued meta group does not know of.
+        return false;
+    }
+    if found.replicas.get(&verdict.survivor).is_some_and(|it| it.condition == Condition::SetAside) {
+        // A copy brings back the messages that were deleted since.
         return false;
     }
     let is_new = !found.any(|it| it.exists() && it.condition != Condition::New);

@@ -1,7 +1,7 @@
 //! The phases of a replica's recovery.
 //!
 //! ```text
-//! Serving <-> Polling <-> Stuck
+//! Serving <-> Polling <-> Stuck -> Reinstating
 //!                |          |
 //!                v          v
 //!                 Salvaging -> Renumbering -> Polling
@@ -19,6 +19,8 @@ pub(crate) enum Phase {
     Polling,
     /// It has found that the group needs an operator, and goes on polling.
     Stuck,
+    /// It is about to be closed, so that a copy that was set aside can be the survivor.
+    Reinstating,
     /// It is the survivor of a rescue, and gives up what no replica can read. It ignores Raft's
     /// messages meanwhile.
     Salvaging {
@@ -43,7 +45,7 @@ impl Phase {
 
     /// The census has ended. A rescue does not depend on it.
     pub(crate) const fn serve(&mut self) {
-        if matches!(self, Self::Polling | Self::Stuck) {
+        if matches!(self, Self::Polling | Self::Stuck | Self::Reinstating) {
             *self = Self::Serving;
         }
     }
@@ -60,6 +62,12 @@ impl Phase {
         if *self == Self::Stuck {
             *self = Self::Polling;
         }
+    }
+
+    /// An operator has agreed to a rescue from this replica's copy.
+    pub(crate) fn reinstate(&mut self) {
+        assert!(!self.is_salvaging(), "a survivor is busy, and offers no copy");
+        *self = Self::Reinstating;
     }
 
     /// The replica starts a new incarnation.

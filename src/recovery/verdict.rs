@@ -54,7 +54,11 @@ impl Replica {
 
     /// Whether it may have lost votes or acknowledged records.
     const fn has_lost(&self) -> bool {
-        self.is_displaced() || matches!(self.condition, Condition::Empty | Condition::Impaired)
+        self.is_displaced()
+            || matches!(
+                self.condition,
+                Condition::Empty | Condition::Impaired | Condition::SetAside
+            )
     }
 
     /// Whether its own disk or another member's went back in time.
@@ -111,8 +115,14 @@ impl View<'_> {
     /// The replica that has most. A log does not show the messages that a catchup has yet to fetch.
     fn survivor(&self) -> Option<PeerId> {
         let by_messages = self.existing().any(|(_, it)| it.stream.is_some_and(|it| it.catches_up));
+        let has_whole = self
+            .existing()
+            .any(|(_, it)| it.has_records() && it.stream.is_some_and(|it| !it.catches_up));
         let rank = |(_, it): &(PeerId, &Replica)| {
-            let stored = it.stream.filter(|_| by_messages).map(|it| (it.count > 0, it.last));
+            // A copy may be of another history, so its sequences do not outrank a whole replica.
+            let is_copy = it.condition == Condition::SetAside;
+            let stored = it.stream.filter(|_| by_messages && !(is_copy && has_whole));
+            let stored = stored.map(|it| (it.count > 0, it.last, !is_copy));
             // An assumed term must not outrank a readable log that is as long.
             let is_as_long =
                 |other: &&Replica| it.is_term_assumed && other.last_index >= it.last_index;

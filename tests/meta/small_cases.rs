@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use jetwake::command::{Answer, LogChange, Report, Role};
 use jetwake::config::MetaConfig;
-use jetwake::event::{ClientEvent, Damage, Damaged};
+use jetwake::event::{AsideCopy, ClientEvent, Damage, Damaged};
 use jetwake::memory::MemoryDisk;
 use jetwake::status::Health;
 use jetwake::time::{Duration, Time};
@@ -62,6 +62,11 @@ struct Watch {
     /// The sequence and payload of each acknowledged message.
     acked: Vec<(u64, String)>,
     is_verbose: bool,
+    /// The writes of each replica, and those of the copies that were set aside.
+    writes: BTreeMap<(usize, GroupName), Vec<Command>>,
+    copies: Vec<(usize, AsideCopy, Vec<Command>)>,
+    /// Whether the messages of stream catchups are lost.
+    loses_catchups: bool,
 }
 
 type Servers = Cluster<Watch>;
@@ -92,7 +97,7 @@ impl Hooks for Watch {
             }
             _ => {}
         }
-        Some(command)
+        servers.keep_copies(at, command)
     }
 
     fn perform(servers: &mut Servers, at: usize, command: Command) {
@@ -110,7 +115,10 @@ impl Hooks for Watch {
             let damage = Damage { file: "segment".into(), offset: None, what: "truncated".into() };
             disk.damage.push(Damaged::Log(damage));
         }
-        servers.queue(to, event);
+        let is_catchup = matches!(&event, Event::Received { subject, .. } if subject.as_bytes().starts_with(b"$JSC.R."));
+        if !(is_catchup && servers.loses_catchups) {
+            servers.queue(to, event);
+        }
     }
 }
 
@@ -133,6 +141,52 @@ impl Servers {
         servers
     }
 
+    /// Keeps what is set aside, which a [`MemoryDisk`] discards.
+    fn keep_copies(&mut self, at: usize, command: Command) -> Option<Command> {
+        match &command {
+            Command::Write { group, .. } | Command::Store { group, .. } => {
+                let name = self.names[&(at, *group)].clone();
+                self.writes.entry((at, name)).or_default().push(command.clone());
+            }
+            Command::SetAside(group) => {
+                let name = self.names[&(at, *group)].clone();
+                let writes = self.writes.remove(&(at, name.clone())).unwrap_or_default();
+                let messages = &self.servers[at].disk.store(&name).unwrap().messages;
+                if let Some(last) = messages.keys().last() {
+                    let copy =
+                        AsideCopy::new(name, self.now.to_string(), messages.len() as u64, *last);
+                    self.copies.push((at, copy, writes));
+                }
+            }
+            Command::ListCopies => {
+                let own = self.copies.iter().filter(|(on, ..)| *on == at);
+                self.queue(at, Event::Copies(own.map(|(_, copy, _)| copy.clone()).collect()));
+                return None;
+            }
+            Command::Reinstate(copy) => {
+                const SPARE: GroupId = GroupId(u32::MAX);
+                let place = self.copies.iter().position(|(on, it, _)| *on == at && it == copy);
+                let (.., writes) = self.copies.remove(place.unwrap());
+                let disk = &mut self.servers[at].disk;
+                disk.open(SPARE, &copy.group);
+                for mut write in writes {
+                    if let Command::Write { group, .. } | Command::Store { group, .. } = &mut write
+                    {
+                        *group = SPARE;
+                    }
+                    disk.perform(write);
+                    assert!(matches!(
+                        disk.poll(),
+                        Some(Event::Written { .. } | Event::Stored { .. })
+                    ));
+                }
+                return None;
+            }
+            _ => {}
+        }
+        Some(command)
+    }
+
     fn running(&self) -> Vec<usize> {
         (0..self.count()).filter(|at| self.servers[*at].node.is_some()).collect()
     }
@@ -149,6 +203,7 @@ impl Servers {
         self.names.insert((at, GroupId(0)), config.groups[0].name.clone());
         self.servers[at].node = Some(Node::start(self.now, config, &setup).unwrap());
         self.queue(at, Event::Client(ClientEvent::Connected { max_payload: 1 << 20 }));
+        self.keep_copies(at, Command::ListCopies);
         self.open_disk(at);
         for other in others {
             self.queue(at, Event::Connected(self.peer(other)));
@@ -488,4 +543,37 @@ fn an_emptied_founder_that_hears_nobody_founds_its_group_only_with_consent() {
     servers.wait(SECOND * 60);
     assert!(!servers.publish());
     servers.serve().unwrap();
+}
+
+#[test]
+fn a_second_rescue_continues_from_a_copy_that_the_first_has_set_aside() {
+    for crash_at in 0.. {
+        let mut servers = prepare(Shape::Assigned, &[Intact, Absent, Absent]);
+        servers.start(0);
+        servers.serve().unwrap();
+        let (lost, _) = servers.acked.pop().unwrap();
+        servers.loses_catchups = true;
+        (1..3).for_each(|at| servers.start(at));
+        servers.wait(SECOND * 20);
+        let id = servers.ask(0, META, Request::Rescue { confirm: false, group: None });
+        let Answer::Json(list) = &servers.answers[&id] else { panic!("no list") };
+        assert_eq!(serde_json::from_slice::<Value>(list).unwrap()["copies"][1]["messages"], 3);
+
+        servers.stop(0);
+        servers.servers[0].disk = MemoryDisk::new();
+        servers.loses_catchups = false;
+        servers.transitions = 0;
+        servers.crash_at = Some(crash_at);
+        servers.start(0);
+        let ends_well = servers.serve().and_then(|()| servers.converge());
+        assert_eq!(
+            ends_well.and_then(|()| servers.keeps(&servers.acked)),
+            Ok(()),
+            "crash {crash_at}"
+        );
+        assert!(servers.acked[3].0 > lost, "crash {crash_at}");
+        if servers.transitions <= crash_at {
+            break;
+        }
+    }
 }

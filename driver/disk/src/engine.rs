@@ -21,7 +21,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use jetwake::command::{Command, StoreChange};
-use jetwake::event::{Event, Failure};
+use jetwake::event::{AsideCopy, Event, Failure};
 use jetwake::ids::{GroupId, GroupName, Sequence, StoreId, WriteId};
 use jetwake::memory::MemoryDisk;
 use jetwake::wire::StorageType;
@@ -215,6 +215,8 @@ impl Engine {
             }
             Command::Page { group, operation } => self.page(group, operation),
             Command::SetAside(group) => self.set_aside(group),
+            Command::ListCopies => (self.out.report)(Event::Copies(unclaimed::copies(&self.state))),
+            Command::Reinstate(copy) => self.reinstate(&copy),
             Command::CloseGroup(group) => {
                 self.open.remove(&group);
                 (self.out.jobs)(Job::Page(PageJob::Closed(group)));
@@ -325,6 +327,20 @@ impl Engine {
         }
         let disk = self.open_group(id, &name, assigned);
         (self.out.jobs)(Job::Report(Box::new(Event::Opened { group: id, disk })));
+    }
+
+    /// Gives a copy its group's name again, unless another group with data has that.
+    fn reinstate(&mut self, copy: &AsideCopy) {
+        let name = copy.group.as_str();
+        let current = self.numbers.get(name).and_then(|number| self.state.groups.get(number));
+        if current.is_none_or(|group| group.extents().next().is_none())
+            && let Some(number) = self.numbers.remove(&copy.name)
+        {
+            self.erase(name);
+            self.numbers.insert(name.into(), number);
+            // This fails only for a group that does not exist.
+            let _ = self.apply(number, Change::Rename(name.into()));
+        }
     }
 
     /// The number of an open group that exists.

@@ -411,7 +411,7 @@ impl Disk {
     /// Queues a disk command without blocking. Its result arrives through `report`.
     ///
     /// Besides the log and store commands, these are `OpenGroup`, `CloseGroup`, `EraseGroup`,
-    /// `SetAside` and `Page`. Returns the command if it is not a disk command.
+    /// `SetAside`, `ListCopies`, `Reinstate` and `Page`. Returns the command if it is not a disk command.
     pub fn perform(&self, command: Command) -> Option<Command> {
         let other = self.queue(command);
         self.writer.wake();
@@ -469,6 +469,8 @@ impl Disk {
             | Command::CloseGroup(_)
             | Command::EraseGroup(_)
             | Command::SetAside(_)
+            | Command::ListCopies
+            | Command::Reinstate(_)
             | Command::Page { .. } => self.writer.submit(command),
             _ => return Some(command),
         };

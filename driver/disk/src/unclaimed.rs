@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use jetwake::ids::GroupName;
+use jetwake::event::AsideCopy;
+use jetwake::ids::{GroupName, Sequence};
 use jetwake::limits::Limits;
 use jetwake::wire::ConfigureStream;
 
 use crate::files::{self, format_size};
-use crate::state::{Chunks, Group, State};
+use crate::state::{ASIDE, Chunks, Group, State};
 use crate::{LOG, segment};
 
 /// Names a group, and its stream if the store has the configuration.
@@ -24,10 +25,21 @@ pub(crate) fn describe(group: &Group, account: Option<&str>) -> String {
     }
 }
 
+/// The groups with messages that were set aside.
+pub(crate) fn copies(state: &State) -> Vec<AsideCopy> {
+    let copy = |group: &Group| {
+        let original = GroupName::new(group.name.split_once(ASIDE)?.0).ok()?;
+        let messages = group.blocks.iter().map(|block| block.live_from(0)).sum();
+        let last = Sequence::new(group.blocks.last());
+        (messages > 0).then(|| AsideCopy::new(original, group.name.clone(), messages, last))
+    };
+    state.groups.values().filter_map(copy).collect()
+}
+
 /// Tells the operator what to do with a group that was set aside.
 pub(crate) fn warn_of_set_aside(dir: &Path, group: &Group) {
     tracing::warn!(
-        target: LOG, "{}: {} is set aside with {} of messages, because the group was rescued without this \
+        target: LOG, "{}: {} is set aside with {} of messages, because the group went on without this \
          replica; `jetwake check` lists, exports and discards it",
         dir.display(), describe(group, None), format_size(group.message_bytes()),
     );

@@ -183,3 +183,26 @@ fn a_group_that_is_set_aside_is_empty_and_its_files_keep_the_data() {
     kept.retain(|line| line.contains(".aside-"));
     assert!(kept.len() == 3 && kept.iter().all(|line| line.contains("3 messages")), "{kept:?}");
 }
+
+#[test]
+fn a_copy_that_was_set_aside_is_listed_and_replaces_only_an_empty_group() {
+    for is_empty in [true, false] {
+        let dir = tempdir();
+        let mut rig = Rig::open(dir.path());
+        rig.add(A, &[4, 5, 6], 100);
+        rig.ask(Command::SetAside(A));
+        rig.event();
+        rig.ask(Command::ListCopies);
+        let Event::Copies(copies) = rig.event() else { panic!("no list") };
+        assert_eq!((copies.len(), copies[0].messages, copies[0].last.get()), (1, 3, 6));
+        if !is_empty {
+            rig.add(A, &[9], 100);
+        }
+        rig.ask(Command::CloseGroup(A));
+        rig.ask(Command::Reinstate(copies[0].clone()));
+        let rig = rig.reopen();
+        assert_eq!(rig.opened[0].store.unwrap().last.get(), if is_empty { 6 } else { 9 });
+        rig.ask(Command::ListCopies);
+        assert_eq!(rig.event(), Event::Copies(if is_empty { Vec::new() } else { copies }));
+    }
+}

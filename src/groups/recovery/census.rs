@@ -120,13 +120,16 @@ impl Census {
         self.verdict.map(|verdict| verdict.survivor)
     }
 
+    pub(super) fn newest_incarnation(&self) -> Incarnation {
+        self.replicas.values().map(|it| Incarnation::of(it.term)).max().unwrap_or_default()
+    }
+
     /// The other replicas that may have messages which this one cannot read, the likeliest first.
     pub(in crate::groups) fn donors(&self) -> Vec<Donor> {
         let donor = |peer: &PeerId| {
-            let replica = self
-                .replicas
-                .get(peer)
-                .filter(|it| it.exists() && it.condition != Condition::Forked)?;
+            let replica = self.replicas.get(peer).filter(|it| {
+                it.exists() && !matches!(it.condition, Condition::Forked | Condition::SetAside)
+            })?;
             let log = replica.gap.map_or(replica.last_index, |gap| gap.previous());
             Some(Donor { peer: *peer, last: Sequence::new(replica.stream?.last), log })
         };
@@ -332,6 +335,7 @@ impl Census {
             }
             Action::VoteForPartner => raft.vote_for_any_member(),
             Action::GoOnAlone => self.is_alone = true,
+            Action::Reinstate => raft.phase.reinstate(),
             Action::Rescue => self.rescue(group, context),
         }
     }

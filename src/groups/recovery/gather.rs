@@ -11,7 +11,7 @@ use crate::recovery::facts::{Assignment, Disk, Vacancy};
 use crate::recovery::{Facts, Incarnation, Kind};
 use crate::time::Duration;
 use crate::wire::StorageType;
-use crate::wire::control::recovery::{Condition, Replica};
+use crate::wire::control::recovery::{Condition, Messages, Replica};
 
 /// The difference between two clocks that count as synchronized.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
@@ -135,6 +135,15 @@ pub(super) fn describe(group: &Group) -> Replica {
             }
         }
         StateMachine::Consumer(_) | StateMachine::Meta(_) => {}
+    }
+    if let (Some(copy), Some(own)) = (&group.copy, replica.stream)
+        && replica.exists()
+        && (own.catches_up || !replica.has_records())
+        && copy.last.get() > own.last
+    {
+        replica.condition = Condition::SetAside;
+        replica.stream =
+            Some(Messages { count: copy.messages, last: copy.last.get(), catches_up: true });
     }
     // The records that it has lost may have added it.
     replica.takes_part |=

@@ -3,10 +3,11 @@
 //! This module acts, and [`crate::recovery`] decides. A replica takes a `census` of the others, and
 //! `gather` adds its own facts. A stuck group waits for an operator's `rescue`, whose survivor goes on
 //! `alone`. The replicas that it has left behind are `set_aside`, and join again. `rollback` marks
-//! the replicas that a restored disk has made unreliable.
+//! the replicas that a restored disk has made unreliable, and `copies` brings back one that was set aside.
 
 pub(super) mod alone;
 mod census;
+mod copies;
 mod gather;
 mod rescue;
 pub(crate) mod rollback;
@@ -19,6 +20,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 pub(super) use self::census::{Census, STUCK};
+pub(super) use self::copies::Copies;
 pub(crate) use self::gather::facts;
 use self::gather::{describe, takes_part};
 pub(crate) use self::rescue::{MAX_LISTED, MAX_OPEN, Tickets, assigned_name, server_name};
@@ -320,6 +322,6 @@ fn take_state(groups: &mut Groups, id: GroupId, sender: PeerId, nonce: u64, repl
                 });
             }
         }
-        Encounter::SetAside(incarnation) => Superseded::set_aside(groups, id, incarnation),
+        Encounter::SetAside(incarnation) => Superseded::set_aside(groups, id, incarnation, None),
     }
 }

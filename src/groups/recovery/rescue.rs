@@ -10,7 +10,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::Census;
+use super::{Census, Copies};
 use crate::cluster::assignments::StreamKey;
 use crate::exchange::Listing;
 use crate::groups::Groups;
@@ -50,6 +50,7 @@ impl Tickets {
     /// Lists the stuck groups of which this server has the best replica. An assigned group cannot be
     /// rescued before the meta group, so `only` never excludes that.
     pub(crate) fn list(groups: &mut Groups, Listing { ticket, only, list, .. }: &mut Listing) {
+        list.copies.extend(Copies::list(groups));
         let mut ids = Vec::new();
         for group in groups.slots.iter() {
             let name = name_of(groups, group);

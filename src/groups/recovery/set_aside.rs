@@ -12,7 +12,7 @@ use super::gather::{facts, vacancy};
 use super::{alone, census};
 use crate::cluster::assignments::Change;
 use crate::command::{Command, LogChange, Report, SnapshotRefusal};
-use crate::event::{Damage, Impairment, Loss, Opened, RecoveryStatus, TermAndVote};
+use crate::event::{AsideCopy, Damage, Impairment, Loss, Opened, RecoveryStatus, TermAndVote};
 use crate::exchange::ToCoordinator;
 use crate::groups::Groups;
 use crate::groups::group::{Group, NewGroup, StateMachine};
@@ -39,6 +39,8 @@ pub(crate) struct Superseded {
 struct Successor {
     incarnation: Incarnation,
     was_member: bool,
+    /// Whether it is a copy that comes back, instead of an empty replica.
+    is_copy: bool,
 }
 
 impl Superseded {
@@ -53,10 +55,16 @@ impl Superseded {
             groups.out.report(old.id, Report::SetAside(what));
         }
         groups.out.push(Command::SetAside(old.id));
+        groups.copies.changed(&mut groups.out);
     }
 
-    /// Sets a replica aside, and opens an empty one in a newer incarnation.
-    pub(super) fn set_aside(groups: &mut Groups, id: GroupId, incarnation: Incarnation) {
+    /// Sets a replica aside, and opens an empty one or an earlier copy in this incarnation.
+    pub(super) fn set_aside(
+        groups: &mut Groups,
+        id: GroupId,
+        incarnation: Incarnation,
+        copy: Option<AsideCopy>,
+    ) {
         let is_own = |it: &Channel| groups.out.subscriber(&it.subject(groups.me)) == Some(id);
         let channels: Vec<_> = Channel::ALL.into_iter().filter(is_own).collect();
         let Some(mut old) = groups.remove_group(id) else { return };
@@ -64,7 +72,7 @@ impl Superseded {
         Self::keep_data(groups, &old);
         let was_member = old.raft.may_be_elected()
             || old.census.as_ref().is_some_and(|it| it.rejoins || it.was_named);
-        let successor = Successor { incarnation, was_member };
+        let successor = Successor { incarnation, was_member, is_copy: copy.is_some() };
         groups.superseded.opening.insert(old.raft.name().clone(), successor);
         if let Some(config) = groups.config.groups.get(id.0 as usize) {
             groups.add_group(id, NewGroup::from(config));
@@ -73,6 +81,10 @@ impl Superseded {
             return Self::inherit(groups, *old);
         }
         groups.out.push(Command::CloseGroup(id));
+        if let Some(copy) = copy {
+            groups.out.push(Command::Reinstate(copy));
+            groups.copies.changed(&mut groups.out);
+        }
         let change = match groups.assigned.consumer_of(id) {
             Some((key, name)) => Some(Change::ConsumerAssigned(key.clone(), name.into())),
             None => groups.assigned.stream_of(id).cloned().map(Change::StreamUpdated),
@@ -130,22 +142,27 @@ impl Superseded {
             && groups.pace.options.repair_logs
             && group.raft.has_only_jetwake_members();
         group.raft.policy = Policy { takes_census: enabled, in_memory: group.in_memory };
+        groups.copies.offer_to(group);
         let is_unused = disk.is_blank() && disk.standing == RecoveryStatus::Unknown;
         let is_lost =
             |it| has_lost_replica(&facts(it, &groups.pace.cluster), vacancy(groups, it, &disk));
-        if enabled
-            && is_unused
-            && (successor.is_some() || groups.slots.get(id).is_some_and(is_lost))
-        {
-            let was_member = successor.is_some_and(|it| it.was_member);
-            let what = if was_member { FORMER_MEMBER } else { "empty, but the group is not new" };
-            let damage =
-                Damage { file: Impairment::EMPTY_DISK.into(), offset: None, what: what.into() };
+        let is_copy = successor.is_some_and(|it| it.is_copy) && !is_unused;
+        let is_emptied =
+            is_unused && (successor.is_some() || groups.slots.get(id).is_some_and(is_lost));
+        if enabled && (is_copy || is_emptied) {
+            let (file, what) = match successor {
+                _ if is_copy => ("log", "this copy was set aside, and comes back for a rescue"),
+                Some(Successor { was_member: true, .. }) => (Impairment::EMPTY_DISK, FORMER_MEMBER),
+                _ => (Impairment::EMPTY_DISK, "empty, but the group is not new"),
+            };
+            let damage = Damage { file: file.into(), offset: None, what: what.into() };
             let impairment = Impairment { lost: Loss::Everything, found: vec![damage] };
             disk.standing = RecoveryStatus::Impaired(impairment.clone());
             groups.out.write(id, LogChange::Standing(disk.standing.clone()));
             groups.out.report(id, Report::Impaired(impairment));
-            if let Some(Successor { incarnation, .. }) = successor {
+            if let Some(Successor { incarnation, .. }) = successor
+                && disk.vote.is_none_or(|it| it.term < incarnation.first_term())
+            {
                 let vote = TermAndVote { term: incarnation.first_term(), vote: None };
                 groups.out.write(id, LogChange::TermAndVote(*disk.vote.insert(vote)));
             }
@@ -164,6 +181,9 @@ impl Superseded {
             }
             if is_unused {
                 group.reviewed = context.pace.cluster.last_rollback();
+            }
+            if is_copy {
+                census(group, context).consent(context);
             }
             alone::review(group, context);
             group.open(context, disk);

@@ -68,6 +68,8 @@ struct List {
     matched: u64,
     unreachable: Vec<String>,
     offline: Vec<String>,
+    #[serde(default)]
+    copies: Vec<AsideCopy>,
     #[serde(skip)]
     json: Value,
 }
@@ -89,6 +91,14 @@ struct Replica {
     last_index: u64,
     messages: Option<u64>,
     last_seq: Option<u64>,
+}
+
+#[derive(Deserialize)]
+struct AsideCopy {
+    server: String,
+    name: String,
+    messages: u64,
+    last_seq: u64,
 }
 
 enum Connection {
@@ -170,7 +180,11 @@ impl Replica {
     fn describe(&self) -> String {
         let is_damaged = self.state == "intact" && !self.complete;
         let mut text = if is_damaged { "damaged".into() } else { self.state.replace('_', " ") };
-        if self.last_index > 0 {
+        if let ("set_aside", Some(messages), Some(last)) =
+            (&*self.state, self.messages, self.last_seq)
+        {
+            text += &format!(", {messages} messages up to sequence {last}");
+        } else if self.last_index > 0 {
             text += &format!(", up to record {}", self.last_index);
             if let (Some(messages), Some(last)) = (self.messages, self.last_seq) {
                 text += &format!(", {messages} messages up to sequence {last}");
@@ -213,6 +227,17 @@ impl List {
         }
         if !self.offline.is_empty() {
             lines.push(format!("no running server has a replica of {}", self.offline.join(", ")));
+        }
+        for AsideCopy { server, name, messages, last_seq } in &self.copies {
+            lines.push(format!(
+                "{server} has set aside {name}: {messages} messages up to sequence {last_seq}"
+            ));
+        }
+        if !self.copies.is_empty() {
+            lines.push(
+                "`jetwake check DIR --backup NAME --to NEWDIR` makes a backup of such a copy"
+                    .into(),
+            );
         }
         lines.iter().try_for_each(|line| writeln!(out, "{}", printable(line)))
     }

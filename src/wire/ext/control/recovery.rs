@@ -67,6 +67,8 @@ pub(crate) enum Condition {
     RolledBack,
     /// Like `Impaired`, and it may have committed records that the group has replaced with others.
     Forked,
+    /// It has fewer messages than a copy that it has set aside, and describes the messages of that.
+    SetAside,
 }
 
 /// The state of one replica.
@@ -118,6 +120,17 @@ pub(crate) struct StuckList {
     pub(crate) waiting: u64,
     /// The number of replicas that the request names, stuck or not.
     pub(crate) matched: u64,
+    #[serde(default)]
+    pub(crate) copies: Vec<ListedCopy>,
+}
+
+/// A stream's replica that a server has set aside.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ListedCopy {
+    pub(crate) server: String,
+    pub(crate) name: String,
+    pub(crate) messages: u64,
+    pub(crate) last_seq: u64,
 }
 
 /// A group that needs a rescue. In a response to an operator, the field names are JSON keys.
