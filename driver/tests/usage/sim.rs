@@ -84,6 +84,7 @@ fn the_same_seeds_give_the_same_result_as_json_on_one_line() {
     assert!(value["events"].as_u64().is_some_and(|events| events > 100), "{once}");
     assert!(value["simulated_hours"].as_f64().is_some_and(|hours| hours > 0.0), "{once}");
     assert_eq!(once.trim_end().lines().count(), 1, "{once}");
+    assert!(value["checked_share"].as_f64().is_some_and(|it| (0.0..=1.0).contains(&it)), "{once}");
     let missing = value["missing_pairs"].as_array().map_or(0, Vec::len);
     assert!(missing > 0, "two seeds cannot reach every pair: {once}");
     assert_eq!(once, play());

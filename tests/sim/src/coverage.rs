@@ -6,6 +6,12 @@ use std::fmt;
 use crate::faults::{self, Fault};
 use crate::pairs::Pairs;
 
+/// The acknowledged messages, by whether every rule applied to them.
+pub(crate) const CHECKED: &str = "messages checked to the end";
+pub(crate) const CHECKED_UNTIL_DESTROYED: &str = "messages checked until destroyed";
+pub(crate) const UNCHECKED_IN_GROUP: &str = "messages exempt in their group";
+pub(crate) const UNCHECKED_IN_READER: &str = "messages exempt in a reader";
+
 /// The states that a few hundred runs reach.
 pub const STATES: &[&str] = &[
     "addresses learned from a peer",
@@ -35,6 +41,7 @@ pub const STATES: &[&str] = &[
     "elections won",
     "elections won by former members",
     "faults in sleeping groups",
+    "groups checked again after a loss",
     "groups in memory that went on",
     "groups on the machines that were wanted",
     "groups rescued",
@@ -136,6 +143,19 @@ impl Coverage {
     #[doc(hidden)]
     pub const fn pairs(&self) -> &Pairs {
         &self.pairs
+    }
+
+    /// The acknowledged messages, counted by whether every rule applied to them.
+    pub fn acknowledged(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let states = [CHECKED, CHECKED_UNTIL_DESTROYED, UNCHECKED_IN_GROUP, UNCHECKED_IN_READER];
+        states.into_iter().map(|state| (state, self.get(state)))
+    }
+
+    /// The share of the acknowledged messages to which every rule applied; 1 if there are none.
+    pub fn checked_share(&self) -> f64 {
+        let all: u64 = self.acknowledged().map(|(_, count)| count).sum();
+        let checked = self.get(CHECKED) + self.get(CHECKED_UNTIL_DESTROYED);
+        if all == 0 { 1.0 } else { checked as f64 / all as f64 }
     }
 
     /// The expected states that were not reached.

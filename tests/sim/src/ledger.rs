@@ -39,7 +39,12 @@ pub struct GroupLedger {
     covered: Vec<Index>,
     /// The highest such index before that machine lost a snapshot.
     was_covered: Vec<Index>,
+    /// The digests of the committed records, by their distance from `origin`.
     committed: ByIndex<Option<u64>>,
+    /// The index after which the current history is known.
+    origin: Index,
+    /// The last committed record of the first history, once a loss has ended that.
+    first_end: Option<Index>,
     committed_through: Index,
     /// For each term, the last index that was committed in it or earlier. Both ascend.
     by_term: Vec<(Term, Index)>,
@@ -58,6 +63,8 @@ pub struct Record {
     /// A bit for each machine that lost it to corruption. That machine's acknowledgement was valid,
     /// and may still be in flight.
     was_on: u64,
+    /// Whether the group has lost it, and may use its index and term again.
+    pub(crate) is_lost: bool,
     /// The members after this record.
     pub voters: Voters,
 }
@@ -129,7 +136,7 @@ impl Ledger {
             .or_else(alone)
             .unwrap_or(ledger.founders);
         let voters = voters.after(&entry);
-        let record = Record { digest, term: entry.term, on: 0, was_on: 0, voters };
+        let record = Record { digest, term: entry.term, on: 0, was_on: 0, is_lost: false, voters };
         ledger.records.entry(*index).or_default().push(record);
         for (_, data) in entry.entries.iter().filter(|(kind, _)| *kind == 0) {
             if let Some(id) = records::entry_id(data) {
@@ -179,6 +186,22 @@ impl Ledger {
         }
     }
 
+    /// Begins a new history after a loss, from the log of a leader that has applied `through`.
+    pub(crate) fn resume(&mut self, group: GroupId, through: Index, term: Term, log: &Log) {
+        let Some(ledger) = self.groups.get_mut(&group) else { return };
+        for (index, records) in &mut ledger.records {
+            for record in records {
+                record.is_lost = log.digest(*index) != Some(record.digest);
+            }
+        }
+        ledger.first_end.get_or_insert(ledger.committed_through);
+        ledger.origin = log.base();
+        ledger.committed = ByIndex::default();
+        ledger.committed_through = log.base();
+        ledger.by_term = vec![(term, log.base())];
+        self.applied(group, through, term, log);
+    }
+
     /// Notes that a process has applied its log up to `through`, which was therefore committed in
     /// the process's term or an earlier one.
     pub fn applied(&mut self, group: GroupId, through: Index, term: Term, log: &Log) {
@@ -191,7 +214,7 @@ impl Ledger {
         }
         while ledger.committed_through < through {
             let index = ledger.committed_through.next();
-            *ledger.committed.at(index) = log.digest(index);
+            *ledger.committed.at(Index::new(index.get() - ledger.origin.get())) = log.digest(index);
             ledger.committed_through = index;
         }
     }
@@ -263,6 +286,11 @@ impl GroupLedger {
         self.committed_through
     }
 
+    /// The last record that was committed before any loss.
+    pub(crate) fn committed_before_loss(&self) -> Index {
+        self.first_end.unwrap_or(self.committed_through)
+    }
+
     /// The committed record at which the current membership began.
     pub fn last_change(&self) -> Index {
         let voters = |index: Index| {
@@ -270,7 +298,7 @@ impl GroupLedger {
             self.record(index, digest).map(|record| record.voters)
         };
         let mut change = self.committed_through;
-        while change > Index::ZERO && voters(change.previous()) == voters(change) {
+        while change > self.origin && voters(change.previous()) == voters(change) {
             change = change.previous();
         }
         change
@@ -284,7 +312,7 @@ impl GroupLedger {
 
     /// The digest of a committed record.
     pub fn committed(&self, index: Index) -> Option<u64> {
-        *self.committed.get(index)?
+        *self.committed.get(Index::new(index.get().checked_sub(self.origin.get())?))?
     }
 
     /// The index and digest of every record with this message id.

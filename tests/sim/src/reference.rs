@@ -14,6 +14,7 @@ use jetwake::wire::{ConfigureStream, DiscardPolicy, StreamConfig};
 use serde_json::Value;
 
 use crate::records::{self, AppendEntry, StreamMessage};
+use crate::store::Store;
 
 const SECOND: i64 = 1_000_000_000;
 /// The storage overhead of a message with a header, in bytes.
@@ -93,6 +94,36 @@ pub struct Reference {
 impl Reference {
     pub fn new(config: StreamConfig) -> Self {
         Self { config, ..Self::default() }
+    }
+
+    /// The model that continues from the readable messages of a store, whose log begins after `base`.
+    /// Returns `None` if the store is not at the end of a record.
+    pub(crate) fn continued_from(
+        &self,
+        created: &StreamConfig,
+        store: &Store,
+        base: Index,
+    ) -> Option<Self> {
+        let mark = store.mark().unwrap_or_default();
+        if mark.entries > 0 || mark.only_added {
+            return None;
+        }
+        let config = match store.configured().and_then(|it| ConfigureStream::split(&it).0) {
+            Some(entry) => ConfigureStream::decode(&entry, &Limits::default()).ok()?.config,
+            None => created.clone(),
+        };
+        let mut model = Self {
+            applied: mark.applied.max(base),
+            last: mark.last,
+            failed: mark.failed,
+            gone: self.gone.clone(),
+            markers: self.markers,
+            ..Self::new(config)
+        };
+        for (sequence, bytes) in store.messages().iter().filter(|(at, _)| !store.is_lost(**at)) {
+            model.hold(*sequence, records::stream_message(bytes)?);
+        }
+        Some(model)
     }
 
     /// The last configuration in the log.

@@ -317,6 +317,7 @@ fn finish(seed: u64, mut cluster: Cluster, mut plan: FaultPlan, options: &Option
     let mut strikes = Vec::new();
     let played = AssertUnwindSafe(|| play(seed, &mut cluster, &mut plan, options, &mut strikes));
     let died = catch_unwind(played).err();
+    cluster.count_checked();
     let mut violations = cluster.violations().to_vec();
     if let Some(panic) = died {
         let at = cluster.now();

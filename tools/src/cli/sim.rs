@@ -203,7 +203,13 @@ impl Shape {
                 let routed =
                     |state| if state == "leaf connections lost" { "routes lost" } else { state };
                 let states = jetstream::STATES.iter().copied().map(routed);
-                states.chain(["publishes refused by quotas"]).collect()
+                states
+                    .chain([
+                        "publishes refused by quotas",
+                        "groups that may have lost data",
+                        "groups checked again after a loss",
+                    ])
+                    .collect()
             }
             Kind::Mixed => [STATES, jetstream::STATES].concat(),
             _ => STATES.to_vec(),
@@ -272,6 +278,11 @@ impl Total {
         self.states.iter().copied().filter(|state| self.coverage.get(state) == 0).collect()
     }
 
+    /// Rounded down, so that 1 means all.
+    fn checked_share(&self) -> f64 {
+        (self.coverage.checked_share() * 1e3).floor() / 1e3
+    }
+
     fn json(&self) -> serde_json::Value {
         let hours = (self.simulated.as_secs_f64() / 3.6).round() / 1e3;
         let failing: Vec<_> = self.failing.iter().map(|outcome| outcome.seed).collect();
@@ -281,6 +292,7 @@ impl Total {
             "simulated_hours": hours,
             "events": self.events,
             "failing_seeds": failing,
+            "checked_share": self.checked_share(),
             "missing_pairs": self.coverage.pairs().missing(),
         })
     }
@@ -555,6 +567,12 @@ fn print(total: &Total, elapsed: Duration, json: bool) -> std::io::Result<()> {
         text,
         "faults by the shape of the group that they hit:\n{}",
         total.coverage.pairs()
+    );
+    let _ = writeln!(
+        text,
+        "acknowledged messages, and the share to which every rule applied (checked_share): {}\n{}",
+        total.checked_share(),
+        columns(total.coverage.acknowledged().collect()),
     );
     let missing = total.missing();
     if !missing.is_empty() {

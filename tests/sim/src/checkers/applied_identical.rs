@@ -1,15 +1,12 @@
 //! All replicas store the same message at each sequence, and apply the same entries at each index.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use hashbrown::HashMap;
 use jetwake::command::{Command, StoreChange};
-use jetwake::ids::{GroupId, Sequence};
+use jetwake::ids::{GroupId, Index, Sequence};
 use rustc_hash::FxBuildHasher;
 
 use super::{Rule, Scene, Seen, Sight};
-use crate::by_index::ByIndex;
 use crate::known::Known;
 use crate::network::Machine;
 use crate::trace::digest;
@@ -19,7 +16,7 @@ use crate::{plain, records};
 #[derive(Debug, Default)]
 pub(super) struct AppliedIdentical {
     messages: HashMap<(GroupId, Sequence), (Machine, u64), FxBuildHasher>,
-    entries: BTreeMap<GroupId, ByIndex<Option<(Machine, u64)>>>,
+    entries: HashMap<(GroupId, Index), (Machine, u64), FxBuildHasher>,
     /// A cache, because the machines share the bytes of their messages.
     digests: Known<u64>,
 }
@@ -44,8 +41,7 @@ impl Rule for AppliedIdentical {
             }
             Seen::Commanded(Command::Apply { group, index, entries }) => {
                 let now = (machine, entries.iter().map(plain::digest).fold(0, plain::fold));
-                let entries = self.entries.entry(*group).or_default();
-                let before = *entries.at(*index).get_or_insert(now);
+                let before = *self.entries.entry((*group, *index)).or_insert(now);
                 same(before, now).map_err(|other| {
                     format!("{machine} applies other entries of {index} in {group} than {other}")
                 })

@@ -4,6 +4,7 @@
 use jetwake::wire::StreamConfig;
 use serde_json::Value;
 
+use super::acked_kept::Contents;
 use crate::network::Machine;
 use crate::records;
 use crate::reference::Reference;
@@ -28,6 +29,23 @@ pub fn check(machine: Machine, store: &Store, reference: &Reference) -> Result<(
     }
     within(reference.config(), held.len() as u64, reference.bytes())
         .map_err(|what| format!("{machine} holds {what}"))
+}
+
+/// Compares the sequences that a replica serves with the model's. A store may also keep messages that
+/// its stream has given up.
+pub(crate) fn check_read(
+    machine: Machine,
+    read: &Contents,
+    reference: &Reference,
+) -> Result<(), String> {
+    let expected = reference.messages();
+    if let Some(sequence) = expected.keys().find(|it| !read.contains_key(it)) {
+        return Err(format!("{machine} does not serve {sequence}, which nothing removed"));
+    }
+    match read.keys().find(|it| !expected.contains_key(it)) {
+        Some(sequence) => Err(format!("{machine} serves {sequence}, which its log has removed")),
+        None => Ok(()),
+    }
 }
 
 /// Compares the last sequence that a replica reports with the model's. It includes messages that

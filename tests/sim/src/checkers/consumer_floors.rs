@@ -34,6 +34,11 @@ impl ConsumerFloors {
         self.hold(Seen::new(machine, consumer.applied(), consumer.state()), group)
     }
 
+    /// Starts over for a consumer that has lost records.
+    pub(crate) fn forget(&mut self, group: GroupId) {
+        self.0.remove(&group);
+    }
+
     fn hold(&mut self, seen: Seen, group: GroupId) -> Result<(), String> {
         let known = self.0.entry(group).or_insert(seen);
         let (less, more) =

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jetwake::ids::{Sequence, Term};
 use jetwake::subject::matches;
-use jetwake::wire::{AckPolicy, ConsumerConfig, ConsumerOp};
+use jetwake::wire::{AckPolicy, ConsumerConfig, ConsumerOp, ConsumerState, DeliverPolicy};
 
+use super::acked_kept::Contents;
 use super::extensions::Extensions;
 use crate::jetstream::server::Connection;
 use crate::jetstream::updates::OPTIONAL;
@@ -67,11 +68,55 @@ pub(crate) struct Deliveries {
     confirmed: BTreeMap<Sequence, Term>,
     /// The messages that a client has acknowledged or terminated.
     pub(crate) answered: BTreeSet<Sequence>,
+    /// The messages with which the consumer may have finished before it recovered from a loss.
+    excused: BTreeSet<Sequence>,
 }
 
 impl Deliveries {
     pub(crate) fn new(config: ConsumerConfig) -> Self {
         Self { extensions: Extensions::new(&config), config, ..Self::default() }
+    }
+
+    /// Notes a delivery while a loss has suspended the rules.
+    pub(crate) fn excuse(&mut self, message: Sequence) {
+        self.excused.insert(message);
+    }
+
+    pub(crate) fn is_excused(&self, message: Sequence) -> bool {
+        self.excused.contains(&message)
+    }
+
+    /// Starts over from the state after a loss. `stored` has the stream's messages.
+    pub(crate) fn resume(&mut self, state: &ConsumerState, stored: &Contents) {
+        let last = state.delivered.stream;
+        let may_be_done = |at: &Sequence| {
+            *at <= last && !state.pending.contains_key(at)
+                || self.has_delivered(*at)
+                || self.has_released(*at)
+                || self.answered.range(self.covering(*at)).next().is_some()
+                // An emptied consumer of new messages starts at the stream's end.
+                || self.config.deliver_policy == DeliverPolicy::New && state.delivered.consumer == Sequence::ZERO
+        };
+        let excused = stored
+            .keys()
+            .copied()
+            .filter(may_be_done)
+            .chain(self.excused.iter().copied())
+            .collect();
+        let count = |at: &Sequence| (*at, state.redelivered.get(at).map_or(1, |it| it + 1));
+        let before = std::mem::take(self);
+        *self = Self {
+            config: before.config,
+            extensions: before.extensions,
+            was_narrowed: before.was_narrowed,
+            answered: before.answered,
+            last,
+            pending: state.pending.iter().map(|(at, it)| (*at, it.sequence)).collect(),
+            counts: state.pending.keys().map(count).collect(),
+            excused,
+            ..Self::default()
+        };
+        self.extensions.resume(&self.pending, &self.excused, stored);
     }
 
     fn max_deliver(&self) -> u64 {
@@ -92,7 +137,9 @@ impl Deliveries {
                     self.pending.remove(&stream);
                     return Ok(());
                 }
-                if (self.deferred.remove(&stream) || stream > self.last)
+                // The state after a loss does not show which messages are deferred.
+                let was_deferred = count == 1 && self.is_excused(stream) && !self.has_begun(stream);
+                if (self.deferred.remove(&stream) || was_deferred || stream > self.last)
                     && self.config.ack_policy != AckPolicy::None
                 {
                     self.pending.insert(stream, consumer);

@@ -37,6 +37,8 @@ pub(crate) struct Extensions {
     dead: BTreeSet<Sequence>,
     /// Those that the consumer has not released yet.
     held: BTreeSet<Sequence>,
+    /// The messages whose letters a loss may have repeated, or hidden from the checker.
+    excused: BTreeSet<Sequence>,
 }
 
 impl Extensions {
@@ -48,6 +50,36 @@ impl Extensions {
             has_letters: config.metadata.contains_key("jetwake.dead_letter"),
             ..Self::default()
         }
+    }
+
+    /// Starts over after the consumer's loss, before which it may have finished the `excused` messages.
+    pub(crate) fn resume(
+        &mut self,
+        pending: &BTreeMap<Sequence, Sequence>,
+        excused: &BTreeSet<Sequence>,
+        stored: &Contents,
+    ) {
+        if self.has_letters {
+            self.excused.extend(excused.iter().chain(self.pending.keys()));
+        }
+        self.pending.clone_from(pending);
+        self.held.clear();
+        self.begun.clear();
+        for (sequence, message) in pending.keys().filter_map(|at| stored.get_key_value(at)) {
+            self.begun.entry(message.subject.clone()).or_default().insert(*sequence);
+        }
+    }
+
+    /// Allows a second letter for the dead messages so far, because the target has lost data.
+    pub(crate) fn excuse_letters(&mut self) {
+        self.excused.extend(&self.dead);
+    }
+
+    /// Whether the rule of letters has nothing open or waived for a message.
+    pub(crate) fn has_checked(&self, message: Sequence, is_in_force: bool) -> bool {
+        (is_in_force || !self.dead.contains(&message))
+            && !self.holds(message)
+            && !self.excused.contains(&message)
     }
 
     /// Whether a message's letter waits.
@@ -88,6 +120,7 @@ impl Extensions {
                 self.pending.remove(&stream);
                 if self.held.remove(&stream)
                     && (streams.has)(stream)
+                    && !self.excused.contains(&stream)
                     && !self.letters(streams).any(|(sequence, _)| sequence == stream)
                 {
                     return Err((
@@ -135,8 +168,16 @@ impl Extensions {
 
     /// Checks the letters once the consumer has had time to send them.
     pub(crate) fn check_final(&self, streams: &Streams<'_>) -> Result<(), Broken> {
+        self.check_letters(streams)?;
+        self.held.first().map_or(Ok(()), |it| Err((LETTERS, format!("message {it} stays dead"))))
+    }
+
+    /// Checks that each letter so far is the only one of a dead message.
+    pub(crate) fn check_letters(&self, streams: &Streams<'_>) -> Result<(), Broken> {
         let mut seen = BTreeSet::new();
-        for (sequence, payload) in self.letters(streams) {
+        for (sequence, payload) in
+            self.letters(streams).filter(|(at, _)| !self.excused.contains(at))
+        {
             let original = streams.stored.get(&sequence).filter(|_| self.dead.contains(&sequence));
             if original.is_none_or(|original| original.payload != payload) {
                 return Err((LETTERS, format!("no dead message {sequence} matches its letter")));
@@ -145,7 +186,7 @@ impl Extensions {
                 return Err((LETTERS, format!("message {sequence} has two letters")));
             }
         }
-        self.held.first().map_or(Ok(()), |it| Err((LETTERS, format!("message {it} stays dead"))))
+        Ok(())
     }
 }
 

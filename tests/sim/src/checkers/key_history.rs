@@ -37,16 +37,38 @@ pub(crate) struct KeyHistory {
     floors: BTreeMap<Bytes, u64>,
     /// The answered gets: the key, its latest known revision when the get began, and the result.
     gets: Vec<(Bytes, u64, u64)>,
+    /// The number of the first request since the bucket recovered from a loss.
+    first: u64,
+    /// The key of each revision that it had then.
+    inherited: BTreeMap<u64, Bytes>,
 }
 
 impl KeyHistory {
+    /// Starts over after a loss, from these revisions and the request with the number `first`.
+    pub(crate) fn resume(&mut self, first: u64, inherited: BTreeMap<u64, Bytes>) {
+        self.floors = inherited.iter().map(|(revision, key)| (key.clone(), *revision)).collect();
+        self.gets.clear();
+        self.first = first;
+        self.inherited = inherited;
+    }
+
+    /// The numbers of the acknowledged writes.
+    pub(crate) fn acknowledged(&self) -> impl Iterator<Item = u64> {
+        let stored =
+            self.writes.iter().filter(|(_, it)| matches!(it.response, Some(Response::Stored(_))));
+        stored.map(|(number, _)| *number)
+    }
+
     /// A key's latest revision in any response so far.
     pub(crate) fn floor(&self, key: &Bytes) -> u64 {
         self.floors.get(key).copied().unwrap_or(0)
     }
 
     /// Records the revision that a get returned, or zero, and the floor at which it began.
-    pub(crate) fn got(&mut self, key: Bytes, floor: u64, revision: u64) {
+    pub(crate) fn got(&mut self, number: u64, key: Bytes, floor: u64, revision: u64) {
+        if number < self.first {
+            return;
+        }
         self.floors.insert(key.clone(), revision.max(self.floor(&key)));
         self.gets.push((key, floor, revision));
     }
@@ -59,15 +81,18 @@ impl KeyHistory {
     pub(crate) fn end(&mut self, number: u64, response: Response) {
         let Some(write) = self.writes.get_mut(&number) else { return };
         write.response = Some(response);
-        if let Response::Stored(revision) | Response::Found(revision) = response {
+        if let Response::Stored(revision) | Response::Found(revision) = response
+            && number >= self.first
+        {
             let floor = self.floors.entry(write.key.clone()).or_default();
             *floor = revision.max(*floor);
         }
     }
 
-    /// Checks the responses against the bucket: the publish number of every revision that it ever had.
+    /// Checks the responses against the bucket: the publish number of every revision of its current history.
     pub(crate) fn check(&self, stored: &BTreeMap<u64, u64>) -> Result<(), String> {
-        let mut latest = BTreeMap::new();
+        let mut latest: BTreeMap<_, _> =
+            self.inherited.iter().map(|(at, key)| (key, *at)).collect();
         for (revision, number) in stored {
             let write =
                 self.writes.get(number).ok_or(format!("no client wrote revision {revision}"))?;
@@ -78,13 +103,17 @@ impl KeyHistory {
                 return Err(format!("revision {revision} follows {previous}, and is {write:?}"));
             }
         }
-        let key_of = |revision| Some(&self.writes.get(stored.get(&revision)?)?.key);
+        let key_of = |revision| {
+            self.inherited
+                .get(&revision)
+                .or_else(|| Some(&self.writes.get(stored.get(&revision)?)?.key))
+        };
         for (key, floor, revision) in &self.gets {
             if revision < floor || *revision > 0 && key_of(*revision) != Some(key) {
                 return Err(format!("a get of {key:?} returns revision {revision} after {floor}"));
             }
         }
-        for (number, write) in &self.writes {
+        for (number, write) in self.writes.range(self.first..) {
             let possible = match write.response {
                 Some(Response::Stored(revision)) => stored.get(&revision) == Some(number),
                 Some(Response::Found(revision)) => {

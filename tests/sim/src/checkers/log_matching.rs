@@ -24,7 +24,7 @@ impl Rule for LogMatching {
             return Err(format!("{machine} appends at {index} a record that follows {before}"));
         }
         let other = scene.ledger.group(group).and_then(|ledger| {
-            let at = ledger.records_at(index).iter();
+            let at = ledger.records_at(index).iter().filter(|other| !other.is_lost);
             at.copied().find(|other| other.term == entry.term && other.digest != digest)
         });
         if other.is_some() {

@@ -247,7 +247,16 @@ pub struct Checkers {
 
 impl Checkers {
     pub fn new(limits: &Limits) -> Self {
-        let mut checkers = Self { all: all(limits), subscribers: Default::default() };
+        Self::of(all(limits))
+    }
+
+    /// The rules that a loss suspends.
+    pub(crate) fn of_one_history(limits: &Limits) -> Self {
+        Self::of(all(limits).into_iter().filter(|it| !DESPITE_LOSS.contains(&it.rule())).collect())
+    }
+
+    fn of(all: Vec<Box<dyn Checker>>) -> Self {
+        let mut checkers = Self { all, subscribers: Default::default() };
         for (place, checker) in checkers.all.iter().enumerate() {
             for sight in checker.sights() {
                 checkers.subscribers[*sight as usize].push(place);
@@ -288,7 +297,8 @@ impl Checkers {
 }
 
 /// The rules that also hold in a group that has lost committed records.
-const DESPITE_LOSS: [&str; 7] = [
+const DESPITE_LOSS: [&str; 8] = [
+    catchup_window::CatchupWindow::NAME,
     differences_have_cause::DifferencesHaveCause::NAME,
     durability_order::DurabilityOrder::NAME,
     halt_for_cause::HaltForCause::NAME,
@@ -298,8 +308,7 @@ const DESPITE_LOSS: [&str; 7] = [
     quorum_before_ack::QuorumBeforeAck::NAME,
 ];
 
-/// Whether a violation is only the vote of an impaired member, which a recovering group asks for.
-/// The rule that a leader has all that is committed judges the result.
+/// Whether a violation is the vote of an impaired member, for which it may have a permit.
 pub(crate) fn is_impaired_vote(rule: &str, seen: &Seen<'_>, inboxes: &Inboxes) -> bool {
     rule == impaired_are_silent::ImpairedAreSilent::NAME
         && matches!(seen, Seen::Commanded(Command::Send { subject, .. }) if inboxes.of_votes(subject).is_some())

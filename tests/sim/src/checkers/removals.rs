@@ -97,6 +97,11 @@ impl Account {
         Ok(reason)
     }
 
+    /// Forgets the removals at the sequences that a stream will use again.
+    pub(crate) fn forget_from(&mut self, first: Sequence) {
+        self.reasons.split_off(&first);
+    }
+
     /// The removed messages that mirrors and sources must have nevertheless.
     pub(crate) fn owed(&self) -> BTreeSet<Sequence> {
         let released = self.reasons.iter().filter(|(_, reason)| **reason == Reason::Release);

@@ -296,7 +296,7 @@ impl Cluster {
         let group = self.numbers.of(name);
         let Some(members) = self.led_members(group) else { return };
         // A member may have lost its data since it caught up. The final check finds a missing message.
-        if self.is_lossy(group)
+        if self.is_exempt(group)
             || self.harm(group) > Harm::None && !members.iter().all(|at| self.is_sound(*at, group))
         {
             return;
@@ -334,6 +334,7 @@ impl Cluster {
             && self.is_lossy(group)
             && self.disks[machine.0].log(group).is_none_or(|log| log.last() == Index::ZERO)
         {
+            self.suspend_rules(group);
             self.ledger.add_group(group, self.setup.machines, Voters::only(self.peers[machine.0]));
         }
     }

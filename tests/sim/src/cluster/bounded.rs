@@ -43,7 +43,7 @@ impl Cluster {
     pub(super) fn follow_bounded(&mut self, machine: Machine, node: &Member) {
         for at in 0..self.histories.len() {
             let group = GroupId(at as u32);
-            if self.assigned.gone.contains(&group) || self.is_lossy(group) {
+            if self.assigned.gone.contains(&group) || !self.is_followed(machine, group) {
                 continue;
             }
             let Some(reference) = &mut self.histories[at].reference else { continue };
@@ -58,9 +58,10 @@ impl Cluster {
                     );
                     return self.violate(RULE, what);
                 };
+                let first = reference.last().next();
                 reference.apply(&record);
                 if let Some(jetstream) = &mut self.jetstream {
-                    jetstream.promises.remove(group, reference.removals());
+                    jetstream.promises.commit(group, reference, first);
                 }
             }
         }
@@ -75,7 +76,7 @@ impl Cluster {
         let Some(reference) = &history.reference else { return };
         // A node that lags may have counted messages that the model has since removed. That includes
         // one in the middle of a record, which the model applies as soon as it is dispatched.
-        if self.is_lossy(*group)
+        if !self.is_followed(machine, *group)
             || node.status(*group).is_none_or(|status| status.processed != reference.applied())
         {
             return self

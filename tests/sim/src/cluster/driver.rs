@@ -411,12 +411,15 @@ impl Cluster {
 
     /// Corrupts a record or messages under a running process.
     fn corrupt(&mut self, machine: Machine, group: GroupId) -> bool {
-        let committed = self.ledger.group(group).map(|it| it.committed_through());
+        let committed = self.ledger.group(group).map(|it| it.committed_before_loss());
         let exposed = self.expose(machine, group);
         let corrupted = self.is_up(machine)
             && self.may_damage(machine, group)
             && self.disks[machine.0].corrupt(group, committed.unwrap_or_default());
         if corrupted {
+            if self.status(machine, group).is_some_and(|it| it.role.is_none()) {
+                self.renew_permit(machine, group);
+            }
             self.note(Some(machine), "data corrupted under a running node");
             self.count_hazard(machine, Hazard::Damage);
             self.note_damage(exposed);

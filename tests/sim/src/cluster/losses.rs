@@ -3,9 +3,11 @@
 //! Invariant: every judgement here comes from the contents of the disks, not from a node's status.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use jetwake::command::{Command, Report, Role};
 use jetwake::config::GroupKind;
+use jetwake::event::Event;
 use jetwake::ids::{GroupId, Index, Sequence, Term};
 
 use super::Cluster;
@@ -30,8 +32,8 @@ pub(super) enum Harm {
     None,
     /// Some replicas have lost data. Every rule still applies.
     Damaged,
-    /// The group may go on without committed data. The rules that assume one history have ended,
-    /// and those of [`Survival`] remain.
+    /// The group may go on without committed data. Each such loss suspends the rules that assume one
+    /// history until the group has recovered. Those of [`Survival`] remain.
     Lossy,
     /// No disk need know its earlier terms and sequences, so they may repeat.
     Forgotten,
@@ -45,7 +47,9 @@ pub(super) struct Losses {
     survival: Survival,
     leaders: BTreeMap<Term, Machine>,
     /// The sequences of the messages that no member could read at some time.
-    destroyed: Vec<Sequence>,
+    pub(super) destroyed: Vec<Sequence>,
+    /// The messages that a node has failed to read.
+    pub(super) found_unreadable: Vec<RangeInclusive<Sequence>>,
     /// The members that were set aside after the faults.
     rejoining: Vec<Machine>,
 }
@@ -93,6 +97,9 @@ impl Cluster {
         let harm =
             if harm == Harm::Lossy && self.is_in_memory(group) { Harm::Forgotten } else { harm };
         let before = self.harm(group);
+        if harm >= Harm::Lossy {
+            self.suspend_rules(group);
+        }
         self.losses[group.0 as usize].harm = harm.max(before);
         if harm < Harm::Lossy {
             return;
@@ -113,12 +120,20 @@ impl Cluster {
             self.coverage.add("groups that may have lost data", u64::from(before < Harm::Lossy));
             self.log(None, group, |_| Kind::Fault(format!("group {group} is now {harm:?}")));
         }
-        if let Some(jetstream) = &mut self.jetstream {
-            jetstream.promises.are_void = true;
+    }
+
+    /// Notes the messages that a node finds unreadable. The event does not name their group.
+    pub(super) fn follow_unreadable(&mut self, machine: Machine, event: &Event) {
+        let Event::MessagesLost { lost, .. } = event else { return };
+        for (group, losses) in (0..).map(GroupId).zip(&mut self.losses) {
+            let store = self.disks[machine.0].store(group);
+            if store.is_some_and(|it| it.lost(lost.first, lost.last).is_some()) {
+                losses.found_unreadable.push(lost.first..=lost.last);
+            }
         }
     }
 
-    fn incarnation(&self, machine: Machine, group: GroupId) -> u64 {
+    pub(super) fn incarnation(&self, machine: Machine, group: GroupId) -> u64 {
         let Some(log) = self.disks[machine.0].log(group) else { return 0 };
         let last = log.record(log.last()).and_then(ledger::read).map(|(_, last)| last.term);
         last.max(log.vote().map(|vote| vote.term)).unwrap_or_default().get() >> INCARNATION_SHIFT
@@ -365,6 +380,9 @@ impl Cluster {
                     );
                 }
                 self.coverage.add("elections won by former members", is_former.into());
+                if !self.is_followed(machine, group) {
+                    self.suspend_rules(group);
+                }
                 self.refound(machine, group);
             }
             (Command::Report { report: Report::Rescued { .. }, .. }, _) => {

@@ -20,12 +20,14 @@ mod leaves;
 mod left_behind;
 mod losses;
 mod perform;
+mod permits;
 mod probes;
 mod promises;
 mod quota;
 mod reader;
 mod relayed;
 mod rescue;
+mod resumption;
 mod scale;
 mod settle;
 mod sleep;
@@ -104,6 +106,9 @@ pub struct Cluster {
     clients: Vec<Client>,
     histories: Vec<History>,
     losses: Vec<losses::Losses>,
+    /// The groups whose rules apply again after a loss.
+    resumed: BTreeMap<GroupId, resumption::Resumed>,
+    permits: permits::Permits,
     operator: rescue::Operator,
     /// The machines whose disks hang, each with the steps that wait for it.
     hung: BTreeMap<Machine, Vec<Due>>,
@@ -264,6 +269,8 @@ impl Cluster {
             clients: Vec::new(),
             histories: histories(&setup),
             losses: setup.groups.iter().map(|_| losses::Losses::default()).collect(),
+            resumed: BTreeMap::new(),
+            permits: BTreeMap::new(),
             operator: rescue::Operator::default(),
             hung: BTreeMap::new(),
             failed_disks: BTreeSet::new(),
@@ -555,6 +562,8 @@ impl Cluster {
         let shown = process.clock.shows(self.now);
         self.log_event(machine, &event);
         self.cover_event(&event);
+        self.follow_census(machine, &event);
+        self.follow_unreadable(machine, &event);
         let before = self.progress(&node);
         // A sole replica drops all messages of a corrupt block at once.
         let work = (!matches!(event, Event::MessagesLost { .. })).then(|| node.work());
@@ -577,6 +586,9 @@ impl Cluster {
         let lives = self.drain(machine, &mut node);
         if let Some(before) = work {
             self.check_work(machine, node.work().since(before));
+        }
+        if lives {
+            self.resume_rules(machine, &node);
         }
         self.follow_bounded(machine, &node);
         self.follow_promises(machine, &node);
@@ -616,7 +628,7 @@ impl Cluster {
             }
             // A source resets the consumer that it reads.
             if let Some(consumer) = node.consumer(group)
-                && !self.is_lossy(group)
+                && self.is_followed(machine, group)
                 && consumer.config().durable_name != crate::jetstream::plan::FEED
                 && let Err(what) = self.consumer_floors.see(machine, group, consumer)
             {
@@ -697,6 +709,9 @@ impl Cluster {
 
     /// Passes an observation to the checkers that subscribe to it.
     fn observe(&mut self, machine: Machine, seen: &Seen<'_>) {
+        let group = seen.group(&self.inboxes);
+        self.follow_permits(machine, seen);
+        self.observe_resumed(machine, group, seen);
         let scene = Scene {
             peers: &self.peers,
             disks: &self.disks,
@@ -704,14 +719,15 @@ impl Cluster {
             ledger: &self.ledger,
             inboxes: &self.inboxes,
         };
-        let is_lossy = seen.group(&self.inboxes).is_some_and(|group| self.is_lossy(group));
+        let is_lossy = group.is_some_and(|group| self.is_lossy(group));
         for (rule, what) in self.checkers.see_some(machine, seen, &scene, is_lossy) {
             // A halt is the right response to a leader from before the group was founded again.
             let is_refounded =
                 |group| self.harm(group) == losses::Harm::Forgotten && !self.is_in_memory(group);
             let is_justified = what.contains("a leader contradicts")
-                && seen.group(&self.inboxes).is_some_and(is_refounded)
-                || self.recovers_groups() && checkers::is_impaired_vote(rule, seen, &self.inboxes);
+                && group.is_some_and(is_refounded)
+                || checkers::is_impaired_vote(rule, seen, &self.inboxes)
+                    && group.is_some_and(|group| self.may_vote(machine, group));
             if !is_justified {
                 self.violate(rule, what);
             }

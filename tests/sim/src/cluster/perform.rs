@@ -57,8 +57,9 @@ impl Cluster {
             }
             Command::Store { id, group, change, mark } => {
                 self.applies(machine, group, touched(&mark));
+                let is_followed = self.is_followed(machine, group);
                 if let Some(jetstream) = &mut self.jetstream {
-                    jetstream.promises.store(group, &change);
+                    jetstream.promises.store(group, &change, is_followed);
                 }
                 if matches!(change, StoreChange::Erase(_) | StoreChange::EraseRanges(_)) {
                     self.request_compaction(machine, group);
@@ -291,7 +292,9 @@ impl Cluster {
     pub(super) fn applies(&mut self, machine: Machine, group: GroupId, through: Index) {
         let role = self.processes[machine.0].roles.get(&group);
         let term = role.map_or(Term::MAX, |(_, term, _)| *term);
-        if let Some(log) = self.disks[machine.0].log(group).filter(|_| !self.is_lossy(group)) {
+        if let Some(log) =
+            self.disks[machine.0].log(group).filter(|_| self.is_followed(machine, group))
+        {
             self.ledger.applied(group, through, term, log);
         }
     }

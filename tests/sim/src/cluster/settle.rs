@@ -507,7 +507,9 @@ impl Cluster {
             let state = self.read_state(machine, group).map_err(|what| (PROGRESS, what))?;
             let (state, digest) = state;
             self.check_served(machine, group, &contents)?;
-            if let Some(reference) = self.reference(group).filter(|_| !self.is_lossy(group)) {
+            if let Some(reference) = self.reference(group).filter(|_| !self.is_exempt(group)) {
+                as_the_log_says::check_read(machine, &contents, reference)
+                    .map_err(|what| (bounded::RULE, format!("{group}: {what}")))?;
                 as_the_log_says::check_last(machine, &state, reference)
                     .map_err(|what| (bounded::RULE, what))?;
             }
@@ -521,7 +523,7 @@ impl Cluster {
                     .map_err(|what| (KEPT, what))?;
             }
             let contents = self.without_destroyed(group, &replica.contents);
-            let may_be_lossy = self.groups().any(|other| other != group && self.is_lossy(other));
+            let may_be_lossy = self.copies_lossy_stream(group);
             no_duplicates::check_sourced(replica.machine, &contents, may_be_lossy)
                 .map_err(|what| ("no message is held twice", what))?;
             check_batches(replica, history).map_err(|what| ("batches are whole", what))?;

@@ -461,7 +461,7 @@ impl Clients {
                     header.starts_with("NATS/1.0 404") || error["err_code"] == NO_MESSAGE_FOUND;
                 let found = direct.and_then(last_number).or(response["message"]["seq"].as_u64());
                 if let Some(revision) = found.or(is_absent.then_some(0)) {
-                    self.keys.got(key, floor, revision);
+                    self.keys.got(number, key, floor, revision);
                     self.reached.push("key gets answered");
                 }
             }

@@ -64,8 +64,9 @@ impl FastBatches {
     }
 
     /// Checks the batches against the sequence and the publish number of every message ever stored.
-    pub(crate) fn check(&self, stored: &[(u64, u64)]) -> Result<(), String> {
-        for (id, batch) in self.0.iter().enumerate() {
+    /// It leaves out those that began before the publish `first`.
+    pub(crate) fn check(&self, stored: &[(u64, u64)], first: u64) -> Result<(), String> {
+        for (id, batch) in self.0.iter().enumerate().filter(|(_, it)| it.sent[0] >= first) {
             let position = |(sequence, number): &(u64, u64)| {
                 Some((batch.sent.binary_search(number).ok()? + 1, *sequence))
             };
@@ -110,7 +111,7 @@ mod tests {
                 Batch { allows_gaps, sent: vec![10, 11, 12], is_sent: true, acknowledged: 2, end };
             let stored: Vec<_> = (1..).zip(stored.iter().copied()).collect();
             assert_eq!(
-                FastBatches(vec![batch]).check(&stored).is_ok(),
+                FastBatches(vec![batch]).check(&stored, 0).is_ok(),
                 holds,
                 "{stored:?} {end:?}"
             );
