@@ -73,6 +73,8 @@ pub struct Disk {
     /// Whether writes of records, snapshots and messages fail for lack of space.
     pub full: bool,
     pub fail_next_write: bool,
+    /// The record of [`Event::Generations`].
+    pub(crate) generations: bytes::Bytes,
     /// The groups whose recovery state is `Unknown` until one is written. For the others it is
     /// `Whole`.
     wiped: BTreeSet<GroupId>,
@@ -162,6 +164,7 @@ impl Disk {
             store_slowness: 1,
             full: false,
             fail_next_write: false,
+            generations: bytes::Bytes::new(),
             wiped: BTreeSet::new(),
             in_memory: BTreeSet::new(),
             dice,

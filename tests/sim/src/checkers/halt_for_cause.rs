@@ -1,5 +1,6 @@
 //! A member halts only because of its own disk. If a leader contradicts a committed record, or a
 //! stream cannot apply one, the protocol has failed. No fault harms a page of a running node.
+//! No disk goes back in time either, so no member may report a rollback or a fork.
 
 use jetwake::command::{Command, Report};
 
@@ -17,6 +18,11 @@ impl Rule for HaltForCause {
     const SIGHTS: &[Sight] = &[Sight::Reports];
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, _: &Scene<'_>) -> Result<(), String> {
+        if let Seen::Commanded(Command::Report { report: Report::Impaired(it), .. }) = seen
+            && (it.is_of_fork() || it.is_of_rollback())
+        {
+            return Err(format!("{machine}: {it}"));
+        }
         let Seen::Commanded(Command::Report { report: Report::StoodAside(why), .. }) = seen else {
             return Ok(());
         };

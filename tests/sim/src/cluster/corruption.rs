@@ -188,6 +188,9 @@ impl Cluster {
         }
         self.crash_for(machine, downtime);
         let is_emptied = rot == Rot::Wiped && self.has_unlimited_damage();
+        if is_emptied {
+            self.disks[machine.0].generations.clear();
+        }
         self.coverage.add("disks emptied", is_emptied.into());
         self.count_hazard(machine, if is_emptied { Hazard::Emptied } else { Hazard::Damage });
         for group in groups {

@@ -242,6 +242,7 @@ impl Cluster {
         }
         let mut setup = jetwake::Setup::default();
         setup.options = driver.options.clone();
+        setup.generations = Some(self.disks[machine.0].generations.clone());
         (setup.silence, setup.resident_messages) = (Some(driver.watching.1), Some(driver.resident));
         if matches!(self.setup.groups[0], GroupKind::Meta(_)) {
             setup.sharding.count = 1 + driver.shard_dice.place(4);

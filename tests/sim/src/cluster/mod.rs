@@ -182,6 +182,12 @@ enum Due {
         incarnation: u32,
         group: GroupId,
     },
+    /// A disk has stored its generations.
+    Generations {
+        machine: Machine,
+        incarnation: u32,
+        record: bytes::Bytes,
+    },
     OperatorActs,
     Links,
     Members(Scale),
@@ -442,6 +448,7 @@ impl Cluster {
             | Due::Event { machine, incarnation, .. }
             | Due::Applied { machine, incarnation, .. }
             | Due::Engine { machine, incarnation, .. }
+            | Due::Generations { machine, incarnation, .. }
             | Due::Reopen { machine, incarnation, .. }
                 if self.incarnations[machine.0] != incarnation => {}
             Due::Disk { machine, work, in_memory: Some(group), .. } => {
@@ -453,12 +460,17 @@ impl Cluster {
             }
             Due::Disk { machine, .. }
             | Due::Engine { machine, .. }
+            | Due::Generations { machine, .. }
             | Due::Reopen { machine, .. }
                 if self.hung.contains_key(&machine) =>
             {
                 self.hung.entry(machine).or_default().push(due);
             }
             Due::Reopen { machine, group, .. } => self.reopen(machine, group),
+            Due::Generations { machine, record, .. } => {
+                self.disks[machine.0].generations = record;
+                self.deliver(machine, Event::GenerationsStored);
+            }
             Due::OperatorActs => self.operator_acts(),
             Due::Disk { machine, work, .. } => {
                 let done = self.disks[machine.0].done(self.now, work);
@@ -721,7 +733,7 @@ impl Cluster {
         };
         let is_lossy = group.is_some_and(|group| self.is_lossy(group));
         for (rule, what) in self.checkers.see_some(machine, seen, &scene, is_lossy) {
-            // A halt is the right response to a leader from before the group was founded again.
+            // A leader from before the group was founded again has another history.
             let is_refounded =
                 |group| self.harm(group) == losses::Harm::Forgotten && !self.is_in_memory(group);
             let is_justified = what.contains("a leader contradicts")

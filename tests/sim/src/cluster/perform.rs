@@ -145,6 +145,11 @@ impl Cluster {
             Command::Checkpoint { group, news } => self.update_checkpoint(machine, group, news),
             Command::Report { group, report } => self.report(machine, group, report),
             Command::OpenGroup { group, storage, .. } => self.open_group(machine, group, storage),
+            Command::StoreGenerations(record) => {
+                let at = now + self.disks[machine.0].takes(|conditions| &conditions.sync);
+                let incarnation = self.incarnations[machine.0];
+                self.agenda.put(at, Due::Generations { machine, incarnation, record });
+            }
             Command::SetAside(group) => self.set_aside(machine, group),
             Command::CloseGroup(group) => self.close_group(machine, group),
             Command::EraseGroup(name) => self.erase_group(machine, &name),
