@@ -58,6 +58,9 @@ struct Watch {
     transitions: usize,
     crash_at: Option<usize>,
     crashed: Option<usize>,
+    /// The servers that have not compared generations since their start, and the one that crashed so.
+    silent: BTreeSet<usize>,
+    crashed_silent: Option<usize>,
     has_rescued: bool,
     /// The sequence and payload of each acknowledged message.
     acked: Vec<(u64, String)>,
@@ -85,9 +88,15 @@ impl Hooks for Watch {
         if is_transition && servers.crash_at == Some(servers.transitions) {
             servers.stop(at);
             servers.crashed = Some(at);
+            servers.crashed_silent = servers.silent.take(&at);
             return None;
         }
         match &command {
+            Command::Send { subject, .. }
+                if subject.as_bytes().starts_with(b"$JSC.GENERATION.") =>
+            {
+                servers.silent.remove(&at);
+            }
             Command::OpenGroup { group, name, .. } => {
                 servers.names.insert((at, *group), name.clone());
             }
@@ -193,6 +202,7 @@ impl Servers {
 
     fn start(&mut self, at: usize) {
         let others = self.running();
+        self.silent.insert(at);
         let server = &mut self.servers[at];
         server.config.seed += 100;
         let mut setup = Setup::default();
@@ -378,7 +388,10 @@ fn play(servers: &mut Servers, case: &[Disk]) -> Result<(), String> {
     }
     let absent = || (0..case.len()).filter(|at| case[*at] == Absent);
     absent().for_each(|at| servers.start(at));
-    let has_witness = count(&[Intact, Lagging, Corrupt]) > 0;
+    // A restored majority can elect a leader while the only server that knows better is down.
+    let missed = servers.crashed_silent.filter(|_| count(&[RolledBack]) * 2 > case.len());
+    let has_witness = (0..case.len())
+        .any(|at| matches!(case[at], Intact | Lagging | Corrupt) && missed != Some(at));
     if servers.has_rescued && !has_witness {
         // The rescue of a restored disk looks like that of a copy, so the operator may have to choose.
         (0..20).for_each(|_| servers.tick());

@@ -82,7 +82,10 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
         Census::new(context).rescue_alone(group, context);
         return true;
     }
-    if let Some(peer) = group.raft.sightings.take_outdated() {
+    // The notice interrupts the peer's campaign, which the rescue of a copy must not do.
+    if let Some(peer) = group.raft.sightings.take_outdated()
+        && !group.raft.recovery().is_forked()
+    {
         let (raft, term) = (&group.raft, group.raft.term());
         let step = Step::Superseded { group: raft.name().as_str().into(), term };
         send(context.out, raft.me(), peer, step);
