@@ -112,6 +112,24 @@ fn a_stream_grows_to_five_and_shrinks_to_one_under_load() {
 }
 
 #[test]
+fn replicas_agree_although_one_has_installed_a_snapshot_that_ends_with_a_change_of_members() {
+    let mut cluster = under_n1(3, 3, 1);
+    cluster.add_client(busy_client());
+    cluster.run_for(milliseconds(100));
+    cluster.stop_clients();
+    cluster.run_for(seconds(1));
+    cluster.change_members(GROUP, Change::Add(N2));
+    cluster.run_for(seconds(1));
+    cluster.begin_checkpoint(N1, GROUP, true);
+    cluster.run_for(seconds(1));
+    cluster.change_members(GROUP, Change::Add(N3));
+    cluster.run_for(seconds(1));
+    let applied = |machine| cluster.process(machine).machines[&GROUP].applied();
+    assert!(applied(N3) > applied(N1));
+    cluster.settle_soundly();
+}
+
+#[test]
 fn a_member_joins_from_a_snapshot() {
     let mut cluster = cluster(3, 4, 3);
     cluster.add_client(busy_client());

@@ -421,8 +421,15 @@ impl Cluster {
             GroupKind::Plain => {
                 let machine = |at: &Machine| self.processes[at.0].machines.get(&group);
                 let machines: Vec<_> = self.members_of(group).iter().map(machine).collect();
+                // A state machine sees the index of a record without entries only in a snapshot.
+                let applied = |at| Some(self.status(at, group)?.applied);
+                let applied: BTreeSet<_> =
+                    self.members_of(group).into_iter().map(applied).collect();
+                let is_level = applied.len() == 1;
                 machines.windows(2).all(|pair| match (pair[0], pair[1]) {
-                    (Some(a), Some(b)) => a.applied() == b.applied(),
+                    (Some(a), Some(b)) => {
+                        a.applied() == b.applied() || is_level && a.entries() == b.entries()
+                    }
                     (a, b) => a.is_none() && b.is_none(),
                 })
             }
