@@ -225,6 +225,7 @@ fn an_emptied_only_replica_waits_for_a_rescue() {
 fn sessions_keep_the_old_format_while_a_server_of_the_previous_release_runs() {
     let mut servers = Servers::with_tape(3, on(0));
     servers.kill(2);
+    servers.servers[2].setup = None;
     servers.create_node(2);
     servers.queue(2, Event::WatchPeers { silence: SECOND });
     servers.open_disk(2);

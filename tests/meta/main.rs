@@ -47,6 +47,7 @@ mod told;
 mod tracing;
 mod upgrades;
 mod upstream;
+mod without_options;
 
 use bytes::Bytes;
 use jetwake::cluster::assignments::StreamKey;

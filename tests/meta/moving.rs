@@ -91,8 +91,16 @@ fn a_stream_gets_more_replicas_and_fewer_and_keeps_every_message() {
 /// Fails if the remaining replicas need only the log (nats-server's defect 43).
 #[test]
 fn no_replica_is_removed_before_the_remaining_ones_have_the_messages() {
+    // No member is admitted without the messages.
+    move_without_catchups(Servers::led, 3);
+}
+
+/// Moves streams while catchups are lost. One with three replicas has `admitted` members meanwhile.
+pub(super) fn move_without_catchups(start: fn(usize) -> Servers, admitted: usize) {
     for replicas in [1, 3] {
-        let mut servers = started(6, replicas);
+        let mut servers = start(6);
+        tag(&mut servers);
+        servers.create_stream("S", &stream(replicas, ""));
         ok(place(&mut servers, replicas, "low"));
         servers.fill("S", 20);
         wait_for_places(&mut servers, replicas, 20);
@@ -121,8 +129,7 @@ fn no_replica_is_removed_before_the_remaining_ones_have_the_messages() {
             servers.start(*at);
             servers.wait(Duration::from_secs(15));
         }
-        // A second member is not admitted without the messages; further ones need only the log.
-        let members = if replicas == 1 { 1 } else { 2 * replicas };
+        let members = if replicas == 1 { 1 } else { admitted };
         servers.wait_for("the members", |servers| servers.members_of_stream("S") == Some(members));
         servers.loses_catchups = false;
         wait_for_places(&mut servers, replicas, 21);

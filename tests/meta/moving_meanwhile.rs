@@ -29,29 +29,6 @@ fn a_consumer_that_is_scaled_while_it_follows_its_stream_ends_where_that_is() {
     }
 }
 
-/// Fails if the group of a stream that is back counts as one of the cluster that it was to go to.
-#[test]
-fn a_move_to_another_cluster_that_is_taken_back_ends_in_the_first() {
-    let mut servers = Servers::led(6);
-    (0..3).for_each(|at| servers.tag_in(at, "C", &[]));
-    (3..6).for_each(|at| servers.tag_in(at, "D", &[]));
-    servers.create_stream("S", &stream(3, ""));
-    servers.fill("S", 5);
-    wait_for_places(&mut servers, 3, 5);
-    servers.compact("S");
-    servers.stop(5);
-    servers.wait(Duration::from_secs(12));
-    let there = r#","placement":{"cluster":"D"}"#;
-    ok(servers.api("STREAM.UPDATE.S", &stream(3, there)));
-    let cluster = |servers: &Servers| servers.assigned(0, "S").map(|there| there.group.cluster);
-    assert_eq!(cluster(&servers).as_deref(), Some("D"));
-    servers.wait_for("the others", |servers| servers.members_of_stream("S") == Some(5));
-    servers.wait(Duration::from_secs(20));
-    want(&mut servers, 3);
-    servers.wait_for("the end of the move", |servers| servers.hosts("S") == [0, 1, 2]);
-    assert_eq!(cluster(&servers).as_deref(), Some("C"));
-}
-
 /// The new meta leader has not had contact with this server yet.
 fn change_leader(servers: &mut Servers, unheard: usize) {
     let leads = servers.meta_leader();

@@ -14,6 +14,7 @@ use jetwake::event::{ConsumerAction, Damage, Event, Failure, LostMessages, Reque
 use jetwake::ids::{ByteCount, GroupId, GroupName, RequestId};
 use jetwake::limits::Limits;
 use jetwake::memory::{Log, MemoryDisk};
+use jetwake::options::Options;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{
     AppendEntry, ConsumerAssignment, EntryKind, MetaSnapshot, RaftSnapshot, StreamAssignment,
@@ -263,6 +264,15 @@ impl Servers {
         servers
     }
 
+    /// Like [`led`](Self::led), with nodes from `Node::new`.
+    pub(crate) fn led_without_options(count: usize) -> Self {
+        let mut servers = Self::with_meta(count, MetaConfig::default());
+        servers.servers.iter_mut().for_each(|server| server.setup = None);
+        servers.start_each(0..count);
+        servers.await_leader();
+        servers
+    }
+
     pub(crate) fn start(&mut self, at: usize) {
         self.start_without_disk(at);
         self.open_disk(at);
@@ -271,17 +281,26 @@ impl Servers {
 
     pub(crate) fn start_without_disk(&mut self, at: usize) {
         self.servers[at].config.seed += 100;
-        self.create_node(at);
-        let silence = self.servers[at].config.timers.peer_silence();
-        self.queue(at, Event::WatchPeers { silence });
-        if !self.without_fitness.contains(&at) {
-            self.queue(at, Event::WatchFitness);
+        if let (Some(resident), Some(setup)) = (self.resident, &mut self.servers[at].setup) {
+            setup.resident_messages = Some(resident);
         }
-        self.queue(at, Event::EraseRanges);
-        if let Some(resident) = self.resident {
-            self.queue(at, Event::PageIndexes { resident });
+        if self.without_fitness.contains(&at) {
+            self.create_node_without_fitness(at);
+        } else {
+            self.create_node(at);
         }
         self.start_serving(at);
+    }
+
+    fn create_node_without_fitness(&mut self, at: usize) {
+        let setup = self.servers[at].setup.take();
+        self.create_node(at);
+        self.servers[at].setup = setup;
+        let silence = self.servers[at].config.timers.peer_silence();
+        self.queue(at, Event::WatchPeers { silence });
+        self.queue(at, Event::EraseRanges);
+        self.queue(at, Event::SelfManaged { group: META });
+        self.queue(at, Event::RecoverGroups);
     }
 
     /// Kills a server's process. Its disk stays.
@@ -382,8 +401,15 @@ impl Servers {
         assert!(held, "a minute passed before {what}; {:?}", self.complaints);
     }
 
-    /// Reports to every server that one has these tags.
+    /// Gives a server these tags, and reports that to every server at once.
     pub(crate) fn tag(&mut self, at: usize, tags: &[&str]) {
+        if self.servers[at].setup.is_some() {
+            let options = self.servers[at].options.get_or_insert_with(Options::recommended);
+            options.server.get_or_insert_default().tags =
+                tags.iter().map(|it| (*it).into()).collect();
+            let event = Event::Options(Box::new(options.clone()));
+            self.queue(at, event);
+        }
         self.tag_in(at, "C", tags);
     }
 

@@ -6,7 +6,6 @@ use jetwake::command::{Answer, PageOperation};
 use jetwake::config::GroupKind;
 use jetwake::event::Request;
 use jetwake::ids::Sequence;
-use jetwake::options::Options;
 use jetwake::random::Random;
 use jetwake::time::{Duration, Time};
 use jetwake::{Command, Event, GroupId};
@@ -69,14 +68,11 @@ fn start(settings: &Value, files: &Files, now: Time) -> Single {
     config.as_object_mut().unwrap().extend(settings.as_object().unwrap().clone());
     let kind = GroupKind::Stream(serde_json::from_str(&config.to_string()).unwrap());
     let mut single = Single::stopped(1, [("S".into(), kind)]);
-    let options = single.servers[0].options.insert(Options::default());
-    (options.read_summaries, options.erase_messages, options.repair_logs) = (true, true, true);
+    single.servers[0].setup.get_or_insert_default().resident_messages = Some(RESIDENT);
     let name = single.servers[0].config.groups[0].name.clone();
     let (engine, mut opened) = SimulatedDisk::start(files, 1 << 17, 1, &[name]).unwrap();
     (single.engine, single.now) = (Some(engine), now);
     single.create_node(0);
-    single.queue(0, Event::PageIndexes { resident: RESIDENT });
-    single.queue(0, Event::SaveIndexes);
     single.queue(0, Event::Opened { group: GROUP, disk: opened.remove(0) });
     single.wait(SECOND * 10);
     single

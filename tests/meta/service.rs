@@ -91,18 +91,22 @@ fn a_change_has_taken_effect_when_its_response_arrives() {
 /// The followers commit and apply a change without the meta leader, and one of them responds.
 #[test]
 fn a_meta_leader_with_a_slow_disk_reads_the_changes_that_clients_have_seen() {
-    let new = config("N", 3).to_string();
+    // A stream whose first leader had the slow disk would not be created in time.
+    let mut new = config("N", 2);
+    new["placement"] = json!({ "tags": ["fast"] });
+    let new = new.to_string();
     for (change, payload, read, pointer, expected) in [
         ("CONSUMER.DELETE.S.C", "", "CONSUMER.NAMES.S", "/total", 0),
         ("CONSUMER.DELETE.S.C", "", "CONSUMER.INFO.S.C", "/error/err_code", 10014),
         ("STREAM.DELETE.S", "", "STREAM.LIST", "/total", 0),
         ("STREAM.DELETE.S", "", "STREAM.INFO.S", "/error/err_code", 10059),
         ("STREAM.CREATE.N", &new, "STREAM.NAMES", "/total", 2),
-        ("STREAM.CREATE.N", &new, "STREAM.INFO.N", "/config/num_replicas", 3),
+        ("STREAM.CREATE.N", &new, "STREAM.INFO.N", "/config/num_replicas", 2),
         ("STREAM.CREATE.N", &new, "INFO", "/streams", 2),
     ] {
         let mut servers = with_consumer(3, 3);
         let slow = servers.meta_leader();
+        servers.others(slow).into_iter().for_each(|at| servers.tag(at, &["fast"]));
         let other = json!({"placement": {"preferred": server_name((slow + 1) % 3)}}).to_string();
         if servers.stream_leader("S") == Some(slow) {
             ok(servers.js("STREAM.LEADER.STEPDOWN.S", &other));

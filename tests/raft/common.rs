@@ -1,8 +1,9 @@
 //! Set-up and steps that the tests share. The node under test is `n1`. The test plays the other
 //! members, and `n2` leads in term 1 unless the test says otherwise.
 
+use jetwake::Setup;
 use jetwake::command::{Answer, Report, Role};
-use jetwake::config::GroupKind;
+use jetwake::config::{Config, GroupKind};
 use jetwake::event::{Event, Loss, RecoveryStatus};
 use jetwake::ids::{ByteCount, PeerId, RequestId};
 use jetwake::limits::Limits;
@@ -30,19 +31,33 @@ pub(crate) fn stream() -> GroupKind {
     GroupKind::Stream(StreamConfig::new("S", ["s.*".to_owned()]))
 }
 
+/// Starts a node as the program does.
+pub(crate) fn start_member(config: Config, disk: LoneDisk) -> Lone {
+    Lone::start_with(config, disk, Some(Setup::default()))
+}
+
+pub(crate) fn plain_member(members: &[&str]) -> Lone {
+    member_of(members, GroupKind::Plain)
+}
+
+/// Lets the time after a start pass in which a member with a corrupt record trusts no leader.
+pub(crate) fn wait_out_doubts(node: &mut Lone) {
+    node.wait(node.config().timers.heartbeat / 4);
+}
+
 /// A member with an empty disk.
 pub(crate) fn member() -> Lone {
-    Lone::plain(&MEMBERS)
+    plain_member(&MEMBERS)
 }
 
 pub(crate) fn member_of(members: &[&str], kind: GroupKind) -> Lone {
-    Lone::start(config(members, kind), LoneDisk::default())
+    start_member(config(members, kind), LoneDisk::default())
 }
 
 pub(crate) fn member_with(change: impl FnOnce(&mut Limits)) -> Lone {
     let mut config = config(&MEMBERS, GroupKind::Plain);
     change(&mut config.limits);
-    Lone::start(config, LoneDisk::default())
+    start_member(config, LoneDisk::default())
 }
 
 /// A member that, like nats-server, keeps no live entry from beyond a gap: only the catchup fills it.
@@ -59,7 +74,7 @@ pub(crate) fn member_without_cache() -> Lone {
 pub(crate) fn configured_with(members: &[&str]) -> Lone {
     let mut config = config(&MEMBERS, GroupKind::Plain);
     config.groups[0].members = members.iter().map(ToString::to_string).collect();
-    Lone::start(config, LoneDisk::default())
+    start_member(config, LoneDisk::default())
 }
 
 /// Makes the state machine report only the progress that the test dictates.
@@ -73,7 +88,7 @@ pub(crate) fn applied(node: &mut Lone, through: u64) {
 }
 
 pub(crate) fn set_options(node: &mut Lone, change: impl FnOnce(&mut Options)) {
-    let mut options = Options::default();
+    let mut options = Options::recommended();
     change(&mut options);
     node.handle(Event::Options(Box::new(options)));
 }
@@ -101,6 +116,13 @@ pub(crate) fn fill(node: &mut Lone, records: u64, committed: u64) {
 
 pub(crate) fn follower(records: u64, committed: u64) -> Lone {
     let mut node = member();
+    fill(&mut node, records, committed);
+    node
+}
+
+/// Like [`follower`], from `Node::new`.
+pub(crate) fn follower_without_options(records: u64, committed: u64) -> Lone {
+    let mut node = Lone::plain(&MEMBERS);
     fill(&mut node, records, committed);
     node
 }

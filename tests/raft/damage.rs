@@ -1,15 +1,17 @@
 //! Recovery from a corrupt, an empty and an old disk: one real node, message by message. The
 //! reasons are in `docs/design/recovery.md`, in the order of these tests.
+//!
+//! The nodes come from `Node::new`, so they neither repair a log in place nor take a census.
 
 use bytes::Bytes;
 use jetwake::command::Report;
 use jetwake::event::{Loss, RecoveryStatus, Request};
 use jetwake::ids::Term;
 use jetwake::wire::{EntryKind, PeerState};
-use jetwake_sim::lone::{Append, Lone, LoneDisk, Message};
+use jetwake_sim::lone::{Append, Lone, LoneDisk, Message, config};
 use jetwake_sim::setup::stream;
 
-use crate::common::{lost, member, member_of, wait_out_elections};
+use crate::common::{MEMBERS, lost, wait_out_elections};
 
 pub(crate) fn record_of_term_4(index: u64) -> Append {
     let append = Append::by("n2", 4).after(if index > 1 { 4 } else { 0 }, index - 1);
@@ -18,7 +20,7 @@ pub(crate) fn record_of_term_4(index: u64) -> Append {
 
 /// A member that has acknowledged three records of term 4, in which it voted for `n2`.
 fn voter() -> Lone {
-    let mut node = member();
+    let mut node = Lone::plain(&MEMBERS);
     node.ask_vote("n2", 4, 0, 0);
     (1..=3).for_each(|index| node.hear(&record_of_term_4(index)));
     assert_eq!(node.acks().last(), Some(&(4, 3)));
@@ -170,7 +172,7 @@ fn a_wiped_member_does_not_recover_from_records_of_old_terms() {
 
 #[test]
 fn empty_disks_of_all_members_begin_a_group() {
-    let mut node = member();
+    let mut node = Lone::plain(&MEMBERS);
     node.restart_after(LoneDisk::wipe);
     node.sent();
     node.ask_vote("n2", 1, 0, 0);
@@ -190,7 +192,7 @@ fn empty_disks_of_all_members_begin_a_group() {
 /// a crash in between, it voted on a disk without that status.
 #[test]
 fn a_disk_that_has_a_vote_and_does_not_say_that_it_is_whole_says_so_before_the_next() {
-    let mut node = member();
+    let mut node = Lone::plain(&MEMBERS);
     node.restart_after(LoneDisk::wipe);
     node.hold_writes();
     node.answer_vote("n2", (1, false, true));
@@ -231,7 +233,7 @@ fn a_sole_member_reports_that_no_other_has_its_records() {
 /// Fails if the end of the store's reading has a member campaign at once that may promise nothing.
 #[test]
 fn a_damaged_stream_that_is_alone_waits_in_peace() {
-    let mut node = member_of(&["n1"], stream("S"));
+    let mut node = Lone::start(config(&["n1"], stream("S")), LoneDisk::default());
     node.elect(&[]);
     let (subject, header) = (Bytes::from_static(b"s.a"), Bytes::new());
     node.request(Request::Publish { subject, header, payload: Bytes::from_static(b"x") });

@@ -6,7 +6,7 @@ use jetwake::event::{Damage, Damaged, Event, Failure, RecoveryStatus, Request};
 use jetwake::ids::{ByteCount, GroupId, Index, PeerId, Sequence, Term};
 use jetwake::subject::Subject;
 use jetwake::wire::{EntryKind, StreamMessageView, VoteRequest};
-use jetwake_sim::lone::{Append, Lone};
+use jetwake_sim::lone::{Append, Lone, LoneDisk, config};
 use jetwake_sim::setup::stream;
 
 use crate::common::{MEMBERS, member, member_of, member_without_cache, release_loads, set_options};
@@ -151,7 +151,7 @@ fn a_leader_refuses_publishes_while_no_quorum_has_room() {
     full.hear(&message(0));
     let mark = full.sent().pop().unwrap().reply;
 
-    let mut node = member_of(&MEMBERS, stream("S"));
+    let mut node = Lone::start(config(&MEMBERS, stream("S")), LoneDisk::default());
     node.elect(&["n2"]);
     let mut refuses = |marks: [&Option<Subject>; 2]| {
         let (term, last) = (node.status().term.get(), node.status().last.index.get());

@@ -15,8 +15,8 @@ use jetwake::wire::{EntryKind, PeerState};
 use jetwake_sim::lone::{Lone, LoneDisk, config};
 
 use crate::common::{
-    MEMBERS, after, commit, configured_with, json, leader, member, member_with, millis, seconds,
-    stream,
+    MEMBERS, after, commit, configured_with, json, leader, member_with, millis, plain_member,
+    seconds, stream,
 };
 
 /// A leader whose followers `n2` and `n3` have one record and none.
@@ -68,11 +68,12 @@ fn a_leader_whose_machine_pauses_hands_over_and_does_not_lead_before_it_goes_on(
     assert_eq!(node.status().role, Some(Role::Follower));
     node.wait(seconds(60));
     assert_eq!(node.status().role, Some(Role::Follower), "it does not ask for votes");
-    assert!(matches!(node.health(), Health::NoLeader { silent } if silent >= seconds(60)));
+    let Health::Stuck(why) = node.health() else { panic!("{}", node.health()) };
+    assert!(why.starts_with("no leader for 60 s;"), "{why}");
     node.machine_says(StateMachineEvent::Resumed);
     node.elect(&["n3"]);
 
-    let mut alone = Lone::plain(&["n1"]);
+    let mut alone = plain_member(&["n1"]);
     alone.elect(&[]);
     alone.machine_says(StateMachineEvent::Paused);
     alone.wait(seconds(60));
@@ -121,7 +122,7 @@ fn a_node_waiting_to_be_added_reports_no_loss() {
 /// Fails if it waits for an election timeout although no other leader can exist.
 #[test]
 fn a_new_group_of_one_member_has_a_leader_at_once() {
-    let mut node = Lone::plain(&["n1"]);
+    let mut node = plain_member(&["n1"]);
     node.restart_after(LoneDisk::wipe);
     node.wait(Duration::ZERO);
     assert_eq!(node.status().role, Some(Role::Leader));
@@ -144,7 +145,8 @@ fn health_names_what_is_wrong() {
     node.wait(seconds(9));
     assert!(matches!(node.health(), Health::NoLeader { .. }));
 
-    let mut node = member();
+    // With a census, the group would be stuck by the end.
+    let mut node = Lone::plain(&MEMBERS);
     node.hear(&after(0).commit(1).entry("a"));
     assert_eq!(node.health(), Health::Healthy);
     node.wait(millis(2_500));

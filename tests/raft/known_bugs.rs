@@ -49,7 +49,7 @@ use jetwake_sim::{ClientPlan, Cluster, Setup};
 
 use crate::common::{
     MEMBERS, after, await_campaign, fill, follower, leader, member, member_with,
-    member_without_cache, millis, record, seconds,
+    member_without_cache, millis, plain_member, record, seconds,
 };
 
 fn texts(node: &Lone) -> Vec<String> {
@@ -353,7 +353,7 @@ fn defect_23_a_vote_leaves_when_it_is_written() {
 #[test]
 fn defect_24_an_older_terms_entry_is_not_committed_by_counting() {
     // Figure 8 of the Raft paper: this node leads in term 2, its record reaches one other of five.
-    let mut node = Lone::plain(&["n1", "n2", "n3", "n4", "n5"]);
+    let mut node = plain_member(&["n1", "n2", "n3", "n4", "n5"]);
     node.hear(&Append::by("n5", 1).entry("one"));
     node.elect(&["n2", "n3"]);
     let second = node.status().term.get();

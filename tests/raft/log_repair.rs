@@ -9,17 +9,18 @@ use jetwake::wire::EntryKind;
 use jetwake_sim::lone::{Append, Lone, LoneDisk, Message, config};
 use jetwake_sim::setup::stream;
 
-use crate::common::{json, member_of, release_loads, set_options, wait_out_elections};
+use crate::common::{
+    json, member_of, release_loads, start_member, wait_out_doubts, wait_out_elections,
+};
 
 const TEXTS: [&str; 6] = ["one", "two", "three", "four", "five", "six"];
 
-/// Restarts with the option to repair, after `alter` has damaged the disk.
+/// Restarts after `alter` has damaged the disk.
 fn restart(node: &mut Lone, alter: impl FnOnce(&mut LoneDisk)) {
     node.restart_after(|disk| {
         alter(disk);
         disk.hold_loads = true;
     });
-    set_options(node, |options| options.repair_logs = true);
     release_loads(node);
 }
 
@@ -33,7 +34,7 @@ fn member(names: [&str; 3], term: u64, corrupt: &[u64]) -> Lone {
     let mut config = config(&names, GroupKind::Plain);
     // Only the newest records are served from memory.
     config.limits.log_cache = ByteCount::new(200);
-    let mut node = Lone::start(config, LoneDisk::default());
+    let mut node = start_member(config, LoneDisk::default());
     (0..6).for_each(|at| node.hear(&record(at, term)));
     assert_eq!(node.acks().last(), Some(&(term, 6)));
     restart(&mut node, |disk| corrupt.iter().for_each(|index| disk.spoil_record(*index)));
@@ -53,6 +54,7 @@ fn exchange(one: &mut Lone, two: &mut Lone) {
             let payload = match sent.message {
                 Message::Other(payload) => payload,
                 Message::Append(entry) => entry.to_bytes(),
+                Message::VoteRequest(request) if request.term.get() == 0 => continue,
                 other => panic!("unexpected {other:?}"),
             };
             if to.listens(&sent.subject) {
@@ -91,7 +93,7 @@ fn two_members_with_different_corrupt_records_repair_each_other() {
 #[test]
 fn a_member_supplies_the_corrupt_record_that_has_added_it_again() {
     let [mut one, mut two] = [["n1", "n2", "n3"], ["n2", "n1", "n3"]].map(|names| {
-        let mut node = Lone::start(config(&names, GroupKind::Plain), LoneDisk::default());
+        let mut node = start_member(config(&names, GroupKind::Plain), LoneDisk::default());
         let change =
             |at, kind| record(at, 4).part(kind, PeerId::from_name("n2").as_bytes().to_vec());
         node.hear(&change(0, EntryKind::RemovePeer));
@@ -131,6 +133,7 @@ fn a_member_with_a_corrupt_record_votes_by_the_end_of_its_log() {
 #[test]
 fn a_leader_replaces_the_records_from_a_corrupt_one_on() {
     let mut node = first(&[5]);
+    wait_out_doubts(&mut node);
     let heartbeat = Append::by("n3", 4).after(4, 6).commit(6);
     node.hear(&heartbeat);
     assert!(node.disk.durable_log().is_impaired());
@@ -144,6 +147,7 @@ fn a_leader_replaces_the_records_from_a_corrupt_one_on() {
 #[test]
 fn a_vote_that_waits_for_the_disk_is_dropped_when_the_log_is_truncated() {
     let mut node = first(&[5]);
+    wait_out_doubts(&mut node);
     node.hold_writes();
     node.ask_vote("n2", 5, 4, 6);
     node.hear(&Append::by("n2", 5).after(4, 6));

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 
+use jetwake::Setup;
 use jetwake::command::Command;
 use jetwake::config::GroupKind;
 use jetwake::event::{Event, Request};
@@ -60,10 +61,15 @@ impl Hooks for Costs {
 impl Cluster {
     /// Starts the nodes, and lets every group elect a leader.
     fn new(options: &Options) -> Self {
+        Self::with_setup(Some(&Setup::default()), options)
+    }
+
+    fn with_setup(setup: Option<&Setup>, options: &Options) -> Self {
         let groups = (0..GROUPS).map(|number| (format!("G{number}"), GroupKind::Plain));
         let mut cluster = Self::stopped(3, groups);
         for at in 0..3 {
             cluster.servers[at].options = Some(options.clone());
+            cluster.servers[at].setup = setup.cloned();
             cluster.start_empty(at);
         }
         cluster.wait(Duration::from_millis(30_100));
@@ -92,7 +98,8 @@ impl Cluster {
 /// the responses.
 #[test]
 fn idle_groups_share_their_heartbeats() {
-    let mut cluster = Cluster::new(&Options::default());
+    // With the program's setup, idle groups sleep.
+    let mut cluster = Cluster::with_setup(None, &Options::default());
     let beats = 20;
     cluster.wait(Timers::default().heartbeat * u32::try_from(beats).expect("twenty is small"));
     let (messages, heartbeats) = (cluster.messages, u64::from(GROUPS) * 2 * beats);
@@ -107,7 +114,7 @@ fn idle_groups_share_their_heartbeats() {
 }
 
 fn with_flushes_in_flight(max: usize) -> Cluster {
-    let mut options = Options::default();
+    let mut options = Options::recommended();
     options.flushes_in_flight = NonZeroUsize::new(max);
     Cluster::new(&options)
 }
@@ -144,7 +151,7 @@ fn a_stalled_disk_only_slows_the_turns() {
 #[test]
 fn a_one_way_commit_reaches_the_followers_and_gets_no_response() {
     for (one_way, expected) in [(false, 8), (true, 6)] {
-        let mut options = Options::default();
+        let mut options = Options::recommended();
         options.one_way_commits = one_way;
         let mut cluster = Cluster::new(&options);
         cluster.propose_everywhere();

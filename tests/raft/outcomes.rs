@@ -13,10 +13,11 @@ use jetwake::options::Options;
 use jetwake::status::{AwaitedCommand, Health};
 use jetwake::time::{Duration, Time};
 use jetwake::wire::ApiError;
-use jetwake_sim::lone::{Append, GROUP, Lone, config};
+use jetwake_sim::lone::{Append, GROUP, config};
 use jetwake_sim::setup::stream;
 
 use crate::cluster::{Cluster, Hooks};
+use crate::common::plain_member;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 const BARRIER: Request = Request::Linearizable(Query::Barrier);
@@ -46,6 +47,7 @@ impl Hooks for Mail {
     }
 }
 
+/// A node without options, which has no commands or deadlines but those of its group.
 fn node(at: usize, kind: GroupKind) -> Node {
     let mut config = config(&NAMES, kind);
     config.name = NAMES[at].into();
@@ -72,7 +74,7 @@ impl Trio {
     /// Starts the members, and makes `n1` their leader.
     fn led() -> Self {
         let mut trio = Self::stopped(3, [("LONE".into(), GroupKind::Plain)]);
-        let mut options = Options::default();
+        let mut options = Options::recommended();
         (options.leadership_changes, options.linearizable_reads) = (true, 3);
         for at in 0..3 {
             (trio.servers[at].config.seed, trio.servers[at].options) = (1, Some(options.clone()));
@@ -375,7 +377,7 @@ fn misuse_is_reported_and_changes_nothing() {
 
 #[test]
 fn a_load_stays_awaited_until_the_right_event_completes_it_once() {
-    let mut follower = Lone::plain(&NAMES);
+    let mut follower = plain_member(&NAMES);
     follower.hear(&Append::by("n2", 1).entry("a"));
     let mut node = node(0, GroupKind::Plain);
     node.handle(Time::ZERO, Event::Opened { group: GROUP, disk: follower.disk.opened() });

@@ -14,8 +14,9 @@ use jetwake::wire::{ConsumerConfig, EntryKind, MessageDelete, StreamConfig, Sync
 use jetwake_sim::lone::{Append, Lone, LoneDisk, Message, config};
 
 use crate::common::{
-    MEMBERS, after, await_campaign, commit, follower, json, last, lead, leader, member, member_of,
-    member_with, millis, peer, record, record_bytes, refusals, seconds, stream,
+    MEMBERS, after, await_campaign, commit, follower, follower_without_options, json, last, lead,
+    leader, member, member_of, member_with, millis, peer, plain_member, record, record_bytes,
+    refusals, seconds, stream, wait_out_doubts,
 };
 
 #[test]
@@ -51,7 +52,7 @@ fn a_leader_takes_what_members_forward_and_nothing_of_others() {
 
 #[test]
 fn a_member_that_is_alone_leads_again_as_soon_as_its_disk_is_read() {
-    let mut node = Lone::plain(&["n1"]);
+    let mut node = plain_member(&["n1"]);
     node.elect(&[]);
     node.propose("kept");
     node.restart();
@@ -68,7 +69,7 @@ fn a_member_that_is_alone_leads_again_as_soon_as_its_disk_is_read() {
 fn an_observer_never_asks_for_votes_and_one_that_led_hands_over() {
     for voters in [&["n2"][..], &[]] {
         let members = if voters.is_empty() { &MEMBERS[..1] } else { &MEMBERS[..] };
-        let mut node = Lone::plain(members);
+        let mut node = plain_member(members);
         node.elect(voters);
         node.request(Request::Observe { observer: true });
         assert_eq!(node.status().role, Some(Role::Observer));
@@ -188,7 +189,8 @@ fn a_record_that_is_applied_in_part_is_committed() {
 /// Fails if the next term comes first: its vote is one more write for that disk, and the one before counts for nothing.
 #[test]
 fn a_candidate_goes_on_to_no_other_term_before_its_own_vote_is_on_disk() {
-    let mut node = follower(1, 1);
+    // A census would add messages and deadlines.
+    let mut node = follower_without_options(1, 1);
     node.hold_writes();
     await_campaign(&mut node);
     let (term, timers) = (node.status().term, node.config().timers.clone());
@@ -259,6 +261,7 @@ fn damage_that_is_found_again_is_listed_once() {
         other => panic!("{other:?}"),
     };
     assert_eq!(listed(&node), (1, 1));
+    wait_out_doubts(&mut node);
     // The same place of the log goes bad again before anything is repaired.
     node.hear(&after(3).commit(3));
     node.feed(&record(1).led_in(1));
@@ -401,7 +404,7 @@ fn a_joining_peer_gets_a_heartbeat_as_soon_as_it_is_current() {
 /// A shorter copy may be subject to an erasure that the peer has not received yet.
 #[test]
 fn a_peer_is_counted_with_once_it_has_the_record_with_which_its_addition_began() {
-    let mut node = Lone::plain(&["n1", "n2"]);
+    let mut node = plain_member(&["n1", "n2"]);
     let term = lead(&mut node, "n2");
     node.propose("two");
     node.request(Request::AddPeer { peer: PeerId::from_name("n4") });
@@ -511,6 +514,7 @@ fn a_member_is_whole_only_when_the_snapshot_that_heals_it_is_on_disk() {
     let mut node = follower(3, 3);
     node.restart_after(|disk| disk.spoil_record(1));
     assert!(matches!(node.status().standing, RecoveryStatus::Impaired(_)));
+    wait_out_doubts(&mut node);
     node.hear(&after(5).commit(5));
     node.hold_writes();
     node.feed(&after(5).commit(5).led_in(1).snapshot("state", &MEMBERS));

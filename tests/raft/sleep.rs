@@ -6,7 +6,6 @@ use jetwake::command::{Answer, Command, Role};
 use jetwake::config::GroupKind;
 use jetwake::event::{Damage, Event, Failure, Request, Routed};
 use jetwake::ids::{GroupId, Term};
-use jetwake::limits::Timers;
 use jetwake::options::Options;
 use jetwake::raft::{Health, Status};
 use jetwake::time::{Duration, Time};
@@ -71,17 +70,13 @@ impl Cluster {
         cluster.anonymous = anonymous;
         for at in 0..3 {
             cluster.servers[at].options = Some(Options::recommended());
-            cluster.start_empty(at);
-            if at < watching {
-                cluster.watch(at);
+            if at >= watching {
+                cluster.servers[at].setup = None;
             }
+            cluster.start_empty(at);
         }
         cluster.wait(seconds(30));
         cluster
-    }
-
-    fn watch(&mut self, at: usize) {
-        self.queue(at, Event::WatchPeers { silence: Timers::default().peer_silence() });
     }
 
     fn status(&self, at: usize, group: GroupId) -> Status {
@@ -194,7 +189,6 @@ fn a_member_that_returns_catches_up_with_a_sleeping_group() {
     assert!(cluster.now.since(heard.expect("earlier contact")) >= seconds(20));
     cluster.silent.clear();
     cluster.create_node(absent);
-    cluster.watch(absent);
     cluster.open_disk(absent);
     cluster.wait(seconds(2));
     assert_eq!(cluster.status(absent, FIRST).commit, cluster.status(leader, FIRST).commit);
@@ -209,7 +203,6 @@ fn a_leader_that_hangs_just_after_a_member_has_restarted_is_replaced_as_quickly(
     cluster.wait(millis(60));
     cluster.kill(restarted);
     cluster.create_node(restarted);
-    cluster.watch(restarted);
     cluster.open_disk(restarted);
     cluster.wait(millis(10));
     cluster.handle(leader, Event::Connected(cluster.peer(restarted)));

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Deref, DerefMut};
 
+use jetwake::Setup;
 use jetwake::command::{Answer, Command, Destination};
 use jetwake::config::{Config, GroupConfig, GroupKind};
 use jetwake::event::{Event, Opened, Request};
@@ -47,7 +48,10 @@ impl Hooks for () {}
 /// A node, if it runs, and what outlives it.
 pub(crate) struct Server {
     pub(crate) config: Config,
-    /// The options that the node receives when it starts.
+    /// The argument of `Node::start`, by default the program's. With `None`, the node comes from
+    /// `Node::new`, as under the driver of an earlier release.
+    pub(crate) setup: Option<Setup>,
+    /// Replaces the setup's options.
     pub(crate) options: Option<Options>,
     /// The shards of its next node. `JETWAKE_THREADS` sets the default.
     pub(crate) shards: usize,
@@ -106,6 +110,7 @@ impl<H: Hooks + Default> Cluster<H> {
             let groups = groups.clone();
             Server {
                 config: Config { name: name.clone(), domain, seed, limits, timers, groups },
+                setup: Some(Setup::default()),
                 options: None,
                 shards: std::env::var("JETWAKE_THREADS")
                     .map_or(1, |it| it.parse().expect("a number")),
@@ -143,9 +148,16 @@ impl<H: Hooks> Cluster<H> {
         self.servers[at].node.as_mut().expect("the node runs")
     }
 
-    /// Creates a server's node and queues its options. Its groups are not open yet.
+    /// Creates a server's node. Its groups are not open yet.
     pub(crate) fn create_node(&mut self, at: usize) {
         let server = &mut self.servers[at];
+        if let Some(mut setup) = server.setup.clone() {
+            setup.options = server.options.clone().unwrap_or(setup.options);
+            setup.sharding.count = server.shards;
+            let node = Node::start(self.now, server.config.clone(), &setup);
+            server.node = Some(node.expect("a valid configuration"));
+            return;
+        }
         let node =
             server.node.insert(Node::new(server.config.clone()).expect("a valid configuration"));
         if server.shards > 1 {

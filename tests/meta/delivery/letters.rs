@@ -17,6 +17,14 @@ impl Client {
         client
     }
 
+    /// The servers act as an earlier release, and do not report themselves.
+    fn outdated() -> Self {
+        let mut servers = Servers::serving(3);
+        servers.without_fitness.extend(0..3);
+        servers.restart_as_they_are();
+        Self::of(servers)
+    }
+
     fn limit_target(&mut self, action: &str, limits: &str) {
         self.script(&format!(
             r#"api STREAM.{action}.DEAD {{"name":"DEAD","subjects":["dead.>"],"num_replicas":3,"allow_direct":true{limits}}}"#
@@ -223,7 +231,7 @@ fn a_refused_letter_blocks_no_other_and_is_stored_once_when_it_fits() {
 fn letters_keep_their_order_while_the_target_is_full_or_a_server_may_be_outdated() {
     for (mut client, limits) in [
         (Client::upgraded(), r#","max_msgs":1,"discard":"new""#),
-        (Client::new(), r#","max_msg_size":400"#),
+        (Client::outdated(), r#","max_msg_size":400"#),
     ] {
         client.limit_target("CREATE", limits);
         client.script(CONSUMER);

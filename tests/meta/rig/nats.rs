@@ -4,7 +4,6 @@ use bytes::Bytes;
 use jetwake::command::ClientCommand;
 use jetwake::config::{Config, GroupKind, MetaConfig};
 use jetwake::event::{ClientEvent, ClientMessage, Event};
-use jetwake::ids::GroupId;
 use jetwake::options::{AccountOptions, ClientOptions, Options};
 use jetwake::subject::matches;
 use jetwake::time::{Duration, Time};
@@ -62,7 +61,7 @@ impl Servers {
     pub(crate) fn serving_with(count: usize, change: impl Fn(&mut Config, &mut Options)) -> Self {
         let mut servers = Self::with_meta(count, MetaConfig::default());
         for server in &mut servers.servers {
-            let options = server.options.insert(Options::default());
+            let options = server.options.insert(Options::recommended());
             options.clients = Some(ClientOptions::default());
             change(&mut server.config, options);
         }
@@ -115,14 +114,10 @@ impl Servers {
         if self.nats.is_some() {
             // The program does the same.
             if self.has_meta_group(at) {
-                for group in (0..self.servers[at].config.groups.len() as u32).map(GroupId) {
-                    self.queue(at, Event::SelfManaged { group });
-                }
                 self.queue(
                     at,
                     Event::ServersNamed((0..self.count()).map(super::server_name).collect()),
                 );
-                self.queue(at, Event::RecoverGroups);
             }
             let further = self.nats().further.clone();
             if !further.is_empty() {

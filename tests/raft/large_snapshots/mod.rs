@@ -16,7 +16,7 @@ use jetwake::ids::{ByteCount, CheckpointId};
 use jetwake::wire::RaftSnapshot;
 use jetwake_sim::lone::{self, Applied, Lone, LoneDisk};
 
-use crate::common::{MEMBERS, after};
+use crate::common::{MEMBERS, after, start_member};
 
 /// Bytes of a part.
 const PART: usize = 16;
@@ -28,7 +28,7 @@ fn member(records: u64) -> Lone {
     config.limits.snapshot_parts_in_flight = ByteCount::new(4 * PART as u64);
     let mut disk = LoneDisk::default();
     disk.snapshots_in_parts = true;
-    let mut node = Lone::start(config, disk);
+    let mut node = start_member(config, disk);
     hear_records(&mut node, 0, records);
     node
 }

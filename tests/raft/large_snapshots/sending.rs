@@ -8,7 +8,7 @@ use jetwake::subject::Subject;
 use jetwake::wire::{AppendResponse, SnapshotId, SnapshotTransfer, TransferMessage};
 use jetwake_sim::lone::{Lone, LoneDisk, Message, Sent};
 
-use crate::common::{refusals, release_loads, reported, seconds, term};
+use crate::common::{refusals, release_loads, reported, seconds, start_member, term};
 use crate::large_snapshots::{PART, checkpoint, hear_records, member, state, with_snapshot};
 
 /// The inboxes of a follower that supports parts, and of one that does not.
@@ -224,7 +224,7 @@ fn a_server_of_another_kind_gets_what_fits_into_one_message() {
         if !fits {
             config.limits.peer_message = ByteCount::new(280);
         }
-        let mut node = Lone::start(config, LoneDisk::default());
+        let mut node = start_member(config, LoneDisk::default());
         hear_records(&mut node, 0, 3);
         checkpoint(&mut node, &state(1));
         hear_records(&mut node, 3, 1);

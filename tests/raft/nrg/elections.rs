@@ -5,7 +5,7 @@ use jetwake::event::TermAndVote;
 use jetwake::ids::{Index, PeerId, Term};
 use jetwake_sim::lone::Lone;
 
-use crate::common::{after, await_campaign, member, member_that_holds_nothing};
+use crate::common::{after, await_campaign, member, member_that_holds_nothing, plain_member};
 use crate::nrg::records;
 
 /// A new leader inherits a record and does not know whether a quorum has it: its own first record,
@@ -18,7 +18,7 @@ use crate::nrg::records;
 /// then the acknowledgement of the inherited record commits it.
 #[test]
 fn nrg_append_entry_can_establish_quorum_after_leader_change() {
-    let mut node = Lone::plain(&["n1", "n2"]);
+    let mut node = plain_member(&["n1", "n2"]);
     node.hold_applies = true;
     node.hear(&after(0).entry("inherited"));
     node.elect(&["n2"]);

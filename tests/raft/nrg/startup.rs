@@ -8,12 +8,15 @@ use jetwake::event::{Loss, RecoveryStatus};
 use jetwake::ids::{Index, Term};
 use jetwake_sim::lone::Lone;
 
-use crate::common::{after, last, lost, member, wait_out_elections};
+use crate::common::{MEMBERS, after, last, lost, member, wait_out_elections};
 use crate::nrg::records;
 
 /// A member that has stored and acknowledged so many records of term 1.
 fn with_records(count: u64) -> Lone {
-    let mut node = member();
+    filled(member(), count)
+}
+
+fn filled(mut node: Lone, count: u64) -> Lone {
     for index in 0..count {
         node.hear(&after(index).commit(index).entry(TEXTS[index as usize]));
     }
@@ -57,7 +60,8 @@ fn is_repaired(node: &mut Lone, from: u64, through: u64) {
 /// Fails without `self.log.end_here(context.out)` in `Raft::end_log_at_damage`.
 #[test]
 fn nrg_truncate_on_startup() {
-    let mut node = with_records(2);
+    // With the program's options, a member repairs its log in place.
+    let mut node = filled(Lone::plain(&MEMBERS), 2);
     node.restart_after(|disk| disk.spoil_record(2));
     assert_eq!(node.log(), records(&[(1, "one")]));
     assert_eq!(node.disk.durable_log().last(), Index::new(1), "the second is cut on disk, too");

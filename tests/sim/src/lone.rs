@@ -19,6 +19,7 @@ mod message;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use jetwake::Setup;
 use jetwake::command::{Answer, CheckpointUpdate, Command, Destination, Report, Role};
 use jetwake::config::{Config, GroupConfig, GroupKind};
 use jetwake::event::{CheckpointStep, Event, Request, StateMachineEvent};
@@ -28,6 +29,7 @@ use jetwake::node::Node;
 use jetwake::raft::{Health, Status};
 use jetwake::subject::{self, Subject};
 use jetwake::time::{Duration, Time};
+use jetwake::wire::control::Channel;
 use jetwake::wire::{AppendEntry, AppendResponse, VoteRequest, VoteResponse};
 
 use crate::network::{Subscriptions, is_literal};
@@ -46,6 +48,8 @@ const SPINS: u32 = 1000;
 #[derive(Debug)]
 pub struct Lone {
     config: Config,
+    /// The argument of [`Node::start`], or `None` for [`Node::new`].
+    setup: Option<Setup>,
     node: Node,
     now: Time,
     /// The disk, which survives restarts.
@@ -98,20 +102,37 @@ pub fn config(members: &[&str], kind: GroupKind) -> Config {
     }
 }
 
+fn create_node(now: Time, config: &Config, setup: Option<&Setup>) -> Node {
+    let node = match setup {
+        Some(setup) => Node::start(now, config.clone(), setup),
+        None => Node::new(config.clone()),
+    };
+    node.expect("the configuration works")
+}
+
 impl Lone {
     /// Starts a node with an empty disk and one plain group. The node is the first of the members.
     pub fn plain(members: &[&str]) -> Self {
         Self::start(config(members, GroupKind::Plain), LoneDisk::default())
     }
 
-    /// Starts a node on a disk.
+    /// Starts a node on a disk, with every option off.
     ///
     /// # Panics
     /// If the configuration is invalid.
     pub fn start(config: Config, disk: LoneDisk) -> Self {
-        let node = Node::new(config.clone()).expect("the configuration works");
+        Self::start_with(config, disk, None)
+    }
+
+    /// Like [`start`](Self::start). With a setup, each start uses [`Node::start`].
+    ///
+    /// # Panics
+    /// If the configuration is invalid.
+    pub fn start_with(config: Config, disk: LoneDisk, setup: Option<Setup>) -> Self {
+        let node = create_node(EPOCH, &config, setup.as_ref());
         let mut lone = Self {
             config,
+            setup,
             node,
             now: EPOCH,
             disk,
@@ -144,7 +165,7 @@ impl Lone {
         self.disk.crash();
         alter(&mut self.disk);
         self.config.seed += 1;
-        self.node = Node::new(self.config.clone()).expect("the configuration has worked before");
+        self.node = create_node(self.now, &self.config, self.setup.as_ref());
         self.held_applies.clear();
         self.subscriptions = Subscriptions::default();
         self.catchup_inboxes.clear();
@@ -219,12 +240,19 @@ impl Lone {
     fn send(&mut self, to: Destination, subject: Subject, reply: Option<Subject>, payload: Bytes) {
         let literal = |subject: &Subject| is_literal(subject.as_bytes());
         assert!(literal(&subject) && reply.as_ref().is_none_or(literal), "sends to {subject}");
+        // The test plays the members of a group, and pulses pass between their servers.
+        if self.setup.is_some() && Channel::of(subject.as_bytes()) == Some(Channel::Pulse) {
+            return;
+        }
         let message = Message::read(&subject, &payload);
         if reply.as_ref().is_some_and(subject::is_catchup_progress) {
             self.catchup_progress.clone_from(&reply);
         }
         match &message {
-            Message::Append(_) if !reply.as_ref().is_some_and(subject::is_catchup_progress) => {
+            // A heartbeat that only announces a commit may have no reply subject.
+            Message::Append(_)
+                if reply.as_ref().is_some_and(|it| !subject::is_catchup_progress(it)) =>
+            {
                 self.append_replies.clone_from(&reply);
             }
             Message::VoteRequest(_) => self.vote_replies.clone_from(&reply),

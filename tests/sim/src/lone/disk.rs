@@ -7,7 +7,7 @@ use bytes::Bytes;
 use jetwake::command::{Command, LogChange, SnapshotFile, StoreChange};
 use jetwake::event::{Damage, Damaged, Event, Failure, Opened, RecoveryStatus, StoreMark};
 use jetwake::ids::{ByteCount, Index, LoadId, WriteId};
-use jetwake::memory::Buffered;
+use jetwake::memory::{Buffered, MemoryDisk};
 
 use crate::log::Log;
 use crate::store::Store;
@@ -28,6 +28,7 @@ pub struct LoneDisk {
     unreadable: BTreeSet<Index>,
     log: Buffered<Log>,
     store: Store,
+    pages: MemoryDisk,
     waiting: VecDeque<WriteId>,
     loads: VecDeque<Load>,
     events: VecDeque<Event>,
@@ -95,7 +96,13 @@ impl LoneDisk {
                 self.events.push_back(Event::StoreSynced { group, through });
                 Ok(())
             }
-            Command::Read { id, first, last, messages, bytes, .. } => {
+            Command::Page { .. } => {
+                self.pages.perform(command);
+                self.events.extend(self.pages.poll());
+                Ok(())
+            }
+            Command::Read { id, first, last, messages, bytes, .. }
+            | Command::ReadSummaries { id, first, last, messages, bytes, .. } => {
                 let (messages, next) = self.store.read(first, last, messages, bytes);
                 let read = Event::Read { load: id, messages, next };
                 match self.hold_loads {
