@@ -18,6 +18,7 @@
 //! ```
 
 mod backend;
+mod capacity;
 mod forming;
 
 use std::net::SocketAddr;
@@ -280,6 +281,7 @@ impl<S: Storage> StorageServer<S> {
         if let Some(service) = server.service() {
             transport.serve_nats(service, server.nats_leaf.is_some()).await?;
         }
+        let has_listener = attach.is_some();
         attach.into_iter().for_each(|attach| attach(&mut transport));
         for (name, access) in server.account_connections() {
             let connected = transport.serve_nats_account(name, access).await;
@@ -292,10 +294,15 @@ impl<S: Storage> StorageServer<S> {
                 .inspect_err(|_| tracing::error!(target: LOG, "nats_system cannot connect"))?;
         }
         let address = transport.address();
-        let reloader =
-            Reloader { started: Arc::new(server.clone()), transport: transport.reloader() };
         let ((mut setup, events), clock) =
             (server.setup(transport.client_options()), Clock::start());
+        let offered = setup.options.server.as_ref().filter(|_| matches!(disk, Backend::Disk(_)));
+        let capacity = offered.map(|it| capacity::CapacityWatch::start(server, it, weak.clone()));
+        let reloader = Reloader {
+            started: Arc::new(server.clone()),
+            transport: transport.reloader(),
+            capacity: capacity.filter(|_| has_listener),
+        };
         setup.sharding.count = shards;
         if shards > 1 && server.jetstream.is_some() {
             tracing::info!(target: LOG, "streams run in {shards} shards");
@@ -399,6 +406,8 @@ async fn open_disk(
 pub struct Reloader {
     started: Arc<ServerConfig>,
     transport: transport::Reloader,
+    /// Only a server with its own listener reloads its capacity.
+    capacity: Option<capacity::CapacityWatch>,
 }
 
 impl Reloader {
@@ -428,6 +437,7 @@ impl Reloader {
             // Peers behind a NATS server have no addresses to dial.
             self.transport.set_peers(new.peers.clone());
         }
+        self.capacity.iter().for_each(|capacity| capacity.reload(config));
         Ok(self.started.needing_restart(config))
     }
 }
