@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use super::engine::RESERVE;
+use super::engine::{KEPT_FOR_START, RESERVE};
 use super::failure::{is_full, unless_corrupt};
 use super::files::{create_private, private_file};
 use super::keys::DataKey;
@@ -117,7 +117,8 @@ impl DataDir {
         let names = server(&self.path)?;
         match names.first().filter(|_| names.iter().all(|found| found != name)).cloned() {
             Some(found) => Err(DiskError::OtherServer { file, found, expected: name.into() }),
-            None => write_server(&self.path, name),
+            None if names.is_empty() => write_server(&self.path, name),
+            None => unless_full(write_server(&self.path, name)),
         }
     }
 
@@ -152,10 +153,22 @@ fn lock(dir: &Path) -> Result<File, DiskError> {
     let opened = private_file().read(true).open(&path);
     let mut lock = opened.map_err(|error| DiskError::io(&path, error))?;
     held(dir, &lock, lock.try_lock())?;
-    lock.set_len(0)
-        .and_then(|()| writeln!(lock, "{}", std::process::id()))
-        .map_err(|error| DiskError::io(&path, error))?;
+    // The file keeps its block, which a full disk would not give back. Only messages use the ID.
+    let id = format!("{}\n", std::process::id());
+    let written = lock.write_all(id.as_bytes()).and_then(|()| lock.set_len(id.len() as u64));
+    unless_full(written.map_err(|error| DiskError::io(&path, error)))?;
     Ok(lock)
+}
+
+/// Accepts that there is no room for a write that a start can do without.
+fn unless_full(written: Result<(), DiskError>) -> Result<(), DiskError> {
+    match written {
+        Err(DiskError::Io { file, error }) if is_full(&error) => {
+            tracing::warn!(target: LOG, "{}: {error}; the next start writes the file", file.display());
+            Ok(())
+        }
+        written => written,
+    }
 }
 
 /// Converts the result of an attempt to lock a directory.
@@ -189,7 +202,8 @@ pub(super) fn write_copies(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), D
             let mut written = replace(&path, bytes);
             // A node must start on a full disk, or nothing could be deleted.
             let release = |name: &&str| fs::remove_file(dir.join(SEGMENTS).join(name)).is_ok();
-            if written.as_ref().is_err_and(is_full) && RESERVE.iter().rev().any(release) {
+            let mut reserve = RESERVE[KEPT_FOR_START..].iter().rev();
+            while written.as_ref().is_err_and(is_full) && reserve.any(release) {
                 written = replace(&path, bytes);
             }
             written.map_err(|error| DiskError::io(&path, error))?;
@@ -292,7 +306,9 @@ fn check_format(dir: &Path) -> Result<(), DiskError> {
 
 /// Durably sets the format.
 pub(super) fn set_format(dir: &Path, to: Format) -> Result<(), DiskError> {
-    write_copies(dir, FORMAT, to.text().as_bytes())
+    let is_repair = format(dir).is_ok_and(|found| found == Some(to));
+    let written = write_copies(dir, FORMAT, to.text().as_bytes());
+    if is_repair { unless_full(written) } else { written }
 }
 
 /// The name that a file has until it is renamed to `path`.

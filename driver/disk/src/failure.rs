@@ -35,7 +35,7 @@ pub(crate) fn damage(file: &Path, offset: Option<u64>, what: impl Into<String>) 
 }
 
 /// Whether an operation may succeed once space is freed.
-pub(crate) fn is_full(error: &io::Error) -> bool {
+pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 

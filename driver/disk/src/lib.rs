@@ -3,7 +3,7 @@
 //! Logs, messages, votes and snapshots of all groups share one sequence of segment files. One thread
 //! appends to it, and one fsync serves every write that waits. A stream's store refers to the
 //! messages in the log records, so their bytes are written once. A second thread reads. Parity
-//! restores a bad sector. Other corrupt data is reported to the core, which repairs it from
+//! restores bad sectors. Other corrupt data is reported to the core, which repairs it from
 //! other replicas.
 //!
 //! The data directory holds the following; `docs/storage-format.md` has the details.
@@ -81,6 +81,8 @@ use tokio::time::Instant;
 use self::data_dir::DataDir;
 use self::engine::{Engine, FsyncHook, Outputs, Sizes};
 use self::failure::damage;
+#[doc(hidden)]
+pub use self::failure::is_full;
 #[doc(hidden)]
 pub use self::files::{Usage, create_private, usage};
 use self::keys::DataKey;

@@ -12,12 +12,13 @@ use std::path::PathBuf;
 use jetwake::event::Damage;
 
 use crate::codec::{self, Cipher};
+use crate::engine::Sizes;
 use crate::failure::{damage, is_full, unless_corrupt};
 use crate::gaps::AfterGap;
 use crate::parity::{self, Parity};
 use crate::segment::{self, DATA, HEADER, Header, MAGIC, Position, Seed};
 use crate::state::{Change, State};
-use crate::volume::{File, PAGE, Volume};
+use crate::volume::{File, PAGE, Volume, write_zeros};
 use crate::{DiskError, LOG};
 
 /// What is known about the last fsync, apart from what the segments say.
@@ -154,6 +155,8 @@ struct Segment<'a> {
     length: u64,
     seed: Seed,
     cipher: Option<Cipher>,
+    /// Whether space that the file gives up may not come back.
+    is_disk_full: bool,
 }
 
 impl<'a> Segment<'a> {
@@ -168,7 +171,9 @@ impl<'a> Segment<'a> {
         let file = volume.open(&name).map_err(|error| DiskError::io(&path, error))?;
         let failed = |error| DiskError::io(&volume.path().join(parity::name(number)), error);
         let parity = Parity::open(volume, number, seed).map_err(failed)?;
-        Ok(Self { parity, file, path, length, seed, cipher: volume.cipher() })
+        let space = volume.space();
+        let is_disk_full = space.is_some_and(|it| it.available < Sizes::of(space).headroom);
+        Ok(Self { parity, file, path, length, seed, cipher: volume.cipher(), is_disk_full })
     }
 
     /// Returns `None` if the batches continue in the next segment.
@@ -235,7 +240,10 @@ impl<'a> Segment<'a> {
                 return broken(end.offset, "the last sector of the batches is unreadable");
             }
             // Remains of later batches must not become valid again behind new ones.
-            self.file.truncate(end.offset)?;
+            let keeps_space = self.is_disk_full && !last;
+            if !keeps_space || write_zeros(&*self.file, end.offset, self.length).is_err() {
+                self.file.truncate(end.offset)?;
+            }
             self.file.sync()?;
         }
         Ok((!last).then_some(End::Complete(self.file, end)))

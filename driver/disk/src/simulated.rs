@@ -57,6 +57,8 @@ pub(crate) struct Files {
     unsynced_links: Vec<Link>,
     /// The size of the file system, if it is limited.
     pub(crate) capacity: Option<u64>,
+    /// Whether another program takes all free space, at once.
+    pub(crate) is_crowded: bool,
     pub(crate) cipher: Option<Cipher>,
     /// The result of [`Volume::sector`], if it is not [`SECTOR`].
     pub(crate) sector: Option<usize>,
@@ -265,6 +267,9 @@ impl Volume for Simulated {
 
     fn space(&self) -> Option<Space> {
         let files = self.files();
+        if files.is_crowded {
+            return Some(Space { total: files.used(), available: 0 });
+        }
         files.capacity.map(|total| Space { total, available: total.saturating_sub(files.used()) })
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::codec::Cipher;
 use crate::data_dir::sync_dir;
-use crate::failure::{is_out_of_descriptors, unless_corrupt};
+use crate::failure::{is_full, is_out_of_descriptors, unless_corrupt};
 use crate::files::private_file;
 use crate::{LOG, outage};
 
@@ -95,6 +95,15 @@ pub(crate) fn write_zeros(file: &dyn File, from: u64, to: u64) -> io::Result<()>
         at += length;
     }
     Ok(())
+}
+
+/// Writes zeros if `fallocate` has failed for any reason but a lack of space. A signal can interrupt
+/// it, and the file systems that lack it report that in several ways.
+fn complete_allocation(file: &dyn File, length: u64, allocated: io::Result<()>) -> io::Result<()> {
+    match allocated {
+        Err(error) if !is_full(&error) => write_zeros(file, 0, length),
+        allocated => allocated,
+    }
 }
 
 /// Reads a range of a file, with zeros in place of the pages that the disk cannot read.
@@ -250,13 +259,36 @@ impl File for Handle {
     }
 
     fn allocate(&self, length: u64) -> io::Result<()> {
-        match rustix::fs::fallocate(&self.file, rustix::fs::FallocateFlags::empty(), 0, length) {
-            Err(rustix::io::Errno::OPNOTSUPP) => write_zeros(self, 0, length),
-            result => Ok(result?),
-        }
+        let allocated =
+            rustix::fs::fallocate(&self.file, rustix::fs::FallocateFlags::empty(), 0, length);
+        complete_allocation(self, length, allocated.map_err(io::Error::from))
     }
 
     fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::io::Errno;
+
+    use super::*;
+
+    #[test]
+    fn only_a_lack_of_space_fails_an_allocation() {
+        let dir = tempfile::tempdir().unwrap();
+        for (error, length) in [
+            (Errno::INTR, Some(5000)),
+            (Errno::INVAL, Some(5000)),
+            (Errno::NOSYS, Some(5000)),
+            (Errno::OPNOTSUPP, Some(5000)),
+            (Errno::NOSPC, None),
+            (Errno::DQUOT, None),
+        ] {
+            let file = Directory(dir.path().into(), None).create("file").unwrap();
+            let allocated = complete_allocation(&*file, 5000, Err(error.into()));
+            assert_eq!(allocated.and_then(|()| file.length()).ok(), length, "{error}");
+        }
     }
 }

@@ -146,6 +146,22 @@ impl Writer {
         self.close_batch();
     }
 
+    /// The bytes that the newest segment's file has after its batches.
+    pub(crate) fn allocated(&self) -> u64 {
+        self.file.length().unwrap_or(0).saturating_sub(self.written.offset)
+    }
+
+    /// Replaces the newest segment, which must be empty, with a file of zeros. After a failure, the
+    /// writer must not be used again.
+    pub(crate) fn continue_in(&mut self, zeros: &str) -> Result<(), Failure> {
+        assert_eq!(self.written.offset, 0, "the segment has batches");
+        let name = segment::name(self.written.segment);
+        let failed = |error| from_io(&self.volume.path().join(&name), &error);
+        self.volume.rename(zeros, &name).and_then(|()| self.volume.sync()).map_err(failed)?;
+        self.file = self.volume.open(&name).map_err(failed)?;
+        Ok(())
+    }
+
     fn close_batch(&mut self) {
         let Position { segment, offset } = self.open.at;
         let changes = std::mem::take(&mut self.open.changes);
@@ -214,9 +230,14 @@ impl Writer {
         let mut pieces: Vec<&[u8]> = vec![&header, &header];
         pieces.extend(batch.data.iter().map(|(_, bytes)| &bytes[..]));
         pieces.extend([&batch.changes[..]; 2]);
+        let of_batch = pieces.len();
+        if !batch.last {
+            // The room for an empty batch, so that a start on a full disk can end the segment.
+            pieces.push(&[0; DATA as usize]);
+        }
         let path = || self.volume.path().join(segment::name(segment));
         self.file.write(offset, &pieces).map_err(|error| WriteError::of(&path(), &error))?;
-        pieces.iter().for_each(|piece| self.parity.append(piece));
+        pieces[..of_batch].iter().for_each(|piece| self.parity.append(piece));
 
         let end = offset + batch.length();
         let length = self.segments.entry(segment).or_default();

@@ -15,7 +15,7 @@ use crate::rig::{A, B, Rig, names, record};
 use crate::support::{Ended, Process, remove_parity, segments, tempdir};
 
 /// The variable with a child's directory. Without it, the children's tests do nothing.
-const DIR: &str = "JETWAKE_DISK_TEST_DIR";
+pub(crate) const DIR: &str = "JETWAKE_DISK_TEST_DIR";
 
 /// This program again, with one test.
 fn child(test: &str, dir: &Path) -> Program {
@@ -183,10 +183,15 @@ fn a_log_that_begins_after_its_snapshot_is_damage() {
 
 #[test]
 fn a_full_disk_is_reported_and_writes_resume_when_there_is_room() {
+    on_small_disk("faults::child_that_fills_its_disk");
+}
+
+/// Runs a test whose [`DIR`] is a file system of 72 MiB. It prints "full disk: seen" at its end.
+pub(crate) fn on_small_disk(test: &str) {
     let dir = tempdir();
     let mounted = dir.path().join("small");
     fs::create_dir(&mounted).unwrap();
-    let child = child("faults::child_that_fills_its_disk", &mounted);
+    let child = child(test, &mounted);
     // A file system of its own, seen by the child alone and gone with it.
     let script = "mount -t tmpfs -o size=72m tmpfs \"$1\" && shift && exec \"$@\"";
     let output = Program::new("unshare")
@@ -200,7 +205,7 @@ fn a_full_disk_is_reported_and_writes_resume_when_there_is_room() {
         if let Err(error) = &output { error.to_string() } else { Ended::from(output).printed() };
     // Not every system lets a user mount. Where it does, the child must pass.
     let refused = ["not permitted", "No such file", "denied", "Invalid argument"];
-    let skipped = refused.iter().any(|word| log.contains(word));
+    let skipped = !log.contains("running 1 test") && refused.iter().any(|word| log.contains(word));
     assert!(log.contains("full disk: seen") || skipped, "{log}");
 }
 

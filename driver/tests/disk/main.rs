@@ -2,6 +2,7 @@
 
 mod encryption;
 mod faults;
+mod full_start;
 mod groups;
 mod log;
 mod parts;

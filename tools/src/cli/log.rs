@@ -92,7 +92,13 @@ impl LogArguments {
         default: LevelFilter,
         file: Option<&Path>,
     ) -> Result<LogFormat, Failure> {
-        *log_file() = file.map(LogFile::open).transpose()?;
+        *log_file() = match file.map(LogFile::open) {
+            Some(Err(why)) if why.downcast_ref().is_some_and(jetwake_disk::is_full) => {
+                let _ = writeln!(stderr(), "{why:#}; the log goes to stderr until a reload");
+                None
+            }
+            opened => opened.transpose()?,
+        };
         let colours = file.is_none() && uses_colours(&stderr());
         let output = || -> Box<dyn Write> {
             let file = log_file().as_mut().map(LogFile::for_next_line);

@@ -266,7 +266,11 @@ pub(super) fn flag_path(flag: &str, path: &Path) -> Result<PathBuf, SettingsErro
 /// Prints the only line on stdout.
 pub(super) fn announce(server: &Server) -> anyhow::Result<()> {
     let mut out = std::io::stdout();
-    writeln!(out, "listening on {}", server.address()).and_then(|()| out.flush()).context("stdout")
+    match writeln!(out, "listening on {}", server.address()).and_then(|()| out.flush()) {
+        // The output may go to a file beside the data.
+        Err(error) if jetwake_disk::is_full(&error) => Ok(()),
+        printed => printed.context("stdout"),
+    }
 }
 
 /// Loads and applies the settings at each signal.

@@ -368,7 +368,12 @@ struct RunFile(PathBuf);
 
 impl RunFile {
     fn write(path: PathBuf, contents: &str) -> anyhow::Result<Self> {
-        std::fs::write(&path, contents).with_context(|| path.display().to_string())?;
+        match std::fs::write(&path, contents) {
+            Err(error) if jetwake_disk::is_full(&error) => {
+                tracing::warn!("{}: {error}; the server runs without this file", path.display());
+            }
+            written => written.with_context(|| path.display().to_string())?,
+        }
         // A sidecar that reloads the server may run as another user. The file may not be ours to change.
         if path.is_file() {
             let _ = std::fs::set_permissions(&path, Permissions::from_mode(0o644));

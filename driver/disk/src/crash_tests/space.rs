@@ -169,3 +169,34 @@ fn a_removal_frees_space_on_a_disk_without_any_room() {
     node.remove(0, |_| true);
     node.assert_bound_at_rest("a full disk");
 }
+
+#[test]
+fn a_start_can_write_although_another_program_takes_all_space_that_is_freed() {
+    // The records that the node tries to write before it is killed.
+    for (count, length) in [(0, 0), (3000, 1), (3000, 40), (10, 30_000)] {
+        let mut node = Node::start(1);
+        node.publish(0, &[30_000]);
+        node.step(&Step::Commit);
+        let volume = node.rig.volume.clone();
+        volume.files().is_crowded = true;
+        (0..count).for_each(|_| _ = node.append(0, length));
+        for start in 0..8 {
+            let case = format!("{count} records of {length} bytes, start {start}");
+            let before = Rig::start(volume.files().clone()).contents();
+            volume.files().history = Some(Vec::new());
+            let mut rig = Rig::on(&volume, SIZES).unwrap();
+            let history = volume.files().history.take().unwrap();
+            for files in history.iter().filter(|_| start < 2) {
+                let cut = files.after_power_cut(&mut Random::new(files.operations as u64), 4);
+                assert!(Rig::start(cut).contents() == before, "{case}");
+            }
+            rig.settle();
+            let mut election = Workload::new(start);
+            election.write(1, LogChange::Reset { last: Index::ZERO });
+            election.append(1, vec![start as u8; 2000].into());
+            assert_eq!(durable(&run(&mut rig, &election, 0)), election.steps.len(), "{case}");
+            let after = Rig::start(cut_power(&rig)).contents();
+            assert!(after[0] == before[0] && after[1] == election.result()[1], "{case}");
+        }
+    }
+}

@@ -333,7 +333,7 @@ impl Engine {
         let urgent = self.room.full || garbage > (live / 2).max(4 * sizes.segment);
         let before = std::mem::take(&mut self.reclaim.sparse);
         // Without the reserve, a deletion could free nothing on a disk that has no room at all.
-        let reserve = self.room.reserved as u64 * sizes.reserve;
+        let reserve = self.room.releasable() as u64 * sizes.reserve;
         let mut room = self.volume.space().map_or(u64::MAX, |it| it.available.midpoint(reserve));
         self.reclaim.emptying.clear();
         sparse.sort_unstable();

@@ -4,6 +4,9 @@
 //! 2. When a quarter of that is left, the node is notified again, and its followers pause.
 //! 3. If a write fails for lack of space all the same, the engine deletes reserve files.
 //! 4. If that does not help, writes wait in memory until there is room. Reads go on.
+//! 5. A start continues the segments in a reserve file, because no group serves before it has
+//!    written its election. Deleting that file might not help: another program can take the space,
+//!    and a file system can owe it to root.
 
 use jetwake::event::{Event, Failure};
 
@@ -12,7 +15,10 @@ use crate::LOG;
 
 /// The files of the reserve. They are given up one at a time, so that one large write does not
 /// take the room for a purge unless it must.
-pub(crate) const RESERVE: [&str; 4] = ["reserve.1", "reserve.2", "reserve.3", "reserve.4"];
+pub(crate) const RESERVE: [&str; 5] =
+    ["reserve.1", "reserve.2", "reserve.3", "reserve.4", "reserve.5"];
+/// The number of those files that are never deleted.
+pub(crate) const KEPT_FOR_START: usize = 1;
 
 #[derive(Default)]
 pub(super) struct Room {
@@ -29,6 +35,11 @@ pub(super) struct Room {
 }
 
 impl Room {
+    /// The number of reserve files that may be deleted.
+    pub(super) const fn releasable(&self) -> usize {
+        self.reserved.saturating_sub(KEPT_FOR_START)
+    }
+
     pub(super) const fn is_stalled(&self) -> bool {
         self.stalled.is_some()
     }
@@ -43,9 +54,38 @@ impl Engine {
     pub(super) fn release_reserve(&mut self) -> bool {
         self.set_full(true);
         self.set_exhausted(true);
-        let Some(last) = self.room.reserved.checked_sub(1) else { return false };
-        self.room.reserved = last;
-        self.volume.remove(RESERVE[last]).is_ok()
+        if self.room.releasable() == 0 {
+            return false;
+        }
+        self.room.reserved -= 1;
+        self.volume.remove(RESERVE[self.room.reserved]).is_ok()
+    }
+
+    /// Gives the first writes after a start their space, if the disk has none.
+    pub(super) fn make_room_to_start(&mut self) {
+        // Only the missing reserve shows that a quota is used up.
+        let is_needed = self.is_out_of_space() || self.room.releasable() == 0;
+        if !is_needed || self.room.reserved == 0 || self.writer.allocated() > self.sizes.reserve / 2
+        {
+            return;
+        }
+        if self.writer.written().offset > 0 {
+            self.writer.end_segment();
+        }
+        if !self.flush() {
+            return;
+        }
+        self.room.reserved -= 1;
+        if let Err(failure) = self.writer.continue_in(RESERVE[self.room.reserved]) {
+            return self.fail(failure);
+        }
+        // Moving live data counts on the reserve. If its deletion frees nothing, the moves would use
+        // up the new segment.
+        while self.is_out_of_space() && self.release_reserve() {}
+    }
+
+    fn is_out_of_space(&self) -> bool {
+        self.volume.space().is_some_and(|space| space.available < self.sizes.reserve / 2)
     }
 
     pub(super) fn stall(&mut self, failure: Failure) {

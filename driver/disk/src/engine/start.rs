@@ -172,6 +172,7 @@ impl Engine {
         }
         engine.reclaim.changed();
         engine.check_room();
+        engine.make_room_to_start();
         // Otherwise each of a series of crashes would add to the next replay.
         if degraded || engine.indexed.position.segment < end.segment {
             engine.write_index();
