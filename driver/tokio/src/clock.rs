@@ -2,15 +2,14 @@
 //!
 //! The core's timers need a time that never decreases and whose rate is about right: the simulator
 //! tests clocks that are 20% too fast or too slow. The clock therefore slews towards the wall clock
-//! by at most 12.5%. That would take hours for a large difference, so the clock steps when such a
-//! difference has lasted for a minute:
+//! by at most 12.5%. That would take hours for a large difference, so the clock then steps:
 //!
 //! * If the wall clock is ahead, as after a start without a network or a suspend, the time jumps
-//!   forward. A leader may lose its leadership once.
-//! * If it is behind, the time runs on, and [`Clock::correction`] reports the difference, which the
-//!   core subtracts from message timestamps.
+//!   forward at once. A later jump would expire the messages that were stamped in between. A leader
+//!   may lose its leadership once.
+//! * If it stays behind for a minute, the time runs on, and [`Clock::correction`] reports the
+//!   difference, which the core subtracts from message timestamps.
 
-use std::cmp::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use jetwake::event::Event;
@@ -22,8 +21,8 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_SLEW: Duration = Duration::from_millis(125);
 /// Maximum offset from the wall clock that is corrected by slewing alone.
 const MAX_SLEWED_OFFSET: Duration = Duration::from_mins(1);
-/// Time for which a larger offset must last before the clock steps. Leaders expire messages by this
-/// clock, and the wall clock may be wrong only briefly.
+/// Time for which the wall clock must be further behind before the timestamps follow it. It may be
+/// wrong only briefly, and a message with an old timestamp would expire when it returns.
 const STEP_DELAY: Duration = Duration::from_mins(1);
 
 /// The time source for the core: time since the Unix epoch that never decreases.
@@ -34,8 +33,8 @@ pub struct Clock {
     base: Time,
     /// Nanoseconds to gain during the current interval; negative to lose time.
     slew: i64,
-    /// The start and direction of an offset above `MAX_SLEWED_OFFSET`.
-    far: Option<(Instant, Ordering)>,
+    /// Since when the wall clock is behind by more than `MAX_SLEWED_OFFSET`.
+    far_behind: Option<Instant>,
     /// How far the core believes the wall clock to be behind this clock.
     behind: Duration,
     /// A new value for `behind` that the core has not received yet.
@@ -46,7 +45,14 @@ impl Clock {
     /// Starts the clock.
     pub fn start() -> Self {
         let (synced_at, base) = read();
-        Self { synced_at, base, slew: 0, far: None, behind: Duration::ZERO, correction: None }
+        Self {
+            synced_at,
+            base,
+            slew: 0,
+            far_behind: None,
+            behind: Duration::ZERO,
+            correction: None,
+        }
     }
 
     /// Returns the current time.
@@ -55,10 +61,15 @@ impl Clock {
     }
 
     /// Returns the current time, after adjusting to the wall clock if a second has passed since the
-    /// last adjustment.
+    /// last adjustment, or if the wall clock has jumped forward.
     pub fn look(&mut self) -> Time {
         let (moment, wall) = read();
-        if moment.saturating_duration_since(self.synced_at) >= SYNC_INTERVAL {
+        self.look_at(moment, wall)
+    }
+
+    fn look_at(&mut self, moment: Instant, wall: Time) -> Time {
+        let is_due = moment.saturating_duration_since(self.synced_at) >= SYNC_INTERVAL;
+        if is_due || self.is_far_ahead(moment, wall) {
             self.follow(moment, wall);
         }
         self.at(moment)
@@ -85,20 +96,25 @@ impl Clock {
         self.base + Duration::from_nanos(nanos.saturating_add_signed(gained))
     }
 
+    fn is_far_ahead(&self, moment: Instant, wall: Time) -> bool {
+        (wall + self.behind).since(self.at(moment)) > MAX_SLEWED_OFFSET
+    }
+
     fn follow(&mut self, moment: Instant, wall: Time) {
         self.base = self.at(moment);
         self.synced_at = moment;
-        let target = wall + self.behind;
-        let side = target.cmp(&self.base);
-        let far = target.since(self.base).max(self.base.since(target)) > MAX_SLEWED_OFFSET;
-        let before = self.far.filter(|(_, before)| *before == side);
-        self.far = far.then(|| before.unwrap_or((moment, side)));
+        let mut target = wall + self.behind;
+        let is_far_behind = self.base.since(target) > MAX_SLEWED_OFFSET;
+        self.far_behind = is_far_behind.then(|| self.far_behind.unwrap_or(moment));
+        let has_lasted = |since| moment.saturating_duration_since(since) >= STEP_DELAY;
         self.correction = None;
-        if self.far.is_some_and(|(since, _)| moment.saturating_duration_since(since) >= STEP_DELAY)
-        {
+        if self.is_far_ahead(moment, wall) {
             // A forward step uses up `behind` first, which spares the timers.
             self.base = self.base.max(wall);
-            self.correction = Some(self.base.since(wall)).filter(|new| *new != self.behind);
+            self.correction = Some(self.base.since(wall));
+            target = self.base;
+        } else if self.far_behind.is_some_and(has_lasted) {
+            self.correction = Some(self.base.since(wall));
         }
         let step = |apart: Duration| apart.min(MAX_SLEW).as_nanos() as i64;
         self.slew = step(target.since(self.base)) - step(self.base.since(target));
@@ -167,11 +183,20 @@ mod tests {
         let hours = 2 * 60 * 60;
         let shown = follow(STARTED, 100, |_| hours);
         assert_eq!(shown[100], STARTED + Duration::from_secs(100 + hours as u64));
-        // One that is wrong for a while only moves it little.
-        let shown =
-            follow(STARTED, 300, |second| if (20..70).contains(&second) { hours } else { 0 });
-        assert!(paces(&shown).all(|pace| pace <= SYNC_INTERVAL + MAX_SLEW), "{shown:?}");
-        assert_eq!(shown[300], STARTED + Duration::from_secs(300));
+    }
+
+    #[test]
+    fn no_message_gets_the_old_time_after_a_step_forward() {
+        let mut clock = Clock { base: STARTED, ..Clock::start() };
+        let moment = clock.synced_at + Duration::from_millis(1);
+        let wall = true_time(HOURS as u64);
+        assert_eq!(clock.look_at(moment, wall), wall);
+        assert_eq!(clock.correction(), Some(Event::WallClockBehind { by: Duration::ZERO }));
+        assert_eq!(
+            clock.look_at(moment + SYNC_INTERVAL, wall + SYNC_INTERVAL),
+            wall + SYNC_INTERVAL
+        );
+        assert_eq!(clock.correction(), None);
     }
 
     const HOURS: i64 = 5 * 60 * 60;
@@ -204,12 +229,12 @@ mod tests {
         assert!(paces(&shown).all(|pace| pace.abs_diff(SYNC_INTERVAL) <= MAX_SLEW), "{shown:?}");
     }
 
-    /// Timestamps in the past or the future would make messages expire early.
+    /// Timestamps in the past would make messages expire early.
     #[test]
-    fn a_wall_clock_that_is_off_for_less_than_a_minute_in_each_direction_causes_no_step() {
+    fn a_wall_clock_that_is_behind_for_less_than_a_minute_at_a_time_causes_no_step() {
         let off = |second| match second {
             10..60 => -HOURS,
-            60..110 => HOURS,
+            61..111 => -HOURS,
             _ => 0,
         };
         let (shown, stamps) = run(STARTED, 200, off, true);
