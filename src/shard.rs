@@ -76,6 +76,10 @@ impl Shard {
                 groups.deadline_reached();
                 relay.iter_mut().for_each(|it| it.deadline_reached(groups));
             }
+            Event::WallClockBehind { .. } => {
+                groups.handle(whole(event));
+                jetstream.clock_stepped(groups);
+            }
             Event::Options(_) => {
                 groups.handle(whole(event));
                 jetstream.start(groups);

@@ -7,7 +7,8 @@ use super::Consumer;
 use crate::ids::Sequence;
 use crate::time::Time;
 use crate::wire::{
-    ConsumerInfo, ConsumerOp, GoTime, PriorityGroupState, SequenceActivity, SequencePair,
+    ConsumerInfo, ConsumerOp, ConsumerState, GoTime, PriorityGroupState, SequenceActivity,
+    SequencePair,
 };
 
 /// The state of delivery when it was last asked for. Times are on the wall clock.
@@ -29,21 +30,48 @@ pub(crate) struct LiveInfo {
     pub(crate) pin: Option<(String, Time)>,
 }
 
-/// The wall-clock times with which the next leader starts. Snapshots omit them, as in nats-server.
+/// The wall-clock times with which the next leader starts. Snapshots omit those of the info, as in nats-server.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     pub(crate) delivery: Option<Time>,
     pub(crate) ack: Option<Time>,
+    /// A timestamp that the last delivering leader's clock has passed. Snapshots keep it.
+    pub(crate) passed: Option<i64>,
     /// The time at which steps are being applied; `None` while an only replica replays its log.
     pub(crate) now: Option<Time>,
 }
 
+const SECOND: i64 = 1_000_000_000;
+
+/// The earliest time of a pending message, in seconds.
+fn earliest(state: &ConsumerState) -> i64 {
+    state.pending.values().map(|pending| pending.timestamp).min().unwrap_or(0) / SECOND
+}
+
 impl Activity {
+    /// The base of a snapshot's times: the second after `passed`. The earliest time stands for an
+    /// unknown one, because earlier releases always wrote that, even for a delayed `-NAK`.
+    pub(super) fn base(&self, state: &ConsumerState) -> i64 {
+        let unknown = earliest(state);
+        match self.passed.map(|passed| passed / SECOND + 1) {
+            None => unknown,
+            Some(base) if base == unknown => base + 1,
+            Some(base) => base,
+        }
+    }
+
+    /// Notes a snapshot with this [`base`](Self::base).
+    pub(super) fn installed(&mut self, state: &ConsumerState, base: i64) {
+        let is_known = base != earliest(state);
+        self.passed = base.saturating_sub(1).checked_mul(SECOND).filter(|_| is_known);
+    }
+
     /// Notes a committed step that follows the delivery `last`.
     pub(super) fn note(&mut self, step: &ConsumerOp, last: SequencePair) {
         match *step {
             ConsumerOp::Delivered { consumer, timestamp, .. } if consumer > last.consumer => {
                 self.delivery = u64::try_from(timestamp).ok().map(Time::from_nanos);
+                self.passed = Some(timestamp);
             }
             ConsumerOp::Acks { .. } => self.ack = self.now.or(self.ack),
             ConsumerOp::ResetSequence { .. } => (self.delivery, self.ack) = (None, None),

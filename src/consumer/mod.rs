@@ -217,10 +217,11 @@ impl Consumer {
     pub fn install(&mut self, index: Index, data: &Bytes) -> Result<(), ConsumerError> {
         let (mut extensions, data) = Extensions::split(data)?;
         let (acked, data) = split_snapshot(&data)?;
-        let (state, _) = ConsumerState::decode(&data)?;
+        let (state, base) = ConsumerState::decode(&data)?;
         steps::check(&state)?;
         self.released.installed(acked, state.delivered.stream);
         extensions.installed(&state);
+        self.activity.installed(&state, base);
         self.extensions = extensions;
         (self.state, self.applied, self.started) = (state, index, true);
         Ok(())
@@ -228,9 +229,7 @@ impl Consumer {
 
     /// Encodes the state as a snapshot. Delivery times are truncated to seconds, as in nats-server.
     pub fn snapshot(&self) -> Bytes {
-        // Times are encoded as offsets; the earliest delivery as base keeps them short.
-        let first = self.state.pending.values().map(|pending| pending.timestamp).min();
-        let state = self.state.to_bytes(first.unwrap_or(0) / 1_000_000_000);
+        let state = self.state.to_bytes(self.activity.base(&self.state));
         self.extensions.prepend_to(self.released.prepend_to(state))
     }
 }

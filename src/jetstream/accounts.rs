@@ -129,6 +129,11 @@ impl Accounts {
         self.global.start(groups);
     }
 
+    /// Handles a step of the clock, which must not count as a time in which consumers were inactive.
+    pub(crate) fn clock_stepped(&mut self, groups: &mut Groups) {
+        self.with_each(groups, |account, groups| account.parts.delivery.restart_inactivity(groups));
+    }
+
     fn serve_further(
         &mut self,
         groups: &mut Groups,

@@ -244,3 +244,56 @@ fn a_replica_whose_clock_is_ahead_of_its_leaders_hides_no_message() {
         assert_eq!(servers.received("in").len(), 1, "{by:?}");
     }
 }
+
+#[test]
+fn redeliveries_and_delays_keep_their_times_when_the_clock_is_set_back() {
+    for case in ["running", "restart", "snapshot"] {
+        for by in [0, 600].map(Duration::from_secs) {
+            let mut servers = stream(1, json!({}));
+            servers.wait(by);
+            servers.js_consumer("S", "C", json!({ "ack_wait": 30_000_000_000_u64 }));
+            publish(&mut servers, 1..3, "Key: value");
+            servers.listen("in", "");
+            let pull = |servers: &mut Servers, seconds, ack| {
+                servers.wait(Duration::from_secs(seconds));
+                servers.client_send(
+                    "$JS.API.CONSUMER.MSG.NEXT.S.C",
+                    "in",
+                    "",
+                    r#"{"no_wait":true}"#,
+                );
+                let message = servers.received("in").pop().filter(|it| !it.reply.is_empty())?;
+                servers.client_send(&String::from_utf8_lossy(&message.reply), "", "", ack);
+                Some(message.subject)
+            };
+            let delayed = pull(&mut servers, 0, "-NAK 100s").expect("a message");
+            let pending = pull(&mut servers, 0, "+WPI").expect("a message");
+            servers.wait(Duration::from_secs(1));
+            if case == "snapshot" {
+                servers.snapshot_consumer(0, "S", "C");
+            }
+            if case == "running" {
+                servers.handle(0, Event::WallClockBehind { by });
+            } else {
+                servers.stop(0);
+                servers.start_without_disk(0);
+                servers.queue(0, Event::WallClockBehind { by });
+                servers.open_disk(0);
+            }
+            let found = [25, 10, 60, 10].map(|seconds| pull(&mut servers, seconds, "+ACK"));
+            assert_eq!(found, [None, Some(pending), None, Some(delayed)], "{case}, {by:?}");
+        }
+    }
+}
+
+#[test]
+fn a_step_of_the_clock_is_not_inactivity() {
+    let mut servers = stream(1, json!({}));
+    servers.js_consumer("S", "C", json!({ "inactive_threshold": 60_000_000_000_u64 }));
+    servers.now = servers.now + Duration::from_secs(7200);
+    servers.handle(0, Event::WallClockBehind { by: Duration::ZERO });
+    servers.wait(Duration::from_secs(50));
+    assert!(servers.consumer_runs(0, "S", "C"));
+    servers.wait(Duration::from_secs(20));
+    assert!(!servers.consumer_runs(0, "S", "C"));
+}

@@ -14,6 +14,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::keys::Keys;
+use super::setback::Setback;
 use super::turn::{Advisory, Turn, positive};
 use crate::consumer::Consumer;
 use crate::ids::Sequence;
@@ -88,6 +89,7 @@ pub(super) struct Acks {
     has_checked_letters: bool,
     /// No pending message times out before this time.
     timeout_at: Option<Time>,
+    setback: Setback,
     /// The stream's count of removals at the last comparison with it.
     removals: Option<u64>,
     compare_at: Option<Time>,
@@ -256,6 +258,7 @@ impl Acks {
     /// Lets a pending message time out after `delay` nanoseconds, or after its full wait.
     pub(super) fn postpone(&mut self, turn: &mut Turn<'_>, stream: Sequence, delay: Option<i64>) {
         let Some(pending) = pending(turn, stream) else { return };
+        self.setback.follow(turn);
         let wait = ack_wait(turn.consumer, deliveries(turn.consumer, stream));
         let delay = delay.unwrap_or(wait);
         let timestamp = turn.timestamp().saturating_add(delay - wait).max(0);
@@ -294,6 +297,7 @@ impl Acks {
 
     pub(super) fn run_timers(&mut self, turn: &mut Turn<'_>) {
         let now = turn.context.now;
+        self.setback.follow(turn);
         self.check_letters(turn);
         if self.compare_at.is_some_and(|at| at <= now) {
             self.drop_removed(turn);
@@ -306,7 +310,8 @@ impl Acks {
         let (mut expired, mut next) = (Vec::new(), None::<i64>);
         for (sequence, pending) in &consumer.projected().pending {
             let wait = ack_wait(consumer, deliveries(consumer, *sequence));
-            match pending.timestamp.saturating_add(wait).saturating_sub(timestamp) {
+            let since = self.setback.correct(*sequence, pending.timestamp);
+            match since.saturating_add(wait).saturating_sub(timestamp) {
                 _ if self.due.ticket(*sequence).is_some() => {}
                 ..=0 => expired.push(*sequence),
                 left => next = Some(next.map_or(left, |next| next.min(left))),

@@ -23,6 +23,7 @@ mod pulls;
 mod push;
 mod reader;
 mod requests;
+mod setback;
 mod tasks;
 mod turn;
 mod watch;
