@@ -23,6 +23,7 @@ use crate::engine::Sizes;
 use crate::fuzzing::{TINY, read_files};
 use crate::simulated::{Files, Simulated};
 use crate::state::encode;
+use crate::volume::Volume;
 use crate::{index, parity, segment, watermark};
 
 fn seeds() -> RangeInclusive<u64> {
@@ -264,10 +265,11 @@ fn lost_changes_impair_every_group_until_the_node_has_recorded_that() {
         files.put(&name, bytes);
         files
     };
+    let beyond_parity = (parity::LANES as usize + 1) * rig.volume.sector();
     let no_index = [index::NAME, index::BACKUP, watermark::NAME];
     let cases = [
-        zeroed(segment::name(2), 100),
-        zeroed(segment::name(last), 100),
+        zeroed(segment::name(2), beyond_parity),
+        zeroed(segment::name(last), beyond_parity),
         without(&zeroed(index::NAME.into(), usize::MAX), &no_index[1..]),
         without(&whole, &[&segment::name(2)]),
         without(&whole, &[&segment::name(last)]),
@@ -371,6 +373,33 @@ fn a_busy_stream_is_written_once_and_a_start_does_not_read_it() {
     let read = restarted.files().read;
     assert!(read < payload / 50, "{read} bytes read");
     assert!(rig.contents() == workload.result());
+}
+
+/// Everything counts: headers, tables, the zeros ahead, parity, the watermark and the index.
+#[test]
+fn a_small_commit_writes_a_bounded_number_of_bytes() {
+    const COMMITS: usize = 120;
+    for (messages, length, limit) in
+        [(1, 100, 6300), (1, 1024, 9100), (8, 1024, 31_000), (32, 1024, 54_000)]
+    {
+        let mut workload = Workload::new(1);
+        for round in 1..=COMMITS {
+            workload.publish(0, (messages, length), true, Vec::new());
+            [Step::Commit, Step::Tick, Step::Work].into_iter().for_each(|step| workload.push(step));
+            if round % 10 == 0 {
+                workload.compact(0);
+            }
+        }
+        let volume = Simulated::default();
+        volume.files().sector = Some(4096);
+        let mut rig =
+            Rig::on(&volume, Sizes { segment: 1 << 20, block: 256 << 10, ..TINY }).unwrap();
+        let before = volume.files().written;
+        run(&mut rig, &workload, 0);
+        rig.settle();
+        let written = (volume.files().written - before) / COMMITS;
+        assert!(written < limit, "{written} bytes for {messages} messages of {length}");
+    }
 }
 
 #[test]

@@ -56,8 +56,9 @@ pub fn read_files(input: &[u8]) {
     // The first stripe's number and length, its checksums, and its parity.
     let mut slot = [&[0; 4], &(bytes.len() as u32).to_le_bytes(), bytes].concat();
     slot.resize(8 + 4 * parity::SECTORS + volume.sector(), 0);
-    slot.extend(Seed(start.segment.into()).sum(&slot).to_le_bytes());
-    volume.files().put(&parity::name(1), slot.repeat(usize::from(kind / 3 % 3) + 1));
+    let version = u64::from(kind / 9 % 2) * ((parity::LANES - 1) << 32);
+    slot.extend(Seed(u64::from(start.segment) ^ version).sum(&slot).to_le_bytes());
+    volume.files().put(&parity::name(1), slot.repeat([1, 3, 9][usize::from(kind / 3 % 3)]));
     if let Some(fields) = bytes.last_chunk::<12>().filter(|_| *kind >= 128) {
         let copy = [&watermark::MAGIC[..], fields, &seed.0.to_le_bytes()].concat();
         volume.files().put(watermark::NAME, [&copy[..], &seed.sum(&copy).to_le_bytes()].concat());

@@ -458,7 +458,7 @@ impl Reader {
         self.forget(segment);
         let name = segment::name(segment);
         let delete = || {
-            Parity::open(&*self.volume, segment, self.seed)?.delete(shred)?;
+            Parity::open(&*self.volume, segment, self.seed)?.delete(shred > 0)?;
             if shred > 0 {
                 let file = self.volume.open(&name)?;
                 write_zeros(&*file, 0, shred)?;

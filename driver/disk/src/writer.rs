@@ -243,7 +243,8 @@ impl Writer {
         let length = self.segments.entry(segment).or_default();
         if end > *length {
             *length = end;
-            if batch.length() < SMALL_BATCH && !batch.last {
+            // An empty batch says nothing about the size of the next ones.
+            if batch.length() < SMALL_BATCH && !batch.last && !batch.changes.is_empty() {
                 *length += self.segment_bytes / ZEROS_PER_SEGMENT;
                 // Only an optimization. If the disk is full or failing, the next write says so.
                 let _ = write_zeros(&*self.file, end, *length);
@@ -254,6 +255,7 @@ impl Writer {
         self.unconfirmed = false;
         self.unsynced_changes |= !batch.changes.is_empty();
         if let Some((next, parity)) = next {
+            self.parity.close();
             self.sync().map_err(WriteError::Fatal)?;
             std::mem::replace(&mut self.parity, parity).finish();
             (self.file, self.synced) = (next, 0);

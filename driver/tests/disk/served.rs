@@ -62,7 +62,8 @@ impl Server {
             .run()
     }
 
-    /// Starts on a copy of the stopped server's directory for each sector, with that one damaged.
+    /// Starts on a copy of the stopped server's directory for each sector, with that one damaged,
+    /// and with the next three as well.
     async fn survives_each_bad_sector(&mut self) {
         let (dir, whole) = (self.process.dir(0), self.process.path("whole"));
         fs::rename(&dir, &whole).unwrap();
@@ -72,7 +73,9 @@ impl Server {
             // The first of the zeroed sectors at the end of a file stands for all of them.
             let used = bytes.chunks(SECTOR).rposition(|it| it != &[0; SECTOR][..it.len()]);
             for (at, sector) in bytes.chunks(SECTOR).take(used.map_or(1, |it| it + 2)).enumerate() {
-                for bad in [vec![0; sector.len()], noise(&mut random, sector.len())] {
+                let adjacent = noise(&mut random, (bytes.len() - at * SECTOR).min(4 * SECTOR));
+                let single = [vec![0; sector.len()], noise(&mut random, sector.len())];
+                for bad in single.into_iter().chain(Some(adjacent).filter(|it| it.len() > SECTOR)) {
                     if bad != sector {
                         println!("sector {at} of {}, filled with {:?}", name.display(), &bad[..2]);
                         copy(&whole, &dir);
@@ -170,15 +173,24 @@ async fn no_bad_sector_costs_anything_after_a_kill() {
     no_bad_sector_costs_anything(Processes::kill).await;
 }
 
-/// `JETWAKE_WRITE_FORMAT_4` names a release with that format, which then writes the fixture again.
 #[tokio::test]
 async fn a_directory_of_format_4_is_protected_after_one_start() {
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/disk/format-4.tar.gz");
+    is_protected_after_one_start(4).await;
+}
+
+#[tokio::test]
+async fn parity_of_the_first_version_restores_a_sector_and_is_replaced() {
+    is_protected_after_one_start(5).await;
+}
+
+/// `JETWAKE_WRITE_FORMAT_4` or `_5` names a release with that format, which then writes the fixture again.
+async fn is_protected_after_one_start(version: u8) {
+    let archive = &format!("{}/tests/disk/format-{version}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let mut server = Server::new(true);
     let dir = server.process.dir(0);
     let tar = |flags: &[&str]| Program::new("tar").args(flags).current_dir(&dir).run().succeeds();
     fs::create_dir(&dir).unwrap();
-    if let Ok(program) = std::env::var("JETWAKE_WRITE_FORMAT_4") {
+    if let Ok(program) = std::env::var(format!("JETWAKE_WRITE_FORMAT_{version}")) {
         server.start(&program).await.fill().await;
         server.process.kill(0);
         tar(&["-czf", archive, "--exclude=reserve.*", "."]);
@@ -186,7 +198,11 @@ async fn a_directory_of_format_4_is_protected_after_one_start() {
     tar(&["-xzf", archive]);
     let format = || fs::read_to_string(dir.join("format")).unwrap();
     assert_contains(server.check(&[]).succeeds(), "no damage found");
-    assert_eq!(format(), "jetwake disk 4 encrypted\n");
+    assert_eq!(format(), format!("jetwake disk {version} encrypted\n"));
+    if version == 5 {
+        overwrite(&segments(&dir)[0], 0, &[1; SECTOR]);
+        assert_contains(server.check(&[]).printed(), "at byte 0: a bad sector; parity restores it");
+    }
     server.start(PROGRAM).await;
     server.process.kill(0);
     assert_eq!(format(), "jetwake disk 5 encrypted\n");

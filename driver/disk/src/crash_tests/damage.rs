@@ -44,7 +44,18 @@ fn the_loss_of_any_end_of_the_newest_segment_is_reported() {
             for length in [at, bytes.len()] {
                 let mut bytes = bytes[..at].to_vec();
                 bytes.resize(length, 0);
-                let found = Rig::start(with(&whole, &name, bytes)).contents();
+                let files = with(&whole, &name, bytes);
+                // Parity may restore all changes, but not all data. That affects only its group.
+                for (found, expected) in
+                    Rig::start(files.clone()).contents().iter().zip(workload.result())
+                {
+                    assert!(
+                        found == expected || !found.faults.is_empty(),
+                        "{at} of {length} bytes"
+                    );
+                    assert!(found.opened == expected.opened || !found.opened.damage.is_empty());
+                }
+                let found = Rig::start(unprotected(&files)).contents();
                 let impaired = found.iter().all(|group| !group.opened.damage.is_empty());
                 assert!(impaired || found == workload.result(), "{at} of {length} bytes are left");
                 reported += usize::from(impaired);

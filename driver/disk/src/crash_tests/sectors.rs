@@ -1,4 +1,4 @@
-//! One bad sector in any file costs nothing.
+//! A bad sector in any file costs nothing, nor do four adjacent ones.
 
 use super::damage::{file, with};
 use super::*;
@@ -25,14 +25,19 @@ fn workload(seed: u64) -> Workload {
     workload
 }
 
-/// Calls `check` with each sector zeroed, overwritten and unreadable in turn.
+/// Calls `check` with each sector zeroed, overwritten and unreadable in turn, and with it and the
+/// next three overwritten.
 fn damage_each_sector(whole: &Files, mut check: impl FnMut(Files, String)) {
     let mut random = Random::new(1);
     for (name, bytes) in whole.contents() {
         for at in (0..bytes.len()).step_by(SECTOR) {
-            for kind in ["zeros", "garbage", "unreadable"] {
+            for kind in ["zeros", "garbage", "unreadable", "adjacent"] {
                 let mut bytes = bytes.to_vec();
-                let sector = bytes[at..].iter_mut().take(SECTOR);
+                let sector = bytes[at..].iter_mut().take(if kind == "adjacent" {
+                    4 * SECTOR
+                } else {
+                    SECTOR
+                });
                 sector
                     .for_each(|byte| *byte = if kind == "zeros" { 0 } else { random.bits() as u8 });
                 let mut files = with(whole, name, bytes);
