@@ -4,6 +4,8 @@
 //! records each loss of the original, so a node that starts on it knows what it may have forgotten.
 
 mod groups;
+mod replica;
+mod unapplied;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,6 +18,7 @@ use jetwake::event::{Damage, Failure};
 use jetwake::ids::Index;
 
 pub use self::groups::{discard, export};
+pub use self::replica::{ReplicaSummary, StreamReplica};
 use crate::blocks::Block;
 use crate::codec::Cipher;
 use crate::data_dir::{self, DataDir, Format, SEGMENTS};
@@ -41,6 +44,8 @@ pub struct Checked {
     pub contents: Vec<String>,
     /// Each piece of damage.
     pub damage: Vec<String>,
+    /// The groups of the streams that are set aside, or that no assignment names.
+    pub unused_streams: Vec<String>,
 }
 
 /// Reads and verifies everything that a node would use in `dir`, without changing it. With
@@ -190,6 +195,9 @@ impl Walk {
             line += "; set aside";
         } else if self.assignments.lack(group) {
             line += "; no assignment names it";
+        }
+        if group.mark.is_some() && (group.is_set_aside() || self.assignments.lack(group)) {
+            self.checked.unused_streams.push(group.name.clone());
         }
         self.checked.contents.push(line);
         Ok(())

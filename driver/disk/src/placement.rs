@@ -17,7 +17,8 @@ use crate::reader::{Reader, Source};
 use crate::segment::Extent;
 use crate::state::{ASIDE, Group, State};
 
-fn read(reader: &mut Reader, extent: Extent) -> Result<Option<Bytes>, Failure> {
+/// Returns `None` for corrupt data.
+pub(crate) fn read(reader: &mut Reader, extent: Extent) -> Result<Option<Bytes>, Failure> {
     match reader.read(&Source { extent, staged: None }, &String::new) {
         Err(Failure::Damaged(_)) => Ok(None),
         read => read.map(Some),
@@ -34,7 +35,21 @@ pub(crate) fn records_after(
     records.map(|it| Ok(read(reader, it.data)?.and_then(|it| AppendEntry::decode(&it).ok())))
 }
 
-fn snapshot_index(group: &Group) -> u64 {
+/// A group's snapshot, unless it is corrupt.
+pub(crate) fn snapshot(
+    reader: &mut Reader,
+    group: &Group,
+) -> Result<Option<RaftSnapshot>, Failure> {
+    let mut file = Vec::new();
+    for (_, chunk) in group.chunks(false).iter().flat_map(|chunks| &chunks.0) {
+        file.extend_from_slice(&read(reader, *chunk)?.unwrap_or_default());
+    }
+    // The hash covers the name that the group had before it was set aside.
+    let name = group.name.split(ASIDE).next().and_then(|name| GroupName::new(name).ok());
+    Ok(name.and_then(|name| RaftSnapshot::decode(&file.into(), &name).ok()))
+}
+
+pub(crate) fn snapshot_index(group: &Group) -> u64 {
     group.snapshot.as_ref().map_or(0, |(index, _)| *index)
 }
 
@@ -85,15 +100,9 @@ impl Assignments {
         let (mut this, limits) = (Self::default(), Limits::default());
         let Some(meta) = state.groups.values().find(|it| it.is_meta()) else { return Ok(this) };
         this.complete = meta.findings.is_empty() && meta.last() > 0;
-        if let Some(chunks) = meta.chunks(false) {
-            let mut file = Vec::new();
-            for (_, chunk) in &chunks.0 {
-                file.extend_from_slice(&read(reader, *chunk)?.unwrap_or_default());
-            }
-            let snapshot = GroupName::new(&meta.name).ok().and_then(|name| {
-                let file = RaftSnapshot::decode(&file.into(), &name).ok()?;
-                MetaSnapshot::decode(&file.data, &limits).ok()
-            });
+        if meta.snapshot.is_some() {
+            let snapshot =
+                snapshot(reader, meta)?.and_then(|it| MetaSnapshot::decode(&it.data, &limits).ok());
             this.complete &= snapshot.is_some();
             for stream in snapshot.into_iter().flat_map(|snapshot| snapshot.streams) {
                 this.add_stream(stream.stream);

@@ -40,7 +40,7 @@ pub(crate) fn copies(state: &State) -> Vec<AsideCopy> {
 pub(crate) fn warn_of_set_aside(dir: &Path, group: &Group) {
     tracing::warn!(
         target: LOG, "{}: {} is set aside with {} of messages, because the group went on without this \
-         replica; `jetwake check` lists, exports and discards it",
+         replica; `jetwake check` lists it, turns it into a backup, or discards it",
         dir.display(), describe(group, None), format_size(group.message_bytes()),
     );
 }

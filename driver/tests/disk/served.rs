@@ -1,5 +1,7 @@
 //! The data directory of a real `jetwake serve`: bad sectors, an upgrade, and `jetwake check`.
 
+mod backups;
+
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;

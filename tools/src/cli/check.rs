@@ -1,12 +1,15 @@
 //! `jetwake check`: verifies the data directory of a stopped node.
 
+mod backup;
+
 use std::io::{Write, stdout};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use clap::Args;
-use jetwake_tokio::disk::check::{self, check_encrypted};
+use jetwake_tokio::disk::check::{self, StreamReplica, check_encrypted};
 
+use self::backup::Backup;
 use super::Failure;
 use super::keys::KeyArguments;
 use super::print::{Format, Printer};
@@ -34,6 +37,15 @@ pub(super) struct CheckArguments {
     #[arg(long, value_name = "GROUP", group = "action")]
     export: Option<String>,
 
+    /// Write this group's stream as a backup that `nats stream restore` accepts. The backup has no
+    /// consumers, and is not encrypted.
+    #[arg(long, value_name = "GROUP", group = "action", requires = "to")]
+    backup: Option<String>,
+
+    /// The new or empty directory for --backup.
+    #[arg(long, value_name = "NEWDIR", requires = "backup", conflicts_with_all = ["salvage", "export", "discard"])]
+    to: Option<PathBuf>,
+
     /// Delete this group for good. It must be set aside, or have no assignment.
     #[arg(long, value_name = "GROUP", group = "action")]
     discard: Option<String>,
@@ -46,12 +58,13 @@ const EXAMPLE: &str = "\
 Examples:
   jetwake check data/n1
   jetwake check data/n1 --salvage /mnt/new/n1
+  jetwake check data/n1 --backup S-R3F-4hTq9xLm.aside-1 --to backups/orders
   jetwake check data/n1 --export S-R3F-4hTq9xLm.aside-1 > orders.jsonl
   jetwake check data/n1 --discard S-R3F-4hTq9xLm.aside-1";
 
 /// Runs the command.
 pub(super) fn run(arguments: &CheckArguments) -> Result<(), Failure> {
-    let CheckArguments { dir, salvage, export, discard, keys } = arguments;
+    let CheckArguments { dir, salvage, export, backup, to, discard, keys } = arguments;
     let encryption = keys.sources().map(|sources| sources.read()).transpose()?;
     if let Some(group) = export {
         let (mut printer, mut printed) = (Printer::new(Format::Json), Ok(()));
@@ -65,6 +78,9 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<(), Failure> {
             false => Err(anyhow!("group {group}: cannot read {}", lost.join(", ")).into()),
         };
     }
+    if let Some((group, to)) = backup.as_ref().zip(to.as_ref()) {
+        return back_up(&mut StreamReplica::open(dir, group, encryption.as_ref())?, to);
+    }
     if let Some(group) = discard {
         check::discard(dir, group, encryption.as_ref())?;
         return Ok(writeln!(stdout(), "discarded group {}", printable(group))?);
@@ -76,9 +92,29 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<(), Failure> {
         (None, 0) => (Some("no damage found".into()), Ok(())),
         (None, count) => (None, Err(anyhow!("{}: damaged in {count} place(s)", dir.display()))),
     };
-    let mut lines = checked.contents.iter().cloned().chain(damage).chain(last);
+    let remedies = checked.unused_streams.iter().map(|group| {
+        format!(
+            "to make a backup that can be restored: jetwake check {} --backup {group} --to NEWDIR",
+            dir.display()
+        )
+    });
+    let mut lines = checked.contents.iter().cloned().chain(remedies).chain(damage).chain(last);
     let printed = lines.try_for_each(|line| writeln!(stdout(), "{}", printable(&line)));
     // A closed pipe must not hide the damage.
     result?;
+    Ok(printed?)
+}
+
+fn back_up(replica: &mut StreamReplica, to: &Path) -> Result<(), Failure> {
+    let Backup { config, state, missing } = backup::write(replica, to)?;
+    let to = to.display();
+    let line = format!(
+        "wrote {} messages of stream {}, up to sequence {}; to restore them: nats stream restore {to}",
+        state.messages, config.name, state.last_seq
+    );
+    let printed = writeln!(stdout(), "{}", printable(&line));
+    if !missing.is_empty() {
+        return Err(anyhow!("{to}: the backup is usable, but lacks {}", missing.join("; ")).into());
+    }
     Ok(printed?)
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jetwake::command::Message;
-use jetwake::event::Failure;
+use jetwake::event::{Failure, StoredMessage};
 use jetwake::ids::Sequence;
 use jetwake::limits::Limits;
 use jetwake::time::Time;
@@ -14,6 +14,7 @@ use jetwake::wire::{EntryKind, StreamOp};
 
 use super::Inspection;
 use crate::DiskError;
+use crate::blocks::Block;
 use crate::data_dir::{self, DataDir, Format};
 use crate::engine::{Engine, Outputs, Sizes};
 use crate::failure::into_error;
@@ -24,11 +25,11 @@ use crate::restore::Restored;
 use crate::state::{Group, State};
 use crate::volume::{Directory, Volume};
 
-fn refusal(dir: &Path, name: &str, why: &str) -> DiskError {
+pub(super) fn refusal(dir: &Path, name: &str, why: &str) -> DiskError {
     DiskError::io(dir, io::Error::other(format!("group {name}: {why}")))
 }
 
-fn find<'a>(
+pub(super) fn find<'a>(
     dir: &Path,
     restored: &'a Restored,
     name: &str,
@@ -40,7 +41,7 @@ fn find<'a>(
         .ok_or_else(|| refusal(dir, name, "not found; `jetwake check` lists the groups"))
 }
 
-fn decode(sequence: Sequence, entry: &Bytes) -> Option<Message> {
+pub(super) fn decode(sequence: Sequence, entry: &Bytes) -> Option<Message> {
     let message = match StreamOp::decode(entry, &Limits::default()).ok()? {
         StreamOp::Message(message) => message,
         StreamOp::Batch(batch) => batch.message().clone(),
@@ -50,6 +51,27 @@ fn decode(sequence: Sequence, entry: &Bytes) -> Option<Message> {
     let [subject, header, payload] =
         [message.subject(), message.header(), message.payload()].map(Bytes::copy_from_slice);
     (!message.is_skip()).then_some(Message { sequence, time, subject, header, payload })
+}
+
+/// The live messages of a block. If it is corrupt, there are none, and `lost` names them.
+pub(super) fn read_block(
+    reader: &mut Reader,
+    group: &str,
+    block: &Block,
+    lost: &mut Vec<String>,
+) -> Result<Vec<StoredMessage>, DiskError> {
+    let [data, table] = block.extents().map(|extent| Source { extent, staged: None });
+    let source = BlockSource { block: block.clone(), data, table };
+    let mut wanted = Wanted::ALL;
+    let mut messages = Vec::new();
+    match reader.messages(group, &source, &mut wanted, &mut messages) {
+        Ok(_) => {}
+        Err(Failure::Damaged(_)) => {
+            lost.push(format!("messages {} to {}", block.first(), block.last()))
+        }
+        Err(failure) => return Err(into_error(failure)),
+    }
+    Ok(messages)
 }
 
 /// Passes the messages of a group to `each`, until that returns false. Those that the replica has
@@ -68,17 +90,7 @@ pub fn export(
     let (state, group) = find(dir, &restored, name)?;
     let (mut reader, mut lost) = (Reader::new(volume, state.seed), Vec::new());
     for block in group.blocks.iter() {
-        let [data, table] = block.extents().map(|extent| Source { extent, staged: None });
-        let source = BlockSource { block: block.clone(), data, table };
-        let (mut wanted, mut messages) = (Wanted::ALL, Vec::new());
-        match reader.messages(name, &source, &mut wanted, &mut messages) {
-            Ok(_) => {}
-            Err(Failure::Damaged(_)) => {
-                lost.push(format!("messages {} to {}", block.first(), block.last()))
-            }
-            Err(failure) => return Err(into_error(failure)),
-        }
-        for stored in messages {
+        for stored in read_block(&mut reader, name, block, &mut lost)? {
             match decode(stored.sequence, &stored.record).map(&mut *each) {
                 Some(true) => {}
                 Some(false) => return Ok(lost),

@@ -1,0 +1,155 @@
+//! Finds the messages in the records that a replica has logged but not stored. After a kill, these
+//! include acknowledged ones.
+//!
+//! The core's [`Stream`] applies the records, so sequences, batches and transforms are those of a
+//! node. It is shown only the store's last message, so its memory does not grow with the store.
+
+use bytes::Bytes;
+use jetwake::budget::Budget;
+use jetwake::command::{Command, Place, StoreChange};
+use jetwake::context::Context;
+use jetwake::event::{StoreMark, StoredMessage};
+use jetwake::ids::{GroupId, GroupName, Index, PeerId, Sequence};
+use jetwake::limits::{Limits, Timers};
+use jetwake::node::Wake;
+use jetwake::options::Options;
+use jetwake::outbox::Outbox;
+use jetwake::pace::Pace;
+use jetwake::random::Random;
+use jetwake::stream::{OpenBatches, Stream};
+use jetwake::time::Time;
+use jetwake::usage::Stored;
+use jetwake::wire::{AppendEntry, ConfigureStream, StreamConfig};
+
+/// What a node would lend to the stream.
+struct Host {
+    now: Time,
+    limits: Limits,
+    timers: Timers,
+    random: Random,
+    out: Outbox,
+    budget: Budget,
+    pace: Pace,
+    batches: OpenBatches,
+}
+
+impl Host {
+    fn new() -> Self {
+        let mut pace = Pace::default();
+        // With these, a stream without peers continues after a corrupt record.
+        pace.set_options(Options::recommended());
+        Self {
+            now: Time::ZERO,
+            limits: Limits::default(),
+            timers: Timers::default(),
+            random: Random::new(0),
+            out: Outbox::new(),
+            budget: Budget::new(0, 0),
+            pace,
+            batches: OpenBatches::default(),
+        }
+    }
+
+    fn context(&mut self) -> Context<'_> {
+        let Self { now, limits, timers, random, out, budget, pace, batches } = self;
+        Context {
+            now: *now,
+            limits,
+            timers,
+            random,
+            out,
+            budget,
+            pace,
+            batches,
+            stored: Stored::default(),
+        }
+    }
+}
+
+pub(super) struct Unapplied {
+    host: Host,
+    stream: Stream,
+    /// The configuration, as a store keeps it.
+    configured: Option<Bytes>,
+}
+
+impl Unapplied {
+    /// Continues a store. The next message may name the id of the `newest` one.
+    pub(super) fn after(
+        mark: StoreMark,
+        configured: Option<Bytes>,
+        newest: Option<StoredMessage>,
+    ) -> Self {
+        let mut host = Host::new();
+        let name = GroupName::new("check").expect("letters are a valid name");
+        let me = PeerId::from_name(name.as_str());
+        let mut stream =
+            Stream::new(GroupId(0), &name, me, StreamConfig::default(), &mut host.context());
+        stream.remember_configuration(&host.limits, configured.as_ref());
+        let newest = newest.filter(|it| it.sequence == mark.last);
+        let first = if newest.is_some() { mark.last } else { mark.last.next() };
+        stream.open(
+            &mut host.context(),
+            Some(StoreMark { first, only_added: false, ..mark }),
+            None,
+            false,
+        );
+        while let Some(command) = host.out.pop() {
+            if let Command::Read { id, .. } | Command::ReadSummaries { id, .. } = command {
+                stream.handle_read(&mut host.context(), id, newest.as_slice(), None);
+            }
+        }
+        Self { host, stream, configured }
+    }
+
+    /// Applies the next record, and returns the messages that it adds.
+    pub(super) fn apply(
+        &mut self,
+        index: Index,
+        entry: &AppendEntry,
+        record: &Bytes,
+    ) -> Vec<StoredMessage> {
+        self.stream.apply(&mut self.host.context(), index, entry, record);
+        while let Some((time, Wake::Work)) = self.stream.deadline() {
+            self.host.now = self.host.now.max(time);
+            self.stream.handle_deadline(&mut self.host.context());
+        }
+        let mut added = Vec::new();
+        let mut add = |block: &Bytes, places: &[Place]| {
+            for &Place { sequence, offset, length } in places {
+                let record = block.slice(offset as usize..offset as usize + length as usize);
+                added.push(StoredMessage { sequence, record });
+            }
+        };
+        while let Some(command) = self.host.out.pop() {
+            let Command::Store { id, change, .. } = command else { continue };
+            match change {
+                StoreChange::Messages { block, places } => add(&block, &places),
+                StoreChange::Exchange(exchange) => add(&exchange.block, &exchange.places),
+                StoreChange::Configure(configured) => self.configured = Some(configured),
+                // The record may never have been committed, so it removes nothing.
+                _ => {}
+            }
+            self.stream.handle_stored(id);
+        }
+        added
+    }
+
+    pub(super) const fn applied(&self) -> Index {
+        self.stream.applied()
+    }
+
+    pub(super) fn last(&self) -> Sequence {
+        self.stream.state().last
+    }
+
+    /// The reason why no more records can be applied.
+    pub(super) fn stopped(&self) -> Option<&str> {
+        self.stream.stopped()
+    }
+
+    pub(super) fn config(&self) -> Option<StreamConfig> {
+        let entry = ConfigureStream::split(self.configured.as_ref()?).0?;
+        Some(ConfigureStream::decode(&entry, &self.host.limits).ok()?.config)
+    }
+}
