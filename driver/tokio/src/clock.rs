@@ -110,9 +110,11 @@ impl Clock {
         self.correction = None;
         if self.is_far_ahead(moment, wall) {
             // A forward step uses up `behind` first, which spares the timers.
-            self.base = self.base.max(wall);
+            if wall.since(self.base) > MAX_SLEWED_OFFSET {
+                self.base = wall;
+            }
             self.correction = Some(self.base.since(wall));
-            target = self.base;
+            target = self.base.max(wall);
         } else if self.far_behind.is_some_and(has_lasted) {
             self.correction = Some(self.base.since(wall));
         }
