@@ -7,8 +7,11 @@
 //! disk; and no server of another cluster is a peer.
 
 mod charter;
+mod conflicts;
 mod contacts;
 mod founding;
+mod namesakes;
+mod refusal;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +24,9 @@ use serde::{Deserialize, Serialize};
 
 use self::charter::Departure;
 pub use self::charter::{Charter, Roster};
+use self::conflicts::Conflicts;
 use self::contacts::Contacts;
+use self::refusal::{Reason, Refusal};
 use super::Node;
 use super::health::Checkup;
 use super::names::META_GROUP;
@@ -79,6 +84,7 @@ impl Card {
         let names =
             self.charter.iter().flat_map(Charter::servers).chain(self.seeds.iter().flatten());
         let texts = names.chain(self.servers.keys()).chain(self.servers.values());
+        let texts = texts.chain(self.charter.iter().flat_map(|charter| &charter.claimant));
         let mut texts = [&self.name, &self.address].into_iter().chain(texts).enumerate();
         texts.all(|(at, text)| at < 5 * MAX_SERVERS && (1..=MAX_TEXT).contains(&text.len()))
             && self.charter.as_ref().is_none_or(|it| it.founders.len() <= 2 * MAX_SERVERS)
@@ -105,6 +111,11 @@ pub struct Formation {
     /// The card as of the last step.
     own: Card,
     contacts: Contacts,
+    conflicts: Conflicts,
+    /// The refusal from which this process knows that it runs on a copy. It then calls no server again.
+    copy: Option<String>,
+    /// The roster from the disk, until the first step compares it with the routes.
+    restored: Option<Roster>,
     charter: Option<Charter>,
     stored: Option<Roster>,
     /// The time from which another write may begin; none during one.
@@ -126,14 +137,6 @@ pub struct Formation {
     warnings: BTreeMap<String, Option<Time>>,
 }
 
-fn same_name(name: &str, first: &str, second: &str) -> String {
-    format!("the servers at {first} and {second} {}", both_named(name))
-}
-
-fn both_named(name: &str) -> String {
-    format!("are both named {name:?}: give each its own server_name")
-}
-
 impl Formation {
     /// Starts a server without JetStream. `own` has its name, process, address and `joins`.
     pub fn new(own: Card) -> Self {
@@ -150,9 +153,8 @@ impl Formation {
     ) -> Self {
         let has_data = disk.log.is_some() || disk.snapshot.is_some() || !disk.damage.is_empty();
         let mut new = Self::new(Card { jetstream: true, has_data, ..own });
-        if let Some(Roster { charter, addresses }) = stored.clone() {
-            (new.charter, new.contacts.addresses) = (Some(charter), addresses);
-        }
+        new.charter = stored.as_ref().map(|roster| roster.charter.clone());
+        new.restored.clone_from(&stored);
         let is_reading = has_data && stored.is_none();
         Self { stored, unopened: Some(disk), founders, is_reading, ..new }
     }
@@ -180,8 +182,9 @@ impl Formation {
     }
 
     /// Makes a server that is not a member unhealthy and unready. Refusals count if it has no
-    /// leader or no peer.
+    /// leader or no peer. A conflict with another cluster makes it unhealthy.
     pub fn examine(&self, checkup: &mut Checkup) {
+        checkup.problems.extend(self.conflicts.problem(&self.contacts));
         if checkup.groups.iter().any(|it| it.name == META_GROUP && it.status.leader.is_none())
             || self.contacts.met.is_empty()
         {
@@ -212,7 +215,9 @@ impl Formation {
     /// # Errors
     /// The refusal to send instead of this server's card.
     pub fn greet(&mut self, now: Time, card: Card) -> Result<(), String> {
-        self.meet(now, card, None).inspect_err(|why| self.warn(why))
+        self.meet(now, card, None)
+            .inspect_err(|why| self.warn(&why.text))
+            .map_err(|why| why.encode())
     }
 
     /// Ends a call. The result has the card or refusal of each server at that address.
@@ -237,8 +242,12 @@ impl Formation {
         let names = responses.iter().flatten().map(|card| card.name.clone()).collect();
         self.contacts.end_call(now, address, Ok(names));
         for response in responses {
+            let response = response.map_err(Refusal::decode);
             if let Err(why) = response.and_then(|card| self.meet(now, card, Some(address))) {
-                self.warn(&format!("{address}: {why}"));
+                self.warn(&format!("{address}: {}", why.text));
+                if why.reason == Reason::Copy && !self.is_accepted() {
+                    self.copy = Some(why.text.clone());
+                }
                 self.contacts.refuse(now, address, why);
             }
         }
@@ -259,25 +268,35 @@ impl Formation {
         }
     }
 
-    fn meet(&mut self, now: Time, card: Card, called: Option<&str>) -> Result<(), String> {
-        let (me, name) = (&self.own.name, &card.name);
+    fn meet(&mut self, now: Time, mut card: Card, called: Option<&str>) -> Result<(), Refusal> {
         if !card.is_bounded() {
-            return Err("found a server with an empty or overlong name, address or list".into());
-        } else if name == me {
-            let is_own = card.process == self.own.process;
-            return is_own
-                .then_some(())
-                .ok_or_else(|| same_name(me, &self.own.address, &card.address));
+            return Err(Refusal::other(
+                "found a server with an empty or overlong name, address or list",
+            ));
         }
-        self.contacts.check(&card, called)?;
+        let claimant = card.charter.as_mut().and_then(|charter| charter.claimant.take());
+        let me = &self.own.name;
+        let name = &card.name;
+        if name == me && card.process == self.own.process {
+            return Ok(());
+        } else if self.copy.is_some() {
+            return Err(Refusal::other(format!(
+                "this process runs on a copy of the data of {me:?}"
+            )));
+        }
+        self.conflicts.note_data(&card);
+        if name == me {
+            return Err(Refusal::same_name(Reason::Other, me, &self.own.address, &card.address));
+        }
+        if let Some((own, other)) = self.charter.as_ref().zip(card.charter.as_ref())
+            && !own.matches(me, other, name)
+        {
+            return Err(self.conflicts.refuse(now, me, own, name, other));
+        }
+        self.contacts.check(now, &card, called)?;
+        self.conflicts.note_claim(now, name, claimant);
         match (&mut self.charter, card.charter.clone()) {
-            (Some(own), Some(other)) if own.matches(me, &other, name) => own.merge(other),
-            (Some(_), Some(_)) => {
-                return Err(format!(
-                    "{me:?} and {name:?} have the data of different clusters: correct the routes, or \
-                     back up the streams of one side and start it with empty data directories"
-                ));
-            }
+            (Some(own), Some(other)) => own.merge(other),
             // The server calls again once it knows its own cluster.
             (None, Some(other))
                 if self.is_reading
@@ -292,8 +311,26 @@ impl Formation {
         Ok(())
     }
 
+    /// Takes the stored addresses, unless they might lead a copy back to the cluster that it came from.
+    fn restore_addresses(&mut self) {
+        let Some(roster) = self.restored.take() else { return };
+        if roster.suits(&self.contacts.route_addresses()) {
+            self.contacts.addresses.extend(roster.addresses);
+        } else if !roster.addresses.is_empty() {
+            self.warn(
+                "ignoring the stored addresses of other servers, because they were not stored with \
+                 these routes: if this data directory is a copy for tests, see `jetwake fork`",
+            );
+        }
+    }
+
     /// Returns what the driver must do now.
     pub fn step(&mut self, now: Time) -> Step {
+        self.restore_addresses();
+        self.conflicts.expire(now);
+        if let Some(problem) = self.conflicts.problem(&self.contacts) {
+            self.warn(&problem);
+        }
         let Self { own, contacts, charter, .. } = self;
         let is_needed = |server: &str| match &*charter {
             Some(charter) => charter.names(server) && !charter.has_removed(server),
@@ -322,9 +359,16 @@ impl Formation {
             self.stored.as_ref() != Some(roster)
                 && self.may_store.take_if(|at| *at <= now).is_some()
         });
-        let peers = if has_no_peers { BTreeMap::new() } else { self.peers() };
+        let mut peers = if has_no_peers { BTreeMap::new() } else { self.peers() };
+        if self.stored.is_some() {
+            // A copy's connection would replace the original's, so each peer may first refuse the card.
+            let contacts = &self.contacts;
+            peers.retain(|peer, address| {
+                contacts.met.contains_key(peer) || contacts.has_called(address)
+            });
+        }
         Step {
-            calls: self.contacts.begin_calls(now),
+            calls: if self.copy.is_some() { Vec::new() } else { self.contacts.begin_calls(now) },
             store,
             peers,
             servers: self.servers(),
@@ -333,9 +377,11 @@ impl Formation {
     }
 
     fn update_card(&mut self) {
+        let claimant = self.conflicts.claimant_of(&self.own.name);
+        let charter = self.charter.clone().filter(|_| self.stored.is_some());
         let card = Card {
             has_data: self.own.has_data || self.charter.is_some(),
-            charter: self.charter.clone().filter(|_| self.stored.is_some()),
+            charter: charter.map(|charter| Charter { claimant, ..charter }),
             seeds: self.contacts.silent_routes().next().is_none().then(|| self.contacts.seeds()),
             servers: self.contacts.reached(),
             ..self.own.clone()
@@ -349,7 +395,7 @@ impl Formation {
     fn roster(&self) -> Option<Roster> {
         let (charter, mut addresses) = (self.charter.clone()?, self.contacts.addresses.clone());
         addresses.retain(|server, _| charter.names(server));
-        Some(Roster { charter, addresses })
+        Some(Roster { charter, addresses, routes: Some(self.contacts.route_addresses()) })
     }
 
     fn peers(&self) -> BTreeMap<String, String> {
@@ -379,6 +425,11 @@ impl Formation {
             Ok(plan) => plan,
             Err(awaited) => return Some(awaited),
         };
+        if let Some(name) = self.conflicts.holder() {
+            return Some(format!(
+                "the existing cluster of {name:?}: start that server, or restart this one if its data is gone"
+            ));
+        }
         self.may_found_since = Some(since);
         if plan.seeds < 3 && now.since(since) < FOUNDING_DELAY {
             return Some("the call of an existing cluster, before it founds one".into());
@@ -388,12 +439,26 @@ impl Formation {
         None
     }
 
+    /// Whether most of the other members take this process for the server of its name.
+    fn is_accepted(&self) -> bool {
+        let members = self.charter.iter().flat_map(|charter| &charter.members);
+        let others = members.filter(|member| **member != self.own.name);
+        others.clone().filter(|member| self.contacts.is_reached(member)).count()
+            > others.count() / 2
+    }
+
     /// Describes another process that a member takes for this server. Two of one name could each
     /// complete a quorum, so this one withdraws meanwhile.
     fn rival(&self) -> Option<String> {
+        if let Some(why) = &self.copy {
+            return Some(format!(
+                "a restart, because this process has run beside the server whose data it has ({why}): \
+                 stop one of the two for good, or give a copy its own cluster with `jetwake fork`"
+            ));
+        }
         let members = self.charter.as_ref()?.members.iter();
-        let mut refusals = members.filter_map(|member| self.contacts.refusal_of(member));
-        let why = refusals.find(|why| why.ends_with(&both_named(&self.own.name)))?;
+        let mut addresses = members.filter_map(|member| self.contacts.addresses.get(member));
+        let why = addresses.find_map(|it| self.contacts.refusal_at(it, Reason::NameTaken))?;
         Some(format!("another process to stop, because {why}"))
     }
 

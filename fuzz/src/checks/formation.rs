@@ -4,7 +4,7 @@ use jetwake::event::Opened;
 use jetwake::node::formation::{Card, Formation, Roster, Route};
 use jetwake::time::{Duration, Time};
 
-/// Takes each line as a card. The identity never changes, and each roster can be read again.
+/// Takes each line as a card or a refusal. The identity never changes, and each roster can be read again.
 pub fn formation(bytes: &[u8]) {
     let own = Card { name: "a".into(), address: "a:1".into(), process: Some(1), ..Card::default() };
     let mut formation =
@@ -15,6 +15,9 @@ pub fn formation(bytes: &[u8]) {
         let (identity, card) = (formation.identity(), serde_json::from_slice::<Card>(line));
         now = now + Duration::from_secs(1);
         match (calls.pop(), card.map_err(|why| why.to_string())) {
+            (Some(address), Err(_)) if line.starts_with(b"[") => {
+                formation.called(now, &address, Ok(vec![Err(String::from_utf8_lossy(line).into())]))
+            }
             (Some(address), card) => formation.called(now, &address, card.map(|it| vec![Ok(it)])),
             (None, card) => _ = card.and_then(|card| formation.greet(now, card)),
         }

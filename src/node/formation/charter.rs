@@ -25,6 +25,20 @@ pub struct Charter {
     /// The [processes](super::Card::process) of the founders, until the members change.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) founders: BTreeSet<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) fork: Option<Fork>,
+    /// On a card only: a server of another cluster that has the card's sender as a member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) claimant: Option<String>,
+}
+
+/// The origin of a cluster that began as a copy of another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Fork {
+    /// The identity of the cluster that was founded, and from which all its forks descend.
+    root: Option<u64>,
+    /// A hash of the operator's label.
+    label: u64,
 }
 
 /// The way in which a server has left the meta group.
@@ -52,6 +66,7 @@ impl Charter {
     /// Whether this charter of the server `own` and that of `peer` describe one cluster.
     pub(super) fn matches(&self, own: &str, other: &Self, peer: &str) -> bool {
         match (self.id, other.id) {
+            _ if self.is_fork_of(other) || other.is_fork_of(self) => false,
             (Some(id), Some(other)) => id == other,
             // The server without an identity has lost its file.
             (Some(_), None) => self.names(peer),
@@ -60,12 +75,26 @@ impl Charter {
         }
     }
 
+    fn is_fork_of(&self, other: &Self) -> bool {
+        self.fork.is_some_and(|fork| fork.root == other.id)
+    }
+
+    /// Whether the server `own` may have entered this cluster with an emptied disk, while it was a
+    /// member of the `other`.
+    pub(super) fn may_repeat(&self, own: &str, other: &Self) -> bool {
+        other.members.contains(own)
+            && self.id.is_some()
+            && self.fork.is_none()
+            && !other.is_fork_of(self)
+    }
+
     /// Takes the newer members, and the former members of both.
     pub(super) fn merge(&mut self, mut older: Self) {
         if older.index > self.index {
             core::mem::swap(self, &mut older);
         }
         self.id = self.id.or(older.id);
+        self.fork = self.fork.or(older.fork);
         if older.index == self.index {
             // One of the two servers lacked a member's name.
             self.members.append(&mut older.members);
@@ -99,9 +128,32 @@ impl Charter {
 pub struct Roster {
     pub(super) charter: Charter,
     pub(super) addresses: BTreeMap<String, String>,
+    /// The routes through which it found those addresses. Release 0.3.0 did not store them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) routes: Option<BTreeSet<String>>,
 }
 
 impl Roster {
+    /// Whether a server with these routes may use the addresses. If not, its directory may be a copy.
+    pub(super) fn suits(&self, routes: &BTreeSet<String>) -> bool {
+        self.routes.as_ref() == Some(routes)
+            || self.addresses.values().any(|it| routes.contains(it))
+    }
+
+    /// Makes this the roster of a new cluster, which the copies of other servers enter by the same
+    /// label. Returns false, and changes nothing, if the last fork had that label.
+    pub fn fork(&mut self, label: &str) -> bool {
+        let hash = |seed| twox_hash::XxHash3_64::oneshot_with_seed(seed, label.as_bytes());
+        let Charter { id, fork, .. } = &mut self.charter;
+        if fork.is_some_and(|last| last.label == hash(0)) {
+            return false;
+        }
+        *fork = Some(Fork { root: fork.map_or(*id, |last| last.root), label: hash(0) });
+        *id = Some(hash(id.unwrap_or_default()));
+        self.addresses.clear();
+        true
+    }
+
     /// The contents of the file: a line with its version and CRC-32, and a line of JSON.
     pub fn encode(&self) -> Vec<u8> {
         let json = serde_json::to_string(self).unwrap_or_default() + "\n";

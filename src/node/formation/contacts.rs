@@ -7,6 +7,8 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::namesakes::Namesakes;
+use super::refusal::{Reason, Refusal};
 use super::{Card, MAX_SERVERS, Route};
 use crate::ids::PeerId;
 use crate::time::{Duration, Time};
@@ -18,21 +20,23 @@ const REFRESH: Duration = Duration::from_secs(5);
 /// That pause for one or two seeds. One that vanishes may return empty, and must get a call before it founds.
 const SEED_REFRESH: Duration = Duration::from_secs(1);
 /// The silence after which a server, or an address that no route has, is forgotten.
-const EXPIRY: Duration = Duration::from_secs(15);
+pub(super) const EXPIRY: Duration = Duration::from_secs(15);
 
 /// An address to call.
 #[derive(Debug, Default)]
 struct Target {
     due: Time,
     is_calling: bool,
+    /// The time at which the last call began.
+    began: Time,
     /// The last time at which a card named it.
     named: Time,
     /// The servers of its last response.
     servers: BTreeSet<String>,
     /// Whether it leads to several servers, as the address of a load balancer does.
     is_shared: bool,
-    /// Whether it leads to a server that this one refuses.
-    is_refused: bool,
+    /// The reason why the server there and this one are not peers.
+    refused: Option<Reason>,
     failures: u32,
     error: Option<String>,
 }
@@ -52,6 +56,7 @@ pub(super) struct Contacts {
     pub(super) addresses: BTreeMap<String, String>,
     pub(super) connected: BTreeSet<PeerId>,
     targets: BTreeMap<String, Target>,
+    namesakes: Namesakes,
 }
 
 impl Contacts {
@@ -59,12 +64,12 @@ impl Contacts {
         self.routes.iter().any(|route| route.address == address)
     }
 
-    fn is_reached(&self, server: &str) -> bool {
+    pub(super) fn is_reached(&self, server: &str) -> bool {
         self.met.get(server).is_some_and(|contact| contact.is_reached)
     }
 
     pub(super) fn is_refused(&self, address: &str) -> bool {
-        self.targets.get(address).is_some_and(|target| target.is_refused)
+        self.targets.get(address).is_some_and(|target| target.refused.is_some())
     }
 
     pub(super) fn refusals(&self) -> impl Iterator<Item = String> {
@@ -74,9 +79,18 @@ impl Contacts {
             .map(|it| format!("refused: {}", self.describe(it)))
     }
 
-    /// The reason why a server and this one are not peers, after the last call.
-    pub(super) fn refusal_of(&self, server: &str) -> Option<&str> {
-        self.targets.get(self.addresses.get(server)?).filter(|it| it.is_refused)?.error.as_deref()
+    /// The text of the refusal with which the last call to an address has ended, if it had this reason.
+    pub(super) fn refusal_at(&self, address: &str, reason: Reason) -> Option<&str> {
+        self.targets.get(address).filter(|it| it.refused == Some(reason))?.error.as_deref()
+    }
+
+    /// Whether any call to this address has ended.
+    pub(super) fn has_called(&self, address: &str) -> bool {
+        self.targets.get(address).is_some_and(|it| it.error.is_some() || !it.servers.is_empty())
+    }
+
+    pub(super) fn route_addresses(&self) -> BTreeSet<String> {
+        self.routes.iter().map(|route| route.address.clone()).collect()
     }
 
     fn servers_at(&self, route: &Route) -> Option<&BTreeSet<String>> {
@@ -124,19 +138,35 @@ impl Contacts {
     }
 
     /// Refuses a second process with the name of a server that still responds elsewhere.
-    pub(super) fn check(&self, card: &Card, called: Option<&str>) -> Result<(), String> {
+    pub(super) fn check(
+        &mut self,
+        now: Time,
+        card: &Card,
+        called: Option<&str>,
+    ) -> Result<(), Refusal> {
         let name = &card.name;
+        // Only a caller gets the refusal. Otherwise it must not pass for one of this server.
+        let refuse = |reason, first: &str| {
+            let reason = if called.is_none() { reason } else { Reason::Other };
+            Err(Refusal::same_name(reason, name, first, &card.address))
+        };
+        if let Some(original) = self.namesakes.original_of(card) {
+            return refuse(Reason::Copy, original);
+        }
         match self.met.get(name).zip(self.addresses.get(name)) {
             Some((Contact { card: first, is_reached: true, .. }, address))
                 if first.process != card.process
                     && first.address != card.address
                     && called != Some(address) =>
             {
-                Err(super::same_name(name, address, &card.address))
+                if self.namesakes.note(now, card, first) {
+                    self.targets.entry(address.clone()).or_default().due = Time::ZERO;
+                }
+                refuse(Reason::NameTaken, address)
             }
-            None if self.met.len() >= MAX_SERVERS => {
-                Err(format!("cannot admit {name:?}: there are {MAX_SERVERS} servers already"))
-            }
+            None if self.met.len() >= MAX_SERVERS => Err(Refusal::other(format!(
+                "cannot admit {name:?}: there are {MAX_SERVERS} servers already"
+            ))),
             _ => Ok(()),
         }
     }
@@ -144,6 +174,9 @@ impl Contacts {
     /// Notes the card of another server, which has called or has responded at `called`.
     pub(super) fn meet(&mut self, now: Time, me: &str, card: Card, called: Option<&str>) {
         let (name, mut is_reached) = (card.name.clone(), self.is_reached(&card.name));
+        if let Some((address, target)) = called.and_then(|it| self.targets.get_key_value(it)) {
+            self.namesakes.responded(&card, address, target.began);
+        }
         match called.filter(|it| self.targets.get(*it).is_some_and(|it| !it.is_shared)) {
             Some(address) => {
                 let has_route = self.addresses.get(&name).is_some_and(|it| self.is_route(it));
@@ -190,7 +223,8 @@ impl Contacts {
                 target.due = target.due.min(now + RETRY * (1 + target.failures / 16).min(4));
             }
         }
-        (target.is_calling, target.is_refused) = (false, false);
+        target.is_calling = false;
+        target.refused = None;
         for (server, _) in self.addresses.iter().filter(|(_, address)| *address == at) {
             let responds = target.error.is_none() && target.servers.contains(server);
             if let Some(contact) = self.met.get_mut(server) {
@@ -200,14 +234,17 @@ impl Contacts {
     }
 
     /// Notes that the server at an address cannot be a peer.
-    pub(super) fn refuse(&mut self, now: Time, address: &str, why: String) {
-        self.end_call(now, address, Err(why));
-        self.targets.get_mut(address).into_iter().for_each(|target| target.is_refused = true);
+    pub(super) fn refuse(&mut self, now: Time, address: &str, why: Refusal) {
+        self.end_call(now, address, Err(why.text));
+        self.targets
+            .get_mut(address)
+            .into_iter()
+            .for_each(|target| target.refused = Some(why.reason));
     }
 
     /// Forgets the silent servers, and their addresses unless `is_needed`.
     pub(super) fn expire(&mut self, now: Time, is_needed: impl Fn(&str) -> bool) {
-        let Self { routes, met, addresses, connected, targets } = self;
+        let Self { routes, met, addresses, connected, targets, .. } = self;
         met.retain(|server, contact| {
             now.since(contact.heard) < EXPIRY || connected.contains(&PeerId::from_name(server))
         });
@@ -226,6 +263,7 @@ impl Contacts {
                 self.routes.len() < 3 && self.routes.iter().any(|it| it.address == *address);
             (target.is_calling, target.due) =
                 (true, now + if is_seed { SEED_REFRESH } else { REFRESH });
+            target.began = now;
             address.clone()
         })
         .collect()

@@ -1,9 +1,10 @@
 //! Forms clusters from routes, with the program's nodes and [`Formation`]s.
 //!
-//! Servers start in any order, crash, move, lose contact, and are emptied or removed. At most one
-//! cluster may ever have a leader, a removed server must stay out, and in the end every other must
-//! be a healthy member.
+//! Servers start in any order, crash, move, lose contact, and are emptied, copied or removed. Only an
+//! emptied only seed may found a second cluster, and then the health checks must show it. A copy and a
+//! removed server must stay out, and in the end every other must be a healthy member.
 
+mod copies;
 mod driver;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +15,7 @@ use jetwake::memory::MemoryDisk;
 #[cfg(doc)]
 use jetwake::node::formation::Formation;
 use jetwake::node::formation::Route;
+use jetwake::node::health::Checkup;
 use jetwake::status::Status;
 use jetwake::time::{Duration, Time};
 
@@ -59,6 +61,10 @@ struct World {
     agenda: Agenda<Delivery>,
     leaders: BTreeMap<Term, usize>,
     identity: Option<u64>,
+    /// Whether the only seed has started empty, and no member has called it.
+    seed_is_uninformed: bool,
+    /// The identity of the cluster that it has then founded.
+    second: Option<u64>,
     /// The server whose removal was requested, and the first record at which it was seen committed.
     removal: Option<(usize, Option<jetwake::ids::Index>)>,
     faults: BTreeSet<&'static str>,
@@ -103,6 +109,8 @@ impl World {
             agenda,
             leaders,
             identity,
+            seed_is_uninformed: false,
+            second: None,
             removal,
             faults,
             may_need_rescue: false,
@@ -139,7 +147,9 @@ impl World {
     fn leader(&self) -> Option<usize> {
         let leads =
             |process: &Process| process.node.leadership(META).is_some_and(|it| it.takes_proposals);
-        self.servers.iter().position(|server| server.process.as_ref().is_some_and(leads))
+        let is_first = |at: &usize| self.second.is_none() || self.identity_of(*at) != self.second;
+        let mut first = (0..self.servers.len()).filter(is_first);
+        first.find(|at| self.servers[*at].process.as_ref().is_some_and(leads))
     }
 
     fn play(&mut self) -> Result<(), String> {
@@ -154,8 +164,16 @@ impl World {
             let pause = self.dice.duration(&(Duration::ZERO..longest));
             self.advance(pause)?;
         }
+        self.heal()
+    }
+
+    /// Ends the faults, and waits for a complete cluster.
+    fn heal(&mut self) -> Result<(), String> {
+        let all = 0..self.servers.len();
         self.servers.iter_mut().for_each(|server| server.is_cut_off = false);
         all.clone().for_each(|at| self.start(at));
+        self.advance(Duration::from_secs(10))?;
+        self.dissolve_second_cluster()?;
         for round in 1..=24 {
             self.advance(Duration::from_secs(5))?;
             if all.clone().all(|at| self.problem(at).is_none()) {
@@ -210,11 +228,10 @@ impl World {
                 "isolation"
             }
             (3 | 4, _) if has_spare => {
-                (server.process, server.roster, server.disk) = (None, None, MemoryDisk::new());
                 server.noticed = self.now + Duration::from_secs(8 * (draw - 3));
-                self.faults.insert("empty disk");
+                self.empty(at);
                 self.may_need_rescue |= is_pair;
-                return self.replace_disk(at);
+                "empty disk"
             }
             (5, _) if has_spare => {
                 (server.process, server.roster) = (None, None);
@@ -226,23 +243,49 @@ impl World {
                 self.handle(leader, Event::Request { id: RequestId::ZERO, group: META, request });
                 "removal"
             }
+            (7, _) if has_spare => {
+                self.run_copy_elsewhere(at)?;
+                "copy"
+            }
             _ => return Ok(()),
         };
         self.faults.insert(fault);
         Ok(())
     }
 
-    /// An emptied only seed that meets new servers, and no member, cannot tell that from a first
-    /// start. So while there are new servers, the members must get their time to call it.
-    fn replace_disk(&mut self, at: usize) -> Result<(), String> {
-        let new =
-            Vec::from_iter((0..self.servers.len()).filter(|it| self.servers[*it].roster.is_none()));
-        if new == [at] || self.shape != Shape::Seeds(1) || at != 0 {
-            return Ok(());
+    fn identity_of(&self, at: usize) -> Option<u64> {
+        self.servers[at].process.as_ref()?.formation.card().charter.as_ref()?.id
+    }
+
+    /// What the formation adds to a server's health check.
+    fn findings(&self, at: usize) -> Vec<String> {
+        let mut checkup = Checkup::default();
+        self.servers[at].process.iter().for_each(|it| it.formation.examine(&mut checkup));
+        checkup.findings()
+    }
+
+    fn empty(&mut self, at: usize) {
+        let server = &mut self.servers[at];
+        server.process = None;
+        server.roster = None;
+        server.disk = MemoryDisk::new();
+    }
+
+    /// Once all servers run and reach each other, those of a second cluster must fail their health
+    /// checks. The operator then does what these advise.
+    fn dissolve_second_cluster(&mut self) -> Result<(), String> {
+        let is_second = |at: &usize| self.second.is_some() && self.identity_of(*at) == self.second;
+        let second = Vec::from_iter((0..self.servers.len()).filter(is_second));
+        for &at in &second {
+            if !self.findings(at).iter().any(|it| it.contains("empty data directories")) {
+                return Err(format!("server {at} of a second cluster passes its health check"));
+            }
         }
-        self.faults.insert("emptied seed beside a new server");
-        new.into_iter().for_each(|at| self.start(at));
-        self.advance(Duration::from_secs(4))
+        second.iter().for_each(|at| self.empty(*at));
+        second.iter().for_each(|at| self.start(*at));
+        self.second = None;
+        self.seed_is_uninformed = false;
+        Ok(())
     }
 
     /// Whether the server is a member, and all members run with their data.
@@ -268,7 +311,13 @@ impl World {
         if let Some(own) = formation.card().charter.as_ref().and_then(|charter| charter.id)
             && *self.identity.get_or_insert(own) != own
         {
-            return Err(format!("server {at} is in a second cluster"));
+            if self.seed_is_uninformed {
+                self.second.get_or_insert(own);
+            }
+            return match self.second == Some(own) {
+                true => Ok(()),
+                false => Err(format!("server {at} is in a second cluster")),
+            };
         }
         let leads = node.leadership(META).is_some_and(|it| it.takes_proposals);
         let Some(status) = leads.then(|| node.status(META)).flatten() else { return Ok(()) };
@@ -314,6 +363,25 @@ mod tests {
         assert!(
             world.leaders.keys().any(|term| term.get() >> crate::records::INCARNATION_SHIFT > 0)
         );
+    }
+
+    #[test]
+    fn a_cluster_that_an_emptied_seed_founds_again_fails_its_health_checks() {
+        let worlds = (0..8).map(|seed| World { shape: Shape::Seeds(1), ..World::new(seed) });
+        for mut world in worlds.filter(|it| it.servers.len() > 3) {
+            (0..3).for_each(|at| world.start(at));
+            world.advance(Duration::from_secs(15)).unwrap();
+            world.servers.iter_mut().for_each(|server| server.process = None);
+            world.empty(0);
+            [0, 3].into_iter().for_each(|at| world.start(at));
+            world.advance(Duration::from_secs(15)).unwrap();
+            assert!(world.second.is_some());
+            [1, 2].into_iter().for_each(|at| world.start(at));
+            world.advance(Duration::from_secs(3)).unwrap();
+            let passes = [0, 1, 2, 3].map(|at| world.findings(at).is_empty());
+            assert_eq!(passes, [false, true, true, false]);
+            world.heal().unwrap();
+        }
     }
 
     #[test]

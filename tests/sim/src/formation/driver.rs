@@ -10,7 +10,7 @@ use jetwake::node::Node;
 use jetwake::node::formation::{CONNECT_TIMEOUT, Card, Formation, Roster, TICK};
 use jetwake::time::Duration;
 
-use super::{META, World};
+use super::{META, Shape, World};
 use crate::{Machine, Setup};
 
 pub(super) struct Process {
@@ -76,6 +76,9 @@ impl World {
         let (name, address) = (server.name.clone(), server.address.clone());
         let own = Card { name, address, process: Some(self.dice.bits()), ..Card::default() };
         let roster = server.roster.as_deref().and_then(Roster::decode);
+        if self.shape == Shape::Seeds(1) && at == 0 && roster.is_none() {
+            self.seed_is_uninformed = true;
+        }
         let mut formation = Formation::with_disk(own, roster, disk, Vec::new());
         formation.set_routes(routes);
         let (peers, servers, links) = Default::default();
@@ -148,6 +151,10 @@ impl World {
                 delay = CONNECT_TIMEOUT;
             } else if let Some(process) = &mut self.servers[to].process {
                 let greeted = process.formation.greet(self.now, card.clone());
+                // A founder shows its identity only once it is stored.
+                if to == 0 && card.has_data && process.formation.identity() == self.identity {
+                    self.seed_is_uninformed = false;
+                }
                 self.step(to);
                 let own = self.servers[to].process.as_ref().map(|it| it.formation.card().clone());
                 responses.extend(own.map(|own| greeted.map(|()| own)));
