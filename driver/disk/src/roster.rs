@@ -4,7 +4,7 @@ use std::path::Path;
 
 use jetwake::node::formation::Roster;
 
-use crate::data_dir::{self, write_copies};
+use crate::data_dir::{self, DataDir, write_copies};
 use crate::{DiskError, LOG};
 
 const FILE: &str = "cluster";
@@ -27,4 +27,13 @@ pub fn read(dir: &Path) -> Result<Option<Roster>, DiskError> {
 /// Durably replaces both copies.
 pub fn write(dir: &Path, roster: &Roster) -> Result<(), DiskError> {
     write_copies(dir, FILE, &roster.encode())
+}
+
+/// Applies [`Roster::fork`] to the directory of a stopped server. Returns `None` if it has no roster.
+pub fn fork(dir: &Path, label: &str) -> Result<Option<bool>, DiskError> {
+    let _lock = DataDir::inspect(dir)?;
+    let Some(mut roster) = read(dir)? else { return Ok(None) };
+    let is_new = roster.fork(label);
+    write(dir, &roster)?;
+    Ok(Some(is_new))
 }
