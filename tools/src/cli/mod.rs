@@ -11,6 +11,7 @@ mod check;
 mod completions;
 mod decode;
 mod demo;
+mod fork;
 mod get;
 mod import;
 mod info;
@@ -89,6 +90,7 @@ enum Command {
     Adopt(Box<adopt::AdoptArguments>),
     Certify(certify::CertifyArguments),
     Check(check::CheckArguments),
+    Fork(fork::ForkArguments),
     Replay(replay::ReplayArguments),
     Sim(sim::SimArguments),
     Decode(crate::decode::DecodeArguments),
@@ -177,6 +179,7 @@ fn run(command: Command, serving: Option<jetwake_serve::Config>) -> Result<(), F
         Command::Adopt(arguments) => adopt::run(*arguments),
         Command::Certify(arguments) => certify::run(arguments),
         Command::Check(arguments) => check::run(&arguments),
+        Command::Fork(arguments) => fork::run(&arguments),
         Command::Replay(arguments) => replay::run(arguments),
         Command::Sim(arguments) => sim::run(arguments),
         Command::Decode(arguments) => decode::run(&arguments),

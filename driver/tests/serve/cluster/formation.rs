@@ -284,3 +284,42 @@ async fn servers_share_a_certificate_that_names_the_host_of_their_routes() {
         servers.stop(0);
     }
 }
+
+#[tokio::test]
+async fn forked_copies_form_their_own_cluster_although_a_route_leads_to_the_original() {
+    let mut live = Servers::new();
+    let mut drill = Servers::new();
+    let fork = |dir: &std::path::Path| jetwake(&["fork", "--label", "drill", utf8(dir)]).run();
+    for index in 0..3 {
+        live.join(index, &[0, 1, 2], "").await;
+    }
+    live.formed(3).await;
+    create_orders(&live.client(0).await, 3).await;
+    live.publish(0, 1).await;
+    fork(&live.dir(0)).fails(1, "in use");
+    fork(&drill.dir(0)).fails(1, "format");
+    (0..3).for_each(|index| live.stop(index));
+    for index in 0..2 {
+        let mut copy = std::process::Command::new("cp");
+        assert!(
+            copy.arg("-a").args([live.dir(index), drill.dir(index)]).status().unwrap().success()
+        );
+        fork(&drill.dir(index)).succeeds();
+    }
+    fork(&drill.dir(0)).succeeds();
+    live.join(2, &[0, 1, 2], "").await;
+    for index in 0..2 {
+        let block = drill.block(index, &[0, 1, 2], "").replace(&drill.address(8), &live.address(8));
+        drill.swap(index, &block, &["-js"]).await;
+    }
+    live.logs(2, "the data of different clusters").await;
+    drill.publish(0, 2).await;
+    drill.publish(1, 3).await;
+    for index in 0..2 {
+        live.join(index, &[0, 1, 2], "").await;
+    }
+    live.formed(3).await;
+    let context = jetstream::new(live.client(2).await);
+    let orders = eventually("the stream", async || context.get_stream("ORDERS").await).await;
+    assert_eq!(orders.cached_info().state.last_sequence, 1);
+}
