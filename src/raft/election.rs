@@ -102,6 +102,10 @@ impl Raft {
         if !able || skips || !self.may_be_elected() || last_term {
             return self.become_follower(context, None);
         }
+        if self.self_managed && !self.assigned && matches!(self.state, State::Candidate(_)) {
+            // The others ignore the campaigns of a member that has missed its removal.
+            self.announce_learner(context);
+        }
         let fallback_term = match (&self.state, reason) {
             (State::Candidate(candidate), CampaignReason::Timeout) => candidate.fallback_term,
             (State::Follower(_), CampaignReason::Timeout) => Some(self.terms.current()),

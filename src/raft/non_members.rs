@@ -131,9 +131,12 @@ impl Leader {
 }
 
 impl Raft {
-    /// Asks whichever member leads for the log, unless this node is a member.
+    /// Asks whichever member leads for the log, unless this node follows as a member. A candidate asks
+    /// too, because it may have missed its removal.
     pub(crate) fn announce_learner(&self, context: &mut Context<'_>) {
-        if matches!(self.state, State::Follower(_)) && !self.members().contains(&self.me) {
+        let is_outside =
+            matches!(self.state, State::Follower(_)) && !self.members().contains(&self.me);
+        if is_outside || matches!(self.state, State::Candidate(_)) {
             context.out.push(Command::Send {
                 // The leader may have joined after the end of this log.
                 to: Destination::Subscribers,
@@ -154,6 +157,9 @@ impl Raft {
         // The meta group erases the replicas of non-members.
         if self.assigned || peer == self.me {
             return Err(DropReason::NotAMember(peer));
+        }
+        if self.membership.current().contains(&peer) {
+            return Ok(());
         }
         let max = context.limits.members;
         if leader.learners.len() >= max && !leader.learners.contains_key(&peer) {
