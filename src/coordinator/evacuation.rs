@@ -2,8 +2,8 @@
 //!
 //! Invariant: the proposals are derived from the assignments and the members, so a new meta leader
 //! continues where the previous one stopped. A stream for which no server is free keeps its
-//! assignment until one joins. A stream without a replica on any member is left alone, because no
-//! server could supply its messages.
+//! assignment until one joins. A stream without a replica on any member or learner is left alone,
+//! because no server could supply its messages.
 //!
 //! Upstream: `processRemovePeer` and `processAddPeer` in `server/jetstream_cluster.go`.
 
@@ -14,18 +14,27 @@ use crate::context::Context;
 use crate::groups::group::{Group, StateMachine};
 use crate::ids::{PeerId, RequestId, Term};
 use crate::jetstream::api::rules::requests::Asked;
+use crate::raft::Status;
 use crate::time::Time;
 use crate::wire::GoTime;
 
 /// The meta leader's progress in moving replicas.
 #[derive(Debug, Default)]
 pub(super) struct Evacuation {
-    /// The leadership and the members for which `streams` was collected.
-    scanned: Option<(Term, Vec<PeerId>)>,
+    scanned: Option<Scan>,
     /// The streams with a replica on a server that is not a member.
     streams: Vec<StreamKey>,
     /// The time at which to scan again, because a stream could not be moved.
     retry_at: Option<Time>,
+}
+
+/// The leadership and the servers for which the streams were collected.
+#[derive(Debug, PartialEq, Eq)]
+struct Scan {
+    term: Term,
+    members: Vec<PeerId>,
+    /// The removed servers that run, and still have replicas.
+    learners: Vec<PeerId>,
 }
 
 impl Evacuation {
@@ -47,23 +56,25 @@ impl Evacuation {
             return;
         };
         let current = group.raft.members();
-        let same = |(scanned, members): &(Term, Vec<PeerId>)| {
-            *scanned == term && current.iter().eq(members.iter().copied())
-        };
+        let Status { members, learners, change, .. } = group.raft.status();
+        let scan = Scan { term, members, learners };
         let retry = self.retry_at.take_if(|due| *due <= context.now).is_some();
-        if retry || !self.scanned.as_ref().is_some_and(same) {
-            if context.now < group.rejoins_until || group.raft.status().change.is_some() {
+        if retry || self.scanned.as_ref() != Some(&scan) {
+            if context.now < group.rejoins_until || change.is_some() {
                 meta.set_stranded(&[], current);
                 return self.scanned = None;
             }
             let stranded = meta.assignments().streams().filter(|(_, stream)| {
-                let peers = stream.assignment.group.staying(stream.assignment.config.num_replicas);
-                let members = peers.iter().filter(|peer| current.contains(peer)).count();
-                stream.offline().is_none() && (1..peers.len()).contains(&members)
+                let group = &stream.assignment.group;
+                let staying = group.staying(stream.assignment.config.num_replicas);
+                let follows = |peer| current.contains(peer) || scan.learners.contains(peer);
+                stream.offline().is_none()
+                    && staying.iter().any(|peer| !current.contains(peer))
+                    && group.peers.iter().any(follows)
             });
             self.streams = stranded.map(|(key, _)| key.clone()).collect();
             meta.set_stranded(&self.streams, current);
-            self.scanned = Some((term, current.iter().collect()));
+            self.scanned = Some(scan);
         }
         if self.streams.is_empty() {
             return;

@@ -11,7 +11,7 @@ use crate::command::Report;
 use crate::exchange::{ClusterView, MetaStatus, Openings, Reassignment, ToShard};
 use crate::groups::Groups;
 use crate::groups::group::Group;
-use crate::groups::meta_host::MetaHost;
+use crate::groups::meta_host::{MetaHost, is_outside};
 use crate::raft::Health;
 use crate::recovery::Incarnation;
 use crate::wire::RetentionPolicy;
@@ -102,7 +102,7 @@ impl Feed {
             is_self_managed: raft.is_self_managed(),
             changes_members: raft.status().change.is_some(),
             was_impaired: raft.recovery().was_impaired(),
-            has_left: self.was_member && !group.has(groups.me),
+            has_left: self.was_member && !group.has(groups.me) || knows && is_outside(group),
         })
     }
 }

@@ -222,6 +222,9 @@ impl Watch {
         let (now, has_ticked) = (host.groups.now, core::mem::take(&mut self.has_ticked));
         let elapsed = if has_ticked { self.pairs.interval() } else { Duration::ZERO };
         if has_ticked {
+            if shard.has_streams {
+                host.follow_from_outside();
+            }
             let has_others = host.group().is_some_and(|meta| !meta.raft.others().is_empty());
             host.groups.pace.fitness.is_isolated &= has_others || shard.is_cut_off;
             ledger.disk.tick(now, elapsed, ledger.oldest());

@@ -62,8 +62,9 @@ impl Assigned {
         Some((key, consumer.as_deref()?))
     }
 
+    /// Whether any stream runs here, or one of its consumers.
     pub(crate) fn has_streams(&self) -> bool {
-        !self.streams.is_empty()
+        !self.streams.is_empty() || !self.consumers.is_empty()
     }
 
     /// Registers the open group of a stream or consumer.

@@ -135,7 +135,7 @@ impl Group {
 }
 
 /// Refuses to remove a running server from the meta group while it has a stream's only replica. A
-/// server outside the meta group receives no assignments, so nothing could move off it.
+/// server outside the meta group has no lease, and may be stopped before the stream has moved.
 /// Only the leader knows which `servers` run.
 pub(crate) fn check_server_removal(
     assignments: &Assignments,

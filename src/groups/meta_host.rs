@@ -24,6 +24,15 @@ pub(crate) struct MetaHost {
     pub(crate) is_view_stale: bool,
 }
 
+/// Whether this server is no member of the meta group, and does not ask to be added after a rescue.
+pub(crate) fn is_outside(meta: &Group) -> bool {
+    let raft = &meta.raft;
+    raft.is_self_managed()
+        && !raft.is_opening()
+        && !meta.has(raft.me())
+        && !super::recovery::rejoins(meta)
+}
+
 impl MetaHost {
     /// Whether a message for the shards waits.
     pub(crate) fn has_mail(&self) -> bool {
@@ -61,6 +70,14 @@ impl MetaHost {
     pub(crate) fn with(&mut self, step: impl FnOnce(&mut Group, &mut Context<'_>)) {
         if let Some(id) = self.groups.meta {
             self.groups.with(id, step);
+        }
+    }
+
+    /// Asks for the log if this server has been removed. Its replicas can move only while it learns
+    /// their assignments.
+    pub(crate) fn follow_from_outside(&mut self) {
+        if self.group().is_some_and(is_outside) {
+            self.with(|group, context| group.raft.announce_learner(context));
         }
     }
 

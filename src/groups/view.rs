@@ -45,16 +45,18 @@ impl View {
             groups.select(|_| true).into_iter().for_each(|id| groups.with(id, |_, _| {}));
         }
         let Some(meta @ MetaStatus { id, has_left, .. }) = meta else { return };
-        let had_left = groups.view.meta.replace(meta).is_some_and(|it| it.has_left);
+        let members = meta.others.clone();
+        let before = groups.view.meta.replace(meta).filter(|it| it.has_left).map(|it| it.others);
         (groups.view.openings, groups.view.is_changing) = (Openings::default(), false);
         groups.has_changed = true;
         groups.journal.push(Entry::Stepped(id));
         groups.stretch_timers();
-        if has_left != had_left {
-            // A server outside the meta group learns no assignments, so as a leader it would never move.
+        if before.as_ref() != has_left.then_some(&members) {
+            // A server outside the meta group has no lease, so it leads only where no member can.
             for id in groups.select(|group| group.wanted.is_some()) {
                 groups.with(id, |group, context| {
-                    group.raft.set_observer(context, has_left && !group.raft.others().is_empty());
+                    let has_member = group.raft.others().iter().any(|it| members.contains(it));
+                    group.raft.set_observer(context, has_left && has_member);
                 });
             }
         }

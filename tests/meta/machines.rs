@@ -53,6 +53,8 @@ struct Hosts {
     results: BTreeMap<RequestId, Result<Relayed, RequestError>>,
     /// Loses, repeats and delays the relay's messages.
     dice: Option<Dice>,
+    /// Servers that reach only each other.
+    island: BTreeSet<usize>,
 }
 
 type Servers = Cluster<Hosts>;
@@ -82,7 +84,10 @@ impl Hooks for Hosts {
         }
     }
 
-    fn route(servers: &mut Servers, _: usize, to: usize, event: Event) {
+    fn route(servers: &mut Servers, from: usize, to: usize, event: Event) {
+        if servers.island.contains(&from) != servers.island.contains(&to) {
+            return;
+        }
         let is_relay = matches!(&event, Event::Received { subject, .. } if subject.as_bytes().starts_with(b"$JSC.RELAY."));
         let Some(dice) = servers.dice.as_mut().filter(|_| is_relay) else {
             return servers.queue(to, event);
@@ -450,4 +455,40 @@ fn relayed_tasks_take_effect_at_most_once_through_moves_restarts_and_an_unreliab
         let counts = [entries.0.len(), messages.0.len(), acked.len()];
         assert!(counts.iter().all(|it| (60..100).contains(it)), "seed {seed}: {counts:?}");
     }
+}
+
+#[test]
+fn a_group_leaves_servers_that_are_removed_in_a_row() {
+    let elsewhere = GroupPlacement::replicas(3).tag(format!("!{}", server_name(0)));
+    let mut servers = Servers::with_tape(7, elsewhere);
+    assert_eq!(servers.propose(0, "x"), Ok(SessionOutput::Applied(1)));
+    let (hosts, free): (Vec<_>, Vec<_>) = (1..7).partition(|at| servers.hosts().contains(at));
+    servers.stalled.extend(free.iter().map(|at| (*at, Vec::new())));
+    for host in hosts {
+        let removal = Request::Routed(Routed::RemoveMember(servers.peer(host)));
+        servers.relay(0, Address::Meta, Task::Request(removal)).unwrap();
+        servers.wait(SECOND / 10);
+    }
+    free.iter().for_each(|at| servers.resume(*at));
+    assert!(servers.wait_within(SECOND * 60, |it| it.hosts() == free), "{:?}", servers.hosts());
+    assert_eq!(servers.propose(0, "x"), Ok(SessionOutput::Applied(2)));
+}
+
+#[test]
+fn a_member_of_a_configured_group_learns_of_the_removal_that_it_missed() {
+    let group = GroupId(0);
+    let mut servers = Servers::stopped(3, [("plain".into(), GroupKind::Plain)]);
+    (0..3).for_each(|at| servers.start(at));
+    servers.wait(SECOND * 15);
+    servers.kill(2);
+    servers.wait(SECOND * 15);
+    servers.ask(0, group, Request::Routed(Routed::RemoveMember(servers.peer(2))));
+    servers.wait(SECOND * 15);
+    let status = |it: &Servers, at| it.node(at).status(group).unwrap();
+    let term = status(&servers, 0).term;
+    servers.start(2);
+    assert!(servers.wait_within(SECOND * 20, |it| status(it, 2).members.len() == 2));
+    servers.wait(SECOND * 30);
+    assert_eq!(status(&servers, 2).role, Some(jetwake::command::Role::Follower));
+    assert_eq!(status(&servers, 0).term, term, "the leader is not disturbed");
 }

@@ -10,6 +10,7 @@ mod cluster;
 mod consumer_steps;
 mod consumers;
 mod delivery;
+mod departures;
 mod erasure;
 mod fast_batches;
 mod fitness;
