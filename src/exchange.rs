@@ -158,13 +158,22 @@ pub(crate) struct Reassignment {
     pub(crate) openings: Openings,
 }
 
-/// What the meta log says about the groups that a batch may open, by their names.
+/// What the meta log says about the groups that a batch may open or close, by their names.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Openings {
     /// The initial members of those that are new to this server's disk.
     pub(crate) founders: BTreeMap<String, Option<Vec<PeerId>>>,
     /// Those that must not serve before their [`ToShard::Release`].
     pub(crate) held: BTreeSet<String>,
+    pub(crate) late: Option<LateDeletions>,
+}
+
+/// The groups that a batch deletes on a server that was cut off.
+#[derive(Clone, Debug)]
+pub(crate) struct LateDeletions {
+    pub(crate) groups: BTreeSet<String>,
+    /// The last time at which the server is known to have lacked no deletion.
+    pub(crate) informed: Time,
 }
 
 /// What the coordinator knows about the cluster, after each step of the meta group.

@@ -8,7 +8,7 @@ use super::watch::Watch;
 use crate::cluster::assignments::{Change, StreamKey};
 use crate::cluster::meta::Meta;
 use crate::command::Report;
-use crate::exchange::{ClusterView, MetaStatus, Openings, Reassignment, ToShard};
+use crate::exchange::{ClusterView, LateDeletions, MetaStatus, Openings, Reassignment, ToShard};
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::groups::meta_host::{MetaHost, is_outside};
@@ -33,7 +33,11 @@ impl Feed {
     pub(super) fn send_changes(&mut self, host: &mut MetaHost, watch: &mut Watch) -> bool {
         let changes = host.meta_mut().and_then(Meta::take_changes);
         let Some((changes, meta)) = changes.zip(host.meta()) else { return false };
-        let mut openings = Openings { founders: meta.all_founders(), held: BTreeSet::new() };
+        let late = watch.uninformed_since(host.groups.now).map(|informed| LateDeletions {
+            groups: changes.gone.iter().cloned().collect(),
+            informed,
+        });
+        let mut openings = Openings { founders: meta.all_founders(), held: BTreeSet::new(), late };
         let mut needs_barriers = false;
         for change in &changes.changes {
             if let Change::StreamAssigned(key) | Change::StreamUpdated(key) = change

@@ -74,6 +74,12 @@ impl Lease {
         self.until.is_none_or(|until| now < until)
     }
 
+    /// The time of the last request that renewed the lease, if the next renewal is overdue.
+    pub(super) fn uninformed_since(&self, now: Time) -> Option<Time> {
+        let renewed = Time::ZERO + self.until?.since(Time::ZERO + DURATION);
+        (now.since(renewed) >= RESPONSE_TIME).then_some(renewed)
+    }
+
     /// Whether a peer in contact has a deletion that this server has not applied: of a stream
     /// `in_memory`, or else of any.
     pub(super) fn is_behind(&self, in_memory: bool) -> bool {

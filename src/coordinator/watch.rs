@@ -20,7 +20,7 @@ use crate::groups::meta_host::MetaHost;
 use crate::ids::{Index, PeerId};
 use crate::internal::pairs::{Outcome, Pairs};
 use crate::random::Random;
-use crate::time::Duration;
+use crate::time::{Duration, Time};
 use crate::wire::StreamAssignment;
 use crate::wire::control::{Channel, Condition, Control, Pulse, Unfit, Vitals};
 
@@ -100,6 +100,11 @@ impl Watch {
 
     pub(super) const fn is_leaving(&self) -> bool {
         self.leaving.is_some()
+    }
+
+    /// See [`Lease::uninformed_since`].
+    pub(super) fn uninformed_since(&self, now: Time) -> Option<Time> {
+        self.lease.uninformed_since(now)
     }
 
     /// Whether a stream that opens now must wait for its release, because a predecessor may serve.

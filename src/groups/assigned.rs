@@ -15,20 +15,25 @@ use alloc::vec::Vec;
 use super::Groups;
 use super::group::{Group, NewGroup, StateMachine};
 use super::journal::Entry;
+use super::plain::Tenure;
 use super::recovery::Superseded;
 use super::replica_gc::RemovedReplicas;
 use crate::cluster::assignments::{self, Assignments, Change, StreamKey};
 use crate::cluster::consumer_group::target_peers;
 use crate::cluster::info_request::Topic;
-use crate::command::Command;
+use crate::command::{Command, Report};
 use crate::config::GroupKind;
 use crate::event::Opened;
-use crate::exchange::ToCoordinator;
+use crate::exchange::{LateDeletions, ToCoordinator};
 use crate::ids::{GroupId, GroupName, PeerId};
 use crate::internal::hashed::HashMap;
 use crate::raft::Founding;
 use crate::subject::Subject;
+use crate::time::Duration;
 use crate::wire::{ConsumerAssignment, RaftGroup, StorageType, StreamAssignment};
+
+/// The time after the last pulse within which a follower's messages may be from before a partition.
+const FOLLOWER_MARGIN: Duration = Duration::from_secs(2);
 
 /// The groups that are open because they are assigned to this server.
 #[derive(Debug, Default)]
@@ -97,6 +102,26 @@ pub(crate) fn to_erase(groups: &mut Groups, name: &str) -> Option<GroupName> {
     // A group with an invalid name was never opened, and is on no disk.
     let name = GroupName::new(name).ok()?;
     (!groups.assigned.removed.forget(&name) && !groups.names.contains_key(&name)).then_some(name)
+}
+
+/// Describes a deleted stream that must be set aside, because it has stored messages while its server
+/// was cut off. The client that deleted it cannot have known of them.
+fn describe_late_messages(groups: &Groups, group: &Group, late: &LateDeletions) -> Option<String> {
+    let raft = &group.raft;
+    let is_deleted = late.groups.contains(raft.name().as_str());
+    let stream =
+        group.stream().filter(|_| is_deleted && raft.census.enabled && !group.in_memory)?;
+    let margin = if raft.leads() { Duration::ZERO } else { FOLLOWER_MARGIN };
+    let since = groups.pace.wall.at(late.informed.max(groups.started?) + margin).as_timestamp();
+    let state = stream.info();
+    let is_late = state.last_ts.unix_nanos().is_some_and(|time| time >= since);
+    (state.messages > 0 && is_late).then(|| {
+        format!(
+            "stream {:?} was deleted while this server was cut off and stored messages up to sequence \
+             {}, so its data is set aside: `jetwake check` lists, exports and discards it",
+            stream.config().name, state.last_seq
+        )
+    })
 }
 
 impl Groups {
@@ -315,6 +340,9 @@ impl Groups {
         let is_held = self.view.openings.held.contains(&stream.group.name);
         self.with(id, |group, _| {
             group.has_predecessor = is_held;
+            if let StateMachine::Plain(plain) = &mut group.machine {
+                plain.tenure = if is_held { Tenure::Held } else { Tenure::Leased };
+            }
             group.follow_assignment(&stream);
         });
         Ok(())
@@ -363,7 +391,13 @@ impl Groups {
     }
 
     pub(super) fn close_group(&mut self, id: GroupId) {
+        let group = self.group_at(id).zip(self.view.openings.late.as_ref());
+        let kept = group.and_then(|(group, late)| describe_late_messages(self, group, late));
         if self.remove_group(id).is_some() {
+            if let Some(what) = kept {
+                self.out.report(id, Report::SetAside(what));
+                self.out.push(Command::SetAside(id));
+            }
             self.out.push(Command::CloseGroup(id));
         }
     }

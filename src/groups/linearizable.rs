@@ -6,7 +6,7 @@ use alloc::collections::VecDeque;
 use bytes::Bytes;
 
 use super::group::{Group, StateMachine};
-use super::plain::index_answer;
+use super::plain::{Tenure, index_answer};
 use super::{error_answer, refusal};
 use crate::canary::inject_bug;
 use crate::cluster::configs::LINEARIZABLE;
@@ -49,6 +49,8 @@ impl Group {
             Err(ApiError::BAD_REQUEST)
         } else if self.queries.0.len() >= max_waiting {
             Err(ApiError::INSUFFICIENT_RESOURCES)
+        } else if let Err(error) = Tenure::of(&self.machine).check(context) {
+            Err(error)
         } else {
             self.raft.begin_read(context).map_err(refusal)
         };

@@ -73,7 +73,9 @@ pub(crate) fn follow(groups: &mut Groups, Liveness { contacts, fitness, fence, n
         |it: &Fitness| it.fitter_peers().filter(|_| it.avoids_reads()).collect::<Vec<_>>();
     let moves_reads = readers(&fitness) != readers(&groups.pace.fitness);
     groups.pace.pairs = Contacts { news: core::mem::take(&mut groups.pace.pairs.news), ..contacts };
-    (groups.pace.fitness, groups.view.fence) = (fitness, fence);
+    groups.pace.fitness = fitness;
+    groups.pace.fitness.lease_end = fence.linearizable;
+    groups.view.fence = fence;
     for peer in news.changed {
         for id in groups.select(|Group { raft, .. }| {
             raft.is_asleep()

@@ -8,7 +8,8 @@ impl Group {
     pub(crate) fn leadership(&self) -> Leadership {
         let ready = match &self.machine {
             StateMachine::Stream(stream) => stream.takes_proposals(),
-            StateMachine::Plain(_) | StateMachine::Consumer(_) | StateMachine::Meta(_) => true,
+            StateMachine::Plain(plain) => plain.tenure != super::plain::Tenure::Held,
+            StateMachine::Consumer(_) | StateMachine::Meta(_) => true,
         };
         let (term, leader) = (self.raft.term(), self.raft.leader());
         Leadership { term, leader, takes_proposals: ready && self.raft.leads() }

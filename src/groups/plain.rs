@@ -5,6 +5,7 @@ use alloc::format;
 
 use bytes::Bytes;
 
+use super::group::StateMachine;
 use super::lag::Lag;
 use super::routing::{LABEL, NEVER};
 use super::sweep::Sweep;
@@ -23,6 +24,43 @@ use crate::wire::{ApiError, EntryKind};
 /// The times that the state machine is asked for a requested snapshot, one heartbeat apart.
 const SNAPSHOT_ATTEMPTS: u8 = 10;
 
+/// The condition under which a replica takes proposals and linearizable reads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Tenure {
+    /// A configured group cannot be deleted, and always does.
+    #[default]
+    Permanent,
+    /// A deleted group of the same name may still serve.
+    Held,
+    /// A placed group needs its server's lease, because it may have a successor.
+    Leased,
+}
+
+impl Tenure {
+    /// Ends the wait for a predecessor. A group with entries has served before, so some leader has waited.
+    pub(super) fn release(&mut self) {
+        if *self == Self::Held {
+            *self = Self::Leased;
+        }
+    }
+
+    /// Refuses a request that the replica must not serve now. Its sender may repeat it.
+    pub(super) fn check(self, context: &Context<'_>) -> Result<(), ApiError> {
+        match self {
+            Self::Permanent => Ok(()),
+            Self::Leased if context.pace.fitness.lease_end.is_none_or(|end| context.now < end) => {
+                Ok(())
+            }
+            Self::Leased | Self::Held => Err(ApiError::CLUSTER_NOT_LEADER),
+        }
+    }
+
+    /// Streams have their own [fence](super::view::View::is_fenced).
+    pub(super) fn of(machine: &StateMachine) -> Self {
+        if let StateMachine::Plain(plain) = machine { plain.tenure } else { Self::Permanent }
+    }
+}
+
 /// The pending proposals of a plain group, and the progress of its state machine.
 #[derive(Debug, Default)]
 pub(crate) struct Plain {
@@ -31,6 +69,7 @@ pub(crate) struct Plain {
     waiting: VecDeque<Option<Proposal>>,
     sweep: Sweep,
     pub(crate) lag: Lag,
+    pub(super) tenure: Tenure,
     pub(super) sessions: Option<SessionCapacity>,
     /// The last term in which this leader has logged that capacity.
     capacity_logged: Option<Term>,
@@ -93,6 +132,7 @@ impl Plain {
             let description = format!("found {count} entries, expected 1 to {max}").into();
             return Err(ApiError { description, ..ApiError::BAD_REQUEST });
         }
+        self.tenure.check(context)?;
         self.check_room(context)?;
         for entry in &mut *entries {
             if let Some(opening) = self.opening(context, raft, entry) {
@@ -114,6 +154,7 @@ impl Plain {
         label: Option<&[u8]>,
         entry: &Bytes,
     ) -> Result<(), ApiError> {
+        self.tenure.check(context)?;
         self.check_room(context)?;
         let opening = self.opening(context, raft, entry);
         let entry = (EntryKind::Normal, &opening.as_ref().unwrap_or(entry)[..]);
@@ -183,6 +224,7 @@ impl Plain {
     pub(super) fn check_recovered(&mut self, context: &mut Context<'_>, raft: &mut Raft) {
         if self.recovered > Index::ZERO && !raft.is_opening() && raft.is_intact() {
             let (applied, last) = (core::mem::take(&mut self.recovered), raft.last_index());
+            self.tenure.release();
             if applied > last {
                 let why = format!(
                     "the state machine has applied record {applied}, but the group's log ends at \
@@ -269,6 +311,7 @@ impl Plain {
         }
         let any = !entries.is_empty();
         if any {
+            self.tenure.release();
             if self.window.is_some() {
                 self.unprocessed.0.push_back((committed.index, committed.record.len() as u64));
                 self.unprocessed.1 += committed.record.len() as u64;
@@ -281,6 +324,7 @@ impl Plain {
     /// Dispatches a snapshot, or one chunk of it.
     pub(super) fn install(&mut self, group: GroupId, installed: Installed, out: &mut Outbox) {
         let Installed { position, offset, data, last } = installed;
+        self.tenure.release();
         let index = position.index;
         out.push(match (offset, last) {
             (0, true) => Command::ApplySnapshot { group, index, data },

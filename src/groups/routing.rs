@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::group::{Group, StateMachine, done};
-use super::plain::index_answer;
+use super::plain::{Tenure, index_answer};
 use super::sweep::Sweep;
 use super::{error_answer, refusal};
 use crate::command::{Answer, RequestError, Success};
@@ -191,7 +191,8 @@ impl Group {
     /// Takes a request from this node's driver.
     pub(super) fn route(&mut self, context: &mut Context<'_>, id: RequestId, request: Routed) {
         let (bytes, until) = (entry_bytes(&request), context.now + context.timers.lost_quorum);
-        let refused = if self.raft.leads() && self.routing.queued.is_empty() && bytes > 0 {
+        let serves = self.raft.leads() && Tenure::of(&self.machine).check(context).is_ok();
+        let refused = if serves && self.routing.queued.is_empty() && bytes > 0 {
             self.perform_routed(context, (id, until), &request).err()
         } else if bytes > context.limits.peer_message.get().saturating_sub(OVERHEAD) {
             Some(ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM)
@@ -364,6 +365,10 @@ impl Group {
         let follows = self.raft.other_leader().is_ok();
         let sent = match &pending.request {
             _ if !follows && !self.raft.leads() => return Some(pending),
+            Routed::Barrier if Tenure::of(&self.machine).check(context).is_err() => {
+                self.routing.retry(context, pending);
+                return None;
+            }
             Routed::Barrier => match self.raft.begin_replica_read(context) {
                 Ok(read) => {
                     self.routing.reads.push_back((pending, read));

@@ -1,5 +1,6 @@
 //! A shard's view of the meta group and of the server's lease, as the coordinator last sent it.
 
+use super::group::StateMachine;
 use super::journal::Entry;
 use super::{Groups, recovery};
 use crate::cluster::assignments::{Assignments, StreamKey};
@@ -75,7 +76,12 @@ impl View {
     /// Handles [`ToShard::Release`](crate::exchange::ToShard::Release).
     pub(crate) fn release(groups: &mut Groups, name: &str) {
         if let Some(&id) = groups.names.get(name) {
-            groups.with(id, |group, _| group.has_predecessor = false);
+            groups.with(id, |group, _| {
+                group.has_predecessor = false;
+                if let StateMachine::Plain(plain) = &mut group.machine {
+                    plain.tenure.release();
+                }
+            });
         }
     }
 

@@ -2,7 +2,7 @@
 //! responses and readiness.
 //!
 //! Invariant: leadership moves only to a strictly fitter server, and never moves back by itself. So
-//! a group keeps a leader when all its members are unfit. Safety does not depend on this view.
+//! a group keeps a leader when all its members are unfit. Raft's safety does not depend on this view.
 //!
 //! Durations are counted in this node's ticks, so that its own stall is not held against a peer.
 
@@ -11,7 +11,7 @@ use alloc::collections::BTreeMap;
 use crate::ids::PeerId;
 use crate::internal::clock_lead::ClockLead;
 use crate::internal::pairs::Pairs;
-use crate::time::Duration;
+use crate::time::{Duration, Time};
 use crate::wire::control::{Condition, Unfit, Vitals};
 
 /// The ticks for which a peer must go on missing this node's pulses after it first said so.
@@ -28,6 +28,8 @@ pub(crate) struct Fitness {
     pub(crate) own: Condition,
     /// Whether no peer's messages arrive. They may be down, so each peer judges that for itself.
     pub(crate) is_isolated: bool,
+    /// On a shard, the end of the server's lease; `None` if it needs none.
+    pub(crate) lease_end: Option<Time>,
     peers: BTreeMap<PeerId, Peer>,
     pub(crate) clocks: BTreeMap<PeerId, ClockLead>,
 }

@@ -1,6 +1,7 @@
 //! A replica of a deleted stream confirms nothing once a successor serves.
 
 use jetwake::event::{Event, Query, Request};
+use jetwake::options::Options;
 use jetwake::status::Unfit;
 use jetwake::time::Duration;
 use serde_json::json;
@@ -179,5 +180,41 @@ fn a_stream_needs_no_meta_leader_and_only_a_linearizable_one_half_of_the_servers
         servers.start_each(stopped.iter().copied());
         servers.wait(SECOND);
         assert!(confirms(&mut servers, holder));
+    }
+}
+
+#[test]
+fn what_a_deleted_stream_acknowledged_while_it_was_cut_off_is_set_aside() {
+    // The seconds from the deletion to a publish, and whether the server learns of it by a snapshot.
+    for (is_cut_off, publish_after, by_snapshot, kept) in [
+        (true, Some(0), false, &[2][..]),
+        (true, Some(20), false, &[2]),
+        (true, Some(20), true, &[2]),
+        (true, None, false, &[]),
+        (false, None, false, &[]),
+    ] {
+        let mut servers = Servers::serving_with(3, |_, options| {
+            let clients = options.clients.take();
+            *options = Options::recommended();
+            options.clients = clients;
+        });
+        create(&mut servers, "K", 1, false);
+        let holder = servers.await_stream_leader("K").0;
+        servers.transfer_meta(servers.others(holder)[0]);
+        ok(servers.publish("K", "k", "before"));
+        if is_cut_off {
+            servers.wait(SECOND * 2);
+            servers.cut_off(holder, true);
+        }
+        ok(servers.api("STREAM.DELETE.K", ""));
+        if let Some(seconds) = publish_after {
+            servers.wait(SECOND * seconds);
+            ok(servers.publish("K", "k", "after"));
+        }
+        servers.wait(SECOND * 6);
+        servers.snapshot_meta(servers.others(holder).into_iter().filter(|_| by_snapshot));
+        servers.cut_off(holder, false);
+        servers.wait_for("the deletion", |it| it.group(holder, "K").is_none());
+        assert_eq!(servers.set_aside, kept, "{is_cut_off} {publish_after:?} {by_snapshot}");
     }
 }
