@@ -377,6 +377,9 @@ impl Group {
     /// Handles an entry that another member forwarded to the leader.
     fn take_forwarded(&mut self, context: &mut Context<'_>, from: Option<PeerId>, payload: &Bytes) {
         let taken = match &mut self.machine {
+            StateMachine::Plain(plain) if plain.tenure.check(context).is_err() => {
+                Err("another group with this name may serve".into())
+            }
             StateMachine::Plain(plain) => {
                 self.raft.take_forwarded(context, from, payload).map(|()| plain.forwarded())
             }
@@ -451,6 +454,9 @@ impl Group {
                 context.out.answer(id, done());
             }
             (StateMachine::Plain(plain), Request::Forward { payload }) => {
+                if let Err(error) = plain.tenure.check(context) {
+                    return context.out.answer(id, error_answer(error));
+                }
                 let taken = if self.raft.leads() {
                     let encode = |buffer: &mut Vec<u8>| buffer.extend_from_slice(&payload);
                     let kind = EntryKind::Normal;

@@ -458,6 +458,41 @@ fn relayed_tasks_take_effect_at_most_once_through_moves_restarts_and_an_unreliab
 }
 
 #[test]
+fn a_deleted_group_serves_nothing_beside_its_successor() {
+    for (count, replicas, cut) in [(3, 1, 1), (5, 3, 2)] {
+        let elsewhere = GroupPlacement::replicas(replicas).tag(format!("!{}", server_name(0)));
+        let mut servers = Servers::with_tape(count, elsewhere);
+        assert_eq!(servers.propose(0, "old"), Ok(SessionOutput::Applied(3)));
+        let (leader, group) = servers.leader();
+        let mut island = servers.hosts();
+        island.sort_by_key(|at| *at != leader);
+        island.truncate(cut);
+        servers.island.extend(&island);
+        servers.wait(SECOND * 3);
+        servers.manage(GroupChange::Delete);
+        servers.manage(GroupChange::Create(on(0)));
+        assert_eq!(servers.propose(0, "n"), Ok(SessionOutput::Applied(1)));
+
+        let end = |it: &Servers| it.node(leader).status(group).unwrap().last.index;
+        let before = end(&servers);
+        for &at in &island {
+            let group = servers.node(at).replica(&tape()).unwrap();
+            servers.ask(at, group, Request::Propose { entry: "x".into() });
+            servers.ask(at, group, Request::ProposeBatch { entries: vec!["x".into()] });
+            servers.ask(at, group, Request::Forward { payload: "x".into() });
+        }
+        for at in island {
+            assert!(servers.propose(at, "x").is_err());
+            let query = Request::Linearizable(jetwake::event::Query::Barrier);
+            for read in [Request::Routed(Routed::Barrier), query] {
+                assert!(servers.relay(at, tape(), Task::Request(read)).is_err());
+            }
+        }
+        assert_eq!(end(&servers), before);
+    }
+}
+
+#[test]
 fn a_group_leaves_servers_that_are_removed_in_a_row() {
     let elsewhere = GroupPlacement::replicas(3).tag(format!("!{}", server_name(0)));
     let mut servers = Servers::with_tape(7, elsewhere);
