@@ -72,6 +72,9 @@ pub(crate) fn follow(groups: &mut Groups, Liveness { contacts, fitness, fence, n
     let readers =
         |it: &Fitness| it.fitter_peers().filter(|_| it.avoids_reads()).collect::<Vec<_>>();
     let moves_reads = readers(&fitness) != readers(&groups.pace.fitness);
+    let retired = &groups.pace.fitness.retired;
+    let reviews_members =
+        *retired != fitness.retired && retired.len().max(fitness.retired.len()) > 1;
     groups.pace.pairs = Contacts { news: core::mem::take(&mut groups.pace.pairs.news), ..contacts };
     groups.pace.fitness = fitness;
     groups.pace.fitness.lease_end = fence.linearizable;
@@ -88,6 +91,11 @@ pub(crate) fn follow(groups: &mut Groups, Liveness { contacts, fitness, fence, n
     let gone = news.absent.into_iter().filter(|peer| !groups.slots.iter().any(|it| it.has(*peer)));
     groups.mail.extend(gone.map(ToCoordinator::Forget));
     news.sleep.into_iter().for_each(|(from, change)| follow_sleep(groups, from, change));
+    if reviews_members {
+        for id in groups.select(|group| group.wanted.is_some() && group.raft.leads()) {
+            groups.with(id, |_, _| {});
+        }
+    }
     if moves_reads || !news.clocks.is_empty() {
         // A step renews a stream's subscriptions for direct gets, and the time of its next expiry.
         for id in groups.select(|group| {

@@ -40,6 +40,7 @@ mod plain;
 pub(crate) mod recovery;
 mod replica_gc;
 mod resizing;
+pub(crate) mod retirement;
 pub(crate) mod routing;
 mod scale_up;
 pub(crate) mod siblings;

@@ -12,12 +12,13 @@ use alloc::vec::Vec;
 
 use super::Groups;
 use super::group::{Group, StateMachine};
+use super::retirement::Retirement;
 use crate::canary::inject_bug;
 use crate::cluster::consumer_group::target_peers;
 use crate::context::Context;
 use crate::event::Opened;
 use crate::exchange::ToCoordinator;
-use crate::ids::{GroupId, PeerId};
+use crate::ids::{GroupId, PeerId, Term};
 use crate::limits::Limits;
 use crate::raft::{Change, ChangeState, Members, Position, Raft};
 use crate::recovery::Incarnation;
@@ -37,6 +38,8 @@ pub(super) struct ResizeTarget {
     /// by the meta group.
     not_needed: Position,
     step: Step,
+    /// The last term in which this process has led the group.
+    pub(super) led: Option<Term>,
 }
 
 /// The last step taken towards the target.
@@ -189,7 +192,8 @@ impl Group {
             stream.forget_who_has_all();
         }
         let (members, assigned) = (members.to_vec(), group.peers.clone());
-        self.wanted = Some(ResizeTarget { members, assigned, not_needed, step: Step::None });
+        let led = self.wanted.as_ref().and_then(|wanted| wanted.led);
+        self.wanted = Some(ResizeTarget { members, assigned, not_needed, step: Step::None, led });
     }
 
     /// Makes a group with an empty disk start with the currently assigned members. The assignment
@@ -228,6 +232,14 @@ impl Group {
             return false;
         }
         let Some(wanted) = &mut self.wanted else { return false };
+        wanted.led = Some(self.raft.term());
+        if let Some(retirement) = Retirement::of(&self.raft, &wanted.members, context.pace) {
+            wanted.step = match retirement.advance(context, &mut self.raft) {
+                true => Step::Wait(context.now + context.timers.heartbeat),
+                false => Step::None,
+            };
+            return false;
+        }
         if self.raft.joining().is_some_and(|peer| !wanted.members.contains(&peer)) {
             self.raft.stop_adding();
         }

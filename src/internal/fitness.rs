@@ -6,7 +6,7 @@
 //!
 //! Durations are counted in this node's ticks, so that its own stall is not held against a peer.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::PeerId;
 use crate::internal::clock_lead::ClockLead;
@@ -31,6 +31,8 @@ pub(crate) struct Fitness {
     /// On a shard, the end of the server's lease; `None` if it needs none.
     pub(crate) lease_end: Option<Time>,
     peers: BTreeMap<PeerId, Peer>,
+    /// The peers that are in lame duck mode, or have stopped in it.
+    pub(crate) retired: BTreeSet<PeerId>,
     pub(crate) clocks: BTreeMap<PeerId, ClockLead>,
 }
 
@@ -143,6 +145,11 @@ impl Fitness {
         let missing_for = misses.then(|| peer.missing_for.unwrap_or(0));
         let (was_deaf, is_deaf) = (peer.is_deaf, missing_for >= Some(DEAF_TICKS));
         let reported = vitals.map(|it| it.condition).unwrap_or_default();
+        match reported.unfit {
+            Some(Unfit::LameDuck) => _ = self.retired.insert(from),
+            Some(Unfit::Stopped) => {}
+            _ => _ = self.retired.remove(&from),
+        }
         *peer = Peer {
             reported,
             missing_for,
@@ -168,6 +175,7 @@ impl Fitness {
             peer.is_deaf &= !peer.is_silent;
             pairs.is_watched(*id)
         });
+        self.retired.retain(|id| pairs.is_watched(*id));
         self.clocks.retain(|id, _| pairs.is_watched(*id));
         self.clocks.values_mut().for_each(ClockLead::tick);
         self.is_isolated = !self.peers.is_empty() && self.peers.values().all(|it| it.is_silent);

@@ -96,11 +96,15 @@ impl Node {
         self.coordinator.wants_clients()
     }
 
-    /// Whether a running server may still have to copy a stream or consumer in memory from this one.
+    /// Whether a running server may still have to copy a stream or consumer in memory from this one,
+    /// or needs this lame duck to prepare a group for the loss of two of its three servers.
     /// Before an orderly stop, a driver then sends [`Event::LameDuck`](crate::event::Event::LameDuck),
     /// upon which the node asks its peers, and runs on for a limited time while this holds.
     pub fn is_needed(&self) -> bool {
-        self.pool.shards().any(|shard| crate::groups::recovery::is_needed(&shard.groups))
+        self.pool.shards().any(|shard| {
+            crate::groups::recovery::is_needed(&shard.groups)
+                || crate::groups::retirement::is_needed(&shard.groups)
+        })
     }
 
     /// Returns a consumer's replica; `None` if the group is not a consumer's.

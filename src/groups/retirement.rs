@@ -1,0 +1,68 @@
+//! Prepares a group of three for the retirement of two of its servers through lame duck mode.
+//!
+//! The third could not know whether the two have committed more without it. So it leads, and removes
+//! one of them while the other still runs. As one of two members it has every committed record, and
+//! can continue without loss if the operator removes both servers.
+//!
+//! Invariant: each commit still needs two disks, and the assignment keeps all three replicas.
+
+use super::Groups;
+use super::group::Group;
+use crate::context::Context;
+use crate::ids::PeerId;
+use crate::pace::Pace;
+use crate::raft::{Change, Raft};
+use crate::wire::control::Unfit;
+
+/// A group of which only one server stays.
+pub(super) struct Retirement {
+    survivor: PeerId,
+}
+
+impl Retirement {
+    /// Returns `None` unless two of the `target` members retire, and the meta group could remove them.
+    pub(super) fn of(raft: &Raft, target: &[PeerId], pace: &Pace) -> Option<Self> {
+        let fitness = &pace.fitness;
+        if fitness.retired.is_empty() || target.len() != 3 || !raft.census.enabled {
+            return None;
+        }
+        let stays = |peer: &&PeerId| match **peer == raft.me() {
+            true => fitness.own.unfit != Some(Unfit::LameDuck),
+            false => !fitness.retired.contains(*peer),
+        };
+        let mut staying = target.iter().filter(stays);
+        let survivor = *staying.next()?;
+        let servers = &pace.cluster.meta_members;
+        let applies = staying.next().is_none()
+            && servers.iter().filter(stays).count() > servers.len() / 2
+            && raft.members().contains(&survivor)
+            && raft.members().iter().all(|member| target.contains(&member));
+        applies.then_some(Self { survivor })
+    }
+
+    /// Takes the leader's next step. Returns whether it must check again.
+    pub(super) fn advance(&self, context: &mut Context<'_>, raft: &mut Raft) -> bool {
+        raft.stop_adding();
+        let &[first, second] = &raft.others()[..] else { return false };
+        let runs = |peer| raft.keeps_up(context, peer) && context.pace.fitness.is_responsive(peer);
+        if self.survivor == raft.me() && (runs(first) || runs(second)) {
+            let leaving = if runs(first) { second } else { first };
+            // A change that is rejected is retried.
+            let _ = raft.change_members(context, Change::Remove(leaving));
+        }
+        true
+    }
+}
+
+/// Whether a survivor still needs this server to commit its removal of the other retired member.
+pub(crate) fn is_needed(groups: &Groups) -> bool {
+    groups.slots.iter().any(|Group { raft, wanted, .. }| {
+        let retirement =
+            wanted.as_ref().and_then(|it| Retirement::of(raft, &it.members, &groups.pace));
+        retirement.is_some_and(|Retirement { survivor }| {
+            survivor != groups.me
+                && groups.pace.fitness.is_responsive(survivor)
+                && raft.membership().at(raft.log().commit()).size() == 3
+        })
+    })
+}
