@@ -110,7 +110,7 @@ fn describe_late_messages(groups: &Groups, group: &Group, late: &LateDeletions) 
     let raft = &group.raft;
     let is_deleted = late.groups.contains(raft.name().as_str());
     let stream =
-        group.stream().filter(|_| is_deleted && raft.census.enabled && !group.in_memory)?;
+        group.stream().filter(|_| is_deleted && raft.policy.takes_census && !group.in_memory)?;
     let margin = if raft.leads() { Duration::ZERO } else { FOLLOWER_MARGIN };
     let since = groups.pace.wall.at(late.informed.max(groups.started?) + margin).as_timestamp();
     let state = stream.info();

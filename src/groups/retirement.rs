@@ -23,7 +23,7 @@ impl Retirement {
     /// Returns `None` unless two of the `target` members retire, and the meta group could remove them.
     pub(super) fn of(raft: &Raft, target: &[PeerId], pace: &Pace) -> Option<Self> {
         let fitness = &pace.fitness;
-        if fitness.retired.is_empty() || target.len() != 3 || !raft.census.enabled {
+        if fitness.retired.is_empty() || target.len() != 3 || !raft.policy.takes_census {
             return None;
         }
         let stays = |peer: &&PeerId| match **peer == raft.me() {

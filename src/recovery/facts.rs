@@ -103,6 +103,8 @@ pub(crate) struct Assignment<'a> {
     /// The members that the meta group wants.
     pub(crate) target: &'a [PeerId],
     pub(crate) incarnation: Incarnation,
+    /// The last term in which the local replica is known to have led.
+    pub(crate) led: Option<Term>,
     /// The number of a stream's last update; `None` for other kinds.
     pub(crate) update: Option<u64>,
 }
@@ -163,6 +165,7 @@ impl<'a> Facts<'a> {
             servers: self.assignment.map_or(&[], |it| it.servers),
             target: self.assignment.map(|it| it.target),
             in_memory: self.policy.in_memory,
+            led: self.assignment.and_then(|it| it.led),
         }
     }
 

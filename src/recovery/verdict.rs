@@ -18,6 +18,8 @@ pub(crate) struct View<'a> {
     /// The members that the meta group wants; `None` for a configured group.
     pub(crate) target: Option<&'a [PeerId]>,
     pub(crate) in_memory: bool,
+    /// The last term in which the local replica is known to have led.
+    pub(crate) led: Option<Term>,
 }
 
 /// A way to go on that needs no operator.
@@ -192,7 +194,8 @@ impl View<'_> {
             && needs_me(&own.members)
             && needs_me(&own.previous_members)
             && self.target.is_some_and(|target| target.contains(&self.me))
-            && self.electorate().iter().all(is_known)
+            // Another leader must commit a record, which needs this member, before it adds a server.
+            && (self.led == Some(own.last_term) || self.electorate().iter().all(is_known))
     }
 
     /// Whether `member` shares a configured stream with one other member, which has lost records.
@@ -307,7 +310,7 @@ mod tests {
         let present = peers.iter().zip(servers.chars()).filter(|(_, state)| *state != '-');
         let replicas = &present.map(|(peer, state)| (*peer, replica(state))).collect();
         let target = Some(&peers[peers.len() - wanted..]);
-        let view = View { me: peers[0], replicas, servers: &peers, target, in_memory };
+        let view = View { me: peers[0], replicas, servers: &peers, target, in_memory, led: None };
         let verdict = view.judge().expect("no leader is known");
         let longest = replicas.values().map(|it| it.last_index).max();
         assert_eq!(Some(replicas[&verdict.survivor].last_index), longest);
@@ -344,7 +347,8 @@ mod tests {
 
     fn judge_pair(replicas: [Replica; 2]) -> Verdict {
         let (servers, replicas) = (&pair(), &pair().into_iter().zip(replicas).collect());
-        let view = View { me: servers[0], replicas, servers, target: None, in_memory: false };
+        let view =
+            View { me: servers[0], replicas, servers, target: None, in_memory: false, led: None };
         view.judge().expect("no leader is known")
     }
 
@@ -416,7 +420,14 @@ mod tests {
             let leaving = Replica { last_index: Index::new(last), ..intact.clone() };
             let replicas =
                 &servers.iter().copied().zip([intact.clone(), impaired.clone(), leaving]).collect();
-            let view = View { me: servers[2], replicas, servers, target: None, in_memory: false };
+            let view = View {
+                me: servers[2],
+                replicas,
+                servers,
+                target: None,
+                in_memory: false,
+                led: None,
+            };
             assert!(matches!(view.judge().unwrap().remedy, Some(Remedy::Elect(..))));
         }
     }

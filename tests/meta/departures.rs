@@ -1,5 +1,6 @@
 //! Servers that are removed or retired in a row, or two at once, strand no group.
 
+use jetwake::event::Event;
 use jetwake::options::Options;
 use jetwake::time::Duration;
 use serde_json::json;
@@ -77,6 +78,44 @@ fn a_server_that_missed_its_removal_learns_of_it_and_hands_over_its_only_replica
         await_move(&mut servers, &[host], 1);
         servers.wait(SECOND * 15);
         assert_eq!(servers.node(servers.meta_leader()).status(META).unwrap().learners, []);
+    }
+}
+
+/// Stops these servers together through lame duck mode, as the program does.
+fn retire(servers: &mut Servers, which: &[usize]) {
+    which.iter().for_each(|at| servers.handle(*at, Event::LameDuck));
+    for &at in which {
+        assert!(servers.wait_within(SECOND * 3, |it| !it.node(at).is_needed()));
+        servers.handle(at, Event::Stopping);
+        servers.stop(at);
+    }
+}
+
+#[test]
+fn a_stream_outlives_two_of_its_three_servers_that_retire() {
+    for (survivor, together) in (0..3).flat_map(|at| [(at, 1), (at, 2)]) {
+        let mut servers = cluster(5, 3);
+        let mut leaving = servers.hosts("S");
+        leaving.remove(survivor);
+        leaving.chunks(together).for_each(|which| retire(&mut servers, which));
+        leaving.iter().for_each(|at| remove(&mut servers, *at));
+        await_move(&mut servers, &leaving, 3);
+    }
+}
+
+#[test]
+fn retired_servers_that_return_are_members_again() {
+    // A cluster of three cannot remove two servers, so either of them must restore the quorum.
+    for (count, first) in [(5, 1), (3, 0), (3, 1)] {
+        let mut servers = cluster(count, 3);
+        let hosts = servers.hosts("S");
+        hosts[..2].chunks(1).for_each(|which| retire(&mut servers, which));
+        servers.wait(SECOND * 30);
+        servers.start(hosts[first]);
+        servers.await_stream_leader("S");
+        servers.start(hosts[1 - first]);
+        await_move(&mut servers, &[], 3);
+        assert_eq!(servers.set_aside, [0; 0]);
     }
 }
 

@@ -47,6 +47,7 @@ pub(crate) fn facts<'a>(group: &'a Group, cluster: &'a ClusterFacts) -> Facts<'a
         servers: &wanted.assigned,
         target: &wanted.members,
         incarnation: wanted.incarnation(),
+        led: wanted.led,
         update: stream.map(|it| it.updates().desired),
     });
     Facts {
