@@ -241,7 +241,8 @@ pub enum Event {
     ServersNamed(Vec<String>),
     /// The wall clock was set back, and is now behind the monotonic time that the driver passes to
     /// the node. Until the next such event, the node subtracts the difference for message
-    /// timestamps and for everything that it compares with them. Timers are not affected.
+    /// timestamps and for everything that it compares with them. Timers are not affected. Send it
+    /// after a step forward too, so that the step does not count as a consumer's inactivity.
     WallClockBehind {
         /// The whole difference, not the change since the last event. Zero when a node starts.
         by: Duration,

@@ -397,6 +397,7 @@ impl Groups {
             if let Some(what) = kept {
                 self.out.report(id, Report::SetAside(what));
                 self.out.push(Command::SetAside(id));
+                self.copies.changed(&mut self.out);
             }
             self.out.push(Command::CloseGroup(id));
         }

@@ -43,7 +43,7 @@ impl Copies {
     }
 
     /// Asks the driver for a new list.
-    pub(super) fn changed(&mut self, out: &mut Outbox) {
+    pub(in crate::groups) fn changed(&mut self, out: &mut Outbox) {
         if self.is_listing {
             self.is_stale = true;
         } else if self.by_group.is_some() {
