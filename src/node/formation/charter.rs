@@ -65,13 +65,14 @@ impl Charter {
 
     /// Whether this charter of the server `own` and that of `peer` describe one cluster.
     pub(super) fn matches(&self, own: &str, other: &Self, peer: &str) -> bool {
+        let overlaps = self.servers().any(|server| other.names(server));
         match (self.id, other.id) {
             _ if self.is_fork_of(other) || other.is_fork_of(self) => false,
             (Some(id), Some(other)) => id == other,
-            // The server without an identity has lost its file.
-            (Some(_), None) => self.names(peer),
-            (None, Some(_)) => other.names(own),
-            (None, None) => self.servers().any(|server| other.names(server)),
+            // The server without an identity has lost its file, or is new and has met one that had.
+            (Some(_), None) => self.names(peer) || overlaps && !other.names(peer),
+            (None, Some(_)) => other.names(own) || overlaps && !self.names(own),
+            (None, None) => overlaps,
         }
     }
 

@@ -189,3 +189,13 @@ fn a_seed_that_has_heard_of_data_founds_nothing_after_that_server_falls_silent()
         assert_eq!(seed.identity().is_none(), has_data);
     }
 }
+
+#[test]
+fn a_new_server_that_has_met_a_member_without_its_file_belongs_to_that_cluster() {
+    let whole = charter(Some(7), Index::new(1), "a b");
+    for (members, matches) in [("a", true), ("x", false), ("a new", false)] {
+        let partial = charter(None, Index::ZERO, members);
+        assert_eq!(whole.matches("b", &partial, "new"), matches);
+        assert_eq!(partial.matches("new", &whole, "b"), matches);
+    }
+}
