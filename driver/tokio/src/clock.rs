@@ -235,8 +235,7 @@ mod tests {
     #[test]
     fn a_wall_clock_that_is_behind_for_less_than_a_minute_at_a_time_causes_no_step() {
         let off = |second| match second {
-            10..60 => -HOURS,
-            61..111 => -HOURS,
+            10..=59 | 61..=110 => -HOURS,
             _ => 0,
         };
         let (shown, stamps) = run(STARTED, 200, off, true);
