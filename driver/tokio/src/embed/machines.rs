@@ -32,7 +32,7 @@ struct Hosted {
     host: Host,
     /// The lock that its thread holds.
     exclusive: Weak<Mutex<()>>,
-    /// Whether the node has the state machine's first event, which must precede `Opened`.
+    /// Whether the state machine has sent its first event, which must precede `Opened`.
     started: bool,
     opened: Option<Event>,
     failure: Option<String>,
@@ -155,15 +155,16 @@ impl Machines {
         }
     }
 
-    /// Returns an event of the disk, unless it opens a group whose state machine has not started.
+    /// Returns an event of the disk, unless it opens the group of a state machine. That event follows
+    /// the state machine's first one, which may still be in the queue.
     pub(crate) fn admit(&mut self, event: Event) -> Option<Event> {
-        if let Event::Opened { group, .. } = &event
-            && let Some(hosted) = self.hosted.get_mut(group).filter(|hosted| !hosted.started)
-        {
-            hosted.opened = Some(event);
-            return None;
+        let Event::Opened { group, .. } = &event else { return Some(event) };
+        match self.hosted.get_mut(group) {
+            Some(Hosted { started: true, .. }) => self.events.push_back(event),
+            Some(hosted) => hosted.opened = Some(event),
+            None => return Some(event),
         }
-        Some(event)
+        None
     }
 
     pub(super) fn has(&self, group: GroupId) -> bool {
@@ -261,4 +262,25 @@ impl Machines {
 /// Deletes a directory without delaying the loop. If that fails, the next start tries again.
 fn delete_later(directory: PathBuf) {
     tokio::task::spawn_blocking(move || std::fs::remove_dir_all(directory));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_group_opens_only_after_the_node_has_its_state_machines_first_event() {
+        let (domain, limits, timers, groups) = Default::default();
+        let config = jetwake::Config { name: "n1".into(), domain, seed: 1, limits, timers, groups };
+        let group = GroupId(0);
+        let name = GroupName::new("g").unwrap();
+        let opener = Opener::new::<Directory>(true, |_| Ok(Directory::default()));
+        let mut machines = Machines::default();
+        machines.open(&Node::new(config).unwrap(), (group, &name), ("", "g"), opener);
+        machines.noted().await;
+        let opened = Event::Opened { group, disk: Default::default() };
+        assert_eq!(machines.admit(opened.clone()), None);
+        assert!(matches!(machines.poll(), Some(Event::Machine { .. })));
+        assert_eq!(machines.poll(), Some(opened));
+    }
 }
