@@ -124,6 +124,11 @@ impl Node {
         if let Event::Received { from, subject, reply, payload } = event {
             return deliver(self, PeerMessage { from, subject, reply, payload });
         }
+        if let (Event::Opened { disk, .. }, Some(generations)) =
+            (&event, &mut self.coordinator.generations)
+        {
+            generations.note_opened(disk);
+        }
         match self.coordinator.share_in(&event) {
             Share::None => self.pool.handle(&mut event),
             Share::All => self.coordinate_in_turn(|coordinator| coordinator.handle(event)),

@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 
 use self::gate::Gate;
 use crate::command::{Command, Destination, Report};
-use crate::event::Event;
+use crate::event::{Event, Opened};
 use crate::exchange::{PeerMessage, ShardStatus};
 use crate::groups::Groups;
 use crate::groups::control::NO_GROUP;
@@ -51,7 +51,7 @@ pub(crate) struct Generations {
     /// The last log write that a generation stands for, or that preceded the first message of a peer.
     /// `None` until such a message has reached the groups.
     counted: Option<WriteId>,
-    /// Whether the disk had no history at this start.
+    /// Whether the disk was empty at this start.
     is_new: bool,
     peers: BTreeMap<PeerId, Peer>,
     /// See [`Record::pending`].
@@ -69,6 +69,8 @@ struct Peer {
     /// Whether it has this server's announced history.
     is_informed: bool,
     next_request: Time,
+    /// Whether it has known a generation that this disk lacks.
+    has_accused: bool,
 }
 
 impl Peer {
@@ -86,7 +88,7 @@ impl Peer {
 }
 
 impl Generations {
-    /// Starts from the stored record. One that cannot be read counts as that of a new disk.
+    /// Starts from the stored record. One that cannot be read counts as missing.
     pub(super) fn start(host: &mut MetaHost, stored: &[u8]) -> Self {
         let Groups { config, now, me, out, .. } = &mut host.groups;
         let Record { own, peers, pending } = Record::decode(stored).unwrap_or_default();
@@ -119,6 +121,19 @@ impl Generations {
             this.raise(host, server, origin, false);
         }
         this
+    }
+
+    /// Notes the contents of a group. A disk with data but no history is from an earlier release, and so
+    /// counts as older than any that a peer knows.
+    pub(crate) fn note_opened(&mut self, disk: &Opened) {
+        // No peer has heard of this disk yet.
+        if self.is_new && self.peers.is_empty() && !disk.is_blank() {
+            self.is_new = false;
+            self.is_dirty = true;
+            self.own.disk = 0;
+            self.announced.disk = 0;
+            self.storing.iter_mut().for_each(|it| it.disk = 0);
+        }
     }
 
     /// Notes what an event says about a connection or the record.
@@ -211,6 +226,8 @@ impl Generations {
         if !is_known || sender == groups.me {
             return;
         }
+        let accuses = self.own.lineage(&yours) != Lineage::Continues;
+        self.peers.get_mut(&sender).into_iter().for_each(|it| it.has_accused |= accuses);
         self.check_own(host, &yours, last_write);
         self.check_peer(host, sender, own);
         if let Some(peer) = self.peers.get_mut(&sender) {
@@ -284,9 +301,10 @@ impl Generations {
     fn raise(&mut self, host: &mut MetaHost, server: PeerId, origin: Origin, is_of_this_run: bool) {
         self.pending.insert(server, origin);
         self.raised += 1;
+        let is_mutual = self.peers.get(&server).is_some_and(|it| it.has_accused);
         let rollbacks = &mut host.groups.pace.cluster.rollbacks;
         rollbacks.retain(|it| it.server != server);
-        rollbacks.push(Rollback { number: self.raised, server, origin, is_of_this_run });
+        rollbacks.push(Rollback { number: self.raised, server, origin, is_of_this_run, is_mutual });
         host.is_view_stale = true;
         host.with(|_, _| {});
     }

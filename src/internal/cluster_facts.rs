@@ -36,6 +36,8 @@ pub(crate) struct Rollback {
     pub(crate) origin: Origin,
     /// Whether this server has found the rollback of its own disk in the first run after it.
     pub(crate) is_of_this_run: bool,
+    /// Whether that peer has in turn known a generation that this disk lacks.
+    pub(crate) is_mutual: bool,
 }
 
 impl ClusterFacts {

@@ -275,8 +275,10 @@ impl Raft {
                     self.take_held(context);
                 }
             }
-            LogMatch::Covered => {}
-            LogMatch::Conflicts => {
+            // Above the snapshot, a committed record has another term here.
+            LogMatch::Covered
+                if !self.policy.takes_census || entry.previous_index <= self.log.base().index => {}
+            LogMatch::Covered | LogMatch::Conflicts => {
                 if self.drop_conflict(context, entry.previous_index) {
                     self.request_catchup(context, Some((entry, record)));
                 }

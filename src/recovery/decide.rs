@@ -223,7 +223,7 @@ pub(crate) fn meet(facts: &Facts<'_>, other: &Replica, has_called: bool) -> Enco
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Leadership {
     NoneYet,
-    Current,
+    Current(PeerId),
     Lost,
 }
 
@@ -246,10 +246,7 @@ pub(crate) fn after_rollback(
     if facts.policy.in_memory || !disk.has_records && disk.term == Term::ZERO {
         None
     } else if rollback.server != facts.me {
-        // That server may have formed a quorum without this one, which one of two cannot.
-        let may_be_bypassed = disk.others.len() > 1 && disk.others.contains(&rollback.server);
-        (may_be_bypassed && disk.has_records && leadership != Leadership::Current)
-            .then_some(Taint::Forked)
+        (disk.has_records && may_be_bypassed(facts, leadership, rollback)).then_some(Taint::Forked)
     } else if disk.is_alone {
         // It leads without asking anyone, although the group may have grown.
         Some(Taint::Forked)
@@ -258,6 +255,22 @@ pub(crate) fn after_rollback(
         let is_unused = rollback.is_of_this_run && leadership == Leadership::NoneYet;
         (rollback.origin == Origin::RolledBack || is_unused).then_some(Taint::RolledBack)
     }
+}
+
+/// Whether a restored peer may have been in a quorum that committed records without this replica.
+fn may_be_bypassed(facts: &Facts<'_>, leadership: Leadership, rollback: Rollback) -> bool {
+    let Facts { disk, cluster, .. } = facts;
+    let server = rollback.server;
+    let is_led = matches!(leadership, Leadership::Current(leader) if leader != server);
+    if !disk.others.contains(&server) {
+        // Its disk may be from before its removal.
+        let named = facts.assignment.map_or(disk.others_ever, |it| it.servers);
+        return named.contains(&server) && (disk.is_alone || !is_led);
+    }
+    let restored = cluster.rollbacks.iter().filter(|it| disk.others.contains(&it.server)).count();
+    let are_quorum = restored * 2 > disk.others.len() + 1;
+    // One of two members is no quorum. If both disks have left the other's history, only numbers count.
+    are_quorum || disk.others.len() > 1 && !is_led && !rollback.is_mutual
 }
 
 /// Whether a configured group is new, or has grown beyond its emptied founders.
@@ -269,7 +282,6 @@ pub(crate) enum Founding {
 }
 
 /// Decides for a founder with an empty disk; `None` while that is open, and for any other replica.
-/// A minority of the known servers cannot keep a new group from starting.
 pub(crate) fn found_group(facts: &Facts<'_>, found: &Findings<'_>) -> Option<Founding> {
     if !is_empty_founder(facts, found) {
         return None;
@@ -280,7 +292,7 @@ pub(crate) fn found_group(facts: &Facts<'_>, found: &Findings<'_>) -> Option<Fou
     let have_responded = found.replicas.len() > facts.cluster.servers.len();
     let has_waited = !found.is_verifying && found.leaderless_for >= found.timers.heartbeat * 2;
     let is_new = !found.any(|it| it.condition == Condition::Busy)
-        && (have_responded || has_waited && hears_majority(facts, found));
+        && (have_responded || has_waited && hears_enough(facts, found));
     is_new.then_some(Founding::New)
 }
 
@@ -289,15 +301,17 @@ fn is_empty_founder(facts: &Facts<'_>, found: &Findings<'_>) -> bool {
         && found.replicas.get(&facts.me).is_some_and(|it| it.condition == Condition::New)
 }
 
-fn hears_majority(facts: &Facts<'_>, found: &Findings<'_>) -> bool {
-    found.replicas.len() * 2 > facts.cluster.servers.len() + 1
+/// Whether founders may do without the servers that are silent. A plain group needs a majority of the
+/// known servers, because its state machine could not be taken back from a second history.
+fn hears_enough(facts: &Facts<'_>, found: &Findings<'_>) -> bool {
+    facts.kind != Kind::Plain || found.replicas.len() * 2 > facts.cluster.servers.len() + 1
 }
 
 /// Founders that hear too few of the known servers found their group only with consent.
 fn found_blindly(facts: &Facts<'_>, found: &Findings<'_>) -> Option<Decision> {
     let is_stuck = is_empty_founder(facts, found)
         && facts.disk.others.iter().all(|it| found.replicas.contains_key(it))
-        && !hears_majority(facts, found)
+        && !hears_enough(facts, found)
         && found.leaderless_for >= found.timers.lost_quorum;
     let action = if found.has_consent { Action::GoOnAlone } else { Action::Wait };
     let verdict =

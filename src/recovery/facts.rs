@@ -141,7 +141,8 @@ pub(crate) struct Vacancy {
     /// Whether the meta group's log shows that the group has never been on this disk.
     pub(crate) is_new_to_disk: bool,
     pub(crate) was_replicated: bool,
-    /// Whether the time of its creation lies after this server's start.
+    /// Whether the time of its creation lies after this server's start, and the server has kept its
+    /// meta log since. Another history of the meta group may have had the replica erased.
     pub(crate) is_of_this_run: bool,
     /// Whether it is being restored from a backup.
     pub(crate) is_from_backup: bool,

@@ -482,7 +482,7 @@ fn every_small_case_of_assigned_groups_ends_in_one_history() {
 
 #[test]
 fn a_restored_server_follows_the_stream_that_has_grown_beyond_it() {
-    for leads_alone in [false, true] {
+    for (leads_alone, has_history) in [(false, true), (true, true), (false, false)] {
         let mut servers = Servers::of_shape(Shape::Assigned, 3);
         (0..3).for_each(|at| servers.start(at));
         servers.wait(SECOND * 15);
@@ -496,6 +496,9 @@ fn a_restored_server_follows_the_stream_that_has_grown_beyond_it() {
         servers.serve().unwrap();
         (0..3).filter(|at| *at == host || leads_alone).for_each(|at| servers.stop(at));
         servers.servers[host].disk = snapshot;
+        if !has_history {
+            servers.servers[host].disk.perform(Command::StoreGenerations(Bytes::new()));
+        }
         servers.start(host);
         servers.wait(SECOND * 20);
         (0..3).filter(|at| *at != host && leads_alone).for_each(|at| servers.start(at));
@@ -533,11 +536,13 @@ fn a_rescued_copy_overrules_a_live_group_only_if_the_operator_chooses_it() {
     }
 }
 
-/// The snapshots of the first two servers are within one generation of the third's.
+/// All disks are from an earlier release, so no generation shows the rollback.
 #[test]
 fn a_replica_whose_committed_record_is_contradicted_rebuilds_itself() {
     let mut servers = prepare(Shape::Configured, &[RolledBack, RolledBack, Intact]);
-    servers.servers[2].disk.perform(Command::StoreGenerations(Default::default()));
+    for server in &mut servers.servers {
+        server.disk.perform(Command::StoreGenerations(Bytes::new()));
+    }
     servers.acked.truncate(1);
     (0..2).for_each(|at| servers.start(at));
     servers.serve().unwrap();
@@ -548,14 +553,15 @@ fn a_replica_whose_committed_record_is_contradicted_rebuilds_itself() {
 }
 
 #[test]
-fn an_emptied_founder_that_hears_nobody_founds_its_group_only_with_consent() {
+fn an_emptied_founder_that_hears_nobody_founds_a_plain_group_only_with_consent() {
     let mut servers = Servers::of_shape(Shape::Configured, 3);
+    servers.servers[0].config.groups[0].kind = GroupKind::Plain;
     let names = servers.servers[0].config.groups[0].members.split_off(1);
     servers.start(0);
     servers.node_mut(0).handle(Time::ZERO, Event::ServersNamed(names));
     servers.wait(SECOND * 60);
-    assert!(!servers.publish());
-    servers.serve().unwrap();
+    assert!(!servers.leads(0, GroupId(0)));
+    servers.operate("leader", |it| it.leads(0, GroupId(0))).unwrap();
 }
 
 #[test]
@@ -589,4 +595,60 @@ fn a_second_rescue_continues_from_a_copy_that_the_first_has_set_aside() {
             break;
         }
     }
+}
+
+#[test]
+fn a_late_server_yields_although_its_stream_has_shrunk_or_it_still_knows_a_leader() {
+    for (replicas, is_paused) in [(1, false), (2, false), (1, true), (3, true)] {
+        let mut servers = prepare(Shape::Assigned, &[Intact; 3]);
+        let snapshots = servers.snapshots();
+        (0..3).for_each(|at| servers.start(at));
+        servers.converge().unwrap();
+        let leader = (0..3).find(|at| servers.leads(*at, META)).unwrap();
+        let update = json!({ "name": "S", "num_replicas": replicas });
+        servers.ask(leader, META, api("STREAM.UPDATE.S", &update.to_string()));
+        servers.wait(SECOND * 20);
+        servers.serve().unwrap();
+        servers.acked.pop();
+
+        let late = (0..3).find(|at| servers.stream(*at).is_some()).unwrap();
+        let others = || (0..3).filter(|at| *at != late);
+        let paused = servers.servers[late].node.take().filter(|_| is_paused);
+        others().for_each(|at| servers.stop(at));
+        for at in others() {
+            servers.servers[at].disk = snapshots[at].clone();
+            servers.start(at);
+        }
+        servers.serve().unwrap();
+        if is_paused {
+            servers.servers[late].node = paused;
+            others().for_each(|at| servers.queue(late, Event::Connected(servers.peer(at))));
+        } else {
+            servers.kill(late);
+            servers.start(late);
+        }
+        let result = servers.converge().and_then(|()| servers.keeps(&servers.acked));
+        assert_eq!(result, Ok(()), "{replicas} replicas, paused: {is_paused}");
+    }
+}
+
+#[test]
+fn a_snapshot_from_an_abandoned_history_yields_to_the_majority() {
+    let mut servers = prepare(Shape::Configured, &[Intact; 3]);
+    let first = servers.snapshots();
+    let mut run = |disks: Vec<MemoryDisk>, messages: usize| {
+        for (at, disk) in disks.into_iter().enumerate() {
+            servers.servers[at].disk = disk;
+            servers.start(at);
+        }
+        (0..messages).for_each(|_| servers.serve().unwrap());
+        servers.converge().unwrap();
+        let held = servers.messages(0);
+        (0..3).for_each(|at| servers.kill(at));
+        (servers.snapshots(), held)
+    };
+    let (abandoned, _) = run(first.clone(), 5);
+    let (mut disks, live) = run(first, 2);
+    disks[0] = abandoned[0].clone();
+    assert_eq!(run(disks, 0).1, live);
 }

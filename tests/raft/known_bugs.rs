@@ -107,8 +107,9 @@ fn defect_06_another_term_below_the_commit_index_cuts_nothing() {
         let durable = node.disk.durable_log();
         assert!(durable.last() >= Index::new(3));
         assert_eq!(node.acks(), []);
-        // A contradiction of a committed record is reported, and the member halts.
-        assert_eq!(node.status().aside.is_some(), previous == 3);
+        // A contradiction of a committed record is reported, and the member takes no more records.
+        let is_forked = matches!(node.status().standing, jetwake::event::RecoveryStatus::Impaired(it) if it.is_of_fork());
+        assert_eq!(is_forked, previous == 3 || !by_catchup);
     }
 }
 

@@ -10,7 +10,7 @@ use super::failure::{is_full, unless_corrupt};
 use super::files::{create_private, private_file};
 use super::keys::DataKey;
 use super::volume::unless_missing;
-use super::{DiskError, LOG};
+use super::{DiskError, LOG, generations};
 
 const LOCK: &str = "lock";
 const FORMAT: &str = "format";
@@ -256,6 +256,11 @@ pub(super) fn begin_copy(to: &Path) -> Result<PathBuf, DiskError> {
 /// Makes a copy a data directory of the same server as the original.
 pub(super) fn complete_copy(from: &Path, to: &Path, format: Format) -> Result<(), DiskError> {
     server(from)?.first().map_or(Ok(()), |name| write_server(to, name))?;
+    // Without it, the peers would take the copy for an old snapshot.
+    if let Some(bytes) = read(&from.join(generations::FILE))? {
+        let path = to.join(generations::FILE);
+        replace(&path, &bytes).map_err(|error| DiskError::io(&path, error))?;
+    }
     set_format(to, format)
 }
 

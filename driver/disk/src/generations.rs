@@ -20,7 +20,7 @@ use crate::files::private_file;
 use crate::worker::Queue;
 use crate::{DiskError, LOG, Report, data_dir};
 
-const FILE: &str = "generations";
+pub(crate) const FILE: &str = "generations";
 const SLOTS: usize = 4;
 const SLOT_BYTES: usize = 36 << 10;
 /// The pause after a failed write.

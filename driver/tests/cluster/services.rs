@@ -408,6 +408,9 @@ async fn an_only_replica_that_has_lost_its_disk_repeats_no_index() {
     servers.stop(number(&host)).await;
     std::fs::remove_dir_all(servers.dir.path().join(&host)).unwrap();
     kinds[number(&host)] = servers.start(number(&host), tapes).await;
+    let tape = eventually("a replica", async || kinds[number(&host)].get("a").await).await;
+    let rescue = Request::Rescue { confirm: true, group: None };
+    eventually("a rescue", async || tape.request(rescue.clone()).await).await;
     assert!(propose(&kinds[number(&host)]).await > lost);
 }
 

@@ -91,7 +91,8 @@ pub(super) fn vacancy(groups: &Groups, group: &Group, disk: &Opened) -> Vacancy 
     Vacancy {
         is_new_to_disk: group.raft.is_new_to(disk),
         was_replicated: group.wanted.as_ref().is_some_and(|it| it.was_replicated()),
-        is_of_this_run: this_run.contains(&group.info.created()),
+        is_of_this_run: this_run.contains(&group.info.created())
+            && !groups.superseded.has_replaced_meta,
         is_from_backup: group.stream().is_some_and(|it| it.config().restore_id().is_some()),
         was_meta_impaired: meta.is_some_and(|it| it.was_impaired),
         is_meta_replicated: meta.is_some_and(|it| !it.others.is_empty()),

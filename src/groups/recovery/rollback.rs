@@ -21,7 +21,7 @@ pub(super) fn review(group: &mut Group, context: &mut Context<'_>) -> bool {
         return false;
     }
     let leadership = match raft.leader() {
-        Some(_) => Leadership::Current,
+        Some(leader) => Leadership::Current(leader),
         None if group.info.had_leader => Leadership::Lost,
         None => Leadership::NoneYet,
     };

@@ -33,6 +33,8 @@ pub(crate) struct Superseded {
     opening: BTreeMap<GroupName, Successor>,
     /// The groups and names of the streams that ran here under the previous meta group.
     streams: Vec<(GroupName, String)>,
+    /// Whether there was a previous meta group in this run.
+    pub(super) has_replaced_meta: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -99,6 +101,7 @@ impl Superseded {
             let key = groups.assigned.stream_of(group.id).filter(|_| !group.in_memory)?;
             Some((group.raft.name().clone(), key.name.clone()))
         };
+        groups.superseded.has_replaced_meta = true;
         groups.superseded.streams = groups.slots.iter().filter_map(stream).collect();
     }
 

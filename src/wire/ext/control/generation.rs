@@ -18,6 +18,7 @@ const VERSION: u8 = 1;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct History {
     /// The time of the disk's first use, in nanoseconds. It orders the disks of one server.
+    /// It is zero for a disk that had data before it had a history.
     pub(crate) disk: u64,
     /// Oldest first.
     pub(crate) runs: Vec<Run>,
