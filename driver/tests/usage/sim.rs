@@ -143,8 +143,9 @@ fn a_signal_does_not_wait_for_a_long_seed() {
 
 #[test]
 fn a_cluster_may_settle_before_an_engine_notices_free_space() {
-    let story =
-        jetwake(&["sim", "--seed", "5695", "--minutes", "0.15", "--story"]).run().succeeds();
+    let words =
+        "sim --seed 5702 --minutes 0.035 --disk engine --faults full-disk --groups plain --story";
+    let story = jetwake(&Vec::from_iter(words.split(' '))).run().succeeds();
     let (_, healed) = story.split_once("the faults are over").expect("the end of the faults");
     assert!(healed.contains("DiskFull(false)"), "{healed}");
 }
