@@ -229,9 +229,18 @@ impl Generations {
         let accuses = self.own.lineage(&yours) != Lineage::Continues;
         self.peers.get_mut(&sender).into_iter().for_each(|it| it.has_accused |= accuses);
         self.check_own(host, &yours, last_write);
-        self.check_peer(host, sender, own);
+        let is_accepted = self.check_peer(host, sender, own);
         if let Some(peer) = self.peers.get_mut(&sender) {
             peer.is_informed = yours == self.announced;
+            if accuses {
+                // Until the peer has taken the new history, its groups may speak for the lost one.
+                peer.gate = Some(Gate::discarding());
+            } else if is_accepted {
+                self.released.extend(peer.gate.take().into_iter().flat_map(Gate::open));
+            } else {
+                // A delayed message looks like a rollback, so an open gate stays open.
+                peer.gate.iter_mut().for_each(Gate::note_comparison);
+            }
         }
         if is_request {
             self.send(&mut host.groups, sender, false);
@@ -273,9 +282,9 @@ impl Generations {
         self.next_store = host.groups.now;
     }
 
-    /// Takes a peer's history and opens its gate, unless that peer has yet to learn of its rollback.
-    fn check_peer(&mut self, host: &mut MetaHost, id: PeerId, history: History) {
-        let Some(peer) = self.peer(&host.groups, id) else { return };
+    /// Takes a peer's history, unless that peer has yet to learn of its rollback. Returns whether it did.
+    fn check_peer(&mut self, host: &mut MetaHost, id: PeerId, history: History) -> bool {
+        let Some(peer) = self.peer(&host.groups, id) else { return false };
         let origin = match history.lineage(&peer.known) {
             Lineage::Continues => Some(Origin::Latest),
             Lineage::Departs(at) => {
@@ -284,17 +293,15 @@ impl Generations {
             Lineage::Predates => None,
         };
         let Some(origin) = origin else {
-            // A delayed message looks the same, so an open gate stays open.
-            return peer.gate.iter_mut().for_each(Gate::note_comparison);
+            return false;
         };
         let has_changed = peer.known != history;
         peer.known = history;
-        let held = peer.gate.take().map(Gate::open).unwrap_or_default();
-        self.released.extend(held);
         self.is_dirty |= has_changed;
         if origin == Origin::Forked {
             self.raise(host, id, origin, false);
         }
+        true
     }
 
     /// Has every local replica respond to a rollback.

@@ -269,8 +269,10 @@ fn may_be_bypassed(facts: &Facts<'_>, leadership: Leadership, rollback: Rollback
     }
     let restored = cluster.rollbacks.iter().filter(|it| disk.others.contains(&it.server)).count();
     let are_quorum = restored * 2 > disk.others.len() + 1;
+    // A leader may not have noticed yet that it has lost its quorum.
+    let follows = is_led && leadership != Leadership::Current(facts.me);
     // One of two members is no quorum. If both disks have left the other's history, only numbers count.
-    are_quorum || disk.others.len() > 1 && !is_led && !rollback.is_mutual
+    are_quorum || disk.others.len() > 1 && !follows && !rollback.is_mutual
 }
 
 /// Whether a configured group is new, or has grown beyond its emptied founders.

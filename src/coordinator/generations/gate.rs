@@ -20,6 +20,11 @@ pub(super) struct Gate {
 }
 
 impl Gate {
+    /// A gate without room for any message.
+    pub(super) fn discarding() -> Self {
+        Self { weight: MAX_HELD, ..Self::default() }
+    }
+
     pub(super) fn hold(&mut self, now: Time, message: PeerMessage) {
         self.since.get_or_insert(now);
         let weight = self.weight + OVERHEAD + message.payload.len();
