@@ -197,6 +197,17 @@ fn a_start_does_without_files_that_are_damaged_or_of_another_store() {
 }
 
 #[test]
+fn a_start_takes_the_removed_messages_from_the_saved_index_in_steps() {
+    let mut single = filled(&json!({}), "");
+    call(&mut single, purge("", 4000));
+    single.wait(SECOND * 2);
+    call(&mut single, purge("", 6500));
+    let (files, now) = stop(single);
+    let (_, removed) = start(&json!({}), &files, now).most_work;
+    assert!((500..=1024).contains(&removed), "{removed}");
+}
+
+#[test]
 fn a_save_waits_for_the_pages_that_are_being_read() {
     for before in [4500, 6500, 8500] {
         let mut single = filled(&json!({}), "");

@@ -78,8 +78,9 @@ impl Reconciliation {
         allowance: &mut Allowance,
     ) -> Result<bool, Exhausted> {
         while let Some(found) = index.at_or_after(self.next) {
-            allowance.visit()?;
-            if let Some((_, last)) = self.live.pop_front_if(|(first, _)| *first <= found) {
+            if let Some(&(_, last)) = self.live.front().filter(|(first, _)| *first <= found) {
+                allowance.visit()?;
+                self.live.pop_front();
                 self.next = last.next();
             } else {
                 index.admit_removal(found, allowance)?;
