@@ -15,7 +15,7 @@ use crate::exchange::ToCoordinator;
 use crate::groups::Groups;
 use crate::groups::group::StateMachine;
 use crate::ids::{GroupId, Sequence};
-use crate::jetstream::link::{Link, capturing, identity_header, send_notice};
+use crate::jetstream::link::{Link, acknowledged_origin, capturing, identity_header, send_notice};
 use crate::stream::Reader;
 use crate::wire::control::{LetterOffer, LetterReceipt, Notice};
 use crate::wire::{ConsumerAssignment, ConsumerInfoResponse, ResponseType};
@@ -195,6 +195,10 @@ fn sender_of_letters(groups: &Groups, dispatcher: &Dispatcher) -> Option<String>
 }
 
 fn confirm_reset(groups: &mut Groups, id: GroupId, reply: Bytes, sequence: Sequence) {
+    if acknowledged_origin(groups, id).is_some_and(|it| it.logged_config().is_none()) {
+        // The stream's identity is not known yet. The link repeats its request.
+        return;
+    }
     let header = identity_header(groups, id);
     groups.with_names(id, |group, cx, names| {
         let Some(info) = group.consumer_info_for_clients(cx, names) else { return };

@@ -40,6 +40,7 @@ use crate::groups::group::{Group, StateMachine};
 use crate::groups::siblings::pass_on;
 use crate::ids::{GroupId, PeerId, Term};
 use crate::options::{AccountOptions, ClientOptions, ConfiguredStream};
+use crate::stream::Stream;
 use crate::stream::header_field;
 use crate::time::Time;
 use crate::wire::control::{Control, Notice};
@@ -79,9 +80,23 @@ pub(super) fn identity_header(groups: &Groups, consumer: GroupId) -> Bytes {
         config.filter(|it| it.serves_origin_link() || it.ack_policy == AckPolicy::FlowControl);
     let stream = serves.and_then(|_| groups.assignment(groups.assigned.consumer_of(consumer)?.0));
     stream.map_or_else(Bytes::new, |stream| {
-        let identity = identity(stream.assignment.created);
+        let mut identity = identity(stream.assignment.created);
+        if let Some(incarnation) =
+            acknowledged_origin(groups, consumer).and_then(Stream::incarnation)
+        {
+            identity = alloc::format!("{identity}-{incarnation}");
+        }
         alloc::format!("NATS/1.0\r\n{STREAM_IDENTITY}: {identity}\r\n\r\n").into()
     })
+}
+
+/// The stream of a consumer that a mirror or source names. That link acknowledges by sequence, so it
+/// must learn when a stream in memory starts over.
+pub(super) fn acknowledged_origin(groups: &Groups, consumer: GroupId) -> Option<&Stream> {
+    let config = groups.consumer(consumer)?.config();
+    let is_named = config.ack_policy == AckPolicy::FlowControl && !config.serves_origin_link();
+    let (key, _) = groups.assigned.consumer_of(consumer).filter(|_| is_named)?;
+    groups.stream(groups.assigned_stream(key)?)
 }
 
 /// The account of an assigned stream's or consumer's group.

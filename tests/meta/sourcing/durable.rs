@@ -68,6 +68,30 @@ fn a_source_follows_a_recreated_origin_and_a_mirror_releases_none_of_its_message
 }
 
 #[test]
+fn a_source_copies_the_new_messages_of_a_queue_in_memory_that_has_started_over() {
+    let mut servers = Servers::serving(3);
+    servers.js_create(
+        json!({ "name": "O", "subjects": ["o.*"], "retention": "workqueue", "storage": "memory" }),
+    );
+    add_consumer(&mut servers, "flow_control");
+    add_copy(&mut servers, "sources");
+    for _ in 0..2 {
+        assert_eq!(servers.js_publish("o.a", "x")["seq"], 1);
+        servers.wait(Duration::from_secs(20));
+        let host = servers.hosts("O")[0];
+        servers.stop(host);
+        let disk = &mut servers.servers[host].disk;
+        for name in Vec::from_iter(disk.groups().filter(|it| it.as_str().contains("R1M")).cloned())
+        {
+            disk.perform(jetwake::Command::EraseGroup(name));
+        }
+        servers.start(host);
+        servers.wait(Duration::from_secs(20));
+    }
+    assert_eq!(listing(&mut servers, "S"), "1:o.a 2:o.a");
+}
+
+#[test]
 fn bad_consumers_are_refused_or_reported() {
     let mut servers = with_work_queue("a");
     add_consumer(&mut servers, "explicit");
