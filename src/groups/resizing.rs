@@ -51,6 +51,8 @@ enum Step {
     Change(Change, Time),
     /// A remaining member is missing data. Check again at this time.
     Wait(Time),
+    /// Two of the three servers retire. Take the next step at this time.
+    Retire(Time),
     /// The leader reads its store. Check again after each step, and at this time.
     Read(Time),
     /// The result must be reported to the meta group, and again at this time.
@@ -65,6 +67,7 @@ impl ResizeTarget {
             Step::None => None,
             Step::Change(_, retry_at)
             | Step::Wait(retry_at)
+            | Step::Retire(retry_at)
             | Step::Read(retry_at)
             | Step::Report(retry_at)
             | Step::Probe(retry_at) => Some(retry_at),
@@ -234,10 +237,9 @@ impl Group {
         let Some(wanted) = &mut self.wanted else { return false };
         wanted.led = Some(self.raft.term());
         if let Some(retirement) = Retirement::of(&self.raft, &wanted.members, context.pace) {
-            wanted.step = match retirement.advance(context, &mut self.raft) {
-                true => Step::Wait(context.now + context.timers.heartbeat),
-                false => Step::None,
-            };
+            let due = if let Step::Retire(due) = wanted.step { Some(due) } else { None };
+            wanted.step =
+                retirement.advance(context, &mut self.raft, due).map_or(Step::None, Step::Retire);
             return false;
         }
         if self.raft.joining().is_some_and(|peer| !wanted.members.contains(&peer)) {

@@ -12,7 +12,12 @@ use crate::context::Context;
 use crate::ids::PeerId;
 use crate::pace::Pace;
 use crate::raft::{Change, Raft};
+use crate::time::Time;
 use crate::wire::control::Unfit;
+
+/// The heartbeats for which the survivor first waits. If more servers follow, the whole cluster is
+/// stopping, and the group keeps its three members.
+const PATIENCE: u32 = 3;
 
 /// A group of which only one server stays.
 pub(super) struct Retirement {
@@ -40,17 +45,26 @@ impl Retirement {
         applies.then_some(Self { survivor })
     }
 
-    /// Takes the leader's next step. Returns whether it must check again.
-    pub(super) fn advance(&self, context: &mut Context<'_>, raft: &mut Raft) -> bool {
+    /// Takes the leader's next step if that is `due`. Returns the time of the one after it.
+    pub(super) fn advance(
+        &self,
+        context: &mut Context<'_>,
+        raft: &mut Raft,
+        due: Option<Time>,
+    ) -> Option<Time> {
         raft.stop_adding();
-        let &[first, second] = &raft.others()[..] else { return false };
+        let &[first, second] = &raft.others()[..] else { return None };
+        let due = due.unwrap_or(context.now + context.timers.heartbeat * PATIENCE);
+        if context.now < due {
+            return Some(due);
+        }
         let runs = |peer| raft.keeps_up(context, peer) && context.pace.fitness.is_responsive(peer);
         if self.survivor == raft.me() && (runs(first) || runs(second)) {
             let leaving = if runs(first) { second } else { first };
             // A change that is rejected is retried.
             let _ = raft.change_members(context, Change::Remove(leaving));
         }
-        true
+        Some(context.now + context.timers.heartbeat / 4)
     }
 }
 

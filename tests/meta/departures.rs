@@ -85,7 +85,7 @@ fn a_server_that_missed_its_removal_learns_of_it_and_hands_over_its_only_replica
 fn retire(servers: &mut Servers, which: &[usize]) {
     which.iter().for_each(|at| servers.handle(*at, Event::LameDuck));
     for &at in which {
-        assert!(servers.wait_within(SECOND * 3, |it| !it.node(at).is_needed()));
+        assert!(servers.wait_within(SECOND * 8, |it| !it.node(at).is_needed()));
         servers.handle(at, Event::Stopping);
         servers.stop(at);
     }
@@ -117,6 +117,21 @@ fn retired_servers_that_return_are_members_again() {
         await_move(&mut servers, &[], 3);
         assert_eq!(servers.set_aside, [0; 0]);
     }
+}
+
+#[test]
+fn a_cluster_that_stops_whole_through_lame_duck_mode_needs_only_a_quorum_to_start() {
+    let mut servers = cluster(5, 3);
+    let mut order = servers.hosts("S");
+    order.extend((0..5).filter(|at| !servers.hosts("S").contains(at)));
+    retire(&mut servers, &order[..1]);
+    for &at in &order[1..] {
+        servers.handle(at, Event::LameDuck);
+        servers.wait(SECOND);
+    }
+    retire(&mut servers, &order[1..]);
+    servers.start_each(servers.others(order[2]));
+    servers.await_stream_leader("S");
 }
 
 #[test]
