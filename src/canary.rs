@@ -132,4 +132,9 @@ canaries! {
     RemovesAtOnce = 95, "A stream removes any number of messages in one event";
     ShardTakesNodeIds = 96, "A shard takes the completion of another shard's write for that of its own";
     ErasedBeforeShardCloses = 97, "A deleted group is erased before its shard has closed it";
+    RescuesWithoutConsent = 100, "A census rescues a stuck group in files without an operator's consent";
+    RollbackIgnored = 101, "A restored server's replicas go on as if they had lost nothing";
+    SuccessorIgnoresLease = 102, "A stream serves while its deleted predecessor may still have a lease";
+    FoundsWithoutAllRoutes = 103, "A server founds a cluster although one of its routes is silent";
+    RelayConfusesResponses = 104, "The relay takes a response for that of its oldest call";
 }

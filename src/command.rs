@@ -22,6 +22,7 @@ use crate::ids::{
     ByteCount, GroupId, GroupName, Index, LoadId, PeerId, RequestId, Sequence, StoreId, WriteId,
 };
 use crate::subject::Subject;
+use crate::time::Time;
 use crate::wire::StorageType;
 
 mod change;
@@ -304,13 +305,25 @@ pub enum Command {
     /// [`Event::GenerationsStored`](crate::event::Event::GenerationsStored); after a failure, try again.
     /// It has at most 32 KiB, and only one is pending at a time. Only after that first event.
     StoreGenerations(Bytes),
-    /// Send [`Event::Copies`](crate::event::Event::Copies) again, after all earlier commands. Only after
-    /// that event.
+    /// List the replicas with messages that are set aside, and those that
+    /// [`OpenGroup`](Self::OpenGroup) created and that are closed. Complete it with
+    /// [`Event::Copies`](crate::event::Event::Copies), after all earlier commands. Only after
+    /// [`Event::Generations`](crate::event::Event::Generations), like the following three.
     ListCopies,
     /// Give a copy that was set aside its group's name again. That group is closed and empty. The move is
-    /// atomic, and must be complete before any later log write becomes durable. Only after
-    /// [`Event::Copies`](crate::event::Event::Copies).
+    /// atomic, and must be complete before any later log write becomes durable.
     Reinstate(AsideCopy),
+    /// Open a configured group again under its id, as a start does, because its replica has halted.
+    /// Complete it with [`Event::Opened`](crate::event::Event::Opened), after all earlier writes.
+    Reopen(GroupId),
+    /// Move the data of a closed group as [`SetAside`](Self::SetAside) does, if its store or its log has
+    /// a late message. No event completes it.
+    SetAsideIfWritten {
+        /// The group.
+        name: GroupName,
+        /// The earliest timestamp that counts as late.
+        since: Time,
+    },
 }
 
 /// An operation on the pages of a stream's index. Pages need no fsync: a node can build them again

@@ -393,13 +393,13 @@ pub enum Event {
     /// [`Command::StoreGenerations`](crate::command::Command::StoreGenerations), or none for a new disk.
     /// Send it after [`RecoverGroups`](Self::RecoverGroups) and [`WatchPeers`](Self::WatchPeers), and before
     /// the first [`Event::Opened`].
+    ///
+    /// It also allows the commands with which the node brings replicas back: `ListCopies`, `Reinstate`,
+    /// `Reopen` and `SetAsideIfWritten`.
     Generations(Bytes),
     /// Completes [`Command::StoreGenerations`](crate::command::Command::StoreGenerations).
     GenerationsStored,
-    /// All replicas with messages that the disk has [set aside](crate::command::Command::SetAside). A rescue
-    /// lists them, and can continue from one. A driver that performs
-    /// [`ListCopies`](crate::command::Command::ListCopies) and
-    /// [`Reinstate`](crate::command::Command::Reinstate) sends this at its start, and to complete the former.
+    /// Completes [`Command::ListCopies`](crate::command::Command::ListCopies).
     Copies(Vec<AsideCopy>),
 }
 

@@ -174,6 +174,14 @@ impl MemoryDisk {
                 self.page(group, PageOperation::Forget);
                 Event::Opened { group, disk: self.open(group, &name) }
             }
+            Command::Reopen(group) => {
+                let name = self.open.get(&group)?.clone();
+                self.page(group, PageOperation::Forget);
+                Event::Opened { group, disk: self.open(group, &name) }
+            }
+            // No operator could read a copy in memory, so this disk keeps none.
+            Command::ListCopies => Event::Copies(Vec::new()),
+            Command::Reinstate(_) | Command::SetAsideIfWritten { .. } => return None,
             Command::StoreGenerations(record) => {
                 self.generations = record;
                 Event::GenerationsStored

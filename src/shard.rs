@@ -9,7 +9,7 @@ use crate::command::Command;
 use crate::config::Config;
 use crate::event::{Address, ClientEvent, Event, Request, StateMachineEvent, Task};
 use crate::exchange::{PeerMessage, ShardStatus, ToCoordinator, ToShard};
-use crate::groups::assigned::to_erase;
+use crate::groups::assigned::{erase, to_erase};
 use crate::groups::control::NO_GROUP;
 use crate::groups::handover::Handover;
 use crate::groups::machines::is_of_machine;
@@ -116,7 +116,7 @@ impl Shard {
                 }
                 for name in &changes.gone {
                     if let Some(name) = to_erase(groups, name) {
-                        groups.out.push(Command::EraseGroup(name));
+                        erase(groups, name);
                     }
                 }
             }

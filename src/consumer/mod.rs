@@ -20,12 +20,13 @@ mod steps;
 
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
+use core::ops::RangeInclusive;
 
 use bytes::Bytes;
 
 use crate::ids::Index;
 use crate::time::Time;
-use crate::wire::{ConsumerConfig, ConsumerOp, ConsumerState, WireError};
+use crate::wire::{AckPolicy, ConsumerConfig, ConsumerOp, ConsumerState, DeliverPolicy, WireError};
 
 use extensions::Extensions;
 use leadership::Leadership;
@@ -53,6 +54,8 @@ pub struct Consumer {
     rules: Rules,
     state: ConsumerState,
     applied: Index,
+    /// The records from the first corrupt one to the end of the log at the start.
+    after_gap: Option<RangeInclusive<Index>>,
     leadership: Option<Leadership>,
     /// Whether a step or snapshot was applied. The state cannot show this if the consumer starts at
     /// the first message.
@@ -102,6 +105,7 @@ impl Consumer {
             rules,
             state,
             applied: Index::ZERO,
+            after_gap: None,
             leadership: None,
             started: false,
             revision: 0,
@@ -202,6 +206,21 @@ impl Consumer {
     /// Checks the state's invariants, and describes the first violation.
     pub(crate) fn check_invariants(&self) -> Result<(), String> {
         steps::check(&self.state).map_err(|error| error.to_string())
+    }
+
+    /// Notes that record `lost` is given up, in a log that ends at `end`.
+    pub(crate) fn note_gap(&mut self, lost: Index, end: Index) {
+        self.after_gap.get_or_insert(lost..=end);
+    }
+
+    /// Whether a record must not be applied, because it follows a lost one. That may have held
+    /// deliveries, and their messages would then be neither pending nor delivered again.
+    pub(crate) fn ignores(&self, index: Index) -> bool {
+        use DeliverPolicy::{Last, LastPerSubject, New};
+        self.after_gap.as_ref().is_some_and(|it| it.contains(&index))
+            && self.config().ack_policy != AckPolicy::None
+            // These would start anew at the stream's end, and so miss more.
+            && (self.started || !matches!(self.config().deliver_policy, New | Last | LastPerSubject))
     }
 
     /// Marks record `index` as fully applied.

@@ -27,12 +27,16 @@ use crate::random::Random;
 use crate::recovery::lineage::Lineage;
 use crate::subject::Subject;
 use crate::time::{Duration, Time};
-use crate::wire::control::generation::{Comparison, History, Origin, Record};
+use crate::wire::control::generation::{
+    Acquaintance, Comparison, History, MAX_PEERS, Origin, Record,
+};
 
-/// Maximum peers whose histories a server keeps. The record then stays below 32 KiB.
-const MAX_PEERS: usize = 80;
 /// Maximum generations in one heartbeat interval. Each costs an fsync.
 const PER_HEARTBEAT: u32 = 3;
+/// The number of ids that runs can draw which start at the same time.
+const RUN_IDS: u64 = 1 << 19;
+/// The runs of each third server in a comparison.
+const SHOWN_RUNS: usize = 4;
 
 /// The state behind [`Event::Generations`].
 #[derive(Debug)]
@@ -58,13 +62,15 @@ pub(crate) struct Generations {
     pending: BTreeMap<PeerId, Origin>,
     /// The number of rollbacks that the groups were told of in this run.
     raised: u64,
+    /// See [`Record::cut_off`].
+    cut_off: Option<Time>,
     /// The messages that may pass now. The node empties this within the same event.
     released: VecDeque<PeerMessage>,
 }
 
 #[derive(Debug, Default)]
 struct Peer {
-    known: History,
+    known: Acquaintance,
     gate: Option<Gate>,
     /// Whether it has this server's announced history.
     is_informed: bool,
@@ -76,7 +82,7 @@ struct Peer {
 impl Peer {
     /// A peer without a known history may run an earlier release, so nothing waits for it.
     fn close_gate(&mut self) {
-        if !self.known.runs.is_empty() {
+        if !self.known.history.runs.is_empty() {
             self.gate.get_or_insert_default().note_comparison();
         }
         self.is_informed = false;
@@ -90,11 +96,14 @@ impl Peer {
 impl Generations {
     /// Starts from the stored record. One that cannot be read counts as missing.
     pub(super) fn start(host: &mut MetaHost, stored: &[u8]) -> Self {
-        let Groups { config, now, me, out, .. } = &mut host.groups;
-        let Record { own, peers, pending } = Record::decode(stored).unwrap_or_default();
+        let Groups { config, now, me, out, pace, .. } = &mut host.groups;
+        let Record { own, peers, pending, cut_off } = Record::decode(stored).unwrap_or_default();
+        pace.cluster.keeps_generations = true;
+        pace.cluster.was_cut_off = cut_off;
+        host.is_view_stale = true;
         let mut this = Self {
             subject: Comparison::subject(*me),
-            run: Random::new(Random::salt(config.seed, "run") ^ now.as_nanos()).bits(),
+            run: now.as_nanos() ^ (Random::new(Random::salt(config.seed, "run")).bits() % RUN_IDS),
             is_new: own.runs.is_empty(),
             announced: own.clone(),
             own,
@@ -105,6 +114,7 @@ impl Generations {
             peers: BTreeMap::new(),
             pending: BTreeMap::new(),
             raised: 0,
+            cut_off,
             released: VecDeque::new(),
         };
         out.subscribe(NO_GROUP, this.subject.clone());
@@ -118,7 +128,12 @@ impl Generations {
             this.peers.entry(id).or_insert(Peer { known, ..Peer::default() }).close_gate();
         }
         for (server, origin) in pending.into_iter().take(MAX_PEERS + 1) {
-            this.raise(host, server, origin, false);
+            // The record does not have a peer's partners, so any server may be one.
+            let partners = match server == host.groups.me {
+                true => this.partners(),
+                false => this.peers.keys().copied().filter(|it| *it != server).collect(),
+            };
+            this.raise(host, this.rollback(server, origin, partners));
         }
         this
     }
@@ -164,7 +179,9 @@ impl Generations {
         let peer = from.and_then(|id| self.peers.get(&id));
         self.counted.is_some()
             && *subject != self.subject
-            && peer.is_none_or(|it| it.gate.is_none() && !it.needs_request(now))
+            && peer.is_none_or(|it| {
+                it.gate.is_none() && it.known.heard_in == self.run && !it.needs_request(now)
+            })
     }
 
     pub(super) fn receive(
@@ -190,14 +207,14 @@ impl Generations {
             return self.released.push_back(message);
         };
         let patience = groups.config.timers.lost_quorum;
-        if let Some(gate) = peer.gate.take_if(|it| it.ignored_for(groups.now) >= patience) {
+        if let Some(gate) = peer.gate.take_if(|it| it.is_ignored(groups.now, patience)) {
             // The peer has gone back to an earlier release.
-            peer.known = History::default();
+            peer.known.history = History::default();
             self.is_dirty = true;
             self.released.extend(gate.open());
         }
         match &mut peer.gate {
-            Some(gate) => gate.hold(groups.now, message),
+            Some(gate) => gate.hold(message),
             None => self.released.push_back(message),
         }
         if peer.needs_request(groups.now) {
@@ -207,7 +224,11 @@ impl Generations {
 
     /// The next message that has passed its gate.
     pub(crate) fn release(&mut self) -> Option<PeerMessage> {
-        self.released.pop_front()
+        let message = self.released.pop_front()?;
+        if let Some(peer) = message.from.and_then(|id| self.peers.get_mut(&id)) {
+            peer.known.heard_in = self.run;
+        }
+        Some(message)
     }
 
     fn compare(&mut self, host: &mut MetaHost, message: &PeerMessage, last_write: WriteId) {
@@ -216,7 +237,8 @@ impl Generations {
         if !groups.admit_size(NO_GROUP, message) {
             return;
         }
-        let Some(Comparison { sender, own, yours, is_request }) = Comparison::decode(payload)
+        let Some(Comparison { sender, own, yours, partners, others, is_request }) =
+            Comparison::decode(payload)
         else {
             let why = format!("{}: expected a message that this version knows", self.subject);
             let report = Report::Refused { from, why };
@@ -228,8 +250,16 @@ impl Generations {
         }
         let accuses = self.own.lineage(&yours) != Lineage::Continues;
         self.peers.get_mut(&sender).into_iter().for_each(|it| it.has_accused |= accuses);
-        self.check_own(host, &yours, last_write);
-        let is_accepted = self.check_peer(host, sender, own);
+        if self.own.explains(&yours).is_none() {
+            self.accept_rollback(host, sender, &yours, last_write);
+        }
+        let is_accepted = self.check_peer(host, sender, own, partners);
+        if is_accepted && !accuses {
+            self.check_others(host, sender, &others);
+        }
+        if is_request {
+            self.send(&mut host.groups, sender, false);
+        }
         if let Some(peer) = self.peers.get_mut(&sender) {
             peer.is_informed = yours == self.announced;
             if accuses {
@@ -242,76 +272,153 @@ impl Generations {
                 peer.gate.iter_mut().for_each(Gate::note_comparison);
             }
         }
-        if is_request {
-            self.send(&mut host.groups, sender, false);
-        }
     }
 
-    /// Compares this disk with what a peer knows of it.
-    fn check_own(&mut self, host: &mut MetaHost, known: &History, last_write: WriteId) {
-        let me = host.groups.me;
-        let has_acted =
-            self.has_news(last_write) || self.own.runs.last().is_some_and(|it| it.id == self.run);
-        let origin = if has_acted { Origin::Forked } else { Origin::RolledBack };
-        match self.own.lineage(known) {
-            Lineage::Continues => return,
-            Lineage::Departs(at) => match self.own.runs.get_mut(at) {
-                Some(run) if run.origin != Origin::Latest => return,
-                // A run enters the history only after it has acted.
-                Some(run) => {
-                    run.origin = Origin::Forked;
-                    let is_of_this_run = run.id == self.run;
-                    self.raise(host, me, Origin::Forked, is_of_this_run);
-                }
-                None => {
-                    self.run = self.run.wrapping_add(1);
-                    self.own.begin(self.run, origin);
-                    self.raise(host, me, origin, true);
-                }
-            },
-            Lineage::Predates => {
-                // The disk now counts as the server's newest. A new one only had a slow clock.
-                self.own.disk = known.disk.saturating_add(1);
-                if !self.is_new {
-                    self.raise(host, me, origin, true);
-                }
-            }
-        }
-        // The peer's gate stays closed until the new history is announced.
+    /// Records that a `witness` has known a state of this disk that its history lacks.
+    fn accept_rollback(
+        &mut self,
+        host: &mut MetaHost,
+        witness: PeerId,
+        known: &History,
+        last_write: WriteId,
+    ) {
+        // The witness's gate stays closed until the new history is announced.
         self.is_dirty = true;
         self.next_store = host.groups.now;
+        let current = self.position_of_run();
+        let at = if let Lineage::Departs(at) = self.own.lineage(known) {
+            at
+        } else {
+            // The disk now counts as the server's newest. A new one only had a slow clock.
+            self.own.disk = known.disk.saturating_add(1);
+            if self.is_new {
+                return;
+            }
+            current
+        };
+        let first_unaware = self.own.first_after(known, at).min(current);
+        let is_abandoned =
+            self.own.disk == known.disk && self.own.is_abandoned_for(known, first_unaware);
+        // A run enters the history only after it has acted.
+        let acted = self.own.runs[first_unaware..].iter().map(|it| it.id).min();
+        let acted = acted.or(self.has_news(last_write).then_some(self.run));
+        // Another witness has told the first of these runs before it had a partner.
+        let was_told = self
+            .own
+            .runs
+            .get(first_unaware)
+            .is_some_and(|it| matches!(it.origin, Origin::RolledBack | Origin::Abandoned));
+        let acted = acted.filter(|_| !was_told);
+        let partners = self.mark_partners(acted.map(|it| it.min(self.run)), witness);
+        let origin = match partners.is_empty() {
+            false => Origin::Forked,
+            true if is_abandoned => Origin::Abandoned,
+            true => Origin::RolledBack,
+        };
+        self.own.rollbacks = self.own.rollbacks.max(known.rollbacks).saturating_add(1);
+        if let Some(run) = self.own.runs.get_mut(at) {
+            run.origin = origin;
+            self.own.advance(self.run);
+        } else {
+            self.run = self.run.wrapping_add(1);
+            self.own.begin(self.run, origin);
+        }
+        let rollback = self.rollback(host.groups.me, origin, partners);
+        self.raise(host, Rollback { is_of_this_run: first_unaware == current, ..rollback });
+    }
+
+    /// The position that this run has in the history, or will get.
+    fn position_of_run(&self) -> usize {
+        let runs = &self.own.runs;
+        runs.len() - usize::from(runs.last().is_some_and(|it| it.id == self.run))
+    }
+
+    /// Marks and returns the peers that were heard since this run. Those of an earlier fork stay marked
+    /// for as long as the history shows it.
+    fn mark_partners(&mut self, since: Option<u64>, witness: PeerId) -> Vec<PeerId> {
+        let has_fork = self.own.runs.iter().any(|it| it.origin == Origin::Forked);
+        let mut partners = Vec::new();
+        for (id, Peer { known, .. }) in &mut self.peers {
+            known.is_partner &= has_fork;
+            // A peer that has yet to compare may be another witness, whose gate is closed.
+            if *id != witness
+                && !known.history.runs.is_empty()
+                && since.is_some_and(|it| it <= known.heard_in)
+            {
+                known.is_partner = true;
+                partners.push(*id);
+            }
+        }
+        partners
+    }
+
+    fn partners(&self) -> Vec<PeerId> {
+        self.peers.iter().filter(|(_, it)| it.known.is_partner).map(|(id, _)| *id).collect()
     }
 
     /// Takes a peer's history, unless that peer has yet to learn of its rollback. Returns whether it did.
-    fn check_peer(&mut self, host: &mut MetaHost, id: PeerId, history: History) -> bool {
+    fn check_peer(
+        &mut self,
+        host: &mut MetaHost,
+        id: PeerId,
+        history: History,
+        partners: Vec<PeerId>,
+    ) -> bool {
         let Some(peer) = self.peer(&host.groups, id) else { return false };
-        let origin = match history.lineage(&peer.known) {
-            Lineage::Continues => Some(Origin::Latest),
-            Lineage::Departs(at) => {
-                history.runs.get(at).map(|it| it.origin).filter(|it| *it != Origin::Latest)
-            }
-            Lineage::Predates => None,
-        };
-        let Some(origin) = origin else {
-            return false;
-        };
-        let has_changed = peer.known != history;
-        peer.known = history;
+        let Some(origin) = history.explains(&peer.known.history) else { return false };
+        if origin != Origin::Latest {
+            // The held messages are from before the peer knew of its rollback.
+            peer.gate = Some(Gate::discarding());
+        }
+        // With one partner, that has shown all of the fork.
+        let is_handled = partners.len() == 1
+            && peer
+                .known
+                .shown_fork
+                .is_some_and(|it| history.fork_from(&peer.known.history) == Some(it));
+        let has_changed = peer.known.history != history;
+        peer.known.history = history;
         self.is_dirty |= has_changed;
-        if origin == Origin::Forked {
-            self.raise(host, id, origin, false);
+        if origin == Origin::Forked && !is_handled {
+            self.raise(host, self.rollback(id, origin, partners));
         }
         true
     }
 
-    /// Has every local replica respond to a rollback.
-    fn raise(&mut self, host: &mut MetaHost, server: PeerId, origin: Origin, is_of_this_run: bool) {
-        self.pending.insert(server, origin);
-        self.raised += 1;
+    /// Finds the restored servers that a peer has heard without knowing better. It may have a forked log
+    /// from them, and they may be out of this server's reach.
+    fn check_others(&mut self, host: &mut MetaHost, partner: PeerId, others: &[(PeerId, History)]) {
+        for (id, history) in others {
+            if let Some(Peer { known, .. }) = self.peers.get_mut(id)
+                && let Some(fork) = history.fork_from(&known.history)
+                && known.shown_fork.replace(fork) != Some(fork)
+            {
+                self.is_dirty = true;
+                self.raise(host, self.rollback(*id, Origin::Forked, Vec::from([partner])));
+            }
+        }
+    }
+
+    /// Describes the next rollback.
+    fn rollback(&self, server: PeerId, origin: Origin, partners: Vec<PeerId>) -> Rollback {
         let is_mutual = self.peers.get(&server).is_some_and(|it| it.has_accused);
+        Rollback {
+            number: self.raised + 1,
+            server,
+            origin,
+            partners,
+            is_of_this_run: false,
+            is_mutual,
+        }
+    }
+
+    /// Has every local replica respond to a rollback.
+    fn raise(&mut self, host: &mut MetaHost, rollback: Rollback) {
+        self.pending.insert(rollback.server, rollback.origin);
+        self.raised = rollback.number;
         let rollbacks = &mut host.groups.pace.cluster.rollbacks;
-        rollbacks.retain(|it| it.server != server);
-        rollbacks.push(Rollback { number: self.raised, server, origin, is_of_this_run, is_mutual });
+        rollbacks.retain(|it| it.server != rollback.server);
+        rollbacks.push(rollback);
         host.is_view_stale = true;
         host.with(|_, _| {});
     }
@@ -329,7 +436,7 @@ impl Generations {
     fn send(&mut self, groups: &mut Groups, to: PeerId, is_request: bool) {
         let mut yours = History::default();
         if let Some(peer) = self.peer(groups, to) {
-            yours.clone_from(&peer.known);
+            yours.clone_from(&peer.known.history);
             if is_request {
                 // Any message of the peer repeats the request from then on.
                 let heartbeat = groups.config.timers.heartbeat;
@@ -339,7 +446,12 @@ impl Generations {
             }
         }
         let own = self.announced.clone();
-        let payload = Comparison { sender: groups.me, own, yours, is_request }.to_bytes();
+        let is_new = self.peers.get(&to).is_some_and(|it| it.gate.is_some());
+        let others = self.peers.iter().filter(|(id, _)| is_new && **id != to);
+        let others = others.map(|(id, it)| (*id, it.known.history.end(SHOWN_RUNS))).collect();
+        let partners = self.partners();
+        let payload =
+            Comparison { sender: groups.me, own, yours, partners, others, is_request }.to_bytes();
         let subject = Comparison::subject(to);
         let to = Destination::Peers([to].into());
         groups.out.push(Command::Send { to, subject, reply: None, payload });
@@ -352,8 +464,25 @@ impl Generations {
 
     /// The time at which the record is stored next.
     pub(super) fn deadline(&self, now: Time, last_write: WriteId) -> Option<Time> {
-        let is_needed = self.storing.is_none() && (self.is_dirty || self.has_news(last_write));
-        is_needed.then(|| self.next_store.max(now))
+        let has_news = self.has_news(last_write);
+        let is_needed = self.storing.is_none() && (self.is_dirty || has_news);
+        // Until its first generation, nothing would show after a crash that this run has acted.
+        let is_urgent = has_news && self.position_of_run() == self.own.runs.len();
+        is_needed.then(|| if is_urgent { now } else { self.next_store.max(now) })
+    }
+
+    /// Follows the lease, which may show that this server has been `uninformed` since some time.
+    pub(super) fn note_lease(&mut self, host: &mut MetaHost, uninformed: Option<Time>) {
+        let Groups { pace, started, now, config, .. } = &mut host.groups;
+        if let Some(since) = uninformed.and(uninformed.max(*started)) {
+            if self.cut_off.is_none() && now.since(since) >= config.timers.heartbeat {
+                self.cut_off = Some(pace.wall.at(since));
+                self.is_dirty = true;
+            }
+        } else if pace.cluster.knows_assignments && self.cut_off.take().is_some() {
+            self.is_dirty = true;
+            host.is_view_stale |= pace.cluster.was_cut_off.take().is_some();
+        }
     }
 
     /// Ends the rollbacks that all replicas have responded to, and stores the record if that is due.
@@ -376,6 +505,7 @@ impl Generations {
             own: self.own.clone(),
             peers: self.peers.iter().map(|(id, peer)| (*id, peer.known.clone())).collect(),
             pending: self.pending.clone().into_iter().collect(),
+            cut_off: self.cut_off,
         };
         groups.out.push(Command::StoreGenerations(record.to_bytes()));
         self.storing = Some(record.own);

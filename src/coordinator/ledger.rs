@@ -135,7 +135,9 @@ impl Ledger {
                 let command = AwaitedCommand::ApplySnapshotPart { index, through };
                 self.parts.insert(group, awaited(group, command));
             }
-            Command::OpenGroup { group, .. } => drop(self.opening.insert(group, Some(since))),
+            Command::OpenGroup { group, .. } | Command::Reopen(group) => {
+                self.opening.insert(group, Some(since));
+            }
             // The driver still completes the group's loads, as it does all earlier commands.
             Command::CloseGroup(group) | Command::SetAside(group) => {
                 self.opening.remove(&group);

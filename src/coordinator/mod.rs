@@ -170,6 +170,7 @@ impl Coordinator {
             Event::DeadlineReached => {
                 let has_ticked = self.watch.tick(&mut host.groups, self.shard);
                 if let Some(generations) = &mut self.generations {
+                    generations.note_lease(host, self.watch.uninformed_since(host.groups.now));
                     generations.tick(host, self.shard, self.ledger.last_write);
                 }
                 self.api.deadline_reached(host);

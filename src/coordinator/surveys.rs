@@ -159,6 +159,8 @@ impl Surveys {
         let all = &mut survey.list;
         all.copies.extend(list.copies);
         all.copies.truncate(MAX_LISTED);
+        all.halted.extend(list.halted);
+        all.halted.truncate(MAX_LISTED);
         all.groups.extend(list.groups);
         all.groups.sort_by(|a, b| (a.kind != "meta", &a.name).cmp(&(b.kind != "meta", &b.name)));
         let surplus = all.groups.len().saturating_sub(MAX_LISTED) as u64;

@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 
 use super::lease::Lease;
 use super::ledger::Ledger;
+use crate::canary::inject_bug;
 use crate::cluster::assignments::StreamKey;
 use crate::command::{Command, Report};
 use crate::event::Event;
@@ -118,6 +119,7 @@ impl Watch {
             host.meta().filter(|_| has_lease(host) && stream.group.may_be_on(host.groups.me));
         let deleted = meta.map(|meta| meta.deletions.predecessors(key, &stream.config.subjects));
         let Some(deleted) = deleted.filter(|deleted| !deleted.is_empty()) else { return false };
+        inject_bug!(host.groups.config.limits, SuccessorIgnoresLease, { return false });
         self.successors.entry(stream.group.name.clone()).or_default().extend(deleted);
         self.schedule_review();
         true

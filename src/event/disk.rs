@@ -47,14 +47,16 @@ impl Opened {
     }
 }
 
-/// A stream's replica that was set aside.
+/// A stream's replica that is on the disk, but not in use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AsideCopy {
     /// The group that it belonged to.
     pub group: GroupName,
-    /// Its own name on the disk.
+    /// Its own name on the disk. That is the group's, unless it was set aside.
     pub name: String,
+    /// The name of its stream, or empty if the disk does not know it.
+    pub stream: String,
     /// The number of its messages.
     pub messages: u64,
     /// Its last sequence.
@@ -62,9 +64,13 @@ pub struct AsideCopy {
 }
 
 impl AsideCopy {
-    /// Creates the value from its fields.
+    /// Creates the value without the name of its stream.
     pub const fn new(group: GroupName, name: String, messages: u64, last: Sequence) -> Self {
-        Self { group, name, messages, last }
+        Self { group, name, stream: String::new(), messages, last }
+    }
+
+    pub(crate) fn is_unassigned(&self) -> bool {
+        self.name == self.group.as_str()
     }
 }
 

@@ -16,7 +16,7 @@ use super::Groups;
 use super::group::{Group, NewGroup, StateMachine};
 use super::journal::Entry;
 use super::plain::Tenure;
-use super::recovery::Superseded;
+use super::recovery::{Copies, Superseded};
 use super::replica_gc::RemovedReplicas;
 use crate::cluster::assignments::{self, Assignments, Change, StreamKey};
 use crate::cluster::consumer_group::target_peers;
@@ -102,6 +102,14 @@ pub(crate) fn to_erase(groups: &mut Groups, name: &str) -> Option<GroupName> {
     // A group with an invalid name was never opened, and is on no disk.
     let name = GroupName::new(name).ok()?;
     (!groups.assigned.removed.forget(&name) && !groups.names.contains_key(&name)).then_some(name)
+}
+
+/// Erases a closed group that was deleted, unless it has stored messages while an earlier run was cut off.
+pub(crate) fn erase(groups: &mut Groups, name: GroupName) {
+    if let Some(since) = groups.pace.cluster.was_cut_off {
+        groups.out.push(Command::SetAsideIfWritten { name: name.clone(), since });
+    }
+    groups.out.push(Command::EraseGroup(name));
 }
 
 /// Describes a deleted stream that must be set aside, because it has stored messages while its server
@@ -397,7 +405,7 @@ impl Groups {
             if let Some(what) = kept {
                 self.out.report(id, Report::SetAside(what));
                 self.out.push(Command::SetAside(id));
-                self.copies.changed(&mut self.out);
+                Copies::refresh(self);
             }
             self.out.push(Command::CloseGroup(id));
         }

@@ -64,6 +64,9 @@ impl Group {
     pub(super) fn apply_steps(&mut self, context: &mut Context<'_>, committed: &Committed) {
         let own = self.leading == Some(committed.entry.term);
         let StateMachine::Consumer(consumer) = &mut self.machine else { return };
+        if consumer.ignores(committed.index) {
+            return consumer.reached(committed.index);
+        }
         consumer.activity.now =
             (own || !self.raft.others().is_empty()).then(|| context.wall_time());
         for (kind, entry) in committed.entry.entries.views() {

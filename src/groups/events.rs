@@ -4,6 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::group::{Group, StateMachine};
+use super::recovery::Halt;
 use super::step::Effect;
 use super::view::View;
 use super::{Groups, error_answer};
@@ -86,7 +87,9 @@ impl Groups {
             }
             Event::LoadFailed { load, failure } => {
                 let load = self.out.original_load(load);
-                self.with_load(load, |group, cx| group.handle_load_failed(cx, load, &failure));
+                self.with_load(load, |group, cx| {
+                    Halt::after_read(group, |it| it.handle_load_failed(cx, load, &failure))
+                });
             }
             Event::MessagesLost { load, lost } => {
                 let load = self.out.original_load(load);
@@ -135,7 +138,13 @@ impl Groups {
                 stream.with_restore(cx, |it, turn| it.handle_index(turn, load, &index, live));
             }),
             Event::PageRead { load, page } => {
-                self.with_read(load, |stream, cx| stream.handle_page(cx, load, Ok(&page)));
+                self.with_load(load, |group, cx| {
+                    Halt::after_read(group, |group| {
+                        if let Some(stream) = group.stream_mut() {
+                            stream.handle_page(cx, load, Ok(&page));
+                        }
+                    })
+                });
             }
             Event::Corrupt { group, damaged } => {
                 self.with(group, |group, cx| group.handle_corruption(cx, damaged));
@@ -277,6 +286,7 @@ impl Groups {
                 group.handle_deadline(cx);
                 group.answer_due(cx, names);
             });
+            Halt::handle_deadline(self, group);
             // A deadline that never moves is a bug, and would loop forever. It may recur a few
             // times, because several timers of one group can expire at the same time.
             repeats =

@@ -12,7 +12,7 @@ use super::linearizable::Queries;
 use super::member_settings::MemberSettings;
 use super::membership::Changes;
 use super::plain::{Plain, refuse_state};
-use super::recovery::{self, Census};
+use super::recovery::{self, Census, Halt};
 use super::resizing::ResizeTarget;
 use super::routing::{NEVER, Routing};
 use super::step::Effect;
@@ -68,6 +68,7 @@ pub(crate) struct Group {
     pub(crate) rejoins_until: Time,
     /// The state of the other replicas, while the group has no leader.
     pub(super) census: Option<Box<Census>>,
+    pub(super) halt: Halt,
     /// Whether a consumer remembers sequences of this empty stream, which must then not start again.
     pub(super) is_outlived: bool,
     /// The number of the last rollback that this replica has responded to.
@@ -200,6 +201,7 @@ impl Group {
             settings: None,
             rejoins_until: Time::ZERO,
             census: None,
+            halt: Halt::default(),
             copy: None,
             reviewed: 0,
             is_outlived: false,
@@ -398,6 +400,7 @@ impl Group {
         if let StateMachine::Stream(stream) = &mut self.machine {
             stream.handle_failure(context, failure);
         }
+        self.halt.note_failed_write();
         self.raft.handle_failure(context, failure);
     }
 
@@ -525,7 +528,9 @@ impl Group {
         if let StateMachine::Plain(plain) = &mut self.machine {
             plain.check_recovered(context, &mut self.raft);
         }
-        loop {
+        // An application's state machine could not take back the records of a forked log.
+        let is_plain = matches!(self.machine, StateMachine::Plain(_));
+        while !(is_plain && self.raft.recovery().is_forked()) {
             self.install(context);
             self.apply(context);
             if self.stream().is_none() {

@@ -77,6 +77,8 @@ pub(crate) struct Plain {
     pub(super) is_identified: bool,
     /// The last record that the state machine held at its start, until the log is known to have it.
     pub(super) recovered: Index,
+    /// Whether the state machine holds any record.
+    pub(super) has_state: bool,
     /// The bytes in `unprocessed` at which dispatching waits; `None` if it never does.
     pub(super) window: Option<u64>,
     /// The dispatched records that are not processed, with their sizes, and the sum of those.
@@ -200,6 +202,7 @@ impl Plain {
     /// Continues with the state machine of a replica that was set aside.
     pub(super) const fn succeed(&mut self, old: &Self) {
         (self.window, self.sessions) = (old.window, old.sessions);
+        self.has_state = old.has_state;
         self.lag.is_watched = old.lag.is_watched;
     }
 
@@ -311,6 +314,7 @@ impl Plain {
         }
         let any = !entries.is_empty();
         if any {
+            self.has_state = true;
             self.tenure.release();
             if self.window.is_some() {
                 self.unprocessed.0.push_back((committed.index, committed.record.len() as u64));
@@ -324,6 +328,7 @@ impl Plain {
     /// Dispatches a snapshot, or one chunk of it.
     pub(super) fn install(&mut self, group: GroupId, installed: Installed, out: &mut Outbox) {
         let Installed { position, offset, data, last } = installed;
+        self.has_state = true;
         self.tenure.release();
         let index = position.index;
         out.push(match (offset, last) {

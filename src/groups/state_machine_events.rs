@@ -50,6 +50,7 @@ impl Group {
                 (plain.window, plain.lag.is_watched) = (Some(window.get()), true);
                 if self.raft.is_opening() {
                     plain.recovered = applied;
+                    plain.has_state |= applied > Index::ZERO;
                 }
             }
             StateMachineEvent::Failed(why) => {

@@ -41,7 +41,11 @@ impl View {
     ) {
         let has_learned = facts.knows_assignments && !groups.pace.cluster.knows_assignments;
         let has_rollback = facts.last_rollback() > groups.pace.cluster.last_rollback();
+        let may_list = facts.keeps_generations && !groups.pace.cluster.keeps_generations;
         (groups.peers, groups.pace.cluster, groups.pace.outdated) = (peers, facts, outdated);
+        if may_list && groups.siblings.is_home() {
+            recovery::Copies::refresh(groups);
+        }
         if has_rollback {
             groups.select(|_| true).into_iter().for_each(|id| groups.with(id, |_, _| {}));
         }

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use crate::ids::PeerId;
-use crate::time::Duration;
+use crate::time::{Duration, Time};
 use crate::wire::control::generation::Origin;
 
 /// The facts that do not come from a group's own disk.
@@ -11,6 +11,10 @@ use crate::wire::control::generation::Origin;
 pub(crate) struct ClusterFacts {
     /// See [`Event::RecoverGroups`](crate::event::Event::RecoverGroups).
     pub(crate) recovers: bool,
+    /// See [`Event::Generations`](crate::event::Event::Generations).
+    pub(crate) keeps_generations: bool,
+    /// The wall-clock time since which an earlier run was cut off, until this one has caught up.
+    pub(crate) was_cut_off: Option<Time>,
     /// Whether this server has caught up with a meta leader since it started.
     pub(crate) knows_assignments: bool,
     /// The most by which a peer's clock was ahead of this server's before it knew the assignments.
@@ -28,16 +32,31 @@ pub(crate) struct ClusterFacts {
 }
 
 /// This server's disk went back in time, or a peer's did and has been in use since.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Rollback {
     /// Counts from one at each start.
     pub(crate) number: u64,
     pub(crate) server: PeerId,
     pub(crate) origin: Origin,
+    /// The peers whose messages that server took before it learned of the rollback.
+    pub(crate) partners: Vec<PeerId>,
     /// Whether this server has found the rollback of its own disk in the first run after it.
     pub(crate) is_of_this_run: bool,
     /// Whether that peer has in turn known a generation that this disk lacks.
     pub(crate) is_mutual: bool,
+}
+
+impl Rollback {
+    /// Whether a server is the restored one, or one of its partners.
+    pub(crate) fn involves(&self, server: PeerId) -> bool {
+        self.server == server || self.partners.contains(&server)
+    }
+
+    /// Whether a server may have the restored one's logs. If both disks have left the other's history,
+    /// the partners may have changed sides.
+    pub(crate) fn distrusts(&self, server: PeerId) -> bool {
+        if self.is_mutual { self.server == server } else { self.involves(server) }
+    }
 }
 
 impl ClusterFacts {

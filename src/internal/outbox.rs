@@ -146,6 +146,12 @@ impl Outbox {
         self.last_load = self.last_load.max(other.last_load);
     }
 
+    /// Whether a write to a group's log or store is incomplete.
+    pub(crate) fn is_writing(&self, group: GroupId) -> bool {
+        self.writing.iter().any(|(_, of)| *of == group)
+            || self.storing.iter().any(|(_, of)| *of == group)
+    }
+
     pub(crate) fn awaits_load(&self, id: LoadId) -> bool {
         self.loads.contains_key(&id)
     }

@@ -30,6 +30,7 @@ use self::refusal::{Reason, Refusal};
 use super::Node;
 use super::health::Checkup;
 use super::names::META_GROUP;
+use crate::canary::inject_bug;
 use crate::event::{Event, Opened, RecoveryStatus, Request};
 use crate::ids::{GroupId, Index, PeerId, RequestId};
 use crate::raft::Status;
@@ -135,9 +136,17 @@ pub struct Formation {
     removed: Vec<String>,
     /// The recent warnings, with the times at which they were logged.
     warnings: BTreeMap<String, Option<Time>>,
+    /// The injected bug.
+    #[cfg(feature = "canaries")]
+    pub canary: Option<crate::canary::Canary>,
 }
 
 impl Formation {
+    #[cfg(feature = "canaries")]
+    fn planted(&self, canary: crate::canary::Canary) -> bool {
+        self.canary == Some(canary)
+    }
+
     /// Starts a server without JetStream. `own` has its name, process, address and `joins`.
     pub fn new(own: Card) -> Self {
         Self { own, may_store: Some(Time::ZERO), ..Self::default() }
@@ -421,6 +430,13 @@ impl Formation {
         if self.own.has_data || !self.founders.is_empty() {
             return None;
         }
+        inject_bug!(self, FoundsWithoutAllRoutes, {
+            if !self.contacts.met.is_empty() {
+                let silent =
+                    Vec::from_iter(self.contacts.silent_routes().map(|it| it.address.clone()));
+                self.contacts.routes.retain(|it| !silent.contains(&it.address));
+            }
+        });
         let plan = match founding::plan(&self.own, &self.contacts) {
             Ok(plan) => plan,
             Err(awaited) => return Some(awaited),

@@ -71,7 +71,7 @@ impl Raft {
     }
 
     /// Handles a failed load, which may mean that acknowledged records are lost. The member repairs
-    /// the damage if it can, or else halts and recovers when its server restarts.
+    /// the damage if it can, or else halts and recovers when it is opened again.
     pub fn handle_load_failed(
         &mut self,
         context: &mut Context<'_>,

@@ -59,7 +59,11 @@ impl Raft {
 
     /// Replaces the corrupt record with an empty one, if no other member can have it. Returns
     /// whether it did.
-    pub(crate) fn skip_corrupt_record(&mut self, context: &mut Context<'_>) -> bool {
+    pub(crate) fn skip_corrupt_record(
+        &mut self,
+        context: &mut Context<'_>,
+        is_stream: bool,
+    ) -> bool {
         let Some(tail) = self.recovery.tail().filter(|_| self.is_sole_member()) else {
             return false;
         };
@@ -68,7 +72,9 @@ impl Raft {
             return true;
         }
         let end = self.recovery.stored_end(&self.log).index;
-        let Some(record) = self.recovery.skip_record(lend!(self, context)) else { return false };
+        let Some(record) = self.recovery.skip_record(lend!(self, context), is_stream) else {
+            return false;
+        };
         self.replace_record(context, &record);
         // The later records may depend on the lost one, so no other member could apply them.
         self.corrupt_through = Some(end);

@@ -6,9 +6,7 @@
 use super::facts::{Findings, Vacancy};
 use super::verdict::{Remedy, Verdict};
 use super::{Company, Facts, Incarnation, Kind, Phase};
-use crate::ids::{PeerId, Term};
-use crate::internal::cluster_facts::Rollback;
-use crate::wire::control::generation::Origin;
+use crate::ids::PeerId;
 use crate::wire::control::recovery::{Condition, Replica};
 
 /// What a replica does after a census.
@@ -188,6 +186,9 @@ pub(crate) enum Encounter {
 pub(crate) fn meet(facts: &Facts<'_>, other: &Replica, has_called: bool) -> Encounter {
     let own = Incarnation::of(facts.disk.term);
     let incarnation = Incarnation::of(other.term);
+    if facts.disk.is_halted {
+        return Encounter::Ignore;
+    }
     if other.condition == Condition::Forked {
         // Neither its commits nor its rescue need be the group's.
         return Encounter::Ignore;
@@ -199,8 +200,8 @@ pub(crate) fn meet(facts: &Facts<'_>, other: &Replica, has_called: bool) -> Enco
             _ if !serves || facts.disk.is_survivor => Encounter::Ignore,
             _ if incarnation < own => Encounter::StandOff,
             _ if !has_called || !is_informed => Encounter::Ignore,
-            Kind::Plain => Encounter::Halt,
-            Kind::Stream | Kind::Consumer | Kind::Meta => Encounter::SetAside(incarnation),
+            Kind::Plain if facts.disk.has_applied => Encounter::Halt,
+            _ => Encounter::SetAside(incarnation),
         };
     }
     if incarnation <= own || facts.disk.is_opening {
@@ -217,62 +218,6 @@ pub(crate) fn meet(facts: &Facts<'_>, other: &Replica, has_called: bool) -> Enco
     } else {
         Encounter::Ignore
     }
-}
-
-/// Whether a replica has known a leader since it opened.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Leadership {
-    NoneYet,
-    Current(PeerId),
-    Lost,
-}
-
-/// The impairment that a rollback causes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Taint {
-    /// The log is an earlier state of the group's, which a leader can complete.
-    RolledBack,
-    /// The log may differ from the group's at equal terms and indexes.
-    Forked,
-}
-
-/// Decides what a rollback means for one replica.
-pub(crate) fn after_rollback(
-    facts: &Facts<'_>,
-    leadership: Leadership,
-    rollback: Rollback,
-) -> Option<Taint> {
-    let disk = &facts.disk;
-    if facts.policy.in_memory || !disk.has_records && disk.term == Term::ZERO {
-        None
-    } else if rollback.server != facts.me {
-        (disk.has_records && may_be_bypassed(facts, leadership, rollback)).then_some(Taint::Forked)
-    } else if disk.is_alone {
-        // It leads without asking anyone, although the group may have grown.
-        Some(Taint::Forked)
-    } else {
-        // What it has helped to commit since the rollback must stay.
-        let is_unused = rollback.is_of_this_run && leadership == Leadership::NoneYet;
-        (rollback.origin == Origin::RolledBack || is_unused).then_some(Taint::RolledBack)
-    }
-}
-
-/// Whether a restored peer may have been in a quorum that committed records without this replica.
-fn may_be_bypassed(facts: &Facts<'_>, leadership: Leadership, rollback: Rollback) -> bool {
-    let Facts { disk, cluster, .. } = facts;
-    let server = rollback.server;
-    let is_led = matches!(leadership, Leadership::Current(leader) if leader != server);
-    if !disk.others.contains(&server) {
-        // Its disk may be from before its removal.
-        let named = facts.assignment.map_or(disk.others_ever, |it| it.servers);
-        return named.contains(&server) && (disk.is_alone || !is_led);
-    }
-    let restored = cluster.rollbacks.iter().filter(|it| disk.others.contains(&it.server)).count();
-    let are_quorum = restored * 2 > disk.others.len() + 1;
-    // A leader may not have noticed yet that it has lost its quorum.
-    let follows = is_led && leadership != Leadership::Current(facts.me);
-    // One of two members is no quorum. If both disks have left the other's history, only numbers count.
-    are_quorum || disk.others.len() > 1 && !follows && !rollback.is_mutual
 }
 
 /// Whether a configured group is new, or has grown beyond its emptied founders.

@@ -70,6 +70,9 @@ pub(crate) struct Facts<'a> {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Disk<'a> {
     pub(crate) is_opening: bool,
+    pub(crate) is_halted: bool,
+    /// Whether an application's state machine holds any record.
+    pub(crate) has_applied: bool,
     /// Whether it has every vote and every acknowledged record.
     pub(crate) is_intact: bool,
     /// Whether its log may have left the group's history.

@@ -36,6 +36,50 @@ impl History {
         }
     }
 
+    /// The origin that this history states for its difference from a known one; `None` if its server
+    /// has yet to learn of that difference.
+    pub(crate) fn explains(&self, known: &Self) -> Option<Origin> {
+        let has_learned = self.rollbacks > known.rollbacks;
+        let mut origins = self.runs.iter().map(|it| it.origin);
+        match self.lineage(known) {
+            Lineage::Continues if has_learned && self.disk == known.disk.saturating_add(1) => {
+                Some(origins.rfind(|it| *it != Origin::Latest).unwrap_or(Origin::Latest))
+            }
+            Lineage::Continues => Some(Origin::Latest),
+            Lineage::Departs(at) => {
+                origins.nth(at).filter(|it| has_learned && *it != Origin::Latest)
+            }
+            Lineage::Predates => None,
+        }
+    }
+
+    /// The run with which the server has left a known history and acted. Of two branches, the one that
+    /// began later is the fork.
+    pub(crate) fn fork_from(&self, known: &Self) -> Option<u64> {
+        let Lineage::Departs(at) = self.lineage(known) else { return None };
+        let first =
+            self.runs.get(at).filter(|it| matches!(it.origin, Origin::Latest | Origin::Forked))?;
+        let is_later = known.runs.last().is_some_and(|it| it.id < first.id);
+        (is_later && self.rollbacks >= known.rollbacks).then_some(first.id)
+    }
+
+    /// This history with only its last runs.
+    pub(crate) fn end(&self, runs: usize) -> Self {
+        Self { runs: self.runs[self.runs.len().saturating_sub(runs)..].to_vec(), ..*self }
+    }
+
+    /// The position of the first run, from `at` on, that began after all of a known history.
+    pub(crate) fn first_after(&self, known: &Self, at: usize) -> usize {
+        let last = known.runs.last().map(|it| it.id);
+        at + self.runs[at..].iter().take_while(|it| Some(it.id) < last).count()
+    }
+
+    /// Whether the first `runs` have a generation that a known history lacks, because the server went on
+    /// from another copy of its disk.
+    pub(crate) fn is_abandoned_for(&self, known: &Self, runs: usize) -> bool {
+        known.lineage(&Self { runs: self.runs[..runs].to_vec(), ..*self }) != Lineage::Continues
+    }
+
     /// Raises the generation, in the run with this id.
     pub(crate) fn advance(&mut self, id: u64) {
         match self.runs.last_mut() {

@@ -1,7 +1,8 @@
 //! Decides how a replica returns to service after a loss.
 //!
 //! A group gathers the [`Facts`], calls a function of [`decide`] with its replica's [`Phase`], and
-//! performs the result. These functions are pure, and see neither Raft nor a state machine. Raft keeps
+//! performs the result. [`alone`], [`halt`] and [`rollback`] have the rules for those situations.
+//! These functions are pure, and see neither Raft nor a state machine. Raft keeps
 //! its voting rules, and a stream fetches its own messages.
 //!
 //! `docs/design/recovery.md` has the tables and the arguments.
@@ -9,9 +10,11 @@
 pub(crate) mod alone;
 pub(crate) mod decide;
 pub(crate) mod facts;
+pub(crate) mod halt;
 mod incarnation;
 pub(crate) mod lineage;
 mod phase;
+pub(crate) mod rollback;
 pub(crate) mod verdict;
 
 pub(crate) use self::facts::{Company, Facts, Kind, Policy};

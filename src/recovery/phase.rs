@@ -7,7 +7,7 @@
 //!                 Salvaging -> Renumbering -> Polling
 //! ```
 //!
-//! No phase is stored. Each start begins in `Serving`, and the disk leads back to the others.
+//! Any phase can end in `Halted`. No phase is stored. Each start begins in `Serving`, and the disk leads back to the others.
 
 /// What a replica does about its group's recovery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,11 +29,18 @@ pub(crate) enum Phase {
     },
     /// The survivor is the only member, and moves its log to the new incarnation's indexes.
     Renumbering,
+    /// It has stopped taking part, and waits to be opened again or rebuilt.
+    Halted,
 }
 
 impl Phase {
     pub(crate) const fn is_salvaging(self) -> bool {
         matches!(self, Self::Salvaging { .. })
+    }
+
+    /// The replica has halted. Only its successor has another phase.
+    pub(crate) const fn halt(&mut self) {
+        *self = Self::Halted;
     }
 
     /// A census runs.

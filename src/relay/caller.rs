@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 
 use super::lookup::{Found, find};
 use super::message::{Message, NOT_LEADER, Order, Post, Ticket, size};
+use crate::canary::inject_bug;
 use crate::command::{Command, Relayed, RequestError};
 use crate::event::{Address, Request, Routed, Task};
 use crate::groups::Groups;
@@ -218,6 +219,11 @@ impl Caller {
         (from, (run, serial)): (PeerId, Ticket),
         result: Result<Relayed, RequestError>,
     ) {
+        inject_bug!(
+            groups.config.limits,
+            RelayConfusesResponses,
+            serial = self.attempts.keys().next().copied().unwrap_or(serial)
+        );
         let Some(&number) = self.attempts.get(&serial).filter(|_| run == self.run) else { return };
         let call = self.calls.get_mut(&number);
         let Some(call) = call.filter(|it| it.attempt == Some((from, serial))) else { return };

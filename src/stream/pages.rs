@@ -104,13 +104,13 @@ impl Stream {
                 self.with_restore(context, |restore, turn| restore.reconcile(turn));
             }
             Err(why) => {
-                // The restart must not load the same page.
+                // The replica's successor must not load the same page.
                 context
                     .out
                     .push(Command::Page { group: self.group, operation: PageOperation::Forget });
                 self.stop(
                     context,
-                    format!("a page of the index cannot be read, and a restart rebuilds it: {why}"),
+                    format!("a page of the index cannot be read, so it must be built again: {why}"),
                 );
             }
         }

@@ -6,12 +6,16 @@
 //!
 //! `JETWAKE_CRASHES=5` runs all sizes with all crashes. `JETWAKE_CASE=IRA` prints one case's reports.
 
+mod copies;
+mod damage;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use jetwake::command::{Answer, LogChange, Report, Role};
+use jetwake::command::{Answer, CheckpointUpdate, LogChange, Report, Role};
 use jetwake::config::MetaConfig;
-use jetwake::event::{AsideCopy, ClientEvent, Damage, Damaged};
+use jetwake::event::{AsideCopy, ClientEvent, Damage, Damaged, StateMachineEvent};
+use jetwake::ids::{ByteCount, Index};
 use jetwake::memory::MemoryDisk;
 use jetwake::status::Health;
 use jetwake::time::{Duration, Time};
@@ -47,6 +51,8 @@ enum Shape {
     Configured,
     /// A meta group, which assigns a stream and its consumer.
     Assigned,
+    /// One configured plain group. Its entries count as messages, and their indexes as sequences.
+    Plain,
 }
 
 #[derive(Default)]
@@ -70,6 +76,12 @@ struct Watch {
     copies: Vec<(usize, AsideCopy, Vec<Command>)>,
     /// Whether the messages of stream catchups are lost.
     loses_catchups: bool,
+    /// Changes the first server's events, until a group is set aside.
+    fault: Option<fn(Event) -> Event>,
+    /// The state machines of the plain group.
+    entries: BTreeMap<usize, BTreeMap<u64, Bytes>>,
+    /// The groups of deleted streams that were set aside.
+    late: Vec<GroupName>,
 }
 
 type Servers = Cluster<Watch>;
@@ -110,7 +122,9 @@ impl Hooks for Watch {
     }
 
     fn perform(servers: &mut Servers, at: usize, command: Command) {
-        let Command::Report { group, report } = command else { return };
+        let Command::Report { group, report } = command else {
+            return servers.run_machine(at, command);
+        };
         servers.has_rescued |= matches!(report, Report::Rescued { .. });
         if servers.is_verbose {
             println!("{} server {at} {group:?}: {report:?}", servers.now);
@@ -118,6 +132,9 @@ impl Hooks for Watch {
     }
 
     fn route(servers: &mut Servers, _: usize, to: usize, mut event: Event) {
+        if let Some(fault) = servers.fault.filter(|_| to == 0) {
+            event = fault(event);
+        }
         if let Event::Opened { group, disk } = &mut event
             && servers.damaged.contains(&(to, servers.names[&(to, *group)].clone()))
         {
@@ -143,11 +160,37 @@ impl Servers {
                 ("S".into(), GroupKind::Stream(StreamConfig::new("S", ["S".into()])))
             }
             Shape::Assigned => ("_meta_".into(), GroupKind::Meta(meta)),
+            Shape::Plain => ("P".into(), GroupKind::Plain),
         };
         let mut servers = Self::stopped(count, [group]);
         servers.is_verbose = std::env::var_os("JETWAKE_CASE").is_some();
         servers.now = Time::from_nanos(1 << 60);
         servers
+    }
+
+    /// Performs a command for the plain group's state machine.
+    fn run_machine(&mut self, at: usize, command: Command) {
+        let state = self.entries.entry(at).or_default();
+        let event = match command {
+            Command::Apply { group, index, entries } => {
+                state.insert(index.get(), entries[0].clone());
+                Event::Applied { group, through: index }
+            }
+            Command::ApplySnapshot { group, index, data } => {
+                *state = serde_json::from_slice(&data).unwrap();
+                Event::Applied { group, through: index }
+            }
+            Command::Checkpoint { group, news: CheckpointUpdate::Wanted { .. } } => {
+                let data = serde_json::to_vec(state).unwrap().into();
+                Event::SnapshotTaken { group, index: self.node(at).applied(group).unwrap(), data }
+            }
+            _ => return,
+        };
+        self.queue(at, event);
+    }
+
+    fn is_plain(&self) -> bool {
+        self.servers[0].config.groups[0].kind == GroupKind::Plain
     }
 
     /// Keeps what is set aside, which a [`MemoryDisk`] discards.
@@ -157,7 +200,12 @@ impl Servers {
                 let name = self.names[&(at, *group)].clone();
                 self.writes.entry((at, name)).or_default().push(command.clone());
             }
+            Command::SetAsideIfWritten { name, since } => {
+                let mark = self.servers[at].disk.store(name)?.mark?;
+                self.late.extend((mark.last_time >= since.as_timestamp()).then(|| name.clone()));
+            }
             Command::SetAside(group) => {
+                self.fault = None;
                 let name = self.names[&(at, *group)].clone();
                 let writes = self.writes.remove(&(at, name.clone())).unwrap_or_default();
                 let messages = &self.servers[at].disk.store(&name).unwrap().messages;
@@ -213,7 +261,14 @@ impl Servers {
         self.names.insert((at, GroupId(0)), config.groups[0].name.clone());
         self.servers[at].node = Some(Node::start(self.now, config, &setup).unwrap());
         self.queue(at, Event::Client(ClientEvent::Connected { max_payload: 1 << 20 }));
-        self.keep_copies(at, Command::ListCopies);
+        if self.is_plain() {
+            self.entries.insert(at, BTreeMap::new());
+            let says = StateMachineEvent::Started {
+                applied: Index::ZERO,
+                window: ByteCount::new(1 << 20),
+            };
+            self.queue(at, Event::Machine { group: GroupId(0), says });
+        }
         self.open_disk(at);
         for other in others {
             self.queue(at, Event::Connected(self.peer(other)));
@@ -251,6 +306,7 @@ impl Servers {
     /// Sends a message to every server that believes to lead. Returns whether one acknowledged it.
     fn publish(&mut self) -> bool {
         let before = self.acked.len();
+        let key = if self.is_plain() { "index" } else { "seq" };
         for at in 0..self.count() {
             let group = self.servers[at].node.as_ref().and_then(|_| self.stream(at));
             let Some(group) = group.filter(|it| self.leads(at, *it)) else { continue };
@@ -258,7 +314,7 @@ impl Servers {
             let id = self.ask(at, group, published("S", &payload));
             if let Some(Answer::Json(json)) = self.answers.remove(&id)
                 && let Some(sequence @ 1..) =
-                    serde_json::from_slice::<Value>(&json).unwrap()["seq"].as_u64()
+                    serde_json::from_slice::<Value>(&json).unwrap()[key].as_u64()
             {
                 self.acked.push((sequence, payload));
             }
@@ -271,12 +327,19 @@ impl Servers {
         nodes.flat_map(|node| node.groups().filter_map(|it| node.health(it, self.now))).collect()
     }
 
-    /// Waits for a condition, and rescues the groups whose health asks for that.
+    /// Waits for a condition, and does what the health of the groups asks for.
     fn operate(&mut self, goal: &str, holds: impl Fn(&mut Self) -> bool) -> Result<(), String> {
         for second in 1..=150 {
             self.tick();
             if holds(self) && self.crashed.is_none() {
                 return Ok(());
+            }
+            for at in self.running() {
+                let halt = self.node(at).status(GroupId(0)).and_then(|it| it.aside);
+                if halt.is_some_and(|it| it.contains("restart this server")) {
+                    self.stop(at);
+                    self.start(at);
+                }
             }
             let asks = |it: &Health| it.to_string().contains("`jetwake rescue`");
             if second % 15 == 0 && self.healths().iter().any(asks) {
@@ -311,6 +374,9 @@ impl Servers {
     }
 
     fn messages(&self, at: usize) -> Option<BTreeMap<u64, Bytes>> {
+        if self.is_plain() {
+            return self.entries.get(&at).cloned();
+        }
         let store = self.servers[at].disk.store(&self.names[&(at, self.stream(at)?)])?;
         let payload = |record| {
             StreamMessage::decode(record, &Limits::default()).unwrap().payload().to_vec().into()
@@ -337,6 +403,13 @@ impl Servers {
         let is_kept =
             |(at, payload): &&(u64, String)| messages.get(at).is_some_and(|it| it == payload);
         acked.iter().find(|it| !is_kept(it)).map_or(Ok(()), |it| Err(format!("{it:?} is lost")))
+    }
+
+    /// The response to `jetwake rescue` without a confirmation.
+    fn list(&mut self) -> Value {
+        let id = self.ask(0, GroupId(0), Request::Rescue { confirm: false, group: None });
+        let Answer::Json(list) = &self.answers[&id] else { panic!("no list") };
+        serde_json::from_slice(list).unwrap()
     }
 
     fn snapshots(&self) -> Vec<MemoryDisk> {
@@ -419,7 +492,7 @@ fn play(servers: &mut Servers, case: &[Disk]) -> Result<(), String> {
         () => 0,
     };
     servers.keeps(&old[..kept])?;
-    let reuses = servers.acked.iter().any(|(sequence, _)| *sequence <= 3);
+    let reuses = servers.acked.iter().any(|(sequence, _)| *sequence <= old[2].0);
     require(!(has_witness && reuses), || format!("a sequence is used twice: {:?}", servers.acked))?;
     let has_quorum = count(&[Intact, Lagging]) * 2 > case.len();
     require(!(has_quorum && servers.has_rescued), || "a group with a quorum was rescued".into())
@@ -481,174 +554,6 @@ fn every_small_case_of_assigned_groups_ends_in_one_history() {
 }
 
 #[test]
-fn a_restored_server_follows_the_stream_that_has_grown_beyond_it() {
-    for (leads_alone, has_history) in [(false, true), (true, true), (false, false)] {
-        let mut servers = Servers::of_shape(Shape::Assigned, 3);
-        (0..3).for_each(|at| servers.start(at));
-        servers.wait(SECOND * 15);
-        servers.create(1);
-        servers.serve().unwrap();
-        let host = (0..3).find(|at| servers.stream(*at).is_some()).unwrap();
-        let snapshot = servers.snapshots().remove(host);
-        let leader = (0..3).find(|at| servers.leads(*at, META)).unwrap();
-        servers.ask(leader, META, api("STREAM.UPDATE.S", r#"{"name":"S","num_replicas":3}"#));
-        servers.converge().unwrap();
-        servers.serve().unwrap();
-        (0..3).filter(|at| *at == host || leads_alone).for_each(|at| servers.stop(at));
-        servers.servers[host].disk = snapshot;
-        if !has_history {
-            servers.servers[host].disk.perform(Command::StoreGenerations(Bytes::new()));
-        }
-        servers.start(host);
-        servers.wait(SECOND * 20);
-        (0..3).filter(|at| *at != host && leads_alone).for_each(|at| servers.start(at));
-        servers.serve().unwrap();
-        servers.converge().unwrap();
-        servers.keeps(&servers.acked).unwrap();
-        assert!(!servers.has_rescued);
-    }
-}
-
-#[test]
-fn a_rescued_copy_overrules_a_live_group_only_if_the_operator_chooses_it() {
-    for shape in [Shape::Configured, Shape::Assigned] {
-        let mut servers = prepare(shape, &[Intact, Intact, RolledBack]);
-        let live = std::mem::take(&mut servers.acked);
-        servers.start(2);
-        servers.serve().unwrap();
-        servers.stop(2);
-        let of_copy = std::mem::replace(&mut servers.acked, live);
-        (0..2).for_each(|at| servers.start(at));
-        servers.serve().unwrap();
-        servers.start(2);
-        servers.wait(SECOND * 60);
-        assert!(servers.publish());
-        servers.tick();
-        servers.keeps(&servers.acked).unwrap();
-        let health = servers.node(2).health(GroupId(0), servers.now).unwrap().to_string();
-        assert!(health.contains("to keep this data, stop them"), "{health}");
-
-        (0..2).for_each(|at| servers.stop(at));
-        servers.serve().unwrap();
-        (0..2).for_each(|at| servers.start(at));
-        servers.converge().unwrap();
-        servers.keeps(&of_copy).unwrap();
-    }
-}
-
-/// All disks are from an earlier release, so no generation shows the rollback.
-#[test]
-fn a_replica_whose_committed_record_is_contradicted_rebuilds_itself() {
-    let mut servers = prepare(Shape::Configured, &[RolledBack, RolledBack, Intact]);
-    for server in &mut servers.servers {
-        server.disk.perform(Command::StoreGenerations(Bytes::new()));
-    }
-    servers.acked.truncate(1);
-    (0..2).for_each(|at| servers.start(at));
-    servers.serve().unwrap();
-    servers.start(2);
-    servers.converge().unwrap();
-    servers.keeps(&servers.acked).unwrap();
-    assert!(!servers.has_rescued);
-}
-
-#[test]
-fn an_emptied_founder_that_hears_nobody_founds_a_plain_group_only_with_consent() {
-    let mut servers = Servers::of_shape(Shape::Configured, 3);
-    servers.servers[0].config.groups[0].kind = GroupKind::Plain;
-    let names = servers.servers[0].config.groups[0].members.split_off(1);
-    servers.start(0);
-    servers.node_mut(0).handle(Time::ZERO, Event::ServersNamed(names));
-    servers.wait(SECOND * 60);
-    assert!(!servers.leads(0, GroupId(0)));
-    servers.operate("leader", |it| it.leads(0, GroupId(0))).unwrap();
-}
-
-#[test]
-fn a_second_rescue_continues_from_a_copy_that_the_first_has_set_aside() {
-    for crash_at in 0.. {
-        let mut servers = prepare(Shape::Assigned, &[Intact, Absent, Absent]);
-        servers.start(0);
-        servers.serve().unwrap();
-        let (lost, _) = servers.acked.pop().unwrap();
-        servers.loses_catchups = true;
-        (1..3).for_each(|at| servers.start(at));
-        servers.wait(SECOND * 20);
-        let id = servers.ask(0, META, Request::Rescue { confirm: false, group: None });
-        let Answer::Json(list) = &servers.answers[&id] else { panic!("no list") };
-        assert_eq!(serde_json::from_slice::<Value>(list).unwrap()["copies"][1]["messages"], 3);
-
-        servers.stop(0);
-        servers.servers[0].disk = MemoryDisk::new();
-        servers.loses_catchups = false;
-        servers.transitions = 0;
-        servers.crash_at = Some(crash_at);
-        servers.start(0);
-        let ends_well = servers.serve().and_then(|()| servers.converge());
-        assert_eq!(
-            ends_well.and_then(|()| servers.keeps(&servers.acked)),
-            Ok(()),
-            "crash {crash_at}"
-        );
-        assert!(servers.acked[3].0 > lost, "crash {crash_at}");
-        if servers.transitions <= crash_at {
-            break;
-        }
-    }
-}
-
-#[test]
-fn a_late_server_yields_although_its_stream_has_shrunk_or_it_still_knows_a_leader() {
-    for (replicas, is_paused) in [(1, false), (2, false), (1, true), (3, true)] {
-        let mut servers = prepare(Shape::Assigned, &[Intact; 3]);
-        let snapshots = servers.snapshots();
-        (0..3).for_each(|at| servers.start(at));
-        servers.converge().unwrap();
-        let leader = (0..3).find(|at| servers.leads(*at, META)).unwrap();
-        let update = json!({ "name": "S", "num_replicas": replicas });
-        servers.ask(leader, META, api("STREAM.UPDATE.S", &update.to_string()));
-        servers.wait(SECOND * 20);
-        servers.serve().unwrap();
-        servers.acked.pop();
-
-        let late = (0..3).find(|at| servers.stream(*at).is_some()).unwrap();
-        let others = || (0..3).filter(|at| *at != late);
-        let paused = servers.servers[late].node.take().filter(|_| is_paused);
-        others().for_each(|at| servers.stop(at));
-        for at in others() {
-            servers.servers[at].disk = snapshots[at].clone();
-            servers.start(at);
-        }
-        servers.serve().unwrap();
-        if is_paused {
-            servers.servers[late].node = paused;
-            others().for_each(|at| servers.queue(late, Event::Connected(servers.peer(at))));
-        } else {
-            servers.kill(late);
-            servers.start(late);
-        }
-        let result = servers.converge().and_then(|()| servers.keeps(&servers.acked));
-        assert_eq!(result, Ok(()), "{replicas} replicas, paused: {is_paused}");
-    }
-}
-
-#[test]
-fn a_snapshot_from_an_abandoned_history_yields_to_the_majority() {
-    let mut servers = prepare(Shape::Configured, &[Intact; 3]);
-    let first = servers.snapshots();
-    let mut run = |disks: Vec<MemoryDisk>, messages: usize| {
-        for (at, disk) in disks.into_iter().enumerate() {
-            servers.servers[at].disk = disk;
-            servers.start(at);
-        }
-        (0..messages).for_each(|_| servers.serve().unwrap());
-        servers.converge().unwrap();
-        let held = servers.messages(0);
-        (0..3).for_each(|at| servers.kill(at));
-        (servers.snapshots(), held)
-    };
-    let (abandoned, _) = run(first.clone(), 5);
-    let (mut disks, live) = run(first, 2);
-    disks[0] = abandoned[0].clone();
-    assert_eq!(run(disks, 0).1, live);
+fn every_small_case_of_a_plain_group_ends_in_one_history() {
+    enumerate(Shape::Plain, 3, 2);
 }

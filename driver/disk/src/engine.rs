@@ -24,6 +24,7 @@ use jetwake::command::{Command, StoreChange};
 use jetwake::event::{AsideCopy, Event, Failure};
 use jetwake::ids::{GroupId, GroupName, Sequence, StoreId, WriteId};
 use jetwake::memory::MemoryDisk;
+use jetwake::time::Time;
 use jetwake::wire::StorageType;
 use tokio::time::Instant;
 
@@ -202,6 +203,7 @@ impl Engine {
             | Command::Read { group, .. }
             | Command::ReadSummaries { group, .. }
             | Command::SetAside(group)
+            | Command::Reopen(group)
                 if self.memory.is_open(group) =>
             {
                 self.in_memory(command)
@@ -215,7 +217,12 @@ impl Engine {
             }
             Command::Page { group, operation } => self.page(group, operation),
             Command::SetAside(group) => self.set_aside(group),
-            Command::ListCopies => (self.out.report)(Event::Copies(unclaimed::copies(&self.state))),
+            Command::SetAsideIfWritten { name, since } => self.set_aside_if_written(&name, since),
+            Command::Reopen(group) => self.reopen(group),
+            Command::ListCopies => {
+                let open = self.open.values().map(|it| it.number).collect();
+                (self.out.report)(Event::Copies(unclaimed::copies(&self.state, &open)));
+            }
             Command::Reinstate(copy) => self.reinstate(&copy),
             Command::CloseGroup(group) => {
                 self.open.remove(&group);
@@ -313,9 +320,16 @@ impl Engine {
         let Ok(number) = self.number(id) else { return };
         let group = &self.state.groups[&number];
         let (Ok(name), assigned) = (GroupName::new(&group.name), group.assigned) else { return };
+        self.move_aside(number, &name);
+        let disk = self.open_group(id, &name, assigned);
+        (self.out.jobs)(Job::Report(Box::new(Event::Opened { group: id, disk })));
+    }
+
+    /// Gives a group an unused name, or erases it if it has no data.
+    fn move_aside(&mut self, number: u64, name: &GroupName) {
         let mut names = (1_u64..).map(|count| format!("{name}{ASIDE}{count}"));
         let unused = names.find(|aside| !self.numbers.contains_key(aside));
-        match unused.filter(|_| group.extents().next().is_some()) {
+        match unused.filter(|_| self.state.groups[&number].extents().next().is_some()) {
             Some(aside) => {
                 self.numbers.remove(name.as_str());
                 self.numbers.insert(aside.clone(), number);
@@ -325,7 +339,34 @@ impl Engine {
             }
             None => self.erase(name.as_str()),
         }
-        let disk = self.open_group(id, &name, assigned);
+    }
+
+    fn set_aside_if_written(&mut self, name: &GroupName, since: Time) {
+        let Some(&number) = self.numbers.get(name.as_str()) else { return };
+        self.commit();
+        let Some(group) = self.state.groups.get(&number) else { return };
+        let mark = group.mark.unwrap_or_default();
+        let is_stored = mark.first <= mark.last && mark.last_time >= since.as_timestamp();
+        // A crash leaves the last messages only in the log. A consumer's group has no mark.
+        let unapplied = (mark.applied.get().saturating_add(1)..=group.last()).rev();
+        let mut records = unapplied.map_while(|index| group.record(index));
+        let is_late = is_stored
+            || group.mark.is_some()
+                && records.any(|it| {
+                    let record =
+                        self.reader.read(&self.writer.source(it.data), &|| name.to_string());
+                    record.map_or(true, |it| unclaimed::may_have_message_since(&it, since))
+                });
+        if is_late {
+            self.move_aside(number, name);
+        }
+    }
+
+    fn reopen(&mut self, id: GroupId) {
+        self.commit();
+        let Ok(number) = self.number(id) else { return };
+        let Ok(name) = GroupName::new(&self.state.groups[&number].name) else { return };
+        let disk = self.open_group(id, &name, false);
         (self.out.jobs)(Job::Report(Box::new(Event::Opened { group: id, disk })));
     }
 

@@ -413,7 +413,8 @@ impl Disk {
     /// Queues a disk command without blocking. Its result arrives through `report`.
     ///
     /// Besides the log and store commands, these are `OpenGroup`, `CloseGroup`, `EraseGroup`,
-    /// `SetAside`, `ListCopies`, `Reinstate` and `Page`. Returns the command if it is not a disk command.
+    /// `SetAside`, `SetAsideIfWritten`, `ListCopies`, `Reinstate`, `Reopen` and `Page`.
+    /// Returns the command if it is not a disk command.
     pub fn perform(&self, command: Command) -> Option<Command> {
         let other = self.queue(command);
         self.writer.wake();
@@ -473,6 +474,8 @@ impl Disk {
             | Command::SetAside(_)
             | Command::ListCopies
             | Command::Reinstate(_)
+            | Command::Reopen(_)
+            | Command::SetAsideIfWritten { .. }
             | Command::Page { .. } => self.writer.submit(command),
             _ => return Some(command),
         };

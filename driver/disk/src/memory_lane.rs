@@ -36,6 +36,7 @@ impl MemoryLane {
             | Command::Read { group, .. }
             | Command::ReadSummaries { group, .. }
             | Command::SetAside(group)
+            | Command::Reopen(group)
                 if self.0.contains(&group) => {}
             Command::EraseGroup(_) => {
                 take(command.clone());

@@ -4,43 +4,69 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use bytes::Bytes;
 use jetwake::event::AsideCopy;
 use jetwake::ids::{GroupName, Sequence};
 use jetwake::limits::Limits;
-use jetwake::wire::ConfigureStream;
+use jetwake::time::Time;
+use jetwake::wire::{AppendEntry, ConfigureStream, EntryKind, Op, StreamMessageView};
 
 use crate::files::{self, format_size};
 use crate::state::{ASIDE, Chunks, Group, State};
 use crate::{LOG, segment};
 
-/// Names a group, and its stream if the store has the configuration.
+/// Maximum closed groups in a list of copies. At a start, every assigned group is closed.
+const MAX_CLOSED: usize = 500;
+
+/// The name of a group's stream, if its store has the configuration.
+fn stream_name(group: &Group) -> Option<String> {
+    let entry = ConfigureStream::split(group.configured.as_ref()?).0?;
+    Some(ConfigureStream::decode(&entry, &Limits::default()).ok()?.config.name)
+}
+
+/// Names a group, and its stream if that is known.
 pub(crate) fn describe(group: &Group, account: Option<&str>) -> String {
-    let configured = group.configured.as_ref().and_then(|it| ConfigureStream::split(it).0);
-    match configured.and_then(|entry| ConfigureStream::decode(&entry, &Limits::default()).ok()) {
+    match stream_name(group) {
         Some(stream) => {
             let account = account.map_or(String::new(), |it| format!("{}/", it.escape_debug()));
-            format!("stream {account}{} (group {})", stream.config.name.escape_debug(), group.name)
+            format!("stream {account}{} (group {})", stream.escape_debug(), group.name)
         }
         None => format!("group {}", group.name),
     }
 }
 
-/// The groups with messages that were set aside.
-pub(crate) fn copies(state: &State) -> Vec<AsideCopy> {
+/// The groups with messages that were set aside, or were assigned and are not `open`.
+pub(crate) fn copies(state: &State, open: &BTreeSet<u64>) -> Vec<AsideCopy> {
     let copy = |group: &Group| {
-        let original = GroupName::new(group.name.split_once(ASIDE)?.0).ok()?;
+        let original = GroupName::new(group.name.split(ASIDE).next()?).ok()?;
         let messages = group.blocks.iter().map(|block| block.live_from(0)).sum();
-        let last = Sequence::new(group.blocks.last());
-        (messages > 0).then(|| AsideCopy::new(original, group.name.clone(), messages, last))
+        let last = (messages > 0).then(|| Sequence::new(group.blocks.last()))?;
+        let mut copy = AsideCopy::new(original, group.name.clone(), messages, last);
+        copy.stream = stream_name(group).unwrap_or_default();
+        Some(copy)
     };
-    state.groups.values().filter_map(copy).collect()
+    let closed = state.groups.iter().filter(|(number, _)| !open.contains(number)).map(|(_, it)| it);
+    let unassigned = closed.filter(|it| it.assigned && !it.is_set_aside()).filter_map(copy);
+    let set_aside = state.groups.values().filter(|it| it.is_set_aside()).filter_map(copy);
+    set_aside.chain(unassigned.take(MAX_CLOSED)).collect()
+}
+
+/// Whether a record of a stream's log may have a message from this time or later.
+pub(crate) fn may_have_message_since(record: &Bytes, since: Time) -> bool {
+    let Ok(record) = AppendEntry::decode(record) else { return true };
+    record.entries.iter().filter(|it| it.kind == EntryKind::Normal).any(|entry| {
+        match StreamMessageView::decode(&entry.data, &mut Vec::new(), &Limits::default()) {
+            Ok(message) => message.timestamp >= since.as_timestamp(),
+            Err(_) => !matches!(Op::of(&entry.data), Ok(Op::Purge | Op::DeleteMessage)),
+        }
+    })
 }
 
 /// Tells the operator what to do with a group that was set aside.
 pub(crate) fn warn_of_set_aside(dir: &Path, group: &Group) {
     tracing::warn!(
-        target: LOG, "{}: {} is set aside with {} of messages, because the group went on without this \
-         replica; `jetwake check` lists it, turns it into a backup, or discards it",
+        target: LOG, "{}: {} is set aside with {} of messages, because the group went on or was \
+         deleted without this replica; `jetwake check` lists it, turns it into a backup, or discards it",
         dir.display(), describe(group, None), format_size(group.message_bytes()),
     );
 }

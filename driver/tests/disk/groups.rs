@@ -6,7 +6,7 @@ use bytes::Bytes;
 use jetwake::command::{Command, LogChange};
 use jetwake::event::{Event, Opened, RecoveryStatus, TermAndVote};
 use jetwake::ids::{GroupId, GroupName, Index, Term};
-use jetwake::wire::StorageType;
+use jetwake::wire::{AppendEntryBuilder, EntryKind, StorageType, StreamMessageView};
 
 use crate::rig::{A, Rig, copy, mark, record};
 use crate::support::{tempdir, tree};
@@ -205,4 +205,54 @@ fn a_copy_that_was_set_aside_is_listed_and_replaces_only_an_empty_group() {
         rig.ask(Command::ListCopies);
         assert_eq!(rig.event(), Event::Copies(if is_empty { Vec::new() } else { copies }));
     }
+}
+
+#[test]
+fn a_closed_stream_is_listed_and_its_erasure_spares_it_if_it_was_written_late() {
+    for (since, logged, kept) in
+        [(50, 1, &["G.aside-1"][..]), (51, 51, &["G.aside-1"]), (51, 1, &[])]
+    {
+        let dir = tempdir();
+        let mut rig = Rig::open(dir.path());
+        let listed = |rig: &Rig| {
+            rig.ask(Command::ListCopies);
+            let Event::Copies(copies) = rig.event() else { panic!("no list") };
+            Vec::from_iter(copies.into_iter().map(|it| it.name))
+        };
+        let (group, name) = (GroupId(7), GroupName::new("G").unwrap());
+        rig.ask(Command::OpenGroup { group, name: name.clone(), storage: StorageType::File });
+        rig.event();
+        rig.add(group, &[1, 2], 100);
+        let mark = jetwake::event::StoreMark {
+            last_time: 50,
+            applied: Default::default(),
+            ..crate::rig::mark(2)
+        };
+        rig.store(group, jetwake::command::StoreChange::Mark, mark);
+        let skip = StreamMessageView::skip(Default::default());
+        let message = StreamMessageView { subject: b"s", timestamp: logged, ..skip };
+        let mut record = AppendEntryBuilder::new();
+        assert!(record.push(EntryKind::Normal, &message.to_bytes().unwrap()));
+        let (term, index) = Default::default();
+        let through = rig.append(group, 1, &record.finish(None, term, index, term, index, term));
+        assert_eq!(rig.event(), Event::Written { through });
+        assert!(listed(&rig).is_empty());
+        rig.ask(Command::CloseGroup(group));
+        assert_eq!(listed(&rig), ["G"]);
+        let since = jetwake::time::Time::from_nanos(since);
+        rig.ask(Command::SetAsideIfWritten { name: name.clone(), since });
+        rig.ask(Command::EraseGroup(name));
+        assert_eq!(listed(&rig.reopen()), kept);
+    }
+}
+
+#[test]
+fn a_group_that_is_opened_again_has_its_earlier_writes() {
+    let dir = tempdir();
+    let mut rig = Rig::open(dir.path());
+    let through = rig.append(A, 1, b"record");
+    rig.ask(Command::Reopen(A));
+    assert_eq!(rig.event(), Event::Written { through });
+    let event = rig.event();
+    assert_eq!(event, Event::Opened { group: A, disk: rig.reopen().opened[0].clone() });
 }

@@ -119,9 +119,8 @@ const fn role_in(report: &Report) -> Option<(Role, bool)> {
 pub trait Storage {
     /// Starts a `Write`, `Load`, `LoadSnapshot`, `Store`, `SyncStore` or `Read` command. If the node
     /// has a meta group, also `OpenGroup`, `CloseGroup` and `EraseGroup`, and after
-    /// [`Event::PageIndexes`] also `Page`, after [`Event::RecoverGroups`] `SetAside`, after
-    /// [`Event::Generations`] `StoreGenerations`, and after [`Event::Copies`] `ListCopies` and
-    /// `Reinstate`. Must not block.
+    /// [`Event::PageIndexes`] also `Page`, after [`Event::RecoverGroups`] `SetAside`, and after
+    /// [`Event::Generations`] the commands that it names. Must not block.
     fn perform(&mut self, command: Command);
 
     /// Whether the storage performs [`Command::SetAside`], which a rescue needs. If so,
@@ -580,6 +579,8 @@ impl<S: Storage> Runtime<S> {
                 | Command::StoreGenerations(_)
                 | Command::ListCopies
                 | Command::Reinstate(_)
+                | Command::Reopen(_)
+                | Command::SetAsideIfWritten { .. }
                 | Command::Read { .. } => self.storage.perform(command),
                 Command::OpenGroup { .. } | Command::CloseGroup(_) | Command::EraseGroup(_) => {
                     self.note_group(&command);

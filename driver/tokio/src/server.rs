@@ -311,7 +311,6 @@ impl<S: Storage> StorageServer<S> {
             resident_messages().or(setup.resident_messages).filter(|_| !in_memory);
         if let Backend::Disk(disk) = &mut disk {
             setup.generations = Some(disk.keep_generations()?);
-            Disk::perform(disk, Command::ListCopies);
         }
         if let Backend::Own(own) = &mut disk {
             // Earlier releases sent no such commands, so a storage may not know them.

@@ -17,6 +17,8 @@ pub(super) struct Gate {
     weight: usize,
     /// The arrival of the first message since the peer's last comparison.
     since: Option<Time>,
+    /// The arrival of the last message.
+    last: Time,
 }
 
 impl Gate {
@@ -25,8 +27,7 @@ impl Gate {
         Self { weight: MAX_HELD, ..Self::default() }
     }
 
-    pub(super) fn hold(&mut self, now: Time, message: PeerMessage) {
-        self.since.get_or_insert(now);
+    pub(super) fn hold(&mut self, message: PeerMessage) {
         let weight = self.weight + OVERHEAD + message.payload.len();
         if weight <= MAX_HELD {
             self.weight = weight;
@@ -39,12 +40,33 @@ impl Gate {
         self.since = None;
     }
 
-    /// The time for which the peer has sent other messages, but no comparison.
-    pub(super) fn ignored_for(&self, now: Time) -> Duration {
-        self.since.map_or(Duration::ZERO, |since| now.since(since))
+    /// Notes a message. Returns whether the peer has kept sending for `patience`, but no comparison.
+    pub(super) fn is_ignored(&mut self, now: Time, patience: Duration) -> bool {
+        // After a silence, the message may be the first of a new process.
+        if now.since(core::mem::replace(&mut self.last, now)) >= patience / 2 {
+            self.since = None;
+        }
+        now.since(*self.since.get_or_insert(now)) >= patience
     }
 
     pub(super) fn open(self) -> Vec<PeerMessage> {
         self.held
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_peer_that_keeps_sending_ignores_the_gate() {
+        for (arrivals, is_ignored) in
+            [(&[1, 5, 9, 11][..], true), (&[1, 5, 9], false), (&[1, 11], false)]
+        {
+            let mut gate = Gate::default();
+            let arrives =
+                |at: &u64| gate.is_ignored(Time::from_nanos(*at), Duration::from_nanos(10));
+            assert_eq!(arrivals.iter().any(arrives), is_ignored, "{arrivals:?}");
+        }
     }
 }

@@ -69,13 +69,15 @@ fn salvage_messages(group: &mut Group, context: &mut Context<'_>) -> bool {
 }
 
 fn skip_record(Group { raft, machine, .. }: &mut Group, context: &mut Context<'_>) -> bool {
-    if !raft.skip_corrupt_record(context) {
+    if !raft.skip_corrupt_record(context, matches!(machine, StateMachine::Stream(_))) {
         return false;
     }
+    let end = raft.recovery().stored_end(raft.log()).index;
     match machine {
         StateMachine::Meta(meta) => meta.has_gap = true,
-        StateMachine::Stream(it) => it.gaps_through = raft.recovery().stored_end(raft.log()).index,
-        StateMachine::Consumer(_) | StateMachine::Plain(_) => {}
+        StateMachine::Stream(it) => it.gaps_through = end,
+        StateMachine::Consumer(it) => it.note_gap(raft.last_index(), end),
+        StateMachine::Plain(_) => {}
     }
     true
 }

@@ -10,6 +10,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::{describe, facts, send};
+use crate::canary::inject_bug;
 use crate::command::Report;
 use crate::context::Context;
 use crate::event::{Damage, Impairment};
@@ -23,11 +24,12 @@ use crate::recovery::facts::Findings;
 use crate::recovery::verdict::{Remedy, Verdict};
 use crate::recovery::{Facts, Incarnation, Phase};
 use crate::stream::{Donor, Stream};
-use crate::time::Time;
+use crate::time::{Duration, Time};
 use crate::wire::control::recovery::{Condition, Poll, Replica, Step};
 
 /// The rounds in one heartbeat interval while the states change, and the number of such rounds.
 const QUICK_ROUNDS: u32 = 4;
+const MIN_PAUSE: Duration = Duration::from_millis(1);
 
 /// What a stuck group says in the log and in its health.
 pub(in crate::groups) const STUCK: &str = "the group cannot elect a leader: start its missing \
@@ -221,7 +223,7 @@ impl Census {
         Facts { is_counted_alone: self.is_alone, ..facts(group, cluster) }
     }
 
-    fn findings<'a>(&'a self, now: Time, timers: &'a Timers) -> Findings<'a> {
+    pub(super) fn findings<'a>(&'a self, now: Time, timers: &'a Timers) -> Findings<'a> {
         Findings {
             replicas: &self.replicas,
             leaderless_for: now.since(self.led_at),
@@ -262,6 +264,33 @@ impl Census {
         if now < self.next_round {
             return false;
         }
+        self.refresh(group, context);
+        let oldest = self.responses.values().map(|it| it.round).min().unwrap_or(self.round);
+        if oldest > self.changed.round {
+            self.conclude(group, context);
+        }
+        let is_busy = self.round < self.changed.round + u64::from(QUICK_ROUNDS)
+            || waits
+            || now < self.consent_until
+            || self.rejoins && now.since(self.changed.time) < timers.lost_quorum;
+        let pause = if is_busy { quick } else { timers.lost_quorum / 5 };
+        self.next_round = now + pause.max(MIN_PAUSE);
+        self.poll(group, context);
+        true
+    }
+
+    /// Runs a round for a halted replica, which draws no verdict.
+    pub(super) fn observe(&mut self, group: &mut Group, context: &mut Context<'_>) {
+        self.refresh(group, context);
+        let rounds = if self.round < u64::from(QUICK_ROUNDS) { QUICK_ROUNDS } else { 1 };
+        self.next_round = context.now + (context.timers.heartbeat / rounds).max(MIN_PAUSE);
+        self.poll(group, context);
+    }
+
+    /// Forgets the servers that have stopped responding, and records the local replica's state.
+    fn refresh(&mut self, group: &mut Group, context: &Context<'_>) {
+        let Context { now, timers, .. } = *context;
+        let raft = &group.raft;
         let is_old = |_: &_, it: &mut Moment| now.since(it.time) >= timers.lost_quorum;
         for (peer, _) in self.responses.extract_if(.., is_old) {
             self.replicas.remove(&peer);
@@ -272,18 +301,6 @@ impl Census {
         own.takes_part |= self.rejoins && raft.last_index() > Index::ZERO;
         let me = raft.me();
         self.record(&mut group.raft.phase, now, me, own);
-        let oldest = self.responses.values().map(|it| it.round).min().unwrap_or(self.round);
-        if oldest > self.changed.round {
-            self.conclude(group, context);
-        }
-        let is_busy = self.round < self.changed.round + u64::from(QUICK_ROUNDS)
-            || waits
-            || now < self.consent_until
-            || self.rejoins && now.since(self.changed.time) < timers.lost_quorum;
-        let pause = if is_busy { quick } else { timers.lost_quorum / 5 };
-        self.next_round = now + pause.max(core::time::Duration::from_millis(1));
-        self.poll(group, context);
-        true
     }
 
     fn poll(&mut self, group: &Group, context: &mut Context<'_>) {
@@ -297,7 +314,7 @@ impl Census {
             group: raft.name().as_str().into(),
             nonce: self.nonce.wrapping_add(self.round),
             assigned: group.wanted.is_some(),
-            rejoins: self.rejoins.then(|| raft.term()),
+            rejoins: (self.rejoins && !raft.stands_aside()).then(|| raft.term()),
         };
         for server in servers.into_iter().filter(|server| *server != raft.me()) {
             send(context.out, raft.me(), server, Step::Poll(poll.clone()));
@@ -308,6 +325,11 @@ impl Census {
     fn conclude(&mut self, group: &mut Group, context: &mut Context<'_>) {
         self.settle_empty_founder(group, context);
         let found = self.findings(context.now, context.timers);
+        inject_bug!(
+            context.limits,
+            RescuesWithoutConsent,
+            found = Findings { has_consent: true, ..found }
+        );
         let term = found.highest_term();
         let decision = decide(group.raft.phase, &self.facts(group, &context.pace.cluster), &found);
         self.verdict = decision.map(|it| it.verdict);

@@ -29,6 +29,8 @@ pub(crate) fn facts<'a>(group: &'a Group, cluster: &'a ClusterFacts) -> Facts<'a
     };
     let disk = Disk {
         is_opening: raft.is_opening(),
+        is_halted: raft.stands_aside(),
+        has_applied: matches!(&group.machine, StateMachine::Plain(it) if it.has_state),
         is_intact: raft.is_intact(),
         is_forked: raft.recovery().is_forked(),
         is_corrupt: raft.corrupt_through.is_some(),

@@ -4,11 +4,13 @@
 //! `gather` adds its own facts. A stuck group waits for an operator's `rescue`, whose survivor goes on
 //! `alone`. The replicas that it has left behind are `set_aside`, and join again. `rollback` marks
 //! the replicas that a restored disk has made unreliable, and `copies` brings back one that was set aside.
+//! A `halted` replica is opened again, or rebuilt.
 
 pub(super) mod alone;
 mod census;
 mod copies;
 mod gather;
+mod halted;
 mod rescue;
 pub(crate) mod rollback;
 mod set_aside;
@@ -23,6 +25,7 @@ pub(super) use self::census::{Census, STUCK};
 pub(super) use self::copies::Copies;
 pub(crate) use self::gather::facts;
 use self::gather::{describe, takes_part};
+pub(super) use self::halted::Halt;
 pub(crate) use self::rescue::{MAX_LISTED, MAX_OPEN, Tickets, assigned_name, server_name};
 pub(crate) use self::set_aside::Superseded;
 use super::Groups;
@@ -38,8 +41,8 @@ use crate::recovery::{Incarnation, Phase};
 use crate::wire::control::recovery::{Condition, Poll, Replica, Step};
 use crate::wire::control::{Channel, Control, RecoveryMessage};
 
-const FORKED: &str = "the state machine may have applied records that the group has replaced: start \
-    this server with an empty data directory, and without the state machine's own data";
+const FORKED: &str = "the state machine may have applied records that the group has replaced: delete \
+    its own data, if it has any, and restart this server";
 const STAND_OFF: &str = "other servers still run the group from before this replica's rescue: to keep \
     their data, start this server with an empty directory; to keep this data, stop them and run \
     `jetwake rescue`";
@@ -70,6 +73,10 @@ fn census<'a>(group: &'a mut Group, context: &mut Context<'_>) -> &'a mut Census
 /// Starts, advances or ends a group's census. Returns whether the group must settle again.
 pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
     if !group.raft.policy.takes_census {
+        return false;
+    }
+    if group.raft.stands_aside() {
+        Halt::settle(group, context);
         return false;
     }
     if group.raft.phase == Phase::Renumbering && !group.raft.is_survivor() {
@@ -109,7 +116,6 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
         // The disk must show that the replica rejoins: first by its impairment, then by this status.
         let marks = census.rejoins && raft.is_intact();
         if !raft.is_opening()
-            && !raft.stands_aside()
             && core::mem::replace(&mut census.has_marked_disk, marks) != marks
             && raft.is_intact()
         {
@@ -121,7 +127,7 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
     // A member that was added at run time may have lost the record of that.
     let may_be_member = || takes_part(group) || !raft.is_intact();
     let needs_leader = || raft.leader().is_none() && !raft.is_opening() && may_be_member();
-    if raft.stands_aside() || !persists && !needs_leader() {
+    if !persists && !needs_leader() {
         group.census = None;
         group.raft.phase.serve();
         group.raft.sightings.forget_responses();
@@ -142,6 +148,7 @@ pub(super) fn assignments_known(groups: &mut Groups) {
         groups.with(id, |_, _| {});
     }
     Superseded::report_unassigned(groups);
+    Copies::refresh(groups);
     Tickets::meta_serves(groups);
 }
 

@@ -19,7 +19,7 @@ use crate::ids::{GroupId, PeerId};
 use crate::raft::Health;
 use crate::time::Time;
 use crate::wire::ClientInfo;
-use crate::wire::control::recovery::{Condition, StuckGroup, StuckReplica};
+use crate::wire::control::recovery::{Condition, HaltedReplica, StuckGroup, StuckReplica};
 
 /// Maximum groups in a response, which must fit into one NATS message.
 pub(crate) const MAX_LISTED: usize = 500;
@@ -57,6 +57,13 @@ impl Tickets {
             let is_meant = is_meant(only.as_deref(), group, &name);
             list.matched += u64::from(is_meant);
             if !is_meant && group.meta().is_none() {
+                continue;
+            }
+            if group.raft.stands_aside() {
+                let server = groups.config.name.clone();
+                let reason = group.status().aside.unwrap_or_default();
+                list.halted.push(HaltedReplica { server, name, reason });
+                list.halted.truncate(MAX_LISTED);
                 continue;
             }
             let Some(census) = &group.census else {

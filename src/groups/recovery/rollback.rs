@@ -3,29 +3,34 @@
 use alloc::format;
 
 use super::facts;
+use crate::canary::inject_bug;
 use crate::context::Context;
 use crate::event::{Damage, Impairment};
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::raft::LostState;
-use crate::recovery::decide::{Leadership, Taint, after_rollback};
+use crate::recovery::rollback::{Leadership, Taint, after_rollback};
 
 /// Responds to the next rollback. Returns whether there was one.
 pub(super) fn review(group: &mut Group, context: &mut Context<'_>) -> bool {
     let cluster = &context.pace.cluster;
-    let Some(&rollback) = cluster.rollbacks.iter().find(|it| it.number > group.reviewed) else {
+    let Some(rollback) = cluster.rollbacks.iter().find(|it| it.number > group.reviewed) else {
         return false;
     };
     let raft = &group.raft;
-    if raft.is_opening() || raft.stands_aside() || raft.is_survivor() {
+    if raft.is_opening() || raft.is_survivor() {
         return false;
     }
-    let leadership = match raft.leader() {
+    // A leader may not have noticed yet that it has lost its quorum.
+    let supports = |it: &&_| !rollback.distrusts(**it) && raft.keeps_up(context, **it);
+    let has_quorum = raft.others().iter().filter(supports).count() + 1 >= raft.members().quorum();
+    let leadership = match raft.leader().filter(|it| *it != raft.me() || has_quorum) {
         Some(leader) => Leadership::Current(leader),
         None if group.info.had_leader => Leadership::Lost,
         None => Leadership::NoneYet,
     };
     group.reviewed = rollback.number;
+    inject_bug!(context.limits, RollbackIgnored, { return true });
     let file = match after_rollback(&facts(group, cluster), leadership, rollback) {
         Some(Taint::RolledBack) => Impairment::ROLLED_BACK,
         Some(Taint::Forked) => Impairment::FORKED,

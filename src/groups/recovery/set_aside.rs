@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 
 use super::gather::{facts, vacancy};
-use super::{alone, census};
+use super::{Copies, alone, census};
 use crate::cluster::assignments::Change;
 use crate::command::{Command, LogChange, Report, SnapshotRefusal};
 use crate::event::{AsideCopy, Damage, Impairment, Loss, Opened, RecoveryStatus, TermAndVote};
@@ -18,19 +18,22 @@ use crate::groups::Groups;
 use crate::groups::group::{Group, NewGroup, StateMachine};
 use crate::ids::{GroupId, GroupName, Index};
 use crate::recovery::decide::has_lost_replica;
+use crate::recovery::halt::Attempts;
 use crate::recovery::{Incarnation, Policy};
 use crate::wire::control::Channel;
 
 /// The finding of a member that asks to be added again. It is stored, so its text must not change.
 const FORMER_MEMBER: &str = "empty, because the group was rescued without this member";
 
-/// The replicas of this node that were set aside.
+/// The replicas of this node that were set aside or opened again.
 #[derive(Debug, Default)]
 pub(crate) struct Superseded {
     /// The configured groups among them. Their predecessors' events may still arrive.
     pub(crate) configured: BTreeSet<GroupId>,
     /// Those whose empty successors are being opened.
     opening: BTreeMap<GroupName, Successor>,
+    /// What the predecessors of the replicas that are being opened have tried against a halt.
+    tried: BTreeMap<GroupName, Attempts>,
     /// The groups and names of the streams that ran here under the previous meta group.
     streams: Vec<(GroupName, String)>,
     /// Whether there was a previous meta group in this run.
@@ -57,7 +60,7 @@ impl Superseded {
             groups.out.report(old.id, Report::SetAside(what));
         }
         groups.out.push(Command::SetAside(old.id));
-        groups.copies.changed(&mut groups.out);
+        Copies::refresh(groups);
     }
 
     /// Sets a replica aside, and opens an empty one or an earlier copy in this incarnation.
@@ -67,15 +70,35 @@ impl Superseded {
         incarnation: Incarnation,
         copy: Option<AsideCopy>,
     ) {
-        let is_own = |it: &Channel| groups.out.subscriber(&it.subject(groups.me)) == Some(id);
-        let channels: Vec<_> = Channel::ALL.into_iter().filter(is_own).collect();
-        let Some(mut old) = groups.remove_group(id) else { return };
-        old.raft.end_checkpoint(&mut groups.out, &SnapshotRefusal::Over);
-        Self::keep_data(groups, &old);
+        let Some(old) = groups.slots.get(id) else { return };
         let was_member = old.raft.may_be_elected()
             || old.census.as_ref().is_some_and(|it| it.rejoins || it.was_named);
         let successor = Successor { incarnation, was_member, is_copy: copy.is_some() };
         groups.superseded.opening.insert(old.raft.name().clone(), successor);
+        Self::replace(groups, id, Self::keep_data);
+        if let Some(copy) = copy {
+            groups.out.push(Command::Reinstate(copy));
+            Copies::refresh(groups);
+        }
+    }
+
+    /// Replaces a replica with one that starts from the same disk.
+    pub(super) fn reopen(groups: &mut Groups, id: GroupId) {
+        Self::replace(groups, id, |groups, old| {
+            if (old.id.0 as usize) < groups.config.groups.len() {
+                groups.out.push(Command::Reopen(old.id));
+            }
+        });
+    }
+
+    /// Stops a replica, and has its successor open after the commands of `prepare`.
+    fn replace(groups: &mut Groups, id: GroupId, prepare: fn(&mut Groups, &Group)) {
+        let is_own = |it: &Channel| groups.out.subscriber(&it.subject(groups.me)) == Some(id);
+        let channels: Vec<_> = Channel::ALL.into_iter().filter(is_own).collect();
+        let Some(mut old) = groups.remove_group(id) else { return };
+        old.raft.end_checkpoint(&mut groups.out, &SnapshotRefusal::Over);
+        prepare(groups, &old);
+        groups.superseded.tried.insert(old.raft.name().clone(), old.halt.tried);
         if let Some(config) = groups.config.groups.get(id.0 as usize) {
             groups.add_group(id, NewGroup::from(config));
             groups.superseded.configured.insert(id);
@@ -83,10 +106,6 @@ impl Superseded {
             return Self::inherit(groups, *old);
         }
         groups.out.push(Command::CloseGroup(id));
-        if let Some(copy) = copy {
-            groups.out.push(Command::Reinstate(copy));
-            groups.copies.changed(&mut groups.out);
-        }
         let change = match groups.assigned.consumer_of(id) {
             Some((key, name)) => Some(Change::ConsumerAssigned(key.clone(), name.into())),
             None => groups.assigned.stream_of(id).cloned().map(Change::StreamUpdated),
@@ -141,6 +160,7 @@ impl Superseded {
     pub(in crate::groups) fn open(groups: &mut Groups, id: GroupId, mut disk: Opened) {
         let Some(group) = groups.slots.get_mut(id) else { return };
         let successor = groups.superseded.opening.remove(group.raft.name());
+        group.halt.tried = groups.superseded.tried.remove(group.raft.name()).unwrap_or_default();
         let enabled = groups.pace.cluster.recovers
             && groups.pace.options.repair_logs
             && group.raft.has_only_jetwake_members();

@@ -26,7 +26,7 @@ use crate::raft::{DropReason, Env, Load, Loads, Log, Position, View, check_ident
 use crate::subject::{self, Subject};
 use crate::time::Time;
 use crate::wire::control::recovery::Replica;
-use crate::wire::{AppendEntry, AppendEntryBuilder, RecordRequest};
+use crate::wire::{AppendEntry, AppendEntryBuilder, EntryKind, Op, RecordRequest};
 
 /// The records on disk from the first corrupt one on, which are not part of the log yet.
 #[derive(Debug)]
@@ -46,6 +46,8 @@ pub(crate) struct UnreadTail {
     anchor: Option<Position>,
     /// Bytes of the corrupt records that were replaced in memory.
     replaced: u64,
+    /// Whether a record that the store lacks was skipped, and no message has followed it.
+    hides_sequences: bool,
     step: Step,
     inbox: Subject,
     loads: Loads,
@@ -61,6 +63,14 @@ enum Step {
     Full,
     /// Only a leader can repair the log.
     Stuck,
+}
+
+/// Whether a record of a stream has a message, whose sequence shows how many came before it.
+fn has_message(record: &AppendEntry) -> bool {
+    record.entries.views().any(|(kind, data)| {
+        kind == EntryKind::Normal
+            && matches!(Op::of(data), Ok(Op::Message | Op::CompressedMessage | Op::BatchCommit))
+    })
 }
 
 impl UnreadTail {
@@ -175,6 +185,7 @@ impl UnreadTail {
         if entry.is_none() {
             self.step = Step::Stuck;
         }
+        self.hides_sequences = self.hides_sequences && !entry.as_ref().is_some_and(has_message);
         entry.map(|entry| (self.machine.begun().max(entry.commit), entry))
     }
 
@@ -233,6 +244,7 @@ impl Recovery {
             needed: Index::ZERO,
             anchor: None,
             replaced: 0,
+            hides_sequences: false,
             step: Step::Loading,
             inbox,
             loads,
@@ -250,7 +262,13 @@ impl Recovery {
             return false;
         }
         env.out.unsubscribe(&tail.inbox);
-        self.tail = None;
+        if let Some(tail) =
+            self.tail.take().filter(|it| it.hides_sequences && !self.lacks_records())
+        {
+            // The stream must skip the sequences that those records may have assigned.
+            self.found.retain(|found| *found != tail.damage);
+            self.lose_records(env, tail.damage);
+        }
         if self.is_intact() {
             self.voting_end = None;
             self.intact_since = Some(IntactSince::Start(last));
@@ -275,8 +293,10 @@ impl Recovery {
     }
 
     /// Gives up the corrupt record, if one is missing, and returns an empty one to take its place.
-    pub(crate) fn skip_record(&mut self, env: &mut Env<'_>) -> Option<Bytes> {
-        let tail = self.tail().filter(|it| matches!(it.step, Step::Missing { .. } | Step::Full))?;
+    pub(crate) fn skip_record(&mut self, env: &mut Env<'_>, is_stream: bool) -> Option<Bytes> {
+        let tail =
+            self.tail.as_mut().filter(|it| matches!(it.step, Step::Missing { .. } | Step::Full))?;
+        tail.hides_sequences |= is_stream && env.view.log.last().index >= tail.machine.applied;
         let term = tail.anchor.unwrap_or(tail.end).term;
         if tail.anchor.is_none() && matches!(self.state, RecoveryState::Intact) {
             // Nothing shows what the record did, as if the log had lost its end.

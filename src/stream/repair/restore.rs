@@ -166,8 +166,9 @@ impl Restore {
         let Some((mut removals, _)) = self.reconciliation.take() else {
             return Ok(Restored::Partly);
         };
-        let (index, now) = (&mut turn.contents.index, turn.context.now);
-        match turn.context.pace.work.search(now, |allowance| removals.advance(index, allowance)) {
+        let (Contents { index, removal, .. }, now) = (&mut *turn.contents, turn.context.now);
+        removal.begin_step(turn.context);
+        match removals.advance(index, &mut removal.allowance) {
             Ok(true) => {
                 self.first = self.first.max(removals.read_from);
                 self.read(turn);

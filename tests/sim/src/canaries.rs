@@ -6,9 +6,9 @@ use jetwake::time::Duration;
 
 use crate::engine::StartEngine;
 use crate::faults::Fault;
-use crate::jetstream;
 use crate::story::Detail;
 use crate::workload::{Groups, Options, attempt, attempt_on};
+use crate::{formation, jetstream};
 
 /// The first canary that affects only streams.
 const OF_STREAMS: u8 = 35;
@@ -40,6 +40,9 @@ pub fn hunt_on(
     options: &Options,
     engine: Option<StartEngine>,
 ) -> Hunt {
+    if canary == Canary::FoundsWithoutAllRoutes {
+        return hunt_in_formation(canary, first, seeds);
+    }
     let mut options = Options { canary: Some(canary), ..options.clone() };
     // Half of the mixed runs have no stream, and few of them have a meta group.
     if options.groups == Groups::Mixed && canary.number() >= OF_STREAMS {
@@ -47,6 +50,7 @@ pub fn hunt_on(
             canary,
             Canary::GoneBeforeCaughtUp
                 | Canary::ShardTakesNodeIds
+                | Canary::SuccessorIgnoresLease
                 | Canary::ErasedBeforeShardCloses
         );
         options.groups = if assigns { Groups::Meta } else { Groups::Stream };
@@ -81,6 +85,19 @@ pub fn hunt_on(
             hunt.found = Some((violation.rule, violation.what.clone()));
             break;
         }
+    }
+    hunt
+}
+
+fn hunt_in_formation(canary: Canary, first: u64, seeds: u64) -> Hunt {
+    let mut hunt = Hunt { canary, seeds: 0, simulated: Duration::ZERO, found: None };
+    while hunt.seeds < seeds && hunt.found.is_none() {
+        let seed = first + hunt.seeds;
+        let (simulated, broken) = formation::run_with(seed, canary);
+        hunt.seeds += 1;
+        hunt.simulated += simulated;
+        let broken = broken.filter(|_| formation::run(seed).is_ok());
+        hunt.found = broken.map(|what| ("one configuration forms one cluster", what));
     }
     hunt
 }

@@ -6,13 +6,16 @@
 
 mod corruption;
 mod falsify;
+mod images;
 mod mirror;
 
 use core::ops::Range;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use jetwake::command::{LogChange, SnapshotFile, StoreChange};
-use jetwake::event::{Damage, Damaged, Event, Failure, Opened, SnapshotFound, StoreMark};
+use jetwake::event::{
+    AsideCopy, Damage, Damaged, Event, Failure, Opened, SnapshotFound, StoreMark,
+};
 use jetwake::ids::{ByteCount, GroupId, Index, LoadId, Sequence, StoreId, WriteId};
 use jetwake::memory::{self, Buffered};
 use jetwake::time::{Duration, Time};
@@ -23,6 +26,7 @@ use crate::log::Log;
 use crate::store::Store;
 
 pub use corruption::{DiskCopy, Lost, Rot};
+pub(crate) use images::Image;
 pub(crate) use mirror::Recovered;
 
 /// The latencies and failure rates of a simulated disk. Chances are in parts per million.
@@ -59,6 +63,9 @@ impl Default for DiskConditions {
     }
 }
 
+/// The description of an injected failure of a read.
+pub(crate) const READ_FAILURE: &str = "the simulated disk does not read";
+
 /// The maximum extra delay of a slow store.
 const LATEST: Duration = Duration::from_secs(1);
 
@@ -82,6 +89,8 @@ pub struct Disk {
     pub(crate) in_memory: BTreeSet<GroupId>,
     dice: Dice,
     groups: BTreeMap<GroupId, GroupDisk>,
+    /// The replicas with messages that were set aside.
+    aside: Vec<(AsideCopy, GroupDisk)>,
     waiting: VecDeque<LogWrite>,
     /// The number of waiting writes that the running sync covers.
     syncing: usize,
@@ -169,6 +178,7 @@ impl Disk {
             in_memory: BTreeSet::new(),
             dice,
             groups: BTreeMap::new(),
+            aside: Vec::new(),
             waiting: VecDeque::new(),
             syncing: 0,
             erased: BTreeMap::new(),
@@ -426,7 +436,8 @@ impl Disk {
         Ok(self.answer(now, group, id, answer))
     }
 
-    fn answer(
+    /// Completes a read with `answer`, unless it fails.
+    pub(crate) fn answer(
         &mut self,
         now: Time,
         group: GroupId,
@@ -437,7 +448,7 @@ impl Disk {
             return from_memory(now, answer);
         }
         let event = if self.dice.chance(self.conditions.read_failures) {
-            let failure = Failure::Io(damage("log", "the simulated disk does not read"));
+            let failure = Failure::Io(damage("log", READ_FAILURE));
             Event::LoadFailed { load, failure }
         } else {
             answer

@@ -75,7 +75,7 @@ pub enum Fault {
     /// A clock stops while its machine keeps running.
     ClockStall,
     /// A machine's data is corrupted or lost. Only `jetwake sim` does that on so many machines that
-    /// acknowledged data is lost.
+    /// acknowledged data is lost, and also restores disks from snapshots.
     Rot,
     /// A message's payload changes on one replica, with a valid checksum. Occurs only in runs with
     /// frequent scrubbing.
@@ -508,9 +508,9 @@ impl Cluster {
         self.relieve_after(lasts, relief);
     }
 
-    /// Restarts a process whose disk has failed, or one of whose groups has halted.
+    /// Restarts a process whose disk has failed, or that has a replica which cannot reopen.
     fn repair(&mut self, machine: Machine) {
-        if self.disk(machine).has_failed() || self.stands_aside(machine) {
+        if self.disk(machine).has_failed() || self.needs_restart(machine) {
             self.crash_for(machine, Duration::from_millis(100));
         }
     }

@@ -71,6 +71,8 @@ struct World {
     /// Whether one of two members was emptied. It may have added a server that is now empty too, so
     /// the other cannot know that it has every record.
     may_need_rescue: bool,
+    #[cfg(feature = "canaries")]
+    canary: Option<jetwake::canary::Canary>,
 }
 
 /// Runs one seed, and returns the kinds of fault that it had.
@@ -81,6 +83,14 @@ pub fn run(seed: u64) -> Result<BTreeSet<&'static str>, String> {
     let mut world = World::new(seed);
     let result = world.play();
     result.map(|()| world.faults).map_err(|why| format!("seed {seed}, {:?}: {why}", world.shape))
+}
+
+/// Runs one seed with a bug in the formation. Returns the simulated time, and the rule that it broke.
+#[cfg(feature = "canaries")]
+pub(crate) fn run_with(seed: u64, canary: jetwake::canary::Canary) -> (Duration, Option<String>) {
+    let mut world = World { canary: Some(canary), ..World::new(seed) };
+    let broken = world.play().err();
+    (world.now.since(EPOCH), broken)
 }
 
 impl World {
@@ -114,6 +124,8 @@ impl World {
             removal,
             faults,
             may_need_rescue: false,
+            #[cfg(feature = "canaries")]
+            canary: None,
         }
     }
 

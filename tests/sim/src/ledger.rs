@@ -118,7 +118,8 @@ impl Ledger {
             return;
         };
         let Some((digest, entry)) = read(record) else { return };
-        if ledger.record(*index, digest).is_some() {
+        let known = ledger.record(*index, digest);
+        if known.is_some_and(|it| !it.is_lost || *index <= ledger.committed_through) {
             return;
         }
         let before = ledger.records_at(entry.previous_index).iter();
@@ -136,8 +137,13 @@ impl Ledger {
             .or_else(alone)
             .unwrap_or(ledger.founders);
         let voters = voters.after(&entry);
-        let record = Record { digest, term: entry.term, on: 0, was_on: 0, is_lost: false, voters };
-        ledger.records.entry(*index).or_default().push(record);
+        let records = ledger.records.entry(*index).or_default();
+        if let Some(known) = known {
+            // A restored group may write an equal record again, after other changes of its members.
+            records.retain(|it| it.digest != digest);
+            return records.push(Record { voters, ..known });
+        }
+        records.push(Record { digest, term: entry.term, on: 0, was_on: 0, is_lost: false, voters });
         for (_, data) in entry.entries.iter().filter(|(kind, _)| *kind == 0) {
             if let Some(id) = records::entry_id(data) {
                 ledger.messages.entry(id).or_default().push((*index, digest));

@@ -59,6 +59,7 @@ pub mod engine;
 pub mod faults;
 #[doc(hidden)]
 pub mod formation;
+mod generations;
 #[doc(hidden)]
 pub mod history;
 #[doc(hidden)]

@@ -211,6 +211,12 @@ impl Network {
         }
     }
 
+    pub(crate) fn forget_old_messages(&mut self) {
+        self.old.clear();
+        self.old_vote_requests.clear();
+        self.old_catchups.clear();
+    }
+
     /// Draws an earlier message. A quarter of the draws prefer a vote request, and a quarter a
     /// catchup's message.
     pub fn old_message(&self, dice: &mut Dice) -> Option<&Envelope> {

@@ -138,6 +138,7 @@ impl Member {
             | Command::OpenGroup { group, .. }
             | Command::CloseGroup(group)
             | Command::SetAside(group)
+            | Command::Reopen(group)
             | Command::Report { group: Some(group), .. } => group,
             _ => return Some(command),
         };

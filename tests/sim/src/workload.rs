@@ -54,6 +54,9 @@ const MEMORY: u64 = u64::from_be_bytes(*b"\0\0memory");
 /// Separates the choice of runs that end with a long outage, and their share.
 const OUTAGE: u64 = u64::from_be_bytes(*b"\0\0outage");
 const WITH_OUTAGE: PerMillion = 250_000;
+/// Separates the random numbers of restores. Of the runs that allow them, this share has them.
+const RESTORES: u64 = u64::from_be_bytes(*b"restores");
+const WITH_RESTORES: PerMillion = 400_000;
 /// Separates the random numbers of linearizable reads from all others of a seed.
 const READS: u64 = 0x72_65_61_64_73;
 /// The share of runs with linearizable reads. Their heartbeats would hide bugs that need a quiet group.
@@ -348,6 +351,13 @@ fn play(
     options: &Options,
     strikes: &mut Vec<usize>,
 ) {
+    let mut of_restores = Dice::new(seed ^ RESTORES);
+    if options.faults.contains(&Fault::Rot)
+        && !plan.falsifies()
+        && of_restores.chance(WITH_RESTORES)
+    {
+        cluster.allow_restores(of_restores);
+    }
     while let Some(strike) = plan.next_strike().filter(|strike| strike.at < options.time) {
         if !cluster.advance(Time::ZERO + strike.at) {
             return;
@@ -356,6 +366,7 @@ fn play(
         if chosen.is_none_or(|chosen| chosen.contains(&strike.number)) {
             strikes.push(strike.number);
             strike.strike(cluster);
+            cluster.disturb_volumes(strike.lasts);
         }
     }
     if cluster.advance(Time::ZERO + options.time) {
@@ -370,6 +381,7 @@ fn play(
         cluster.settle();
         cluster.settle_application();
         cluster.disturb_sleeping_groups();
+        cluster.check_succession();
         cluster.check_handover();
     }
 }

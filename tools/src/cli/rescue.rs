@@ -24,6 +24,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const DECISION_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long it waits for the confirmed groups. With the default timers, the consent ends then.
 const RESCUE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum confirmations in one run.
+const MAX_ROUNDS: u32 = 4;
 
 /// List the groups that have lost their quorum, and continue them from their best survivors.
 ///
@@ -39,7 +41,8 @@ pub(super) struct RescueArguments {
     /// stuck meta group is always included, because the others depend on it.
     group: Option<String>,
 
-    /// Rescue the listed groups. Acknowledged messages that no running replica has are lost.
+    /// Rescue the listed groups, and those that turn out to be stuck afterwards.
+    /// Acknowledged messages that no running replica has are lost.
     #[arg(long)]
     confirm: bool,
 
@@ -70,6 +73,8 @@ struct List {
     offline: Vec<String>,
     #[serde(default)]
     copies: Vec<AsideCopy>,
+    #[serde(default)]
+    halted: Vec<Halted>,
     #[serde(skip)]
     json: Value,
 }
@@ -97,8 +102,17 @@ struct Replica {
 struct AsideCopy {
     server: String,
     name: String,
+    stream: String,
+    unassigned: bool,
     messages: u64,
     last_seq: u64,
+}
+
+#[derive(Deserialize)]
+struct Halted {
+    server: String,
+    name: String,
+    reason: String,
 }
 
 enum Connection {
@@ -149,6 +163,9 @@ impl Session {
     /// Fails if no server knows the named group.
     fn check_name(&self, list: &List) -> anyhow::Result<()> {
         let Some(name) = self.group.as_deref().filter(|_| list.matched == 0) else { return Ok(()) };
+        if list.copies.iter().any(|it| name.rsplit('/').next() == Some(&it.stream)) {
+            return Ok(());
+        }
         let hint = match list.groups.iter().any(|group| group.kind == "meta") {
             true => "; a recently created one appears after `jetwake rescue .meta --confirm`",
             false => "",
@@ -206,6 +223,20 @@ impl List {
         confirmed.groups.iter().any(|group| self.unreachable.contains(&group.survivor))
     }
 
+    /// Whether the confirmed rescues have revealed further stuck groups or better survivors. If another
+    /// server has stopped meanwhile, the operator must decide again.
+    fn follows_from(&self, confirmed: &Self) -> bool {
+        let is_new = |group: &Group| {
+            !confirmed
+                .groups
+                .iter()
+                .any(|it| it.name == group.name && it.survivor == group.survivor)
+        };
+        self.undecided == 0
+            && self.groups.iter().any(is_new)
+            && self.unreachable.iter().all(|it| confirmed.unreachable.contains(it))
+    }
+
     fn print(&self, as_json: bool) -> std::io::Result<()> {
         let mut out = std::io::stdout().lock();
         if as_json {
@@ -228,14 +259,20 @@ impl List {
         if !self.offline.is_empty() {
             lines.push(format!("no running server has a replica of {}", self.offline.join(", ")));
         }
-        for AsideCopy { server, name, messages, last_seq } in &self.copies {
+        for Halted { server, name, reason } in &self.halted {
+            lines.push(format!("{server} has halted its replica of {name}: {reason}"));
+        }
+        for AsideCopy { server, name, stream, unassigned, messages, last_seq } in &self.copies {
+            let has = if *unassigned { "has no assignment for" } else { "has set aside" };
+            let of = if stream.is_empty() { String::new() } else { format!(" of stream {stream}") };
             lines.push(format!(
-                "{server} has set aside {name}: {messages} messages up to sequence {last_seq}"
+                "{server} {has} {name}: {messages} messages{of} up to sequence {last_seq}"
             ));
         }
         if !self.copies.is_empty() {
             lines.push(
-                "`jetwake check DIR --backup NAME --to NEWDIR` makes a backup of such a copy"
+                "`jetwake check DIR --backup NAME --to NEWDIR` makes a backup of such a copy, with any later \
+                 messages in its log"
                     .into(),
             );
         }
@@ -281,10 +318,19 @@ pub(super) fn run(arguments: RescueArguments) -> Result<(), Failure> {
                 Err(anyhow!(hint).into())
             };
         }
-        let confirmed = session.request(true).await?;
-        confirmed.print(json)?;
-        let is_over = |list: &List| list.is_done() || list.lacks_survivor_of(&confirmed);
-        let rest = session.list(RESCUE_TIMEOUT, is_over).await?;
+        let mut rounds = 0;
+        let (confirmed, rest) = loop {
+            let confirmed = session.request(true).await?;
+            confirmed.print(json)?;
+            rounds += 1;
+            let goes_on = |list: &List| rounds < MAX_ROUNDS && list.follows_from(&confirmed);
+            let is_over =
+                |list: &List| list.is_done() || list.lacks_survivor_of(&confirmed) || goes_on(list);
+            let rest = session.list(RESCUE_TIMEOUT, is_over).await?;
+            if !goes_on(&rest) {
+                break (confirmed, rest);
+            }
+        };
         if rest.lacks_survivor_of(&confirmed) {
             rest.print(json)?;
             return Err(anyhow!(
@@ -299,4 +345,26 @@ pub(super) fn run(arguments: RescueArguments) -> Result<(), Failure> {
         rest.print(json)?;
         Err(anyhow!("not every group has a leader yet: run the command again").into())
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list(name: &str, survivor: &str, unreachable: &[&str]) -> List {
+        let group = json!({ "name": name, "kind": "", "survivor": survivor, "may_lose": "", "replicas": [] });
+        let list = json!({
+            "groups": [group], "omitted": 0, "undecided": 0, "matched": 1, "unreachable": unreachable, "offline": [],
+        });
+        List::deserialize(list).unwrap()
+    }
+
+    #[test]
+    fn a_consent_extends_to_later_groups_unless_another_server_has_stopped() {
+        let confirmed = list("A", "n1", &["n3"]);
+        assert!(list("B", "n1", &["n3"]).follows_from(&confirmed));
+        assert!(list("A", "n2", &[]).follows_from(&confirmed));
+        assert!(!list("A", "n1", &["n3"]).follows_from(&confirmed));
+        assert!(!list("B", "n1", &["n2", "n3"]).follows_from(&confirmed));
+    }
 }

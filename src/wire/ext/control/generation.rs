@@ -8,9 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::PeerId;
 use crate::subject::Subject;
+use crate::time::Time;
 
 /// Maximum runs in a history.
 pub(crate) const MAX_RUNS: usize = 16;
+/// Maximum peers whose histories a server keeps. The record then stays below 32 KiB.
+pub(crate) const MAX_PEERS: usize = 80;
 /// The first byte of a [`Record`].
 const VERSION: u8 = 1;
 
@@ -20,6 +23,8 @@ pub(crate) struct History {
     /// The time of the disk's first use, in nanoseconds. It orders the disks of one server.
     /// It is zero for a disk that had data before it had a history.
     pub(crate) disk: u64,
+    /// Rises with each rollback that the server learns of, beyond the value that its peer knew.
+    pub(crate) rollbacks: u32,
     /// Oldest first.
     pub(crate) runs: Vec<Run>,
 }
@@ -27,7 +32,7 @@ pub(crate) struct History {
 /// The time from a server's start to its stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Run {
-    /// A random number.
+    /// The time of the start in nanoseconds, with random bits below a millisecond.
     pub(crate) id: u64,
     /// The last value of a counter that rises with the disk's writes, across all runs.
     pub(crate) generation: u64,
@@ -43,6 +48,8 @@ pub(crate) enum Origin {
     RolledBack,
     /// An earlier one. The server may have helped to commit records before it learned that.
     Forked,
+    /// One that another copy of the disk has replaced since. The server learned that before it acted again.
+    Abandoned,
 }
 
 /// The message on `$JSC.GENERATION.<recipient>`.
@@ -53,6 +60,10 @@ pub(crate) struct Comparison {
     pub(crate) own: History,
     /// The recipient's history, as the sender knows it.
     pub(crate) yours: History,
+    /// The peers whose messages the sender took in its forked runs, before it learned of the rollback.
+    pub(crate) partners: Vec<PeerId>,
+    /// On a new connection, the last runs that the sender knows of each third server.
+    pub(crate) others: Vec<(PeerId, History)>,
     /// Whether the recipient responds with its own message.
     pub(crate) is_request: bool,
 }
@@ -61,9 +72,23 @@ pub(crate) struct Comparison {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) own: History,
-    pub(crate) peers: Vec<(PeerId, History)>,
+    pub(crate) peers: Vec<(PeerId, Acquaintance)>,
     /// The rollbacks that some local replica may not have stored its response to.
     pub(crate) pending: Vec<(PeerId, Origin)>,
+    /// The wall-clock time since which the server may have missed the deletion of a stream.
+    pub(crate) cut_off: Option<Time>,
+}
+
+/// What a server stores about one peer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Acquaintance {
+    pub(crate) history: History,
+    /// The last run of this server in which its groups got a message of the peer.
+    pub(crate) heard_in: u64,
+    /// See [`Comparison::partners`].
+    pub(crate) is_partner: bool,
+    /// The first run of the last fork of this peer that a third server has shown.
+    pub(crate) shown_fork: Option<u64>,
 }
 
 impl Comparison {
@@ -77,7 +102,11 @@ impl Comparison {
     }
 
     pub(crate) fn decode(payload: &[u8]) -> Option<Self> {
-        let fits = |it: &Self| it.own.runs.len().max(it.yours.runs.len()) <= MAX_RUNS;
+        let fits = |it: &Self| {
+            it.own.runs.len().max(it.yours.runs.len()) <= MAX_RUNS
+                && it.partners.len().max(it.others.len()) <= MAX_PEERS
+                && it.others.iter().all(|(_, other)| other.runs.len() <= MAX_RUNS)
+        };
         postcard::from_bytes(payload).ok().filter(fits)
     }
 }
@@ -103,18 +132,32 @@ mod tests {
         let peer = PeerId::from_name("n1");
         let id = postcard::to_allocvec(&peer).unwrap();
         let run = Run { id: 7, generation: 300, origin: Origin::Forked };
-        let own = History { disk: 5, runs: vec![run] };
-        let history = &[5, 1, 7, 0xac, 2, 2][..];
+        let own = History { disk: 5, rollbacks: 3, runs: vec![run] };
+        let history = &[5, 3, 1, 7, 0xac, 2, 2][..];
 
         let yours = History::default();
-        let message = Comparison { sender: peer, own: own.clone(), yours, is_request: true };
-        let bytes = [&id, history, &[0, 0, 1]].concat();
+        let message = Comparison {
+            sender: peer,
+            own: own.clone(),
+            yours,
+            partners: vec![peer],
+            others: vec![(peer, own.clone())],
+            is_request: true,
+        };
+        let bytes = [&id, history, &[0, 0, 0, 1], &id, &[1], &id, history, &[1]].concat();
         assert_eq!(message.to_bytes(), bytes);
         assert_eq!(Comparison::decode(&bytes), Some(message));
 
         let pending = vec![(peer, Origin::RolledBack)];
-        let record = Record { own: own.clone(), peers: vec![(peer, own)], pending };
-        let bytes = [&[1], history, &[1], &id, history, &[1], &id, &[1]].concat();
+        let known = Acquaintance {
+            history: own.clone(),
+            heard_in: 7,
+            is_partner: true,
+            shown_fork: Some(8),
+        };
+        let record =
+            Record { own, peers: vec![(peer, known)], pending, cut_off: Some(Time::from_nanos(9)) };
+        let bytes = [&[1], history, &[1], &id, history, &[7, 1, 1, 8, 1], &id, &[1, 1, 9]].concat();
         assert_eq!(record.to_bytes(), bytes);
         assert_eq!(Record::decode(&bytes), Some(record));
     }

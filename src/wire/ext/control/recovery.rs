@@ -53,7 +53,7 @@ pub(crate) enum Condition {
     AwaitsMetaGroup,
     /// It is reading its disk, or continuing the group by itself.
     Busy,
-    /// The member has halted until its server restarts.
+    /// The member has halted.
     Halted,
     /// Its disk is empty, and the group may be new.
     New,
@@ -122,13 +122,24 @@ pub(crate) struct StuckList {
     pub(crate) matched: u64,
     #[serde(default)]
     pub(crate) copies: Vec<ListedCopy>,
+    #[serde(default)]
+    pub(crate) halted: Vec<HaltedReplica>,
 }
 
-/// A stream's replica that a server has set aside.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HaltedReplica {
+    pub(crate) server: String,
+    pub(crate) name: String,
+    pub(crate) reason: String,
+}
+
+/// A stream's replica that a server has set aside, or keeps without an assignment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ListedCopy {
     pub(crate) server: String,
     pub(crate) name: String,
+    pub(crate) stream: String,
+    pub(crate) unassigned: bool,
     pub(crate) messages: u64,
     pub(crate) last_seq: u64,
 }

@@ -136,3 +136,22 @@ impl ClientMessage {
         (self.header.len() + self.payload.len()) as u64
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_notices_about_creations_keep_their_bytes() {
+        let entry = EntryId { record: Index::new(3), position: 2 };
+        let [stream, consumer, group, reply] = ["s", "c", "g", "r"].map(String::from);
+        let reminder =
+            Reminder { entry, stream, consumer: Some(consumer), group, is_new: true, reply };
+        let bytes = |notice| postcard::to_allocvec(&notice).unwrap();
+        assert_eq!(bytes(Notice::Reported(entry)), [15, 3, 2]);
+        assert_eq!(
+            bytes(Notice::Remind(reminder)),
+            [16, 3, 2, 1, b's', 1, 1, b'c', 1, b'g', 1, 1, b'r']
+        );
+    }
+}

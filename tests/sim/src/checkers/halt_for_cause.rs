@@ -1,10 +1,11 @@
 //! A member halts only because of its own disk. If a leader contradicts a committed record, or a
-//! stream cannot apply one, the protocol has failed. No fault harms a page of a running node.
-//! No disk goes back in time either, so no member may report a rollback or a fork.
+//! stream cannot apply one, the protocol has failed. No fault corrupts a page of a running node.
+//! A member reports a rollback or a fork only if a restored disk justifies that.
 
 use jetwake::command::{Command, Report};
 
 use super::{Rule, Scene, Seen, Sight};
+use crate::disk::READ_FAILURE;
 use crate::network::Machine;
 
 /// The prefixes of the reasons for a halt in those cases.
@@ -27,7 +28,11 @@ impl Rule for HaltForCause {
             return Ok(());
         };
         let broken = PROTOCOL_FAILURES.iter().any(|words| why.starts_with(words));
-        if broken { Err(format!("{machine}: {why}")) } else { Ok(()) }
+        if broken && !why.contains(READ_FAILURE) {
+            Err(format!("{machine}: {why}"))
+        } else {
+            Ok(())
+        }
     }
 }
 

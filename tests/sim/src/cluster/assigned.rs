@@ -215,6 +215,7 @@ impl Cluster {
             Some(jetstream) => jetstream.promises.begin(group, &kind),
             None => drop(self.add_client(plan)),
         }
+        self.note_new_group(group);
     }
 
     /// Stops the clients of a removed group, which will get no more responses.

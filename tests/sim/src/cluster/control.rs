@@ -135,6 +135,7 @@ impl Cluster {
                 self.release(&exposed);
             }
         }
+        self.offer_snapshot(machine);
         self.coverage.count("crashes");
         self.coverage.add("log writes lost", wreck.lost_writes as u64);
         self.coverage.add("log writes that nobody was told of", wreck.durable.len() as u64);

@@ -180,7 +180,7 @@ impl Cluster {
         }
     }
 
-    fn spoil_groups(&mut self, machine: Machine, rot: Rot, downtime: Duration) {
+    pub(super) fn spoil_groups(&mut self, machine: Machine, rot: Rot, downtime: Duration) {
         let groups: Vec<_> =
             self.disks[machine.0].groups().filter(|it| self.may_damage(machine, *it)).collect();
         if groups.is_empty() {
@@ -189,7 +189,7 @@ impl Cluster {
         self.crash_for(machine, downtime);
         let is_emptied = rot == Rot::Wiped && self.has_unlimited_damage();
         if is_emptied {
-            self.disks[machine.0].generations.clear();
+            self.disks[machine.0].clear_rest();
         }
         self.coverage.add("disks emptied", is_emptied.into());
         self.count_hazard(machine, if is_emptied { Hazard::Emptied } else { Hazard::Damage });

@@ -17,6 +17,7 @@ use jetwake::time::Duration;
 use super::engine::Engines;
 use super::{Cluster, Due};
 use crate::dice::{Dice, PerMillion};
+use crate::disk::DiskWork;
 use crate::engine::StartEngine;
 use crate::faults::{Fault, Relief};
 use crate::network::Machine;
@@ -293,15 +294,30 @@ impl Cluster {
         }
     }
 
+    /// Discards the pages and saved indexes of a machine whose disk was replaced.
+    pub(super) fn forget_pages(&mut self, machine: Machine) {
+        self.driver.iter_mut().for_each(|it| it.pages[machine.0] = MemoryDisk::new());
+    }
+
     /// Keeps a page of an index, or returns it after the time of a load, unless an engine does.
     pub(super) fn perform_page(&mut self, machine: Machine, command: Command) {
         if self.has_engines() {
             return;
         }
         let Some(pages) = self.driver.as_mut().map(|it| &mut it.pages[machine.0]) else { return };
+        let Command::Page { group, .. } = command else { return };
         pages.perform(command);
-        if let Some(event) = pages.poll().map(Box::new) {
-            let at = self.now + self.disks[machine.0].takes(|conditions| &conditions.load);
+        let Some(
+            event @ (Event::PageRead { load, .. }
+            | Event::IndexLoaded { load, .. }
+            | Event::LoadFailed { load, .. }),
+        ) = pages.poll()
+        else {
+            return;
+        };
+        if let (at, DiskWork::Answer(event)) =
+            self.disks[machine.0].answer(self.now, group, load, event)
+        {
             let incarnation = self.incarnations[machine.0];
             self.agenda.put(at, Due::Event { machine, incarnation, event });
         }

@@ -185,6 +185,10 @@ impl Cluster {
                 volume.erased.extend(self.numbers.find(name));
                 (Step::Report, Duration::ZERO)
             }
+            Command::ListCopies
+            | Command::Reinstate(_)
+            | Command::Reopen(_)
+            | Command::SetAsideIfWritten { .. } => (Step::Report, Duration::ZERO),
             _ => return,
         };
         let Some(engine) = &mut volume.running else { return };
@@ -290,31 +294,56 @@ impl Cluster {
                 .store(group)
                 .is_some_and(|it| it.unreadable() < recovered.store.unreadable());
             self.coverage.add("repairs undone by a power cut", is_undone.into());
-            match self.disks[machine.0].writes_to(group, &recovered) {
+            let writes = self.disks[machine.0].writes_to(group, &recovered);
+            self.disks[machine.0].adopt(group, recovered);
+            match writes {
                 Ok(kept) => wreck.durable.extend(kept.into_iter().map(|change| (group, change))),
-                Err(_) if may_differ.contains(&group) => self.note_loss(machine, group, &recovered),
+                Err(_) if may_differ.contains(&group) => self.recount_log(machine, group),
                 Err(part) => {
                     self.violate(RECOVERS, format!("{machine} has another {part} of {group}"));
                 }
             }
-            self.disks[machine.0].adopt(group, recovered);
         }
         self.disks[machine.0].forget_commands();
         Some(wreck)
     }
 
-    /// Updates the ledger for a log that does not follow from the model's.
-    fn note_loss(&mut self, machine: Machine, group: GroupId, recovered: &Recovered) {
-        let log = &recovered.log;
+    /// Updates the ledger for a log that does not follow from the one that the machine had.
+    pub(super) fn recount_log(&mut self, machine: Machine, group: GroupId) {
         self.ledger.lost(machine, group, Index::new(1), true);
+        if self.assigned.meta == Some(group) {
+            self.assigned.forgetful.insert(machine);
+        }
+        let Some(log) = self.disks[machine.0].durable_log(group) else { return };
         if let Some(snapshot) = log.snapshot() {
             let (index, term, file) = (snapshot.index, snapshot.term, snapshot.file.clone());
             self.ledger.durable(machine, group, &LogChange::Snapshot { index, term, file });
         }
         log.appends_from(log.base().next()).for_each(|it| self.ledger.durable(machine, group, &it));
-        if self.assigned.meta == Some(group) {
-            self.assigned.forgetful.insert(machine);
+    }
+
+    /// Gives the model the contents that a running engine has of a closed group.
+    pub(super) fn read_closed_group(&mut self, machine: Machine, group: GroupId) -> Option<()> {
+        let volume = &mut self.driver.as_mut()?.engines.as_mut()?.volumes[machine.0];
+        let (engine, name) = (volume.running.as_mut()?, self.numbers.name(group));
+        engine.execute(Command::OpenGroup {
+            group,
+            name: name.clone(),
+            storage: StorageType::File,
+        });
+        let Event::Opened { disk, .. } = engine.events().pop()? else { return None };
+        let read = Recovered::read(&mut **engine, (group, &name), disk, &self.disks[machine.0]);
+        engine.execute(Command::CloseGroup(group));
+        match read {
+            Ok(recovered) => self.disks[machine.0].adopt(group, recovered),
+            Err(what) => self.violate(RECOVERS, format!("{machine}: {what}")),
         }
+        Some(())
+    }
+
+    /// The files of a stopped machine's engine, with the seed of its next start.
+    pub(super) fn files_mut(&mut self, machine: Machine) -> Option<(&mut Files, &mut u64)> {
+        self.volume(machine).map(|(it, _)| (&mut it.files, &mut it.seed))
     }
 
     /// Applies a disk fault to the engine instead of the model. Returns whether it did.
@@ -431,8 +460,8 @@ impl Cluster {
                 recovered.log.corrupt().filter(|at| *at <= applied).count() as u64,
             );
             let exposed = self.expose(machine, group);
-            self.note_loss(machine, group, &recovered);
             self.disks[machine.0].adopt(group, recovered);
+            self.recount_log(machine, group);
             self.note_damage(exposed);
         }
         if let Some((volume, _)) = self.volume(machine) {

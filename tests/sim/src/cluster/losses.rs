@@ -69,6 +69,8 @@ pub(super) struct Exposed {
     /// The members in its incarnation or a later one.
     members: Vec<Machine>,
     is_sole: bool,
+    /// Whether the group has one member. A lost log may have been the only one to name it.
+    is_unreplicated: bool,
 }
 
 /// The end of a log, and the members according to it.
@@ -141,7 +143,10 @@ impl Cluster {
 
     /// Whether a group was rescued without this replica.
     pub(super) fn is_former(&self, machine: Machine, group: GroupId) -> bool {
-        let is_newer = |at| self.incarnation(Machine(at), group) > self.incarnation(machine, group);
+        let is_newer = |at| {
+            self.incarnation(Machine(at), group) > self.incarnation(machine, group)
+                && !self.may_be_of_other_branch(Machine(at), group)
+        };
         self.is_lossy(group) && (0..self.setup.machines).any(is_newer)
     }
 
@@ -183,7 +188,8 @@ impl Cluster {
     fn has_whole_log(&self, machine: Machine, group: GroupId, members: &[Machine]) -> bool {
         let Some(log) = self.disks[machine.0].log(group) else { return false };
         let has_copy = |index| {
-            let mut logs = members.iter().filter_map(|at| self.disks[at.0].log(group));
+            let unforked = members.iter().filter(|at| !self.is_marked_forked(**at, group));
+            let mut logs = unforked.filter_map(|at| self.disks[at.0].log(group));
             // Only the next record identifies a corrupt one, and a member serves none after its own first.
             let serves = |other: &Log| {
                 other.corrupt().all(|at| at > index) && other.digest(index) == log.digest(index)
@@ -289,6 +295,7 @@ impl Cluster {
             held,
             members: voters.iter().filter(is_current).collect(),
             is_sole,
+            is_unreplicated: is_sole || voters.iter().count() == 1,
         })
     }
 
@@ -332,7 +339,7 @@ impl Cluster {
         let is_assigned = group.0 as usize >= self.setup.groups.len();
         let harm = match exposed.members.iter().all(is_empty) {
             true if !is_assigned
-                || exposed.is_sole
+                || exposed.is_unreplicated
                     && !matches!(self.groups[group.0 as usize], GroupKind::Stream(_)) =>
             {
                 Harm::Forgotten
@@ -447,6 +454,8 @@ impl Cluster {
             self.interrupt_rescue(survivor);
         } else if self.is_in_memory(group) {
             self.coverage.count("groups in memory that went on");
+        } else if self.machines().into_iter().any(|at| self.is_displaced(at, group)) {
+            self.coverage.count("groups that went on from restored disks");
         } else if members.len() == 2
             && members.contains(&survivor)
             && disk.durable_log(group).is_some_and(lacks_nothing)
@@ -466,6 +475,8 @@ impl Cluster {
                 || !self.is_leaving(*at, group, Some(node))
         });
         donors.retain(|at| !absent.contains(at) && !self.disks[at.0].is_corrupt(group));
+        // A forked one may have other messages at the same sequences.
+        donors.retain(|at| !self.is_marked_forked(*at, group));
         donors.push(survivor);
         self.owe_only_copies(
             group,
@@ -502,6 +513,20 @@ impl Cluster {
                 item.debt = debt;
             }
         }
+    }
+
+    /// Whether a replica's log names no other member, so that it leads without asking.
+    pub(super) fn names_only_itself(&self, machine: Machine, group: GroupId) -> bool {
+        let founders = || {
+            self.ledger
+                .group(group)
+                .filter(|_| self.disks[machine.0].holds(group))
+                .map(|it| it.founders())
+        };
+        self.log_end(machine, group)
+            .map(|end| end.voters)
+            .or_else(founders)
+            .is_some_and(|it| it.iter().eq([machine]))
     }
 
     fn names_itself(&self, machine: Machine, group: GroupId) -> bool {

@@ -43,6 +43,11 @@ impl Cluster {
             Command::Write { id, group, change } => {
                 self.cover_change(machine, group, &change);
                 self.ledger.asked(group, &change);
+                if let (Some(jetstream), LogChange::Append { record, .. }) =
+                    (&mut self.jetstream, &change)
+                {
+                    jetstream.promises.append(group, record);
+                }
                 if matches!(change, LogChange::Standing(_)) {
                     self.note_corrupt_records(machine);
                 }
@@ -151,6 +156,16 @@ impl Cluster {
                 self.agenda.put(at, Due::Generations { machine, incarnation, record });
             }
             Command::SetAside(group) => self.set_aside(machine, group),
+            Command::SetAsideIfWritten { name, since } => {
+                self.set_aside_if_written(machine, name, since)
+            }
+            Command::ListCopies => self.list_copies(machine),
+            Command::Reinstate(copy) => self.reinstate(machine, &copy),
+            Command::Reopen(group) => {
+                self.coverage.count("halted replicas reopened");
+                self.note_corrupt_records(machine);
+                self.begin_reopening(machine, group);
+            }
             Command::CloseGroup(group) => self.close_group(machine, group),
             Command::EraseGroup(name) => self.erase_group(machine, &name),
             other => panic!("the simulator does not support the command {other:?}"),

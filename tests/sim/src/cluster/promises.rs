@@ -635,6 +635,7 @@ impl Cluster {
             promises.records[&origin].has_restarted || promises.streams[&source.name].len() > 1;
         let is_feed = |group: GroupId| matches!(&self.groups[group.0 as usize], GroupKind::Consumer(it) if it.durable_name == FEED);
         !self.is_exempt(copy)
+            && !promises.records[&origin].was_forked
             && (config.mirror.is_none() || !has_restarted)
             && (config.name != FED || self.groups().any(is_feed))
     }
@@ -669,7 +670,8 @@ impl Cluster {
             let mut held = earlier.split_off(&record.first_sequence);
             earlier.extend(held.extract_if(.., |_, it| foreign.contains(&it.payload)));
             let earlier = earlier.values().chain(record.displaced.iter().map(|(_, it)| it));
-            let earlier: BTreeSet<_> = earlier.map(|it| &it.payload).collect();
+            let earlier: BTreeSet<_> =
+                earlier.map(|it| &it.payload).chain(&record.logged).collect();
             let is_owed =
                 |it: &StreamMessage| selects(source, &it.subject) && !earlier.contains(&it.payload);
             wanted.retain(|at| is_final && stored.get(at).is_none_or(is_owed));

@@ -1,19 +1,18 @@
-//! The operator who rescues stuck groups once the faults are over, and the disks' part in that.
+//! The operator who rescues stuck groups once the faults are over.
 //!
 //! Invariant: the operator confirms a rescue only where the disks show that the group cannot recover
 //! by itself. Any other group that stays stuck fails the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jetwake::command::{Answer, Command, PageOperation, Role};
-use jetwake::event::{Event, Request};
-use jetwake::ids::{GroupId, Index, RequestId};
+use jetwake::command::{Answer, Role};
+use jetwake::event::Request;
+use jetwake::ids::{GroupId, RequestId};
 use jetwake::time::{Duration, Time};
 use serde_json::Value;
 
 use super::perform::CONTRACT;
-use super::{Cluster, Due, POLL_INTERVAL};
-use crate::checkers::Seen;
+use super::{Cluster, Due};
 use crate::dice::Dice;
 use crate::network::Machine;
 use crate::pairs::Hazard;
@@ -44,6 +43,7 @@ impl Cluster {
     /// Lists the stuck groups if any needs a rescue, and rescues those that do.
     pub(super) fn operator_acts(&mut self) {
         self.agenda.put(self.now + INTERVAL, Due::OperatorActs);
+        self.end_stand_offs();
         self.check_former_leaders();
         let Operator { listing, confirming, .. } = &mut self.operator;
         confirming.retain(|id| self.requests.contains_key(id));
@@ -131,7 +131,8 @@ impl Cluster {
         for _ in 0..=dice.place(absent.len() / 2) {
             absent.remove(dice.place(absent.len()));
         }
-        if absent.is_empty() || !self.recovers_groups() {
+        // The witnesses of a restore must stay.
+        if absent.is_empty() || !self.recovers_groups() || self.restores.is_open() {
             return;
         }
         for machine in &absent {
@@ -164,44 +165,5 @@ impl Cluster {
         self.advance(self.now + self.setup.timers.heartbeat * 2);
         self.operator.rests = false;
         self.operator.absent.clear();
-    }
-
-    /// Performs [`Command::SetAside`].
-    pub(super) fn set_aside(&mut self, machine: Machine, group: GroupId) {
-        self.coverage.count("replicas set aside");
-        self.log(machine, group, |_| Kind::Wrote("sets its data aside".into()));
-        self.note_set_aside(machine, group);
-        if self.assigned.meta == Some(group) {
-            self.assigned.forgetful.insert(machine);
-        }
-        self.close_group(machine, group);
-        self.perform_page(machine, Command::Page { group, operation: PageOperation::Forget });
-        self.disks[machine.0].erase(group);
-        self.disks[machine.0].begin(group);
-        self.ledger.lost(machine, group, Index::new(1), true);
-        if !self.has_engines() {
-            let is_earlier =
-                |due: &Due| matches!(due, Due::Disk { machine: at, .. } if *at == machine);
-            self.reopen_at(self.agenda.last_at(is_earlier).unwrap_or(self.now), machine, group);
-        }
-    }
-
-    fn reopen_at(&mut self, at: Time, machine: Machine, group: GroupId) {
-        self.agenda
-            .put(at, Due::Reopen { machine, incarnation: self.incarnations[machine.0], group });
-    }
-
-    /// Completes [`Command::SetAside`], after the group's earlier writes.
-    pub(super) fn reopen(&mut self, machine: Machine, group: GroupId) {
-        // A node closes an assigned group at once, and its successor has the same global id.
-        if group.0 as usize >= self.setup.groups.len() {
-            return;
-        }
-        if !self.has_engines() && self.disks[machine.0].is_writing(group) {
-            return self.reopen_at(self.now + POLL_INTERVAL, machine, group);
-        }
-        let disk = self.disks[machine.0].opened(group);
-        self.observe(machine, &Seen::Started { group, opened: &disk });
-        self.deliver(machine, Event::Opened { group, disk });
     }
 }

@@ -8,17 +8,19 @@ use jetwake::config::GroupKind;
 use jetwake::ids::{GroupId, Index, Term};
 
 use super::Cluster;
-use crate::checkers::{Checkers, Scene, Seen};
+use crate::checkers::{Checkers, Scene, Seen, Sight};
 use crate::network::Machine;
 use crate::numbers::Member;
 use crate::record::Kind;
-use crate::records::INCARNATION_SHIFT;
+use crate::records::{self, INCARNATION_SHIFT};
 use crate::reference::Reference;
 
 /// The history of a group since its last loss.
 #[derive(Debug)]
 pub(super) struct Resumed {
     incarnation: u64,
+    /// The term of the leader with which it began.
+    term: Term,
     checkers: Checkers,
 }
 
@@ -31,7 +33,9 @@ impl Cluster {
     /// Whether a replica belongs to the history that the checkers follow.
     pub(super) fn is_followed(&self, machine: Machine, group: GroupId) -> bool {
         let is_current = |it: &Resumed| it.incarnation == self.incarnation(machine, group);
-        !self.is_lossy(group) || self.resumed.get(&group).is_some_and(is_current)
+        !self.is_lossy(group)
+            || self.resumed.get(&group).is_some_and(is_current)
+                && !self.may_be_of_other_branch(machine, group)
     }
 
     /// Ends the history that the checkers follow.
@@ -66,8 +70,14 @@ impl Cluster {
         };
         let status = node.status(group)?;
         let disk = &self.disks[leader.0];
+        // A model could not follow a member that has skipped the leader's next records.
+        let is_ahead = |at: Machine| {
+            self.disks[at.0].log(group).is_some_and(|it| it.snapshot_index() > status.applied)
+        };
         let has_recovered = !self.assigned.gone.contains(&group)
+            && !self.may_be_forked(group)
             && !self.machines().into_iter().any(is_rival)
+            && !self.machines_of(&status.members).into_iter().any(is_ahead)
             && disk.says_whole(group)
             && disk.durable_log(group)?.is_sound()
             && status.applied.get() >> INCARNATION_SHIFT == term.get() >> INCARNATION_SHIFT
@@ -97,9 +107,10 @@ impl Cluster {
         let term = self.led_term(leader, group)?;
         self.ledger.resume(group, applied, term, self.disks[leader.0].log(group)?);
         self.consumer_floors.forget(group);
+        self.end_fork(group);
         let incarnation = self.incarnation(leader, group);
         let checkers = Checkers::of_one_history(&self.setup.limits);
-        self.resumed.insert(group, Resumed { incarnation, checkers });
+        self.resumed.insert(group, Resumed { incarnation, term, checkers });
         for machine in self.machines() {
             self.introduce(machine, group);
         }
@@ -146,7 +157,15 @@ impl Cluster {
         seen: &Seen<'_>,
     ) -> Vec<(&'static str, String)> {
         // An emptied replica has no incarnation yet, but the checkers must forget its past.
-        let counts = matches!(seen, Seen::Started { .. }) || self.is_followed(machine, group);
+        let counts = match seen.sight() {
+            Sight::Started => true,
+            // A census may permit a forked replica to vote.
+            Sight::Answers | Sight::Durable => self
+                .resumed
+                .get(&group)
+                .is_some_and(|it| it.incarnation == self.incarnation(machine, group)),
+            _ => self.is_followed(machine, group),
+        };
         let scene = Scene {
             peers: &self.peers,
             disks: &self.disks,
@@ -154,7 +173,17 @@ impl Cluster {
             ledger: &self.ledger,
             inboxes: &self.inboxes,
         };
-        let resumed = self.resumed.get_mut(&group).filter(|_| counts);
+        // A vote of an earlier term may leave its node late.
+        let vote = match seen {
+            Seen::Commanded(Command::Send { subject, payload, .. }) => {
+                self.inboxes.of_votes(subject).and_then(|_| records::vote_response(payload))
+            }
+            _ => None,
+        };
+        let resumed = self
+            .resumed
+            .get_mut(&group)
+            .filter(|it| counts && vote.is_none_or(|vote| vote.term >= it.term));
         resumed.map(|it| it.checkers.see(machine, seen, &scene)).unwrap_or_default()
     }
 }

@@ -106,9 +106,8 @@ impl Cluster {
             self.restore_space(machine);
             self.resume(machine);
             self.stop_lame_duck(machine, Duration::ZERO);
-            // A halted group runs again after an operator restarts its node.
             let has_failed = self.failed_disks.contains(&(machine, self.incarnations[machine.0]));
-            if has_failed || self.disks[machine.0].has_failed() || self.stands_aside(machine) {
+            if has_failed || self.disks[machine.0].has_failed() || self.needs_restart(machine) {
                 self.crash(machine);
             }
             if !self.is_up(machine) {
@@ -122,6 +121,15 @@ impl Cluster {
         let process = &self.processes[machine.0];
         let Some(node) = process.node.as_ref().filter(|_| process.told_aside) else { return false };
         self.groups().any(|group| node.status(group).is_some_and(|status| status.aside.is_some()))
+    }
+
+    /// Whether a machine has a halted replica that does not come back by itself.
+    pub(crate) fn needs_restart(&self, machine: Machine) -> bool {
+        let has_halted = |group| self.status(machine, group).is_some_and(|it| it.aside.is_some());
+        self.stands_aside(machine)
+            && (!self.recovers_groups()
+                || self.disks[machine.0].has_failed()
+                || self.groups().any(|group| self.is_plain(group) && has_halted(group)))
     }
 
     /// Whether a member is running and intact: it has all the votes and records that it
@@ -151,6 +159,7 @@ impl Cluster {
     /// final checks. Returns true if no rule was violated.
     pub fn settle(&mut self) -> bool {
         self.heal();
+        self.settle_restores();
         self.settle_promises();
         self.settle_assigned();
         let patience = self.patience();
@@ -298,7 +307,7 @@ impl Cluster {
     /// the fault. Each is restarted only once, so that a node which halts again fails the run.
     pub(super) fn restart_halted(&mut self, restarted: &mut BTreeSet<Machine>) {
         for machine in self.machines() {
-            if self.stands_aside(machine) && restarted.insert(machine) {
+            if self.needs_restart(machine) && restarted.insert(machine) {
                 self.crash(machine);
                 self.start(machine);
             }

@@ -81,6 +81,10 @@ impl World {
         }
         let mut formation = Formation::with_disk(own, roster, disk, Vec::new());
         formation.set_routes(routes);
+        #[cfg(feature = "canaries")]
+        {
+            formation.canary = self.canary;
+        }
         let (peers, servers, links) = Default::default();
         server.process = Some(Process { node, formation, peers, servers, links });
         self.step(at);

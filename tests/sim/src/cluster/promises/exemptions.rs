@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use jetwake::ids::{GroupId, Sequence};
 
 use super::{Promises, selects};
@@ -15,7 +16,7 @@ use crate::coverage::{CHECKED, CHECKED_UNTIL_DESTROYED, UNCHECKED_IN_GROUP, UNCH
 use crate::jetstream::clients::publish_number;
 use crate::jetstream::plan::{BUCKET, DEAD, ORDERS};
 use crate::numbers::Member;
-use crate::records::StreamMessage;
+use crate::records::{self, StreamMessage};
 
 /// What the checkers have seen of one stream or consumer. Messages go by their publish numbers.
 #[derive(Debug, Default)]
@@ -27,6 +28,11 @@ pub(super) struct Record {
     pub(super) first_sequence: Sequence,
     /// Whether a stream has gone back to sequences that it had used.
     pub(super) has_restarted: bool,
+    /// Whether a restore may have done that, so that a source's position can be of another history.
+    pub(super) was_forked: bool,
+    /// The payloads that a stream has logged while it was exempt. No store sees those that their own
+    /// record removes.
+    pub(super) logged: BTreeSet<Bytes>,
     /// The messages that a stream has lost, and whose sequences it may have used again.
     pub(super) displaced: Vec<(Sequence, StreamMessage)>,
     /// The messages that it has stored, copied or delivered under all rules.
@@ -43,6 +49,24 @@ impl Promises {
     ) -> impl Iterator<Item = (Sequence, &StreamMessage)> {
         let displaced = self.records[&group].displaced.iter().map(|(at, it)| (*at, it));
         self.stored[&group].iter().map(|(at, it)| (*at, it)).chain(displaced)
+    }
+
+    /// Notes a record that a replica appends.
+    pub(in crate::cluster) fn append(&mut self, group: GroupId, bytes: &Bytes) {
+        if let Some(record) = self.records.get_mut(&group).filter(|it| it.is_exempt)
+            && let Some((_, entry)) = crate::ledger::read(bytes)
+        {
+            let normal = entry.entries.iter().filter(|(kind, _)| *kind == 0);
+            record.logged.extend(
+                normal.filter_map(|(_, it)| records::stream_message(it)).map(|it| it.payload),
+            );
+        }
+    }
+
+    /// Forgets what a forked stream had released. Other messages may have those sequences now.
+    pub(in crate::cluster) fn end_fork(&mut self, group: GroupId) {
+        self.records.entry(group).and_modify(|it| it.was_forked = true);
+        self.accounts.entry(group).and_modify(|it| it.forget_from(Sequence::ZERO));
     }
 
     /// Notes the messages for which consumers have done all that they owe.

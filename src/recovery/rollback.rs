@@ -1,0 +1,97 @@
+//! Decides what it means for a replica that its own disk, or a peer's, went back in time.
+//!
+//! A restored server can have voted and acknowledged only towards its *partners*: the peers that it
+//! heard before any told it of the rollback.
+
+use super::facts::Disk;
+use super::{Facts, Incarnation};
+use crate::ids::{PeerId, Term};
+use crate::internal::cluster_facts::Rollback;
+use crate::wire::control::generation::Origin;
+
+/// Whether a replica has known a leader since it opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Leadership {
+    NoneYet,
+    /// It follows this server. If that is its own, it has a quorum without the restored server's side.
+    Current(PeerId),
+    Lost,
+}
+
+/// The impairment that a rollback causes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Taint {
+    /// The log is an earlier state of the group's, which a leader can complete.
+    RolledBack,
+    /// The log may differ from the group's at equal terms and indexes.
+    Forked,
+}
+
+/// Decides for one replica.
+pub(crate) fn after_rollback(
+    facts: &Facts<'_>,
+    leadership: Leadership,
+    rollback: &Rollback,
+) -> Option<Taint> {
+    let disk = &facts.disk;
+    // An empty replica that is intact claims never to have voted or acknowledged.
+    let claims_nothing = !disk.is_intact && !disk.has_records && disk.term == Term::ZERO;
+    if facts.policy.in_memory || claims_nothing {
+        None
+    } else if rollback.server == facts.me {
+        after_own_rollback(facts, leadership, rollback)
+    } else {
+        (disk.has_records && may_be_bypassed(facts, leadership, rollback)).then_some(Taint::Forked)
+    }
+}
+
+fn after_own_rollback(
+    facts: &Facts<'_>,
+    leadership: Leadership,
+    rollback: &Rollback,
+) -> Option<Taint> {
+    let disk = &facts.disk;
+    // An only member leads without asking anyone, although the group may have grown.
+    if disk.is_alone || rollback.origin == Origin::Abandoned {
+        return Some(Taint::Forked);
+    }
+    if rollback.origin == Origin::RolledBack || !has_quorum(facts, rollback) {
+        return Some(Taint::RolledBack);
+    }
+    let is_minority = (rollback.partners.len() + 1) * 2 <= facts.cluster.servers.len() + 1;
+    if is_minority && Incarnation::of(disk.term) > Incarnation::default() {
+        // Copies may have been rescued beside a live majority.
+        return Some(Taint::Forked);
+    }
+    // What it has helped to commit since the rollback must stay.
+    let is_unused = rollback.is_of_this_run && leadership == Leadership::NoneYet;
+    is_unused.then_some(Taint::RolledBack)
+}
+
+/// Whether the restored server and its partners are a quorum of the members, or may have been one.
+fn has_quorum(facts: &Facts<'_>, rollback: &Rollback) -> bool {
+    let Disk { others, others_ever, .. } = facts.disk;
+    let involved = others.iter().filter(|it| rollback.involves(**it)).count();
+    let is_restored = rollback.server == facts.me;
+    let has_left = |it| others_ever.contains(it) && !others.contains(it);
+    (involved + usize::from(is_restored)) * 2 > others.len() + 1
+        || !is_restored && rollback.partners.iter().any(has_left)
+}
+
+/// Whether a restored peer may have been in a quorum that committed records without this replica.
+fn may_be_bypassed(facts: &Facts<'_>, leadership: Leadership, rollback: &Rollback) -> bool {
+    let Facts { disk, cluster, .. } = facts;
+    let server = rollback.server;
+    let is_led =
+        matches!(leadership, Leadership::Current(it) if it == facts.me || !rollback.distrusts(it));
+    if !disk.others.contains(&server) {
+        // Its disk may be from before its removal.
+        let named = facts.assignment.map_or(disk.others_ever, |it| it.servers);
+        return named.contains(&server) && (disk.is_alone || !is_led);
+    }
+    let restored = cluster.rollbacks.iter().filter(|it| disk.others.contains(&it.server)).count();
+    let are_quorum = restored * 2 > disk.others.len() + 1;
+    let may_have_elected =
+        has_quorum(facts, rollback) || matches!(leadership, Leadership::Current(_));
+    are_quorum || may_have_elected && !is_led
+}

@@ -1,0 +1,353 @@
+//! Restored disks, copies and replicas that were set aside, in orders that the enumeration lacks.
+
+use super::*;
+
+#[test]
+fn a_restored_server_follows_the_stream_that_has_grown_beyond_it() {
+    for (leads_alone, has_history) in [(false, true), (true, true), (false, false)] {
+        let mut servers = Servers::of_shape(Shape::Assigned, 3);
+        (0..3).for_each(|at| servers.start(at));
+        servers.wait(SECOND * 15);
+        servers.create(1);
+        servers.serve().unwrap();
+        let host = (0..3).find(|at| servers.stream(*at).is_some()).unwrap();
+        let snapshot = servers.snapshots().remove(host);
+        let leader = (0..3).find(|at| servers.leads(*at, META)).unwrap();
+        servers.ask(leader, META, api("STREAM.UPDATE.S", r#"{"name":"S","num_replicas":3}"#));
+        servers.converge().unwrap();
+        servers.serve().unwrap();
+        (0..3).filter(|at| *at == host || leads_alone).for_each(|at| servers.stop(at));
+        servers.servers[host].disk = snapshot;
+        if !has_history {
+            servers.servers[host].disk.perform(Command::StoreGenerations(Bytes::new()));
+        }
+        servers.start(host);
+        servers.wait(SECOND * 20);
+        (0..3).filter(|at| *at != host && leads_alone).for_each(|at| servers.start(at));
+        servers.serve().unwrap();
+        servers.converge().unwrap();
+        servers.keeps(&servers.acked).unwrap();
+        assert!(!servers.has_rescued);
+    }
+}
+
+#[test]
+fn a_rescued_copy_overrules_a_live_group_only_if_the_operator_chooses_it() {
+    for shape in [Shape::Configured, Shape::Assigned] {
+        let mut servers = prepare(shape, &[Intact, Intact, RolledBack]);
+        let live = std::mem::take(&mut servers.acked);
+        servers.start(2);
+        servers.serve().unwrap();
+        servers.stop(2);
+        let of_copy = std::mem::replace(&mut servers.acked, live);
+        (0..2).for_each(|at| servers.start(at));
+        servers.serve().unwrap();
+        servers.start(2);
+        servers.wait(SECOND * 60);
+        assert!(servers.publish());
+        servers.tick();
+        servers.keeps(&servers.acked).unwrap();
+        let health = servers.node(2).health(GroupId(0), servers.now).unwrap().to_string();
+        assert!(health.contains("to keep this data, stop them"), "{health}");
+
+        (0..2).for_each(|at| servers.stop(at));
+        servers.serve().unwrap();
+        (0..2).for_each(|at| servers.start(at));
+        servers.converge().unwrap();
+        servers.keeps(&of_copy).unwrap();
+    }
+}
+
+/// All disks are from an earlier release, so no generation shows the rollback.
+#[test]
+fn a_replica_whose_committed_record_is_contradicted_rebuilds_itself() {
+    let mut servers = prepare(Shape::Configured, &[RolledBack, RolledBack, Intact]);
+    for server in &mut servers.servers {
+        server.disk.perform(Command::StoreGenerations(Bytes::new()));
+    }
+    servers.acked.truncate(1);
+    (0..2).for_each(|at| servers.start(at));
+    servers.serve().unwrap();
+    servers.start(2);
+    servers.converge().unwrap();
+    servers.keeps(&servers.acked).unwrap();
+    assert!(!servers.has_rescued);
+}
+
+#[test]
+fn an_emptied_founder_that_hears_nobody_founds_a_plain_group_only_with_consent() {
+    let mut servers = Servers::of_shape(Shape::Configured, 3);
+    servers.servers[0].config.groups[0].kind = GroupKind::Plain;
+    let names = servers.servers[0].config.groups[0].members.split_off(1);
+    servers.start(0);
+    servers.node_mut(0).handle(Time::ZERO, Event::ServersNamed(names));
+    servers.wait(SECOND * 60);
+    assert!(!servers.leads(0, GroupId(0)));
+    servers.operate("leader", |it| it.leads(0, GroupId(0))).unwrap();
+}
+
+#[test]
+fn a_second_rescue_continues_from_a_copy_that_the_first_has_set_aside() {
+    for crash_at in 0.. {
+        let mut servers = prepare(Shape::Assigned, &[Intact, Absent, Absent]);
+        servers.start(0);
+        servers.serve().unwrap();
+        let (lost, _) = servers.acked.pop().unwrap();
+        servers.loses_catchups = true;
+        (1..3).for_each(|at| servers.start(at));
+        servers.wait(SECOND * 20);
+        assert_eq!(servers.list()["copies"][1]["messages"], 3);
+
+        servers.stop(0);
+        servers.servers[0].disk = MemoryDisk::new();
+        servers.loses_catchups = false;
+        servers.transitions = 0;
+        servers.crash_at = Some(crash_at);
+        servers.start(0);
+        let ends_well = servers.serve().and_then(|()| servers.converge());
+        assert_eq!(
+            ends_well.and_then(|()| servers.keeps(&servers.acked)),
+            Ok(()),
+            "crash {crash_at}"
+        );
+        assert!(servers.acked[3].0 > lost, "crash {crash_at}");
+        if servers.transitions <= crash_at {
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_late_server_yields_although_its_stream_has_shrunk_or_it_still_knows_a_leader() {
+    for (replicas, is_paused) in [(1, false), (2, false), (1, true), (3, true)] {
+        let mut servers = prepare(Shape::Assigned, &[Intact; 3]);
+        let snapshots = servers.snapshots();
+        (0..3).for_each(|at| servers.start(at));
+        servers.converge().unwrap();
+        let leader = (0..3).find(|at| servers.leads(*at, META)).unwrap();
+        let update = json!({ "name": "S", "num_replicas": replicas });
+        servers.ask(leader, META, api("STREAM.UPDATE.S", &update.to_string()));
+        servers.wait(SECOND * 20);
+        servers.serve().unwrap();
+        servers.acked.pop();
+
+        let late = (0..3).find(|at| servers.stream(*at).is_some()).unwrap();
+        let others = || (0..3).filter(|at| *at != late);
+        let paused = servers.servers[late].node.take().filter(|_| is_paused);
+        others().for_each(|at| servers.stop(at));
+        for at in others() {
+            servers.servers[at].disk = snapshots[at].clone();
+            servers.start(at);
+        }
+        servers.serve().unwrap();
+        if is_paused {
+            servers.servers[late].node = paused;
+            others().for_each(|at| servers.queue(late, Event::Connected(servers.peer(at))));
+        } else {
+            servers.kill(late);
+            servers.start(late);
+        }
+        let result = servers.converge().and_then(|()| servers.keeps(&servers.acked));
+        assert_eq!(result, Ok(()), "{replicas} replicas, paused: {is_paused}");
+    }
+}
+
+#[test]
+fn a_snapshot_from_an_abandoned_history_yields_to_the_majority() {
+    let mut servers = prepare(Shape::Configured, &[Intact; 3]);
+    let first = servers.snapshots();
+    let mut run = |disks: Vec<MemoryDisk>, messages: usize| {
+        for (at, disk) in disks.into_iter().enumerate() {
+            servers.servers[at].disk = disk;
+            servers.start(at);
+        }
+        (0..messages).for_each(|_| servers.serve().unwrap());
+        servers.converge().unwrap();
+        let held = servers.messages(0);
+        (0..3).for_each(|at| servers.kill(at));
+        (servers.snapshots(), held)
+    };
+    let (abandoned, _) = run(first.clone(), 5);
+    let (mut disks, live) = run(first, 2);
+    disks[0] = abandoned[0].clone();
+    assert_eq!(run(disks.clone(), 0).1, live);
+
+    // It forms no quorum with a single live server either.
+    for (at, disk) in disks.into_iter().enumerate() {
+        servers.servers[at].disk = disk;
+    }
+    (0..2).for_each(|at| servers.start(at));
+    servers.wait(SECOND * 30);
+    assert!(!servers.publish());
+    servers.start(2);
+    servers.converge().unwrap();
+    assert_eq!(servers.messages(0), live);
+}
+
+impl Servers {
+    /// Restarts a server from another disk, and returns the one that it had.
+    fn exchange(&mut self, at: usize, disk: MemoryDisk) -> MemoryDisk {
+        self.stop(at);
+        let old = std::mem::replace(&mut self.servers[at].disk, disk);
+        self.start(at);
+        old
+    }
+
+    fn is_impaired(&self, at: usize) -> bool {
+        self.node(at).status(GroupId(0)).unwrap().standing != jetwake::event::RecoveryStatus::Whole
+    }
+}
+
+#[test]
+fn a_snapshot_from_before_the_first_election_counts_as_a_rollback() {
+    let mut servers = Servers::of_shape(Shape::Configured, 3);
+    (0..3).for_each(|at| servers.start(at));
+    servers.run();
+    servers.wait(Duration::ZERO);
+    let snapshot = servers.snapshots().remove(0);
+    assert!(!servers.is_impaired(0) && servers.node(0).status(GroupId(0)).unwrap().term.get() == 0);
+    servers.serve().unwrap();
+    servers.stop(2);
+    servers.exchange(0, snapshot);
+    servers.wait(SECOND * 30);
+    assert!(servers.is_impaired(0));
+}
+
+#[test]
+fn every_disk_that_a_server_has_left_behind_counts_as_a_rollback() {
+    let mut servers = prepare(Shape::Configured, &[Intact; 3]);
+    let snapshot = servers.snapshots().remove(0);
+    (0..3).for_each(|at| servers.start(at));
+    servers.serve().unwrap();
+    // The server changes between the copy and its original.
+    let mut other = snapshot;
+    for round in 0..3 {
+        servers.stop(2);
+        other = servers.exchange(0, other);
+        servers.wait(SECOND * 5);
+        assert!(servers.is_impaired(0) && !servers.is_impaired(1), "round {round}");
+        servers.start(2);
+        servers.converge().and_then(|()| servers.serve()).unwrap();
+    }
+    servers.keeps(&servers.acked).unwrap();
+    assert!(!servers.has_rescued);
+}
+
+#[test]
+fn two_restored_servers_of_five_that_start_first_cause_no_rescue() {
+    let mut servers = prepare(Shape::Assigned, &[RolledBack, RolledBack, Intact, Intact, Intact]);
+    (0..2).for_each(|at| servers.start(at));
+    servers.wait(SECOND * 20);
+    (2..5).for_each(|at| servers.start(at));
+    servers.converge().and_then(|()| servers.keeps(&servers.acked)).unwrap();
+    assert!(!servers.has_rescued && servers.copies.is_empty());
+}
+
+#[test]
+fn two_rescued_copies_do_not_overrule_three_live_servers() {
+    let mut servers = prepare(Shape::Configured, &[Intact, Intact, Intact, RolledBack, RolledBack]);
+    let live = servers.acked.clone();
+    (3..5).for_each(|at| servers.start(at));
+    servers.serve().unwrap();
+    servers.wait(SECOND * 20);
+    (3..5).for_each(|at| servers.stop(at));
+    servers.acked = live;
+    (0..3).for_each(|at| servers.start(at));
+    servers.serve().unwrap();
+    (3..5).for_each(|at| servers.start(at));
+    servers.wait(SECOND * 60);
+    assert!(servers.publish());
+    servers.tick();
+    servers.keeps(&servers.acked).unwrap();
+}
+
+#[test]
+fn a_server_learns_of_a_fork_from_the_partner_of_the_restored_one() {
+    let mut servers = prepare(Shape::Configured, &[Intact; 3]);
+    let snapshot = servers.snapshots().remove(0);
+    (0..2).for_each(|at| servers.start(at));
+    servers.serve().unwrap();
+    servers.acked.pop();
+    servers.stop(1);
+    // The third server does not know better, so the two use the same term and sequence again.
+    servers.exchange(0, snapshot);
+    servers.start(2);
+    servers.serve().unwrap();
+    servers.stop(0);
+    servers.start(1);
+    servers.tick();
+    assert!(servers.is_impaired(1));
+    servers.start(0);
+    servers.converge().and_then(|()| servers.keeps(&servers.acked)).unwrap();
+}
+
+#[test]
+fn what_a_deleted_stream_acknowledged_while_it_was_cut_off_outlasts_a_restart() {
+    for publishes in [true, false] {
+        let mut servers = Servers::of_shape(Shape::Assigned, 3);
+        (0..3).for_each(|at| servers.start(at));
+        servers.wait(SECOND * 15);
+        servers.create(1);
+        servers.serve().unwrap();
+        servers.wait(SECOND * 5);
+        let host = (0..3).find(|at| servers.stream(*at).is_some()).unwrap();
+        let others = || (0..3).filter(|at| *at != host);
+        others().for_each(|at| servers.stop(at));
+        servers.wait(SECOND * 5);
+        assert!(!publishes || servers.publish());
+        servers.stop(host);
+        others().for_each(|at| servers.start(at));
+        servers.wait(SECOND * 15);
+        let leader = others().find(|at| servers.leads(*at, META)).unwrap();
+        servers.ask(leader, META, api("STREAM.DELETE.S", ""));
+        servers.start(host);
+        servers.wait(SECOND * 15);
+        assert_eq!((servers.stream(host), servers.late.len()), (None, usize::from(publishes)));
+    }
+}
+
+#[test]
+fn a_rescue_lists_a_stream_without_an_assignment() {
+    let mut servers = prepare(Shape::Assigned, &[Intact]);
+    let orphan =
+        AsideCopy::new(GroupName::new("S-1").unwrap(), "S-1".into(), 3, Default::default());
+    servers.copies.push((0, orphan, Vec::new()));
+    servers.start(0);
+    servers.serve().unwrap();
+    assert_eq!(servers.list()["copies"][0]["unassigned"], true);
+}
+
+#[test]
+fn a_witness_whose_message_overtakes_its_comparison_is_no_partner() {
+    let mut servers = prepare(Shape::Configured, &[RolledBack, Intact, Intact]);
+    servers.servers[0].disk.perform(Command::StoreGenerations(Bytes::new()));
+    (1..3).for_each(|at| servers.start(at));
+    servers.serve().unwrap();
+    servers.fault = Some(|event| match event {
+        Event::Received { subject, .. } if subject.as_bytes().starts_with(b"$JSC.GENERATION.") => {
+            Event::DeadlineReached
+        }
+        other => other,
+    });
+    servers.start(0);
+    servers.wait(SECOND * 15);
+    servers.fault = None;
+    servers.converge().and_then(|()| servers.keeps(&servers.acked)).unwrap();
+    assert!(!servers.has_rescued && servers.copies.is_empty());
+}
+
+#[test]
+fn a_restored_majority_that_has_served_prevails_just_after_its_restart() {
+    let mut servers = prepare(Shape::Configured, &[RolledBack, RolledBack, Intact]);
+    servers.acked.truncate(1);
+    (0..2).for_each(|at| servers.start(at));
+    servers.serve().unwrap();
+    (0..2).for_each(|at| servers.stop(at));
+    (0..2).for_each(|at| servers.start(at));
+    // The two hear each other, but have not written yet.
+    servers.run();
+    servers.ask(0, GroupId(0), Request::Rescue { confirm: false, group: None });
+    servers.start(2);
+    servers.converge().and_then(|()| servers.keeps(&servers.acked)).unwrap();
+    assert!(!servers.has_rescued);
+}

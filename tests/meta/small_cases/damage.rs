@@ -1,0 +1,121 @@
+//! Replicas that halt come back without a restart, and a consumer's damaged log loses no message.
+
+use jetwake::event::{ConsumerAction, Failure};
+use jetwake::ids::Sequence;
+use jetwake::wire::{AckPolicy, AppendEntry, ConsumerConfig};
+
+use super::*;
+
+fn damage() -> Damage {
+    Damage { file: "segment".into(), offset: None, what: "no response".into() }
+}
+
+fn fail_loads(event: Event) -> Event {
+    let Event::Loaded { load, .. } = event else { return event };
+    Event::LoadFailed { load, failure: Failure::Io(damage()) }
+}
+
+fn fail_reads(event: Event) -> Event {
+    let Event::Read { load, .. } = event else { return event };
+    Event::LoadFailed { load, failure: Failure::Io(damage()) }
+}
+
+/// Record 1 is the leader's first, so this hits the second request.
+fn corrupt_third_record(event: Event) -> Event {
+    let Event::Loaded { load, mut records } = event else { return event };
+    let is_corrupt = |it: &Bytes| AppendEntry::decode(it).unwrap().previous_index.get() == 2;
+    records.truncate(records.iter().position(is_corrupt).unwrap_or(usize::MAX));
+    match records.is_empty() {
+        true => Event::LoadFailed { load, failure: Failure::Damaged(damage()) },
+        false => Event::Loaded { load, records },
+    }
+}
+
+fn reverse_messages(mut event: Event) -> Event {
+    if let Event::Read { messages, .. } = &mut event {
+        messages.reverse();
+    }
+    event
+}
+
+#[test]
+fn a_halted_replica_opens_again_or_copies_its_peers() {
+    for shape in [Shape::Configured, Shape::Assigned] {
+        for (row, (fault, count, is_rebuilt)) in [
+            (fail_loads as fn(_) -> _, 1, false),
+            (fail_loads, 3, false),
+            (fail_reads, 3, false),
+            (reverse_messages, 1, false),
+            (reverse_messages, 2, true),
+            (reverse_messages, 3, true),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            println!("{shape:?}, row {row}");
+            let mut servers = prepare(shape, &vec![Intact; count]);
+            servers.fault = Some(fault);
+            (0..count).for_each(|at| servers.start(at));
+            servers.wait(SECOND * 50);
+            assert_eq!(servers.list()["halted"][0]["server"] == "n1", !is_rebuilt);
+            assert_eq!(servers.copies.len(), usize::from(is_rebuilt));
+            servers.fault = None;
+            servers.converge().and_then(|()| servers.serve()).unwrap();
+            servers.keeps(&servers.acked).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_consumer_delivers_the_messages_of_a_corrupt_record_again() {
+    let config = ConsumerConfig { ack_policy: AckPolicy::Explicit, ..ConsumerConfig::default() };
+    let mut servers = Servers::stopped(1, [("C".into(), GroupKind::Consumer(config))]);
+    servers.start(0);
+    servers.tick();
+    for sequence in (1..=4).map(Sequence::new) {
+        servers.ask(0, GroupId(0), Request::Consumer(ConsumerAction::Deliver { sequence }));
+    }
+    servers.fault = Some(corrupt_third_record);
+    // The second start reads the snapshot that has replaced the record.
+    for _ in 0..2 {
+        servers.stop(0);
+        servers.start(0);
+        servers.operate("leader", |it| it.leads(0, GroupId(0))).unwrap();
+        let state = servers.node(0).consumer(GroupId(0)).unwrap().state();
+        assert_eq!((state.delivered.stream.get(), state.pending.len()), (1, 1));
+    }
+}
+
+#[test]
+fn an_only_replica_skips_sequences_if_no_message_follows_a_corrupt_record() {
+    let mut servers = Servers::of_shape(Shape::Configured, 1);
+    servers.servers[0].disk = MemoryDisk::buffered();
+    let run = |servers: &mut Servers| {
+        for _ in 0..10 {
+            servers.servers[0].disk.sync();
+            while let Some(event) = servers.servers[0].disk.poll() {
+                servers.queue(0, event);
+            }
+            servers.wait(SECOND / 100);
+        }
+    };
+    servers.start(0);
+    run(&mut servers);
+    while servers.node(0).status(GroupId(0)).unwrap().last.index.get() < 3 {
+        servers.ask(0, GroupId(0), published("S", "x"));
+        run(&mut servers);
+    }
+    let used = *servers.messages(0).unwrap().keys().last().unwrap();
+    // The store loses its unsynced messages, and the first start appends a record without any.
+    for fault in [None, Some(corrupt_third_record as fn(_) -> _)] {
+        servers.stop(0);
+        servers.servers[0].disk.power_cut(|_| 0);
+        servers.fault = fault;
+        servers.start(0);
+        run(&mut servers);
+    }
+    servers.ask(0, GroupId(0), published("S", "x"));
+    run(&mut servers);
+    let messages = servers.messages(0).unwrap();
+    assert!(!messages.contains_key(&used) && messages.keys().last() > Some(&used), "{messages:?}");
+}

@@ -1,0 +1,295 @@
+//! Takes snapshots of whole disks, restores them, and brings the replaced originals back.
+//!
+//! A *witness* is a disk that knows a generation which a restored one lacks. While a restored server
+//! meets only witnesses, its rollback counts as damage, and every rule applies. Once it meets another
+//! server, the groups may fork. Their rules then resume when all servers have compared their histories.
+//!
+//! Invariant: a restored disk has a witness, or is the newest of all. No server could notice any other.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jetwake::command::{Command, Report};
+use jetwake::event::{Impairment, RecoveryStatus};
+use jetwake::ids::GroupId;
+use jetwake::time::{Duration, Time};
+
+use super::losses::Harm;
+use super::{Cluster, Due};
+use crate::checkers::Seen;
+use crate::dice::{Dice, PerMillion};
+use crate::disk::{Image, Rot};
+use crate::engine::Files;
+use crate::generations::Generations;
+use crate::network::Machine;
+
+/// The share of a run's faults that come with a snapshot or a restore.
+const STRIKES: PerMillion = 350_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Restores {
+    /// `None` in a run without restores.
+    dice: Option<Dice>,
+    snapshots: BTreeMap<Machine, Snapshot>,
+    /// Every machine that was ever restored.
+    restored: BTreeSet<Machine>,
+    /// The machines of the last restore with their count of rollbacks then, until all servers agree on it.
+    open: BTreeMap<Machine, u32>,
+    /// Whether one of them has met a server that is no witness.
+    has_partners: bool,
+    /// The groups that may have two histories.
+    forked: BTreeSet<GroupId>,
+}
+
+#[derive(Clone, Debug)]
+struct Snapshot {
+    taken: Time,
+    image: Image,
+    /// An engine's files, and the seed of its next start.
+    files: Option<(Files, u64)>,
+    /// Whether it is the disk that a restore has replaced.
+    is_original: bool,
+}
+
+impl Restores {
+    pub(super) fn is_open(&self) -> bool {
+        !self.open.is_empty()
+    }
+}
+
+impl Cluster {
+    /// Adds restores to a run whose nodes can notice them.
+    pub(crate) fn allow_restores(&mut self, dice: Dice) {
+        let notices = self.has_unlimited_damage() && self.setup.network.names_senders;
+        self.restores.dice = notices.then_some(dice);
+    }
+
+    /// Keeps the disk of a machine that has just stopped, in some cases.
+    pub(super) fn offer_snapshot(&mut self, machine: Machine) {
+        let Restores { dice: Some(dice), snapshots, open, .. } = &mut self.restores else { return };
+        if !self.healed
+            && open.is_empty()
+            && (!snapshots.contains_key(&machine) || dice.chance(200_000))
+        {
+            let snapshot = self.snapshot_disk(machine);
+            self.restores.snapshots.insert(machine, snapshot);
+        }
+    }
+
+    fn snapshot_disk(&mut self, machine: Machine) -> Snapshot {
+        let files = self.files_mut(machine).map(|(files, seed)| (files.clone(), *seed));
+        Snapshot {
+            taken: self.now,
+            image: self.disks[machine.0].image(),
+            files,
+            is_original: false,
+        }
+    }
+
+    /// In some cases stops one, some or all machines, and restores those that have a snapshot.
+    pub(crate) fn disturb_volumes(&mut self, lasts: Duration) {
+        let Some(mut dice) = self.restores.dice.as_mut().map(Dice::fork) else { return };
+        if self.restores.is_open() || !dice.chance(STRIKES) {
+            return;
+        }
+        let first = Machine(dice.place(self.setup.machines));
+        let share = [0, 0, 0, 500_000, 1_000_000][dice.place(5)];
+        let mut chosen = BTreeMap::new();
+        for machine in self.machines() {
+            if machine == first || dice.chance(share) {
+                chosen
+                    .extend(self.restores.snapshots.get(&machine).map(|it| (machine, it.clone())));
+                self.crash_for(machine, dice.duration(&(Duration::ZERO..lasts)));
+            }
+        }
+        while let Some(&machine) = chosen.keys().find(|at| !self.is_noticeable(**at, &chosen)) {
+            chosen.remove(&machine);
+        }
+        if chosen.is_empty() {
+            return;
+        }
+        // No connection and no message outlasts a restore.
+        self.report_links();
+        self.network.forget_old_messages();
+        self.agenda.cancel(|due| matches!(due, Due::Arrival(it) if chosen.contains_key(&it.from) || chosen.contains_key(&it.to)));
+        let are_all = chosen.len() == self.setup.machines;
+        for (machine, snapshot) in chosen {
+            if dice.chance(500_000) {
+                let original = Snapshot { is_original: true, ..self.snapshot_disk(machine) };
+                self.restores.snapshots.insert(machine, original);
+            }
+            self.restore_disk(machine, snapshot);
+        }
+        if are_all {
+            // Nobody will know that the newest disk went back, so no snapshot of that future may return.
+            self.restores.snapshots.clear();
+            self.fork_all();
+        }
+    }
+
+    fn generations(&self, machine: Machine) -> Generations {
+        Generations::read(&self.disks[machine.0].generations)
+    }
+
+    /// Whether one of the disks that are `chosen` would have a witness, or be the newest of all.
+    fn is_noticeable(&self, machine: Machine, chosen: &BTreeMap<Machine, Snapshot>) -> bool {
+        let record = |at| match chosen.get(&at) {
+            Some(snapshot) => Generations::read(&snapshot.image.generations),
+            None => self.generations(at),
+        };
+        let is_older = |at| chosen.get(&at).is_some_and(|it| it.taken <= chosen[&machine].taken);
+        let is_witness = |at| record(at).knows_better(self.peers[machine.0], &record(machine));
+        self.machines().into_iter().any(is_witness) || self.machines().into_iter().all(is_older)
+    }
+
+    fn is_witness(&self, witness: Machine, of: Machine) -> bool {
+        self.generations(witness).knows_better(self.peers[of.0], &self.generations(of))
+    }
+
+    fn restore_disk(&mut self, machine: Machine, snapshot: Snapshot) {
+        let what = if snapshot.is_original {
+            "disks exchanged for their originals"
+        } else {
+            "disks restored"
+        };
+        self.note(Some(machine), what);
+        let mut groups = BTreeSet::from_iter(self.disks[machine.0].groups());
+        let exposed: Vec<_> = groups.iter().map(|group| self.expose(machine, *group)).collect();
+        self.disks[machine.0].restore(snapshot.image);
+        self.forget_pages(machine);
+        if let Some(((files, seed), saved)) = self.files_mut(machine).zip(snapshot.files) {
+            (*files, *seed) = saved;
+        }
+        self.restores.restored.insert(machine);
+        self.restores.open.insert(machine, self.generations(machine).rollbacks());
+        groups.extend(self.disks[machine.0].groups());
+        for group in groups {
+            self.recount_log(machine, group);
+            if self.names_only_itself(machine, group) {
+                self.fork(group);
+            }
+        }
+        exposed.into_iter().for_each(|it| self.note_damage(it));
+    }
+
+    fn fork(&mut self, group: GroupId) {
+        if !self.assigned.is_volatile(group) {
+            self.restores.forked.insert(group);
+            self.losses[group.0 as usize].forgive();
+            self.worsen(group, Harm::Forgotten);
+        }
+    }
+
+    fn fork_all(&mut self) {
+        self.restores.has_partners = true;
+        (0..self.groups.len() as u32).for_each(|group| self.fork(GroupId(group)));
+    }
+
+    /// Whether a restored machine has yet to store that it knows so.
+    fn is_unaware(&self, machine: Machine) -> bool {
+        self.restores
+            .open
+            .get(&machine)
+            .is_some_and(|it| *it == self.generations(machine).rollbacks())
+    }
+
+    /// Whether a replica of a group with a loss may have a history that the others have given up.
+    pub(super) fn may_be_of_other_branch(&self, machine: Machine, group: GroupId) -> bool {
+        self.is_marked_forked(machine, group) || self.is_unaware(machine)
+    }
+
+    /// Lets the operator choose the running groups over a disk with a rescue that they do not know.
+    pub(super) fn end_stand_offs(&mut self) {
+        for machine in self.machines() {
+            let asks = |it: &Impairment| {
+                it.to_string().contains("start this server with an empty directory")
+            };
+            if self.is_up(machine)
+                && self.groups().filter_map(|it| self.impairment(machine, it)).any(asks)
+            {
+                self.note(Some(machine), "rescued copies that the operator gave up");
+                self.spoil_groups(machine, Rot::Wiped, Duration::ZERO);
+                self.delete_files(machine);
+            }
+        }
+    }
+
+    /// Notes that a message arrives.
+    pub(super) fn note_contact(&mut self, from: Machine, to: Machine) {
+        if !self.restores.has_partners && self.is_unaware(to) && !self.is_witness(from, to) {
+            self.note(Some(to), "restored servers that met no witness first");
+            self.fork_all();
+        }
+    }
+
+    pub(super) fn note_new_group(&mut self, group: GroupId) {
+        if self.restores.has_partners {
+            self.fork(group);
+        }
+    }
+
+    /// Ends a restore once no disk knows better than another, and every replica has responded.
+    pub(super) fn review_restores(&mut self) {
+        let is_done = |at| {
+            !self.generations(at).has_pending()
+                && !self.machines().into_iter().any(|of| self.is_witness(at, of))
+        };
+        if self.restores.is_open() && self.machines().into_iter().all(is_done) {
+            if self.restores.open.keys().any(|at| self.is_unaware(*at)) {
+                // A fault has destroyed its last witness.
+                self.fork_all();
+            }
+            self.restores.open.clear();
+            self.restores.has_partners = false;
+            self.restores.forked.iter().for_each(|it| self.losses[it.0 as usize].forgive());
+        }
+    }
+
+    pub(super) fn settle_restores(&mut self) {
+        self.review_restores();
+        self.wait_for("all servers respond to a restore", self.patience(), |it| {
+            !it.restores.is_open()
+        });
+    }
+
+    fn impairment(&self, machine: Machine, group: GroupId) -> Option<&Impairment> {
+        match self.disks[machine.0].log(group)?.standing()? {
+            RecoveryStatus::Impaired(impairment) => Some(impairment),
+            _ => None,
+        }
+    }
+
+    /// Whether a replica is marked as rolled back or forked.
+    pub(super) fn is_displaced(&self, machine: Machine, group: GroupId) -> bool {
+        self.impairment(machine, group)
+            .is_some_and(|it| it.is_of_fork() || it.found.iter().any(|it| it.file == "rollback"))
+    }
+
+    pub(super) fn is_marked_forked(&self, machine: Machine, group: GroupId) -> bool {
+        self.impairment(machine, group).is_some_and(Impairment::is_of_fork)
+    }
+
+    /// Whether a group's rules must not resume yet.
+    pub(super) fn may_be_forked(&self, group: GroupId) -> bool {
+        let is_marked = |at| self.is_marked_forked(at, group);
+        self.restores.forked.contains(&group)
+            && (self.restores.is_open() || self.machines().into_iter().any(is_marked))
+    }
+
+    /// Notes that a group has one history again. It owes what it commits from now on.
+    pub(super) fn end_fork(&mut self, group: GroupId) {
+        if self.restores.forked.remove(&group) {
+            self.jetstream.iter_mut().for_each(|it| it.promises.end_fork(group));
+            self.losses[group.0 as usize].forgive();
+        }
+    }
+
+    /// Whether a report of a rollback or a fork is that of a restored machine, or of a forked group.
+    pub(super) fn is_due_to_restore(&self, machine: Machine, seen: &Seen<'_>) -> bool {
+        let Seen::Commanded(Command::Report { group: Some(group), report: Report::Impaired(_) }) =
+            seen
+        else {
+            return false;
+        };
+        self.restores.restored.contains(&machine) || self.restores.forked.contains(group)
+    }
+}
