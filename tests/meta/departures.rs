@@ -85,7 +85,8 @@ fn a_server_that_missed_its_removal_learns_of_it_and_hands_over_its_only_replica
 fn retire(servers: &mut Servers, which: &[usize]) {
     which.iter().for_each(|at| servers.handle(*at, Event::LameDuck));
     for &at in which {
-        assert!(servers.wait_within(SECOND * 8, |it| !it.node(at).is_needed()));
+        // The survivor first waits for three heartbeats.
+        assert!(servers.wait_within(SECOND * 6, |it| !it.node(at).is_needed()));
         servers.handle(at, Event::Stopping);
         servers.stop(at);
     }

@@ -314,6 +314,11 @@ pub(crate) fn is_impaired_vote(rule: &str, seen: &Seen<'_>, inboxes: &Inboxes) -
         && matches!(seen, Seen::Commanded(Command::Send { subject, .. }) if inboxes.of_votes(subject).is_some())
 }
 
+/// Whether a rule forbids the reports of rollbacks and forks, which a restore may justify.
+pub(crate) fn forbids_rollbacks(rule: &str) -> bool {
+    rule == halt_for_cause::HaltForCause::NAME
+}
+
 fn all(limits: &Limits) -> Vec<Box<dyn Checker>> {
     vec![
         Box::new(one_leader::OneLeader::default()),

@@ -110,7 +110,8 @@ impl Cluster {
         // No connection and no message outlasts a restore.
         self.report_links();
         self.network.forget_old_messages();
-        self.agenda.cancel(|due| matches!(due, Due::Arrival(it) if chosen.contains_key(&it.from) || chosen.contains_key(&it.to)));
+        let involves = |from, to| chosen.contains_key(&from) || chosen.contains_key(&to);
+        self.agenda.cancel(|due| matches!(due, Due::Arrival(it) if involves(it.from, it.to)));
         let are_all = chosen.len() == self.setup.machines;
         for (machine, snapshot) in chosen {
             if dice.chance(500_000) {

@@ -199,7 +199,7 @@ impl Cluster {
                 |group| self.harm(group) == losses::Harm::Forgotten && !self.is_in_memory(group);
             let is_justified = what.contains("a leader contradicts")
                 && group.is_some_and(is_refounded)
-                || self.is_due_to_restore(machine, seen)
+                || checkers::forbids_rollbacks(rule) && self.is_due_to_restore(machine, seen)
                 || checkers::is_impaired_vote(rule, seen, &self.inboxes)
                     && group.is_some_and(|group| self.may_vote(machine, group));
             if !is_justified {

@@ -30,8 +30,8 @@ pub(super) struct Record {
     pub(super) has_restarted: bool,
     /// Whether a restore may have done that, so that a source's position can be of another history.
     pub(super) was_forked: bool,
-    /// The payloads that a stream has logged while it was exempt. No store sees those that their own
-    /// record removes.
+    /// The payloads that a stream has logged while it was exempt. A message that is removed
+    /// within its own record never reaches a store.
     pub(super) logged: BTreeSet<Bytes>,
     /// The messages that a stream has lost, and whose sequences it may have used again.
     pub(super) displaced: Vec<(Sequence, StreamMessage)>,
@@ -175,8 +175,10 @@ impl Cluster {
         let links = promises.links.iter().filter(|(_, source)| source.name == name);
         let links: Vec<_> = links
             .map(|(copy, source)| {
-                let copied =
-                    promises.ever_stored(*copy).filter_map(|(_, it)| publish_number(&it.payload));
+                let stored = promises.ever_stored(*copy).map(|(_, it)| &it.payload);
+                let copied = stored
+                    .chain(&promises.records[copy].logged)
+                    .filter_map(|it| publish_number(it));
                 (
                     *copy,
                     source,
