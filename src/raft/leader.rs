@@ -341,7 +341,7 @@ impl Raft {
     }
 
     /// Sends the first queued append entry, if there is one.
-    fn send_waiting(&mut self, context: &mut Context<'_>) -> bool {
+    pub(super) fn send_waiting(&mut self, context: &mut Context<'_>) -> bool {
         let State::Leader(leader) = &mut self.state else { return false };
         let Some(Waiting { builder, continues }) = leader.waiting.pop_front() else { return false };
         leader.waiting_bytes = match leader.waiting.is_empty() {

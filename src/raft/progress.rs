@@ -134,7 +134,8 @@ impl Raft {
     /// target is a reachable member that lags (`to`, or else the most up-to-date), which may need
     /// more than one election. If no member is reachable, there is no transfer.
     ///
-    /// Queued proposals are dropped, and their clients are notified.
+    /// Queued proposals are dropped, and their clients are notified. An only member appends them
+    /// first, because a consumer in memory has already sent its deliveries.
     ///
     /// # Errors
     /// [`ProposeError::NotLeader`] if this member is not the leader.
@@ -150,6 +151,7 @@ impl Raft {
 
     /// Ends this member's leadership, and makes `target` campaign.
     pub(crate) fn transfer(&mut self, context: &mut Context<'_>, target: Option<PeerId>) {
+        while self.membership.others().is_empty() && self.send_waiting(context) {}
         if let Some(target) = target {
             self.send_append(context, transfer_to(target));
         }

@@ -351,3 +351,28 @@ fn a_restored_majority_that_has_served_prevails_just_after_its_restart() {
     servers.converge().and_then(|()| servers.keeps(&servers.acked)).unwrap();
     assert!(!servers.has_rescued);
 }
+
+#[test]
+fn a_server_that_has_told_a_restored_one_is_not_its_partner_for_a_second_witness() {
+    let mut servers = prepare(Shape::Configured, &[Intact; 3]);
+    let oldest = servers.snapshots().remove(0);
+    (0..3).for_each(|at| servers.start(at));
+    servers.serve().unwrap();
+    let newer = servers.snapshots().remove(2);
+    servers.exchange(0, oldest.clone());
+    servers.converge().and_then(|()| servers.serve()).unwrap();
+    servers.stop(0);
+    servers.exchange(2, newer);
+    servers.tick();
+    // The two witnesses now know different branches of the first server's history.
+    servers.stop(1);
+    servers.exchange(0, oldest);
+    servers.tick();
+    assert!(servers.is_impaired(0));
+    servers.start(1);
+    for _ in 0..100 {
+        servers.wait(SECOND / 20);
+        assert!(!servers.is_impaired(1));
+    }
+    servers.converge().and_then(|()| servers.keeps(&servers.acked)).unwrap();
+}

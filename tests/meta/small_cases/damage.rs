@@ -119,3 +119,20 @@ fn an_only_replica_skips_sequences_if_no_message_follows_a_corrupt_record() {
     let messages = servers.messages(0).unwrap();
     assert!(!messages.contains_key(&used) && messages.keys().last() > Some(&used), "{messages:?}");
 }
+
+/// A consumer in memory has already sent the deliveries that it has only queued.
+#[test]
+fn an_only_member_keeps_its_queued_proposals_when_it_steps_down() {
+    let config = ConsumerConfig { ack_policy: AckPolicy::Explicit, ..ConsumerConfig::default() };
+    let mut servers = Servers::stopped(1, [("C".into(), GroupKind::Consumer(config))]);
+    servers.start(0);
+    servers.tick();
+    let deliver = Request::Consumer(ConsumerAction::Deliver { sequence: Sequence::new(1) });
+    for request in [deliver, Request::StepDown { to: None }] {
+        let (now, id) = (servers.now, servers.next_request());
+        servers.node_mut(0).handle(now, Event::Request { id, group: GroupId(0), request });
+    }
+    servers.poll(0);
+    servers.operate("leader", |it| it.leads(0, GroupId(0))).unwrap();
+    assert_eq!(servers.node(0).consumer(GroupId(0)).unwrap().state().delivered.stream.get(), 1);
+}

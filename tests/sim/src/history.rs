@@ -74,6 +74,8 @@ pub struct History {
     is_lossy: bool,
     /// The sequences at which a rescue has kept another message than the one that was committed.
     disputed: BTreeSet<Sequence>,
+    /// The messages of a survivor's records that the lost majority had replaced.
+    revived: BTreeSet<usize>,
 }
 
 impl History {
@@ -87,6 +89,11 @@ impl History {
     pub(crate) fn dispute(&mut self, sequence: Sequence) {
         self.disputed.insert(sequence);
         self.by_sequence.remove(&sequence);
+    }
+
+    /// Allows a message to share its sequence, because a rescue has kept its replaced record.
+    pub(crate) fn revive(&mut self, id: &Bytes) {
+        self.revived.extend(self.by_id.get(id));
     }
 
     /// Records that a plain group has acknowledged a message. Returns true the first time.
@@ -134,6 +141,12 @@ impl History {
     /// It contradicts an earlier acknowledgement.
     pub fn acknowledge(&mut self, number: usize, sequence: Sequence) -> Result<bool, String> {
         self.acknowledgements += 1;
+        if self.revived.contains(&number)
+            && self.by_sequence.get(&sequence).is_some_and(|it| *it != number)
+        {
+            self.revived.remove(&number);
+            self.dispute(sequence);
+        }
         let name = |number: usize| {
             let id = self.publications.get(number).map_or(&b"?"[..], |message| &message.id[..]);
             id.escape_ascii().to_string()
@@ -337,6 +350,19 @@ mod tests {
         history.ask_delete(Sequence::new(1));
         assert!(history.may_be_at(0, Sequence::new(2)));
         assert_eq!(history.acknowledge(0, Sequence::new(2)), Ok(false));
+    }
+
+    #[test]
+    fn only_a_revived_message_may_share_a_sequence_and_only_one() {
+        let mut history = history();
+        history.note_loss();
+        history.revive(&"b".into());
+        for (number, sequence, is_allowed) in
+            [(0, 1, true), (2, 1, false), (2, 2, true), (1, 1, true), (1, 2, false)]
+        {
+            let result = history.acknowledge(number, Sequence::new(sequence));
+            assert_eq!(result.is_ok(), is_allowed, "{number} as {sequence}");
+        }
     }
 
     #[test]

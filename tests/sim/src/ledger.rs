@@ -79,6 +79,13 @@ pub fn read(record: &Bytes) -> Option<(u64, Rc<AppendEntry>)> {
     READ.with_borrow_mut(|known| known.of(record, decode).cloned())
 }
 
+/// The stream messages in a record.
+pub(crate) fn messages_of(record: &Bytes) -> Vec<records::StreamMessage> {
+    let Some((_, entry)) = read(record) else { return Vec::new() };
+    let normal = entry.entries.iter().filter(|(kind, _)| *kind == 0);
+    normal.filter_map(|(_, it)| records::stream_message(it)).collect()
+}
+
 pub fn digest_of(record: &Bytes) -> Option<u64> {
     READ.with_borrow_mut(|known| known.of(record, decode).map(|(digest, _)| *digest))
 }

@@ -103,6 +103,7 @@ impl Cluster {
             self.suspend_rules(group);
         }
         self.losses[group.0 as usize].harm = harm.max(before);
+        self.note_corrupt_copies(group);
         if harm < Harm::Lossy {
             return;
         }
@@ -393,6 +394,7 @@ impl Cluster {
                 self.refound(machine, group);
             }
             (Command::Report { report: Report::Rescued { .. }, .. }, _) => {
+                self.note_revived(machine, group);
                 self.note_rescue(machine, node, group);
                 // The survivor's last records may delete groups that it still lists now.
                 self.follow_assigned(machine, node);
@@ -419,6 +421,21 @@ impl Cluster {
             self.histories[group.0 as usize].dispute(sequence);
         } else {
             self.violate(ONCE, format!("{machine} stores another message {sequence} of {group}"));
+        }
+    }
+
+    /// Notes the messages of a survivor's records that were replaced by committed ones. The stores do
+    /// not show all such cases, because a record may remove a message that it brings.
+    fn note_revived(&mut self, survivor: Machine, group: GroupId) {
+        let Some((log, known)) = self.disks[survivor.0].log(group).zip(self.ledger.group(group))
+        else {
+            return;
+        };
+        let is_replaced = |at| known.committed(at).is_some_and(|it| Some(it) != log.digest(at));
+        for (_, record) in log.records().skip_while(|(at, _)| !is_replaced(*at)) {
+            for id in ledger::messages_of(record).iter().filter_map(|it| it.message_id()) {
+                self.histories[group.0 as usize].revive(&id);
+            }
         }
     }
 

@@ -15,8 +15,9 @@ use crate::cluster::leaves::JetStream;
 use crate::coverage::{CHECKED, CHECKED_UNTIL_DESTROYED, UNCHECKED_IN_GROUP, UNCHECKED_IN_READER};
 use crate::jetstream::clients::publish_number;
 use crate::jetstream::plan::{BUCKET, DEAD, ORDERS};
+use crate::ledger;
 use crate::numbers::Member;
-use crate::records::{self, StreamMessage};
+use crate::records::StreamMessage;
 
 /// What the checkers have seen of one stream or consumer. Messages go by their publish numbers.
 #[derive(Debug, Default)]
@@ -30,8 +31,8 @@ pub(super) struct Record {
     pub(super) has_restarted: bool,
     /// Whether a restore may have done that, so that a source's position can be of another history.
     pub(super) was_forked: bool,
-    /// The payloads that a stream has logged while it was exempt. A message that is removed
-    /// within its own record never reaches a store.
+    /// The payloads that a stream has logged while it was exempt, or whose records were corrupt then.
+    /// They may never reach a store, nor does a message that is removed within its own record.
     pub(super) logged: BTreeSet<Bytes>,
     /// The messages that a stream has lost, and whose sequences it may have used again.
     pub(super) displaced: Vec<(Sequence, StreamMessage)>,
@@ -53,13 +54,8 @@ impl Promises {
 
     /// Notes a record that a replica appends.
     pub(in crate::cluster) fn append(&mut self, group: GroupId, bytes: &Bytes) {
-        if let Some(record) = self.records.get_mut(&group).filter(|it| it.is_exempt)
-            && let Some((_, entry)) = crate::ledger::read(bytes)
-        {
-            let normal = entry.entries.iter().filter(|(kind, _)| *kind == 0);
-            record.logged.extend(
-                normal.filter_map(|(_, it)| records::stream_message(it)).map(|it| it.payload),
-            );
+        if let Some(record) = self.records.get_mut(&group).filter(|it| it.is_exempt) {
+            record.logged.extend(ledger::messages_of(bytes).into_iter().map(|it| it.payload));
         }
     }
 
@@ -98,6 +94,17 @@ impl Cluster {
         promises.records.entry(group).or_default().is_exempt = true;
         promises.unexplained.retain(|(of, _)| *of != group);
         promises.dropped.retain(|(of, _)| *of != group);
+    }
+
+    /// Counts the messages in an exempt stream's corrupt records as copied. A source that keeps the
+    /// later records cannot copy them again in order, and reports them as lost.
+    pub(in crate::cluster) fn note_corrupt_copies(&mut self, group: GroupId) {
+        let Some(JetStream { promises, .. }) = self.jetstream.as_deref_mut() else { return };
+        for log in self.disks.iter().filter_map(|disk| disk.log(group)) {
+            for record in log.corrupt().filter_map(|index| log.record(index)) {
+                promises.append(group, record);
+            }
+        }
     }
 
     /// Continues the checks of a group from the state of its leader, which is on this node.
