@@ -1,6 +1,7 @@
 //! Asks all servers for their stuck groups on behalf of an operator, and sends them the consent.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
@@ -19,7 +20,7 @@ use crate::internal::api_json::read_required;
 use crate::time::Time;
 use crate::wire::control::RecoveryMessage;
 use crate::wire::control::recovery::Step;
-use crate::wire::control::recovery::{Poll, StuckList};
+use crate::wire::control::recovery::{Condition, Poll, StuckGroup, StuckList};
 use crate::wire::{ApiError, ResponseType};
 
 /// The requests that wait for the servers, oldest first.
@@ -182,12 +183,9 @@ impl Surveys {
                 // Their survivor has stopped, or has not told them of its rescue yet.
                 list.undecided = list.undecided.saturating_add(core::mem::take(&mut list.waiting));
             }
-            let is_futile = survey.confirm && survey.list.groups.is_empty();
-            let why = match host.group().and_then(|meta| meta.raft.leader()) {
-                Some(_) => "raft: leader is known, and no group is stuck",
-                None => "no group is stuck",
-            };
-            let error = is_futile.then(|| ApiError::CLUSTER_RESCUE.with(&[("err", &why)]));
+            let why = objection(host, &survey.list).filter(|_| survey.confirm);
+            let error = why.map(|why| ApiError::CLUSTER_RESCUE.with(&[("err", &why)]));
+            let consents = survey.confirm && error.is_none();
             let response = Response {
                 offline: offline(host, &survey),
                 unreachable: survey.awaited.iter().map(|it| server_name(groups, it)).collect(),
@@ -195,7 +193,7 @@ impl Surveys {
             };
             let response = response.encode();
             host.groups.out.answer(survey.request, response);
-            for (server, ticket) in survey.tickets.into_iter().filter(|_| survey.confirm) {
+            for (server, ticket) in survey.tickets.into_iter().filter(|_| consents) {
                 match server == me {
                     true => confirm(host, ticket),
                     false => send(&mut host.groups.out, me, server, Step::Confirm { ticket }),
@@ -238,6 +236,34 @@ impl Surveys {
         let list = serde_json::to_string(&list).unwrap_or_default();
         send(&mut host.groups.out, host.groups.me, to, Step::Stuck { nonce, ticket, list });
     }
+}
+
+/// The reason why a list cannot be confirmed, if there is one.
+fn objection(host: &MetaHost, list: &StuckList) -> Option<String> {
+    if list.groups.is_empty() {
+        return Some(match host.group().and_then(|meta| meta.raft.leader()) {
+            Some(_) => "raft: leader is known, and no group is stuck".into(),
+            None => "no group is stuck".into(),
+        });
+    }
+    // Of two rescues, the one with less data could prevail.
+    list.groups.iter().find_map(|one| {
+        let rival = list.groups.iter().find(|other| is_unheard_rival(one, other))?;
+        Some(format!(
+            "{} and {} would each continue {}, because they do not reach each other: connect them, \
+             or stop the one with less data",
+            one.survivor, rival.survivor, one.name
+        ))
+    })
+}
+
+/// Whether `other` is the same group, with a survivor that does not respond to that of `one`.
+fn is_unheard_rival(one: &StuckGroup, other: &StuckGroup) -> bool {
+    one.raft_group == other.raft_group
+        && one
+            .replicas
+            .iter()
+            .any(|it| it.server == other.survivor && it.state == Condition::Unreachable)
 }
 
 fn list(host: &mut MetaHost, to: PeerId, nonce: u64, only: Option<String>) {

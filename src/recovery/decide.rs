@@ -207,10 +207,12 @@ pub(crate) fn meet(facts: &Facts<'_>, other: &Replica, has_called: bool) -> Enco
     if incarnation <= own || facts.disk.is_opening {
         return if other.has_leader { Encounter::Ignore } else { Encounter::Apply };
     }
-    // An impaired replica without a leader may need this one's messages.
+    // Without a leader, a replica that is impaired or in a catchup may need this one's messages.
+    let is_whole =
+        other.condition == Condition::Intact && !other.stream.is_some_and(|it| it.catches_up);
     let has_state = other.exists()
         && other.last_index >= incarnation.first_index()
-        && (other.has_leader || other.condition == Condition::Intact);
+        && (other.has_leader || is_whole);
     if has_state {
         Encounter::SetAside(incarnation)
     } else if facts.disk.is_intact {

@@ -76,6 +76,8 @@ struct Watch {
     copies: Vec<(usize, AsideCopy, Vec<Command>)>,
     /// Whether the messages of stream catchups are lost.
     loses_catchups: bool,
+    /// Two servers that do not reach each other.
+    cut: Option<[usize; 2]>,
     /// Changes the first server's events, until a group is set aside.
     fault: Option<fn(Event) -> Event>,
     /// The state machines of the plain group.
@@ -131,7 +133,10 @@ impl Hooks for Watch {
         }
     }
 
-    fn route(servers: &mut Servers, _: usize, to: usize, mut event: Event) {
+    fn route(servers: &mut Servers, from: usize, to: usize, mut event: Event) {
+        if servers.cut.is_some_and(|cut| cut == [from, to] || cut == [to, from]) {
+            return;
+        }
         if let Some(fault) = servers.fault.filter(|_| to == 0) {
             event = fault(event);
         }

@@ -376,3 +376,35 @@ fn a_server_that_has_told_a_restored_one_is_not_its_partner_for_a_second_witness
     }
     servers.converge().and_then(|()| servers.keeps(&servers.acked)).unwrap();
 }
+
+#[test]
+fn a_rescue_is_refused_while_two_survivors_do_not_reach_each_other() {
+    let mut servers = prepare(Shape::Configured, &[Empty, Corrupt, Corrupt]);
+    servers.cut = Some([1, 2]);
+    (0..3).for_each(|at| servers.start(at));
+    servers.wait(SECOND * 30);
+    let id = servers.ask(0, GroupId(0), Request::Rescue { confirm: true, group: None });
+    servers.wait(SECOND * 10);
+    assert!(!servers.has_rescued);
+    assert!(format!("{:?}", servers.answers[&id]).contains("n2 and n3 would each continue S"));
+    servers.cut = None;
+    servers.converge().and_then(|()| servers.keeps(&servers.acked[..2])).unwrap();
+}
+
+#[test]
+fn a_former_member_keeps_its_messages_while_no_rescued_replica_has_them() {
+    let mut servers = prepare(Shape::Configured, &[Intact, Absent, Absent]);
+    servers.start(0);
+    servers.serve().unwrap();
+    servers.acked.pop();
+    servers.loses_catchups = true;
+    servers.start(1);
+    servers.wait(SECOND * 20);
+    servers.stop(0);
+    servers.wait(SECOND * 20);
+    servers.loses_catchups = false;
+    servers.servers[0].disk = MemoryDisk::new();
+    [2, 0].into_iter().for_each(|at| servers.start(at));
+    servers.serve().and_then(|()| servers.converge()).unwrap();
+    servers.keeps(&servers.acked).unwrap();
+}

@@ -41,6 +41,8 @@ pub(crate) struct KeyHistory {
     first: u64,
     /// The key of each revision that it had then.
     inherited: BTreeMap<u64, Bytes>,
+    /// The same for its unreadable revisions. Each counts for writes until a read finds the damage.
+    pub(crate) unreadable: BTreeMap<u64, Bytes>,
 }
 
 impl KeyHistory {
@@ -83,6 +85,7 @@ impl KeyHistory {
         write.response = Some(response);
         if let Response::Stored(revision) | Response::Found(revision) = response
             && number >= self.first
+            && !self.unreadable.contains_key(&revision)
         {
             let floor = self.floors.entry(write.key.clone()).or_default();
             *floor = revision.max(*floor);
@@ -97,7 +100,9 @@ impl KeyHistory {
             let write =
                 self.writes.get(number).ok_or(format!("no client wrote revision {revision}"))?;
             let previous = latest.insert(&write.key, *revision).unwrap_or(0);
-            if write.expected != previous
+            let follows_unreadable = write.expected > previous
+                && self.unreadable.get(&write.expected) == Some(&write.key);
+            if write.expected != previous && !follows_unreadable
                 || write.response.is_some_and(|response| response != Response::Stored(*revision))
             {
                 return Err(format!("revision {revision} follows {previous}, and is {write:?}"));
@@ -117,7 +122,8 @@ impl KeyHistory {
             let possible = match write.response {
                 Some(Response::Stored(revision)) => stored.get(&revision) == Some(number),
                 Some(Response::Found(revision)) => {
-                    let existed = revision == 0 || key_of(revision) == Some(&write.key);
+                    let key = key_of(revision).or(self.unreadable.get(&revision));
+                    let existed = revision == 0 || key == Some(&write.key);
                     existed && revision >= write.floor && revision != write.expected
                 }
                 Some(Response::Conflict) | None => true,
@@ -134,6 +140,23 @@ impl KeyHistory {
 mod tests {
     use super::Response::{Conflict, Found, Stored};
     use super::*;
+
+    #[test]
+    fn only_the_first_write_after_a_loss_may_expect_an_unreadable_revision() {
+        for (expected, linearizable) in
+            [([2, 3], true), ([1, 3], true), ([2, 2], false), ([0, 3], false)]
+        {
+            let mut history = KeyHistory::default();
+            history.resume(3, [(1, "key".into())].into());
+            history.unreadable.insert(2, "key".into());
+            (3..).zip(expected).for_each(|(number, it)| history.begin(number, "key".into(), it));
+            assert_eq!(
+                history.check(&[(3, 3), (4, 4)].into()).is_ok(),
+                linearizable,
+                "{expected:?}"
+            );
+        }
+    }
 
     #[test]
     fn finds_lost_updates_and_stale_or_false_refusals() {

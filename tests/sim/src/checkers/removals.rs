@@ -93,13 +93,21 @@ impl Account {
         };
         let reason =
             reason.map_err(|how| format!("{} removes message {sequence} {how}", config.name))?;
-        self.reasons.insert(sequence, reason);
+        if !self.was_discarded(sequence) {
+            self.reasons.insert(sequence, reason);
+        }
         Ok(reason)
     }
 
     /// Forgets the removals at the sequences that a stream will use again.
     pub(crate) fn forget_from(&mut self, first: Sequence) {
         self.reasons.split_off(&first);
+    }
+
+    /// Whether a message was removed whatever its readers had done. A rescue may undo that removal, but a
+    /// copy has passed the message by then.
+    pub(crate) fn was_discarded(&self, sequence: Sequence) -> bool {
+        self.reasons.get(&sequence).is_some_and(|it| *it != Reason::Release)
     }
 
     /// The removed messages that mirrors and sources must have nevertheless.
@@ -144,6 +152,16 @@ mod tests {
             assert_eq!(found.ok(), reason, "{why:?} {expires:?} {requested}");
             assert!(account.owed().is_empty());
         }
+    }
+
+    #[test]
+    fn a_discarded_message_that_a_rescue_brings_back_is_not_owed_to_copies() {
+        let config = StreamConfig { retention: Interest, ..StreamConfig::new("S", []) };
+        let mut account = Account::default();
+        for why in [Gone::NoRoom, Gone::Removed] {
+            account.explain(&config, &removal(why, None), &Readers::default(), NOW).unwrap();
+        }
+        assert!(account.owed().is_empty());
     }
 
     #[test]

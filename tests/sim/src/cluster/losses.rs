@@ -197,7 +197,9 @@ impl Cluster {
             };
             index < log.last() && logs.any(serves)
         };
+        // A slow disk may not have stored the impairment yet.
         self.disks[machine.0].says_whole(group)
+            && !log.is_impaired()
             && log.has_all_files()
             && log.corrupt().all(has_copy)
     }
@@ -369,6 +371,15 @@ impl Cluster {
         let losses = &mut self.losses[group.0 as usize];
         match (command, self.disks[machine.0].log(group)) {
             (Command::Store { change, mark, .. }, Some(log)) => {
+                if let Some(jetstream) = &mut self.jetstream {
+                    let stored = self.disks[machine.0].store(group).and_then(|it| it.mark());
+                    jetstream.promises.apply(
+                        group,
+                        log,
+                        stored.unwrap_or_default().applied,
+                        touched(mark),
+                    );
+                }
                 let reused = losses.survival.store(change, mark, log, debt);
                 if losses.harm == Harm::Lossy && !self.mirrors_restarted_stream(group) {
                     reused

@@ -659,7 +659,8 @@ impl Cluster {
             let (stored, mut wanted) = (&promises.stored[&group], promises.accounts[&group].owed());
             // A restart is a reason to lose the messages in memory.
             if group == current && !self.is_full(copy) {
-                wanted.extend(self.model(group).messages().keys());
+                let held = self.model(group).messages().keys();
+                wanted.extend(held.filter(|at| !promises.accounts[&group].was_discarded(**at)));
             }
             // The origin's histories use the same sequences, so only payloads tell their messages apart.
             let others = groups.iter().filter(|other| **other != group);

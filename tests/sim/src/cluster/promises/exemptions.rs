@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use jetwake::ids::{GroupId, Sequence};
+use jetwake::ids::{GroupId, Index, Sequence};
 
 use super::{Promises, selects};
 use crate::checkers::removals::Reason;
@@ -16,6 +16,7 @@ use crate::coverage::{CHECKED, CHECKED_UNTIL_DESTROYED, UNCHECKED_IN_GROUP, UNCH
 use crate::jetstream::clients::publish_number;
 use crate::jetstream::plan::{BUCKET, DEAD, ORDERS};
 use crate::ledger;
+use crate::log::Log;
 use crate::numbers::Member;
 use crate::records::StreamMessage;
 
@@ -31,7 +32,7 @@ pub(super) struct Record {
     pub(super) has_restarted: bool,
     /// Whether a restore may have done that, so that a source's position can be of another history.
     pub(super) was_forked: bool,
-    /// The payloads that a stream has logged while it was exempt, or whose records were corrupt then.
+    /// The payloads that a stream has logged or applied while it was exempt, or whose records were corrupt then.
     /// They may never reach a store, nor does a message that is removed within its own record.
     pub(super) logged: BTreeSet<Bytes>,
     /// The messages that a stream has lost, and whose sequences it may have used again.
@@ -56,6 +57,19 @@ impl Promises {
     pub(in crate::cluster) fn append(&mut self, group: GroupId, bytes: &Bytes) {
         if let Some(record) = self.records.get_mut(&group).filter(|it| it.is_exempt) {
             record.logged.extend(ledger::messages_of(bytes).into_iter().map(|it| it.payload));
+        }
+    }
+
+    /// Notes the records that a replica applies. It may have appended them before it was exempt.
+    pub(in crate::cluster) fn apply(
+        &mut self,
+        group: GroupId,
+        log: &Log,
+        after: Index,
+        through: Index,
+    ) {
+        for index in after.max(log.base()).next().get()..=through.min(log.last()).get() {
+            log.record(Index::new(index)).into_iter().for_each(|it| self.append(group, it));
         }
     }
 
@@ -129,6 +143,12 @@ impl Cluster {
                 let held =
                     model.messages().iter().map(|(at, it)| (at.get(), it.message.subject.clone()));
                 clients.keys.resume(clients.numbered, held.collect());
+                let stores = || self.disks.iter().filter_map(|disk| disk.store(group));
+                let unreadable = promises.stored[&group].iter().filter(|(at, _)| {
+                    !model.messages().contains_key(at) && stores().any(|it| it.is_lost(**at))
+                });
+                clients.keys.unreadable =
+                    unreadable.map(|(at, it)| (at.get(), it.subject.clone())).collect();
             }
         }
         let has_letters = promises.find(DEAD) == Some(group);
