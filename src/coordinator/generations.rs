@@ -297,8 +297,9 @@ impl Generations {
             current
         };
         let first_unaware = self.own.first_after(known, at).min(current);
-        let is_abandoned =
-            self.own.disk == known.disk && self.own.is_abandoned_for(known, first_unaware);
+        let is_abandoned = self.own.disk == known.disk
+            && self.own.is_abandoned_for(known, first_unaware)
+            || self.own.was_abandoned_in(known);
         // A run enters the history only after it has acted.
         let acted = self.own.runs[first_unaware..].iter().map(|it| it.id).min();
         let acted = acted.or(self.has_news(last_write).then_some(self.run));

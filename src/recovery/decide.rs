@@ -204,6 +204,9 @@ pub(crate) fn meet(facts: &Facts<'_>, other: &Replica, has_called: bool) -> Enco
             _ => Encounter::SetAside(incarnation),
         };
     }
+    if incarnation == own && has_founded_again(facts, other) {
+        return Encounter::SetAside(incarnation);
+    }
     if incarnation <= own || facts.disk.is_opening {
         return if other.has_leader { Encounter::Ignore } else { Encounter::Apply };
     }
@@ -220,6 +223,23 @@ pub(crate) fn meet(facts: &Facts<'_>, other: &Replica, has_called: bool) -> Enco
     } else {
         Encounter::Ignore
     }
+}
+
+/// Whether this only founder has begun its group again on an empty disk, while `other` was out of reach.
+/// Nothing happens in a group without its only member, so `other` can know nothing that it does not.
+fn has_founded_again(facts: &Facts<'_>, other: &Replica) -> bool {
+    let disk = &facts.disk;
+    let is_only_founder = facts.assignment.is_none()
+        && facts.is_configured_alone
+        && matches!(facts.kind, Kind::Stream | Kind::Consumer)
+        && Incarnation::of(disk.term) == Incarnation::default()
+        && disk.is_alone
+        && disk.others_ever.is_empty();
+    let has_grown = other.has_records() && other.previous_members.len() > 1;
+    let knows_more = other.commit > disk.last_index
+        || other.last_term > disk.term && !other.is_term_assumed
+        || has_grown && !disk.is_compacted;
+    is_only_founder && disk.is_intact && !disk.is_opening && knows_more
 }
 
 /// Whether a configured group is new, or has grown beyond its emptied founders.

@@ -80,6 +80,8 @@ pub(crate) struct Disk<'a> {
     /// Whether a snapshot has yet to replace a corrupt record.
     pub(crate) is_corrupt: bool,
     pub(crate) term: Term,
+    /// Whether a snapshot has replaced the log's first records.
+    pub(crate) is_compacted: bool,
     /// The end of the readable log.
     pub(crate) last_index: Index,
     /// Whether the log or a stream's store has any record, readable or not.

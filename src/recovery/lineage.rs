@@ -80,6 +80,17 @@ impl History {
         known.lineage(&Self { runs: self.runs[..runs].to_vec(), ..*self }) != Lineage::Continues
     }
 
+    /// Whether a known history continues this one, and has found it abandoned since. The same snapshot
+    /// is then being restored again.
+    pub(crate) fn was_abandoned_in(&self, known: &Self) -> bool {
+        let own = |run: &Run| self.runs.iter().find(|it| it.id == run.id);
+        let Some(last) = known.runs.iter().rposition(|it| own(it).is_some()) else { return false };
+        // The mark is on the first run of the branch, or follows a branch that began within a run.
+        let mut marked =
+            known.runs.iter().take(last + 2).filter(|it| it.origin == Origin::Abandoned);
+        marked.any(|run| own(run).is_none_or(|it| it.origin != Origin::Abandoned))
+    }
+
     /// Raises the generation, in the run with this id.
     pub(crate) fn advance(&mut self, id: u64) {
         match self.runs.last_mut() {

@@ -23,7 +23,7 @@ use jetwake::wire::{StreamConfig, StreamMessage};
 use jetwake::{Command, Event, GroupId, GroupKind, GroupName, Limits, Node, Request, Setup};
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Hooks};
+use crate::cluster::{Cluster, Hooks, server_name};
 use crate::rig::{META, api, published};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -265,6 +265,9 @@ impl Servers {
         let config = server.config.clone();
         self.names.insert((at, GroupId(0)), config.groups[0].name.clone());
         self.servers[at].node = Some(Node::start(self.now, config, &setup).unwrap());
+        if self.servers[at].config.groups[0].members.len() < self.count() {
+            self.queue(at, Event::ServersNamed((0..self.count()).map(server_name).collect()));
+        }
         self.queue(at, Event::Client(ClientEvent::Connected { max_payload: 1 << 20 }));
         if self.is_plain() {
             self.entries.insert(at, BTreeMap::new());

@@ -35,6 +35,7 @@ pub(crate) fn facts<'a>(group: &'a Group, cluster: &'a ClusterFacts) -> Facts<'a
         is_forked: raft.recovery().is_forked(),
         is_corrupt: raft.corrupt_through.is_some(),
         term: raft.term(),
+        is_compacted: raft.log().base().index > Index::ZERO,
         last_index: raft.last_index(),
         has_records: raft.recovery().stored_end(raft.log()).index > Index::ZERO
             || stream.is_some_and(|it| it.position().index > Index::ZERO),

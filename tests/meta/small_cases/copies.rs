@@ -78,9 +78,8 @@ fn a_replica_whose_committed_record_is_contradicted_rebuilds_itself() {
 fn an_emptied_founder_that_hears_nobody_founds_a_plain_group_only_with_consent() {
     let mut servers = Servers::of_shape(Shape::Configured, 3);
     servers.servers[0].config.groups[0].kind = GroupKind::Plain;
-    let names = servers.servers[0].config.groups[0].members.split_off(1);
+    servers.servers[0].config.groups[0].members.truncate(1);
     servers.start(0);
-    servers.node_mut(0).handle(Time::ZERO, Event::ServersNamed(names));
     servers.wait(SECOND * 60);
     assert!(!servers.leads(0, GroupId(0)));
     servers.operate("leader", |it| it.leads(0, GroupId(0))).unwrap();
@@ -179,6 +178,20 @@ fn a_snapshot_from_an_abandoned_history_yields_to_the_majority() {
     (0..2).for_each(|at| servers.start(at));
     servers.wait(SECOND * 30);
     assert!(!servers.publish());
+    servers.start(2);
+    servers.converge().unwrap();
+    assert_eq!(servers.messages(0), live);
+
+    // The history that the others now know continues that snapshot.
+    [0, 2].into_iter().for_each(|at| servers.stop(at));
+    servers.wait(SECOND * 30);
+    servers.exchange(0, abandoned[0].clone());
+    servers.tick();
+    let standing = servers.node(0).status(GroupId(0)).unwrap().standing;
+    assert!(
+        matches!(&standing, jetwake::event::RecoveryStatus::Impaired(it) if it.found.iter().all(|it| it.file == "fork")),
+        "{standing:?}"
+    );
     servers.start(2);
     servers.converge().unwrap();
     assert_eq!(servers.messages(0), live);
@@ -407,4 +420,20 @@ fn a_former_member_keeps_its_messages_while_no_rescued_replica_has_them() {
     [2, 0].into_iter().for_each(|at| servers.start(at));
     servers.serve().and_then(|()| servers.converge()).unwrap();
     servers.keeps(&servers.acked).unwrap();
+}
+
+#[test]
+fn a_founder_that_has_begun_its_stream_again_yields_to_the_member_that_it_had_added() {
+    let mut servers = Servers::of_shape(Shape::Configured, 2);
+    servers.servers.iter_mut().for_each(|it| it.config.groups[0].members.truncate(1));
+    (0..2).for_each(|at| servers.start(at));
+    servers.serve().unwrap();
+    servers.ask(0, GroupId(0), Request::AddPeer { peer: servers.peer(1) });
+    servers.converge().and_then(|()| servers.serve()).unwrap();
+    servers.stop(1);
+    servers.exchange(0, MemoryDisk::new());
+    (0..5).for_each(|_| servers.serve().unwrap());
+    servers.start(1);
+    servers.converge().and_then(|()| servers.keeps(&servers.acked[..2])).unwrap();
+    assert!(servers.copies.iter().any(|(at, copy, _)| *at == 0 && copy.messages == 5));
 }

@@ -41,7 +41,8 @@ pub(crate) struct KeyHistory {
     first: u64,
     /// The key of each revision that it had then.
     inherited: BTreeMap<u64, Bytes>,
-    /// The same for its unreadable revisions. Each counts for writes until a read finds the damage.
+    /// The same for its unreadable revisions. Each counts until a read finds the damage, and
+    /// again if the disk recovers.
     pub(crate) unreadable: BTreeMap<u64, Bytes>,
 }
 
@@ -111,6 +112,7 @@ impl KeyHistory {
         let key_of = |revision| {
             self.inherited
                 .get(&revision)
+                .or(self.unreadable.get(&revision))
                 .or_else(|| Some(&self.writes.get(stored.get(&revision)?)?.key))
         };
         for (key, floor, revision) in &self.gets {
@@ -122,8 +124,7 @@ impl KeyHistory {
             let possible = match write.response {
                 Some(Response::Stored(revision)) => stored.get(&revision) == Some(number),
                 Some(Response::Found(revision)) => {
-                    let key = key_of(revision).or(self.unreadable.get(&revision));
-                    let existed = revision == 0 || key == Some(&write.key);
+                    let existed = revision == 0 || key_of(revision) == Some(&write.key);
                     existed && revision >= write.floor && revision != write.expected
                 }
                 Some(Response::Conflict) | None => true,

@@ -52,6 +52,8 @@ pub(super) struct Losses {
     pub(super) found_unreadable: Vec<RangeInclusive<Sequence>>,
     /// The members that were set aside after the faults.
     rejoining: Vec<Machine>,
+    /// The founder that has begun a second history, until it sets that aside.
+    pub(super) blind_founder: Option<Machine>,
 }
 
 impl Losses {
@@ -367,7 +369,8 @@ impl Cluster {
             return;
         }
         let is_former = self.is_former(machine, group);
-        let debt = if is_former { Debt::Kept } else { Debt::Served };
+        let is_blind = self.losses[group.0 as usize].blind_founder == Some(machine);
+        let debt = if is_former || is_blind { Debt::Kept } else { Debt::Served };
         let losses = &mut self.losses[group.0 as usize];
         match (command, self.disks[machine.0].log(group)) {
             (Command::Store { change, mark, .. }, Some(log)) => {
@@ -404,6 +407,9 @@ impl Cluster {
                 }
                 self.refound(machine, group);
             }
+            (Command::Report { report: Report::Role { role: Role::Candidate, .. }, .. }, _) => {
+                self.note_blind_founding(machine, group);
+            }
             (Command::Report { report: Report::Rescued { .. }, .. }, _) => {
                 self.note_revived(machine, group);
                 self.note_rescue(machine, node, group);
@@ -432,6 +438,26 @@ impl Cluster {
             self.histories[group.0 as usize].dispute(sequence);
         } else {
             self.violate(ONCE, format!("{machine} stores another message {sequence} of {group}"));
+        }
+    }
+
+    /// Notes that the emptied only founder of a configured group begins it again, because it reaches no
+    /// other replica. Nothing distinguishes that from its first start.
+    fn note_blind_founding(&mut self, founder: Machine, group: GroupId) {
+        let is_configured = (group.0 as usize) < self.setup.groups.len();
+        let is_empty =
+            |at: Machine| self.disks[at.0].log(group).is_none_or(|it| it.last() == Index::ZERO);
+        let is_unreachable = |at| {
+            !self.is_up(at) || self.network.is_cut(at, founder) || self.network.is_cut(founder, at)
+        };
+        if is_configured
+            && self.harm(group) == Harm::Damaged
+            && is_empty(founder)
+            && self.names_only_itself(founder, group)
+            && self.machines().into_iter().all(|at| is_empty(at) || is_unreachable(at))
+        {
+            self.losses[group.0 as usize].blind_founder = Some(founder);
+            self.worsen(group, Harm::Forgotten);
         }
     }
 
@@ -574,6 +600,7 @@ impl Cluster {
 
     /// Notes that an operator can still read what a replica has.
     pub(super) fn note_set_aside(&mut self, machine: Machine, group: GroupId) {
+        self.losses[group.0 as usize].blind_founder.take_if(|it| *it == machine);
         if self.healed && self.names_itself(machine, group) {
             self.losses[group.0 as usize].rejoining.push(machine);
         }

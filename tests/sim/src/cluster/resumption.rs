@@ -76,6 +76,7 @@ impl Cluster {
         };
         let has_recovered = !self.assigned.gone.contains(&group)
             && !self.may_be_forked(group)
+            && self.losses[group.0 as usize].blind_founder.is_none()
             && !self.machines().into_iter().any(is_rival)
             && !self.machines_of(&status.members).into_iter().any(is_ahead)
             && disk.says_whole(group)
