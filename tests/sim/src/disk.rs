@@ -529,6 +529,12 @@ impl Disk {
         let covered = disk.unsynced.partition_point(|id| Some(*id) <= covers);
         disk.unsynced.drain(..covered);
         disk.store.sync(covered);
+        // The sync has repeated the writes, without the damage that they have suffered since.
+        for (first, last, counted) in disk.store.current().lost_ranges() {
+            disk.store.for_each_copy(|it| {
+                it.messages().contains_key(&last) && it.lose_range(first, last, counted)
+            });
+        }
         Done { events: smallvec![Event::StoreSynced { group, through }], ..Done::default() }
     }
 
@@ -703,6 +709,24 @@ mod tests {
         assert!(disk.has_failed() && disk.durable_log(GROUP).unwrap().last() == Index::ZERO);
         disk.crash();
         assert!(!disk.has_failed());
+    }
+
+    #[test]
+    fn a_message_that_was_corrupted_before_its_sync_stays_corrupt() {
+        let (mut disk, id, sequence) = (disk(4), StoreId::new, jetwake::ids::Sequence::new(1));
+        let mark = StoreMark { first: sequence, last: sequence, ..StoreMark::default() };
+        let places = vec![jetwake::command::Place { sequence, offset: 0, length: 1 }];
+        disk.take(
+            Time::ZERO,
+            id(1),
+            GROUP,
+            StoreChange::Messages { block: "x".into(), places },
+            mark,
+        )
+        .unwrap();
+        while !disk.corrupt(GROUP, Index::ZERO) {}
+        disk.store_synced(GROUP, id(1), Some(id(1)));
+        assert!(disk.groups[&GROUP].store.durable().is_lost(sequence));
     }
 
     #[test]

@@ -103,6 +103,11 @@ impl Store {
         apart
     }
 
+    /// The arguments of [`lose_range`](Self::lose_range) for each unreadable range.
+    pub(crate) fn lost_ranges(&self) -> Vec<(Sequence, Sequence, bool)> {
+        self.lost.iter().map(|(first, (last, counted))| (*first, *last, *counted)).collect()
+    }
+
     pub fn lose_all(&mut self) {
         *self = Self { missing: true, ..Self::default() };
     }

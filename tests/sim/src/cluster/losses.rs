@@ -236,7 +236,9 @@ impl Cluster {
             absent.extend(self.voters(group).iter().filter(is_closed));
         }
         // After a loss in the meta group, empty replicas do not show that the data is nowhere else.
-        let is_unharmed = self.harm(group) == Harm::None && !has_lost_meta;
+        let is_unharmed = self.harm(group) == Harm::None
+            && !has_lost_meta
+            && !self.may_be_lost_plain_group(group);
         if absent.is_empty() && (is_unharmed || self.is_in_memory(group)) {
             return false;
         }
@@ -280,6 +282,13 @@ impl Cluster {
                 intact().count() < needed || !intact().any(|at| has_messages(at) && can_repair(at))
             },
         )
+    }
+
+    /// Whether a plain group is placed on one server, which cannot tell from its damaged meta log that
+    /// it has never had a replica.
+    fn may_be_lost_plain_group(&self, group: GroupId) -> bool {
+        self.groups[group.0 as usize] == GroupKind::Plain
+            && self.assigned.forgetful.iter().any(|at| self.voters(group).iter().eq([*at]))
     }
 
     /// Notes what a replica has, before a fault that may destroy some of it.
