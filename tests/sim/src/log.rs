@@ -131,6 +131,7 @@ impl Log {
         self.data.records.clear();
         self.digests.clear();
         self.data.base = Index::ZERO;
+        self.corruption.records.clear();
         self.corruption.missing = true;
     }
 
@@ -289,6 +290,14 @@ mod tests {
 
     fn place(index: u64, length: u64) -> LogChange {
         LogChange::PlaceSnapshot { index: Index::new(index), term: Term::new(1), length }
+    }
+
+    #[test]
+    fn a_deleted_file_takes_its_corrupt_records_with_it() {
+        let mut log = Log::default();
+        log.spoil_record(Index::new(1));
+        log.lose_records();
+        assert!(log.is_readable(Index::new(1)));
     }
 
     #[test]
