@@ -100,6 +100,8 @@ impl Generations {
         let Record { own, peers, pending, cut_off } = Record::decode(stored).unwrap_or_default();
         pace.cluster.keeps_generations = true;
         pace.cluster.was_cut_off = cut_off;
+        pace.cluster.disk_since =
+            (own.disk > 0 && own.rollbacks == 0).then_some(Time::from_nanos(own.disk));
         host.is_view_stale = true;
         let mut this = Self {
             subject: Comparison::subject(*me),

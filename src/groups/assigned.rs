@@ -384,9 +384,7 @@ impl Groups {
             .map(GroupId)
             .map_err(|_| String::from("this server has run out of group ids"))?;
         self.out.push(Command::OpenGroup { group, name: name.clone(), storage });
-        // A plain group needs its topic only to name its leader.
-        let created = if kind == GroupKind::Plain { Default::default() } else { topic.created };
-        let topic = Some(Topic { created, ..topic });
+        let topic = Some(topic);
         let new = NewGroup { name: name.clone(), members, kind, topic, sync, preferred, founding };
         self.add_group(group, new);
         if self.view.meta.as_ref().is_some_and(|meta| meta.is_self_managed) {

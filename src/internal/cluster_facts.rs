@@ -13,6 +13,8 @@ pub(crate) struct ClusterFacts {
     pub(crate) recovers: bool,
     /// See [`Event::Generations`](crate::event::Event::Generations).
     pub(crate) keeps_generations: bool,
+    /// The server's first start on this disk, if that is known and the disk never went back in time.
+    pub(crate) disk_since: Option<Time>,
     /// The wall-clock time since which an earlier run was cut off, until this one has caught up.
     pub(crate) was_cut_off: Option<Time>,
     /// Whether this server has caught up with a meta leader since it started.

@@ -299,10 +299,15 @@ pub(crate) fn has_lost_replica(facts: &Facts<'_>, vacancy: Vacancy) -> bool {
     if facts.policy.in_memory {
         return is_replicated || vacancy.was_replicated;
     }
+    if facts.kind == Kind::Plain && vacancy.is_of_this_disk && !vacancy.was_meta_impaired {
+        // The server has stopped during the creation. A stream can afford the doubt, and skips sequences.
+        return false;
+    }
     // An emptied server may have stopped just after it recovered the meta group's log. Only another
     // replica would still show that.
     let may_be_emptied = vacancy.was_meta_impaired || !is_replicated && vacancy.is_meta_replicated;
     // A restore may state an earlier time of creation, and no client has seen its stream.
     let matters = is_replicated || !vacancy.is_from_backup && facts.kind != Kind::Consumer;
-    matters && may_be_emptied && !vacancy.is_of_this_run
+    // On an emptied server, a wrong clock must not let a plain group start empty.
+    matters && may_be_emptied && (!vacancy.is_of_this_run || facts.kind == Kind::Plain)
 }

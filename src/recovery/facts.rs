@@ -149,6 +149,8 @@ pub(crate) struct Vacancy {
     /// Whether the time of its creation lies after this server's start, and the server has kept its
     /// meta log since. Another history of the meta group may have had the replica erased.
     pub(crate) is_of_this_run: bool,
+    /// Whether that time lies after the server's first start on this disk.
+    pub(crate) is_of_this_disk: bool,
     /// Whether it is being restored from a backup.
     pub(crate) is_from_backup: bool,
     /// Whether this server's replica of the meta group has been impaired since the start.

@@ -28,6 +28,11 @@ impl Incarnation {
         Some(Self(u64::from(count) << 8 | u64::from(rank)))
     }
 
+    /// Whether the two have had as many rescues, and so neither continues the other.
+    pub(crate) const fn rivals(self, other: Self) -> bool {
+        self.0 >> 8 == other.0 >> 8 && self.0 != other.0
+    }
+
     pub(crate) const fn first_term(self) -> Term {
         Term::new(self.0 << SHIFT)
     }

@@ -114,6 +114,17 @@ impl View<'_> {
         named.chain(self.servers).copied().chain([self.me]).collect()
     }
 
+    /// Whether a forked replica comes from a rescue in whose place the intact ones have had another.
+    fn is_of_abandoned_rescue(&self, replica: &Replica) -> bool {
+        let is_live = |(_, it): (_, &Replica)| {
+            it.condition == Condition::Intact
+                && it.has_records()
+                && it.takes_part
+                && Incarnation::of(it.last_term).rivals(Incarnation::of(replica.last_term))
+        };
+        replica.condition == Condition::Forked && self.existing().any(is_live)
+    }
+
     /// The replica that has most. A log does not show the messages that a catchup has yet to fetch.
     fn survivor(&self) -> Option<PeerId> {
         let by_messages = self.existing().any(|(_, it)| it.stream.is_some_and(|it| it.catches_up));
@@ -140,7 +151,11 @@ impl View<'_> {
                 && self.target.is_none()
                 && self.existing().any(|(_, other)| other.members.contains(peer))
         };
-        let eligible = || self.existing().filter(|(peer, it)| it.takes_part || is_named(peer, it));
+        let eligible = || {
+            self.existing().filter(|(peer, it)| {
+                (it.takes_part || is_named(peer, it)) && !self.is_of_abandoned_rescue(it)
+            })
+        };
         // A state without its last records has existed once, unlike one with a gap.
         let is_bettered = |it: &Replica| eligible().any(|(_, other)| other.fills_gap_of(it));
         eligible().filter(|(_, it)| !is_bettered(it)).max_by_key(rank).map(|(peer, _)| peer)
@@ -372,6 +387,13 @@ mod tests {
                 "{other:?}"
             );
         }
+    }
+
+    #[test]
+    fn an_abandoned_rescue_does_not_outrank_an_intact_replica() {
+        let copy = Replica { condition: Condition::Forked, ..log(260 << 40, 260 << 40, 260 << 40) };
+        let verdict = judge_pair([log(258 << 40, 258 << 40, 258 << 40), copy]);
+        assert_eq!(verdict.survivor, pair()[0]);
     }
 
     #[test]

@@ -55,12 +55,20 @@ struct Hosts {
     dice: Option<Dice>,
     /// Servers that reach only each other.
     island: BTreeSet<usize>,
+    /// The server that is killed when it is about to open a group.
+    doomed: Option<usize>,
 }
 
 type Servers = Cluster<Hosts>;
 
 impl Hooks for Hosts {
     fn intercept(servers: &mut Servers, at: usize, command: Command) -> Option<Command> {
+        if matches!(command, Command::OpenGroup { .. })
+            && servers.doomed.take_if(|it| *it == at).is_some()
+        {
+            servers.kill(at);
+            return None;
+        }
         if let Command::OpenGroup { group, .. } = command
             && servers.node(at).placed_as(group).is_some()
         {
@@ -119,6 +127,7 @@ impl Servers {
                 GroupKind::Meta(MetaConfig { cluster: "C".into(), ..MetaConfig::default() }),
             )],
         );
+        servers.wait(SECOND);
         (0..count).for_each(|at| servers.start(at));
         servers.wait(SECOND * 15);
         servers.manage(GroupChange::Create(placement));
@@ -131,6 +140,7 @@ impl Servers {
         self.kill(at);
         let mut setup = Setup::default();
         setup.sharding.count = self.servers[at].shards;
+        setup.generations = Some(self.servers[at].disk.generations());
         setup.options.clients = Some(Default::default());
         setup.options.server.get_or_insert_default().tags = vec![kind_tag("tape"), server_name(at)];
         self.servers[at].node =
@@ -223,6 +233,19 @@ fn an_emptied_only_replica_waits_for_a_rescue() {
     assert!(servers.propose(0, SessionId::OPEN).is_err());
     servers.ask(0, META, Request::Rescue { confirm: true, group: None });
     servers.wait(SECOND * 5);
+    servers.open_session();
+}
+
+#[test]
+fn a_kill_during_the_creation_of_an_only_replica_needs_no_rescue() {
+    let mut servers = Servers::with_tape(3, on(0));
+    servers.manage(GroupChange::Delete);
+    servers.doomed = Some(2);
+    _ = servers.try_manage(GroupChange::Create(on(2)));
+    servers.wait(SECOND * 15);
+    assert_eq!(servers.doomed, None);
+    servers.start(2);
+    servers.wait(SECOND * 15);
     servers.open_session();
 }
 

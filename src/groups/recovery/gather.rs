@@ -96,6 +96,11 @@ pub(super) fn vacancy(groups: &Groups, group: &Group, disk: &Opened) -> Vacancy 
         was_replicated: group.wanted.as_ref().is_some_and(|it| it.was_replicated()),
         is_of_this_run: this_run.contains(&group.info.created())
             && !groups.superseded.has_replaced_meta,
+        is_of_this_disk: groups
+            .pace
+            .cluster
+            .disk_since
+            .is_some_and(|it| by_peers(it) <= group.info.created()),
         is_from_backup: group.stream().is_some_and(|it| it.config().restore_id().is_some()),
         was_meta_impaired: meta.is_some_and(|it| it.was_impaired),
         is_meta_replicated: meta.is_some_and(|it| !it.others.is_empty()),
