@@ -715,15 +715,9 @@ mod tests {
     fn a_message_that_was_corrupted_before_its_sync_stays_corrupt() {
         let (mut disk, id, sequence) = (disk(4), StoreId::new, jetwake::ids::Sequence::new(1));
         let mark = StoreMark { first: sequence, last: sequence, ..StoreMark::default() };
-        let places = vec![jetwake::command::Place { sequence, offset: 0, length: 1 }];
-        disk.take(
-            Time::ZERO,
-            id(1),
-            GROUP,
-            StoreChange::Messages { block: "x".into(), places },
-            mark,
-        )
-        .unwrap();
+        let places = vec![jetwake::command::Place { sequence, offset: 0, length: 10 }];
+        let change = StoreChange::Messages { block: vec![4; 10].into(), places };
+        disk.take(Time::ZERO, id(1), GROUP, change, mark).unwrap();
         while !disk.corrupt(GROUP, Index::ZERO) {}
         disk.store_synced(GROUP, id(1), Some(id(1)));
         assert!(disk.groups[&GROUP].store.durable().is_lost(sequence));
