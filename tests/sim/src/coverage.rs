@@ -12,6 +12,15 @@ pub(crate) const CHECKED_UNTIL_DESTROYED: &str = "messages checked until destroy
 pub(crate) const UNCHECKED_IN_GROUP: &str = "messages exempt in their group";
 pub(crate) const UNCHECKED_IN_READER: &str = "messages exempt in a reader";
 
+/// The rare cases for which a rule makes an exception. A summary counts each.
+pub(crate) mod waived {
+    pub(crate) const REVIVED: &str = "waived: replaced messages that a survivor kept";
+    pub(crate) const UNDONE_REMOVALS: &str = "waived: removed messages that a loss brought back";
+    pub(crate) const UNREADABLE_REVISIONS: &str = "waived: unreadable revisions of keys";
+    pub(crate) const NEW_PLAIN_GROUP: &str = "waived: new plain groups that needed a rescue";
+    pub(crate) const UNFOUND_CORRUPTION: &str = "waived: pairs that went on from a corrupt member";
+}
+
 /// The states that a few hundred runs reach.
 pub const STATES: &[&str] = &[
     "addresses learned from a peer",

@@ -42,7 +42,7 @@ pub(crate) struct KeyHistory {
     /// The key of each revision that it had then.
     inherited: BTreeMap<u64, Bytes>,
     /// The same for its unreadable revisions. Each counts until a read finds the damage, and
-    /// again if the disk recovers.
+    /// again if the disk recovers, but not after the key's next write.
     pub(crate) unreadable: BTreeMap<u64, Bytes>,
 }
 
@@ -156,6 +156,21 @@ mod tests {
                 linearizable,
                 "{expected:?}"
             );
+        }
+    }
+
+    #[test]
+    fn no_get_returns_an_unreadable_revision_once_the_key_is_written_again() {
+        for is_written in [false, true] {
+            let mut history = KeyHistory::default();
+            history.resume(3, BTreeMap::new());
+            history.unreadable.insert(2, "key".into());
+            history.begin(3, "key".into(), 0);
+            if is_written {
+                history.end(3, Stored(3));
+            }
+            history.got(4, "key".into(), history.floor(&"key".into()), 2);
+            assert_eq!(history.check(&[(3, 3)].into()).is_err(), is_written);
         }
     }
 

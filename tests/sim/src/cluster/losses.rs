@@ -2,18 +2,19 @@
 //!
 //! Invariant: every judgement here comes from the contents of the disks, not from a node's status.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use jetwake::command::{Command, Report, Role};
 use jetwake::config::GroupKind;
-use jetwake::event::Event;
+use jetwake::event::{Damaged, Event};
 use jetwake::ids::{GroupId, Index, Sequence, Term};
 
 use super::Cluster;
 use crate::checkers::acked_kept::Contents;
 use crate::checkers::committed_stays::touched;
 use crate::checkers::survival::{Copies, Debt, Item, ONCE, SURVIVES, Survival};
+use crate::coverage::waived;
 use crate::log::Log;
 use crate::membership::Voters;
 use crate::network::Machine;
@@ -50,6 +51,8 @@ pub(super) struct Losses {
     pub(super) destroyed: Vec<Sequence>,
     /// The messages that a node has failed to read.
     pub(super) found_unreadable: Vec<RangeInclusive<Sequence>>,
+    /// The machines whose nodes may have been told of the corrupt records in their logs.
+    found_corrupt: BTreeSet<Machine>,
     /// The members that were set aside after the faults.
     rejoining: Vec<Machine>,
     /// The founder that has begun a second history, until it sets that aside.
@@ -105,7 +108,10 @@ impl Cluster {
             self.suspend_rules(group);
         }
         self.losses[group.0 as usize].harm = harm.max(before);
-        self.note_corrupt_copies(group);
+        for machine in self.machines() {
+            let members = self.log_end(machine, group).map(|end| end.voters).unwrap_or_default();
+            self.note_corrupt_copies(machine, group, &members.iter().collect::<Vec<_>>());
+        }
         if harm < Harm::Lossy {
             return;
         }
@@ -127,8 +133,19 @@ impl Cluster {
         }
     }
 
-    /// Notes the messages that a node finds unreadable. The event does not name their group.
+    /// Notes the records and messages that a node finds unreadable. Not every event names their group.
     pub(super) fn follow_unreadable(&mut self, machine: Machine, event: &Event) {
+        if let Event::Opened { .. }
+        | Event::LoadFailed { .. }
+        | Event::Corrupt { damaged: Damaged::Log(_), .. } = event
+        {
+            for (group, losses) in (0..).map(GroupId).zip(&mut self.losses) {
+                match self.disks[machine.0].log(group).and_then(Log::first_corrupt) {
+                    Some(_) => losses.found_corrupt.insert(machine),
+                    None => losses.found_corrupt.remove(&machine),
+                };
+            }
+        }
         let Event::MessagesLost { lost, .. } = event else { return };
         for (group, losses) in (0..).map(GroupId).zip(&mut self.losses) {
             let store = self.disks[machine.0].store(group);
@@ -284,10 +301,11 @@ impl Cluster {
         )
     }
 
-    /// Whether a plain group is placed on one server, which cannot tell from its damaged meta log that
+    /// Whether a new plain group is placed on one server, which cannot tell from its damaged meta log that
     /// it has never had a replica.
     fn may_be_lost_plain_group(&self, group: GroupId) -> bool {
         self.groups[group.0 as usize] == GroupKind::Plain
+            && self.losses[group.0 as usize].leaders.is_empty()
             && self.assigned.forgetful.iter().any(|at| self.voters(group).iter().eq([*at]))
     }
 
@@ -422,6 +440,7 @@ impl Cluster {
             (Command::Report { report: Report::Rescued { .. }, .. }, _) => {
                 self.note_revived(machine, group);
                 self.note_rescue(machine, node, group);
+                self.note_corrupt_copies(machine, group, &[]);
                 // The survivor's last records may delete groups that it still lists now.
                 self.follow_assigned(machine, node);
             }
@@ -481,6 +500,7 @@ impl Cluster {
         for (_, record) in log.records().skip_while(|(at, _)| !is_replaced(*at)) {
             for id in ledger::messages_of(record).iter().filter_map(|it| it.message_id()) {
                 self.histories[group.0 as usize].revive(&id);
+                self.coverage.count(waived::REVIVED);
             }
         }
     }
@@ -491,6 +511,7 @@ impl Cluster {
         if members.iter().all(is_corrupt) {
             self.owe_only_copies(group, members, Debt::Nothing);
             self.worsen(group, Harm::Lossy);
+            members.iter().for_each(|at| self.note_corrupt_copies(*at, group, members));
         }
     }
 
@@ -507,13 +528,15 @@ impl Cluster {
         if self.assigned.meta == Some(group) {
             self.assigned.forgetful.insert(survivor);
         }
-        // A running node need not have found the corruption of a record that its store has applied.
+        // To a node, corruption that it has yet to find is the same as corruption after the rescue.
+        let is_unaware = !self.losses[group.0 as usize].found_corrupt.contains(&survivor);
         let disk = &self.disks[survivor.0];
         let applied = disk.store(group).and_then(|it| it.mark()).unwrap_or_default().applied;
         let lacks_nothing =
-            |log: &Log| log.has_all_files() && log.corrupt().all(|at| at <= applied);
+            |log: &Log| log.has_all_files() && log.corrupt().all(|at| is_unaware || at <= applied);
         if self.operator.confirmed.contains(&group) {
             self.coverage.count("groups rescued");
+            self.coverage.add(waived::NEW_PLAIN_GROUP, self.may_be_lost_plain_group(group).into());
             self.interrupt_rescue(survivor);
         } else if self.is_in_memory(group) {
             self.coverage.count("groups in memory that went on");
@@ -523,6 +546,7 @@ impl Cluster {
             && members.contains(&survivor)
             && disk.durable_log(group).is_some_and(lacks_nothing)
         {
+            self.coverage.add(waived::UNFOUND_CORRUPTION, disk.is_corrupt(group).into());
             // One of two members is in every quorum, so it must lose nothing.
             return self.worsen(group, Harm::Lossy);
         } else if !is_moved && !members.iter().all(|at| self.disks[at.0].is_blank(group)) {
@@ -718,6 +742,47 @@ impl Cluster {
                     .chain(changing);
                 shapes.for_each(|shape| self.coverage.pairs.count(hazard, shape));
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jetwake::time::Duration;
+
+    use super::*;
+    use crate::cluster::driver::Driver;
+    use crate::disk::Rot;
+    use crate::{ClientPlan, Dice, Setup};
+
+    #[test]
+    fn one_of_a_pair_needs_consent_only_for_corruption_that_it_has_found() {
+        for is_found in [false, true] {
+            let (group, second) = (GroupId(0), Duration::from_secs(1));
+            let setup = Setup { timers: crate::workload::quick_timers(), ..Setup::stream(2) };
+            let mut drivers = (0..).map(|it| Driver::draw(&mut setup.clone(), None, Dice::new(it)));
+            let driver = drivers.find(|driver| driver.recovers).unwrap();
+            let mut cluster = Cluster::with_driver(1, setup, driver);
+            let survivor = cluster.wait_for_leader(group);
+            cluster.add_client(ClientPlan { messages: 5, ..ClientPlan::default() });
+            cluster.run_for(second);
+            let partner = cluster.followers(group)[0];
+            cluster.crash(partner);
+            cluster.spoil(partner, group, Rot::Wiped);
+            cluster.add_client(ClientPlan { messages: 1, ..ClientPlan::default() });
+            cluster.run_for(second);
+            let disk = cluster.disk_mut(survivor);
+            let last = disk.log(group).unwrap().last();
+            while disk.log(group).unwrap().is_readable(last) {
+                disk.corrupt(group, last);
+            }
+            let event = Event::Corrupt { group, damaged: disk.verify(group).unwrap() };
+            if is_found {
+                cluster.follow_unreadable(survivor, &event);
+            }
+            let node = cluster.processes[survivor.0].node.take().unwrap();
+            cluster.note_rescue(survivor, &node, group);
+            assert_eq!(cluster.violations().iter().any(|it| it.rule == CONSENT), is_found);
         }
     }
 }

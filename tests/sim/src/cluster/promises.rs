@@ -594,6 +594,7 @@ impl Cluster {
         if !links.all(|(copy, source)| self.is_link_checked(promises, *copy, source)) {
             return Ok(());
         }
+        let forked_through = promises.find(name).map(|it| promises.records[&it].forked_through);
         for (sequence, held) in queue.messages() {
             let copies = || promises.copies_of(name, &held.message.subject);
             let is_done = match promises.consumers_of(name, &held.message.subject).next() {
@@ -602,7 +603,9 @@ impl Cluster {
                 }
                 None => copies().next().is_some(),
             };
-            if is_done && !copies().any(|copy| self.is_full(copy)) {
+            if is_done
+                && !copies().any(|copy| self.is_full(copy) || Some(*sequence) <= forked_through)
+            {
                 return Err(format!("message {sequence} stays in {name}"));
             }
         }
@@ -631,11 +634,11 @@ impl Cluster {
     fn is_link_checked(&self, promises: &Promises, copy: GroupId, source: &StreamSource) -> bool {
         let Some(origin) = promises.checked(&source.name) else { return false };
         let config = self.model(copy).config();
-        let has_restarted =
-            promises.records[&origin].has_restarted || promises.streams[&source.name].len() > 1;
+        let has_restarted = promises.records[&origin].has_restarted
+            || promises.records[&origin].forked_through > Sequence::ZERO
+            || promises.streams[&source.name].len() > 1;
         let is_feed = |group: GroupId| matches!(&self.groups[group.0 as usize], GroupKind::Consumer(it) if it.durable_name == FEED);
         !self.is_exempt(copy)
-            && !promises.records[&origin].was_forked
             && (config.mirror.is_none() || !has_restarted)
             && (config.name != FED || self.groups().any(is_feed))
     }
@@ -675,6 +678,7 @@ impl Cluster {
                 earlier.map(|it| &it.payload).chain(&record.logged).collect();
             let is_owed =
                 |it: &StreamMessage| selects(source, &it.subject) && !earlier.contains(&it.payload);
+            wanted.retain(|at| *at > promises.records[&group].forked_through);
             wanted.retain(|at| is_final && stored.get(at).is_none_or(is_owed));
             let origin = Origin {
                 name: &source.name,

@@ -12,11 +12,14 @@ use super::{Promises, selects};
 use crate::checkers::removals::Reason;
 use crate::cluster::Cluster;
 use crate::cluster::leaves::JetStream;
-use crate::coverage::{CHECKED, CHECKED_UNTIL_DESTROYED, UNCHECKED_IN_GROUP, UNCHECKED_IN_READER};
+use crate::coverage::{
+    CHECKED, CHECKED_UNTIL_DESTROYED, UNCHECKED_IN_GROUP, UNCHECKED_IN_READER, waived,
+};
 use crate::jetstream::clients::publish_number;
 use crate::jetstream::plan::{BUCKET, DEAD, ORDERS};
 use crate::ledger;
 use crate::log::Log;
+use crate::network::Machine;
 use crate::numbers::Member;
 use crate::records::StreamMessage;
 
@@ -30,8 +33,9 @@ pub(super) struct Record {
     pub(super) first_sequence: Sequence,
     /// Whether a stream has gone back to sequences that it had used.
     pub(super) has_restarted: bool,
-    /// Whether a restore may have done that, so that a source's position can be of another history.
-    pub(super) was_forked: bool,
+    /// The last sequence that a restore may have assigned twice. A source's position in the other
+    /// history may make it pass over the messages up to there.
+    pub(super) forked_through: Sequence,
     /// The payloads that a stream has logged or applied while it was exempt, or whose records were corrupt then.
     /// They may never reach a store, nor does a message that is removed within its own record.
     pub(super) logged: BTreeSet<Bytes>,
@@ -75,7 +79,10 @@ impl Promises {
 
     /// Forgets what a forked stream had released. Other messages may have those sequences now.
     pub(in crate::cluster) fn end_fork(&mut self, group: GroupId) {
-        self.records.entry(group).and_modify(|it| it.was_forked = true);
+        if let Some((record, stored)) = self.records.get_mut(&group).zip(self.stored.get(&group)) {
+            let used = stored.keys().chain(record.displaced.iter().map(|(at, _)| at));
+            record.forked_through = used.copied().max().unwrap_or_default();
+        }
         self.accounts.entry(group).and_modify(|it| it.forget_from(Sequence::ZERO));
     }
 
@@ -110,14 +117,26 @@ impl Cluster {
         promises.dropped.retain(|(of, _)| *of != group);
     }
 
-    /// Counts the messages in an exempt stream's corrupt records as copied. A source that keeps the
-    /// later records cannot copy them again in order, and reports them as lost.
-    pub(in crate::cluster) fn note_corrupt_copies(&mut self, group: GroupId) {
+    /// Counts the messages in an exempt replica's corrupt records as copied, unless one of the `members`
+    /// of its incarnation has the record. A source that keeps the later records cannot copy them again in order.
+    pub(in crate::cluster) fn note_corrupt_copies(
+        &mut self,
+        machine: Machine,
+        group: GroupId,
+        members: &[Machine],
+    ) {
+        let Some(log) = self.disks[machine.0].log(group) else { return };
+        let has_copy = |index| {
+            let peers = members
+                .iter()
+                .filter(|at| self.incarnation(**at, group) == self.incarnation(machine, group));
+            let mut logs = peers.filter_map(|at| self.disks[at.0].log(group));
+            logs.any(|it| it.is_readable(index) && it.record(index) == log.record(index))
+        };
+        let lost: Vec<_> = log.corrupt().filter(|index| !has_copy(*index)).collect();
         let Some(JetStream { promises, .. }) = self.jetstream.as_deref_mut() else { return };
-        for log in self.disks.iter().filter_map(|disk| disk.log(group)) {
-            for record in log.corrupt().filter_map(|index| log.record(index)) {
-                promises.append(group, record);
-            }
+        for record in lost.into_iter().filter_map(|index| log.record(index)) {
+            promises.append(group, record);
         }
     }
 
@@ -149,6 +168,8 @@ impl Cluster {
                 });
                 clients.keys.unreadable =
                     unreadable.map(|(at, it)| (at.get(), it.subject.clone())).collect();
+                self.coverage
+                    .add(waived::UNREADABLE_REVISIONS, clients.keys.unreadable.len() as u64);
             }
         }
         let has_letters = promises.find(DEAD) == Some(group);
@@ -177,6 +198,9 @@ impl Cluster {
         let mut states = BTreeMap::new();
         for (name, groups) in &promises.streams {
             for group in groups {
+                let held = self.model(*group).messages().keys();
+                let undone = held.filter(|at| promises.accounts[group].was_discarded(**at)).count();
+                self.coverage.add(waived::UNDONE_REMOVALS, undone as u64);
                 states.extend(
                     self.judge_messages(promises, name, *group)
                         .into_iter()
@@ -230,7 +254,8 @@ impl Cluster {
             let are_copies_checked = links.iter().all(|(copy, source, copied, is_checked)| {
                 !selects(source, &message.subject)
                     || has_done(copy)
-                    || !copied.contains(&number) && is_judged(*is_checked)
+                    || !copied.contains(&number)
+                        && is_judged(*is_checked && sequence > own.forked_through)
             });
             let are_consumers_checked =
                 promises.consumers.values().all(|(reader, _, deliveries)| {
