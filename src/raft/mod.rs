@@ -169,7 +169,7 @@ pub struct Raft {
     pub(crate) company: Company,
     pub(crate) sightings: sightings::Sightings,
     /// See [`await_census`](Self::await_census).
-    awaits_census: bool,
+    pub(crate) awaits_census: bool,
     /// Whether this start found that the log may have lost its end, and discarded nothing itself.
     pub(crate) lost_only_log_end: bool,
     /// See [`take_started_empty`](Self::take_started_empty).

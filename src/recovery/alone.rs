@@ -64,6 +64,11 @@ pub(crate) const fn skips_corrupt_records(facts: &Facts<'_>) -> bool {
     facts.kind.tolerates_gaps() || facts.disk.is_survivor
 }
 
+/// Whether the replica knows whom to ask for unreadable messages. A learner may have copied them.
+pub(crate) const fn knows_donors(facts: &Facts<'_>) -> bool {
+    !facts.awaits_census
+}
+
 pub(crate) fn next_step(phase: Phase, facts: &Facts<'_>, remains: Remains) -> Step {
     let last = facts.disk.last_index;
     match remains {

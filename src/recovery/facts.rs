@@ -63,6 +63,8 @@ pub(crate) struct Facts<'a> {
     pub(crate) is_configured_alone: bool,
     /// Whether a census has found no other member.
     pub(crate) is_counted_alone: bool,
+    /// Whether it has just started, and an assigned server that is no member has yet to respond.
+    pub(crate) awaits_census: bool,
     pub(crate) cluster: &'a ClusterFacts,
 }
 

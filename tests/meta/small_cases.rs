@@ -12,7 +12,7 @@ mod damage;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use jetwake::command::{Answer, CheckpointUpdate, LogChange, Report, Role};
+use jetwake::command::{Answer, CheckpointUpdate, LogChange, Report, Role, StoreChange};
 use jetwake::config::MetaConfig;
 use jetwake::event::{AsideCopy, ClientEvent, Damage, Damaged, StateMachineEvent};
 use jetwake::ids::{ByteCount, Index};
@@ -78,7 +78,8 @@ struct Watch {
     loses_catchups: bool,
     /// Two servers that do not reach each other.
     cut: Option<[usize; 2]>,
-    /// Changes the first server's events, until a group is set aside.
+    faulty: usize,
+    /// Changes the events of that server, until a group is set aside or its store is repaired.
     fault: Option<fn(Event) -> Event>,
     /// The state machines of the plain group.
     entries: BTreeMap<usize, BTreeMap<u64, Bytes>>,
@@ -111,6 +112,7 @@ impl Hooks for Watch {
             {
                 servers.silent.remove(&at);
             }
+            Command::Store { change: StoreChange::Mend(_), .. } => servers.fault = None,
             Command::OpenGroup { group, name, .. } => {
                 servers.names.insert((at, *group), name.clone());
             }
@@ -137,7 +139,7 @@ impl Hooks for Watch {
         if servers.cut.is_some_and(|cut| cut == [from, to] || cut == [to, from]) {
             return;
         }
-        if let Some(fault) = servers.fault.filter(|_| to == 0) {
+        if let Some(fault) = servers.fault.filter(|_| to == servers.faulty) {
             event = fault(event);
         }
         if let Event::Opened { group, disk } = &mut event

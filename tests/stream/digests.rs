@@ -96,6 +96,17 @@ fn a_lost_tail_is_requested_again() {
     pair.finish_catchup();
 }
 
+/// An only replica leaves its unreadable messages out of its snapshots, and may get them back later.
+#[test]
+fn a_follower_keeps_the_messages_that_its_server_has_although_the_snapshot_lacks_them() {
+    let (mut pair, mut damaged) = (behind(300), behind(300));
+    damaged.delete_all(30..32).commit_alone();
+    with_others(&mut pair.two);
+    pair.two.install(pair.one.snapshot().0, &damaged.one.snapshot().1);
+    pair.carry();
+    pair.assert_same_across_restarts();
+}
+
 /// Three empty members of a stream, of which the first leads.
 fn three_of(config: &StreamConfig) -> ([Replica; 3], Log) {
     let mut all = ["n1", "n2", "n3"].map(|name| Replica::empty(name, config));

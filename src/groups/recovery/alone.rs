@@ -12,7 +12,7 @@ use crate::event::{Damage, Damaged, Impairment};
 use crate::groups::group::{Group, StateMachine};
 use crate::ids::{Index, Sequence};
 use crate::raft::Position;
-use crate::recovery::alone::{Entry, Step, next_step, skips_corrupt_records};
+use crate::recovery::alone::{Entry, Step, knows_donors, next_step, skips_corrupt_records};
 use crate::recovery::{Company, Incarnation};
 use crate::wire::{DeleteRange, StorageType};
 
@@ -57,6 +57,7 @@ pub(in crate::groups) fn advance(group: &mut Group, context: &mut Context<'_>) -
 
 /// Has a stream read its store, and fetch or give up what it cannot read.
 fn salvage_messages(group: &mut Group, context: &mut Context<'_>) -> bool {
+    let may_ask = knows_donors(&facts(group, &context.pace.cluster));
     let Group { raft, census, machine: StateMachine::Stream(stream), .. } = group else {
         return false;
     };
@@ -65,7 +66,7 @@ fn salvage_messages(group: &mut Group, context: &mut Context<'_>) -> bool {
     }
     let donors = || census.as_deref().map(Census::donors).unwrap_or_default();
     raft.phase.is_salvaging() && stream.rescan_if_requested(context)
-        || stream.is_sole(context) && stream.do_without_peers(context, &donors())
+        || may_ask && stream.is_sole(context) && stream.do_without_peers(context, &donors())
 }
 
 fn skip_record(Group { raft, machine, .. }: &mut Group, context: &mut Context<'_>) -> bool {

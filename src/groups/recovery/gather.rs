@@ -61,6 +61,7 @@ pub(crate) fn facts<'a>(group: &'a Group, cluster: &'a ClusterFacts) -> Facts<'a
         assignment,
         is_configured_alone: group.configured_alone,
         is_counted_alone: group.census.as_deref().is_some_and(Census::is_alone),
+        awaits_census: raft.awaits_census,
         cluster,
     }
 }

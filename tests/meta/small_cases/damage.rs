@@ -1,6 +1,6 @@
 //! Replicas that halt come back without a restart, and a consumer's damaged log loses no message.
 
-use jetwake::event::{ConsumerAction, Failure};
+use jetwake::event::{ConsumerAction, Failure, LostMessages};
 use jetwake::ids::Sequence;
 use jetwake::wire::{AckPolicy, AppendEntry, ConsumerConfig};
 
@@ -28,6 +28,17 @@ fn corrupt_third_record(event: Event) -> Event {
     match records.is_empty() {
         true => Event::LoadFailed { load, failure: Failure::Damaged(damage()) },
         false => Event::Loaded { load, records },
+    }
+}
+
+fn corrupt_first_message(event: Event) -> Event {
+    let first = Sequence::new(1);
+    match event {
+        Event::Read { load, messages, .. } if messages.iter().any(|it| it.sequence == first) => {
+            let lost = LostMessages { first, last: first, count: Some(1), damage: damage() };
+            Event::MessagesLost { load, lost }
+        }
+        event => event,
     }
 }
 
@@ -64,6 +75,30 @@ fn a_halted_replica_opens_again_or_copies_its_peers() {
             servers.keeps(&servers.acked).unwrap();
         }
     }
+}
+
+#[test]
+fn an_only_member_asks_its_learners_before_it_gives_up_a_message() {
+    let mut servers = Servers::of_shape(Shape::Assigned, 3);
+    (0..3).for_each(|at| servers.start(at));
+    servers.wait(SECOND * 15);
+    servers.create(1);
+    (0..2).for_each(|_| servers.serve().unwrap());
+    let host = (0..3).find(|at| servers.stream(*at).is_some()).unwrap();
+    // The learners copy the log, but cannot prove that, and so are not added.
+    servers.loses_catchups = true;
+    let leader = (0..3).find(|at| servers.leads(*at, META)).unwrap();
+    servers.ask(leader, META, api("STREAM.UPDATE.S", r#"{"name":"S","num_replicas":3}"#));
+    servers.wait(SECOND * 5);
+    assert_eq!(servers.node(host).status(servers.stream(host).unwrap()).unwrap().members.len(), 1);
+    servers.stop(host);
+    servers.faulty = host;
+    servers.fault = Some(corrupt_first_message);
+    servers.loses_catchups = false;
+    servers.start(host);
+    servers.operate("leader", |it| it.stream(host).is_some_and(|id| it.leads(host, id))).unwrap();
+    assert!(servers.fault.is_none(), "the member leads without the message");
+    servers.converge().and_then(|()| servers.keeps(&servers.acked)).unwrap();
 }
 
 #[test]

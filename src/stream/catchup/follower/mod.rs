@@ -389,7 +389,8 @@ impl Follower {
             // If only the lost end marker was requested again, its digest does not cover the rest.
             let all = turn.contents.index.last() >= self.state.last;
             let differs = wanted == Wanted::Messages && final_state.served != self.digest;
-            if all && (differs || turn.contents.index.messages() != self.state.messages) {
+            // Equal counts prove nothing: a snapshot omits the messages that its writer could not read.
+            if all {
                 let last = if differs { self.requested_from.previous() } else { self.state.last };
                 self.differing = missing_ranges(&turn.contents.index, &final_state.state, last);
             }
