@@ -49,7 +49,7 @@ impl Remains {
 
     /// A sequence above all that the stream can have assigned until `now`.
     pub(in crate::stream) fn next(&self, now: i64) -> Sequence {
-        if self.created.is_none() && self.last == Sequence::ZERO {
+        if self.created.is_none() && (now >= EPOCH || self.last == Sequence::ZERO) {
             // Only the clock can show that this skip comes after those that the stream has forgotten.
             return Self { created: Some(EPOCH), ..*self }.next(now);
         }
@@ -93,9 +93,13 @@ mod tests {
     }
 
     #[test]
-    fn a_configured_stream_that_is_emptied_twice_skips_further_the_second_time() {
-        let [first, second] = [1, 2].map(|it| Remains::default().next(EPOCH + it * SECOND));
-        assert!(second > first.plus(1_000_000));
+    fn a_configured_stream_passes_the_skips_that_it_has_forgotten() {
+        for (last, last_time) in [(0, None), (9, None), (9, Some(EPOCH))] {
+            let stream = Remains { last: Sequence::new(last), last_time, ..Remains::default() };
+            let first = stream.next(EPOCH + SECOND);
+            let second = Remains { last: first, ..stream }.next(EPOCH + 2 * SECOND);
+            assert!(stream.next(EPOCH + 3 * SECOND) > second.plus(1_000_000), "{stream:?}");
+        }
     }
 
     #[test]
