@@ -348,7 +348,9 @@ impl Raft {
         let peer = check_identity(from, response.peer)?;
         let checked = self.membership.check_member(Some(peer));
         inject_bug!(context.limits, RemovedMemberVotes, checked = Ok(()));
-        checked?;
+        if self.is_intact() || !self.membership.possible_others(self.log.commit()).contains(&peer) {
+            checked?;
+        }
         if !self.is_intact() {
             self.check_term(context, response.term)?;
             self.term_reported(context, response);

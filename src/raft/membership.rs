@@ -9,6 +9,7 @@
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::string::String;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use thiserror::Error;
 
@@ -222,6 +223,13 @@ impl Membership {
 
     pub(super) const fn others(&self) -> &Arc<[PeerId]> {
         &self.others
+    }
+
+    /// The other members, and one whose removal may be uncommitted. A deposed leader may have appended that.
+    pub(super) fn possible_others(&self, commit: Index) -> Vec<PeerId> {
+        let is_leaving = |peer: &PeerId| *peer != self.me && !self.others.contains(peer);
+        let leaving = self.before_pending(commit).iter().filter(is_leaving);
+        self.others.iter().copied().chain(leaving).collect()
     }
 
     pub(super) const fn others_ever(&self) -> &Arc<[PeerId]> {

@@ -91,8 +91,13 @@ impl Raft {
     /// which every member rejects with its own term.
     pub(super) fn probe_terms(&mut self, context: &mut Context<'_>) {
         let retry_at = context.now + context.timers.heartbeat;
-        let Some(silent) = self.recovery.probe(retry_at, self.membership.others()) else { return };
-        let majority = self.membership.others().len() - silent.len() >= self.members().quorum();
+        let probed = match self.company {
+            Company::Nobody => self.membership.others().to_vec(),
+            _ => self.membership.possible_others(self.log.commit()),
+        };
+        let Some(silent) = self.recovery.probe(retry_at, &probed) else { return };
+        let responded = self.membership.others().iter().filter(|it| !silent.contains(it));
+        let majority = responded.count() >= self.members().quorum();
         let joins = self.self_managed
             && self.recovery.has_lost_everything()
             && !self.membership.was_member()
@@ -136,7 +141,8 @@ impl Raft {
         if self.recovery.is_blank() && !response.empty {
             self.not_new(context, format!("empty, but {peer} has records of the group"));
         }
-        if self.recovery.note_term(peer, response.term, self.membership.others()) {
+        let probed = self.membership.possible_others(self.log.commit());
+        if self.recovery.note_term(peer, response.term, &probed) {
             self.finish_probe(context, false);
         }
     }

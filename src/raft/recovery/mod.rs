@@ -478,7 +478,7 @@ impl Recovery {
         {
             return Some(format!("its log may differ from the group's: {}", fork.what));
         }
-        let others = view.membership.others();
+        let others = view.membership.possible_others(view.log.commit());
         if let Some(probe) = self.state.probe()
             && let Some(silent) = others.iter().find(|peer| !probe.responses.contains_key(*peer))
         {
