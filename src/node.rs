@@ -106,13 +106,11 @@ impl Node {
         if !self.admit(&mut event) {
             return;
         }
-        if let Event::Received { from, subject, .. } = &event
-            && self
-                .coordinator
-                .generations
-                .as_ref()
-                .is_some_and(|it| !it.lets_pass(now, *from, subject))
-        {
+        let meets_gate = match (&event, &self.coordinator.generations) {
+            (Event::Received { from, subject, .. }, Some(it)) => !it.lets_pass(now, *from, subject),
+            (event, _) => matches!(event, Event::GenerationsStored),
+        };
+        if meets_gate {
             self.coordinate_in_turn(|coordinator| coordinator.handle(event));
             self.exchange();
             while let Some(held) = self.coordinator.generations.as_mut().and_then(|it| it.release())

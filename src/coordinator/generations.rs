@@ -57,6 +57,9 @@ pub(crate) struct Generations {
     counted: Option<WriteId>,
     /// Whether the disk was empty at this start.
     is_new: bool,
+    /// Holds all peers' messages until an empty disk has its history. After a crash, records without one
+    /// would look like a snapshot from an earlier release.
+    first_gate: Gate,
     peers: BTreeMap<PeerId, Peer>,
     /// See [`Record::pending`].
     pending: BTreeMap<PeerId, Origin>,
@@ -113,6 +116,7 @@ impl Generations {
             is_dirty: false,
             next_store: *now,
             counted: None,
+            first_gate: Gate::default(),
             peers: BTreeMap::new(),
             pending: BTreeMap::new(),
             raised: 0,
@@ -194,11 +198,20 @@ impl Generations {
     ) {
         if message.subject == self.subject {
             self.compare(host, &message, last_write);
+        } else if self.is_new && self.announced.runs.is_empty() {
+            self.first_gate.hold(message);
         } else {
             self.screen(&mut host.groups, message);
         }
         if !self.released.is_empty() {
             self.counted.get_or_insert(last_write);
+        }
+    }
+
+    /// Takes the messages that have waited for the first stored record.
+    pub(super) fn receive_held(&mut self, host: &mut MetaHost, last_write: WriteId) {
+        for message in core::mem::take(&mut self.first_gate).open() {
+            self.receive(host, message, last_write);
         }
     }
 
@@ -319,6 +332,8 @@ impl Generations {
             true => Origin::RolledBack,
         };
         self.own.rollbacks = self.own.rollbacks.max(known.rollbacks).saturating_add(1);
+        // This run follows the known ones, even if the clock was set back since.
+        self.run = self.run.max(known.runs.last().map_or(0, |it| it.id.saturating_add(1)));
         if let Some(run) = self.own.runs.get_mut(at) {
             run.origin = origin;
             self.own.advance(self.run);

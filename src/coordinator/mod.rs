@@ -152,6 +152,11 @@ impl Coordinator {
                     );
                 }
             }
+            Event::GenerationsStored => {
+                self.generations
+                    .iter_mut()
+                    .for_each(|it| it.receive_held(host, self.ledger.last_write));
+            }
             Event::RecoverGroups => {
                 host.groups.pace.cluster.recovers = true;
                 name_servers(host, host.groups.peers.values().cloned().collect());

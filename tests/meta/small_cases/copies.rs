@@ -247,6 +247,64 @@ fn every_disk_that_a_server_has_left_behind_counts_as_a_rollback() {
 }
 
 #[test]
+fn an_original_disk_displaces_nobody_although_its_copy_ran_with_an_earlier_clock() {
+    let mut servers = prepare(Shape::Configured, &[Intact; 3]);
+    let (snapshot, earlier) = (servers.snapshots().remove(0), servers.now);
+    servers.wait(SECOND * 3600);
+    (0..3).for_each(|at| servers.start(at));
+    servers.serve().unwrap();
+    (0..3).for_each(|at| servers.kill(at));
+    servers.now = earlier;
+    (1..3).for_each(|at| servers.start(at));
+    let original = servers.exchange(0, snapshot);
+    servers.converge().and_then(|()| servers.serve()).unwrap();
+    [0, 2].into_iter().for_each(|at| servers.stop(at));
+    servers.wait(SECOND * 30);
+    servers.exchange(0, original);
+    servers.wait(SECOND * 5);
+    assert!(servers.is_impaired(0) && !servers.is_impaired(1));
+}
+
+/// Records without a history would look like a snapshot from an earlier release.
+#[test]
+fn an_emptied_server_takes_no_records_before_its_history_is_durable() {
+    let mut servers = prepare(Shape::Configured, &[Empty, Intact, Intact]);
+    (1..3).for_each(|at| servers.start(at));
+    servers.serve().unwrap();
+    servers.fault =
+        Some(|it| if matches!(it, Event::GenerationsStored) { Event::DeadlineReached } else { it });
+    servers.start(0);
+    servers.wait(SECOND * 5);
+    assert_eq!(servers.node(0).status(GroupId(0)).unwrap().last.index, Index::ZERO);
+    servers.fault = None;
+    servers.handle(0, Event::GenerationsStored);
+    servers.converge().and_then(|()| servers.keeps(&servers.acked)).unwrap();
+}
+
+#[test]
+fn a_deposed_leader_cannot_refill_a_member_by_removing_its_successor() {
+    let mut servers = prepare(Shape::Configured, &[Intact; 3]);
+    servers.servers.iter_mut().for_each(|it| it.config.timers.lost_quorum = SECOND * 60);
+    (0..3).for_each(|at| servers.start(at));
+    servers.serve().unwrap();
+    let deposed = (0..3).find(|at| servers.leads(*at, GroupId(0))).unwrap();
+    let [emptied, intact] = [1, 2].map(|it| (deposed + it) % 3);
+    let paused = servers.servers[deposed].node.take();
+    servers.serve().unwrap();
+    servers.stop(intact);
+    servers.stop(emptied);
+    servers.servers[deposed].node = paused;
+    servers.exchange(emptied, MemoryDisk::new());
+    servers.tick();
+    servers.ask(deposed, GroupId(0), Request::RemovePeer { peer: servers.peer(intact) });
+    servers.wait(SECOND * 5);
+    assert_eq!(servers.node(emptied).status(GroupId(0)).unwrap().members.len(), 2);
+    assert!(!servers.publish());
+    servers.start(intact);
+    servers.converge().and_then(|()| servers.keeps(&servers.acked)).unwrap();
+}
+
+#[test]
 fn two_restored_servers_of_five_that_start_first_cause_no_rescue() {
     let mut servers = prepare(Shape::Assigned, &[RolledBack, RolledBack, Intact, Intact, Intact]);
     (0..2).for_each(|at| servers.start(at));
