@@ -17,6 +17,7 @@ pub(crate) mod waived {
     pub(crate) const REVIVED: &str = "waived: replaced messages that a survivor kept";
     pub(crate) const UNDONE_REMOVALS: &str = "waived: removed messages that a loss brought back";
     pub(crate) const UNREADABLE_REVISIONS: &str = "waived: unreadable revisions of keys";
+    pub(crate) const LOGGED_WRITES: &str = "waived: key writes that were logged before a loss";
     pub(crate) const NEW_PLAIN_GROUP: &str = "waived: new plain groups that needed a rescue";
     pub(crate) const UNFOUND_CORRUPTION: &str = "waived: pairs that went on from a corrupt member";
 }

@@ -4,7 +4,7 @@
 //! revision before it. A refused write must never be stored, and the revision in its refusal must
 //! not be older than one that any client knew before the write began. Neither may that of a get.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -44,6 +44,8 @@ pub(crate) struct KeyHistory {
     /// The same for its unreadable revisions. Each counts until a read finds the damage, and
     /// again if the disk recovers, but not after the key's next write.
     pub(crate) unreadable: BTreeMap<u64, Bytes>,
+    /// The writes that a log held then. Each was accepted before, and may expect a revision that is lost.
+    pub(crate) logged: BTreeSet<u64>,
 }
 
 impl KeyHistory {
@@ -101,9 +103,10 @@ impl KeyHistory {
             let write =
                 self.writes.get(number).ok_or(format!("no client wrote revision {revision}"))?;
             let previous = latest.insert(&write.key, *revision).unwrap_or(0);
-            let follows_unreadable = write.expected > previous
-                && self.unreadable.get(&write.expected) == Some(&write.key);
-            if write.expected != previous && !follows_unreadable
+            let follows_lost = write.expected > previous
+                && (self.unreadable.get(&write.expected) == Some(&write.key)
+                    || self.logged.contains(number));
+            if write.expected != previous && !follows_lost
                 || write.response.is_some_and(|response| response != Response::Stored(*revision))
             {
                 return Err(format!("revision {revision} follows {previous}, and is {write:?}"));
@@ -171,6 +174,17 @@ mod tests {
             }
             history.got(4, "key".into(), history.floor(&"key".into()), 2);
             assert_eq!(history.check(&[(3, 3)].into()).is_err(), is_written);
+        }
+    }
+
+    #[test]
+    fn only_a_write_that_was_logged_before_a_loss_may_expect_a_lost_revision() {
+        for is_logged in [false, true] {
+            let mut history = KeyHistory::default();
+            history.begin(2, "key".into(), 1);
+            history.resume(3, BTreeMap::new());
+            history.logged.extend(is_logged.then_some(2));
+            assert_eq!(history.check(&[(2, 2)].into()).is_ok(), is_logged);
         }
     }
 

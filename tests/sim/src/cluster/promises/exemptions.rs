@@ -162,6 +162,12 @@ impl Cluster {
                 let held =
                     model.messages().iter().map(|(at, it)| (at.get(), it.message.subject.clone()));
                 clients.keys.resume(clients.numbered, held.collect());
+                let logs = self.disks.iter().filter_map(|disk| disk.log(group));
+                let unapplied = logs.flat_map(Log::records).filter(|(at, _)| *at > model.applied());
+                let messages = unapplied.flat_map(|(_, record)| ledger::messages_of(record));
+                clients.keys.logged =
+                    messages.filter_map(|it| publish_number(&it.payload)).collect();
+                self.coverage.add(waived::LOGGED_WRITES, clients.keys.logged.len() as u64);
                 let stores = || self.disks.iter().filter_map(|disk| disk.store(group));
                 let unreadable = promises.stored[&group].iter().filter(|(at, _)| {
                     !model.messages().contains_key(at) && stores().any(|it| it.is_lost(**at))
