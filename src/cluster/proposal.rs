@@ -48,7 +48,7 @@ impl Decided {
     }
 
     /// Numbers a stream's configuration `first` or higher. The stream's log may have updates that a rescued
-    /// meta group has lost, and ignores those with lower numbers.
+    /// or restored meta group has lost, and ignores those with lower numbers.
     pub(crate) fn count_updates_from(&mut self, first: u64) {
         if let Self::Stream(_, stream) = self {
             stream.group.updates = stream.group.updates.max(first);

@@ -537,7 +537,7 @@ impl Group {
                 break;
             }
             super::charges::count_stored(self, context);
-            if recovery::facts(self, &context.pace.cluster).may_be_outdated() {
+            if recovery::facts(self, &context.pace.cluster).has_newer_config() {
                 self.stream_mut().into_iter().for_each(Stream::keep_logged_config);
             }
             if !self.take_notices(context) {

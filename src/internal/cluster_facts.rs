@@ -62,6 +62,13 @@ impl Rollback {
 }
 
 impl ClusterFacts {
+    /// The lowest number for a stream's update at this wall-clock time. Only the clock shows a meta group
+    /// on restored disks which numbers it may have used. Tenths of a second stay within an incarnation.
+    pub(crate) const fn first_update_at(&self, time: Time) -> u64 {
+        let tenths = if self.keeps_generations { time.as_nanos() / 100_000_000 } else { 0 };
+        self.first_update.saturating_add(tenths)
+    }
+
     /// The number of the last rollback; zero without one.
     pub(crate) fn last_rollback(&self) -> u64 {
         self.rollbacks.last().map_or(0, |it| it.number)

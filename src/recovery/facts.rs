@@ -189,6 +189,13 @@ impl<'a> Facts<'a> {
         self.assignment.and_then(|it| it.update).is_some_and(|it| it < self.cluster.first_update)
     }
 
+    /// Whether a stream's log has a configuration that its assignment must not replace. The local meta
+    /// replica may lag, or the meta group may have lost updates.
+    pub(crate) fn has_newer_config(&self) -> bool {
+        let (assigned, logged) = (self.assignment.and_then(|it| it.update), self.disk.update);
+        assigned.is_some_and(|it| it < logged || it == logged && self.may_be_outdated())
+    }
+
     /// Whether the assignment would show that the other members have removed this one. The meta group's
     /// rescue may have lost that, unless this replica has applied an update since.
     pub(crate) const fn knows_target(&self) -> bool {

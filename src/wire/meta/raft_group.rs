@@ -43,7 +43,7 @@ pub struct RaftGroup {
     #[serde(with = "peer_text::list", skip_serializing_if = "is_zero")]
     #[doc(alias = "initial_members")]
     pub founders: Vec<PeerId>,
-    /// The number of updates to the stream's configuration, which keeps a server from restoring an
+    /// A number that rises with each update of the stream's configuration, which keeps a server from restoring an
     /// outdated one. A jetwake extension, omitted while zero.
     #[serde(skip_serializing_if = "is_zero")]
     pub updates: u64,

@@ -245,8 +245,10 @@ pub(super) fn decide(
     let (mut decided, waiting) =
         meta.decide_with(change.request, input, delivery, context.random)?;
     decided.set_requester(input.subject, change.reply);
-    if waiting.new || waiting.kind == ResponseType::StreamUpdate {
+    if waiting.new {
         decided.count_updates_from(context.pace.cluster.first_update);
+    } else if waiting.kind == ResponseType::StreamUpdate {
+        decided.count_updates_from(context.pace.cluster.first_update_at(context.wall_time()));
     }
     let entry = decided.to_bytes();
     if !decided.is_removal() {
