@@ -308,7 +308,7 @@ pub enum Command {
     /// List the replicas with messages that are set aside, and those that
     /// [`OpenGroup`](Self::OpenGroup) created and that are closed. Complete it with
     /// [`Event::Copies`](crate::event::Event::Copies), after all earlier commands. Only after
-    /// [`Event::Generations`](crate::event::Event::Generations), like the following three.
+    /// [`Event::Generations`](crate::event::Event::Generations), like the following four.
     ListCopies,
     /// Give a copy that was set aside its group's name again. That group is closed and empty. The move is
     /// atomic, and must be complete before any later log write becomes durable.
@@ -323,6 +323,13 @@ pub enum Command {
         name: GroupName,
         /// The earliest timestamp that counts as late.
         since: Time,
+    },
+    /// Move the data of every closed group that [`OpenGroup`](Self::OpenGroup) created as
+    /// [`SetAside`](Self::SetAside) does, except for the assigned ones. That must be complete before any
+    /// later log write becomes durable. No event completes it.
+    SetAsideUnassigned {
+        /// The groups that stay, in ascending order.
+        assigned: Vec<GroupName>,
     },
 }
 

@@ -395,7 +395,7 @@ pub enum Event {
     /// the first [`Event::Opened`].
     ///
     /// It also allows the commands with which the node brings replicas back: `ListCopies`, `Reinstate`,
-    /// `Reopen` and `SetAsideIfWritten`.
+    /// `Reopen`, `SetAsideIfWritten` and `SetAsideUnassigned`.
     Generations(Bytes),
     /// Completes [`Command::StoreGenerations`](crate::command::Command::StoreGenerations).
     GenerationsStored,

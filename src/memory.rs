@@ -182,6 +182,13 @@ impl MemoryDisk {
             // No operator could read a copy in memory, so this disk keeps none.
             Command::ListCopies => Event::Copies(Vec::new()),
             Command::Reinstate(_) | Command::SetAsideIfWritten { .. } => return None,
+            Command::SetAsideUnassigned { assigned } => {
+                let stays =
+                    |name| assigned.contains(name) || self.open.values().any(|it| it == name);
+                let unassigned: Vec<_> = self.groups().filter(|it| !stays(it)).cloned().collect();
+                unassigned.into_iter().for_each(|name| _ = self.perform(Command::EraseGroup(name)));
+                return None;
+            }
             Command::StoreGenerations(record) => {
                 self.generations = record;
                 Event::GenerationsStored

@@ -20,7 +20,7 @@ use crate::exchange::{PeerMessage, ShardStatus};
 use crate::groups::Groups;
 use crate::groups::control::NO_GROUP;
 use crate::groups::meta_host::MetaHost;
-use crate::groups::recovery::rollback::reviewed_through;
+use crate::groups::recovery::rollback::{review_unassigned, reviewed_through};
 use crate::ids::{PeerId, WriteId};
 use crate::internal::cluster_facts::Rollback;
 use crate::random::Random;
@@ -65,6 +65,8 @@ pub(crate) struct Generations {
     pending: BTreeMap<PeerId, Origin>,
     /// The number of rollbacks that the groups were told of in this run.
     raised: u64,
+    /// The last of them that the unassigned replicas were reviewed for.
+    swept: u64,
     /// See [`Record::cut_off`].
     cut_off: Option<Time>,
     /// The messages that may pass now. The node empties this within the same event.
@@ -120,6 +122,7 @@ impl Generations {
             peers: BTreeMap::new(),
             pending: BTreeMap::new(),
             raised: 0,
+            swept: 0,
             cut_off,
             released: VecDeque::new(),
         };
@@ -505,8 +508,14 @@ impl Generations {
 
     /// Ends the rollbacks that all replicas have responded to, and stores the record if that is due.
     pub(super) fn tick(&mut self, host: &mut MetaHost, shard: ShardStatus, last_write: WriteId) {
+        let raised = self.raised;
+        let is_reviewed = |groups: &Groups| shard.reviewed.min(reviewed_through(groups)) == raised;
+        if self.swept < raised && is_reviewed(&host.groups) {
+            self.swept = raised;
+            host.with(review_unassigned);
+        }
         let groups = &mut host.groups;
-        if !self.pending.is_empty() && shard.reviewed.min(reviewed_through(groups)) == self.raised {
+        if !self.pending.is_empty() && is_reviewed(groups) {
             self.pending.clear();
             self.is_dirty = true;
             groups.pace.cluster.rollbacks = Vec::new();

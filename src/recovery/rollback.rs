@@ -45,6 +45,11 @@ pub(crate) fn after_rollback(
     }
 }
 
+/// Whether the replicas without an assignment may be forked. They are closed, and so cannot decide.
+pub(crate) const fn taints_unassigned(rollback: &Rollback) -> bool {
+    matches!(rollback.origin, Origin::Forked | Origin::Abandoned)
+}
+
 fn after_own_rollback(
     facts: &Facts<'_>,
     leadership: Leadership,

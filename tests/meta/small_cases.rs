@@ -374,6 +374,13 @@ impl Servers {
         }
     }
 
+    fn update(&mut self, mut config: Value) {
+        config["name"] = "S".into();
+        let leader = self.running().into_iter().find(|at| self.leads(*at, META)).unwrap();
+        self.ask(leader, META, api("STREAM.UPDATE.S", &config.to_string()));
+        self.wait(SECOND * 10);
+    }
+
     fn serve(&mut self) -> Result<(), String> {
         self.operate("ack", |servers| {
             servers.create(servers.count());
@@ -425,6 +432,17 @@ impl Servers {
     fn snapshots(&self) -> Vec<MemoryDisk> {
         self.servers.iter().map(|it| it.disk.clone()).collect()
     }
+}
+
+/// Three running servers, and the one that has the stream.
+fn with_only_replica() -> (Servers, usize) {
+    let mut servers = Servers::of_shape(Shape::Assigned, 3);
+    (0..3).for_each(|at| servers.start(at));
+    servers.wait(SECOND * 15);
+    servers.create(1);
+    servers.serve().unwrap();
+    let host = (0..3).find(|at| servers.stream(*at).is_some()).unwrap();
+    (servers, host)
 }
 
 /// The stopped servers of a case.

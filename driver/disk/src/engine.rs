@@ -218,6 +218,7 @@ impl Engine {
             Command::Page { group, operation } => self.page(group, operation),
             Command::SetAside(group) => self.set_aside(group),
             Command::SetAsideIfWritten { name, since } => self.set_aside_if_written(&name, since),
+            Command::SetAsideUnassigned { assigned } => self.set_aside_unassigned(&assigned),
             Command::Reopen(group) => self.reopen(group),
             Command::ListCopies => {
                 let open = self.open.values().map(|it| it.number).collect();
@@ -338,6 +339,19 @@ impl Engine {
                 unclaimed::warn_of_set_aside(self.volume.path(), &self.state.groups[&number]);
             }
             None => self.erase(name.as_str()),
+        }
+    }
+
+    fn set_aside_unassigned(&mut self, assigned: &[GroupName]) {
+        self.commit();
+        let open = self.open.values().map(|it| it.number).collect();
+        let closed: Vec<_> = unclaimed::closed(&self.state, &open)
+            .filter_map(|(number, group)| Some((number, GroupName::new(group.name.clone()).ok()?)))
+            .collect();
+        for (number, name) in closed {
+            if assigned.binary_search(&name).is_err() {
+                self.move_aside(number, &name);
+            }
         }
     }
 

@@ -413,7 +413,7 @@ impl Disk {
     /// Queues a disk command without blocking. Its result arrives through `report`.
     ///
     /// Besides the log and store commands, these are `OpenGroup`, `CloseGroup`, `EraseGroup`,
-    /// `SetAside`, `SetAsideIfWritten`, `ListCopies`, `Reinstate`, `Reopen` and `Page`.
+    /// `SetAside`, `SetAsideIfWritten`, `SetAsideUnassigned`, `ListCopies`, `Reinstate`, `Reopen` and `Page`.
     /// Returns the command if it is not a disk command.
     pub fn perform(&self, command: Command) -> Option<Command> {
         let other = self.queue(command);
@@ -476,6 +476,7 @@ impl Disk {
             | Command::Reinstate(_)
             | Command::Reopen(_)
             | Command::SetAsideIfWritten { .. }
+            | Command::SetAsideUnassigned { .. }
             | Command::Page { .. } => self.writer.submit(command),
             _ => return Some(command),
         };

@@ -35,6 +35,15 @@ pub(crate) fn describe(group: &Group, account: Option<&str>) -> String {
     }
 }
 
+/// The groups that were assigned and are not `open`, with their numbers.
+pub(crate) fn closed<'a>(
+    state: &'a State,
+    open: &BTreeSet<u64>,
+) -> impl Iterator<Item = (u64, &'a Group)> {
+    let groups = state.groups.iter().map(|(number, group)| (*number, group));
+    groups.filter(|(number, it)| it.assigned && !it.is_set_aside() && !open.contains(number))
+}
+
 /// The groups with messages that were set aside, or were assigned and are not `open`.
 pub(crate) fn copies(state: &State, open: &BTreeSet<u64>) -> Vec<AsideCopy> {
     let copy = |group: &Group| {
@@ -45,8 +54,7 @@ pub(crate) fn copies(state: &State, open: &BTreeSet<u64>) -> Vec<AsideCopy> {
         copy.stream = stream_name(group).unwrap_or_default();
         Some(copy)
     };
-    let closed = state.groups.iter().filter(|(number, _)| !open.contains(number)).map(|(_, it)| it);
-    let unassigned = closed.filter(|it| it.assigned && !it.is_set_aside()).filter_map(copy);
+    let unassigned = closed(state, open).filter_map(|(_, group)| copy(group));
     let set_aside = state.groups.values().filter(|it| it.is_set_aside()).filter_map(copy);
     set_aside.chain(unassigned.take(MAX_CLOSED)).collect()
 }

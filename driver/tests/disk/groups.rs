@@ -208,6 +208,27 @@ fn a_copy_that_was_set_aside_is_listed_and_replaces_only_an_empty_group() {
 }
 
 #[test]
+fn only_closed_groups_without_an_assignment_are_set_aside_as_unassigned() {
+    let dir = tempdir();
+    let mut rig = Rig::open(dir.path());
+    let names = ["OPEN", "KEPT", "OTHER"].map(|it| GroupName::new(it).unwrap());
+    for (group, name) in (7..).map(GroupId).zip(names.clone()) {
+        rig.ask(Command::OpenGroup { group, name, storage: StorageType::File });
+        rig.event();
+        rig.add(group, &[1], 100);
+    }
+    (8..=9).for_each(|id| rig.ask(Command::CloseGroup(GroupId(id))));
+    (0..2).for_each(|_| rig.ask(Command::SetAsideUnassigned { assigned: names[1..2].to_vec() }));
+    let rig = rig.reopen();
+    rig.ask(Command::ListCopies);
+    let Event::Copies(copies) = rig.event() else { panic!("no list") };
+    assert_eq!(
+        Vec::from_iter(copies.into_iter().map(|it| it.name)),
+        ["OTHER.aside-1", "OPEN", "KEPT"]
+    );
+}
+
+#[test]
 fn a_closed_stream_is_listed_and_its_erasure_spares_it_if_it_was_written_late() {
     for (since, logged, kept) in
         [(50, 1, &["G.aside-1"][..]), (51, 51, &["G.aside-1"]), (51, 1, &[])]

@@ -581,6 +581,7 @@ impl<S: Storage> Runtime<S> {
                 | Command::Reinstate(_)
                 | Command::Reopen(_)
                 | Command::SetAsideIfWritten { .. }
+                | Command::SetAsideUnassigned { .. }
                 | Command::Read { .. } => self.storage.perform(command),
                 Command::OpenGroup { .. } | Command::CloseGroup(_) | Command::EraseGroup(_) => {
                     self.note_group(&command);

@@ -1,15 +1,18 @@
 //! Has each replica respond once to each rollback that its server learns of.
 
 use alloc::format;
+use alloc::vec::Vec;
 
 use super::facts;
 use crate::canary::inject_bug;
+use crate::command::Command;
 use crate::context::Context;
 use crate::event::{Damage, Impairment};
 use crate::groups::Groups;
 use crate::groups::group::Group;
+use crate::ids::GroupName;
 use crate::raft::LostState;
-use crate::recovery::rollback::{Leadership, Taint, after_rollback};
+use crate::recovery::rollback::{Leadership, Taint, after_rollback, taints_unassigned};
 
 /// Responds to the next rollback. Returns whether there was one.
 pub(super) fn review(group: &mut Group, context: &mut Context<'_>) -> bool {
@@ -46,6 +49,23 @@ pub(super) fn review(group: &mut Group, context: &mut Context<'_>) -> bool {
         Damage { file: file.into(), offset: None, what },
     );
     true
+}
+
+/// Responds for the replicas that the meta group does not assign here. A later assignment would
+/// otherwise open one of another history as intact.
+pub(crate) fn review_unassigned(group: &mut Group, context: &mut Context<'_>) {
+    let is_needed = context.pace.cluster.rollbacks.iter().any(taints_unassigned);
+    let Some(meta) = group.meta().filter(|_| is_needed) else { return };
+    let groups = meta.assignments().streams().flat_map(|(_, stream)| {
+        stream.consumers().map(|it| &it.assignment.group).chain([&stream.assignment.group])
+    });
+    let local = groups.filter(|it| it.may_be_on(group.raft.me()));
+    let mut assigned: Vec<_> =
+        local.filter_map(|it| GroupName::new(it.name.clone()).ok()).collect();
+    assigned.sort();
+    context.out.push(Command::SetAsideUnassigned { assigned });
+    context.out.push(Command::ListCopies);
+    group.raft.rewrite_term(context);
 }
 
 /// The number of the last rollback, if all replicas have stored their response to it; otherwise zero.

@@ -5,12 +5,7 @@ use super::*;
 #[test]
 fn a_restored_server_follows_the_stream_that_has_grown_beyond_it() {
     for (leads_alone, has_history) in [(false, true), (true, true), (false, false)] {
-        let mut servers = Servers::of_shape(Shape::Assigned, 3);
-        (0..3).for_each(|at| servers.start(at));
-        servers.wait(SECOND * 15);
-        servers.create(1);
-        servers.serve().unwrap();
-        let host = (0..3).find(|at| servers.stream(*at).is_some()).unwrap();
+        let (mut servers, host) = with_only_replica();
         let snapshot = servers.snapshots().remove(host);
         let leader = (0..3).find(|at| servers.leads(*at, META)).unwrap();
         servers.ask(leader, META, api("STREAM.UPDATE.S", r#"{"name":"S","num_replicas":3}"#));
@@ -152,6 +147,55 @@ fn a_late_server_yields_although_its_stream_has_shrunk_or_it_still_knows_a_leade
 }
 
 #[test]
+fn a_late_servers_unassigned_replica_does_not_return_with_its_stream() {
+    let (mut servers, host) = with_only_replica();
+    let snapshots = servers.snapshots();
+    servers.update(json!({ "num_replicas": 3 }));
+    let late = (host + 1) % 3;
+    servers.ask(
+        host,
+        servers.stream(host).unwrap(),
+        Request::StepDown { to: Some(servers.peer(late)) },
+    );
+    servers.tick();
+    servers.update(json!({ "num_replicas": 1 }));
+    assert!(servers.stream(late).is_some());
+    servers.restore_all_but(late, &snapshots);
+    servers.serve().unwrap();
+    servers.update(json!({ "num_replicas": 3 }));
+    servers.serve().and_then(|()| servers.converge()).unwrap();
+    servers.keeps(&servers.acked).unwrap();
+}
+
+#[test]
+fn a_stream_keeps_the_updates_that_a_restored_meta_group_has_lost_until_the_next() {
+    let (mut servers, host) = with_only_replica();
+    let snapshots = servers.snapshots();
+    (7..=9).for_each(|max| servers.update(json!({ "max_msgs": max })));
+    servers.restore_all_but(host, &snapshots);
+    assert_eq!(servers.config(host)["max_msgs"], 9);
+    servers.update(json!({ "max_msgs": 1 }));
+    servers.serve().unwrap();
+    assert_eq!(servers.messages(host).unwrap().len(), 1);
+}
+
+#[test]
+fn a_restored_stream_takes_the_newer_configuration_of_a_rescued_meta_group() {
+    let (mut servers, host) = with_only_replica();
+    let snapshots = servers.snapshots();
+    servers.update(json!({ "max_msgs": 9 }));
+    let restored = [host, (host + 1) % 3];
+    restored.into_iter().for_each(|at| servers.stop(at));
+    for at in restored {
+        servers.exchange(at, snapshots[at].clone());
+        servers.wait(SECOND * 20);
+    }
+    servers.serve().unwrap();
+    assert!(servers.has_rescued);
+    assert_eq!(servers.config(host)["max_msgs"], 9);
+}
+
+#[test]
 fn a_snapshot_from_an_abandoned_history_yields_to_the_majority() {
     let mut servers = prepare(Shape::Configured, &[Intact; 3]);
     let first = servers.snapshots();
@@ -204,6 +248,22 @@ impl Servers {
         let old = std::mem::replace(&mut self.servers[at].disk, disk);
         self.start(at);
         old
+    }
+
+    /// Restores two of three servers, which elect a leader before the third returns.
+    fn restore_all_but(&mut self, late: usize, snapshots: &[MemoryDisk]) {
+        (0..3).for_each(|at| self.stop(at));
+        (0..3).filter(|at| *at != late).for_each(|at| _ = self.exchange(at, snapshots[at].clone()));
+        self.wait(SECOND * 20);
+        self.start(late);
+        self.wait(SECOND * 20);
+    }
+
+    /// The configuration that the stream's leader reports.
+    fn config(&mut self, at: usize) -> Value {
+        let id = self.ask(at, self.stream(at).unwrap(), Request::Info);
+        let Answer::Json(info) = &self.answers[&id] else { panic!("no info") };
+        serde_json::from_slice::<Value>(info).unwrap()["config"].take()
     }
 
     fn is_impaired(&self, at: usize) -> bool {

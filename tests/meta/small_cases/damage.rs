@@ -79,17 +79,11 @@ fn a_halted_replica_opens_again_or_copies_its_peers() {
 
 #[test]
 fn an_only_member_asks_its_learners_before_it_gives_up_a_message() {
-    let mut servers = Servers::of_shape(Shape::Assigned, 3);
-    (0..3).for_each(|at| servers.start(at));
-    servers.wait(SECOND * 15);
-    servers.create(1);
-    (0..2).for_each(|_| servers.serve().unwrap());
-    let host = (0..3).find(|at| servers.stream(*at).is_some()).unwrap();
+    let (mut servers, host) = with_only_replica();
+    servers.serve().unwrap();
     // The learners copy the log, but cannot prove that, and so are not added.
     servers.loses_catchups = true;
-    let leader = (0..3).find(|at| servers.leads(*at, META)).unwrap();
-    servers.ask(leader, META, api("STREAM.UPDATE.S", r#"{"name":"S","num_replicas":3}"#));
-    servers.wait(SECOND * 5);
+    servers.update(json!({ "num_replicas": 3 }));
     assert_eq!(servers.node(host).status(servers.stream(host).unwrap()).unwrap().members.len(), 1);
     servers.stop(host);
     servers.faulty = host;

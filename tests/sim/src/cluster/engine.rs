@@ -188,7 +188,8 @@ impl Cluster {
             Command::ListCopies
             | Command::Reinstate(_)
             | Command::Reopen(_)
-            | Command::SetAsideIfWritten { .. } => (Step::Report, Duration::ZERO),
+            | Command::SetAsideIfWritten { .. }
+            | Command::SetAsideUnassigned { .. } => (Step::Report, Duration::ZERO),
             _ => return,
         };
         let Some(engine) = &mut volume.running else { return };
@@ -206,6 +207,13 @@ impl Cluster {
         }
         if !matches!(step, Step::Commit) || !std::mem::replace(&mut volume.commit_is_due, true) {
             self.schedule_engine(machine, after, step);
+        }
+    }
+
+    /// Notes that a crash may find a closed group either with its data or without.
+    pub(super) fn note_moved(&mut self, machine: Machine, group: GroupId) {
+        if let Some((volume, _)) = self.volume(machine) {
+            volume.erased.extend([group]);
         }
     }
 

@@ -159,6 +159,9 @@ impl Cluster {
             Command::SetAsideIfWritten { name, since } => {
                 self.set_aside_if_written(machine, name, since)
             }
+            Command::SetAsideUnassigned { assigned } => {
+                self.set_aside_unassigned(machine, &assigned)
+            }
             Command::ListCopies => self.list_copies(machine),
             Command::Reinstate(copy) => self.reinstate(machine, &copy),
             Command::Reopen(group) => {

@@ -37,6 +37,23 @@ impl Cluster {
         }
     }
 
+    /// Performs [`Command::SetAsideUnassigned`].
+    pub(super) fn set_aside_unassigned(&mut self, machine: Machine, assigned: &[GroupName]) {
+        for group in Vec::from_iter(self.disks[machine.0].groups()) {
+            let name = self.numbers.name(group);
+            let is_open = (group.0 as usize) < self.setup.groups.len()
+                || self.processes[machine.0].roles.contains_key(&group);
+            if !is_open && !assigned.contains(&name) {
+                self.coverage.count("unassigned replicas set aside");
+                self.log(machine, group, |_| Kind::Wrote("sets its unassigned data aside".into()));
+                self.note_set_aside(machine, group);
+                self.note_moved(machine, group);
+                self.disks[machine.0].set_aside(group, name);
+                self.ledger.lost(machine, group, Index::new(1), true);
+            }
+        }
+    }
+
     /// Performs [`Command::ListCopies`].
     pub(super) fn list_copies(&mut self, machine: Machine) {
         if !self.has_engines() {
