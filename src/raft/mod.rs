@@ -131,7 +131,7 @@ pub struct Raft {
     membership: Membership,
     subjects: Subjects,
     form: StateForm,
-    terms: Terms,
+    pub(crate) terms: Terms,
     log: Log,
     snapshots: Snapshots,
     barrier: InstallBarrier,

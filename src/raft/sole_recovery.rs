@@ -58,7 +58,8 @@ impl Raft {
         self.become_follower(context, None);
         if lost == LostState::Everything {
             self.recovery.set_intact_since(None);
-            self.rewrite_term(context);
+            // `has_durable_term` now also covers the impairment.
+            self.terms.persist(context.out);
             self.probe_terms(context);
         }
     }
@@ -116,11 +117,6 @@ impl Raft {
         self.phase.salvage(is_lossless);
         context.out.report(self.group, Report::Rescued { term, last });
         self.terms.adopt(context.out, term);
-    }
-
-    /// Writes the term again, so that [`has_durable_term`](Self::has_durable_term) covers all commands so far.
-    pub(crate) fn rewrite_term(&mut self, context: &mut Context<'_>) {
-        self.terms.persist(context.out);
     }
 
     /// Whether the last write of the term is durable, and with it all earlier writes.

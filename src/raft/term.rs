@@ -28,7 +28,7 @@ const FORGOTTEN_TERMS: u64 = 1024;
 
 /// A member's term and vote, and the messages that wait until those are durable.
 #[derive(Debug)]
-pub(super) struct Terms {
+pub(crate) struct Terms {
     group: GroupId,
     /// The term of the current leader, or of this member's own candidacy or leadership.
     current: Term,
@@ -135,7 +135,7 @@ impl Terms {
         is_near.then(|| self.promised().plus(MAX_TERM_LEAD / 2))
     }
 
-    pub(super) fn persist(&mut self, out: &mut Outbox) -> WriteId {
+    pub(crate) fn persist(&mut self, out: &mut Outbox) -> WriteId {
         self.last_write = out.write(self.group, LogChange::TermAndVote(self.hard_state));
         self.last_write
     }

@@ -200,10 +200,12 @@ fn a_sole_member_that_may_have_lost_the_end_of_its_log_reuses_no_sequence() {
             lose_changes(disk);
         });
         node.elect(&[]);
-        assert_eq!(publish(&mut node), (1 << 32) + 6);
+        // The ceiling in January 2026: one sequence for each 200 ns since 2025.
+        let next = 1 + (1 << 32) + 365 * 86_400 * 5_000_000;
+        assert_eq!(publish(&mut node), next);
         restart(&mut node, |disk| disk.damage.clear());
         node.elect(&[]);
-        assert_eq!((publish(&mut node), node.disk.store().messages().len()), ((1 << 32) + 7, 7));
+        assert_eq!((publish(&mut node), node.disk.store().messages().len()), (next + 1, 7));
         node.node().check_invariants().unwrap();
     }
 }

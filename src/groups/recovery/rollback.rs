@@ -65,7 +65,8 @@ pub(crate) fn review_unassigned(group: &mut Group, context: &mut Context<'_>) {
     assigned.sort();
     context.out.push(Command::SetAsideUnassigned { assigned });
     context.out.push(Command::ListCopies);
-    group.raft.rewrite_term(context);
+    // The rollback stays stored until this write is durable, and with it the move.
+    group.raft.terms.persist(context.out);
 }
 
 /// The number of the last rollback, if all replicas have stored their response to it; otherwise zero.
