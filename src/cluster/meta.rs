@@ -37,6 +37,9 @@ use crate::wire::{
     MetaOp, MetaSnapshot, MetaStream, Op, RaftGroup, StreamAssignment, WireError, group_in,
 };
 
+/// Maximum reports of lost updates that wait for the leader. Their senders repeat the others.
+const MAX_LOST_UPDATES: usize = 64;
+
 /// The assignment changes that this server has to act on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
@@ -84,6 +87,8 @@ pub struct Meta {
     pub(crate) deletions: Deletions,
     /// Consumers that may need remapping; `None` unless this node is the leader.
     pub(super) remap_queue: Option<RemapQueue>,
+    /// The reports of streams whose logs have a later update than their assignments; empty on a follower.
+    pub(crate) lost_updates: Vec<StreamAssignment>,
     changes: Changes,
     /// `None` unless this server serves NATS clients.
     pub(super) clients: Option<ForClients>,
@@ -152,6 +157,7 @@ impl Meta {
             unfit: BTreeMap::new(),
             deletions: Deletions::default(),
             remap_queue: None,
+            lost_updates: Vec::new(),
             changes: Changes::default(),
             clients: None,
             applied: Index::ZERO,
@@ -430,6 +436,7 @@ impl Meta {
             // for itself when it can be erased.
             MetaOp::StreamResized(stream) => {
                 self.changes.changes.extend(self.assignments.resize_stream(&stream));
+                self.note_lost_update(*stream);
                 None
             }
             MetaOp::ConsumerResized(consumer) => {
@@ -442,6 +449,16 @@ impl Meta {
         };
         if let Some(change) = change {
             self.changes.changes.push(change);
+        }
+    }
+
+    fn note_lost_update(&mut self, report: StreamAssignment) {
+        let current = self.assignments.stream(&StreamKey::of_stream(&report));
+        if self.remap_queue.is_some()
+            && self.lost_updates.len() < MAX_LOST_UPDATES
+            && current.is_some_and(|it| report.has_later_update_than(&it.assignment))
+        {
+            self.lost_updates.push(report);
         }
     }
 

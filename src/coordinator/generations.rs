@@ -69,6 +69,8 @@ pub(crate) struct Generations {
     swept: u64,
     /// See [`Record::cut_off`].
     cut_off: Option<Time>,
+    /// Whether the meta group's replica was forked at the last tick.
+    is_meta_forked: bool,
     /// The messages that may pass now. The node empties this within the same event.
     released: VecDeque<PeerMessage>,
 }
@@ -102,9 +104,11 @@ impl Generations {
     /// Starts from the stored record. One that cannot be read counts as missing.
     pub(super) fn start(host: &mut MetaHost, stored: &[u8]) -> Self {
         let Groups { config, now, me, out, pace, .. } = &mut host.groups;
-        let Record { own, peers, pending, cut_off } = Record::decode(stored).unwrap_or_default();
+        let Record { own, peers, pending, cut_off, meta_forked_at } =
+            Record::decode(stored).unwrap_or_default();
         pace.cluster.keeps_generations = true;
         pace.cluster.was_cut_off = cut_off;
+        pace.cluster.meta_forked_at = meta_forked_at;
         pace.cluster.disk_since =
             (own.disk > 0 && own.rollbacks == 0).then_some(Time::from_nanos(own.disk));
         host.is_view_stale = true;
@@ -124,6 +128,7 @@ impl Generations {
             raised: 0,
             swept: 0,
             cut_off,
+            is_meta_forked: false,
             released: VecDeque::new(),
         };
         out.subscribe(NO_GROUP, this.subject.clone());
@@ -506,8 +511,22 @@ impl Generations {
         }
     }
 
+    /// Stores the time of a fork at once, because the meta group's replica will be set aside.
+    fn note_meta_fork(&mut self, host: &mut MetaHost) {
+        let is_forked = host.group().is_some_and(|it| it.raft.recovery().is_forked());
+        if is_forked && !self.is_meta_forked {
+            let groups = &mut host.groups;
+            groups.pace.cluster.meta_forked_at = Some(groups.pace.wall.at(groups.now));
+            self.is_dirty = true;
+            self.next_store = groups.now;
+            host.is_view_stale = true;
+        }
+        self.is_meta_forked = is_forked;
+    }
+
     /// Ends the rollbacks that all replicas have responded to, and stores the record if that is due.
     pub(super) fn tick(&mut self, host: &mut MetaHost, shard: ShardStatus, last_write: WriteId) {
+        self.note_meta_fork(host);
         let raised = self.raised;
         let is_reviewed = |groups: &Groups| shard.reviewed.min(reviewed_through(groups)) == raised;
         if self.swept < raised && is_reviewed(&host.groups) {
@@ -533,6 +552,7 @@ impl Generations {
             peers: self.peers.iter().map(|(id, peer)| (*id, peer.known.clone())).collect(),
             pending: self.pending.clone().into_iter().collect(),
             cut_off: self.cut_off,
+            meta_forked_at: groups.pace.cluster.meta_forked_at,
         };
         groups.out.push(Command::StoreGenerations(record.to_bytes()));
         self.storing = Some(record.own);

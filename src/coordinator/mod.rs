@@ -2,7 +2,8 @@
 //! [messages](crate::exchange).
 //!
 //! * It runs the meta group and the meta leader's side of the API. `feed` sends the assignments to the
-//!   shard, `barriers` confirms that they are current, and `evacuation` moves replicas.
+//!   shard, `barriers` confirms that they are current, `evacuation` moves replicas, and
+//!   `lost_updates` takes back what a recovery has lost.
 //! * `watch` exchanges pulses, judges fitness with the `ledger` and `disk_watch`, and keeps the `lease`.
 //! * `server_report` tells the other servers about this one, and `surveys` collects their stuck groups.
 //! * `generations` finds the disks that went back in time.
@@ -14,6 +15,7 @@ mod feed;
 mod generations;
 mod lease;
 mod ledger;
+mod lost_updates;
 mod server_report;
 mod surveys;
 mod watch;
@@ -378,7 +380,10 @@ impl Coordinator {
             host.tell(ToShard::MetaReplaced);
         }
         if host.group().is_some_and(|meta| meta.leading.is_some()) {
-            host.with(|meta, context| self.evacuation.follow(meta, context));
+            host.with(|meta, context| {
+                self.evacuation.follow(meta, context);
+                lost_updates::adopt(meta, context);
+            });
         }
         host.groups.journal.clear();
         host.is_view_stale = true;

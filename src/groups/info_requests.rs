@@ -31,7 +31,7 @@ impl PendingInfoRequests {
     }
 
     /// When a client created the stream or consumer, in nanoseconds since the Unix epoch.
-    pub(super) fn created(&self) -> Option<i64> {
+    pub(crate) fn created(&self) -> Option<i64> {
         self.topic.created.unix_nanos().filter(|nanos| *nanos > 0)
     }
 

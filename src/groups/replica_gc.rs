@@ -13,12 +13,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::Groups;
-use super::group::Group;
-use super::recovery::Superseded;
+use super::recovery::{Superseded, facts};
 use crate::command::Command;
 use crate::ids::{GroupId, GroupName, PeerId};
 use crate::raft::Position;
 use crate::recovery::Incarnation;
+use crate::recovery::decide::{Fate, fate_of_removed};
 use crate::wire::RaftGroup;
 
 /// The local replicas of groups that removed this server.
@@ -60,18 +60,20 @@ impl Groups {
     /// Erases the removed replicas that are not needed.
     pub(super) fn erase_removed_replicas(&mut self) {
         let removed = self.assigned.removed.open.iter();
-        let needed = |id: GroupId, at: Position| {
-            // The records that a replica has lost may have added it back.
-            self.group_at(id).is_some_and(|Group { raft, .. }| {
-                raft.may_be_needed(at) || !raft.is_intact() && !self.pace.cluster.knows_assignments
-            })
+        let decide = |(id, at): (&GroupId, &Position)| {
+            let fate = match self.group_at(*id) {
+                Some(group) if group.raft.may_be_needed(*at) => Fate::Wait,
+                Some(group) => {
+                    fate_of_removed(&facts(group, &self.pace.cluster), Incarnation::of(at.term))
+                }
+                None => Fate::Erase,
+            };
+            (fate != Fate::Wait).then_some((*id, fate))
         };
-        let idle: Vec<_> =
-            removed.filter(|(id, at)| !needed(**id, **at)).map(|(id, at)| (*id, *at)).collect();
-        for (id, at) in idle {
+        let idle: Vec<_> = removed.filter_map(decide).collect();
+        for (id, fate) in idle {
             if let Some(group) = self.remove_group(id) {
-                let incarnation = Incarnation::of(group.raft.term());
-                if group.raft.policy.takes_census && incarnation < Incarnation::of(at.term) {
+                if fate == Fate::SetAside {
                     Superseded::keep_data(self, &group);
                 }
                 self.out.push(Command::CloseGroup(id));

@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 
 use super::Groups;
 use super::group::{Group, StateMachine};
+use super::recovery::facts;
 use super::retirement::Retirement;
 use crate::canary::inject_bug;
 use crate::cluster::consumer_group::target_peers;
@@ -234,6 +235,8 @@ impl Group {
             self.ask_whether_needed(context);
             return false;
         }
+        let has_lost_update = facts(self, &context.pace.cluster).has_lost_update()
+            && self.raft.status().change.is_none();
         let Some(wanted) = &mut self.wanted else { return false };
         wanted.led = Some(self.raft.term());
         if let Some(retirement) = Retirement::of(&self.raft, &wanted.members, context.pace) {
@@ -279,7 +282,7 @@ impl Group {
             _ => {}
         }
         let change = wanted.next_change(members, me, keeps_up, keeps_others_out, can_join);
-        if change.is_none() && !wanted.must_report(&self.raft) {
+        if change.is_none() && !wanted.must_report(&self.raft) && !has_lost_update {
             wanted.step = Step::None;
             return false;
         }
@@ -360,8 +363,17 @@ impl Groups {
         let current = &self.assignment(self.assigned.stream_of(group)?)?.assignment;
         let peers = current.group.staying(current.config.num_replicas).to_vec();
         let let_go = self.let_go(group)?;
+        let stream = self.stream(group);
         let group = RaftGroup { peers, scale_up: false, let_go, ..current.group.clone() };
-        Some(StreamAssignment { group, ..current.clone() })
+        let mut report = StreamAssignment { group, ..current.clone() };
+        // Applying the report changes only the members. The meta leader then adopts a lost update.
+        if let Some(stream) = stream.filter(|it| it.updates().logged > current.group.updates)
+            && let Some(config) = stream.logged_config()
+        {
+            report.config.clone_from(config);
+            report.group.updates = stream.updates().logged;
+        }
+        Some(report)
     }
 
     fn resized_consumer(&self, group: GroupId) -> Option<ConsumerAssignment> {

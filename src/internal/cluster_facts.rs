@@ -17,6 +17,8 @@ pub(crate) struct ClusterFacts {
     pub(crate) disk_since: Option<Time>,
     /// The wall-clock time since which an earlier run was cut off, until this one has caught up.
     pub(crate) was_cut_off: Option<Time>,
+    /// The wall-clock time at which this server's replica of the meta group was last found to be forked.
+    pub(crate) meta_forked_at: Option<Time>,
     /// Whether this server has caught up with a meta leader since it started.
     pub(crate) knows_assignments: bool,
     /// The most by which a peer's clock was ahead of this server's before it knew the assignments.

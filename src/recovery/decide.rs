@@ -242,6 +242,32 @@ fn has_founded_again(facts: &Facts<'_>, other: &Replica) -> bool {
     is_only_founder && disk.is_intact && !disk.is_opening && knows_more
 }
 
+/// What becomes of a replica whose log ends before its removal from the group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fate {
+    Wait,
+    SetAside,
+    Erase,
+}
+
+/// Decides for a replica that was removed in this incarnation. Positions are comparable only within one
+/// history, so only a replica of that history is known to have nothing that its group needs.
+pub(crate) fn fate_of_removed(facts: &Facts<'_>, removed_in: Incarnation) -> Fate {
+    let disk = &facts.disk;
+    if !disk.is_intact && !facts.cluster.knows_assignments {
+        // The records that it has lost may have added it back.
+        Fate::Wait
+    } else if !facts.policy.takes_census {
+        Fate::Erase
+    } else if disk.owes_review {
+        Fate::Wait
+    } else if disk.went_back || Incarnation::of(disk.term) < removed_in {
+        Fate::SetAside
+    } else {
+        Fate::Erase
+    }
+}
+
 /// Whether a configured group is new, or has grown beyond its emptied founders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Founding {

@@ -7,7 +7,7 @@ use super::verdict::View;
 use crate::ids::{Index, PeerId, Term};
 use crate::internal::cluster_facts::ClusterFacts;
 use crate::limits::Timers;
-use crate::time::Duration;
+use crate::time::{Duration, Time};
 use crate::wire::control::recovery::Replica;
 
 /// The kind of a group's state machine.
@@ -79,6 +79,10 @@ pub(crate) struct Disk<'a> {
     pub(crate) is_intact: bool,
     /// Whether its log may have left the group's history.
     pub(crate) is_forked: bool,
+    /// Whether it is forked, or an earlier state of itself.
+    pub(crate) went_back: bool,
+    /// Whether it has yet to respond to a rollback that its server knows of.
+    pub(crate) owes_review: bool,
     /// Whether a snapshot has yet to replace a corrupt record.
     pub(crate) is_corrupt: bool,
     pub(crate) term: Term,
@@ -194,6 +198,25 @@ impl<'a> Facts<'a> {
     pub(crate) fn has_newer_config(&self) -> bool {
         let (assigned, logged) = (self.assignment.and_then(|it| it.update), self.disk.update);
         assigned.is_some_and(|it| it < logged || it == logged && self.may_be_outdated())
+    }
+
+    /// Whether the meta group should hear of the last update in a stream's log.
+    #[inline]
+    pub(crate) fn has_lost_update(&self) -> bool {
+        self.assignment.and_then(|it| it.update).is_some_and(|it| it < self.disk.update)
+            && self.policy.takes_census
+            && self.cluster.knows_assignments
+    }
+
+    /// Whether the meta group may have lost consumers of a stream that was `created` at this time, in
+    /// nanoseconds. An update of the stream ends that.
+    pub(crate) fn may_have_lost_consumers(&self, created: Option<i64>) -> bool {
+        let precedes = |fork: Time| {
+            let update = self.assignment.and_then(|it| it.update);
+            created < Some(fork.as_timestamp())
+                && update.is_some_and(|it| it < self.cluster.first_update_at(fork))
+        };
+        self.may_be_outdated() || self.cluster.meta_forked_at.is_some_and(precedes)
     }
 
     /// Whether the assignment would show that the other members have removed this one. The meta group's

@@ -18,7 +18,7 @@ use jetwake::event::{AsideCopy, ClientEvent, Damage, Damaged, StateMachineEvent}
 use jetwake::ids::{ByteCount, Index};
 use jetwake::memory::MemoryDisk;
 use jetwake::status::Health;
-use jetwake::time::{Duration, Time};
+use jetwake::time::Duration;
 use jetwake::wire::{StreamConfig, StreamMessage};
 use jetwake::{Command, Event, GroupId, GroupKind, GroupName, Limits, Node, Request, Setup};
 use serde_json::{Value, json};
@@ -171,7 +171,7 @@ impl Servers {
         };
         let mut servers = Self::stopped(count, [group]);
         servers.is_verbose = std::env::var_os("JETWAKE_CASE").is_some();
-        servers.now = Time::from_nanos(1 << 60);
+        servers.now = jetwake_sim::setup::EPOCH;
         servers
     }
 

@@ -33,6 +33,8 @@ pub(crate) fn facts<'a>(group: &'a Group, cluster: &'a ClusterFacts) -> Facts<'a
         has_applied: matches!(&group.machine, StateMachine::Plain(it) if it.has_state),
         is_intact: raft.is_intact(),
         is_forked: raft.recovery().is_forked(),
+        went_back: raft.recovery().went_back(),
+        owes_review: group.reviewed < cluster.last_rollback(),
         is_corrupt: raft.corrupt_through.is_some(),
         term: raft.term(),
         is_compacted: raft.log().base().index > Index::ZERO,

@@ -265,7 +265,7 @@ impl Retained {
         out: &mut Outbox,
     ) {
         let was_rescued = || Incarnation::of(group.raft.term()) > Incarnation::default();
-        if !facts(group, cluster).may_be_outdated() || was_rescued() {
+        if !facts(group, cluster).may_have_lost_consumers(group.info.created()) || was_rescued() {
             if let (Some(_), Some(own)) = (self.kept_through.take(), &mut self.leading) {
                 own.sweep_again = true;
             }
@@ -275,7 +275,7 @@ impl Retained {
         {
             let last = *self.kept_through.insert(stream.index().last());
             let what = alloc::format!(
-                "the rescued meta group may have lost consumers, so the messages up to {last} stay: \
+                "the rescued or restored meta group may have lost consumers, so the messages up to {last} stay: \
                  create the missing consumers, and then update the stream with `nats stream edit`"
             );
             if stream.index().messages() > 0 {

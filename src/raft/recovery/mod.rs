@@ -203,6 +203,13 @@ impl Recovery {
         matches!(&self.state, RecoveryState::Impaired(it, _) if it.is_of_fork())
     }
 
+    /// Whether the log is forked, or its disk went back in time.
+    pub(crate) fn went_back(&self) -> bool {
+        let RecoveryState::Impaired(impairment, _) = &self.state else { return false };
+        impairment.is_of_fork()
+            || impairment.found.iter().any(|it| it.file == Impairment::ROLLED_BACK)
+    }
+
     /// Whether the member has its votes, and still lacks records that its disk once had.
     pub(super) fn lacks_records(&self) -> bool {
         matches!(self.state, RecoveryState::Impaired(_, Repair::Fetching { .. }))

@@ -1,8 +1,9 @@
 //! Chooses the sequence at which a stream continues after it may have lost the end of its log.
 //!
-//! Invariant: a stream's sequences stay below a *ceiling* that rises with its age, faster than any
+//! Invariant: a stream's sequences stay below a *ceiling* that rises with the clock, faster than any
 //! node assigns them. A skip goes up to the ceiling and no further, so the next one passes it even
-//! if no disk remembers it.
+//! if no disk remembers it. The ceiling does not begin at the stream's creation, because a restored
+//! backup or a former mirror has the sequences of an older stream.
 
 use crate::ids::Sequence;
 
@@ -14,12 +15,12 @@ const MARGIN: u64 = 1 << 32;
 const SKEW: u64 = 1 << 24;
 /// The fewest sequences that a stream skips.
 const MIN_SKIPPED: u64 = 1 << 20;
-/// The most that the age adds, so that sequences stay exact in JavaScript clients: 28 years.
+/// The most that the clock adds, so that sequences stay exact in JavaScript clients: 28 years.
 const MAX_FOR_AGE: u64 = 1 << 52;
 /// The most that the time since the last message adds. These skips accumulate.
 const MAX_FOR_SILENCE: u64 = 1 << 44;
 
-/// A time before the creation of any stream: the start of 2025.
+/// The time from which ceilings rise, unless a stream is older: the start of 2025.
 const EPOCH: i64 = 1_735_689_600_000_000_000;
 
 /// What is left of a stream. Times are in nanoseconds since the epoch.
@@ -43,7 +44,7 @@ fn sequences_between(from: i64, to: i64) -> Option<u64> {
 
 impl Remains {
     fn ceiling(&self, time: i64) -> Option<Sequence> {
-        let age = sequences_between(self.created?, time).unwrap_or(0);
+        let age = sequences_between(self.created?.min(EPOCH), time).unwrap_or(0);
         (age < MAX_FOR_AGE).then(|| self.start.next().plus(MARGIN + age))
     }
 
@@ -60,7 +61,7 @@ impl Remains {
         let holds = silence.is_some() && is_below(self.newest, since) && is_below(self.last, now);
         match self.ceiling(now).filter(|_| holds) {
             Some(ceiling) => ceiling.max(self.last.plus(MIN_SKIPPED)),
-            // The clock was set back, or the sequences come from a backup or from another stream.
+            // The clock was set back, or the sequences come from a stream with a later first sequence.
             None => {
                 let skipped = MARGIN + silence.unwrap_or(0).min(MAX_FOR_SILENCE);
                 self.last.next().max(self.start).plus(skipped)

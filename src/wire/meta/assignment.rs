@@ -191,6 +191,11 @@ keeps_newer_fields!(StreamEnvelope<C>);
 keeps_newer_fields!(ConsumerEnvelope<C>);
 
 impl StreamAssignment {
+    /// Whether both assign the same group, and this one has the later configuration.
+    pub(crate) fn has_later_update_than(&self, other: &Self) -> bool {
+        self.group.name == other.group.name && self.group.updates > other.group.updates
+    }
+
     /// Decodes an assignment, update, removal or completed resize, including its op byte. Use
     /// [`Op::of`] to distinguish them.
     ///

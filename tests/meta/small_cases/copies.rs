@@ -180,6 +180,94 @@ fn a_stream_keeps_the_updates_that_a_restored_meta_group_has_lost_until_the_next
 }
 
 #[test]
+fn a_restored_meta_group_takes_a_lost_update_back_from_the_stream() {
+    for is_subject_taken in [false, true] {
+        let (mut servers, host) = with_only_replica();
+        let (snapshots, earlier) = (servers.snapshots(), servers.now);
+        // The clocks are an hour ahead for the lost update.
+        servers.wait(SECOND * 3600);
+        servers.update(json!({ "max_msgs": 9, "subjects": ["S", "more"] }));
+        (0..3).for_each(|at| servers.stop(at));
+        servers.now = earlier + SECOND;
+        let others = || (0..3).filter(|at| *at != host);
+        others().for_each(|at| _ = servers.exchange(at, snapshots[at].clone()));
+        servers.wait(SECOND * 20);
+        let create = |servers: &mut Servers| {
+            let leader = servers.running().into_iter().find(|at| servers.leads(*at, META)).unwrap();
+            let request = api("STREAM.CREATE.T", r#"{"name":"T","subjects":["more"]}"#);
+            servers.ask(leader, META, request);
+            servers.wait(SECOND * 10);
+            servers.node(leader).assignments().unwrap().streams().count() == 2
+        };
+        assert!(!is_subject_taken || create(&mut servers));
+        servers.start(host);
+        servers.wait(SECOND * 30);
+        let subjects = if is_subject_taken { json!(["S"]) } else { json!(["S", "more"]) };
+        let config = servers.config(host);
+        assert_eq!((&config["max_msgs"], &config["subjects"]), (&json!(9), &subjects));
+        assert!(is_subject_taken || !create(&mut servers));
+        servers.update(json!({ "max_msgs": 1000 }));
+        assert_eq!(servers.config(host)["max_msgs"], 1000);
+    }
+}
+
+#[test]
+fn an_interest_stream_keeps_the_messages_of_a_consumer_that_a_restored_meta_group_has_lost() {
+    let (mut servers, host) = with_only_replica();
+    let leader = (0..3).find(|at| servers.leads(*at, META)).unwrap();
+    servers.ask(leader, META, api("CONSUMER.DELETE.S.C", ""));
+    servers.update(json!({ "retention": "interest" }));
+    let snapshots = servers.snapshots();
+    let consumer =
+        json!({ "stream_name": "S", "config": { "durable_name": "D", "ack_policy": "explicit" } });
+    servers.ask(leader, META, api("CONSUMER.CREATE.S.D", &consumer.to_string()));
+    servers.wait(SECOND * 5);
+    servers.acked.clear();
+    servers.serve().unwrap();
+    servers.restore_all_but(host, &snapshots);
+    for _ in 0..2 {
+        assert_eq!(servers.messages(host).unwrap().len(), 1);
+        servers.stop(host);
+        servers.start(host);
+        servers.wait(SECOND * 20);
+    }
+    servers.update(json!({ "retention": "interest", "description": "no consumer is missing" }));
+    assert_eq!(servers.messages(host).unwrap().len(), 0);
+}
+
+#[test]
+fn a_late_server_sets_its_messages_aside_although_the_restored_ones_have_removed_it() {
+    let mut servers = prepare(Shape::Assigned, &[RolledBack, RolledBack, Intact]);
+    (0..2).for_each(|at| servers.start(at));
+    (0..5).for_each(|_| servers.serve().unwrap());
+    servers.update(json!({ "num_replicas": 2 }));
+    servers.start(2);
+    servers.wait(SECOND * 30);
+    assert_eq!(servers.stream(2), None);
+    assert!(servers.copies.iter().any(|(at, copy, _)| *at == 2 && copy.messages == 3));
+}
+
+#[test]
+fn a_stream_with_the_sequences_of_an_older_one_skips_beyond_them() {
+    let (mut servers, host) = with_only_replica();
+    servers.wait(SECOND * 600);
+    let mut sequences = Vec::new();
+    for _ in 0..2 {
+        let host = (0..3).find(|at| servers.stream(*at).is_some()).unwrap_or(host);
+        servers.exchange(host, MemoryDisk::new());
+        servers.serve().unwrap();
+        sequences.extend(servers.acked.last().map(|(sequence, _)| *sequence));
+        // A restored backup is a new stream too.
+        let leader = (0..3).find(|at| servers.leads(*at, META)).unwrap();
+        servers.ask(leader, META, api("STREAM.DELETE.S", ""));
+        servers.wait(SECOND * 5);
+        servers.create(1);
+        servers.wait(SECOND * 15);
+    }
+    assert!(sequences[0] < sequences[1], "{sequences:?}");
+}
+
+#[test]
 fn a_restored_stream_takes_the_newer_configuration_of_a_rescued_meta_group() {
     let (mut servers, host) = with_only_replica();
     let snapshots = servers.snapshots();

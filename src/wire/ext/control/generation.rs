@@ -77,6 +77,8 @@ pub(crate) struct Record {
     pub(crate) pending: Vec<(PeerId, Origin)>,
     /// The wall-clock time since which the server may have missed the deletion of a stream.
     pub(crate) cut_off: Option<Time>,
+    /// The wall-clock time at which its replica of the meta group was last found to be forked.
+    pub(crate) meta_forked_at: Option<Time>,
 }
 
 /// What a server stores about one peer.
@@ -155,9 +157,15 @@ mod tests {
             is_partner: true,
             shown_fork: Some(8),
         };
-        let record =
-            Record { own, peers: vec![(peer, known)], pending, cut_off: Some(Time::from_nanos(9)) };
-        let bytes = [&[1], history, &[1], &id, history, &[7, 1, 1, 8, 1], &id, &[1, 1, 9]].concat();
+        let record = Record {
+            own,
+            peers: vec![(peer, known)],
+            pending,
+            cut_off: Some(Time::from_nanos(9)),
+            meta_forked_at: Some(Time::from_nanos(4)),
+        };
+        let bytes =
+            [&[1], history, &[1], &id, history, &[7, 1, 1, 8, 1], &id, &[1, 1, 9, 1, 4]].concat();
         assert_eq!(record.to_bytes(), bytes);
         assert_eq!(Record::decode(&bytes), Some(record));
     }
