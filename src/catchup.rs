@@ -14,7 +14,7 @@
 //!
 //! | Command | The driver | Event |
 //! |---|---|---|
-//! | `Send` | sends the message, or loses it | `Received`, on the peer |
+//! | `Send` | sends the message, which may be lost, duplicated or overtaken | `Received`, on the peer |
 //! | `Subscribe`, `Unsubscribe` | selects messages, unless it passes on all | |
 //! | `Read` | reads stored messages | `Read`, `LoadFailed` or `MessagesLost` |
 //! | `Store` (follower) | writes a change with its mark, in order | `Stored` or `StoreFailed` |
@@ -24,15 +24,22 @@
 //! # Guarantees
 //!
 //! * The follower acknowledges only durable messages, and stores only those that it requested.
-//! * It retries until it has them all. After a crash, a new follower continues from the store.
+//! * It retries until it has them all, or [fails](Status::Failed) on one that no replica can send.
+//!   After a crash, a new follower continues from the store.
+//! * It holds up to one window of early messages, and the leader sends only the lost ones again.
+//! * [`Status::Done`] means that the stores agree. The two compare digests of the messages that the
+//!   follower already had. Both read those once, with a round trip for each [`Limits::load`], so even a
+//!   complete store needs the leader. nats-server has no digests, and only the count and
+//!   the last sequence are then certain. A snapshot without any sequence accepts any later store.
+//! * It makes progress on any link that carries one message within [`Timers::catchup_start`].
 //! * The leader sends at most one read beyond [`Limits::stream_catchup_bytes`] without an ack.
 //! * The same seed and inputs produce the same commands, and no input causes a panic.
 //!
-//! The transport must not alter messages. The leader's digest covers only the follower's last
-//! request, and a crash forgets a mismatch.
+//! The transport must not alter messages. Of the new ones, the leader's digest covers only the last request.
 
 mod follower;
 mod leader;
+mod verify;
 
 use alloc::vec::Vec;
 

@@ -48,7 +48,7 @@ pub use self::{CheckpointUpdate as CheckpointNews, RepairRange as Mend};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Command {
-    /// Send a message. It may be lost, duplicated or delayed.
+    /// Send a message. It may be lost, duplicated or delayed, so that later ones overtake it.
     Send {
         /// The recipients.
         to: Destination,

@@ -67,6 +67,8 @@ pub enum Event {
     Disconnected(PeerId),
     /// A client sent a request. The node responds exactly once, with a
     /// [`Command::Answer`](crate::command::Command::Answer) that has the same id.
+    ///
+    /// A new driver uses [`Submit`](Self::Submit), whose response is typed.
     Request {
         /// The id that the driver chose for the request.
         id: RequestId,
@@ -232,6 +234,8 @@ pub enum Event {
     ///
     /// If this is the meta group, the rule on new members also applies to the streams that it
     /// assigns, and a new group elects its first leader without waiting for a timeout.
+    ///
+    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
     SelfManaged {
         /// The group.
         group: GroupId,
@@ -248,6 +252,8 @@ pub enum Event {
         by: Duration,
     },
     /// Sets the node's options. Send it before the first [`Event::Opened`].
+    ///
+    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
     Options(Box<Options>),
     /// Like [`Request`](Self::Request), but the node responds with a typed
     /// [`Command::Outcome`](crate::command::Command::Outcome), exactly once. A driver may use both
@@ -295,6 +301,8 @@ pub enum Event {
     /// Followers then replace a leader that hangs without waiting for the election timeout, and idle
     /// groups sleep: they send nothing and run no timer. A group with a member that did not get this
     /// event stays awake. Send it before the first [`Event::Opened`].
+    ///
+    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
     WatchPeers {
         /// The time without a message after which a peer is suspected; at most `election_max` and
         /// `lost_quorum`. See [`Timers::peer_silence`](crate::limits::Timers::peer_silence).
@@ -306,6 +314,8 @@ pub enum Event {
     WorkPerStep(u32),
     /// Lets the streams in files pass the index of their old messages to the driver, with
     /// [`Command::Page`](crate::command::Command::Page). The members of a group may differ in this.
+    ///
+    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
     PageIndexes {
         /// The number of messages whose index each stream keeps in memory.
         resident: u64,
@@ -323,12 +333,16 @@ pub enum Event {
     /// [`Options::repair_logs`]. The driver must perform
     /// [`Command::SetAside`](crate::command::Command::SetAside). Send it before the first
     /// [`Event::Opened`].
+    ///
+    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
     RecoverGroups,
     /// Makes the node judge its own fitness and exchange it with its peers. An
     /// [unfit](crate::status::Unfit) server hands its groups over to fitter members, and ranks last in
     /// placement. With a [self-managed](Self::SelfManaged) meta group, the servers also grant each
     /// other the leases that keep a deleted stream from serving beside its successor. Send it right
     /// after [`WatchPeers`](Self::WatchPeers), without which it has no effect.
+    ///
+    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
     WatchFitness,
     /// The server will stop soon, and is unfit from now on. Needs [`WatchFitness`](Self::WatchFitness).
     LameDuck,
@@ -337,6 +351,8 @@ pub enum Event {
     Stopping,
     /// Lets the node emit [`StoreChange::EraseRanges`](crate::command::StoreChange::EraseRanges), so that
     /// an erasure also reaches a replica that learns of the deletion from a snapshot.
+    ///
+    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
     EraseRanges,
     /// Like [`Written`](Self::Written), for one write that has overtaken those of other groups. The
     /// earlier writes of its own group must have been reported. A group in memory thus need not wait
@@ -346,6 +362,8 @@ pub enum Event {
     StoredAhead(StoreId),
     /// Lets the node perform the tasks that other servers [relay](Self::Relay) to it. The state machines
     /// must perform [`Command::Serve`](crate::command::Command::Serve).
+    ///
+    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
     StartRelay,
     /// Has a group's leader perform a task at most once, on this server or another. The node responds
     /// exactly once and within `lost_quorum`, with [`Command::Relayed`](crate::command::Command::Relayed).
@@ -376,9 +394,13 @@ pub enum Event {
     /// can run on several threads. It must be the first event, and has no effect without a meta group.
     ///
     /// With several shards, the node's queries reflect an event only once its commands have been polled.
+    ///
+    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
     Shards(Sharding),
     /// Lets the streams with [pages](Self::PageIndexes) save their index, so that a start reads only the
     /// later messages. The members of a group may differ in this.
+    ///
+    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
     SaveIndexes,
     /// Completes [`PageOperation::Load`](crate::command::PageOperation::Load).
     IndexLoaded {
@@ -396,6 +418,8 @@ pub enum Event {
     ///
     /// It also allows the commands with which the node brings replicas back: `ListCopies`, `Reinstate`,
     /// `Reopen`, `SetAsideIfWritten` and `SetAsideUnassigned`.
+    ///
+    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
     Generations(Bytes),
     /// Completes [`Command::StoreGenerations`](crate::command::Command::StoreGenerations).
     GenerationsStored,

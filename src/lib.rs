@@ -5,6 +5,14 @@
 //! supplies those: it passes [`Event`]s to a [`Node`] and performs the [`Command`]s that the node
 //! returns.
 //!
+//! | To | Begin with |
+//! |---|---|
+//! | encode and decode nats-server's formats | [`wire`] |
+//! | copy a stream to a replica, without Raft | [`catchup::Leader`] and [`catchup::Follower`] |
+//! | replicate your own state machine | [`Node::start`] with [`GroupKind::Plain`], and a [`machine::Adapter`] |
+//! | replicate a stream | [`Node::start`] with [`GroupKind::Stream`] |
+//! | run a server | `jetwake_tokio::embed`, or `jetwake_serve` for NATS clients |
+//!
 //! # The contract
 //!
 //! A driver calls [`Node::start`] with a [`Config`], sends [`Event::Opened`] for each group, and then
@@ -151,12 +159,9 @@
 //! |---|---|
 //! | configure a node | [`config`], [`limits`], [`options`] |
 //! | write a driver | [`node`], [`event`], [`command`], [`ids`], [`time`] |
-//! | replicate your own state machine | [`machine`], [`GroupKind::Plain`] |
-//! | copy a stream to a replica, without a node | [`catchup`] |
 //! | keep groups in memory, or test power cuts | [`memory`] |
 //! | monitor groups and consumers | [`status`], [`consumer`], [`command::Report`] |
 //! | parse API requests, validate stream configurations | [`api`] |
-//! | encode and decode nats-server's formats | [`wire`] |
 //! | match and transform subjects | [`subject`], [`subject_transform`] |
 //! | record and replay a node's events | [`trace`] |
 #![no_std]

@@ -414,6 +414,21 @@ pub fn catchup_progress(replies: &Subject) -> Subject {
     join(CATCHUP_PROGRESS, token)
 }
 
+/// The subject on which a jetwake leader takes requests for the lost entries of log catchups.
+pub(crate) fn log_resends(group: &GroupName, leader: PeerId) -> Subject {
+    join(CATCHUP_PROGRESS, PeerId::from_name(&format!("{group} {leader}")).as_bytes())
+}
+
+/// The inbox of a stream catchup with this token.
+pub(crate) fn sync_reply(token: Token) -> Subject {
+    join(SYNC_REPLY, &token)
+}
+
+/// The token of a stream catchup's inbox.
+pub(crate) fn sync_reply_token(inbox: &Subject) -> Option<Token> {
+    if let Some(Kind::SyncReply(token)) = Kind::borrowed(inbox) { Some(token) } else { None }
+}
+
 /// Whether `subject` is an inbox for catchup progress only.
 pub fn is_catchup_progress(subject: &Subject) -> bool {
     subject.as_bytes().starts_with(CATCHUP_PROGRESS.as_bytes())
@@ -440,7 +455,7 @@ pub fn comparison(sync: &Subject) -> Subject {
 /// A new inbox for a stream's catchup.
 #[doc(hidden)]
 pub fn sync_reply_subject(random: &mut Random) -> Subject {
-    join(SYNC_REPLY, &random.inbox_token())
+    sync_reply(random.inbox_token())
 }
 
 /// A new inbox for responses to stream info requests.

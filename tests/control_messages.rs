@@ -8,8 +8,8 @@ use jetwake::ids::{ByteCount, GroupName, Index, PeerId, Sequence, Term};
 use jetwake::time::Time;
 use jetwake::wire::RecordRequest;
 use jetwake::wire::control::{
-    Batch, Channel, ClientMessage, Control, Exchange, Message, MetaRead, Notice, Pulse, Request,
-    Resources, Server, SleepChange, Ticket, Transfer, Usage,
+    Batch, Channel, ClientMessage, Control, Exchange, LineMark, Message, MetaRead, Notice, Pulse,
+    Request, Resources, Server, SleepChange, Ticket, Transfer, Usage,
 };
 
 fn corpus(name: &str) -> Bytes {
@@ -151,9 +151,33 @@ fn a_pulse_keeps_its_bytes() {
 }
 
 #[test]
+fn a_numbered_notice_begins_with_the_bytes_of_the_previous_release() {
+    let notice = Notice::Loop(ClientMessage { subject: "t".into(), ..ClientMessage::default() });
+    let plain = Control::Service(peer(b'A'), notice.clone()).to_bytes();
+    assert!(corpus("control/service_line").starts_with(&plain));
+    let mark = LineMark { line: 1, position: Some(2) };
+    assert_pinned("service_line", Control::Line(peer(b'A'), notice, mark));
+}
+
+#[test]
 fn a_record_request_keeps_its_bytes() {
     let [index, anchor_index] = [1, 2].map(Index::new);
     let request =
         RecordRequest { sender: peer(b'A'), index, anchor_index, anchor_term: Term::new(3) };
     assert_eq!(request.to_bytes(), corpus("record_request/request"));
+}
+
+#[test]
+fn the_messages_about_lost_parts_keep_their_bytes() {
+    use jetwake::wire::resend::{Echo, Resend, Span};
+    let (echo, missing) = (Echo { time: 1, asked: 2 }, vec![Span { first: 3, last: 4 }]);
+    for (name, message) in [
+        ("request", Resend::Request { sender: peer(b'A'), echo, missing, has_heard: true }),
+        ("marker", Resend::Marker { echo, sent: 5 }),
+        ("unknown", Resend::Unknown),
+        ("complete", Resend::Complete),
+        ("refusal", Resend::Refusal { at: 6, why: "why".into() }),
+    ] {
+        assert_eq!(message.to_bytes(), corpus(&format!("resend/{name}")));
+    }
 }

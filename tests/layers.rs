@@ -30,6 +30,7 @@ const LAYERS: &[&str] = &[
     "outdated",
     "work",
     "budget",
+    "resend",
     "open_batches",
     "submitted",
     "filter_tree",

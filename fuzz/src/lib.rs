@@ -1,19 +1,29 @@
 //! What the fuzz targets check.
 //!
 //! [`checks`] covers the core with raw bytes, and [`structured`] with generated values. [`documents`]
-//! mutates JSON. The other modules cover the drivers and tools. `decoders.txt` names each decoder's target.
+//! mutates JSON. The other modules cover the drivers and tools, with the feature `driver`.
+//! `decoders.txt` names each decoder's target.
 
 pub mod checks;
+#[cfg(feature = "driver")]
 pub mod conf;
 pub mod documents;
+#[cfg(feature = "driver")]
 pub mod driver;
+#[cfg(feature = "driver")]
 pub mod format_2;
+#[cfg(feature = "driver")]
 pub mod frames;
+#[cfg(feature = "driver")]
 pub mod listener;
+#[cfg(feature = "driver")]
 pub mod nats;
+#[cfg(feature = "driver")]
 pub mod nats_store;
+#[cfg(feature = "driver")]
 pub mod router;
 pub mod structured;
+#[cfg(feature = "driver")]
 mod transport;
 
 /// Defines a fuzz target that runs these checks on each input. With `; json`, the inputs are also

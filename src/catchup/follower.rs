@@ -4,6 +4,7 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 
+use super::verify::{Scope, Verdict, Verification};
 use super::{Config, Host, Snapshot};
 use crate::command::Command;
 use crate::config::ConfigError;
@@ -11,8 +12,9 @@ use crate::event::{Event, Opened};
 use crate::ids::{Index, PeerId, Sequence};
 use crate::stream::catchup::cancel::Stopped;
 use crate::stream::catchup::follower::{Follower as Transfer, Outcome};
+use crate::stream::catchup::response::Route;
 use crate::stream::contents::Contents;
-use crate::stream::repair::incomplete::Target;
+use crate::stream::repair::incomplete::{Counters, Target};
 use crate::stream::repair::rescan::SuspectRanges;
 use crate::stream::repair::restore::{Restore, Restored};
 use crate::stream::turn::{Peers, Turn};
@@ -30,15 +32,19 @@ pub struct Follower {
     contents: Contents,
     peers: Peers,
     phase: Phase,
-    expected: Expected,
+    /// The snapshot's counters.
+    expected: Counters,
+    /// `None` once there is nothing to compare.
+    inherited: Option<Inherited>,
 }
 
-/// The snapshot's counters.
+/// The messages that the store had at the start.
 #[derive(Debug)]
-struct Expected {
-    index: Index,
-    messages: u64,
+struct Inherited {
+    /// The last one within the snapshot, or zero.
     last: Sequence,
+    /// What the transfer has shown of its server.
+    route: Option<Route>,
 }
 
 /// The state of a [`Follower`].
@@ -52,10 +58,11 @@ pub enum Status<'a> {
     /// Like `Done`, but the leader had reached this later state, and had removed some of the
     /// messages. Evict none by count or size before that record, or the replicas will differ.
     Overtaken(&'a CatchupState),
-    /// The transfer has ended, but the store's count or last sequence is not the snapshot's. One of
-    /// the two stores is incomplete or of another stream, or a nats-server has removed messages since.
+    /// The transfer has ended, but the store's count or last sequence is not the snapshot's, or it has
+    /// another message or a later state than the leader. A report says which.
+    /// One of the two stores is incomplete or of another stream, or a nats-server has removed messages since.
     Differs,
-    /// The store cannot be read or written, for this reason.
+    /// The store cannot be read or written, or a message cannot be transferred, for this reason.
     Failed(&'a str),
 }
 
@@ -63,7 +70,9 @@ pub enum Status<'a> {
 enum Phase {
     Reading(Box<Restore>),
     Receiving(Box<Transfer>),
+    Verifying(Box<Verification>),
     Done,
+    Differs,
     Failed(Stopped),
 }
 
@@ -86,7 +95,7 @@ impl Follower {
                 "expected an index from 1 on, and a sequence after the last".into(),
             ));
         }
-        let expected = Expected { index, messages: state.messages, last: state.last };
+        let expected = Counters::of(index, state);
         let snapshot = decode_snapshot(&state.to_bytes(), &config.limits)
             .map_err(|error| invalid(error.to_string()))?;
         let (peers, stream) = (Peers::new(config.me, &config.peers), StreamConfig::default());
@@ -100,22 +109,31 @@ impl Follower {
             Some(restore) => Phase::Reading(Box::new(restore)),
             None => Phase::indexed(turn),
         };
-        Ok(Self { host, contents, peers, phase, expected })
+        let held = disk.store.filter(|_| matches!(phase, Phase::Reading(_)));
+        let last = held.map_or(Sequence::ZERO, |mark| mark.last.min(expected.last));
+        let inherited = Some(Inherited { last, route: None });
+        let mut follower = Self { host, contents, peers, phase, expected, inherited };
+        follower.verify(now);
+        Ok(follower)
     }
 
     /// Names the replica to request from, or `None` if it is unknown, as it is at first.
     pub fn set_leader(&mut self, now: Time, leader: Option<PeerId>) {
         let Self { host, contents, peers, phase, .. } = self;
-        if core::mem::replace(&mut peers.leader, leader) != leader
-            && let Phase::Receiving(transfer) = phase
-        {
-            transfer.leader_changed(&mut Turn { context: &mut host.context(now), contents, peers });
+        if core::mem::replace(&mut peers.leader, leader) == leader {
+            return;
+        }
+        let turn = &mut Turn { context: &mut host.context(now), contents, peers };
+        match phase {
+            Phase::Receiving(transfer) => _ = transfer.leader_changed(turn),
+            Phase::Verifying(verification) => verification.leader_changed(turn),
+            _ => {}
         }
     }
 
     /// Handles a message, the result of a disk command, or the deadline.
     pub fn handle(&mut self, now: Time, event: Event) {
-        let Self { host, contents, peers, phase, .. } = self;
+        let Self { host, contents, peers, phase, inherited, .. } = self;
         match event {
             Event::Stored { through } => return contents.store.stored(through),
             Event::StoreSynced { through, .. } => contents.store.synced(through),
@@ -124,7 +142,18 @@ impl Follower {
         }
         let turn = &mut Turn { context: &mut host.context(now), contents, peers };
         let next = match (&mut *phase, event) {
-            (Phase::Receiving(transfer), event) => receive(transfer, turn, event),
+            (Phase::Receiving(transfer), event) => {
+                let next = receive(transfer, turn, event);
+                if next.is_some() && transfer.ended_bare {
+                    *inherited = None;
+                } else if let Some(inherited) = inherited {
+                    inherited.route = transfer.route;
+                }
+                next
+            }
+            (Phase::Verifying(verification), event) => {
+                verification.handle(turn, event).map(|verdict| Phase::verified(turn, verdict))
+            }
             (Phase::Reading(_) | Phase::Done, Event::StoreFailed { failure, .. }) => {
                 Some(Phase::failed(failure.to_string()))
             }
@@ -133,10 +162,24 @@ impl Follower {
                 return stopped.handle_message(turn.context, from, &subject, reply, &payload);
             }
             (Phase::Failed(stopped), _) => return stopped.handle_deadline(turn.context),
-            (Phase::Done, _) => None,
+            (Phase::Done | Phase::Differs, _) => None,
         };
         if let Some(next) = next {
             *phase = next;
+        }
+        self.verify(now);
+    }
+
+    /// Starts to compare the inherited messages, once the transfer has ended and is durable.
+    fn verify(&mut self, now: Time) {
+        let Self { host, contents, peers, phase, expected, inherited } = self;
+        if matches!(phase, Phase::Done)
+            && !contents.store.syncing()
+            && let Some(Inherited { last, route }) = inherited.take()
+            && let Some(scope) = Scope::of(*expected, contents, last)
+        {
+            let turn = &mut Turn { context: &mut host.context(now), contents, peers };
+            *phase = Phase::Verifying(Box::new(Verification::start(turn, scope, route)));
         }
     }
 
@@ -151,7 +194,8 @@ impl Follower {
             Phase::Reading(restore) => restore.deadline(),
             Phase::Receiving(transfer) => transfer.deadline(&self.contents),
             Phase::Failed(stopped) => stopped.deadline(),
-            Phase::Done => None,
+            Phase::Verifying(verification) => verification.deadline(),
+            Phase::Done | Phase::Differs => None,
         };
         own.into_iter().chain(self.host.pace.work.deadline()).min()
     }
@@ -159,15 +203,12 @@ impl Follower {
     /// Whether the catchup has ended, and how.
     pub fn status(&self) -> Status<'_> {
         match &self.phase {
-            Phase::Done if !self.contents.store.syncing() => {
-                let Expected { index, messages, last } = self.expected;
-                let differs = self.contents.differs_at(index, messages, last);
-                match &self.contents.until {
-                    Some(later) => Status::Overtaken(later),
-                    None if differs => Status::Differs,
-                    None => Status::Done,
-                }
-            }
+            Phase::Done if !self.contents.store.syncing() => match &self.contents.until {
+                Some(later) => Status::Overtaken(later),
+                None if !self.expected.may_precede(self.contents.counters()) => Status::Differs,
+                None => Status::Done,
+            },
+            Phase::Differs => Status::Differs,
             Phase::Failed(stopped) => Status::Failed(stopped.why()),
             _ => Status::CatchingUp,
         }
@@ -175,6 +216,21 @@ impl Follower {
 }
 
 impl Phase {
+    fn verified(turn: &mut Turn<'_, '_>, verdict: Verdict) -> Self {
+        match verdict {
+            Verdict::Agrees => Self::Done,
+            Verdict::Differs(sequence) => {
+                turn.report(format!("message {sequence} is not the leader's: the store is of another stream, or damaged"));
+                Self::Differs
+            }
+            Verdict::IsAhead => {
+                turn.report("the leader has not had the store's state: the store is of another stream, or the leader is behind".into());
+                Self::Differs
+            }
+            Verdict::Failed(why) => Self::failed(why),
+        }
+    }
+
     /// The next phase once the index matches the store.
     fn indexed(turn: &mut Turn<'_, '_>) -> Self {
         if let Some(target) = turn.contents.awaited.take().filter(|it| it.is_needed(turn.contents))
@@ -203,12 +259,15 @@ fn read(restore: &mut Restore, turn: &mut Turn<'_, '_>, event: Event) -> Option<
         Event::LoadFailed { load, failure } if restore.reads(load) => {
             Err(format!("the store cannot be read: {failure}"))
         }
-        Event::Received { from, subject, payload, .. } => {
-            restore.handle_message(turn, from, &subject, &payload)
+        Event::Received { from, subject, reply, payload } => {
+            restore.handle_message(turn, from, &subject, reply, &payload)
         }
         Event::DeadlineReached => restore.handle_deadline(turn),
         _ => return None,
     };
+    if let Some(why) = restore.obstacle(&turn.peers.others) {
+        return Some(Phase::failed(why.into()));
+    }
     match outcome {
         Ok(restored) => (restored == Restored::Fully).then(|| Phase::indexed(turn)),
         Err(why) => Some(Phase::failed(why)),
@@ -228,6 +287,9 @@ fn receive(transfer: &mut Transfer, turn: &mut Turn<'_, '_>, event: Event) -> Op
         }
         _ => None,
     };
+    if let Some(why) = transfer.obstacle.lasting(&turn.peers.others) {
+        return Some(Phase::failed(why.into()));
+    }
     let Some(Outcome::Done { differing, .. }) = outcome else { return None };
     if differing.is_empty() {
         return Some(Phase::indexed(turn));

@@ -223,7 +223,10 @@ impl Coordinator {
                 Control::MetaRead(_, _, exchange) => self.barriers.receive(host, from, exchange),
                 Control::Recovery(_, step) => self.surveys.receive(host, from, step),
                 Control::Server(server) => server_report::receive(host, from, server),
-                Control::Service(..) | Control::Backup(..) | Control::Source(..) => {}
+                Control::Service(..)
+                | Control::Line(..)
+                | Control::Backup(..)
+                | Control::Source(..) => {}
             }
         } else if !self.api.receive(host, &message) {
             host.groups.receive(id, message);

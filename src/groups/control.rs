@@ -87,7 +87,9 @@ impl Groups {
             None => self.meta.and_then(|id| self.group_at(id)).is_some_and(|it| it.has(sender)),
         };
         let admitted = match control {
-            Control::Service(..) | Control::Recovery(..) => sender != self.me && is_known(),
+            Control::Service(..) | Control::Line(..) | Control::Recovery(..) => {
+                sender != self.me && is_known()
+            }
             // Only the pulse of a watched peer has an effect.
             Control::Pulse(..) | Control::Vitals(..) => true,
             Control::Backup(..) => is_known(),

@@ -17,6 +17,7 @@ pub(crate) mod outdated;
 pub mod pace;
 pub(crate) mod pairs;
 pub mod random;
+pub(crate) mod resend;
 pub(crate) mod submitted;
 pub mod usage;
 pub(crate) mod work;

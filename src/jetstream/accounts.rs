@@ -264,7 +264,7 @@ impl Accounts {
         let further =
             |name: &str| Some(groups.out.account_number(name)).filter(|number| *number > 0);
         let number = match &mut control {
-            Control::Service(_, notice) => match notice {
+            Control::Service(_, notice) | Control::Line(_, notice, _) => match notice {
                 Notice::InAccount(name, inner) => {
                     let (Some(number), Ok(inner)) = (further(name), postcard::from_bytes(inner))
                     else {

@@ -24,13 +24,14 @@ use alloc::vec::Vec;
 
 pub(crate) use self::accounts::Accounts;
 use self::api::{Api, subscribe_to_api};
-use self::link::{Hop, Link, refuse_discarded, send_notice};
+use self::link::{Hop, Link, in_account, refuse_discarded, send_notice};
 use self::parts::Parts;
+use self::sourcing::Post;
 use crate::cluster::assignments::Change;
 use crate::event::{ClientEvent, ClientMessage};
 use crate::exchange::{ToCoordinator, ToShard};
 use crate::groups::Groups;
-use crate::groups::siblings::owns;
+use crate::groups::siblings::{owns, pass_on};
 use crate::ids::{GroupId, PeerId};
 use crate::internal::client_link::Route;
 use crate::options::ServerOptions;
@@ -209,6 +210,11 @@ impl JetStream {
         let sender = control.sender();
         match control {
             Control::Service(_, notice) => self.handle_notice(groups, sender, notice),
+            Control::Line(_, Notice::Loop(message), mark) => {
+                let Groups { now, me, config, out, .. } = groups;
+                let post = &mut Post { now: *now, me: *me, limits: &config.limits, out };
+                sourcing.handle_line(post, sender, mark, &message);
+            }
             Control::Backup(_, id, stream, exchange) => {
                 transfers.handle_exchange(groups, link, sender, (&id, &stream), exchange);
             }
@@ -289,6 +295,7 @@ impl JetStream {
 
     /// Routes a message between a link and its consumer in this cluster. No stream captures it.
     fn route_looped(&mut self, groups: &mut Groups, mut message: ClientMessage) {
+        self.parts.sourcing.lines.note_response(&message.subject);
         groups.out.clients.routes(&message.subject, &mut self.routes);
         self.routes.retain(|route| !matches!(route, Route::Publish(_)));
         groups.out.clients.remove_domain(&mut message.subject);
@@ -336,7 +343,19 @@ impl JetStream {
     fn run(&mut self, groups: &mut Groups) -> bool {
         if !groups.out.clients.looped.is_empty() {
             for message in core::mem::take(&mut groups.out.clients.looped) {
-                send_notice(groups, Notice::Loop(message.clone()));
+                let notice = Notice::Loop(message.clone());
+                let Groups { now, me, config, out, peers, random, .. } = groups;
+                if out.clients.looped_subjects.contains(&message.subject)
+                    && peers.keys().any(|peer| peer != me)
+                {
+                    let post = &mut Post { now: *now, me: *me, limits: &config.limits, out };
+                    self.parts.sourcing.lines.send(post, &message, || random.bits());
+                    // Shards exchange their messages in order, and lose none.
+                    let control = Control::Service(*me, in_account(out, notice));
+                    pass_on(groups, control);
+                } else {
+                    send_notice(groups, notice);
+                }
                 self.route_looped(groups, message);
             }
         } else if self.parts.retention.is_due() {

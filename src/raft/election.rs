@@ -383,6 +383,7 @@ impl Raft {
         self.cancel_catchup(context.out, Cancelled::NewTerm(self.terms.current()));
         if let State::Leader(_) = self.state {
             self.subjects.forwarded().into_iter().for_each(|it| context.out.unsubscribe(it));
+            context.out.unsubscribe(&crate::subject::log_resends(&self.name, self.me));
         }
         let timeout = match self.is_sole_candidate() {
             true => Duration::ZERO,

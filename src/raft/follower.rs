@@ -5,6 +5,7 @@
 //! to match the leader's. An ack never exceeds `matched` or the durable index. A record received
 //! through catchup is never acknowledged on its own, so catchup never counts towards a quorum.
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
@@ -12,6 +13,7 @@ use alloc::sync::Arc;
 
 use bytes::Bytes;
 
+use super::catchup::arrivals::Arrivals;
 use super::catchup::follower::{ActiveCatchup, Phase};
 use super::election::CampaignReason;
 use super::failover::{election_timeout, short_timeout};
@@ -26,11 +28,13 @@ use crate::canary::inject_bug;
 use crate::command::{Command, Destination, Report, Role};
 use crate::event::{Damage, Impairment};
 use crate::ids::{ByteCount, Index, PeerId};
+use crate::internal::resend::Part;
 use crate::limits::Limits;
 use crate::outbox::Outbox;
 use crate::subject::{self, Subject};
 use crate::time::{Duration, Time};
 use crate::wake::Wake;
+use crate::wire::resend::Resend;
 use crate::wire::{AppendEntry, AppendResponse, EntryKind, NamedPeer, SnapshotTransfer};
 
 /// The state of a follower, with or without a known leader.
@@ -58,6 +62,8 @@ pub(super) struct Follower {
     pub(super) owes_ack: bool,
     acknowledged: Index,
     pub(super) catchup: Option<ActiveCatchup>,
+    /// The estimate with which the next catchup begins; see [`Arrivals::new`].
+    round_trip: Option<Duration>,
 }
 
 impl Follower {
@@ -105,7 +111,7 @@ impl Follower {
     pub(super) fn deadline(&self) -> (Time, Wake) {
         let election = (self.last_contact + self.timeout, Wake::Election);
         match &self.catchup {
-            Some(catchup) => election.min((catchup.until, Wake::Catchup)),
+            Some(catchup) => election.min((catchup.deadline(), Wake::Catchup)),
             None => election,
         }
     }
@@ -235,6 +241,9 @@ impl Raft {
         self.room.leader_commit = self.room.leader_commit.max(entry.commit);
         if let State::Follower(follower) = &mut self.state {
             follower.leader_commit = follower.leader_commit.max(entry.commit);
+            if from.is_some() && follower.round_trip.is_none() {
+                follower.round_trip = Some(context.timers.heartbeat / 10);
+            }
             if follower.heard(context, leader, reply) {
                 self.report_role(context.out, Role::Follower);
             }
@@ -287,7 +296,10 @@ impl Raft {
                 let max = context.limits.follower_held.get();
                 let State::Follower(follower) = &mut self.state else { return };
                 match &mut follower.catchup {
-                    Some(catchup) => catchup.hold(entry, record, max),
+                    Some(catchup) => {
+                        catchup.hold(entry, record, max);
+                        catchup.arrivals.receiver.resume(context.now);
+                    }
                     None => self.request_catchup(context, Some((entry, record))),
                 }
             }
@@ -423,6 +435,7 @@ impl Raft {
         if let State::Follower(follower) = &mut self.state
             && let Some(active) = follower.catchup.take()
         {
+            follower.round_trip = active.arrivals.round_trip();
             inject_bug!(out, DeposedLeaderFeeds, { return });
             out.unsubscribe(&active.inbox);
         }
@@ -463,6 +476,7 @@ impl Raft {
         let State::Follower(follower) = &mut self.state else { return };
         let before = follower.catchup.take();
         if let Some(active) = &before {
+            follower.round_trip = active.arrivals.round_trip();
             context.out.unsubscribe(&active.inbox);
         }
         let (Some(leader), Some(reply)) = (follower.leader, follower.reply.clone()) else { return };
@@ -472,6 +486,9 @@ impl Raft {
             StateForm::Whole(_) => subject::raft_catchup(context.random),
         };
         let phase = if behind { Phase::OwnDisk } else { Phase::Requested { stalls: 0 } };
+        let request =
+            AppendResponse { term: last.term, index: last.index, peer: self.me, success: false };
+        let request = send_to(leader, reply, Some(inbox.clone()), request.to_bytes());
         let mut active = ActiveCatchup {
             inbox: inbox.clone(),
             leader,
@@ -485,6 +502,12 @@ impl Raft {
             phase,
             held: VecDeque::new(),
             held_bytes: 0,
+            arrivals: Box::new(Arrivals::new(
+                context.now,
+                request.clone(),
+                last.index,
+                follower.round_trip,
+            )),
         };
         if let Some((entry, record)) = beyond {
             active.hold(entry, record, context.limits.follower_held.get());
@@ -501,9 +524,7 @@ impl Raft {
                 context.out.unsubscribe(&inbox);
             }
         });
-        let request =
-            AppendResponse { term: last.term, index: last.index, peer: self.me, success: false };
-        context.out.push(send_to(leader, reply, Some(inbox), request.to_bytes()));
+        context.out.push(request);
         let phase = format!("requested the records after {} from {leader}", last.index);
         context.out.report(self.group, Report::Catchup(phase));
     }
@@ -560,10 +581,16 @@ impl Raft {
             });
             return Ok(());
         };
+        if Resend::is_one(payload) {
+            catchup.handle_resend(lend!(self, context), &self.snapshots, &Resend::decode(payload)?);
+            self.acknowledge(context);
+            return Ok(());
+        }
         if SnapshotTransfer::is_one(payload) {
             let transfer = SnapshotTransfer::decode(payload)?;
             if transfer.term == self.terms.current() && transfer.sender == catchup.leader {
                 catchup.heard(context, reply);
+                catchup.arrivals.note_transfer(context.now, &transfer);
                 let effect = self.snapshots.receive(lend!(self, context), catchup, transfer)?;
                 self.perform(context, effect);
             }
@@ -577,7 +604,11 @@ impl Raft {
         {
             return Ok(());
         }
-        catchup.heard(context, reply);
+        catchup.heard(context, reply.clone());
+        let env = lend!(self, context);
+        if !catchup.arrivals.admit(env, &entry, Part { reply, payload: payload.clone() }) {
+            return Ok(());
+        }
         if entry.entries.is_empty() {
             // The end marker: the leader's log ended here, which overrides any higher estimate.
             catchup.beyond = catchup.beyond.min(entry.previous_index);
@@ -661,9 +692,10 @@ impl Raft {
                 false => return self.end_catchup(context.out),
             }
         }
-        let due = follower.catchup.as_mut().filter(|catchup| context.now >= catchup.until);
-        let Some(active) = due else { return };
+        let Some(active) = &mut follower.catchup else { return };
+        active.ask_for_lost(lend!(self, context));
         match active.phase {
+            _ if context.now < active.until => {}
             Phase::OwnDisk if self.room.is_exhausted(context) => {
                 self.room.probes = true;
                 self.request_catchup(context, None);

@@ -25,9 +25,10 @@ use crate::command::{Command, Destination, Report, Role};
 use crate::ids::{Index, PeerId, Term};
 use crate::limits::Limits;
 use crate::outbox::Outbox;
-use crate::subject::Subject;
+use crate::subject::{self, Subject};
 use crate::time::{Duration, Time};
 use crate::wake::Wake;
+use crate::wire::resend::Resend;
 use crate::wire::{
     AppendEntryBuilder, AppendResponse, EntryKind, SnapshotRequest, SnapshotTransfer,
     TransferMessage,
@@ -453,7 +454,12 @@ impl Raft {
             progress.disk_full = super::room::is_marked(reply.as_ref());
         }
         if let (false, Some(inbox)) = (response.success, reply) {
-            self.serve(context, peer, |it| it.start(index, inbox));
+            // Most leaders never serve a catchup, and save this subscription.
+            let resends = subject::log_resends(&self.name, self.me);
+            if context.out.subscriber(&resends).is_none() {
+                context.out.subscribe(self.group, resends);
+            }
+            self.serve(context, peer, |it| it.handle_request(index, inbox));
             return Ok(());
         }
         if index > last {
@@ -479,13 +485,25 @@ impl Raft {
         Ok(())
     }
 
-    /// Handles a follower's catchup progress report, which never counts towards a quorum.
+    /// Handles a follower's progress report, or its request for parts of a catchup. Neither counts
+    /// towards a quorum.
     pub(super) fn handle_catchup_progress(
         &mut self,
         context: &mut Context<'_>,
         from: Option<PeerId>,
+        reply: Option<Subject>,
         payload: &Bytes,
     ) -> Result<(), DropReason> {
+        if let Some(inbox) = reply.filter(|_| Resend::is_one(payload)) {
+            let Resend::Request { sender, echo, missing, .. } = Resend::decode(payload)? else {
+                return Ok(());
+            };
+            let peer = self.check_follower(from, sender)?;
+            let State::Leader(leader) = &mut self.state else { return Ok(()) };
+            leader.heard(context.now, peer);
+            self.serve(context, peer, |it| it.resend(inbox, echo, &missing));
+            return Ok(());
+        }
         if SnapshotTransfer::is_one(payload) && payload.len() != AppendResponse::LEN {
             let SnapshotTransfer { sender, term, snapshot: id, says } =
                 SnapshotTransfer::decode(payload)?;

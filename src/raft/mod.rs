@@ -351,14 +351,14 @@ impl Raft {
             return;
         }
         self.wake(context);
-        let handled = if *subject == self.subjects.append_entries {
+        let mut handled = if *subject == self.subjects.append_entries {
             self.handle_append_entry(context, from, reply, payload)
         } else if *subject == self.subjects.append_replies {
             self.handle_append_response(context, from, reply, payload, 0)
         } else if let Some(round) = self.rounds.named_by(&self.subjects.append_replies, subject) {
             self.handle_append_response(context, from, reply, payload, round)
-        } else if *subject == self.subjects.catchup_progress {
-            self.handle_catchup_progress(context, from, payload)
+        } else if subject::is_catchup_progress(subject) {
+            self.handle_catchup_progress(context, from, reply, payload)
         } else if *subject == self.subjects.votes && RecordRequest::is_one(payload) {
             if self.recovery.is_forked() {
                 // Its record may differ from the group's, despite an equal term and index.
@@ -376,6 +376,17 @@ impl Raft {
         } else {
             self.handle_catchup_entry(context, subject, reply, payload)
         };
+        while let Some(catchup) = self.state.catchup_mut()
+            && let Some(early) = catchup.arrivals.pop(self.log.last().index)
+        {
+            let inbox = catchup.inbox.clone();
+            handled = handled.and(self.handle_catchup_entry(
+                context,
+                &inbox,
+                early.reply,
+                &early.payload,
+            ));
+        }
         if let Err(DropReason::FarTerm { term, current }) = handled
             && self.policy.takes_census
             && Incarnation::of(term) > Incarnation::of(current)

@@ -40,7 +40,7 @@ pub(super) struct Applied {
 /// A stream's message index and counters.
 #[derive(Debug)]
 pub(crate) struct Contents {
-    pub(super) group: GroupId,
+    pub(crate) group: GroupId,
     /// The subject for the stream's catchup requests.
     pub(super) sync: Subject,
     pub(super) index: StreamIndex,

@@ -132,7 +132,7 @@ impl Stream {
                 follower.handle_message(turn, from, inbox, reply, payload)
             }),
             Phase::Restoring(_) => self.with_restore(context, |restore, turn| {
-                restore.handle_message(turn, from, inbox, payload)
+                restore.handle_message(turn, from, inbox, reply, payload)
             }),
             Phase::Stopped(stopped) => stopped.handle_message(context, from, inbox, reply, payload),
             Phase::Current => {
@@ -273,7 +273,7 @@ impl Stream {
         }
     }
 
-    /// When the catchup stalls without another message; `None` unless it is receiving messages.
+    /// When the catchup next acts without another message; `None` unless it is receiving messages.
     pub(crate) fn receiving_until(&self) -> Option<Time> {
         let Phase::CatchingUp(follower) = &self.phase else { return None };
         follower.receiving_until()

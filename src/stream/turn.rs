@@ -38,12 +38,12 @@ pub(crate) struct Turn<'a, 'b> {
 
 impl Turn<'_, '_> {
     /// Reports the progress of a catchup or a repair.
-    pub(super) fn report(&mut self, what: String) {
+    pub(crate) fn report(&mut self, what: String) {
         self.context.out.report(self.contents.group, Report::Catchup(what));
     }
 
     /// Sends a message that needs no response.
-    pub(super) fn send(&mut self, to: PeerId, subject: Subject, payload: Bytes) {
+    pub(crate) fn send(&mut self, to: PeerId, subject: Subject, payload: Bytes) {
         let to = Destination::Peers(Arc::from([to]));
         self.context.out.push(Command::Send { to, subject, reply: None, payload });
     }
@@ -59,8 +59,11 @@ impl Turn<'_, '_> {
 
     /// Like [`ask`](Self::ask), for a range of messages and the server's final state.
     pub(super) fn request_sync(&mut self, server: PeerId, request: SyncRequest) -> Subject {
+        self.ask(Arc::from([server]), self.contents.sync.clone(), self.encode_sync(server, request))
+    }
+
+    pub(super) fn encode_sync(&self, server: PeerId, request: SyncRequest) -> Bytes {
         let (peer, of) = (Some(self.peers.me), Some(server));
-        let request = SyncRequest { peer, of, delete_ranges: true, state: true, ..request };
-        self.ask(Arc::from([server]), self.contents.sync.clone(), request.to_bytes())
+        SyncRequest { peer, of, delete_ranges: true, state: true, ..request }.to_bytes()
     }
 }

@@ -58,7 +58,7 @@
 //! * The final state of a stream catchup: [`CatchupState`]
 //! * Configuration changes in a stream's log: [`ConfigureStream`]
 //! * Consistency checks between replicas: [`Comparison`], [`RangeDigest`]
-//! * Private to the nodes, and hidden here: `RecordRequest`, and the messages of `control`
+//! * Private to the nodes, and hidden here: `RecordRequest`, and the messages of `control` and `resend`
 //!
 //! ## Building blocks (`codec`)
 //!
@@ -122,8 +122,12 @@ pub use ext::range_digest::RangeDigest;
 #[doc(hidden)]
 pub use ext::record_request::RecordRequest;
 #[doc(hidden)]
+pub use ext::resend;
+#[doc(hidden)]
 pub use ext::snapshot_transfer::TransferMessage as TransferSays;
 pub use ext::snapshot_transfer::{SnapshotId, SnapshotTransfer, TransferMessage};
+#[doc(hidden)]
+pub use ext::summary::describe_summary;
 pub use ext::summary::summarize;
 pub(crate) use ext::summary::{Summarized, SummaryReader};
 pub use meta::account_usage::{AccountUsage, TierUsage};

@@ -46,6 +46,7 @@ mod successors;
 mod time;
 mod told;
 mod tracing;
+mod transports;
 mod upgrades;
 mod upstream;
 mod without_options;

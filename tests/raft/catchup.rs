@@ -297,11 +297,13 @@ fn a_repeated_request_after_full_delivery_doubles_the_window() {
     (1..=800).for_each(|index| node.hear(&long_record(index)));
     node.elect(&["n3"]);
     let (term, mut has) = (node.status().term.get(), 0);
+    let mut requests = 0;
     let mut sent_after = |has: u64| {
+        requests += 1;
         node.wait(millis(2_500));
         node.acknowledge("n3", term, 801);
         node.sent();
-        let inbox = Subject::from(format!("$NRG.CR.{has:08}"));
+        let inbox = Subject::from(format!("$NRG.CR.{requests:08}"));
         node.ask_catchup("n2", (u64::from(has > 0), has), &inbox);
         fed(&mut node, &inbox).len() as u64
     };

@@ -124,6 +124,8 @@ fn no_ack_leaves_before_what_it_acknowledges_is_on_disk() {
         while pair.two.is_due_soon() {
             pair.two.wait();
         }
+        // These acknowledge nothing.
+        pair.two.sent.retain(|sent| !jetwake::wire::resend::Resend::is_one(&sent.payload));
         assert!(pair.two.sent.is_empty(), "nothing is on disk yet");
     }
     assert!(replies > 0);
@@ -188,9 +190,7 @@ fn what_does_not_follow_on_is_refused_and_asked_for_again() {
     let mut bad_block = plain(21).to_vec();
     bad_block[0] = 14;
     for (payload, why) in [
-        (plain(22), "expected sequence 21, found 22"),
         (plain(20), "expected sequence 21, found 20"),
-        (range(22, 5), "expected sequence 21, found 22"),
         (range(0, 0), "a range of no deleted messages"),
         (range(21, 5000), "sequence 5020 is beyond 100"),
         (Bytes::from_static(b"\x04cut"), "bad catchup message"),
@@ -218,20 +218,30 @@ fn what_does_not_follow_on_is_refused_and_asked_for_again() {
 }
 
 #[test]
+fn a_gap_that_its_server_does_not_fill_is_requested_again() {
+    for early in [plain(22), DeleteRange::new(Sequence::new(22), 5).to_bytes()] {
+        let mut pair = catching_up(100);
+        let request = request_of(&mut pair.two);
+        pair.two.receive(&message(&request, early));
+        assert_eq!(pair.two.wait(), Duration::from_millis(100));
+        assert!(pair.two.reports.last().unwrap().contains("sequence 21 did not arrive"));
+        assert_eq!(pair.two.stream.state().last.get(), 20);
+        pair.two.wait();
+        pair.finish_catchup();
+    }
+}
+
+#[test]
 fn an_end_that_comes_too_early_does_not_count() {
     let mut pair = catching_up(100);
     let request = request_of(&mut pair.two);
     pair.two.receive(&message(&request, plain(21)));
     pair.two.receive(&Sent { reply: None, ..message(&request, Bytes::new()) });
     assert!(pair.two.stream.is_catching_up());
-    assert!(
-        pair.two.reports.last().expect("a report").contains("before 100"),
-        "{:?}",
-        pair.two.reports
-    );
-    pair.two.wait();
-    let request =
-        SyncRequest::decode(&pair.two.sent[1].payload, &pair.two.limits).expect("a request");
+    wait_for_report(&mut pair.two, "sequence 22 did not arrive");
+    assert_eq!(pair.two.wait(), Duration::ZERO, "the attempt has made progress");
+    let request = &pair.two.sent.back().expect("a request").payload;
+    let request = SyncRequest::decode(request, &pair.two.limits).expect("a request");
     assert_eq!(request.first.get(), 22, "what came is kept");
 }
 
@@ -244,11 +254,14 @@ fn silence_is_borne_five_seconds_at_first_and_thirty_later() {
     assert_eq!(pair.two.wait(), Duration::ZERO);
     let request = request_of(&mut pair.two);
     pair.two.receive(&Sent { reply: None, ..message(&request, stored(&pair.one, 21)) });
-    assert_eq!(pair.two.wait(), Duration::from_secs(30));
-    assert_eq!(pair.two.wait(), Duration::ZERO);
-    request_of(&mut pair.two);
-    assert_eq!(pair.two.wait(), Duration::from_secs(5));
-    // The third try has failed.
+    assert_eq!(wait_for_report(&mut pair.two, "stalled"), Duration::from_secs(30));
+    pair.two.sent.clear();
+    for _ in 0..3 {
+        assert_eq!(pair.two.wait(), Duration::ZERO);
+        request_of(&mut pair.two);
+        assert_eq!(pair.two.wait(), Duration::from_secs(5));
+    }
+    // The third try without progress has failed.
     assert_eq!(pair.two.wait(), Duration::from_secs(30));
     assert!(pair.two.step(|stream, cx| stream.paused(cx)), "nothing is applied on top of a hole");
     pair.finish_catchup();
@@ -299,7 +312,7 @@ fn a_catchup_woken_too_early_keeps_waiting() {
     assert_eq!(pair.two.wait(), Duration::from_secs(5), "perhaps somebody leads soon");
     let request = request_of(&mut pair.two);
     wake(&mut pair.two);
-    pair.two.receive(&message(&request, plain(22)));
+    pair.two.receive(&message(&request, plain(20)));
     pair.two.sent.pop_front().expect("the server is told that this is of no use");
     wake(&mut pair.two);
     assert_eq!(pair.two.wait(), Duration::from_secs(2));
@@ -520,4 +533,14 @@ fn a_snapshot_that_came_before_the_store_was_read_waits() {
     pair.carry();
     assert_eq!(pair.two.notices, [Notice::Ready, Notice::CaughtUp]);
     pair.assert_same();
+}
+
+/// Lets deadlines pass until the replica reports something, which must contain `text`. Returns that time.
+pub(crate) fn wait_for_report(replica: &mut Replica, text: &str) -> Duration {
+    let (began, before) = (replica.now, replica.reports.len());
+    while replica.reports.len() == before {
+        replica.wait();
+    }
+    assert!(replica.reports[before].contains(text), "{:?}", replica.reports);
+    replica.now.since(began)
 }

@@ -2,12 +2,14 @@
 
 #[path = "../../examples/catchup.rs"]
 mod example;
+mod links;
 
 use bytes::Bytes;
 use jetwake::catchup::{Config, Follower, Leader, Snapshot, Status};
 use jetwake::event::{Damage, Failure, Opened};
 use jetwake::ids::{ByteCount, Index, PeerId, Sequence, Term};
 use jetwake::memory::Store;
+use jetwake::wire::resend::Resend;
 use jetwake::wire::{StreamMessageView, StreamState, SyncRequest};
 use jetwake::{Command, Event, GroupId, GroupName, Time};
 
@@ -68,6 +70,8 @@ struct Pair {
     /// The leader's payloads, and one that the network alters once.
     sent: Vec<Bytes>,
     altered: Option<u64>,
+    /// Whether the leader's reads fail.
+    is_unreadable: bool,
 }
 
 impl Pair {
@@ -77,7 +81,16 @@ impl Pair {
         original.messages = (current.state.first.get()..=LAST).map(stored).collect();
         let (leader, follower) =
             (Leader::new(config("n1", 1), current).unwrap(), follower(now, &replica));
-        Self { now, leader, follower, original, replica, sent: Vec::new(), altered: None }
+        Self {
+            now,
+            leader,
+            follower,
+            original,
+            replica,
+            sent: Vec::new(),
+            altered: None,
+            is_unreadable: false,
+        }
     }
 
     /// Runs both sides until they wait for a deadline.
@@ -98,6 +111,12 @@ impl Pair {
                 let altered = self.altered.take_if(|at| payload == message(*at, b"right"));
                 let payload = altered.map_or(payload, |at| message(at, b"wrong"));
                 self.follower.handle(now, Event::Received { from, subject, reply, payload });
+            } else if let (Command::Read { id, .. }, true) = (&command, self.is_unreadable) {
+                let damage = Damage { file: "store".into(), offset: None, what: "noise".into() };
+                self.leader.handle(
+                    now,
+                    Event::LoadFailed { load: *id, failure: Failure::Damaged(damage) },
+                );
             } else if let Some(event) = perform(&mut self.original, command) {
                 self.leader.handle(now, event);
             }
@@ -105,13 +124,18 @@ impl Pair {
     }
 
     fn finish(&mut self) -> Status<'_> {
+        self.run();
+        assert_eq!(self.replica.messages, self.original.messages);
+        self.follower.status()
+    }
+
+    fn run(&mut self) -> Status<'_> {
         self.exchange();
         for _ in 0..20 {
             self.now = self.now.max(self.follower.deadline().unwrap_or(self.now));
             self.follower.handle(self.now, Event::DeadlineReached);
             self.exchange();
         }
-        assert_eq!(self.replica.messages, self.original.messages);
         self.follower.status()
     }
 }
@@ -134,7 +158,8 @@ fn a_restarted_follower_requests_only_the_rest() {
     assert_eq!(pair.replica.messages.len(), 10);
     (pair.follower, pair.sent) = (follower(pair.now, &pair.replica), Vec::new());
     assert_eq!(pair.finish(), Status::Done);
-    assert_eq!(pair.sent[0], message(11, b"right"));
+    // The first message ends the catchup from before the crash.
+    assert_eq!(pair.sent[..2], [Resend::Unknown.to_bytes(), message(11, b"right")]);
 }
 
 #[test]
@@ -177,6 +202,81 @@ fn a_follower_is_not_done_if_the_leader_lacks_a_message_of_its_snapshot() {
     let mut pair = Pair::new(snapshot(5, 1));
     pair.original.messages.remove(&Sequence::new(17));
     assert_eq!(pair.finish(), Status::Differs);
+}
+
+#[test]
+fn a_follower_is_done_only_if_the_messages_that_it_had_are_those_of_the_leader() {
+    for (had, wrong, status) in [
+        (25, None, Status::Done),
+        (25, Some(1), Status::Differs),
+        (25, Some(17), Status::Differs),
+        (LAST, None, Status::Done),
+        (LAST, Some(LAST), Status::Differs),
+    ] {
+        let mut pair = Pair::new(snapshot(5, 1));
+        pair.finish();
+        let mark = pair.replica.mark.as_mut().unwrap();
+        if had < LAST {
+            mark.applied = Index::new(3);
+            mark.last = Sequence::new(had);
+        }
+        pair.replica.messages.split_off(&Sequence::new(had + 1));
+        pair.replica.messages.extend(wrong.map(|at| (Sequence::new(at), message(at, b"wrong"))));
+        pair.sent.clear();
+        pair.follower = follower(pair.now, &pair.replica);
+        assert_eq!(pair.run(), status, "{had} {wrong:?}");
+        // Equal digests spare the messages.
+        assert!(!pair.sent.contains(&message(23, b"right")));
+    }
+}
+
+#[test]
+fn a_message_that_no_catchup_can_carry_ends_it_with_an_error() {
+    let bare = StreamMessageView { payload: b"x", ..Default::default() }.to_bytes().unwrap();
+    for (record, reason) in
+        [(bare, "message 17 has neither a subject nor"), ("junk".into(), "message 17 is invalid")]
+    {
+        let mut pair = Pair::new(snapshot(5, 1));
+        pair.original.messages.insert(Sequence::new(17), record);
+        let status = pair.run();
+        assert!(matches!(status, Status::Failed(why) if why.contains(reason)), "{status:?}");
+    }
+}
+
+#[test]
+fn a_leader_that_cannot_read_its_store_ends_the_catchup_with_an_error() {
+    for is_complete in [false, true] {
+        let mut pair = Pair::new(snapshot(5, 1));
+        if is_complete {
+            pair.finish();
+            pair.follower = follower(pair.now, &pair.replica);
+        }
+        pair.is_unreadable = true;
+        let status = pair.run();
+        assert!(matches!(status, Status::Failed(why) if why.contains("noise")), "{status:?}");
+    }
+}
+
+#[test]
+fn a_store_that_is_ahead_of_the_snapshot_is_done_only_if_the_leader_has_had_its_state() {
+    for (leader, first, status) in [
+        (5, 1, Status::Differs),
+        (7, 1, Status::Differs),
+        (7, LAST + 1, Status::Done),
+        (9, 30, Status::Differs),
+    ] {
+        let mut pair = Pair::new(snapshot(5, 1));
+        pair.finish();
+        // The store was purged in record 7.
+        let mark = pair.replica.mark.as_mut().unwrap();
+        mark.applied = Index::new(7);
+        mark.first = Sequence::new(LAST + 1);
+        pair.replica.messages.clear();
+        pair.original.messages.retain(|sequence, _| sequence.get() >= first);
+        pair.leader.advance(pair.now, snapshot(leader, first));
+        pair.follower = follower(pair.now, &pair.replica);
+        assert_eq!(pair.run(), status, "record {leader}, from {first} on");
+    }
 }
 
 #[test]

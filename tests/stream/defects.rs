@@ -175,7 +175,8 @@ fn defect_39_an_end_of_an_old_leader_ends_nothing() {
     // Nor does one from the requested server, before all messages have arrived.
     pair.two.receive(&end(&asked));
     assert!(pair.two.stream.is_catching_up());
-    assert!(pair.two.reports.last().is_some_and(|why| why.contains("the end came at sequence 20")));
+    crate::catchup::wait_for_report(&mut pair.two, "sequence 21 did not arrive");
+    pair.two.sent.clear();
     pair.follow("n1");
     pair.two.wait();
     pair.carry();
@@ -189,6 +190,7 @@ fn defect_40_a_skip_out_of_order_shifts_nothing() {
     let skip = StreamMessageView::skip(Sequence::new(22)).to_bytes().expect("short");
     pair.two.receive(&message(&request, skip));
     assert_eq!(pair.two.stream.state().last.get(), 20);
+    crate::catchup::wait_for_report(&mut pair.two, "sequence 21 did not arrive");
     pair.two.receive(&message(&request, stored(&pair.one, 21)));
     assert_eq!(pair.two.stream.state().last.get(), 20, "nothing more is taken of that catchup");
     pair.two.wait();

@@ -91,8 +91,6 @@ fn a_lost_tail_is_requested_again() {
     let is_message = |sent: &Sent| sent.payload.first() == Some(&4);
     let last = pair.one.sent.iter().rposition(is_message).expect("a message");
     pair.one.sent.remove(last);
-    pair.carry();
-    pair.two.wait();
     pair.finish_catchup();
 }
 

@@ -45,6 +45,14 @@ fn lost_messages_are_fetched_from_another_member() {
     is_mended(&pair);
 }
 
+/// Delivers three messages of a response, and nothing more until the replica sends a new request.
+fn stall_after_three(pair: &mut Pair) {
+    pair.one.sent.truncate(3);
+    pair.deliver();
+    crate::catchup::wait_for_report(&mut pair.two, "requesting from");
+    pair.two.sent.retain(|sent| sent.reply.is_some());
+}
+
 /// A server stops after three of the ten messages, as the others wait for acknowledgements that
 /// never come.
 ///
@@ -53,9 +61,7 @@ fn lost_messages_are_fetched_from_another_member() {
 fn a_range_beyond_the_servers_window_is_requested_in_pieces() {
     let mut pair = with_lost_messages();
     pair.serve();
-    pair.one.sent.truncate(3);
-    pair.carry();
-    pair.two.wait();
+    stall_after_three(&mut pair);
     pair.carry();
     is_mended(&pair);
 }
@@ -64,11 +70,10 @@ fn a_range_beyond_the_servers_window_is_requested_in_pieces() {
 fn the_next_range_is_requested_in_the_pieces_that_the_server_took() {
     let mut pair = with_lost_messages();
     pair.serve();
-    pair.one.sent.truncate(3);
-    pair.carry();
-    pair.two.wait();
+    stall_after_three(&mut pair);
     pair.two.store.lost_next = Some((61, 70));
     for _ in 0..7 {
+        pair.two.sent.retain(|sent| sent.reply.is_some());
         pair.serve();
         assert!(pair.one.sent.len() <= 4, "three messages and the end");
         pair.deliver();

@@ -198,6 +198,9 @@ impl Replica {
     }
 
     fn opened(mut self) -> Self {
+        // Each start has another seed, and so other inboxes.
+        thread_local!(static STARTS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) });
+        self.random = jetwake::random::Random::new(STARTS.replace(STARTS.get() + 1));
         let memory::Store { mark, only_adds, configured, schedules, .. } = self.store.data.clone();
         self.stream.remember_schedules(schedules.as_ref());
         self.step(|stream, cx| stream.remember_configuration(cx.limits, configured.as_ref()));

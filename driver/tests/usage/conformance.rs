@@ -2,6 +2,7 @@
 
 use std::sync::mpsc::Receiver;
 
+use jetwake::Setup;
 use jetwake::command::Command;
 use jetwake::event::{Event, Opened};
 use jetwake::ids::GroupName;
@@ -39,6 +40,12 @@ impl DiskUnderTest for Directory {
     /// A real file system cannot be made to lose unsynced data from here.
     fn cut_power(&mut self, _seed: u64) {
         self.stop();
+    }
+
+    fn setup(&mut self) -> Option<Setup> {
+        let mut setup = Setup::default();
+        setup.generations = Some(self.running.as_mut()?.0.keep_generations().unwrap());
+        Some(setup)
     }
 }
 

@@ -1,6 +1,8 @@
 //! Runs a [`jetwake`] node on tokio. The driver turns network, disk and timer activity into events,
 //! and performs the node's commands. All protocol decisions are made in the core.
 //!
+//! To replicate a state machine or streams in your program, begin with [`embed`]. The other modules are its parts.
+//!
 //! A server from a settings file, as `jetwake node --config` runs it:
 //!
 //! ```no_run

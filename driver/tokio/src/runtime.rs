@@ -120,13 +120,20 @@ pub trait Storage {
     /// Starts a `Write`, `Load`, `LoadSnapshot`, `Store`, `SyncStore` or `Read` command. If the node
     /// has a meta group, also `OpenGroup`, `CloseGroup` and `EraseGroup`, and after
     /// [`Event::PageIndexes`] also `Page`, after [`Event::RecoverGroups`] `SetAside`, and after
-    /// [`Event::Generations`] the commands that it names. Must not block.
+    /// [`Event::Generations`] the commands that it names. `ReadSummaries` needs
+    /// [`Options::read_summaries`](jetwake::Options::read_summaries). Must not block.
     fn perform(&mut self, command: Command);
 
     /// Whether the storage performs [`Command::SetAside`], which a rescue needs. If so,
     /// [`start_with_storage`](crate::embed::Builder::start_with_storage) sends
     /// [`Event::RecoverGroups`].
     fn sets_aside(&self) -> bool {
+        false
+    }
+
+    /// Whether the storage performs [`Command::ReadSummaries`], with which a stream starts faster.
+    /// Otherwise [`start_with_storage`](crate::embed::Builder::start_with_storage) has it read whole messages.
+    fn reads_summaries(&self) -> bool {
         false
     }
 
@@ -149,6 +156,10 @@ impl Storage for Disk {
     }
 
     fn sets_aside(&self) -> bool {
+        true
+    }
+
+    fn reads_summaries(&self) -> bool {
         true
     }
 

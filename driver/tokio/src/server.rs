@@ -129,6 +129,8 @@ impl Server {
     /// the start, and the process may then exit. If it does not, the directory stays locked until
     /// the conversion ends.
     ///
+    /// A new program uses [`start_with`](Self::start_with), which has all options.
+    ///
     /// # Errors
     /// [`StartError`] names the field, file or address that prevents the start.
     pub async fn start(settings: &Settings, trace: Option<&Path>) -> Result<Self, StartError> {
@@ -316,6 +318,7 @@ impl<S: Storage> StorageServer<S> {
             // Earlier releases sent no such commands, so a storage may not know them.
             (setup.sets_aside, setup.erases_ranges, setup.resident_messages) =
                 (own.sets_aside(), false, None);
+            setup.options.read_summaries &= own.reads_summaries();
             for (group, name) in
                 (0..).map(GroupId).zip(config.groups.iter().map(|it| it.name.clone()))
             {

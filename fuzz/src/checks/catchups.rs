@@ -4,6 +4,8 @@
 //!
 //! Each input runs against `jetwake::catchup`, and then against a node, which adds Raft and the stream.
 
+mod network;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -22,6 +24,7 @@ use jetwake::wire::{
 };
 use jetwake_sim::lone::{Append, Lone, LoneDisk, Message, Sent, config};
 
+pub use self::network::catchup_network;
 use super::draws::Draws;
 use super::formats::limits;
 
@@ -131,7 +134,9 @@ impl Side for catchup::Leader {
 impl Side for catchup::Follower {
     fn handle(&mut self, now: Time, event: Event) {
         self.handle(now, event);
-        assert!(!matches!(self.status(), Status::Failed(_)), "{:?}", self.status());
+        if let Status::Failed(why) = self.status() {
+            assert!(why.starts_with("bad "), "only the peer's messages can fail here: {why}");
+        }
     }
     fn poll(&mut self) -> Option<Command> {
         self.poll()
@@ -242,6 +247,9 @@ impl Receiving for Alone<catchup::Follower> {
         alone
     }
     fn heartbeat(&mut self) {
+        if matches!(self.side.status(), Status::Failed(_)) {
+            self.restart();
+        }
         self.side.set_leader(self.now, Some(PeerId::from_name("n2")));
         self.drain();
     }
@@ -254,7 +262,7 @@ impl Receiving for Alone<catchup::Follower> {
 
 impl Alone<catchup::Leader> {
     /// Tells the leader of a record that has changed the store.
-    fn advance(&mut self) {
+    fn advance(&mut self) -> Snapshot {
         let (mark, stored) = (self.store.mark.get_or_insert_default(), &self.store.messages);
         mark.applied = mark.applied.next();
         let (first, last) = (stored.keys().next().copied().unwrap_or(mark.last.next()), mark.last);
@@ -267,8 +275,10 @@ impl Alone<catchup::Leader> {
         let (messages, deleted) = (stored.len() as u64, blocks.finish());
         let state =
             StreamState { first, last, messages, deleted, deleted_count, ..Default::default() };
-        self.side.advance(self.now, Snapshot::new(mark.applied, Term::new(1), state));
+        let snapshot = Snapshot::new(mark.applied, Term::new(1), state);
+        self.side.advance(self.now, snapshot.clone());
         self.drain();
+        snapshot
     }
 }
 
@@ -399,7 +409,12 @@ impl<R: Receiving> Follower<R> {
                 (Some(Kind::Sync(_)), Message::Other(payload)) => {
                     let limits = self.node.config().limits.clone();
                     let asked = SyncRequest::decode(&payload, &limits).expect("a request");
-                    assert!(asked.first <= asked.last && asked.last.get() == LAST, "{asked:?}");
+                    // A complete store is compared in pieces.
+                    let is_piece = self.caught_up() && asked.last.get() < LAST;
+                    assert!(
+                        asked.first <= asked.last && (asked.last.get() == LAST || is_piece),
+                        "{asked:?}"
+                    );
                     let jetwake::command::Destination::Peers(peers) = &to else {
                         panic!("it asks {to:?}")
                     };

@@ -392,6 +392,16 @@ pub fn record_request(input: &[u8]) {
     }
 }
 
+/// A message about the lost parts of a catchup.
+pub fn resend(input: &[u8]) {
+    let decode = Memory::times(32).bounds(jetwake::wire::resend::Resend::decode);
+    for message in [input, &sealed_anew(input)] {
+        if let Ok(resend) = decode(&Bytes::copy_from_slice(message)) {
+            assert_eq!(decode(&resend.to_bytes()), Ok(resend));
+        }
+    }
+}
+
 /// A control message between nodes, on each of the channels.
 pub fn control(input: &[u8]) {
     for channel in Channel::ALL {

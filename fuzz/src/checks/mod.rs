@@ -10,6 +10,7 @@ pub mod delivery;
 mod draws;
 pub mod formation;
 pub mod formats;
+pub mod indexes;
 pub mod lives;
 pub mod machines;
 mod memory;
@@ -31,6 +32,7 @@ pub const CHECKS: &[(&str, Check)] = &[
     ("batch_message", formats::batch_message),
     ("catchup_follower", catchups::catchup_follower),
     ("catchup_leader", catchups::catchup_leader),
+    ("catchup_network", catchups::catchup_network),
     ("catchup_state", formats::catchup_state),
     ("client_messages", clients::client_messages),
     ("cluster_info", formats::cluster_info),
@@ -55,8 +57,10 @@ pub const CHECKS: &[(&str, Check)] = &[
     ("raft_group", lives::raft_group),
     ("raft_snapshot", formats::raft_snapshot),
     ("record_request", formats::record_request),
+    ("resend", formats::resend),
     ("s2_block", formats::s2_block),
     ("s2_stream", formats::s2_stream),
+    ("saved_index", indexes::saved_index),
     ("sequence_set", formats::sequence_set),
     ("snapshot_transfer", formats::snapshot_transfer),
     ("state_machine", machines::state_machine),

@@ -7,7 +7,7 @@ use jetwake::config::MetaConfig;
 use jetwake::memory::MemoryDisk;
 use jetwake::time::Duration;
 use jetwake::wire::{ConsumerConfig, StreamConfig};
-use jetwake::{Command, Event, GroupId, GroupKind, Node, RequestId, Time};
+use jetwake::{Command, Event, GroupId, GroupKind, Node, RequestId, Setup, Time};
 
 /// Events and commands survive postcard, the format of traces.
 pub(super) fn interface(u: &mut Unstructured<'_>) -> Result<()> {
@@ -20,7 +20,8 @@ pub(super) fn interface(u: &mut Unstructured<'_>) -> Result<()> {
 /// No sequence of events makes a node panic or give a request two outcomes, even if the events break
 /// the contract. A correct disk works beside them, so that the group gets somewhere.
 pub(super) fn node_events(u: &mut Unstructured<'_>) -> Result<()> {
-    let kind = match u.choose_index(4)? {
+    let shape = u.choose_index(12)?;
+    let kind = match shape % 4 {
         0 => GroupKind::Plain,
         1 => GroupKind::Stream(StreamConfig::new("S", ["a".into(), "a.*".into()])),
         2 => GroupKind::Consumer(ConsumerConfig::default()),
@@ -29,7 +30,14 @@ pub(super) fn node_events(u: &mut Unstructured<'_>) -> Result<()> {
     let members = &["n1", "n2", "n3"][..*u.choose(&[1, 1, 3])?];
     let config = jetwake_sim::lone::config(members, kind);
     let (mut disk, mut now, mut pending) = (MemoryDisk::new(), Time::ZERO, BTreeSet::new());
-    let mut node = Node::new(config.clone()).expect("the configuration is valid");
+    let mut setup = Setup::default();
+    setup.generations = (shape >= 8).then(|| disk.generations());
+    let node = if shape < 4 {
+        Node::new(config.clone())
+    } else {
+        Node::start(now, config.clone(), &setup)
+    };
+    let mut node = node.expect("the configuration is valid");
     if u.ratio(1, 4)? {
         node.handle(now, Event::Opened { group: GroupId(0), disk: u.arbitrary()? });
     } else {

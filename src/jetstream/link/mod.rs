@@ -40,6 +40,7 @@ use crate::groups::group::{Group, StateMachine};
 use crate::groups::siblings::pass_on;
 use crate::ids::{GroupId, PeerId, Term};
 use crate::options::{AccountOptions, ClientOptions, ConfiguredStream};
+use crate::outbox::Outbox;
 use crate::stream::Stream;
 use crate::stream::header_field;
 use crate::time::Time;
@@ -237,16 +238,21 @@ impl Link {
     }
 }
 
+/// Wraps a notice, unless the current account is the global one.
+pub(super) fn in_account(out: &Outbox, notice: Notice) -> Notice {
+    if out.clients.number == 0 {
+        return notice;
+    }
+    let inner = postcard::to_allocvec(&notice).unwrap_or_default();
+    Notice::InAccount(out.clients.account().into(), inner.into())
+}
+
 /// Sends a notice to the links of all other nodes, and of the other shards if it is for another stream.
-pub(super) fn send_notice(groups: &mut Groups, mut notice: Notice) {
+pub(super) fn send_notice(groups: &mut Groups, notice: Notice) {
     use Notice::{Connected, Disconnected, FastBatch, Remind, Reported, Responding, Usage};
     let is_for_nodes = matches!(notice, Usage(_) | Disconnected | Connected | FastBatch(..))
         || matches!(notice, Responding(_) | Reported(_) | Remind(_));
-    if groups.out.clients.number > 0 {
-        let inner = postcard::to_allocvec(&notice).unwrap_or_default();
-        notice = Notice::InAccount(groups.out.clients.account().into(), inner.into());
-    }
-    let control = Control::Service(groups.me, notice);
+    let control = Control::Service(groups.me, in_account(&groups.out, notice));
     if groups.peers.keys().any(|peer| *peer != groups.me) {
         groups.broadcast_control(Destination::Subscribers, &control);
     }

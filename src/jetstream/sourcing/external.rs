@@ -8,6 +8,7 @@
 //!
 //! Upstream: `setupMirrorConsumer` and `trySetupSourceConsumer` in `server/stream.go`.
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 
@@ -15,6 +16,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
 
+use super::lines::{LineEnd, Place, Post};
 use super::link::Link;
 use crate::command::Message;
 use crate::event::ClientMessage;
@@ -25,21 +27,22 @@ use crate::limits::Limits;
 use crate::random::Random;
 use crate::stream::header_field;
 use crate::time::{Duration, Time};
+use crate::wire::resend::Resend;
 use crate::wire::{
     AckPolicy, AckSubject, ApiError, ExternalStream, SequenceActivity, SequencePair, read_json,
 };
 
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// The time without a response, delivery or heartbeat after which the link starts again.
-const SILENCE: Duration = Duration::from_secs(5);
-/// The minimum time between two requests for a consumer.
+pub(super) const SILENCE: Duration = Duration::from_secs(5);
+/// The minimum time between two requests for a consumer. In this cluster, an unanswered one is then repeated.
 const RETRY: Duration = Duration::from_secs(1);
 /// The time after which the origin deletes a consumer without a subscriber.
 const INACTIVE: Duration = Duration::from_secs(10);
 /// The queued bytes at which the link abandons its consumer. Flow control stops an origin earlier,
 /// unless the messages are very small.
-const MAX_QUEUED: u64 = 64 << 20;
-const FLOW_CONTROL: &[u8] = b"$JS.FC.";
+pub(super) const MAX_QUEUED: u64 = 64 << 20;
+pub(super) const FLOW_CONTROL: &[u8] = b"$JS.FC.";
 
 /// The state of a link's consumer.
 #[derive(Debug, Default)]
@@ -55,6 +58,10 @@ pub(super) struct External {
     /// Whether responses to flow control requests acknowledge the consumer's messages.
     acknowledges: bool,
     state: State,
+    /// The line of the last response, if that came from another node of this cluster.
+    line: Option<Box<LineEnd>>,
+    /// The time of the last request.
+    requested_at: Time,
     /// The earliest time for the next request.
     next_request: Time,
     /// The time at which the origin counts as silent.
@@ -103,6 +110,11 @@ fn split_reply(reply: &Bytes) -> Option<(AckSubject, Bytes)> {
     Some((AckSubject::parse(reply.get(..at)?)?, reply.slice(at + 1..)))
 }
 
+/// Whether a message to the deliver subject of a consumer in this cluster is a response of the API.
+fn is_response(message: &ClientMessage) -> bool {
+    message.reply.is_empty() && !message.payload.is_empty()
+}
+
 fn number(header: &[u8], name: &str) -> Option<u64> {
     core::str::from_utf8(header_field(header, name)?).ok()?.parse().ok()
 }
@@ -145,7 +157,44 @@ impl External {
     pub(super) fn deadline(&self, link: &Link) -> Option<Time> {
         match self.state {
             State::Idle => link.is_drained().then_some(self.next_request),
-            _ => Some(self.silent_at),
+            State::Creating { .. } if self.is_looped => Some(self.next_request.min(self.silent_at)),
+            State::Creating { .. } => Some(self.silent_at),
+            State::Receiving { .. } => {
+                let request = self.line.as_ref().and_then(|it| it.deadline(link.expects_more()));
+                request.into_iter().chain([self.silent_at]).min()
+            }
+        }
+    }
+
+    /// Asks for the lost messages of the line, and notes the response to flow control that leaves now.
+    pub(super) fn keep_line(
+        &mut self,
+        post: &mut Post<'_>,
+        link: &Link,
+        confirmation: Option<&ClientMessage>,
+    ) {
+        let (State::Receiving { deliver, .. }, Some(line)) = (&self.state, &mut self.line) else {
+            return;
+        };
+        if let Some(response) = confirmation {
+            line.note_confirmation(response);
+        }
+        if line.deadline(link.expects_more()).is_some_and(|due| due <= post.now) {
+            line.ask(post, deliver);
+        }
+    }
+
+    /// Handles the end of the response to such a request.
+    pub(super) fn handle_marker(
+        &mut self,
+        post: &mut Post<'_>,
+        sender: PeerId,
+        id: u64,
+        marker: &Resend,
+    ) {
+        let Some(line) = self.line.as_mut().filter(|it| it.is_on(sender, id)) else { return };
+        if let Some(confirmation) = line.handle_marker(post.now, marker) {
+            post.out.clients.looped.push_back(confirmation);
         }
     }
 
@@ -166,8 +215,15 @@ impl External {
             self.state = State::Idle;
             link.fail(&format!("no response from the JetStream at {}", self.prefixes.api));
         }
+        if matches!(self.state, State::Receiving { .. }) {
+            return None;
+        }
         self.deadline(link).filter(|due| *due <= now)?;
-        (self.next_request, self.silent_at) = (now + RETRY, now + SILENCE);
+        if matches!(self.state, State::Idle) {
+            self.silent_at = now + SILENCE;
+        }
+        self.requested_at = now;
+        self.next_request = now + RETRY;
         if !clients.leaf {
             link.fail("an external origin needs a leaf connection: start jetwake with --nats-leaf");
         } else if clients.max_payload().is_none() {
@@ -235,6 +291,39 @@ impl External {
         ClientMessage { subject: subject.into(), reply, header, payload }
     }
 
+    /// Handles a message to the inbox that another node has numbered.
+    pub(super) fn handle_at(
+        &mut self,
+        link: &mut Link,
+        now: Time,
+        limits: &Limits,
+        place: Place,
+        message: ClientMessage,
+    ) {
+        if self.line.as_ref().is_some_and(|line| line.has_passed(place)) {
+            return;
+        }
+        if is_response(&message) {
+            // The consumer starts again here, so no earlier message is needed.
+            self.handle(link, now, limits, message);
+            self.line = Some(Box::new(LineEnd::after(place, self.requested_at, now)));
+            return;
+        }
+        if !matches!(self.state, State::Receiving { .. }) {
+            return;
+        }
+        let Some(line) = self.line.as_mut().filter(|it| it.is_on(place.sender, place.line)) else {
+            // The consumer has another leader, and nothing shows what has preceded this message.
+            self.state = State::Idle;
+            return;
+        };
+        let mut next = line.admit(now, place.position, message);
+        while let Some(message) = next {
+            self.handle(link, now, limits, message);
+            next = self.line.as_mut().and_then(|line| line.pop());
+        }
+    }
+
     /// Handles a message to the inbox.
     pub(super) fn handle(
         &mut self,
@@ -243,22 +332,25 @@ impl External {
         limits: &Limits,
         message: ClientMessage,
     ) {
-        // A looped response shares its subject with the deliveries from before the reset.
-        let is_response = message.reply.is_empty() && !message.payload.is_empty();
-        if self.is_looped && matches!(self.state, State::Creating { .. }) && !is_response {
+        let restarts = self.is_looped && is_response(&message);
+        if restarts {
+            self.line = None;
+        } else if self.is_looped && matches!(self.state, State::Creating { .. }) {
+            // The response shares its subject with the deliveries from before the reset.
             return;
         }
         self.silent_at = now + SILENCE;
         let goes_on = match &mut self.state {
             State::Idle => false,
-            State::Creating { deliver, .. } => {
+            State::Receiving { delivered, .. } if !restarts => {
+                receive(link, now, delivered, self.acknowledges, message)
+                    && link.queued_bytes() < MAX_QUEUED
+            }
+            // A repeated request resets the consumer twice.
+            State::Creating { deliver, .. } | State::Receiving { deliver, .. } => {
                 let (deliver, delivered) = (core::mem::take(deliver), SequencePair::default());
                 self.state = State::Receiving { deliver, delivered };
                 self.created(link, now, limits, &message)
-            }
-            State::Receiving { delivered, .. } => {
-                receive(link, now, delivered, self.acknowledges, message)
-                    && link.queued_bytes() < MAX_QUEUED
             }
         };
         if !goes_on {

@@ -180,6 +180,11 @@ impl Link {
         self.queue.is_empty()
     }
 
+    /// Whether the origin has more messages, and the link has room for them.
+    pub(super) fn expects_more(&self) -> bool {
+        self.pending > 0 && self.is_drained()
+    }
+
     /// Whether a filter is invalid, which is then reported.
     pub(super) fn has_bad_filter(&mut self) -> bool {
         let bad = self.filters.iter().find(|filter| !is_valid_filter(filter.as_bytes()));

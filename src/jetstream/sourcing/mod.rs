@@ -8,10 +8,12 @@
 //! * `pull` fetches from an origin in this cluster, where `serve` responds.
 //! * `external` reads an origin through a consumer: one in another JetStream, over the leaf
 //!   connection, or a durable one that the configuration names.
+//! * `lines` keeps the messages of such a durable consumer in order between the nodes of this cluster.
 //! * `holds` tells an origin's retention what its links still need.
 
 mod external;
 mod holds;
+mod lines;
 mod link;
 mod pull;
 mod serve;
@@ -24,6 +26,8 @@ use bytes::Bytes;
 
 use self::external::External;
 pub(super) use self::holds::Hold;
+pub(super) use self::lines::Post;
+use self::lines::{Lines, Place};
 use self::link::Link;
 use self::pull::Pull;
 use self::serve::Session;
@@ -41,8 +45,9 @@ use crate::internal::client_link::Route;
 use crate::jetstream::link::{Link as AccountLink, is_foreign};
 use crate::stream::{Stream, source_key};
 use crate::time::Time;
-use crate::wake::Wake;
-use crate::wire::control::{Channel, Exchange};
+use crate::wake::{Wake, earliest};
+use crate::wire::control::{Channel, Exchange, LineMark};
+use crate::wire::resend::Resend;
 use crate::wire::{ClientInfo, SourceConsumer, StreamAlternate, StreamInfo, StreamSource};
 
 /// A mirror serves its origin's direct gets once it lags by fewer messages. Upstream:
@@ -61,6 +66,7 @@ pub(super) struct Sourcing {
     holds: holds::Holds,
     /// For each stream, the deliver subjects of the durable consumers that it reads in this cluster.
     looped: BTreeMap<StreamKey, Vec<Bytes>>,
+    pub(super) lines: Lines,
     due: BTreeSet<GroupId>,
     timers: Timers,
     bookmark: Bookmark,
@@ -103,12 +109,14 @@ impl Sourcing {
     }
 
     pub(super) fn deadline(&self) -> Option<(Time, Wake)> {
-        self.timers.deadline()
+        let sweep = self.lines.deadline().map(|time| (time, Wake::Sourcing));
+        earliest!(self.timers.deadline(), sweep)
     }
 
     /// Marks the streams whose deadline has passed as due.
     pub(super) fn deadline_reached(&mut self, now: Time) {
         self.due.extend(self.timers.expire(now));
+        self.lines.sweep(now);
     }
 }
 
@@ -140,6 +148,14 @@ impl Copier {
             })
         };
         self.links = config.origins_with_consumers().map(start).collect();
+    }
+
+    /// The link that waits for messages on this subject.
+    fn subscriber(&mut self, subject: &Bytes) -> Option<(&mut Link, &mut External)> {
+        self.links.iter_mut().find_map(|(link, transport)| match transport {
+            Transport::External(it) if it.inbox() == Some(subject) => Some((link, it)),
+            _ => None,
+        })
     }
 
     fn deadline(&self) -> Option<Time> {
@@ -274,12 +290,36 @@ impl Sourcing {
     /// Handles a message from an external origin.
     pub(super) fn handle_message(&mut self, groups: &Groups, id: GroupId, message: ClientMessage) {
         let Some(copier) = self.copiers.get_mut(&id) else { return };
-        let found = copier.links.iter_mut().find_map(|(link, transport)| match transport {
-            Transport::External(it) if it.inbox() == Some(&message.subject) => Some((link, it)),
-            _ => None,
-        });
-        if let Some((link, external)) = found {
+        if let Some((link, external)) = copier.subscriber(&message.subject) {
             external.handle(link, groups.now, &groups.config.limits, message);
+            self.due.insert(id);
+        }
+    }
+
+    /// Handles a message from the other end of a line.
+    pub(super) fn handle_line(
+        &mut self,
+        post: &mut Post<'_>,
+        sender: PeerId,
+        LineMark { line, position }: LineMark,
+        message: &ClientMessage,
+    ) {
+        let resend = if position.is_none() { Resend::decode(&message.payload).ok() } else { None };
+        if let Some(request @ Resend::Request { .. }) = &resend {
+            return self.lines.resend(post, sender, &message.subject, line, request);
+        }
+        let mut routes = Vec::new();
+        post.out.clients.routes(&message.subject, &mut routes);
+        for route in routes {
+            let Route::Source(id) = route else { continue };
+            let found = self.copiers.get_mut(&id).and_then(|it| it.subscriber(&message.subject));
+            let Some((link, external)) = found else { continue };
+            if let Some(position) = position {
+                let place = Place { sender, line, position };
+                external.handle_at(link, post.now, post.limits, place, message.clone());
+            } else if let Some(marker) = &resend {
+                external.handle_marker(post, sender, line, marker);
+            }
             self.due.insert(id);
         }
     }
@@ -372,6 +412,9 @@ impl Sourcing {
                 Transport::External(external) => {
                     let last = groups.stream(id).map(|stream| stream.index().last());
                     let confirmation = link.take_confirmation(last.unwrap_or_default());
+                    let Groups { now, me, config, out, .. } = groups;
+                    let post = &mut Post { now: *now, me: *me, limits: &config.limits, out };
+                    external.keep_line(post, link, confirmation.as_ref());
                     let (clients, random) = (&groups.out.clients, &mut groups.random);
                     let request = external.step(link, groups.now, clients, random);
                     let all = confirmation.into_iter().chain(request);

@@ -26,6 +26,8 @@ use crate::wire::{ApiError, GoTime};
 /// The first pause before a request is repeated. It doubles up to `MAX_DOUBLINGS` times.
 const RETRY: Duration = Duration::from_millis(250);
 const MAX_DOUBLINGS: u32 = 3;
+/// The least time after which a request to an origin with a backlog is repeated.
+const MIN_TIMEOUT: Duration = Duration::from_millis(5);
 /// The bytes that the batches of all links of a stream add up to.
 const BATCHES: u64 = 8 << 20;
 /// The bytes of a batch, however many links there are.
@@ -44,6 +46,30 @@ pub(super) struct Pull {
     report_at: Time,
     /// The requests since the last response.
     unanswered: u32,
+    tempo: Tempo,
+}
+
+/// The speed of an origin's responses while it has a backlog, and so holds no request back.
+#[derive(Debug, Default)]
+struct Tempo {
+    has_backlog: bool,
+    /// The time of the first request since the last response.
+    asked_at: Time,
+    /// The longest recent time for a batch.
+    response_time: Duration,
+}
+
+impl Tempo {
+    /// Notes a response. After a repeated request, the sample is rather too long than too short.
+    fn note_batch(&mut self, now: Time, pending: u64) {
+        self.response_time = now.since(self.asked_at).max(self.response_time / 4 * 3);
+        self.has_backlog = pending > 0;
+    }
+
+    /// The time after which a request or its batch is probably lost.
+    fn timeout(&self) -> Option<Duration> {
+        self.has_backlog.then(|| (self.response_time * 3).max(MIN_TIMEOUT))
+    }
 }
 
 impl Pull {
@@ -126,6 +152,15 @@ impl Sourcing {
         }
         let patience = RETRY * (1 << pull.unanswered.min(MAX_DOUBLINGS));
         pull.due = groups.now + if pull.server.is_some() { HOLD * 2 } else { patience };
+        if pull.unanswered == 0 {
+            pull.tempo.asked_at = groups.now;
+        }
+        // No network lies between the link and a local origin.
+        if let Some(timeout) =
+            pull.tempo.timeout().filter(|_| pull.server.is_some_and(|it| it != groups.me))
+        {
+            pull.due = pull.due.min(groups.now + timeout);
+        }
         pull.unanswered = pull.unanswered.saturating_add(1);
         // A local replica that has failed to respond does not keep the others from being asked.
         if self.open_session(groups, groups.me, request.clone()) && pull.unanswered == 1 {
@@ -164,6 +199,7 @@ impl Sourcing {
         let Some((link, pull)) = self.awaiting(batch.ticket) else { return };
         (pull.server, pull.due, pull.unanswered) = (Some(sender), now, 0);
         pull.report_at = now + HOLD;
+        pull.tempo.note_batch(now, batch.pending);
         messages.into_iter().for_each(|message| link.receive(message));
         link.skip(batch.through);
         link.hear(now, Some(batch.pending));

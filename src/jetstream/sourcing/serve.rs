@@ -93,6 +93,10 @@ impl Sourcing {
             return false;
         }
         let sessions = self.sessions.entry(id).or_default();
+        if sessions.get(&key).is_some_and(|it| it.request.ticket.from > request.ticket.from) {
+            // A later request of the link has overtaken this one.
+            return false;
+        }
         let old = sessions.remove(&key);
         if sessions.len() >= MAX_SESSIONS {
             return false;

@@ -14,7 +14,6 @@ use crate::command::Report;
 use crate::ids::Index;
 use crate::raft::Load;
 use crate::raft::snapshot::Effect;
-use crate::subject::Subject;
 use crate::wire::{SnapshotId, TransferMessage};
 
 /// Maximum concurrent chunk reads for one follower, and so the maximum that a follower requests.
@@ -31,9 +30,9 @@ pub(super) struct OutgoingTransfer {
 }
 
 impl CatchupSender<'_, '_> {
-    pub(super) fn offer(&mut self, inbox: Subject, snapshot: SnapshotId) {
+    pub(super) fn offer(&self, snapshot: SnapshotId) -> Bytes {
         let part = self.env.chunk_size();
-        self.send(inbox, self.env.view.transfer(snapshot, TransferMessage::Offer { part }));
+        self.env.view.transfer(snapshot, TransferMessage::Offer { part })
     }
 
     /// Handles a follower's request for a chunk of the offered snapshot.
@@ -49,7 +48,7 @@ impl CatchupSender<'_, '_> {
                 // The new snapshot may be small enough for a single message.
                 return self.start(offered.from, inbox);
             }
-            self.offer(inbox, offered.snapshot);
+            self.send(inbox, self.offer(offered.snapshot));
         } else if bytes > 0 && transfer.reading < MAX_CHUNK_READS {
             transfer.reading += 1;
             let purpose = Load::CatchupChunk { peer: self.peer, snapshot: id, offset };

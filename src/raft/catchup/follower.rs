@@ -3,17 +3,21 @@
 //! Each catchup has its own inbox, which is dropped when the catchup ends. A message sent for an
 //! earlier catchup is therefore never mistaken for a response to the current one.
 
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use core::fmt;
 
 use bytes::Bytes;
 
+use super::arrivals::Arrivals;
 use crate::ids::{Index, PeerId, Term};
 use crate::outbox::Outbox;
-use crate::raft::{Context, send_to};
+use crate::raft::snapshot::Snapshots;
+use crate::raft::{Context, Env, send_to};
 use crate::subject::Subject;
 use crate::time::Time;
 use crate::wire::AppendEntry;
+use crate::wire::resend::Resend;
 
 /// The records that a follower is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,6 +166,7 @@ pub(crate) struct ActiveCatchup {
     /// Buffered live entries from after the gap, in order and contiguous.
     pub(crate) held: VecDeque<(AppendEntry, Bytes)>,
     pub(crate) held_bytes: u64,
+    pub(crate) arrivals: Box<Arrivals>,
 }
 
 /// The phase of a catchup.
@@ -221,6 +226,63 @@ impl ActiveCatchup {
     /// Notes a message from the leader.
     pub(crate) fn heard(&mut self, context: &Context<'_>, reply: Option<Subject>) {
         (self.until, self.reply) = (context.now + context.timers.log_catchup_stall, reply);
+    }
+
+    /// The time of the next request for lost entries, or of the stall.
+    pub(crate) fn deadline(&self) -> Time {
+        self.arrivals.deadline().map_or(self.until, |at| at.min(self.until))
+    }
+
+    /// Whether the follower waits for entries on the inbox, and not for its disk or a live entry.
+    fn awaits_entries(&self, last: Index) -> bool {
+        let is_joined = self.held.front().is_some_and(|(entry, _)| entry.previous_index <= last);
+        match self.phase {
+            Phase::OwnDisk => false,
+            Phase::Requested { .. } | Phase::Chunks(_) => true,
+            Phase::Log | Phase::Snapshot(_) => {
+                last < self.beyond && !is_joined || self.arrivals.receiver.has_gap()
+            }
+        }
+    }
+
+    /// Asks for lost entries, if that is due.
+    pub(crate) fn ask_for_lost(&mut self, env: &mut Env<'_>) {
+        if self.arrivals.deadline().is_none_or(|at| env.now < at) {
+            return;
+        }
+        match self.awaits_entries(env.view.log.last().index) {
+            true => self.arrivals.ask(env, self.leader, &self.inbox),
+            false => self.arrivals.receiver.rest(),
+        }
+    }
+
+    /// Handles the end of the leader's response to such a request.
+    pub(crate) fn handle_resend(
+        &mut self,
+        env: &mut Env<'_>,
+        snapshots: &Snapshots,
+        message: &Resend,
+    ) {
+        let last = env.view.log.last().index;
+        match *message {
+            Resend::Marker { echo, sent } => {
+                let is_idle = self.arrivals.receiver.handle_marker(env.now, echo, sent);
+                if is_idle {
+                    // The leader waits, so the last progress report or a chunk is lost.
+                    self.seen = self.arrivals.after;
+                    snapshots.repeat_request(env, self);
+                }
+            }
+            Resend::Unknown => {
+                // A leader that cannot serve this follower is asked again only after the stall.
+                let may_repeat =
+                    last > self.arrivals.after || self.phase == Phase::Requested { stalls: 0 };
+                if may_repeat && self.awaits_entries(last) {
+                    self.until = env.now;
+                }
+            }
+            _ => {}
+        }
     }
 
     pub(crate) fn send(&self, out: &mut Outbox, payload: Bytes) {

@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use super::chunks::OutgoingTransfer;
 use crate::ids::{ByteCount, Index, LoadId, PeerId, Term};
+use crate::internal::resend::{Part, Unacked};
 use crate::limits::Limits;
 use crate::raft::leader::append_entry_of;
 use crate::raft::progress::Progress;
@@ -22,6 +23,7 @@ use crate::raft::snapshot::{Body, Effect, InlineSnapshot, Snapshots};
 use crate::raft::{Env, Load, Loads, Position, View, send_to};
 use crate::subject::{self, Subject};
 use crate::time::Time;
+use crate::wire::resend::{Echo, Resend, Span};
 use crate::wire::{AppendEntry, AppendEntryBuilder, EntryKind, SnapshotRequest};
 
 /// The window, in bytes, for a follower that has not reported progress yet.
@@ -31,6 +33,8 @@ const FIRST_WINDOW: u64 = 32 << 10;
 #[derive(Debug)]
 pub(crate) struct CatchupSession {
     pub(super) inbox: Subject,
+    /// The follower's last record at its request.
+    from: Index,
     next: Index,
     /// The last log index at the time of the follower's request.
     end: Index,
@@ -39,6 +43,7 @@ pub(crate) struct CatchupSession {
     /// The index and size of each record sent but not yet durable on the follower, ascending.
     sent: VecDeque<(Index, u64)>,
     in_flight: u64,
+    unacked: Unacked,
     /// Maximum bytes in flight. Once the window is at its maximum, a few records may be in flight
     /// regardless of their size.
     window: u64,
@@ -58,8 +63,11 @@ impl CatchupSession {
     /// Whether the follower has been silent for too long. Never true while the leader's disk is
     /// reading for it.
     pub(crate) fn is_expired(&self, now: Time) -> bool {
-        let reads = self.loading.is_some() || self.transfer.is_some_and(|it| it.reading > 0);
-        now >= self.until && !reads
+        now >= self.until && !self.is_reading()
+    }
+
+    fn is_reading(&self) -> bool {
+        self.loading.is_some() || self.transfer.is_some_and(|it| it.reading > 0)
     }
 
     /// Whether one more record may be sent. A lagging follower must not receive records more slowly
@@ -92,22 +100,48 @@ pub(crate) struct CatchupSender<'a, 'e> {
 }
 
 impl CatchupSender<'_, '_> {
+    /// Starts a session, unless the request is a copy of the current one's.
+    pub(crate) fn handle_request(&mut self, index: Index, inbox: Subject) -> Option<Effect> {
+        let is_copy =
+            self.progress.session.as_ref().is_some_and(|it| it.inbox == inbox && it.from == index);
+        if is_copy { None } else { self.start(index, inbox) }
+    }
+
+    /// Responds to a request for lost entries.
+    pub(crate) fn resend(
+        &mut self,
+        inbox: Subject,
+        echo: Echo,
+        missing: &[Span],
+    ) -> Option<Effect> {
+        let response = match self.progress.session.as_ref().filter(|it| it.inbox == inbox) {
+            // A marker would overtake the data that is being read.
+            Some(session) if missing.is_empty() && session.is_reading() => return None,
+            Some(session) => session.unacked.respond(echo, missing),
+            None => alloc::vec![Part { reply: None, payload: Resend::Unknown.to_bytes() }],
+        };
+        for Part { reply, payload } in response {
+            self.env.out.push(send_to(self.peer, inbox.clone(), reply, payload));
+        }
+        None
+    }
+
     /// Starts a session for a follower whose log ends at `index`, sending to `inbox`.
     pub(crate) fn start(&mut self, index: Index, inbox: Subject) -> Option<Effect> {
         if self.reuse_pending_load(index, &inbox) {
             return None;
         }
         let mut next = index.next();
-        let (mut loading, mut transfer) = (None, None);
+        let (mut loading, mut transfer, mut opening) = (None, None, None);
         if next < self.env.view.log.first() {
             // If a snapshot is being written, that is the one that a load would read.
             let snapshot = self.snapshots.newest()?;
             next = snapshot.position.index.next();
             match &snapshot.body {
-                Body::InMemory(_) => self.send(inbox.clone(), self.encode(&snapshot.inline()?)),
+                Body::InMemory(_) => opening = Some(self.encode(&snapshot.inline()?)),
                 Body::OnDisk(_) if subject::takes_parts(&inbox) => {
                     let snapshot = self.snapshots.newest_on_disk()?;
-                    self.offer(inbox.clone(), snapshot);
+                    opening = Some(self.offer(snapshot));
                     transfer = Some(OutgoingTransfer { snapshot, from: index, reading: 0 });
                 }
                 Body::OnDisk(stored) if stored.length > self.env.max_inline_data() => {
@@ -126,16 +160,21 @@ impl CatchupSender<'_, '_> {
         let window = window_after(index, self.progress.last_session, self.env.limits);
         self.progress.session = Some(Box::new(CatchupSession {
             inbox,
+            from: index,
             next,
             end: self.env.view.log.last().index,
             transfer,
             sent: VecDeque::new(),
             in_flight: 0,
+            unacked: Unacked::default(),
             window,
             loading,
             end_sent: false,
             until: session_deadline(self.env),
         }));
+        if let Some(payload) = opening {
+            self.send_part(next.previous(), payload);
+        }
         self.send_catchup()
     }
 
@@ -152,6 +191,8 @@ impl CatchupSender<'_, '_> {
         if reads {
             (session.inbox, session.end) = (inbox.clone(), end);
             (session.sent, session.in_flight) = (VecDeque::new(), 0);
+            session.from = index;
+            session.unacked = Unacked::default();
             session.extend_deadline(self.env);
         }
         reads
@@ -161,6 +202,15 @@ impl CatchupSender<'_, '_> {
     pub(super) fn send(&mut self, inbox: Subject, payload: Bytes) {
         let reply = Some(self.env.view.subjects.catchup_progress.clone());
         self.env.out.push(send_to(self.peer, inbox, reply, payload));
+    }
+
+    /// Sends the record or snapshot that ends at `last`, and keeps it until the follower has that.
+    fn send_part(&mut self, last: Index, payload: Bytes) {
+        let Some(session) = self.progress.session.as_mut() else { return };
+        let reply = Some(self.env.view.subjects.catchup_progress.clone());
+        session.unacked.keep(last.get(), Part { reply, payload: payload.clone() });
+        let inbox = session.inbox.clone();
+        self.send(inbox, payload);
     }
 
     /// Encodes a snapshot as one message, as nats-server does.
@@ -188,9 +238,9 @@ impl CatchupSender<'_, '_> {
     pub(crate) fn snapshot_loaded(&mut self, load: LoadId, file: &Bytes) -> Option<Effect> {
         let session = self.progress.session.as_mut()?;
         session.loaded(self.env, load)?;
-        let inbox = session.inbox.clone();
+        let covered = session.next.previous();
         match InlineSnapshot::decode(file, self.env.view.name) {
-            Ok(snapshot) => self.send(inbox, self.encode(&snapshot)),
+            Ok(snapshot) => self.send_part(covered, self.encode(&snapshot)),
             Err(error) => return Some(Effect::corrupt(self.env.view.log.base().index, error)),
         }
         self.send_catchup()
@@ -265,9 +315,9 @@ impl CatchupSender<'_, '_> {
         self.progress.last_session = (session.next, session.window);
         session.sent.push_back((session.next, bytes));
         session.in_flight += bytes;
-        session.next = session.next.next();
-        let inbox = session.inbox.clone();
-        self.send(inbox, payload);
+        let index = session.next;
+        session.next = index.next();
+        self.send_part(index, payload);
         None
     }
 
@@ -281,6 +331,7 @@ impl CatchupSender<'_, '_> {
             session.next = session.next.max(index.next());
         }
         session.transfer.take_if(|transfer| index >= transfer.snapshot.index);
+        session.unacked.release(index.get());
         let before = session.in_flight;
         while let Some((_, bytes)) = session.sent.pop_front_if(|(sent, _)| *sent <= index) {
             session.in_flight -= bytes;

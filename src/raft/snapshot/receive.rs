@@ -93,6 +93,10 @@ impl Snapshots {
             let format = "snapshot_transfer";
             return Err(WireError { format, field: "length", offset: 0, fault }.into());
         }
+        if self.receives_chunks(active) && self.incoming.as_ref().is_some_and(|it| it.id == id) {
+            // The offer is a duplicate.
+            return Ok(None);
+        }
         active.phase = Phase::Chunks(id.index);
         if self.verifies_incoming() && self.file_in_readback() == Some(id) {
             self.keep_alive(env, active);
@@ -154,6 +158,18 @@ impl Snapshots {
             incoming.awaited.insert(offset);
             let says = TransferMessage::Ask { offset, bytes };
             active.send(env.out, env.view.transfer(incoming.id, says));
+        }
+    }
+
+    /// Requests the first missing chunk again. The others may still be on their way.
+    pub(crate) fn repeat_request(&self, env: &mut Env<'_>, active: &ActiveCatchup) {
+        let (Some(incoming), Phase::Chunks(_)) = (&self.incoming, active.phase) else { return };
+        if let Some(&offset) = incoming.awaited.first() {
+            let bytes = incoming.part.min(incoming.id.length - offset);
+            active.send(
+                env.out,
+                env.view.transfer(incoming.id, TransferMessage::Ask { offset, bytes }),
+            );
         }
     }
 

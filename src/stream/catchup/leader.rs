@@ -10,40 +10,51 @@
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::peers::CatchupPeers;
+use super::session::{Phase, Run, Serving};
 use crate::budget::Charge;
 use crate::canary::inject_bug;
 use crate::command::{Command, Destination, Report};
 use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{ByteCount, GroupId, Index, LoadId, PeerId, Sequence};
+use crate::internal::resend::Unacked;
 use crate::stream::repair::fetch::{QUEUED, SALVAGE};
 use crate::subject::{self, Subject, Token};
 use crate::time::Time;
-use crate::wire::{
-    CatchupNote, DeleteRange, RangeDigest, StreamMessageView, SyncRequest, WireError,
-};
+use crate::wire::resend::Resend;
+use crate::wire::{CatchupNote, RangeDigest, SyncRequest};
 
-/// Bytes after which a message requests an ack.
-const ACK_EVERY: u64 = 64 * 1024;
 /// Maximum bytes that a read reserves, so that the budget's sums cannot overflow.
 const MAX_READ: ByteCount = ByteCount::new(1 << 40);
-/// The op byte of an uncompressed message. Its sequence follows.
-const PLAIN: u8 = 4;
+/// The number of requests whose copies a server recognises.
+const RECENT: usize = 32;
 
 /// All catchups that one stream serves.
 #[derive(Debug)]
 pub struct Server {
     group: GroupId,
     serving: BTreeMap<Token, Serving>,
-    reads: BTreeMap<LoadId, Token>,
+    /// The catchup of each read, unless it has ended since.
+    reads: BTreeMap<LoadId, Option<Token>>,
     peers: CatchupPeers,
+    /// The last requests of jetwake followers. A late copy of one is not served again.
+    recent: VecDeque<Seen>,
+}
+
+/// What identifies a request. A follower that restarts with the same seed repeats its tokens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Seen {
+    peer: Option<PeerId>,
+    token: Token,
+    first: Sequence,
+    last: Sequence,
+    min_applied: Index,
 }
 
 /// The positions of the stream and its log.
@@ -68,40 +79,6 @@ pub enum Verdict {
     Refused,
 }
 
-/// One follower that is being served.
-#[derive(Debug)]
-struct Serving {
-    peer: Option<PeerId>,
-    to: Destination,
-    inbox: Subject,
-    next: Sequence,
-    last: Sequence,
-    delete_ranges: bool,
-    /// Whether the requester gives the messages up if this server is silent.
-    is_salvage: bool,
-    /// The digest of the sent messages, if the follower requested the final state.
-    served: Option<RangeDigest>,
-    phase: Phase,
-    charge: Charge,
-    /// The bytes and messages that each outstanding ack covers, in sending order.
-    sent: VecDeque<(u64, u64)>,
-    messages: u64,
-    /// The time at which the catchup times out.
-    until: Time,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-enum Phase {
-    /// Waiting for the stream to apply this index.
-    Waiting(Index),
-    /// Waiting for window or budget before the next read.
-    Paused,
-    /// Reading from the store, with this many bytes reserved.
-    Reading(u64),
-    /// Everything but the end marker is sent.
-    Ending,
-}
-
 impl Server {
     /// Creates a server with no catchups.
     pub fn new(group: GroupId) -> Self {
@@ -110,6 +87,7 @@ impl Server {
             serving: BTreeMap::new(),
             reads: BTreeMap::new(),
             peers: CatchupPeers::default(),
+            recent: VecDeque::new(),
         }
     }
 
@@ -120,7 +98,7 @@ impl Server {
 
     /// Whether this peer is being served.
     pub fn serves(&self, peer: PeerId) -> bool {
-        self.serving.values().any(|serving| serving.peer == Some(peer))
+        self.serving.values().any(|it| it.peer == Some(peer) && it.phase != Phase::Ended)
     }
 
     /// Decodes a request that arrived on `subject`, or reports why it cannot.
@@ -145,6 +123,22 @@ impl Server {
         inbox: Subject,
         reach: Reach,
     ) -> Verdict {
+        // A jetwake follower finds its own token in the ack subjects, and can then ask for lost messages.
+        let own = subject::sync_reply_token(&inbox).filter(|_| request.of.is_some());
+        let SyncRequest { first, last, min_applied, .. } = *request;
+        let peer = from.or(request.peer);
+        let seen = own.map(|token| Seen { peer, token, first, last, min_applied });
+        let is_copy = |it: Seen| {
+            self.recent.contains(&it) && (first < last || self.serving.contains_key(&it.token))
+        };
+        if seen.is_some_and(is_copy) {
+            return Verdict::Serving;
+        }
+        if self.serving.len() >= context.limits.members {
+            for token in self.tokens(|serving| serving.phase == Phase::Ended) {
+                self.remove(context, token);
+            }
+        }
         if request.first > request.last
             || request.first == Sequence::ZERO
             || self.serving.len() >= context.limits.members
@@ -154,9 +148,17 @@ impl Server {
         if behind(request.min_applied, request.last, reach) {
             return Verdict::Behind;
         }
-        let peer = from.or(request.peer);
         self.forget(context, peer);
-        let token = context.random.inbox_token();
+        let own =
+            own.filter(|it| context.out.subscriber(&subject::sync_ack_wildcard(*it)).is_none());
+        let token = own.unwrap_or_else(|| context.random.inbox_token());
+        let is_kept = own.is_some() && first < last;
+        let previous = self.recent.iter().find(|it| it.peer == peer);
+        let is_cautious = is_kept && previous.is_some_and(|it| it.first == first);
+        if let Some(seen) = seen {
+            self.recent.truncate(RECENT - 1);
+            self.recent.push_front(seen);
+        }
         context.out.subscribe(self.group, subject::sync_ack_wildcard(token));
         let to = match peer {
             Some(peer) => Destination::Peers(Arc::from([peer])),
@@ -174,6 +176,12 @@ impl Server {
             phase: Phase::Waiting(request.min_applied),
             charge: Charge::of(peer),
             sent: VecDeque::new(),
+            total: 0,
+            unacked: own.map(|_| Unacked::default()),
+            is_kept,
+            is_digest_only: request.is_for_digest_only(),
+            is_cautious,
+            has_asked: false,
             messages: 0,
             // A follower that receives nothing for this long retries with a new inbox.
             until: context.now + context.timers.catchup_start,
@@ -234,26 +242,45 @@ impl Server {
         messages: &[StoredMessage],
         next: Option<Sequence>,
     ) {
-        let Some(token) = self.reads.remove(&load) else { return };
+        let Some(token) = self.reads.remove(&load).flatten() else { return };
         let Some(serving) = self.serving.get_mut(&token) else { return };
         let Phase::Reading(reserved) = serving.phase else { return };
         context.budget.release(&mut serving.charge, reserved);
         serving.phase = Phase::Paused;
         serving.until = context.now + context.timers.catchup_silence;
         if let Err(error) = serving.send(context, token, messages, next) {
-            return self.end(context, token, &format!("cannot be served: {error}"));
+            let report = format!("cannot be served: {error}");
+            return self.refuse(context, token, error.to_string(), &report);
         }
         self.advance(context, token);
     }
 
     /// Ends the catchup whose read failed: unverified messages are never served.
     pub fn handle_read_failed(&mut self, context: &mut Context<'_>, load: LoadId, why: &str) {
-        if let Some(token) = self.reads.remove(&load) {
-            self.end(context, token, why);
+        let Some(token) = self.reads.remove(&load).flatten() else { return };
+        let Some(serving) = self.serving.get_mut(&token) else { return };
+        if serving.is_salvage {
+            // At a refusal, a survivor of release 0.2.0 would discard the messages that it has received.
+            return self.end(context, token, why);
+        }
+        if let Phase::Reading(reserved) = serving.phase {
+            context.budget.release(&mut serving.charge, reserved);
+        }
+        self.refuse(context, token, format!("store cannot be read: {why}"), why);
+    }
+
+    /// Ends a catchup before its next message. A jetwake follower learns why, and still gets the earlier ones.
+    fn refuse(&mut self, context: &mut Context<'_>, token: Token, why: String, report: &str) {
+        match self.serving.get(&token).filter(|it| it.unacked.is_some()) {
+            Some(serving) => {
+                let refusal = Resend::Refusal { at: serving.next.get(), why };
+                self.conclude(context, token, refusal.to_bytes(), report);
+            }
+            None => self.end(context, token, report),
         }
     }
 
-    /// Handles a follower's ack, or its abort with a reason.
+    /// Handles a follower's ack, its request for lost messages, or its abort with a reason.
     pub fn handle_ack(
         &mut self,
         context: &mut Context<'_>,
@@ -261,16 +288,23 @@ impl Server {
         bytes: u64,
         payload: &Bytes,
     ) {
+        if Resend::is_one(payload) {
+            return self.handle_resend(context, token, payload);
+        }
         let Some(serving) = self.serving.get_mut(&token) else { return };
         if let CatchupNote::Stop(why) = CatchupNote::decode(payload) {
             let reason = String::from_utf8_lossy(&why[..why.len().min(256)]);
             return self.end(context, token, &format!("aborted the catchup: {reason}"));
         }
         // An ack whose byte count matches nothing that was sent is invalid, and frees nothing.
-        let Some(place) = serving.sent.iter().position(|(sent, _)| *sent == bytes) else { return };
-        serving.until = context.now + context.timers.catchup_silence;
-        // Acks are never reordered, so any earlier ones were lost.
-        for (bytes, messages) in serving.sent.drain(..=place) {
+        let Some(place) = serving.sent.iter().position(|run| run.name == bytes) else { return };
+        serving.hear(context);
+        serving.is_cautious = false;
+        // A follower stores in order, so an ack also stands for the earlier ones.
+        for Run { bytes, messages, last, .. } in serving.sent.drain(..=place) {
+            if let Some(unacked) = &mut serving.unacked {
+                unacked.release(last.get());
+            }
             serving.messages -= messages;
             context.budget.release(&mut serving.charge, bytes);
             if let Some(peer) = serving.peer {
@@ -278,6 +312,30 @@ impl Server {
             }
         }
         self.advance(context, token);
+    }
+
+    fn handle_resend(&mut self, context: &mut Context<'_>, token: Token, payload: &Bytes) {
+        match (Resend::decode(payload), self.serving.get_mut(&token)) {
+            (Ok(Resend::Request { echo, missing, has_heard, .. }), Some(serving)) => {
+                serving.resend(context, echo, &missing);
+                if has_heard && core::mem::take(&mut serving.is_cautious) {
+                    self.advance(context, token);
+                }
+            }
+            // Before the first message, the follower's request may only have been overtaken.
+            (Ok(Resend::Request { sender, has_heard: true, .. }), None) => {
+                context.out.push(Command::Send {
+                    to: Destination::Peers(Arc::from([sender])),
+                    subject: subject::sync_reply(token),
+                    reply: None,
+                    payload: Resend::Unknown.to_bytes(),
+                });
+            }
+            (Ok(Resend::Complete), Some(serving)) if serving.phase == Phase::Ended => {
+                self.remove(context, token);
+            }
+            _ => {}
+        }
     }
 
     /// The earliest timeout of a catchup.
@@ -312,9 +370,12 @@ impl Server {
     fn forget(&mut self, context: &mut Context<'_>, peer: Option<PeerId>) {
         let same = |serving: &Serving| peer.is_some() && serving.peer == peer;
         let earlier = self.serving.iter().find(|(_, serving)| same(serving));
-        if let Some(token) = earlier.map(|(token, _)| *token) {
-            self.end(context, token, "sent a new request");
+        let Some((&token, serving)) = earlier else { return };
+        if serving.unacked.is_some() && serving.total > 0 && serving.phase != Phase::Ended {
+            // The new request may be the delayed one, and the follower still wait for this catchup.
+            serving.push(context, None, Resend::Unknown.to_bytes());
         }
+        self.end(context, token, "sent a new request");
     }
 
     /// Starts the next read if the window and budget allow, or marks the catchup as ending.
@@ -332,7 +393,7 @@ impl Server {
         }
         let limits = context.limits;
         let (bytes, in_flight) = (limits.load.min(MAX_READ), serving.charge.bytes());
-        let share = limits.stream_catchup_bytes.get();
+        let share = if serving.is_cautious { 0 } else { limits.stream_catchup_bytes.get() };
         inject_bug!(limits, CatchupTakesWholeBudget, share = u64::MAX);
         let full = in_flight > 0 && in_flight.saturating_add(bytes.get()) > share
             || serving.messages >= limits.stream_catchup_messages;
@@ -345,37 +406,58 @@ impl Server {
         serving.phase = Phase::Reading(bytes.get());
         let range = (serving.next, serving.last);
         let load = context.out.read(self.group, range, limits.read_messages, bytes);
-        self.reads.insert(load, token);
+        self.reads.insert(load, Some(token));
     }
 
     /// Returns `Some` if a catchup has sent everything but its end marker. The inner value is the
     /// digest of its messages, if the follower requested the final state.
     pub fn next_ending(&self) -> Option<Option<RangeDigest>> {
-        self.ending().map(|(_, serving)| serving.served)
-    }
-
-    fn ending(&self) -> Option<(&Token, &Serving)> {
-        self.serving.iter().find(|(_, serving)| serving.phase == Phase::Ending)
+        self.serving.values().find(|it| it.phase == Phase::Ending).map(|it| it.served)
     }
 
     /// Ends the next completed catchup with `state` or an empty message. Never sends both: if the
     /// state is lost, so is the end marker, and the follower retries.
     pub fn finish(&mut self, context: &mut Context<'_>, state: Option<Bytes>) {
-        let Some((token, serving)) = self.ending() else { return };
-        let token = *token;
-        serving.push(context, None, state.unwrap_or_else(|| CatchupNote::Done.to_bytes()));
-        self.end(context, token, "was sent all requested messages");
+        let mut all = self.serving.iter();
+        let Some((&token, _)) = all.find(|(_, it)| it.phase == Phase::Ending) else { return };
+        let end = state.unwrap_or_else(|| CatchupNote::Done.to_bytes());
+        self.conclude(context, token, end, "was sent all requested messages");
+    }
+
+    /// Sends a catchup's last message, and keeps those that the follower may still ask for.
+    fn conclude(&mut self, context: &mut Context<'_>, token: Token, last: Bytes, report: &str) {
+        let Some(serving) = self.serving.get_mut(&token) else { return };
+        serving.send_end(context, last);
+        let peer = serving.peer;
+        if !serving.is_kept {
+            self.remove(context, token);
+        }
+        self.report_end(context, peer, report);
     }
 
     fn end(&mut self, context: &mut Context<'_>, token: Token, why: &str) {
+        let Some(serving) = self.serving.get(&token) else { return };
+        let (peer, is_reported) = (serving.peer, serving.phase == Phase::Ended);
+        self.remove(context, token);
+        if !is_reported {
+            self.report_end(context, peer, why);
+        }
+    }
+
+    fn remove(&mut self, context: &mut Context<'_>, token: Token) {
         let Some(mut serving) = self.serving.remove(&token) else { return };
+        // A copy of the request may start another catchup with this token.
+        self.reads.values_mut().for_each(|read| _ = read.take_if(|it| *it == token));
         context.budget.leave(&(self.group, token));
         context.budget.release_last(&mut serving.charge);
         context.out.unsubscribe(&subject::sync_ack_wildcard(token));
-        if let Some(peer) = serving.peer {
+    }
+
+    fn report_end(&mut self, context: &mut Context<'_>, peer: Option<PeerId>, why: &str) {
+        if let Some(peer) = peer {
             self.peers.clear(peer);
         }
-        self.report(context, serving.peer, why.into());
+        self.report(context, peer, why.into());
     }
 
     fn report(&self, context: &mut Context<'_>, peer: Option<PeerId>, what: String) {
@@ -391,152 +473,4 @@ impl Server {
 /// missing although it has applied those records. A damaged log may end before the applied index.
 fn behind(min_applied: Index, last: Sequence, reach: Reach) -> bool {
     reach.log.max(reach.applied) < min_applied || reach.applied >= min_applied && reach.last < last
-}
-
-/// The output for one read: payloads that share one allocation, and the unacknowledged counts.
-struct Sending<'a, 'b> {
-    context: &'a mut Context<'b>,
-    buffer: BytesMut,
-    token: Token,
-    unacked: (u64, u64),
-    /// The latest payload and the number of messages it covers. It is held back until the next,
-    /// because the last payload of a read must request an ack.
-    held: Option<(Bytes, u64)>,
-    /// The number of individual skips that may still be sent.
-    skips: u64,
-}
-
-impl Serving {
-    /// Whether a survivor waits only for this node's other catchups.
-    fn is_queued_salvage(&self) -> bool {
-        self.is_salvage && self.phase == Phase::Paused && self.sent.is_empty()
-    }
-
-    /// Sends the messages of one read, and the deletes between them.
-    fn send(
-        &mut self,
-        context: &mut Context<'_>,
-        token: Token,
-        messages: &[StoredMessage],
-        next: Option<Sequence>,
-    ) -> Result<(), WireError> {
-        let bytes: usize = messages.iter().map(|message| message.record.len()).sum();
-        let buffer = BytesMut::with_capacity(bytes);
-        let skips = context.limits.read_messages as u64;
-        let mut sending = Sending { context, buffer, token, unacked: (0, 0), held: None, skips };
-        if self.send_messages(&mut sending, messages)? {
-            let reached = next.map_or(self.last.next(), |next| next.max(self.next));
-            let until = reached.min(self.last.next());
-            inject_bug!(
-                sending.context.limits,
-                PastTheRange,
-                until = until.plus(u64::from(next.is_none()))
-            );
-            self.send_deleted(&mut sending, until)?;
-        }
-        self.send_held(&mut sending, true);
-        Ok(())
-    }
-
-    /// Sends messages and the deletes before each. Returns whether all were sent.
-    fn send_messages(
-        &mut self,
-        sending: &mut Sending<'_, '_>,
-        messages: &[StoredMessage],
-    ) -> Result<bool, WireError> {
-        for message in messages {
-            if message.sequence < self.next || message.sequence > self.last {
-                continue;
-            }
-            self.send_deleted(sending, message.sequence)?;
-            if self.next < message.sequence {
-                return Ok(false);
-            }
-            assert_eq!(message.sequence, self.next, "each sequence is sent once, in order");
-            encode(message, sending, &mut self.served)?;
-            self.next = message.sequence.next();
-            let payload = sending.buffer.split().freeze();
-            self.send_one(sending, payload, 1);
-        }
-        Ok(true)
-    }
-
-    /// Sends the deletes before `until`, or as many as one read allows. In that case the following
-    /// messages are read again.
-    fn send_deleted(
-        &mut self,
-        sending: &mut Sending<'_, '_>,
-        until: Sequence,
-    ) -> Result<(), WireError> {
-        let count = until.since(self.next);
-        if count == 0 {
-            return Ok(());
-        }
-        let first = core::mem::replace(&mut self.next, until);
-        if self.delete_ranges && count > 1 {
-            let range = DeleteRange::new(first, count).to_bytes();
-            self.send_one(sending, range, count);
-            return Ok(());
-        }
-        let skipped = count.min(sending.skips);
-        sending.skips -= skipped;
-        self.next = first.plus(skipped);
-        for sequence in (first.get()..self.next.get()).map(Sequence::new) {
-            StreamMessageView::skip(sequence).encode(&mut sending.buffer)?;
-            let payload = sending.buffer.split().freeze();
-            self.send_one(sending, payload, 1);
-        }
-        Ok(())
-    }
-
-    /// Queues a payload that covers `messages` sequences, until it is known whether it is the last.
-    fn send_one(&mut self, sending: &mut Sending<'_, '_>, payload: Bytes, messages: u64) {
-        self.send_held(sending, false);
-        sending.held = Some((payload, messages));
-    }
-
-    /// Sends the held payload. It requests an ack if it is the `last` or [`ACK_EVERY`] is reached.
-    fn send_held(&mut self, sending: &mut Sending<'_, '_>, last: bool) {
-        let Some((payload, messages)) = sending.held.take() else { return };
-        let (bytes, count) = sending.unacked;
-        let (bytes, count) = (bytes + payload.len() as u64, count + messages);
-        if !last && bytes < ACK_EVERY {
-            sending.unacked = (bytes, count);
-            return self.push(sending.context, None, payload);
-        }
-        sending.unacked = (0, 0);
-        self.messages += count;
-        self.sent.push_back((bytes, count));
-        sending.context.budget.add(&mut self.charge, bytes);
-        let reply = Some(subject::sync_ack_with(sending.token, bytes));
-        self.push(sending.context, reply, payload);
-    }
-
-    fn push(&self, context: &mut Context<'_>, reply: Option<Subject>, payload: Bytes) {
-        let (to, subject) = (self.to.clone(), self.inbox.clone());
-        context.out.push(Command::Send { to, subject, reply, payload });
-    }
-}
-
-/// Appends a stored message with its stream sequence. The record holds the proposed sequence.
-fn encode(
-    message: &StoredMessage,
-    sending: &mut Sending<'_, '_>,
-    served: &mut Option<RangeDigest>,
-) -> Result<(), WireError> {
-    let (sequence, limits) = (message.sequence, sending.context.limits);
-    let mut unpacked = Vec::new();
-    let decoded = StreamMessageView::decode(&message.record, &mut unpacked, limits)?;
-    if let Some(served) = served {
-        served.add(sequence, &decoded);
-    }
-    match message.record.split_first_chunk::<9>() {
-        Some(([PLAIN, ..], rest)) => {
-            sending.buffer.put_u8(PLAIN);
-            sending.buffer.put_u64_le(sequence.get());
-            sending.buffer.put_slice(rest);
-            Ok(())
-        }
-        _ => StreamMessageView { sequence, ..decoded }.encode_allow_compress(&mut sending.buffer),
-    }
 }

@@ -4,3 +4,5 @@ pub(crate) mod cancel;
 pub(crate) mod follower;
 pub mod leader;
 pub mod peers;
+pub(crate) mod response;
+mod session;

@@ -16,6 +16,7 @@
 //! A range that would make the stream larger waits until the node's storage limit allows that. Lost
 //! messages are always repaired: they take the space that they had before.
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -29,6 +30,8 @@ use crate::command::{Place, RepairRange};
 use crate::context::Context;
 use crate::event::{LostMessages, StoreMark};
 use crate::ids::{Index, PeerId, Sequence, Term};
+use crate::internal::resend::Part;
+use crate::stream::catchup::response::{Arrival, Break, Obstacle, Response, Route};
 use crate::stream::index::message_size;
 use crate::stream::space::NoSpace;
 use crate::stream::turn::{Peers, Turn};
@@ -78,6 +81,9 @@ pub(super) struct Repair {
     no_space: Option<NoSpace>,
     /// The newest state that a server sent at the end of a piece.
     until: Option<CatchupState>,
+    /// What the last response has shown of its server.
+    route: Option<Route>,
+    pub(super) obstacle: Obstacle,
 }
 
 /// The member that supplied a range, and the request that it took. The next range starts with both.
@@ -86,6 +92,7 @@ pub(super) struct Supplier {
     peer: PeerId,
     piece: u64,
     is_behind: bool,
+    route: Option<Route>,
 }
 
 /// A replica that is about to be set aside, and has the messages up to `last`.
@@ -121,7 +128,7 @@ pub(super) struct Repaired {
 #[derive(Debug)]
 enum Step {
     /// Receiving the response to a request.
-    Receiving { server: PeerId, inbox: Subject, until: Time },
+    Receiving { response: Box<Response>, until: Time },
     /// Waiting before trying another member.
     Backoff { until: Time },
 }
@@ -181,13 +188,18 @@ impl Repair {
             block: BytesMut::new(),
             places: Vec::new(),
             until: None,
+            route: supplier.and_then(|it| it.route),
+            obstacle: Obstacle::default(),
         }
     }
 
     /// The timeout of the current step.
-    pub(super) const fn deadline(&self) -> Time {
-        match self.step {
-            Step::Receiving { until, .. } | Step::Backoff { until } => until,
+    pub(super) fn deadline(&self) -> Time {
+        match &self.step {
+            Step::Receiving { response, until } => {
+                response.deadline().map_or(*until, |it| it.min(*until))
+            }
+            Step::Backoff { until } => *until,
         }
     }
 
@@ -195,8 +207,8 @@ impl Repair {
     fn describe(&self) -> String {
         let LostMessages { first, last, .. } = self.lost;
         let doing = match &self.step {
-            Step::Receiving { server, .. } => {
-                format!("requesting from {server}, attempt {}", self.turns)
+            Step::Receiving { response, .. } => {
+                format!("requesting from {}, attempt {}", response.server, self.turns)
             }
             Step::Backoff { .. } => "waiting to retry".to_string(),
         };
@@ -339,9 +351,10 @@ impl Repair {
         self.next.since(self.requested.0)
     }
 
-    fn stop_listening(&self, context: &mut Context<'_>) {
-        if let Step::Receiving { inbox, .. } = &self.step {
-            context.out.unsubscribe(inbox);
+    fn stop_listening(&mut self, context: &mut Context<'_>) {
+        if let Step::Receiving { response, .. } = &self.step {
+            self.route = response.route();
+            context.out.unsubscribe(&response.inbox);
         }
     }
 
@@ -380,9 +393,9 @@ impl Repair {
             () => Term::ZERO,
         };
         let request = SyncRequest { first, last, min_applied, term, ..SyncRequest::default() };
-        let inbox = turn.request_sync(server, request);
+        let response = Box::new(Response::request(turn, server, request, self.route));
         let until = turn.context.now + turn.context.timers.catchup_start;
-        self.step = Step::Receiving { server, inbox, until };
+        self.step = Step::Receiving { response, until };
         turn.report(self.describe());
     }
 
@@ -424,17 +437,40 @@ impl Repair {
         turn: &mut Turn<'_, '_>,
         from: Option<PeerId>,
         at: &Subject,
+        reply: Option<Subject>,
         payload: &Bytes,
     ) -> Option<Supplier> {
-        let Step::Receiving { server, inbox, until } = &mut self.step else { return None };
-        if inbox != at || from.is_some_and(|from| from != *server) {
+        let Step::Receiving { response, until } = &mut self.step else { return None };
+        if !response.includes(from, at) {
             return None;
         }
-        *until = turn.context.now + turn.context.timers.catchup_silence;
-        if payload == QUEUED {
-            return None;
+        let server = response.server;
+        let arrival = match payload == QUEUED {
+            true => Arrival::Held,
+            false => response.handle(turn, Part { reply, payload: payload.clone() }),
+        };
+        if matches!(arrival, Arrival::Next(_) | Arrival::Held) {
+            *until = turn.context.now + turn.context.timers.catchup_silence;
         }
-        let server = *server;
+        match arrival {
+            Arrival::Next(mut part) => loop {
+                if let Some(supplier) = self.handle_next(turn, server, &part.payload) {
+                    return Some(supplier);
+                }
+                let Step::Receiving { response, .. } = &mut self.step else { return None };
+                part = response.pop(turn)?;
+            },
+            Arrival::Held | Arrival::Idle | Arrival::Ignored => None,
+        }
+    }
+
+    /// Like [`handle_message`](Self::handle_message), for the next message in order.
+    fn handle_next(
+        &mut self,
+        turn: &mut Turn<'_, '_>,
+        server: PeerId,
+        payload: &Bytes,
+    ) -> Option<Supplier> {
         match self.receive(turn.context, turn.contents.retention.storage, payload) {
             Ok(false) => {}
             Ok(true) if self.next <= self.range.1 => self.request_piece(turn, server),
@@ -443,8 +479,10 @@ impl Repair {
             }
             Ok(true) => return Some(self.supplied_by(turn, server)),
             Err(error) => {
-                if matches!(error, RepairError::TooMuch { .. }) {
-                    self.halve();
+                match error {
+                    RepairError::TooMuch { .. } => self.halve(),
+                    RepairError::Wire(_) => self.obstacle.note(error.to_string()),
+                    _ => {}
                 }
                 self.retry(turn, &error);
             }
@@ -460,15 +498,25 @@ impl Repair {
     ) -> Option<Supplier> {
         match self.step {
             _ if turn.context.now < self.deadline() => {}
-            Step::Receiving { server, .. } => return self.timed_out(turn, server),
+            Step::Receiving { ref mut response, until } => {
+                let cause = response.broken(turn.context.now);
+                if let Some(Break::Refused(why)) = &cause {
+                    self.obstacle.note(format!("the server's {why}"));
+                }
+                if turn.context.now >= until || cause.is_some() {
+                    let server = response.server;
+                    return self.timed_out(turn, server);
+                }
+                response.handle_deadline(turn);
+            }
             Step::Backoff { .. } => self.request(turn, supplier),
         }
         None
     }
 
-    fn supplied_by(&self, turn: &mut Turn<'_, '_>, peer: PeerId) -> Supplier {
+    fn supplied_by(&mut self, turn: &mut Turn<'_, '_>, peer: PeerId) -> Supplier {
         self.stop_listening(turn.context);
-        Supplier { peer, piece: self.piece, is_behind: self.asks_any }
+        Supplier { peer, piece: self.piece, is_behind: self.asks_any, route: self.route }
     }
 
     /// Takes the complete range, which replaces any `suspect` messages there. If the node has no

@@ -69,6 +69,25 @@ impl Target {
     }
 }
 
+/// A stream's counters after a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Counters {
+    pub(crate) index: Index,
+    pub(crate) messages: u64,
+    pub(crate) last: Sequence,
+}
+
+impl Counters {
+    pub(crate) const fn of(index: Index, state: &StreamState) -> Self {
+        Self { index, messages: state.messages, last: state.last }
+    }
+
+    /// Whether a stream with the `later` counters may have passed through these.
+    pub(crate) fn may_precede(self, later: Self) -> bool {
+        self == later || self.index < later.index && self.last <= later.last
+    }
+}
+
 /// The state that a store persists while its messages differ from the stream's.
 #[derive(Debug)]
 pub(in crate::stream) enum PersistedCatchup {
@@ -121,10 +140,16 @@ impl Contents {
         }
     }
 
-    /// Whether the replica is at this record, and has another count or last sequence.
-    pub(crate) fn differs_at(&self, index: Index, messages: u64, last: Sequence) -> bool {
-        self.applied.index == index
-            && (self.index.messages(), self.index.last()) != (messages, last)
+    pub(crate) fn counters(&self) -> Counters {
+        Counters {
+            index: self.applied.index,
+            messages: self.index.messages(),
+            last: self.index.last(),
+        }
+    }
+
+    pub(crate) fn has_any_through(&self, last: Sequence) -> bool {
+        self.index.messages() > 0 && self.index.first() <= last
     }
 
     /// Whether the replica is in add-only mode.

@@ -281,6 +281,11 @@ impl Restore {
         self.repair.as_ref()?.no_space()
     }
 
+    /// The reason why no server could supply the range that is being repaired, if it is not the network.
+    pub(crate) fn obstacle(&self, others: &[PeerId]) -> Option<&str> {
+        self.repair.as_ref()?.obstacle.lasting(others)
+    }
+
     pub(crate) fn deadline(&self) -> Option<Time> {
         self.repair.as_ref().map(Repair::deadline)
     }
@@ -462,10 +467,11 @@ impl Restore {
         turn: &mut Turn<'_, '_>,
         from: Option<PeerId>,
         at: &Subject,
+        reply: Option<Subject>,
         payload: &Bytes,
     ) -> Outcome {
         let supplier =
-            self.repair.as_mut().and_then(|it| it.handle_message(turn, from, at, payload));
+            self.repair.as_mut().and_then(|it| it.handle_message(turn, from, at, reply, payload));
         supplier.map_or(Ok(Restored::Partly), |supplier| self.store_repair(turn, supplier))
     }
 
@@ -566,9 +572,9 @@ mod tests {
     fn a_repaired_range_is_written_and_synced_once_it_is_complete() {
         with_replica(1, |turn| {
             let (mut restore, (inbox, _)) = (damaged(turn), next_request(turn));
-            restore.handle_message(turn, None, &inbox, &stored(1).record).unwrap();
+            restore.handle_message(turn, None, &inbox, None, &stored(1).record).unwrap();
             assert!(commands(turn).is_empty());
-            let outcome = restore.handle_message(turn, None, &inbox, &Bytes::new());
+            let outcome = restore.handle_message(turn, None, &inbox, None, &Bytes::new());
             assert_eq!((outcome, turn.contents.index.messages()), (Ok(Restored::Fully), 1));
             let written = commands(turn);
             assert!(matches!(written[1], Command::Store { change: StoreChange::Mend(_), .. }));

@@ -7,5 +7,6 @@ pub mod control;
 mod envelope;
 pub(super) mod range_digest;
 pub(super) mod record_request;
+pub mod resend;
 pub(super) mod snapshot_transfer;
 pub(super) mod summary;

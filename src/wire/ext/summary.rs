@@ -4,6 +4,8 @@
 //! [`Command::ReadSummaries`](crate::command::Command::ReadSummaries). `docs/storage-format.md`
 //! specifies the encoding.
 
+use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
 
@@ -62,6 +64,17 @@ pub fn summarize<'a>(
         (last, time) = (sequence, timestamp);
     }
     true
+}
+
+/// Describes each message of a summary, so that a test can compare two. Returns `None` for an invalid one.
+pub fn describe_summary(summary: &[u8]) -> Option<Vec<(Sequence, String)>> {
+    let (mut reader, mut messages) = (SummaryReader::new(summary), Vec::new());
+    while !reader.is_done() {
+        let Summarized { sequence, timestamp, subject, length, header, .. } = reader.read()?;
+        let (subject, header) = (subject.escape_ascii(), header.unwrap_or_default().escape_ascii());
+        messages.push((sequence, format!("{length} bytes on {subject} at {timestamp}{header}")));
+    }
+    Some(messages)
 }
 
 fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {

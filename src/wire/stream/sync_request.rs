@@ -1,6 +1,6 @@
 //! A follower's request for a stream catchup.
 //!
-//! Upstream: `streamSyncRequest` in `server/jetstream_cluster.go`. Three fields are jetwake
+//! Upstream: `streamSyncRequest` in `server/jetstream_cluster.go`. Four fields are jetwake
 //! extensions. They are omitted when unset, and nats-server ignores them.
 
 use bytes::Bytes;
@@ -15,6 +15,8 @@ use crate::wire::peer_text;
 
 /// The format's name in errors.
 const FORMAT: &str = "sync_request";
+/// A field that the struct lacks, because programs construct it.
+const DIGEST_ONLY: &str = "jetwake_digest_only";
 
 /// A request for the messages `first..=last`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +64,15 @@ pub struct SyncRequest {
 keeps_newer_fields!(SyncRequest);
 
 impl SyncRequest {
+    /// Asks the server to send the range as if it were deleted, with the digest of its messages.
+    pub(crate) fn ask_for_digest_only(&mut self) {
+        self.newer.set(DIGEST_ONLY, &true);
+    }
+
+    pub(crate) fn is_for_digest_only(&self) -> bool {
+        self.newer.iter().any(|field| field == (DIGEST_ONLY, "true"))
+    }
+
     /// Decodes a request. Allocates nothing beyond the result.
     ///
     /// # Errors

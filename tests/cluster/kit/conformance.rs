@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use jetwake::command::{Command, LogChange, Place, SnapshotFile, StoreChange};
+use jetwake::command::{Command, LogChange, PageOperation, Place, SnapshotFile, StoreChange};
 use jetwake::event::{Event, Opened, RecoveryStatus, StoreMark, TermAndVote};
 use jetwake::ids::{GroupId, GroupName, Index, LoadId, Sequence, StoreId, WriteId};
 use jetwake::memory::MemoryDisk;
@@ -15,7 +15,7 @@ fn the_memory_disk_conforms() {
     check(0..10, MemoryDisk::new).unwrap();
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
 enum Defect {
     ReportsBeforeFsync,
     SkipsStoreFsync,
@@ -29,6 +29,14 @@ enum Defect {
     ReadsLate,
     KeepsTemporarySnapshot,
     DropsTruncations,
+    IgnoresErasures,
+    SummarizesNothing,
+    SharesPages,
+    InventsIndex,
+    IgnoresSetAside,
+    KeepsUnassigned,
+    DiscardsCopies,
+    LosesGenerations,
 }
 
 /// The in-memory disk with a defect.
@@ -115,6 +123,30 @@ impl DiskUnderTest for Wrong {
             {
                 *change = LogChange::Standing(RecoveryStatus::Whole);
             }
+            (
+                Defect::IgnoresErasures,
+                Command::Store { change: change @ StoreChange::EraseRanges(_), .. },
+            ) => *change = StoreChange::Mark,
+            (Defect::SummarizesNothing, Command::ReadSummaries { id, .. }) => {
+                return self.events.push_back(Event::Summaries {
+                    load: *id,
+                    summaries: Vec::new(),
+                    next: None,
+                });
+            }
+            (Defect::SharesPages, Command::Page { group, .. }) => *group = GROUP,
+            (Defect::InventsIndex, Command::Page { operation: PageOperation::Load { id }, .. }) => {
+                return self.events.push_back(Event::IndexLoaded {
+                    load: *id,
+                    index: "old".into(),
+                    live: Vec::new(),
+                });
+            }
+            (Defect::IgnoresSetAside, Command::SetAside(group)) => {
+                command = Command::Reopen(*group)
+            }
+            (Defect::KeepsUnassigned, Command::SetAsideUnassigned { .. }) => return,
+            (Defect::LosesGenerations, Command::StoreGenerations(record)) => record.clear(),
             _ => {}
         }
         self.disk.perform(command);
@@ -141,7 +173,18 @@ impl DiskUnderTest for Wrong {
     }
 
     fn opens_groups(&self) -> bool {
-        self.defect == Defect::IgnoresErase
+        matches!(
+            self.defect,
+            Defect::IgnoresErase | Defect::KeepsUnassigned | Defect::DiscardsCopies
+        )
+    }
+
+    fn setup(&mut self) -> Option<jetwake::Setup> {
+        self.disk.setup().filter(|_| self.defect >= Defect::IgnoresErasures)
+    }
+
+    fn keeps_copies(&self) -> bool {
+        self.defect == Defect::DiscardsCopies
     }
 }
 
@@ -160,6 +203,14 @@ fn each_wrong_disk_breaks_its_rule() {
         (Defect::ReadsLate, Rule::ReadsSeeNoLaterWrites),
         (Defect::KeepsTemporarySnapshot, Rule::TemporarySnapshotsVanish),
         (Defect::DropsTruncations, Rule::NoFalseFailures),
+        (Defect::IgnoresErasures, Rule::ReadsSeeEarlierWrites),
+        (Defect::SummarizesNothing, Rule::SummariesMatchMessages),
+        (Defect::SharesPages, Rule::PagesComeBack),
+        (Defect::InventsIndex, Rule::SavedIndexesAreCurrent),
+        (Defect::IgnoresSetAside, Rule::GroupsAreSetAside),
+        (Defect::KeepsUnassigned, Rule::GroupsAreSetAside),
+        (Defect::DiscardsCopies, Rule::CopiesAreListed),
+        (Defect::LosesGenerations, Rule::GenerationsAreDurable),
     ] {
         let Err(violation) = check(0..20, || Wrong::new(defect)) else {
             panic!("{defect:?} passes")

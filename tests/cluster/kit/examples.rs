@@ -2,10 +2,66 @@
 
 #[path = "../../sim/examples/simulated_kv.rs"]
 mod simulated_kv;
+#[path = "../../../examples/stream/main.rs"]
+mod stream;
 #[path = "../../../examples/threads.rs"]
 mod threads;
 #[path = "../../../examples/three_nodes.rs"]
 mod three_nodes;
+
+use std::collections::VecDeque;
+
+use jetwake::event::Opened;
+use jetwake::{Command, Event, GroupName, Setup};
+use jetwake_sim::conformance::{DiskUnderTest, check};
+
+use self::stream::storage::Storage;
+
+/// The example's storage for each of the suite's groups, and their events.
+#[derive(Default)]
+struct Storages([Storage; 2], VecDeque<Event>);
+
+impl DiskUnderTest for Storages {
+    fn start(&mut self, _: &[GroupName]) -> Vec<Opened> {
+        self.1.clear();
+        self.0.iter_mut().map(Storage::open).collect()
+    }
+
+    fn submit(&mut self, command: Command) {
+        let (Command::Write { group, .. }
+        | Command::Load { group, .. }
+        | Command::LoadSnapshot { group, .. }
+        | Command::Store { group, .. }
+        | Command::SyncStore { group, .. }
+        | Command::Read { group, .. }) = command
+        else {
+            panic!("{command:?}")
+        };
+        self.1.extend(self.0[group.0 as usize].perform(command));
+    }
+
+    fn next_event(&mut self) -> Option<Event> {
+        self.1.pop_front()
+    }
+
+    fn stop(&mut self) {}
+
+    fn cut_power(&mut self, _: u64) {}
+
+    fn opens_groups(&self) -> bool {
+        false
+    }
+
+    fn setup(&mut self) -> Option<Setup> {
+        Some(Storage::setup())
+    }
+}
+
+#[test]
+fn a_stream_runs_on_a_storage_of_its_own_that_conforms() {
+    check(0..10, Storages::default).unwrap();
+    stream::main();
+}
 
 #[test]
 fn three_nodes_in_memory_agree() {

@@ -47,6 +47,16 @@ fn a_correct_state_machine_passes_under_all_faults() {
 }
 
 #[test]
+fn a_correct_state_machine_passes_with_the_default_setup() {
+    let line = |dice: &mut Dice, _: &Lines| dice.bits().to_string().into_bytes();
+    let simulation = Simulation::new(Lines::default, line).machines(0).default_setup();
+    let summary = simulation.run(0..seeds(12)).unwrap();
+    for what in ["requests that succeeded", "faults in sleeping groups", "orderly stops"] {
+        assert!(summary.coverage.get(what) > 0, "no {what}: {}", summary.coverage);
+    }
+}
+
+#[test]
 fn sessions_apply_repeated_entries_once_under_all_faults() {
     let workload = |dice: &mut Dice, state: &Sessions<Lines>| {
         // One time in four, it opens a session and may evict another.

@@ -10,11 +10,14 @@
 
 mod changes;
 mod completions;
+mod copies;
+mod indexes;
 mod recovery;
 mod run;
 
 use std::fmt;
 
+use jetwake::Setup;
 use jetwake::command::Command;
 use jetwake::event::{Event, Opened};
 use jetwake::ids::{GroupId, GroupName};
@@ -48,6 +51,18 @@ pub trait DiskUnderTest {
     fn opens_groups(&self) -> bool {
         true
     }
+
+    /// The setup with which a driver would start a node on this disk, with the generations that the disk
+    /// has stored. The suite asks after each start, and sends every command that the setup allows.
+    /// With `None`, it sends only those that every node needs.
+    fn setup(&mut self) -> Option<Setup> {
+        None
+    }
+
+    /// Whether the disk keeps the data that it sets aside. Only a disk in memory may discard that.
+    fn keeps_copies(&self) -> bool {
+        true
+    }
 }
 
 /// A rule of the contract between a node and its disk.
@@ -78,6 +93,18 @@ pub enum Rule {
     TemporarySnapshotsVanish,
     /// An erased group has no data once a later log write is durable.
     ErasedGroupsVanish,
+    /// The live part of the summaries describes exactly the stored messages in their range.
+    SummariesMatchMessages,
+    /// A read of a page returns the bytes that its group wrote under that number.
+    PagesComeBack,
+    /// A saved index comes back unchanged with the store's messages, or not at all. A void one never does.
+    SavedIndexesAreCurrent,
+    /// A group that was set aside has no data.
+    GroupsAreSetAside,
+    /// The messages that were set aside are listed as a copy.
+    CopiesAreListed,
+    /// The last generations that were reported as stored survive a restart or power cut.
+    GenerationsAreDurable,
 }
 
 impl fmt::Display for Rule {
@@ -95,6 +122,12 @@ impl fmt::Display for Rule {
             Self::StoreWritesAreAtomic => "a store's change and its mark are written atomically",
             Self::TemporarySnapshotsVanish => "a temporary snapshot file is gone after a restart",
             Self::ErasedGroupsVanish => "an erased group has no data",
+            Self::SummariesMatchMessages => "summaries describe the stored messages",
+            Self::PagesComeBack => "a page comes back as it was written",
+            Self::SavedIndexesAreCurrent => "a saved index comes back only if it is current",
+            Self::GroupsAreSetAside => "a group that was set aside has no data",
+            Self::CopiesAreListed => "what was set aside is listed",
+            Self::GenerationsAreDurable => "generations that were reported are durable",
         })
     }
 }
@@ -171,5 +204,15 @@ impl DiskUnderTest for MemoryDisk {
     fn cut_power(&mut self, seed: u64) {
         let mut dice = Dice::new(seed);
         self.power_cut(|unsynced| dice.place(unsynced + 1));
+    }
+
+    fn setup(&mut self) -> Option<Setup> {
+        let mut setup = Setup::default();
+        setup.generations = Some(self.generations());
+        Some(setup)
+    }
+
+    fn keeps_copies(&self) -> bool {
+        false
     }
 }

@@ -19,6 +19,7 @@ pub(crate) mod waived {
     pub(crate) const UNREADABLE_REVISIONS: &str = "waived: unreadable revisions of keys";
     pub(crate) const LOGGED_WRITES: &str = "waived: key writes that were logged before a loss";
     pub(crate) const NEW_PLAIN_GROUP: &str = "waived: new plain groups that needed a rescue";
+    pub(crate) const UNPROVEN: &str = "waived: logged messages whose commit no survivor could show";
     pub(crate) const UNFOUND_CORRUPTION: &str = "waived: pairs that went on from a corrupt member";
 }
 
@@ -30,6 +31,7 @@ pub const STATES: &[&str] = &[
     "catchups of logs that waited for their own disk",
     "catchups of streams",
     "catchups of streams that asked again",
+    "catchups on an unreliable network",
     "compactions",
     "compactions requested by disks",
     "consumers created or changed",

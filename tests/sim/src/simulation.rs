@@ -52,6 +52,7 @@ pub struct Simulation<M> {
     workload: Workload<M>,
     invariants: Vec<Invariant<M>>,
     options: Options,
+    has_default_setup: bool,
 }
 
 /// The totals of the runs that passed.
@@ -104,6 +105,7 @@ where
             workload: Rc::new(workload),
             invariants: Vec::new(),
             options: Options { machines: 3, time, groups, ..Options::default() },
+            has_default_setup: false,
         }
     }
 
@@ -143,6 +145,14 @@ where
         self
     }
 
+    /// Starts the nodes as [`Node::start`](jetwake::Node::start) and the handles do, with the recommended
+    /// options. Otherwise every option is off. In either case, no fault destroys a committed entry.
+    #[must_use]
+    pub fn default_setup(mut self) -> Self {
+        self.has_default_setup = true;
+        self
+    }
+
     /// Runs the seeds in order.
     ///
     /// # Errors
@@ -156,7 +166,11 @@ where
         for seed in seeds {
             let attempt = |options: &Options, detail| {
                 let replicas = |limits: &_| replicas::Checked::boxed(self, limits);
-                workload::attempt_with(seed, options, detail, Some(&replicas), None)
+                let application = workload::Application {
+                    new_replicas: &replicas,
+                    has_default_setup: self.has_default_setup,
+                };
+                workload::attempt_with(seed, options, detail, Some(application), None)
             };
             let outcome = attempt(&self.options, Detail::None);
             if !outcome.violations.is_empty() {

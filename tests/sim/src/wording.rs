@@ -12,6 +12,7 @@ use jetwake::event::{RecoveryStatus, Request, StoreMark};
 use jetwake::ids::{Index, PeerId, Sequence, Term};
 use jetwake::limits::Limits;
 use jetwake::subject::{Kind as SubjectKind, Subject};
+use jetwake::wire::resend::Resend;
 use jetwake::wire::{
     AppendEntry, AppendResponse, CatchupState, Comparison, ComparisonMessage, Entry, EntryKind,
     PeerState, RangeDigest, SnapshotId, SnapshotTransfer, StreamOp, SyncRequest, TransferMessage,
@@ -55,6 +56,11 @@ pub struct Said {
 /// term, if known.
 pub fn message(subject: &Subject, payload: &Bytes, asks: bool, heard_in: Option<Term>) -> Said {
     let said = match SubjectKind::borrowed(subject) {
+        _ if Resend::is_one(payload) => Resend::decode(payload).ok().map(|it| Said {
+            kind: MessageKind::Other,
+            term: None,
+            words: it.to_string(),
+        }),
         Some(SubjectKind::AppendEntry(_)) => append_entry(payload),
         Some(SubjectKind::RaftCatchupInParts(_) | SubjectKind::CatchupProgress(_))
             if SnapshotTransfer::is_one(payload) =>

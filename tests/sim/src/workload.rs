@@ -54,6 +54,8 @@ const MEMORY: u64 = u64::from_be_bytes(*b"\0\0memory");
 /// Separates the choice of runs that end with a long outage, and their share.
 const OUTAGE: u64 = u64::from_be_bytes(*b"\0\0outage");
 const WITH_OUTAGE: PerMillion = 250_000;
+/// The share of runs that end with a catchup on an unreliable network, if their first group allows it.
+const WITH_UNRELIABLE_CATCHUP: PerMillion = 300_000;
 /// Separates the random numbers of restores. Of the runs that allow them, this share has them.
 const RESTORES: u64 = u64::from_be_bytes(*b"restores");
 const WITH_RESTORES: PerMillion = 400_000;
@@ -180,15 +182,20 @@ pub fn attempt_on(
     attempt_with(seed, &options.for_engine(engine), detail, None, engine)
 }
 
-/// Creates an application's state machines for nodes with these limits.
-type NewReplicas<'a> = &'a dyn Fn(&Limits) -> Box<dyn Replicas>;
+/// What a run needs to know of an application.
+#[derive(Clone, Copy)]
+pub(crate) struct Application<'a> {
+    /// Creates its state machines for nodes with these limits.
+    pub(crate) new_replicas: &'a dyn Fn(&Limits) -> Box<dyn Replicas>,
+    pub(crate) has_default_setup: bool,
+}
 
 /// Like [`attempt_on`]. An application replaces the simulator's own state machine and clients.
 pub(crate) fn attempt_with(
     seed: u64,
     options: &Options,
     detail: Detail,
-    application: Option<NewReplicas<'_>>,
+    application: Option<Application<'_>>,
     engine: Option<StartEngine>,
 ) -> Outcome {
     let options = &Options { groups: options.groups.of_seed(seed), ..options.clone() };
@@ -214,8 +221,11 @@ pub(crate) fn attempt_with(
     limit_long_runs(&mut setup, options.time);
     (setup.detail, setup.digest) = (detail, options.digest);
     // An application has a driver of its own, which need not send any of the optional events.
-    let driver =
-        application.is_none().then(|| Driver::draw(&mut setup, engine, Dice::new(seed ^ DRIVER)));
+    let of_driver = Dice::new(seed ^ DRIVER);
+    let driver = match application {
+        Some(it) => it.has_default_setup.then(|| Driver::of_application(&setup, of_driver)),
+        None => Some(Driver::draw(&mut setup, engine, of_driver)),
+    };
     let recovers = driver.as_ref().is_some_and(|driver| driver.recovers);
     let mut plan = FaultPlan::drawn_for(&kinds, &setup, recovers, &mut dice);
     if plan.leaves_behind(&kinds, &mut Dice::new(seed.rotate_left(16))) {
@@ -239,7 +249,7 @@ pub(crate) fn attempt_with(
         cluster.history_mut(GroupId(0)).administration.use_memory(&mut Dice::new(seed ^ MEMORY));
     }
     cluster.history_mut(GroupId(0)).administration.has_plain = places;
-    if let Some(new_replicas) = application {
+    if let Some(Application { new_replicas, .. }) = application {
         cluster.add_application(new_replicas(&cluster.setup().limits), dice);
     } else {
         add_clients(&mut cluster, !plan.falsifies(), &mut dice, &mut apart, &mut of_bounds);
@@ -374,12 +384,16 @@ fn play(
         // A rescue could continue from a falsified replica.
         if options.faults.contains(&Fault::CrashAll)
             && !plan.falsifies()
+            && !cluster.is_driven_by_application()
             && dice.chance(WITH_OUTAGE)
         {
             cluster.play_outage(&mut dice);
         }
         cluster.settle();
         cluster.settle_application();
+        if options.faults.contains(&Fault::Crash) && dice.chance(WITH_UNRELIABLE_CATCHUP) {
+            cluster.check_unreliable_catchup();
+        }
         cluster.disturb_sleeping_groups();
         cluster.check_succession();
         cluster.check_handover();

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use jetwake::subject::{Kind, Report, Subject, Token};
+use jetwake::wire::resend::Resend;
 use jetwake::wire::{
     AccountUsage, AppendEntry, AppendResponse, AssignmentReport, CatchupState, Comparison,
     ComparisonMessage, Entry, EntryKind, Op, RecordRequest, SnapshotRequest, SnapshotTransfer,
@@ -124,6 +125,13 @@ impl Exchange {
         bytes: &Bytes,
     ) -> Result<(), WireError> {
         match kind {
+            _ if observed.kind == "resend" => {
+                let resend = Resend::decode(bytes)?;
+                self.to_inbox(observed, envelope.subject);
+                observed.alarming = matches!(resend, Resend::Refusal { .. });
+                observed.routine = !observed.alarming;
+                observed.what = resend.to_string();
+            }
             Kind::AppendEntry(group) => {
                 observed.group = Some(group.as_str().to_owned());
                 observed.to = Some("all".into());

@@ -51,6 +51,11 @@ pub const KINDS: &[Kind] = &[
         "$NRG.CR.*.P, $NRG.CP.*: a large snapshot in chunks (jetwake only)",
         raft_kinds::snapshot_transfer,
     ),
+    kind(
+        "resend",
+        "$NRG.CP.*, $JSC.ACK.* and catchup inboxes: lost parts of a catchup (jetwake only)",
+        raft_kinds::resend,
+    ),
     kind("vote_request", "$NRG.V.*: a candidate requests votes", raft_kinds::vote_request),
     kind(
         "record_request",

@@ -2,6 +2,7 @@
 
 use jetwake::ids::GroupName;
 use jetwake::subject::{self, Subject};
+use jetwake::wire::resend::Resend;
 use jetwake::wire::{
     AppendEntry, AppendResponse, Entry, EntryKind, NamedPeer, PeerState, RaftSnapshot,
     RecordRequest, SnapshotRequest, SnapshotTransfer, TermAndVote, TransferMessage, VoteRequest,
@@ -119,6 +120,11 @@ pub(super) fn record_request(message: &Message) -> Outcome {
         .with("index", number(request.index.get()))
         .with("anchor_index", number(request.anchor_index.get()))
         .with("anchor_term", number(request.anchor_term.get())))
+}
+
+pub(super) fn resend(message: &Message) -> Outcome {
+    let resend = Resend::decode(&message.bytes)?;
+    Ok(Decoded::new(resend.to_bytes()).with("message", json!(resend)))
 }
 
 pub(super) fn vote_response(message: &Message) -> Outcome {

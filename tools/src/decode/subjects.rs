@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use jetwake::subject::{Kind, Subject};
 use jetwake::wire::control::Channel;
+use jetwake::wire::resend::Resend;
 use jetwake::wire::{AppendResponse, Comparison, RecordRequest, SnapshotRequest, SnapshotTransfer};
 
 use super::DecodeError;
@@ -27,6 +28,15 @@ pub(super) fn kind_on<G, N>(subject: &Kind<G, N>, bytes: &Bytes) -> &'static str
         return "snapshot_transfer";
     }
     match subject {
+        Kind::RaftCatchup(_)
+        | Kind::RaftCatchupInParts(_)
+        | Kind::CatchupProgress(_)
+        | Kind::SyncReply(_)
+        | Kind::SyncAck { .. }
+            if Resend::is_one(bytes) =>
+        {
+            "resend"
+        }
         Kind::AppendEntry(_) | Kind::RaftCatchup(_) | Kind::RaftCatchupInParts(_) => "append_entry",
         Kind::Vote(_) if RecordRequest::is_one(bytes) => "record_request",
         Kind::Vote(_) => "vote_request",

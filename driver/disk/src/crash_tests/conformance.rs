@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
+use jetwake::Setup;
 use jetwake::command::Command;
 use jetwake::event::{Event, Opened};
 use jetwake::ids::{GroupId, GroupName};
@@ -17,6 +19,8 @@ struct Machine {
     volume: Simulated,
     running: Option<Rig>,
     events: VecDeque<Event>,
+    /// The engine leaves these to another thread.
+    generations: Bytes,
 }
 
 impl Machine {
@@ -35,7 +39,11 @@ impl DiskUnderTest for Machine {
     }
 
     fn submit(&mut self, command: Command) {
-        self.step(&Step::Command(command));
+        let Command::StoreGenerations(record) = command else {
+            return self.step(&Step::Command(command));
+        };
+        self.generations = record;
+        self.events.push_back(Event::GenerationsStored);
     }
 
     fn next_event(&mut self) -> Option<Event> {
@@ -56,6 +64,12 @@ impl DiskUnderTest for Machine {
         let files =
             self.volume.files().after_power_cut(&mut Random::new(seed), (seed % 9) as usize);
         self.volume = Simulated::new(files);
+    }
+
+    fn setup(&mut self) -> Option<Setup> {
+        let mut setup = Setup::default();
+        setup.generations = Some(self.generations.clone());
+        Some(setup)
     }
 }
 

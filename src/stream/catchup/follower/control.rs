@@ -5,11 +5,13 @@ use alloc::string::ToString;
 
 use bytes::Bytes;
 
-use super::{CatchupError, Follower, Outcome, Step, TRIES};
+use super::{CatchupError, Follower, Outcome, Step, TRIES, Wanted};
 use crate::canary::inject_bug;
 use crate::context::Context;
 use crate::ids::PeerId;
+use crate::internal::resend::Part;
 use crate::stream::catchup::cancel::Stopped;
+use crate::stream::catchup::response::{Arrival, Break, Obstacle};
 use crate::stream::origins::Origins;
 use crate::stream::repair::incomplete::Target;
 use crate::stream::state::Snapshot;
@@ -57,9 +59,10 @@ impl Follower {
         false
     }
 
-    /// The timeout of the response that is arriving, if one is.
-    pub(in crate::stream) const fn receiving_until(&self) -> Option<Time> {
-        if let Step::Receiving { until, .. } = self.step { Some(until) } else { None }
+    /// The next deadline of the response that is arriving, if one is.
+    pub(in crate::stream) fn receiving_until(&self) -> Option<Time> {
+        let Step::Receiving { response, until, .. } = &self.step else { return None };
+        response.deadline().into_iter().chain([*until]).min()
     }
 
     /// Handles a message, if it responds to the current request.
@@ -71,16 +74,37 @@ impl Follower {
         reply: Option<Subject>,
         payload: &Bytes,
     ) -> Option<Outcome> {
-        if !self.awaits(from, inbox) {
+        let Step::Receiving { response, until, .. } = &mut self.step else { return None };
+        if !response.includes(from, inbox) {
             return None;
         }
-        match self.receive(turn, reply, payload) {
-            Ok(()) => self.advance(turn),
-            Err(CatchupError::NoSpace(why)) => {
-                self.pause(turn, why);
+        let arrival = response.handle(turn, Part { reply, payload: payload.clone() });
+        if matches!(arrival, Arrival::Next(_) | Arrival::Held) {
+            *until = turn.context.now + turn.context.timers.catchup_silence;
+        }
+        match arrival {
+            Arrival::Next(part) => self.receive_from(turn, part),
+            Arrival::Idle => {
+                self.received.sent_ack.as_ref()?.send(turn);
                 None
             }
-            Err(error) => self.retry(turn, &error),
+            Arrival::Held | Arrival::Ignored => None,
+        }
+    }
+
+    /// Handles the next message, and those that have waited for it.
+    fn receive_from(&mut self, turn: &mut Turn<'_, '_>, mut part: Part) -> Option<Outcome> {
+        loop {
+            let outcome = match self.receive(turn, part) {
+                Ok(()) => self.advance(turn),
+                Err(CatchupError::NoSpace(why)) => {
+                    self.pause(turn, why);
+                    None
+                }
+                Err(error) => self.retry(turn, &error),
+            };
+            let Step::Receiving { response, .. } = &mut self.step else { return outcome };
+            part = response.pop(turn)?;
         }
     }
 
@@ -91,6 +115,9 @@ impl Follower {
             self.sync(turn);
             // If there was nothing to sync, the acks can be sent at once.
             self.send_acks(turn);
+            if let Step::Receiving { response, .. } = &mut self.step {
+                response.set_owes_acks(turn.context.now, self.received.owes_acks());
+            }
             return None;
         };
         turn.contents.store.is_synced(through).then(|| self.complete(turn))
@@ -121,17 +148,25 @@ impl Follower {
     /// Ends the current attempt, and schedules the next.
     fn retry(&mut self, turn: &mut Turn<'_, '_>, error: &CatchupError) -> Option<Outcome> {
         let why = error.to_string();
-        let requested_at = match &self.step {
-            Step::Receiving { requested_at, .. } => *requested_at,
-            _ => turn.context.now,
-        };
+        let Step::Receiving { requested_at, wanted, .. } = self.step else { return None };
         self.abort(turn, &why);
         self.retried = Some(why.clone());
-        if matches!(error, CatchupError::TooManyAcks { .. }) {
-            // The server works, and longer pauses could keep this replica behind a busy stream for good.
+        let has_advanced =
+            wanted != Wanted::State && turn.contents.index.last() >= self.requested_from;
+        let awaits_disk =
+            matches!(error, CatchupError::TooManyAcks { .. } | CatchupError::TooMuch { .. });
+        if has_advanced {
             self.tries = 0;
+            self.obstacle = Obstacle::default();
+        } else if matches!(
+            error,
+            CatchupError::Refused(_) | CatchupError::Wire(_) | CatchupError::TooLarge
+        ) {
+            self.obstacle.note(why.clone());
         }
-        let until = if self.tries < TRIES {
+        let until = if has_advanced && !awaits_disk {
+            turn.context.now
+        } else if self.tries < TRIES {
             requested_at + turn.context.timers.catchup_retry
         } else {
             self.tries = 0;
@@ -149,8 +184,18 @@ impl Follower {
     pub(crate) fn handle_deadline(&mut self, turn: &mut Turn<'_, '_>) -> Option<Outcome> {
         let (now, Peers { leader, others, .. }) = (turn.context.now, turn.peers);
         match self.step {
-            Step::Receiving { until, .. } if now >= until => {
-                return self.retry(turn, &CatchupError::Stalled);
+            Step::Receiving { ref mut response, until, .. } => {
+                if let Some(cause) = response.broken(now).or((now >= until).then_some(Break::Lost))
+                {
+                    let error = match cause {
+                        Break::Refused(why) => CatchupError::Refused(why),
+                        Break::Lost => {
+                            response.gap().map_or(CatchupError::Stalled, CatchupError::Lost)
+                        }
+                    };
+                    return self.retry(turn, &error);
+                }
+                response.handle_deadline(turn);
             }
             Step::Backoff { until } if now >= until => {
                 // The leader may be unable to read messages that another member has.
@@ -178,7 +223,7 @@ impl Follower {
     /// Shortens the wait for a server that has connected again, and may have lost the requests.
     pub(in crate::stream) fn reconnected(&mut self, context: &Context<'_>, peer: PeerId) {
         let until = match &mut self.step {
-            Step::Receiving { server, until, .. } if *server == peer => until,
+            Step::Receiving { response, until, .. } if response.server == peer => until,
             Step::Backoff { until } => until,
             _ => return,
         };
@@ -198,8 +243,8 @@ impl Follower {
         match &self.step {
             Step::AwaitingLeader { .. } => {}
             // The current server may be down. The messages it sent are kept.
-            Step::Receiving { server, .. }
-                if turn.peers.leader.is_some_and(|now| now != *server) =>
+            Step::Receiving { response, .. }
+                if turn.peers.leader.is_some_and(|now| now != response.server) =>
             {
                 self.abort(turn, "another leads now");
             }

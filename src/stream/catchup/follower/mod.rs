@@ -7,8 +7,9 @@
 //! waiting.
 //!
 //! The follower requests from the leader. While there is none it tries the other members, since any
-//! replica that has applied enough can serve. After three failures it waits for `catchup_silence`
-//! and starts again. It never gives up, because it cannot continue without the messages.
+//! replica that has applied enough can serve. It repeats an attempt that has made progress at once.
+//! After three that have not, it waits for `catchup_silence` and starts again.
+//! It never gives up, because it cannot continue without the messages.
 //!
 //! `control` starts, retries and ends a catchup, and `probe` handles one that is paused at the
 //! storage limit.
@@ -26,11 +27,13 @@ use bytes::{Bytes, BytesMut};
 use thiserror::Error;
 
 use super::cancel::PendingCancel;
+use super::response::{Obstacle, Response, Route, is_end};
 use crate::canary::inject_bug;
 use crate::command::{Place, StoreChange};
 use crate::context::Context;
 use crate::event::{Damage, LostMessages};
 use crate::ids::{Index, PeerId, Sequence, StoreId};
+use crate::internal::resend::Part;
 use crate::internal::work::Allowance;
 use crate::stream::contents::{Applied, Contents};
 use crate::stream::index::message_size;
@@ -89,6 +92,11 @@ pub(crate) struct Follower {
     retried: Option<String>,
     /// Set while the catchup is paused at the storage limit.
     no_space: Option<NoSpace>,
+    /// What the last response has shown of its server.
+    pub(crate) route: Option<Route>,
+    /// Whether the last response has ended without a state, as one of nats-server does.
+    pub(crate) ended_bare: bool,
+    pub(crate) obstacle: Obstacle,
 }
 
 /// The end of a catchup.
@@ -124,7 +132,7 @@ enum Step {
     /// missing messages may be the only electable ones, and then none leads until they have them.
     AwaitingLeader { until: Time },
     /// Receiving the response to a request.
-    Receiving { server: PeerId, inbox: Subject, wanted: Wanted, requested_at: Time, until: Time },
+    Receiving { response: Box<Response>, wanted: Wanted, requested_at: Time, until: Time },
     /// Removing deleted messages in steps, before a request to `server`.
     Removing { until: Time, server: Option<PeerId> },
     /// Waiting before a retry.
@@ -164,6 +172,8 @@ struct Received {
     syncing: VecDeque<(StoreId, Ack)>,
     /// The latest reply subject, at which the server can be stopped.
     last_ack: Option<Ack>,
+    /// The last ack that was sent.
+    sent_ack: Option<Ack>,
 }
 
 /// The address at which a server awaits an ack.
@@ -171,6 +181,12 @@ struct Received {
 pub(super) struct Ack {
     pub(super) to: PeerId,
     pub(super) subject: Subject,
+}
+
+impl Ack {
+    fn send(&self, turn: &mut Turn<'_, '_>) {
+        turn.send(self.to, self.subject.clone(), CatchupNote::Done.to_bytes());
+    }
 }
 
 /// The reason why a catchup attempt failed.
@@ -194,6 +210,10 @@ enum CatchupError {
     TooMuch { limit: u64 },
     #[error("more than {limit} acks wait for the disk")]
     TooManyAcks { limit: usize },
+    #[error("the server's {0}")]
+    Refused(String),
+    #[error("sequence {0} did not arrive")]
+    Lost(Sequence),
     #[error("catchup stalled")]
     Stalled,
     #[error(transparent)]
@@ -238,14 +258,17 @@ impl Follower {
             bytes: 0,
             retried: None,
             no_space: None,
+            route: None,
+            ended_bare: false,
+            obstacle: Obstacle::default(),
         }
     }
 
     /// The next timeout or sync time.
     pub(crate) fn deadline(&self, contents: &Contents) -> Option<Time> {
         let step = match self.step {
-            Step::Receiving { until, .. }
-            | Step::Backoff { until }
+            Step::Receiving { .. } => self.receiving_until(),
+            Step::Backoff { until }
             | Step::Removing { until, .. }
             | Step::AwaitingLeader { until } => Some(until),
             Step::Finishing { .. } => None,
@@ -266,8 +289,8 @@ impl Follower {
         match &self.step {
             Step::Removing { .. } => "removing deleted messages".to_string(),
             Step::AwaitingLeader { .. } => "waiting for a leader".to_string(),
-            Step::Receiving { server, .. } => {
-                format!("requesting from {server}, attempt {}", self.tries)
+            Step::Receiving { response, .. } => {
+                format!("requesting from {}, attempt {}", response.server, self.tries)
             }
             Step::Backoff { .. } => "waiting to retry".to_string(),
             Step::Finishing { .. } => "waiting for the disk".to_string(),
@@ -339,35 +362,21 @@ impl Follower {
         };
         self.tries += 1;
         (self.digest, self.requested_from) = (RangeDigest::default(), request.first);
-        let inbox = turn.request_sync(server, SyncRequest { term: self.position.term, ..request });
+        let request = SyncRequest { term: self.position.term, ..request };
+        let response = Box::new(Response::request(turn, server, request, self.route));
         let until = turn.context.now + turn.context.timers.catchup_start;
-        self.step =
-            Step::Receiving { server, inbox, wanted, requested_at: turn.context.now, until };
+        self.step = Step::Receiving { response, wanted, requested_at: turn.context.now, until };
     }
 
-    /// Whether a message's inbox and sender match the current request.
-    fn awaits(&self, from: Option<PeerId>, at: &Subject) -> bool {
-        match &self.step {
-            Step::Receiving { server, inbox, .. } => {
-                inbox == at && from.is_none_or(|from| from == *server)
-            }
-            _ => false,
-        }
-    }
-
-    fn receive(
-        &mut self,
-        turn: &mut Turn<'_, '_>,
-        reply: Option<Subject>,
-        payload: &Bytes,
-    ) -> Result<(), CatchupError> {
-        let Step::Receiving { server, until, wanted, .. } = &mut self.step else { return Ok(()) };
-        *until = turn.context.now + turn.context.timers.catchup_silence;
-        let (server, wanted) = (*server, *wanted);
+    /// Handles the next message of the response.
+    fn receive(&mut self, turn: &mut Turn<'_, '_>, part: Part) -> Result<(), CatchupError> {
+        let Step::Receiving { response, wanted, .. } = &self.step else { return Ok(()) };
+        let (server, wanted) = (response.server, *wanted);
+        let Part { reply, ref payload } = part;
         if wanted == Wanted::Probe {
             return self.receive_probe(turn, payload);
         }
-        let ends = CatchupNote::is_done(payload) || CatchupState::is_one(payload);
+        let ends = is_end(payload);
         inject_bug!(turn.context.limits, ServesBehindApplies, ends = false);
         if ends {
             // Only messages that the server should not have sent are left to remove.
@@ -378,6 +387,7 @@ impl Follower {
             turn.contents.removal.allowance = left;
         }
         if CatchupNote::is_done(payload) {
+            self.ended_bare = true;
             return self.end(turn, None);
         }
         let ack = reply.map(|subject| Ack { to: server, subject });
@@ -566,7 +576,7 @@ impl Follower {
     fn send_acks(&mut self, turn: &mut Turn<'_, '_>) {
         let waiting = &mut self.received.syncing;
         while let Some((_, ack)) = waiting.pop_front_if(|it| turn.contents.store.is_synced(it.0)) {
-            turn.send(ack.to, ack.subject, CatchupNote::Done.to_bytes());
+            self.received.sent_ack.insert(ack).send(turn);
         }
     }
 
@@ -584,18 +594,23 @@ impl Follower {
     /// cancellation if there is no reply subject yet.
     fn cancel(&mut self, context: &mut Context<'_>, why: &str) -> Option<PendingCancel> {
         let received = core::mem::take(&mut self.received);
-        let Step::Receiving { server, inbox, until, .. } = &self.step else { return None };
+        let Step::Receiving { response, until, .. } = &self.step else { return None };
         let Some(ack) = received.last_ack else {
-            return Some(PendingCancel { server: *server, inbox: inbox.clone(), until: *until });
+            return Some(PendingCancel {
+                server: response.server,
+                inbox: response.inbox.clone(),
+                until: *until,
+            });
         };
         ack.abort(context, why);
         self.stop_listening(context);
         None
     }
 
-    fn stop_listening(&self, context: &mut Context<'_>) {
-        if let Step::Receiving { inbox, .. } = &self.step {
-            context.out.unsubscribe(inbox);
+    fn stop_listening(&mut self, context: &mut Context<'_>) {
+        if let Step::Receiving { response, .. } = &self.step {
+            self.route = response.route();
+            context.out.unsubscribe(&response.inbox);
         }
     }
 
@@ -630,6 +645,10 @@ impl Received {
         self.queued_acks.push(ack);
         self.since.get_or_insert(context.now);
         Ok(())
+    }
+
+    fn owes_acks(&self) -> bool {
+        !self.queued_acks.is_empty() || !self.syncing.is_empty()
     }
 
     /// The time at which to sync for the waiting acks.

@@ -23,7 +23,8 @@ impl Follower {
     /// Stops the transfer and probes at once. The new request also ends the transfer on a server
     /// that has not yet sent a reply subject at which the follower could stop it.
     pub(super) fn pause(&mut self, turn: &mut Turn<'_, '_>, why: NoSpace) {
-        let Step::Receiving { server, .. } = self.step else { return };
+        let Step::Receiving { response, .. } = &self.step else { return };
+        let server = response.server;
         self.abort(turn, &why.to_string());
         (self.no_space, self.tries) = (Some(why), 0);
         self.send_request(turn, Some(server));

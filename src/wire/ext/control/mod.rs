@@ -25,7 +25,7 @@ pub use self::pulse::{Pulse, SleepChange};
 pub use self::recovery::RecoveryMessage;
 pub use self::server::{Resources, Server};
 pub use self::service::{
-    ClientMessage, EntryId, LetterOffer, LetterReceipt, Notice, Reminder, Usage,
+    ClientMessage, EntryId, LetterOffer, LetterReceipt, LineMark, Notice, Reminder, Usage,
 };
 pub use self::source::{Batch, Exchange, Holder, Message, Request, Ticket};
 pub(crate) use self::vitals::{Condition, MetaProgress, Stamp};
@@ -146,13 +146,15 @@ pub enum Control {
     Recovery(PeerId, RecoveryMessage),
     /// The sender, its heartbeat and its state, on the channel of [`Pulse`](Self::Pulse).
     Vitals(PeerId, Pulse, Vitals),
+    /// The sender, its [`Notice::Loop`] and the place of that, on the channel of [`Service`](Self::Service).
+    Line(PeerId, Notice, LineMark),
 }
 
 impl Control {
     /// The channel that carries the message.
     pub const fn channel(&self) -> Channel {
         match self {
-            Self::Service(..) => Channel::Service,
+            Self::Service(..) | Self::Line(..) => Channel::Service,
             Self::Backup(..) => Channel::Backup,
             Self::Source(..) => Channel::Source,
             Self::MetaRead(..) => Channel::MetaRead,
@@ -171,6 +173,7 @@ impl Control {
             | Self::Pulse(sender, _)
             | Self::Recovery(sender, _)
             | Self::Vitals(sender, ..)
+            | Self::Line(sender, ..)
             | Self::MetaRead(sender, ..) => *sender,
             Self::Server(server) => PeerId::from_name(&server.name),
         }
@@ -180,6 +183,7 @@ impl Control {
     pub fn to_bytes(&self) -> Bytes {
         let encoded = match self {
             Self::Service(sender, notice) => postcard::to_allocvec(&(sender, notice)).ok(),
+            Self::Line(sender, notice, mark) => postcard::to_allocvec(&(sender, notice, mark)).ok(),
             Self::Backup(sender, id, stream, transfer) => {
                 postcard::to_allocvec(&(sender, id, stream, transfer)).ok()
             }
@@ -206,7 +210,10 @@ impl Control {
         let error = |fault| WireError { format: channel.format(), field: "body", offset: 0, fault };
         let decoded = match channel {
             Channel::Service => {
-                postcard::from_bytes(payload).map(|(sender, notice)| Self::Service(sender, notice))
+                postcard::take_from_bytes(payload).and_then(|((sender, notice), rest)| match rest {
+                    [] => Ok(Self::Service(sender, notice)),
+                    _ => Ok(Self::Line(sender, notice, postcard::from_bytes(rest)?)),
+                })
             }
             Channel::Backup => postcard::from_bytes(payload)
                 .map(|(sender, id, stream, transfer)| Self::Backup(sender, id, stream, transfer)),

@@ -49,6 +49,16 @@ pub enum Notice {
     Remind(Reminder),
 }
 
+/// The place of a [`Notice::Loop`] among the messages to one deliver subject. It follows the notice,
+/// where earlier releases ignore it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LineMark {
+    /// The random number under which the consumer's node counts these messages.
+    pub line: u64,
+    /// `None` if the payload is a [`Resend`](crate::wire::resend::Resend) about the line.
+    pub position: Option<u64>,
+}
+
 /// An entry of the meta group's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct EntryId {

@@ -1,8 +1,7 @@
 //! A stream catchup has at most its window of unacknowledged bytes, so that one dead follower
 //! cannot exhaust the node's budget.
 //!
-//! An ack names a number of bytes, but not the message. If the network duplicates or reorders acks,
-//! a leader may match one to a later message of the same size, so the check allows a quarter more.
+//! Between jetwake nodes, an ack subject names all bytes of its catchup so far.
 
 use std::collections::BTreeMap;
 
@@ -19,11 +18,11 @@ const ACKS: &[u8] = b"$JSC.ACK.";
 /// between the messages of one read.
 const SLACK: u64 = 24 * 1024;
 
-/// The unacknowledged bytes of each catchup.
+/// The acknowledged bytes of each catchup.
 #[derive(Debug)]
 pub(super) struct CatchupWindow {
     most: u64,
-    waiting: BTreeMap<Bytes, u64>,
+    acked: BTreeMap<Bytes, u64>,
 }
 
 impl CatchupWindow {
@@ -31,8 +30,8 @@ impl CatchupWindow {
         // One read is always sent, even if it exceeds the window.
         let (share, read) = (limits.stream_catchup_bytes.get(), limits.load.get());
         let share = share.max(read);
-        let most = share.saturating_add(share / 4).saturating_add(read.min(2 * SLACK) + SLACK);
-        Self { most, waiting: BTreeMap::new() }
+        let most = share.saturating_add(read.min(2 * SLACK) + SLACK);
+        Self { most, acked: BTreeMap::new() }
     }
 }
 
@@ -44,17 +43,15 @@ impl Rule for CatchupWindow {
         let Seen::Commanded(Command::Send { subject, reply, .. }) = seen else { return Ok(()) };
         if let Some((token, bytes)) = ack(subject.as_bytes()) {
             // The ack counts whether or not it arrives.
-            if let Some(waiting) = self.waiting.get_mut(&token) {
-                *waiting = waiting.saturating_sub(bytes);
-            }
+            let acked = self.acked.entry(token).or_default();
+            *acked = bytes.max(*acked);
         }
         let Some((token, bytes)) = reply.as_ref().and_then(|reply| ack(reply.as_bytes())) else {
             return Ok(());
         };
-        let waiting = self.waiting.entry(token).or_default();
-        *waiting += bytes;
+        let waiting = bytes.saturating_sub(self.acked.get(&token).copied().unwrap_or(0));
         let most = self.most;
-        if *waiting > most {
+        if waiting > most {
             return Err(format!(
                 "{machine} has {waiting} bytes of one catchup in flight, of {most}"
             ));
@@ -92,7 +89,9 @@ mod tests {
         assert_eq!(stage.commanded(&mut checker, 0, &other), Ok(()));
         let ack = message_to("$JSC.ACK.token.20000", None);
         assert_eq!(stage.commanded(&mut checker, 1, &ack), Ok(()));
+        let part = message_to("$JSC.R.inbox", Some("$JSC.ACK.token.40000"));
         assert_eq!(stage.commanded(&mut checker, 0, &part), Ok(()));
+        let part = message_to("$JSC.R.inbox", Some("$JSC.ACK.token.60000"));
         let found = stage.commanded(&mut checker, 0, &part);
         assert!(found.unwrap_err().contains("n1 has 40000 bytes of one catchup in flight"));
     }

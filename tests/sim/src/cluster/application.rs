@@ -76,7 +76,7 @@ pub(super) struct Application {
     /// The pending requests that have a time limit, with that time on their machine's clock.
     limited: BTreeMap<(Machine, RequestId), Time>,
     /// Whether the machines that are not members are learners.
-    has_learners: bool,
+    pub(super) has_learners: bool,
     dice: Dice,
     /// Maximum time between two requests.
     interval: Duration,

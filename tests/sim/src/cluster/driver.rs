@@ -54,6 +54,8 @@ pub(crate) struct Driver {
     /// Whether the nodes get [`Event::RecoverGroups`].
     pub(crate) recovers: bool,
     unlimited_damage: bool,
+    /// Whether an application supplies the state machines.
+    is_of_application: bool,
     /// The number of machines, from the first on, that watch their peers, and the silence they allow.
     watching: (usize, Duration),
     /// The visits of the first machine's steps, if they are small. The others take larger ones.
@@ -142,12 +144,27 @@ impl Driver {
             resident: if own.chance(SMALL_INDEXES) { own.below(16) } else { 2_000_000 },
             recovers,
             unlimited_damage: recovers && own.chance(UNLIMITED_DAMAGE),
+            is_of_application: false,
             pages: vec![MemoryDisk::new(); setup.machines],
             hosts,
             shard_dice: own.fork(),
             surveyed: BTreeSet::new(),
             dice,
             engines,
+        }
+    }
+
+    /// The driver of an application with the recommended options. Its rules allow for no loss.
+    pub(crate) fn of_application(setup: &Setup, dice: Dice) -> Self {
+        let drawn = Self::draw(&mut setup.clone(), None, dice);
+        Self {
+            options: Options::recommended(),
+            self_managed: true,
+            watching: (setup.machines, drawn.watching.1),
+            recovers: true,
+            unlimited_damage: false,
+            is_of_application: true,
+            ..drawn
         }
     }
 
@@ -225,6 +242,10 @@ impl Cluster {
         (watching == self.setup.machines).then_some(silence)
     }
 
+    pub(crate) fn is_driven_by_application(&self) -> bool {
+        self.driver.as_ref().is_some_and(|it| it.is_of_application)
+    }
+
     /// Creates the node of a new process: as the program does, or else with its options off.
     pub(super) fn create_node(
         &mut self,
@@ -267,7 +288,7 @@ impl Cluster {
     /// Describes the simulator's own state machine of a plain group to its node, as the program does.
     pub(super) fn start_plain(&mut self, machine: Machine, group: GroupId) {
         let is_plain = self.groups[group.0 as usize] == GroupKind::Plain;
-        if is_plain && self.recovers_groups() && self.application.is_none() {
+        if is_plain && self.recovers_groups() && !self.is_driven_by_application() {
             let says = StateMachineEvent::Started {
                 applied: Index::ZERO,
                 window: ByteCount::new(4 << 20),

@@ -570,8 +570,11 @@ impl Cluster {
             &donors,
             if self.is_in_memory(group) { Debt::Nothing } else { Debt::Kept },
         );
-        // Nothing can show a donor that its unapplied record is one that the survivor has compacted.
-        let compacted = self.disks[survivor.0].log(group).map_or(Index::ZERO, Log::base);
+        // Nothing can show a donor that its unapplied record is one that the survivor has applied, and has
+        // compacted or cannot read.
+        let log = self.disks[survivor.0].log(group);
+        let passed = applied.max(log.map_or(Index::ZERO, Log::base));
+        let can_show = |at| log.is_some_and(|it| it.record(at).is_some() && it.is_readable(at));
         let stores: Vec<_> = donors.iter().filter_map(|at| self.disks[at.0].store(group)).collect();
         let copies: Vec<_> =
             donors.iter().filter_map(|at| Copies::on(&self.disks[at.0], group)).collect();
@@ -579,11 +582,13 @@ impl Cluster {
             let is_stored =
                 |at| stores.iter().any(|it| it.messages().contains_key(&at) && !it.is_lost(at));
             if item.debt == Debt::Served
-                && item.index <= compacted
+                && item.index <= passed
+                && !can_show(item.index)
                 && !item.sequence.is_none_or(is_stored)
                 && copies.iter().any(|it| it.has(item))
             {
                 item.debt = Debt::Kept;
+                self.coverage.count(waived::UNPROVEN);
             }
         }
         self.worsen(group, Harm::Lossy);
@@ -747,42 +752,4 @@ impl Cluster {
 }
 
 #[cfg(test)]
-mod tests {
-    use jetwake::time::Duration;
-
-    use super::*;
-    use crate::cluster::driver::Driver;
-    use crate::disk::Rot;
-    use crate::{ClientPlan, Dice, Setup};
-
-    #[test]
-    fn one_of_a_pair_needs_consent_only_for_corruption_that_it_has_found() {
-        for is_found in [false, true] {
-            let (group, second) = (GroupId(0), Duration::from_secs(1));
-            let setup = Setup { timers: crate::workload::quick_timers(), ..Setup::stream(2) };
-            let mut drivers = (0..).map(|it| Driver::draw(&mut setup.clone(), None, Dice::new(it)));
-            let driver = drivers.find(|driver| driver.recovers).unwrap();
-            let mut cluster = Cluster::with_driver(1, setup, driver);
-            let survivor = cluster.wait_for_leader(group);
-            cluster.add_client(ClientPlan { messages: 5, ..ClientPlan::default() });
-            cluster.run_for(second);
-            let partner = cluster.followers(group)[0];
-            cluster.crash(partner);
-            cluster.spoil(partner, group, Rot::Wiped);
-            cluster.add_client(ClientPlan { messages: 1, ..ClientPlan::default() });
-            cluster.run_for(second);
-            let disk = cluster.disk_mut(survivor);
-            let last = disk.log(group).unwrap().last();
-            while disk.log(group).unwrap().is_readable(last) {
-                disk.corrupt(group, last);
-            }
-            let event = Event::Corrupt { group, damaged: disk.verify(group).unwrap() };
-            if is_found {
-                cluster.follow_unreadable(survivor, &event);
-            }
-            let node = cluster.processes[survivor.0].node.take().unwrap();
-            cluster.note_rescue(survivor, &node, group);
-            assert_eq!(cluster.violations().iter().any(|it| it.rule == CONSENT), is_found);
-        }
-    }
-}
+mod tests;

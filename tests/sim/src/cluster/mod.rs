@@ -36,6 +36,7 @@ mod sleep;
 mod steer;
 mod succession;
 mod turn;
+mod unreliable_catchup;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

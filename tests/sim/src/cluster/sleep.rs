@@ -56,10 +56,13 @@ impl Cluster {
         });
     }
 
-    /// The groups that can sleep.
+    /// The groups that can sleep. A learner keeps its group awake.
     fn sleepers(&self) -> impl Iterator<Item = GroupId> {
         let is_meta = |group: &GroupId| matches!(self.groups[group.0 as usize], GroupKind::Meta(_));
-        self.groups().filter(move |group| !is_meta(group) && self.members_of(*group).len() > 1)
+        let has_learners = self.application.as_ref().is_some_and(|it| it.has_learners);
+        self.groups().filter(move |group| {
+            !is_meta(group) && !has_learners && self.members_of(*group).len() > 1
+        })
     }
 
     /// Injects a fault. Returns the victim if the others no longer receive its messages.

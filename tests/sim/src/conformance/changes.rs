@@ -1,6 +1,7 @@
 //! Draws changes that a node could request of a log or a store.
 
 use bytes::{Bytes, BytesMut};
+use jetwake::Setup;
 use jetwake::command::{Exchange, LogChange, Place, RepairRange, StoreChange};
 use jetwake::event::{Damage, Impairment, Loss, RecoveryStatus, StoreMark, TermAndVote};
 use jetwake::ids::{Index, PeerId, Sequence, Term};
@@ -15,7 +16,7 @@ pub(super) fn between(dice: &mut Dice, low: u64, high: u64) -> u64 {
 }
 
 /// Draws distinct bytes: usually few, and sometimes up to `large`.
-fn bytes(dice: &mut Dice, large: u64) -> Bytes {
+pub(super) fn bytes(dice: &mut Dice, large: u64) -> Bytes {
     let most = if dice.chance(50_000) { large } else { 200 };
     let length = between(dice, 8, most) as usize;
     // An odd period, so that a chunk from the wrong offset differs.
@@ -109,6 +110,17 @@ pub(super) fn store_change(dice: &mut Dice, store: &Store) -> (StoreChange, Stor
     (mark.applied, mark.term) = (mark.applied.next(), Term::new(1 + mark.applied.get() / 8));
     (mark.entries, mark.failed) = (dice.below(3) as u32, mark.failed + dice.below(2));
     (change, mark)
+}
+
+/// Turns a removal into an erasure, if the setup allows that.
+pub(super) fn as_erasure(change: StoreChange, store: &Store, setup: &Setup) -> StoreChange {
+    let StoreChange::Remove(ranges) = &change else { return change };
+    let removed = ranges.iter().flat_map(|(first, last)| store.messages.range(first..=last));
+    match removed.collect::<Vec<_>>()[..] {
+        [(sequence, _)] if setup.options.erase_messages => StoreChange::Erase(*sequence),
+        _ if setup.erases_ranges => StoreChange::EraseRanges(ranges.clone()),
+        _ => change,
+    }
 }
 
 /// Draws ascending, disjoint ranges within `first..=last`; at least one.

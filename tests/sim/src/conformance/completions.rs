@@ -8,6 +8,7 @@ use jetwake::ids::{ByteCount, Index, LoadId, Sequence};
 use jetwake::memory::Store;
 
 use super::Rule;
+use super::indexes::check_summaries;
 use super::run::{Checked, Run};
 
 /// An incomplete load or read, with the data that it must see.
@@ -24,6 +25,7 @@ pub(super) enum Query {
         last: Sequence,
         messages: usize,
         bytes: ByteCount,
+        allows_summaries: bool,
     },
 }
 
@@ -53,7 +55,22 @@ impl Run<'_> {
         self.complete(event)
     }
 
-    pub(super) fn next_event(&mut self, awaited: &str) -> Checked<Event> {
+    /// Waits for the event that `select` accepts, and checks those before it.
+    pub(super) fn await_match<T>(
+        &mut self,
+        awaited: &str,
+        select: impl Fn(&Event) -> Option<T>,
+    ) -> Checked<T> {
+        loop {
+            let event = self.next_event(awaited)?;
+            match select(&event) {
+                Some(selected) => return Ok(selected),
+                None => self.complete(event)?,
+            }
+        }
+    }
+
+    fn next_event(&mut self, awaited: &str) -> Checked<Event> {
         let event = self.disk.next_event();
         let event = event
             .ok_or_else(|| (Rule::CommandsComplete, format!("no event completes {awaited}")))?;
@@ -81,7 +98,9 @@ impl Run<'_> {
             }
             Event::Loaded { load, .. }
             | Event::SnapshotLoaded { load, .. }
+            | Event::Summaries { load, .. }
             | Event::Read { load, .. } => return self.complete_load(load, &event),
+            Event::CompactLog(_) => {}
             _ => return Err(unexpected(&event)),
         }
         Ok(())
@@ -108,7 +127,7 @@ impl Run<'_> {
                 stale(format!("returned {found} bytes that are not the {expected} of the snapshot"))
             }
             (
-                Query::Messages { store, first, last, messages: most, bytes },
+                Query::Messages { store, first, last, messages: most, bytes, .. },
                 Event::Read { messages, next, .. },
             ) => {
                 let last = next.map_or(last, |next| last.min(next.previous()));
@@ -125,6 +144,15 @@ impl Run<'_> {
                 } else {
                     stale(what)
                 }
+            }
+            (
+                Query::Messages { store, first, last, messages, bytes, allows_summaries: true },
+                Event::Summaries { summaries, next, .. },
+            ) => {
+                let last = next.map_or(last, |next| last.min(next.previous()));
+                check_summaries(summaries, &store, first, last)?;
+                let sizes: Vec<_> = summaries.iter().map(|it| it.summary.len()).collect();
+                check_limits(load, &sizes, messages, bytes, last < first)
             }
             _ => Err(unexpected(event)),
         }
@@ -190,6 +218,13 @@ fn describe(event: &Event) -> String {
         }
         Event::Read { load, messages, next } => {
             format!("Read {load}: {} messages, next {next:?}", messages.len())
+        }
+        Event::Summaries { load, summaries, next } => {
+            format!("Summaries {load}: {} blocks, next {next:?}", summaries.len())
+        }
+        Event::PageRead { load, page } => format!("PageRead {load}: {} bytes", page.len()),
+        Event::IndexLoaded { load, index, live } => {
+            format!("IndexLoaded {load}: {} bytes, live {live:?}", index.len())
         }
         other => format!("{other:?}"),
     }

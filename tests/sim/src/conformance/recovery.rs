@@ -27,12 +27,11 @@ impl Run<'_> {
         model.id = Some(group);
         let unwritten = model.logs.len() == 1 && *model.log() == Log::default();
         if unwritten && !(opened.is_blank() && opened.standing == RecoveryStatus::Unknown) {
-            let rule =
-                if model.erased { Rule::ErasedGroupsVanish } else { Rule::NewGroupsAreUnknown };
+            let rule = model.emptied.unwrap_or(Rule::NewGroupsAreUnknown);
             let (blank, standing) = (opened.is_blank(), &opened.standing);
             return Err((rule, format!("{group} opens as {standing:?}; is_blank() is {blank}")));
         }
-        model.erased = false;
+        model.emptied = None;
         if let Some(damaged) = opened.damage.first() {
             return Err((Rule::NoFalseFailures, format!("{group} opens with {damaged:?}")));
         }
@@ -70,22 +69,17 @@ impl Run<'_> {
     }
 
     /// Issues a load and waits for its event.
-    fn ask(&mut self, command: impl FnOnce(LoadId) -> Command) -> Checked<Event> {
+    pub(super) fn ask(&mut self, command: impl FnOnce(LoadId) -> Command) -> Checked<Event> {
         let id = self.issue_load(command);
-        loop {
-            let event = self.next_event(&format!("load {id}"))?;
-            match event {
-                Event::Loaded { load, .. }
-                | Event::SnapshotLoaded { load, .. }
-                | Event::Read { load, .. }
-                | Event::LoadFailed { load, .. }
-                    if load == id =>
-                {
-                    return Ok(event);
-                }
-                _ => self.complete(event)?,
-            }
-        }
+        self.await_match(&format!("load {id}"), |event| match event {
+            Event::Loaded { load, .. }
+            | Event::SnapshotLoaded { load, .. }
+            | Event::Read { load, .. }
+            | Event::PageRead { load, .. }
+            | Event::IndexLoaded { load, .. }
+            | Event::LoadFailed { load, .. } => (*load == id).then(|| event.clone()),
+            _ => None,
+        })
     }
 
     fn read_snapshot(&mut self, group: GroupId, opened: &Opened) -> Checked<Option<Bytes>> {

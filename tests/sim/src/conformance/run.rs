@@ -2,14 +2,16 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use jetwake::command::{Command, LogChange, SnapshotFile};
+use bytes::Bytes;
+use jetwake::Setup;
+use jetwake::command::{Command, LogChange, SnapshotFile, StoreChange};
 use jetwake::event::Event;
 use jetwake::ids::{ByteCount, GroupId, GroupName, Index, LoadId, Sequence, StoreId, WriteId};
 use jetwake::memory::{Log, Store};
 use jetwake::wire::StorageType;
 
 use super::changes::{
-    between, describe_log_change, describe_store_change, log_change, store_change,
+    as_erasure, between, describe_log_change, describe_store_change, log_change, store_change,
 };
 use super::completions::Query;
 use super::{DiskUnderTest, Rule, Violation};
@@ -27,13 +29,17 @@ pub(super) type Checked<T = ()> = Result<T, (Rule, String)>;
 
 pub(super) struct Run<'a> {
     pub(super) disk: &'a mut dyn DiskUnderTest,
-    dice: Dice,
+    pub(super) dice: Dice,
+    setup: Option<Setup>,
+    /// The last generations that the disk has reported as stored.
+    pub(super) generations: Bytes,
     pub(super) groups: Vec<Group>,
     pub(super) session: Session,
     pub(super) steps: Vec<String>,
 }
 
 /// The model of a group.
+#[derive(Clone)]
 pub(super) struct Group {
     pub(super) name: GroupName,
     /// `None` while the group is closed.
@@ -45,8 +51,8 @@ pub(super) struct Group {
     /// Whether the disk has stopped since the group was last open, so that any of these states may
     /// be the current one.
     pub(super) stopped: bool,
-    /// Whether the group was erased since it was last open.
-    pub(super) erased: bool,
+    /// The rule by which the group was emptied since it was last open.
+    pub(super) emptied: Option<Rule>,
 }
 
 /// The commands issued since the disk started, and those that are incomplete.
@@ -65,7 +71,12 @@ pub(super) struct Session {
 impl Group {
     fn new(name: GroupName) -> Self {
         let (logs, stores) = ([Default::default()].into(), [Default::default()].into());
-        Self { name, id: None, logs, stores, stopped: true, erased: false }
+        Self { name, id: None, logs, stores, stopped: true, emptied: None }
+    }
+
+    /// Notes that the group has no data any more, and is closed.
+    pub(super) fn empty(&mut self, rule: Rule) {
+        *self = Self { emptied: Some(rule), ..Self::new(self.name.clone()) };
     }
 
     pub(super) fn log(&self) -> &Log {
@@ -82,7 +93,15 @@ pub(super) fn run(seed: u64, disk: &mut dyn DiskUnderTest) -> Result<(), Violati
     let name = |at| GroupName::new(format!("S-R3F-group{at}")).expect("it is one token");
     let groups = (0..count).map(name).map(Group::new).collect();
     let (dice, session) = (Dice::new(seed), Session::default());
-    let mut run = Run { disk, dice, groups, session, steps: Vec::new() };
+    let mut run = Run {
+        disk,
+        dice,
+        setup: None,
+        generations: Bytes::new(),
+        groups,
+        session,
+        steps: Vec::new(),
+    };
     run.play().map_err(|(rule, what)| Violation { rule, seed, what, steps: run.steps })
 }
 
@@ -106,14 +125,18 @@ impl Run<'_> {
         let Some(group) = self.groups[at].id else {
             return if self.dice.chance(200_000) { self.erase(at) } else { self.open(at) };
         };
+        // A node stores messages only once its log has begun.
+        let has_begun = self.groups[at].logs[0].1.vote.is_some();
+        if let Some(setup) = self.setup.clone().filter(|_| has_begun && self.dice.chance(120_000)) {
+            return self.optional_step(at, group, &setup);
+        }
         match self.dice.below(100) {
             0..35 => return self.write_log(at, group),
-            // A node stores messages only once its log has begun.
-            35..60 if self.groups[at].logs[0].1.vote.is_some() => self.write_store(at, group),
+            35..60 if has_begun => _ = self.write_store(at, group),
             60..64 => self.sync_store(at, group),
             64..70 => self.load(at, group),
             70..73 => self.load_snapshot(at, group),
-            73..82 => self.read(at, group),
+            73..82 => self.read(at, group, false),
             82..86 => return self.settle(),
             86 => return self.restart(true),
             87 if self.dice.chance(500_000) => return self.restart(false),
@@ -123,6 +146,23 @@ impl Run<'_> {
                 self.groups[at].id = None;
             }
             _ if self.incomplete().is_some() => return self.await_event(),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Sends a command that only some setups allow.
+    fn optional_step(&mut self, at: usize, group: GroupId, setup: &Setup) -> Checked {
+        let has_pages = setup.resident_messages.is_some();
+        let has_generations = setup.sets_aside && setup.generations.is_some();
+        match self.dice.below(20) {
+            0..7 if setup.options.read_summaries => self.read(at, group, true),
+            7..9 if has_pages => self.check_pages(group)?,
+            9..12 if has_pages && at < CONFIGURED => self.check_saved_index(at, group)?,
+            12 if setup.sets_aside => self.set_aside(at, group)?,
+            13..15 if has_generations => self.store_generations()?,
+            15.. if has_generations && at < CONFIGURED => self.reopen(at, group)?,
+            15.. if has_generations => self.check_copy(at, group)?,
             _ => {}
         }
         Ok(())
@@ -142,13 +182,20 @@ impl Run<'_> {
             let what = format!("the start opened {} of {CONFIGURED} groups", opened.len());
             return Err((Rule::CommandsComplete, what));
         }
+        self.setup = self.disk.setup();
+        if self.setup.iter().flat_map(|it| &it.generations).any(|it| *it != self.generations) {
+            return Err((
+                Rule::GenerationsAreDurable,
+                "the setup has other bytes than were stored".into(),
+            ));
+        }
         for (at, opened) in opened.iter().enumerate() {
             self.recover(at, GroupId(at as u32), opened)?;
         }
         Ok(())
     }
 
-    fn restart(&mut self, power_cut: bool) -> Checked {
+    pub(super) fn restart(&mut self, power_cut: bool) -> Checked {
         self.steps.push(if power_cut { "cut the power" } else { "stop" }.into());
         if power_cut {
             self.disk.cut_power(self.dice.bits())
@@ -161,27 +208,32 @@ impl Run<'_> {
         self.start()
     }
 
-    fn open(&mut self, at: usize) -> Checked {
+    pub(super) fn open(&mut self, at: usize) -> Checked {
         let group = GroupId(CONFIGURED as u32 + self.session.assigned);
         self.session.assigned += 1;
         let (name, storage) = (self.groups[at].name.clone(), StorageType::File);
         let step = format!("open {name} as {group}");
         self.submit(step, Command::OpenGroup { group, name, storage });
-        loop {
-            match self.next_event(&format!("the opening of {group}"))? {
-                Event::Opened { group: id, disk } if id == group => {
-                    return self.recover(at, group, &disk);
-                }
-                other => self.complete(other)?,
-            }
-        }
+        self.await_opened(at, group)
     }
 
-    /// Erases a group, and waits for a later log write, with which the erase must be durable.
+    pub(super) fn await_opened(&mut self, at: usize, group: GroupId) -> Checked {
+        let opened = self.await_match(&format!("the opening of {group}"), |event| match event {
+            Event::Opened { group: id, disk } if *id == group => Some(disk.clone()),
+            _ => None,
+        })?;
+        self.recover(at, group, &opened)
+    }
+
     fn erase(&mut self, at: usize) -> Checked {
         let name = self.groups[at].name.clone();
-        self.submit(format!("erase {name}"), Command::EraseGroup(name.clone()));
-        self.groups[at] = Group { erased: true, ..Group::new(name) };
+        self.submit(format!("erase {name}"), Command::EraseGroup(name));
+        self.groups[at].empty(Rule::ErasedGroupsVanish);
+        self.write_later()
+    }
+
+    /// Waits for a later log write, with which the erasure or the move of a group must be durable.
+    pub(super) fn write_later(&mut self) -> Checked {
         self.write_log(0, GroupId(0))?;
         self.settle()
     }
@@ -210,19 +262,23 @@ impl Run<'_> {
         self.submit(step, Command::Write { id, group, change });
     }
 
-    fn write_store(&mut self, at: usize, group: GroupId) {
+    pub(super) fn write_store(&mut self, at: usize, group: GroupId) -> StoreChange {
         let (id, mut store) = (self.session.last_store.next(), self.groups[at].store().clone());
         self.session.last_store = id;
-        let (change, mark) = store_change(&mut self.dice, &store);
+        let (mut change, mark) = store_change(&mut self.dice, &store);
+        if let Some(setup) = self.setup.as_ref().filter(|_| self.dice.chance(400_000)) {
+            change = as_erasure(change, &store, setup);
+        }
         store.check(&change, &mark).expect("the suite keeps the contract");
         store.apply(&change, &mark);
         self.groups[at].stores.push_back((id, store));
         let what = describe_store_change(&change);
         let step = format!("store write {id} of {group}, applied {}: {what}", mark.applied);
-        self.submit(step, Command::Store { id, group, change, mark });
+        self.submit(step, Command::Store { id, group, change: change.clone(), mark });
+        change
     }
 
-    fn sync_store(&mut self, at: usize, group: GroupId) {
+    pub(super) fn sync_store(&mut self, at: usize, group: GroupId) {
         let through = self.groups[at].stores.back().map_or(StoreId::ZERO, |(id, _)| *id);
         if through > StoreId::ZERO {
             self.session.syncs.push((group, through));
@@ -261,7 +317,7 @@ impl Run<'_> {
         self.session.loads.insert(id, (at, Query::Snapshot(part)));
     }
 
-    fn read(&mut self, at: usize, group: GroupId) {
+    fn read(&mut self, at: usize, group: GroupId, allows_summaries: bool) {
         let store = self.groups[at].store().clone();
         let end = store.mark.map_or(0, |mark| mark.last.get()) + 3;
         let first = between(&mut self.dice, 1, end);
@@ -269,8 +325,18 @@ impl Run<'_> {
             if self.dice.chance(500_000) { end } else { between(&mut self.dice, first, end) };
         let (first, last) = (Sequence::new(first), Sequence::new(last));
         let (messages, bytes) = (1 << self.dice.below(8), self.draw_limit());
-        let id = self.issue_load(|id| Command::Read { id, group, first, last, messages, bytes });
-        let query = Query::Messages { store: Box::new(store), first, last, messages, bytes };
+        let id = self.issue_load(|id| match allows_summaries {
+            true => Command::ReadSummaries { id, group, first, last, messages, bytes },
+            false => Command::Read { id, group, first, last, messages, bytes },
+        });
+        let query = Query::Messages {
+            store: Box::new(store),
+            first,
+            last,
+            messages,
+            bytes,
+            allows_summaries,
+        };
         self.session.loads.insert(id, (at, query));
     }
 

@@ -1,0 +1,109 @@
+//! Both sides of a catchup, on a network that never stops losing, duplicating and delaying messages.
+
+use jetwake_sim::Dice;
+
+use super::*;
+
+/// The time within which the catchup must end. It allows for several lost requests in a row.
+const PATIENCE: Duration = Duration::from_secs(200);
+
+/// The messages on their way, by their arrival and number, each with whether the leader gets it.
+struct Network {
+    dice: Dice,
+    lost: u32,
+    duplicated: u32,
+    jitter: Duration,
+    flying: BTreeMap<(Time, u64), (bool, Sent)>,
+    count: u64,
+}
+
+impl Network {
+    fn send(&mut self, now: Time, to_leader: bool, all: Vec<Sent>) {
+        for sent in all {
+            let copies = u8::from(!self.dice.chance(self.lost))
+                + u8::from(self.dice.chance(self.duplicated));
+            for _ in 0..copies {
+                self.count += 1;
+                let arrival = now + self.dice.duration(&(Duration::ZERO..self.jitter));
+                self.flying.insert((arrival, self.count), (to_leader, sent.clone()));
+            }
+        }
+    }
+}
+
+/// The input gives the faults, with up to a tenth of the messages lost, then the window, and the stream.
+pub fn catchup_network(input: &[u8]) {
+    let Some((&[lost, duplicated, jitter, window, seed], stream)) = input.split_first_chunk()
+    else {
+        return;
+    };
+    let mut settings = settings();
+    settings.limits.load = ByteCount::new(500);
+    settings.limits.stream_catchup_bytes = ByteCount::new(1 + 100 * u64::from(window));
+    let mut config = side_config(&settings, 1);
+    config.me = PeerId::from_name("n2");
+    let empty = Snapshot::new(Index::ZERO, Term::ZERO, StreamState::default());
+    let mut leader =
+        Alone::new(catchup::Leader::new(config, empty).expect("valid limits"), settings.clone());
+    let mut network = Network {
+        dice: Dice::new(seed.into()),
+        lost: 400 * u32::from(lost),
+        duplicated: 2000 * u32::from(duplicated),
+        jitter: Duration::from_micros(1 + u64::from(jitter).pow(2)),
+        flying: BTreeMap::new(),
+        count: 0,
+    };
+    // Each catchup after the first also compares what the follower has.
+    let mut store = Store::default();
+    for (round, changes) in (2..5).zip(stream.chunks(STEPS / 3)) {
+        for &change in changes {
+            match change % 4 {
+                0 => leader.delete(Sequence::new(u64::from(change / 4))),
+                _ => leader.publish(&vec![change; change.into()]),
+            }
+        }
+        let disk = Opened { store: store.mark, ..Opened::default() };
+        let side = catchup::Follower::new(
+            leader.now,
+            side_config(&settings, round),
+            &disk,
+            &leader.advance(),
+        );
+        let mut follower = Alone::new(side.expect("a valid snapshot"), settings.clone());
+        follower.now = leader.now;
+        follower.store = store;
+        follower.heartbeat();
+        run(&mut leader, &mut follower, &mut network);
+        assert_eq!(follower.side.status(), Status::Done);
+        assert_eq!(follower.durable.messages, leader.store.messages);
+        store = follower.durable;
+    }
+    leader.wait(PATIENCE);
+    assert_eq!(leader.in_flight(), 0);
+}
+
+fn run(
+    leader: &mut Alone<catchup::Leader>,
+    follower: &mut Alone<catchup::Follower>,
+    network: &mut Network,
+) {
+    let end = leader.now + PATIENCE;
+    while follower.side.status() == Status::CatchingUp && leader.now < end {
+        network.send(leader.now, false, leader.sent());
+        network.send(leader.now, true, follower.sent());
+        let arrival = network.flying.keys().next().map(|(time, _)| *time);
+        let next = arrival.into_iter().chain(follower.side.deadline()).min();
+        let pause = next.expect("the follower waits for something").since(leader.now);
+        leader.wait(pause);
+        follower.wait(pause);
+        let Some(entry) = network.flying.first_entry().filter(|it| it.key().0 <= leader.now) else {
+            continue;
+        };
+        let (to_leader, Sent { subject, reply, message, .. }) = entry.remove();
+        let Message::Other(payload) = message else { continue };
+        match to_leader {
+            true => leader.receive(None, subject, reply, payload),
+            false => follower.receive(None, subject, reply, payload),
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Scripts the losses for which a rule has an exception.
+
+use jetwake::time::Duration;
+
+use super::*;
+use crate::cluster::driver::Driver;
+use crate::disk::Rot;
+use crate::{ClientPlan, Dice, Setup};
+
+/// A cluster with one stream, whose groups recover.
+fn recovering(machines: usize) -> Cluster {
+    let setup = Setup { timers: crate::workload::quick_timers(), ..Setup::stream(machines) };
+    let mut drivers = (0..).map(|it| Driver::draw(&mut setup.clone(), None, Dice::new(it)));
+    let driver = drivers.find(|driver| driver.recovers).unwrap();
+    Cluster::with_driver(1, setup, driver)
+}
+
+#[test]
+fn one_of_a_pair_needs_consent_only_for_corruption_that_it_has_found() {
+    for is_found in [false, true] {
+        let (group, second) = (GroupId(0), Duration::from_secs(1));
+        let mut cluster = recovering(2);
+        let survivor = cluster.wait_for_leader(group);
+        cluster.add_client(ClientPlan { messages: 5, ..ClientPlan::default() });
+        cluster.run_for(second);
+        let partner = cluster.followers(group)[0];
+        cluster.crash(partner);
+        cluster.spoil(partner, group, Rot::Wiped);
+        cluster.add_client(ClientPlan { messages: 1, ..ClientPlan::default() });
+        cluster.run_for(second);
+        let disk = cluster.disk_mut(survivor);
+        let last = disk.log(group).unwrap().last();
+        while disk.log(group).unwrap().is_readable(last) {
+            disk.corrupt(group, last);
+        }
+        let event = Event::Corrupt { group, damaged: disk.verify(group).unwrap() };
+        if is_found {
+            cluster.follow_unreadable(survivor, &event);
+        }
+        let node = cluster.processes[survivor.0].node.take().unwrap();
+        cluster.note_rescue(survivor, &node, group);
+        assert_eq!(cluster.violations().iter().any(|it| it.rule == CONSENT), is_found);
+    }
+}
+
+#[test]
+fn a_message_that_only_an_unproven_record_holds_is_set_aside() {
+    let (group, second) = (GroupId(0), Duration::from_secs(1));
+    let mut cluster = recovering(3);
+    let survivor = cluster.wait_for_leader(group);
+    cluster.run_for(second);
+    let [donor, wiped] = cluster.followers(group)[..] else { panic!("it has two followers") };
+    let last = |it: &Cluster| it.disk(donor).durable_log(group).unwrap().last();
+    let before = last(&cluster);
+    cluster.add_client(ClientPlan { messages: 1, ..ClientPlan::default() });
+    // The donor has the record, and its crash undoes what it learns of the commit.
+    cluster.wait("the record", second, |it| it.disk(donor).log(group).unwrap().last() > before);
+    cluster.isolate(donor);
+    cluster.run_for(second);
+    cluster.crash(donor);
+    assert!(last(&cluster) > before);
+    // The survivor goes on in a later term, which proves nothing about that record.
+    cluster.crash(survivor);
+    cluster.restart(survivor);
+    cluster.add_client(ClientPlan { messages: 1, ..ClientPlan::default() });
+    cluster.run_for(second * 3);
+    cluster.crash(survivor);
+    cluster.crash(wiped);
+    cluster.spoil(wiped, group, Rot::Wiped);
+    cluster.spoil(survivor, group, Rot::LogMissing);
+    while !cluster.disk(survivor).store(group).unwrap().is_lost(Sequence::new(1)) {
+        cluster.spoil(survivor, group, Rot::Messages);
+    }
+    cluster.spoil(donor, group, Rot::Votes);
+    cluster.settle();
+    assert_eq!(cluster.violations().first().map(ToString::to_string), None);
+    assert_eq!(cluster.coverage.get(waived::UNPROVEN), 1);
+    assert_eq!(cluster.coverage.get("messages that were only set aside"), 1);
+}
