@@ -29,11 +29,40 @@ impl Held for Part {
     }
 }
 
+/// Consecutive parts in one buffer, which costs a short message less than a [`Part`] of its own.
+#[derive(Debug)]
+pub(crate) struct Bundle {
+    pub(crate) payloads: Bytes,
+    /// At least one, ascending.
+    pub(crate) ends: Vec<End>,
+    /// The reply subject of the last part. The others have none.
+    pub(crate) reply: Option<Subject>,
+}
+
+/// The end of a part in a [`Bundle`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct End {
+    /// The last position that the part covers.
+    pub(crate) position: u64,
+    pub(crate) offset: usize,
+}
+
+impl Bundle {
+    fn last(&self) -> u64 {
+        self.ends.last().map_or(0, |end| end.position)
+    }
+
+    pub(crate) fn part(&self, number: usize) -> Part {
+        let start = number.checked_sub(1).map_or(0, |before| self.ends[before].offset);
+        let reply = if number + 1 == self.ends.len() { self.reply.clone() } else { None };
+        Part { reply, payload: self.payloads.slice(start..self.ends[number].offset) }
+    }
+}
+
 /// The parts that a server may have to send again. The catchup's window bounds them.
 #[derive(Debug, Default)]
 pub(crate) struct Unacked {
-    /// Each part with the last position that it covers, ascending.
-    parts: VecDeque<(u64, Part)>,
+    bundles: VecDeque<Bundle>,
     bytes: u64,
     /// The positions through which parts were released, and sent.
     released: u64,
@@ -42,49 +71,64 @@ pub(crate) struct Unacked {
 
 impl Unacked {
     /// Keeps the part that covers the positions after the previous one, through `last`.
-    pub(crate) fn keep(&mut self, last: u64, part: Part) {
-        self.sent = last;
-        self.bytes += part.bytes();
-        self.parts.push_back((last, part));
+    pub(crate) fn keep(&mut self, last: u64, Part { reply, payload }: Part) {
+        let ends = alloc::vec![End { position: last, offset: payload.len() }];
+        self.keep_bundle(Bundle { payloads: payload, ends, reply });
+    }
+
+    pub(crate) fn keep_bundle(&mut self, bundle: Bundle) {
+        self.sent = bundle.last();
+        self.bytes += bundle.payloads.len() as u64;
+        self.bundles.push_back(bundle);
     }
 
     pub(crate) const fn sent(&self) -> u64 {
         self.sent
     }
 
-    /// Forgets the parts that the follower has acknowledged.
+    /// Forgets the bundles that the follower has acknowledged.
     pub(crate) fn release(&mut self, through: u64) {
-        while let Some((last, part)) = self.parts.pop_front_if(|(last, _)| *last <= through) {
-            self.released = last;
-            self.bytes -= part.bytes();
+        while let Some(bundle) = self.bundles.pop_front_if(|it| it.last() <= through) {
+            self.released = bundle.last();
+            self.bytes -= bundle.payloads.len() as u64;
         }
     }
 
-    /// Forgets the oldest parts beyond this many bytes.
+    /// Forgets the oldest bundles beyond this many bytes.
     pub(crate) fn shrink_to(&mut self, bytes: u64) {
-        while let Some((last, _)) = self.parts.front().filter(|_| self.bytes > bytes) {
-            self.release(*last);
+        while let Some(oldest) = self.bundles.front().filter(|_| self.bytes > bytes) {
+            self.release(oldest.last());
         }
     }
 
     /// The response to a request: the missing parts, and the marker.
     pub(crate) fn respond(&self, echo: Echo, missing: &[Span]) -> Vec<Part> {
-        let mut response: Vec<Part> = self.covering(missing).into_iter().cloned().collect();
+        let mut response = self.covering(missing);
         response.push(Part { reply: None, payload: self.marker(echo) });
         response
     }
 
     /// The parts that cover these positions, each at most once.
-    pub(crate) fn covering(&self, missing: &[Span]) -> Vec<&Part> {
-        let place = |position: u64| self.parts.partition_point(|(last, _)| *last < position);
+    pub(crate) fn covering(&self, missing: &[Span]) -> Vec<Part> {
         let mut found = Vec::new();
-        let mut end = 0;
-        for span in missing.iter().filter(|span| span.last > self.released) {
-            let start = place(span.first).max(end);
-            end = (place(span.last) + 1).clamp(start, self.parts.len());
-            found.extend(self.parts.range(start..end).map(|(_, part)| part));
+        let mut covered = self.released;
+        for span in missing {
+            covered = covered.max(span.first.saturating_sub(1));
+            while covered < span.last
+                && let Some((last, part)) = self.part_after(covered)
+            {
+                covered = last;
+                found.push(part);
+            }
         }
         found
+    }
+
+    /// The first part that covers a later position, with its last one.
+    fn part_after(&self, position: u64) -> Option<(u64, Part)> {
+        let bundle = self.bundles.get(self.bundles.partition_point(|it| it.last() <= position))?;
+        let number = bundle.ends.partition_point(|end| end.position <= position);
+        Some((bundle.ends.get(number)?.position, bundle.part(number)))
     }
 
     pub(crate) fn marker(&self, echo: Echo) -> Bytes {
@@ -99,10 +143,10 @@ mod tests {
     #[test]
     fn a_response_has_each_unacknowledged_part_at_most_once() {
         let mut unacked = Unacked::default();
-        for last in [1, 2, 5, 6] {
-            unacked
-                .keep(last.into(), Part { reply: None, payload: Vec::<u8>::from([last]).into() });
-        }
+        unacked.keep(1, Part { reply: None, payload: Bytes::from_static(&[1]) });
+        unacked.keep(2, Part { reply: None, payload: Bytes::from_static(&[2]) });
+        let ends = alloc::vec![End { position: 5, offset: 1 }, End { position: 6, offset: 2 }];
+        unacked.keep_bundle(Bundle { payloads: Bytes::from_static(&[5, 6]), ends, reply: None });
         unacked.release(1);
         for (missing, expected) in [
             (&[(1, 1)][..], &[][..]),

@@ -90,7 +90,7 @@ impl Lines {
             return;
         };
         for part in line.unacked.covering(missing) {
-            post.send(Destination::Peers(Arc::from([to])), part.payload.clone());
+            post.send(Destination::Peers(Arc::from([to])), part.payload);
         }
         post.send_about_line(to, subject, id, line.unacked.marker(*echo));
     }

@@ -12,14 +12,17 @@ use crate::command::{Command, Destination};
 use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{Index, PeerId, Sequence};
-use crate::internal::resend::{Part, Unacked};
+use crate::internal::resend::{Bundle, End, Part, Unacked};
+use crate::limits::Limits;
 use crate::subject::{self, Subject, Token};
 use crate::time::Time;
 use crate::wire::resend::{Echo, Span};
 use crate::wire::{DeleteRange, RangeDigest, StreamMessageView, WireError};
 
 /// Bytes after which a message requests an ack.
-const ACK_EVERY: u64 = 64 * 1024;
+const ACK_EVERY: usize = 64 * 1024;
+/// The bytes that a read reserves for each run of deleted messages.
+const DELETE_BYTES: usize = 40;
 /// The op byte of an uncompressed message. Its sequence follows.
 const PLAIN: u8 = 4;
 
@@ -90,24 +93,27 @@ pub(super) enum Unsendable {
     Bare(Sequence),
 }
 
-/// A payload, and the sequences that it covers.
+/// A payload in a read's buffer, and the number of sequences that it covers.
 struct Queued {
-    payload: Bytes,
+    end: End,
     messages: u64,
-    last: Sequence,
 }
 
-/// The output for one read: payloads that share one allocation, and the unacknowledged counts.
-struct Sending<'a, 'b> {
-    context: &'a mut Context<'b>,
+/// The output for one read: payloads that share one allocation.
+struct Sending<'a> {
+    limits: &'a Limits,
     buffer: BytesMut,
-    token: Token,
-    unacked: (u64, u64),
-    /// The latest payload. It is held back until the next,
-    /// because the last payload of a read must request an ack.
-    held: Option<Queued>,
+    queued: Vec<Queued>,
     /// The number of individual skips that may still be sent.
     skips: u64,
+}
+
+impl Sending<'_> {
+    /// Ends the payload that was appended to the buffer. It covers `messages` sequences, through `last`.
+    fn queue(&mut self, messages: u64, last: Sequence) {
+        let end = End { position: last.get(), offset: self.buffer.len() };
+        self.queued.push(Queued { end, messages });
+    }
 }
 
 impl Serving {
@@ -138,7 +144,10 @@ impl Serving {
 
     /// Sends the end marker or a refusal, at the position after the last message.
     pub(super) fn send_end(&mut self, context: &mut Context<'_>, payload: Bytes) {
-        self.send_part(context, self.next, Part { reply: None, payload });
+        if let Some(unacked) = &mut self.unacked {
+            unacked.keep(self.next.get(), Part { reply: None, payload: payload.clone() });
+        }
+        self.push(context, None, payload);
         self.phase = Phase::Ended;
         self.hear(context);
     }
@@ -151,18 +160,29 @@ impl Serving {
         messages: &[StoredMessage],
         next: Option<Sequence>,
     ) -> Result<(), Unsendable> {
+        let limits = context.limits;
         let bytes: usize = messages.iter().map(|message| message.record.len()).sum();
-        let buffer = BytesMut::with_capacity(bytes);
-        let skips = context.limits.read_messages as u64;
-        let mut sending = Sending { context, buffer, token, unacked: (0, 0), held: None, skips };
+        let gaps = messages.windows(2).filter(|it| it[0].sequence.next() < it[1].sequence).count();
+        let capacity = if self.is_digest_only { 0 } else { bytes + (gaps + 2) * DELETE_BYTES };
+        let buffer = BytesMut::with_capacity(capacity);
+        let queued = Vec::with_capacity(messages.len() + gaps + 2);
+        let mut sending = Sending { limits, buffer, queued, skips: limits.read_messages as u64 };
         let result = self.send_read(&mut sending, messages, next);
-        self.send_held(&mut sending, true);
+        let (buffer, mut rest, mut start) = (sending.buffer.freeze(), &sending.queued[..], 0);
+        while !rest.is_empty() {
+            let short = rest.partition_point(|it| it.end.offset - start < ACK_EVERY);
+            let (run, later) = rest.split_at(rest.len().min(short + 1));
+            let end = run[run.len() - 1].end;
+            self.send_run(context, token, buffer.slice(start..end.offset), start, run);
+            start = end.offset;
+            rest = later;
+        }
         result
     }
 
     fn send_read(
         &mut self,
-        sending: &mut Sending<'_, '_>,
+        sending: &mut Sending<'_>,
         messages: &[StoredMessage],
         next: Option<Sequence>,
     ) -> Result<(), Unsendable> {
@@ -171,18 +191,14 @@ impl Serving {
         }
         let reached = next.map_or(self.last.next(), |next| next.max(self.next));
         let until = reached.min(self.last.next());
-        inject_bug!(
-            sending.context.limits,
-            PastTheRange,
-            until = until.plus(u64::from(next.is_none()))
-        );
+        inject_bug!(sending.limits, PastTheRange, until = until.plus(u64::from(next.is_none())));
         self.send_deleted(sending, until)
     }
 
     /// Sends messages and the deletes before each. Returns whether all were sent.
     fn send_messages(
         &mut self,
-        sending: &mut Sending<'_, '_>,
+        sending: &mut Sending<'_>,
         messages: &[StoredMessage],
     ) -> Result<bool, Unsendable> {
         for message in messages {
@@ -190,8 +206,7 @@ impl Serving {
                 continue;
             }
             if self.is_digest_only {
-                encode(message, sending, &mut self.served)?;
-                sending.buffer.clear();
+                check(message, sending.limits, &mut Vec::new(), &mut self.served)?;
                 continue;
             }
             self.send_deleted(sending, message.sequence)?;
@@ -201,8 +216,7 @@ impl Serving {
             assert_eq!(message.sequence, self.next, "each sequence is sent once, in order");
             encode(message, sending, &mut self.served)?;
             self.next = message.sequence.next();
-            let payload = sending.buffer.split().freeze();
-            self.send_one(sending, Queued { payload, messages: 1, last: message.sequence });
+            sending.queue(1, message.sequence);
         }
         Ok(true)
     }
@@ -211,7 +225,7 @@ impl Serving {
     /// messages are read again.
     fn send_deleted(
         &mut self,
-        sending: &mut Sending<'_, '_>,
+        sending: &mut Sending<'_>,
         until: Sequence,
     ) -> Result<(), Unsendable> {
         let count = until.since(self.next);
@@ -220,8 +234,8 @@ impl Serving {
         }
         let first = core::mem::replace(&mut self.next, until);
         if self.delete_ranges && count > 1 {
-            let payload = DeleteRange::new(first, count).to_bytes();
-            self.send_one(sending, Queued { payload, messages: count, last: until.previous() });
+            sending.buffer.put_slice(&DeleteRange::new(first, count).to_bytes());
+            sending.queue(count, until.previous());
             return Ok(());
         }
         let skipped = count.min(sending.skips);
@@ -231,42 +245,36 @@ impl Serving {
             StreamMessageView::skip(sequence)
                 .encode(&mut sending.buffer)
                 .map_err(|error| Unsendable::Invalid(sequence, error))?;
-            let payload = sending.buffer.split().freeze();
-            self.send_one(sending, Queued { payload, messages: 1, last: sequence });
+            sending.queue(1, sequence);
         }
         Ok(())
     }
 
-    /// Queues a payload until it is known whether it is the last.
-    fn send_one(&mut self, sending: &mut Sending<'_, '_>, queued: Queued) {
-        self.send_held(sending, false);
-        sending.held = Some(queued);
-    }
-
-    /// Sends the held payload. It requests an ack if it is the last or [`ACK_EVERY`] is reached.
-    fn send_held(&mut self, sending: &mut Sending<'_, '_>, is_last: bool) {
-        let Some(Queued { payload, messages, last }) = sending.held.take() else { return };
-        let (bytes, count) = sending.unacked;
-        let (bytes, count) = (bytes + payload.len() as u64, count + messages);
-        if !is_last && bytes < ACK_EVERY {
-            sending.unacked = (bytes, count);
-            return self.send_part(sending.context, last, Part { reply: None, payload });
-        }
-        sending.unacked = (0, 0);
-        self.messages += count;
+    /// Sends the `payloads` that begin at offset `start` of their read. The last one requests an ack.
+    fn send_run(
+        &mut self,
+        context: &mut Context<'_>,
+        token: Token,
+        payloads: Bytes,
+        start: usize,
+        run: &[Queued],
+    ) {
+        let (bytes, messages) = (payloads.len() as u64, run.iter().map(|it| it.messages).sum());
+        self.messages += messages;
         self.total += bytes;
         let name = if self.unacked.is_some() { self.total } else { bytes };
-        self.sent.push_back(Run { name, bytes, messages: count, last });
-        sending.context.budget.add(&mut self.charge, bytes);
-        let reply = Some(subject::sync_ack_with(sending.token, name));
-        self.send_part(sending.context, last, Part { reply, payload });
-    }
-
-    fn send_part(&mut self, context: &mut Context<'_>, last: Sequence, part: Part) {
-        if let Some(unacked) = &mut self.unacked {
-            unacked.keep(last.get(), part.clone());
+        let last = Sequence::new(run[run.len() - 1].end.position);
+        self.sent.push_back(Run { name, bytes, messages, last });
+        context.budget.add(&mut self.charge, bytes);
+        let ends = run.iter().map(|it| End { offset: it.end.offset - start, ..it.end }).collect();
+        let bundle = Bundle { payloads, ends, reply: Some(subject::sync_ack_with(token, name)) };
+        for number in 0..run.len() {
+            let Part { reply, payload } = bundle.part(number);
+            self.push(context, reply, payload);
         }
-        self.push(context, part.reply, part.payload);
+        if let Some(unacked) = &mut self.unacked {
+            unacked.keep_bundle(bundle);
+        }
     }
 
     pub(super) fn push(&self, context: &mut Context<'_>, reply: Option<Subject>, payload: Bytes) {
@@ -275,23 +283,32 @@ impl Serving {
     }
 }
 
+/// Decodes a stored message that a catchup can carry, and adds it to the digest.
+fn check<'a>(
+    StoredMessage { sequence, record }: &'a StoredMessage,
+    limits: &Limits,
+    unpacked: &'a mut Vec<u8>,
+    served: &mut Option<RangeDigest>,
+) -> Result<StreamMessageView<'a>, Unsendable> {
+    let decoded = StreamMessageView::decode(record, unpacked, limits)
+        .map_err(|error| Unsendable::Invalid(*sequence, error))?;
+    if decoded.is_skip() {
+        return Err(Unsendable::Bare(*sequence));
+    }
+    if let Some(served) = served {
+        served.add(*sequence, &decoded);
+    }
+    Ok(decoded)
+}
+
 /// Appends a stored message with its stream sequence. The record holds the proposed sequence.
 fn encode(
     message: &StoredMessage,
-    sending: &mut Sending<'_, '_>,
+    sending: &mut Sending<'_>,
     served: &mut Option<RangeDigest>,
 ) -> Result<(), Unsendable> {
-    let (sequence, limits) = (message.sequence, sending.context.limits);
-    let mut unpacked = Vec::new();
-    let invalid = |error| Unsendable::Invalid(sequence, error);
-    let decoded =
-        StreamMessageView::decode(&message.record, &mut unpacked, limits).map_err(invalid)?;
-    if decoded.is_skip() {
-        return Err(Unsendable::Bare(sequence));
-    }
-    if let Some(served) = served {
-        served.add(sequence, &decoded);
-    }
+    let (sequence, mut unpacked) = (message.sequence, Vec::new());
+    let decoded = check(message, sending.limits, &mut unpacked, served)?;
     match message.record.split_first_chunk::<9>() {
         Some(([PLAIN, ..], rest)) => {
             sending.buffer.put_u8(PLAIN);
@@ -301,6 +318,6 @@ fn encode(
         }
         _ => StreamMessageView { sequence, ..decoded }
             .encode_allow_compress(&mut sending.buffer)
-            .map_err(invalid),
+            .map_err(|error| Unsendable::Invalid(sequence, error)),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 
 use bytes::Bytes;
 use jetwake::command::{Command, Exchange, LogChange, Place, RepairRange, StoreChange};
@@ -42,6 +42,7 @@ pub(super) struct Rig {
     pub(super) engine: Engine,
     reader: Reader,
     jobs: Receiver<Job>,
+    page_jobs: Sender<Job>,
     events: Receiver<Event>,
 }
 
@@ -61,6 +62,7 @@ impl Rig {
 
     fn with(volume: &Simulated, sizes: Sizes, alone: bool) -> Result<Self, DiskError> {
         let ((job, jobs), (event, events)) = (channel(), channel());
+        let page_jobs = job.clone();
         let out = Outputs {
             report: Arc::new(move |one| drop(event.send(one))),
             jobs: Box::new(move |one| drop(job.send(one))),
@@ -68,7 +70,14 @@ impl Rig {
         };
         let names: Vec<_> = (0..GROUPS).map(name).collect();
         let engine = Engine::start_as(Arc::new(volume.clone()), sizes, &names, out, alone)?;
-        Ok(Self { volume: volume.clone(), reader: engine.new_reader(), engine, jobs, events })
+        Ok(Self {
+            volume: volume.clone(),
+            reader: engine.new_reader(),
+            engine,
+            jobs,
+            page_jobs,
+            events,
+        })
     }
 
     /// Performs the queued jobs, and returns all events so far.
@@ -79,7 +88,12 @@ impl Rig {
 
     pub(super) fn step(&mut self, step: &Step) -> Vec<Event> {
         match step {
-            Step::Command(command) => self.engine.execute(command.clone()),
+            Step::Command(command) => {
+                let take = |job| drop(self.page_jobs.send(Job::Page(job)));
+                if let Some(command) = crate::pages::divert(command.clone(), take) {
+                    self.engine.execute(command);
+                }
+            }
             Step::Commit => self.engine.commit(),
             Step::Tick => self.engine.tick(),
             Step::Work => self.engine.work(),
