@@ -4,6 +4,7 @@
 //!
 //! Each input runs against `jetwake::catchup`, and then against a node, which adds Raft and the stream.
 
+mod cluster;
 mod network;
 
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ use jetwake::wire::{
 };
 use jetwake_sim::lone::{Append, Lone, LoneDisk, Message, Sent, config};
 
+pub use self::cluster::catchup_cluster;
 pub use self::network::catchup_network;
 use super::draws::Draws;
 use super::formats::limits;
@@ -134,9 +136,6 @@ impl Side for catchup::Leader {
 impl Side for catchup::Follower {
     fn handle(&mut self, now: Time, event: Event) {
         self.handle(now, event);
-        if let Status::Failed(why) = self.status() {
-            assert!(why.starts_with("bad "), "only the peer's messages can fail here: {why}");
-        }
     }
     fn poll(&mut self) -> Option<Command> {
         self.poll()
@@ -254,6 +253,9 @@ impl Receiving for Alone<catchup::Follower> {
         self.drain();
     }
     fn restart(&mut self) {
+        if let Status::Failed(why) = self.side.status() {
+            assert!(why.starts_with("bad "), "only the peer's messages can fail here: {why}");
+        }
         (self.store, self.starts) = (self.durable.clone(), self.starts + 1);
         self.side = open(self.now, side_config(&self.settings, self.starts), &self.store);
         self.drain();

@@ -30,6 +30,7 @@ pub const CHECKS: &[(&str, Check)] = &[
     ("assignment_report", formats::assignment_report),
     ("backup", backups::backup),
     ("batch_message", formats::batch_message),
+    ("catchup_cluster", catchups::catchup_cluster),
     ("catchup_follower", catchups::catchup_follower),
     ("catchup_leader", catchups::catchup_leader),
     ("catchup_network", catchups::catchup_network),

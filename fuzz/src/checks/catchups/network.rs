@@ -1,5 +1,7 @@
 //! Both sides of a catchup, on a network that never stops losing, duplicating and delaying messages.
 
+use jetwake::event::{Damage, Failure};
+use jetwake::ids::GroupId;
 use jetwake_sim::Dice;
 
 use super::*;
@@ -31,7 +33,7 @@ impl Network {
     }
 }
 
-/// The input gives the faults, with up to a tenth of the messages lost, then the window, and the stream.
+/// The input gives the faults, with up to a tenth of the messages lost, then the window, a seed, and the stream.
 pub fn catchup_network(input: &[u8]) {
     let Some((&[lost, duplicated, jitter, window, seed], stream)) = input.split_first_chunk()
     else {
@@ -62,24 +64,98 @@ pub fn catchup_network(input: &[u8]) {
                 _ => leader.publish(&vec![change; change.into()]),
             }
         }
-        let disk = Opened { store: store.mark, ..Opened::default() };
-        let side = catchup::Follower::new(
-            leader.now,
-            side_config(&settings, round),
-            &disk,
-            &leader.advance(),
-        );
-        let mut follower = Alone::new(side.expect("a valid snapshot"), settings.clone());
-        follower.now = leader.now;
-        follower.store = store;
-        follower.heartbeat();
+        let snapshot = leader.advance();
+        let mut follower = follow(&leader, round, store, &snapshot);
         run(&mut leader, &mut follower, &mut network);
         assert_eq!(follower.side.status(), Status::Done);
         assert_eq!(follower.durable.messages, leader.store.messages);
         store = follower.durable;
     }
+    end_badly(seed, &mut leader, store, &mut network);
     leader.wait(PATIENCE);
     assert_eq!(leader.in_flight(), 0);
+}
+
+fn follow(
+    leader: &Alone<catchup::Leader>,
+    seed: u64,
+    store: Store,
+    snapshot: &Snapshot,
+) -> Alone<catchup::Follower> {
+    let disk = Opened { store: store.mark, ..Opened::default() };
+    let config = side_config(&leader.settings, seed);
+    let side = catchup::Follower::new(leader.now, config, &disk, snapshot);
+    let mut follower = Alone::new(side.expect("a valid snapshot"), leader.settings.clone());
+    follower.now = leader.now;
+    follower.durable = store.clone();
+    follower.store = store;
+    follower.heartbeat();
+    follower
+}
+
+/// Runs a last catchup in which something else goes wrong. Its status must say so.
+fn end_badly(
+    kind: u8,
+    leader: &mut Alone<catchup::Leader>,
+    mut store: Store,
+    network: &mut Network,
+) {
+    (0..20).for_each(|_| leader.publish(&[kind; 100]));
+    let snapshot = leader.advance();
+    let last = snapshot.state.last;
+    let is_expected: fn(Status<'_>) -> bool = match kind % 5 {
+        0 => {
+            let Some((at, record)) = store.messages.iter_mut().next_back() else { return };
+            *record = message(at.get(), b"of another stream");
+            |status| status == Status::Differs
+        }
+        1 => {
+            leader.store.messages.insert(last, "junk".into());
+            |status| matches!(status, Status::Failed(why) if why.contains("is invalid"))
+        }
+        2 => {
+            leader.delete(last);
+            |status| matches!(status, Status::Overtaken(_))
+        }
+        3 => {
+            // The store is ahead of the snapshot, and has a message that the leader has never had.
+            leader.publish(b"later");
+            let later = leader.advance();
+            let mut ahead = follow(leader, 5, store, &later);
+            run(leader, &mut ahead, network);
+            store = ahead.durable;
+            store.messages.insert(later.state.last, message(later.state.last.get(), b"other"));
+            |status| status == Status::Differs
+        }
+        _ => return fail_store(leader, store, &snapshot),
+    };
+    let mut follower = follow(leader, 6, store, &snapshot);
+    run(leader, &mut follower, network);
+    assert!(is_expected(follower.side.status()), "{:?}", follower.side.status());
+}
+
+/// A follower whose store fails after its request tells the leader to stop.
+fn fail_store(leader: &mut Alone<catchup::Leader>, store: Store, snapshot: &Snapshot) {
+    leader.wait(PATIENCE);
+    leader.sent();
+    let mut follower = follow(leader, 6, store, snapshot);
+    let damage = Damage { file: "store".into(), offset: None, what: "gone".into() };
+    let failed = Event::StoreFailed { group: GroupId(0), failure: Failure::Io(damage) };
+    follower.side.handle(follower.now, failed);
+    assert!(matches!(follower.side.status(), Status::Failed(_)));
+    for _ in 0..2 {
+        deliver(follower.sent(), leader);
+        deliver(leader.sent(), &mut follower);
+    }
+    assert_eq!(leader.in_flight(), 0);
+}
+
+fn deliver(all: Vec<Sent>, to: &mut impl Replica) {
+    for Sent { subject, reply, message, .. } in all {
+        if let Message::Other(payload) = message {
+            to.receive(None, subject, reply, payload);
+        }
+    }
 }
 
 fn run(
@@ -99,11 +175,9 @@ fn run(
         let Some(entry) = network.flying.first_entry().filter(|it| it.key().0 <= leader.now) else {
             continue;
         };
-        let (to_leader, Sent { subject, reply, message, .. }) = entry.remove();
-        let Message::Other(payload) = message else { continue };
-        match to_leader {
-            true => leader.receive(None, subject, reply, payload),
-            false => follower.receive(None, subject, reply, payload),
+        match entry.remove() {
+            (true, sent) => deliver(vec![sent], leader),
+            (false, sent) => deliver(vec![sent], follower),
         }
     }
 }
