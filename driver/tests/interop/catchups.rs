@@ -190,7 +190,7 @@ async fn a_node_resumes_when_messages_are_lost() {
     let mut catchup = Catchup::of_node(stage, MANY, MESSAGES, Fate::Lost(3)).await;
     catchup.node_completes().await;
     catchup.assert_resumed();
-    let gap = format!("expected sequence {}, found {}", BEFORE + 1, BEFORE + 4);
+    let gap = format!("sequence {} did not arrive", BEFORE + 1);
     assert_contains(catchup.stage.node.log(), &gap);
     let abort = format!("aborted on the remote due to: {gap:?}");
     assert_contains(catchup.stage.bed.log(catchup.server), &abort);
