@@ -18,12 +18,14 @@ pub fn catchup_cluster(input: &[u8]) {
     else {
         return;
     };
-    let [is_stream, is_compacted, is_in_parts] = [1, 2, 4].map(|bit| kind & bit > 0);
+    let [is_stream, is_compacted, is_in_parts, is_from_disk] =
+        [1, 2, 4, 8].map(|bit| kind & bit > 0);
     let mut setup = if is_stream { Setup::stream(3) } else { Setup::plain(3) };
     setup.timers = quick_timers();
     setup.limits.load = ByteCount::new(1000);
     if is_in_parts {
         setup.limits.snapshot_part = ByteCount::new(100);
+        setup.disk.whole_snapshots = 0;
     }
     let mut cluster = Cluster::self_managed(seed.into(), setup);
     let (leader, patience) = (cluster.wait_for_leader(GROUP), cluster.patience());
@@ -32,9 +34,16 @@ pub fn catchup_cluster(input: &[u8]) {
     let messages = u64::from(messages) + 1;
     cluster.add_client(ClientPlan { messages, interval: MILLISECOND, ..ClientPlan::default() });
     cluster.wait("the acks", patience, Cluster::clients_are_done);
-    if is_compacted {
-        cluster.snapshot(leader, GROUP);
-        cluster.run_for(MILLISECOND * 100);
+    for other in cluster.machines().into_iter().filter(|it| *it != member) {
+        if is_compacted {
+            cluster.snapshot(other, GROUP);
+            cluster.run_for(MILLISECOND * 100);
+        }
+        if is_from_disk {
+            cluster.crash(other);
+            cluster.restart(other);
+            cluster.wait_for_leader(GROUP);
+        }
     }
 
     let jitter = Duration::from_micros(1 + 10 * u64::from(jitter));

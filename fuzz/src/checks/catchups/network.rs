@@ -103,7 +103,7 @@ fn end_badly(
     (0..20).for_each(|_| leader.publish(&[kind; 100]));
     let snapshot = leader.advance();
     let last = snapshot.state.last;
-    let is_expected: fn(Status<'_>) -> bool = match kind % 5 {
+    let is_expected: fn(Status<'_>) -> bool = match kind % 6 {
         0 => {
             let Some((at, record)) = store.messages.iter_mut().next_back() else { return };
             *record = message(at.get(), b"of another stream");
@@ -127,7 +127,13 @@ fn end_badly(
             store.messages.insert(later.state.last, message(later.state.last.get(), b"other"));
             |status| status == Status::Differs
         }
-        _ => return fail_store(leader, store, &snapshot),
+        4 => return fail_store(leader, store, &snapshot),
+        _ => {
+            // Only the comparison reads this message.
+            let Some(at) = store.messages.keys().next() else { return };
+            leader.store.messages.insert(*at, "junk".into());
+            |status| matches!(status, Status::Failed(why) if why.contains("is invalid"))
+        }
     };
     let mut follower = follow(leader, 6, store, &snapshot);
     run(leader, &mut follower, network);
