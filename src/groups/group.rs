@@ -419,7 +419,11 @@ impl Group {
     ) {
         match &mut self.machine {
             StateMachine::Stream(stream) if !self.raft.owns_load(load) => {
-                stream.handle_read_failed(context, load, &format!("{failure}"));
+                let why = format!("{failure}");
+                if matches!(failure, Failure::Io(_)) {
+                    stream.server.retry_read(context, load, &why);
+                }
+                stream.handle_read_failed(context, load, &why);
             }
             _ => self.raft.handle_load_failed(context, load, failure),
         }

@@ -157,7 +157,7 @@ pub struct Stream {
     republisher: republish::Republisher,
     pub(crate) purges: purges::Purges,
     reads: Reads,
-    server: Server,
+    pub(crate) server: Server,
     scrubber: Scrubber,
     /// The result of the last scrub.
     compared: Option<Compared>,

@@ -81,6 +81,8 @@ struct Watch {
     faulty: usize,
     /// Changes the events of that server, until a group is set aside or its store is repaired.
     fault: Option<fn(Event) -> Event>,
+    /// The number of reads that still fail on the other servers.
+    failing_reads: usize,
     /// The state machines of the plain group.
     entries: BTreeMap<usize, BTreeMap<u64, Bytes>>,
     /// The groups of deleted streams that were set aside.
@@ -141,6 +143,9 @@ impl Hooks for Watch {
         }
         if let Some(fault) = servers.fault.filter(|_| to == servers.faulty) {
             event = fault(event);
+        } else if servers.failing_reads > 0 && matches!(event, Event::Read { .. }) {
+            servers.failing_reads -= 1;
+            event = damage::fail_reads(event);
         }
         if let Event::Opened { group, disk } = &mut event
             && servers.damaged.contains(&(to, servers.names[&(to, *group)].clone()))

@@ -34,6 +34,8 @@ use crate::wire::{CatchupNote, RangeDigest, SyncRequest};
 const MAX_READ: ByteCount = ByteCount::new(1 << 40);
 /// The number of requests whose copies a server recognises.
 const RECENT: usize = 32;
+/// How often a salvage repeats a failed read. After that, the survivor does without this replica.
+const SALVAGE_RETRIES: u8 = 15;
 
 /// All catchups that one stream serves.
 #[derive(Debug)]
@@ -172,6 +174,7 @@ impl Server {
             last: request.last,
             delete_ranges: request.delete_ranges,
             is_salvage: request.term == SALVAGE,
+            failed_reads: 0,
             served: request.state.then(RangeDigest::default),
             phase: Phase::Waiting(request.min_applied),
             charge: Charge::of(peer),
@@ -247,12 +250,32 @@ impl Server {
         let Phase::Reading(reserved) = serving.phase else { return };
         context.budget.release(&mut serving.charge, reserved);
         serving.phase = Phase::Paused;
+        serving.failed_reads = 0;
         serving.until = context.now + context.timers.catchup_silence;
         if let Err(error) = serving.send(context, token, messages, next) {
             let report = format!("cannot be served: {error}");
             return self.refuse(context, token, error.to_string(), &report);
         }
         self.advance(context, token);
+    }
+
+    /// Schedules a read again after an I/O error, if its requester would otherwise give up the messages.
+    /// Any other follower asks again by itself.
+    pub(crate) fn retry_read(&mut self, context: &mut Context<'_>, load: LoadId, why: &str) {
+        let Some(&Some(token)) = self.reads.get(&load) else { return };
+        let Some(serving) = self.serving.get_mut(&token) else { return };
+        let Phase::Reading(reserved) = serving.phase else { return };
+        if !serving.is_salvage || serving.failed_reads >= SALVAGE_RETRIES {
+            return;
+        }
+        self.reads.remove(&load);
+        context.budget.release(&mut serving.charge, reserved);
+        serving.failed_reads += 1;
+        serving.phase = Phase::Backoff;
+        serving.until = context.now + context.timers.catchup_retry;
+        serving.push(context, None, Bytes::from_static(QUEUED));
+        let peer = serving.peer;
+        self.report(context, peer, format!("waits for a read that failed: {why}"));
     }
 
     /// Ends the catchup whose read failed: unverified messages are never served.
@@ -350,7 +373,12 @@ impl Server {
     /// Ends the catchups that have timed out.
     pub fn handle_deadline(&mut self, context: &mut Context<'_>) {
         for token in self.tokens(|serving| context.now >= serving.until) {
-            if self.serving.get(&token).is_some_and(Serving::is_queued_salvage) {
+            let Some(serving) = self.serving.get_mut(&token) else { continue };
+            if serving.phase == Phase::Backoff {
+                serving.phase = Phase::Paused;
+                serving.until = context.now + context.timers.catchup_silence;
+                self.advance(context, token);
+            } else if serving.is_queued_salvage() {
                 self.advance(context, token);
             } else {
                 self.end(context, token, "timed out");

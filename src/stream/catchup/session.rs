@@ -37,6 +37,8 @@ pub(super) struct Serving {
     pub(super) delete_ranges: bool,
     /// Whether the requester gives the messages up if this server is silent.
     pub(super) is_salvage: bool,
+    /// The reads of a salvage that have failed since the last successful one.
+    pub(super) failed_reads: u8,
     /// The digest of the sent messages, if the follower requested the final state.
     pub(super) served: Option<RangeDigest>,
     pub(super) phase: Phase,
@@ -67,6 +69,8 @@ pub(super) enum Phase {
     Paused,
     /// Reading from the store, with this many bytes reserved.
     Reading(u64),
+    /// Waiting to repeat a read that failed.
+    Backoff,
     /// Everything but the end marker is sent.
     Ending,
     /// Everything is sent, but the follower may still ask for lost messages.
@@ -125,6 +129,7 @@ impl Serving {
     /// Extends the catchup after a sign of the follower's progress.
     pub(super) fn hear(&mut self, context: &Context<'_>) {
         self.until = match self.phase {
+            Phase::Backoff => self.until,
             Phase::Ended if !self.has_asked => context.now + context.timers.catchup_start,
             _ => context.now + context.timers.catchup_silence,
         };

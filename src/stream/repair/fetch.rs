@@ -47,7 +47,7 @@ const STATE_ROUNDS: usize = 8;
 
 /// The term in the request of a replica that goes on alone. Even a server in a catchup responds.
 pub(in crate::stream) const SALVAGE: Term = Term::MAX;
-/// The response to such a request while it waits for the donor's budget.
+/// The response to such a request while it waits for the donor's budget or disk.
 pub(in crate::stream) const QUEUED: &[u8] = b"queued";
 
 /// A range of lost messages, and the part received so far.

@@ -15,7 +15,7 @@ fn fail_loads(event: Event) -> Event {
     Event::LoadFailed { load, failure: Failure::Io(damage()) }
 }
 
-fn fail_reads(event: Event) -> Event {
+pub(super) fn fail_reads(event: Event) -> Event {
     let Event::Read { load, .. } = event else { return event };
     Event::LoadFailed { load, failure: Failure::Io(damage()) }
 }
@@ -79,20 +79,27 @@ fn a_halted_replica_opens_again_or_copies_its_peers() {
 
 #[test]
 fn an_only_member_asks_its_learners_before_it_gives_up_a_message() {
-    let (mut servers, host) = with_only_replica();
-    servers.serve().unwrap();
-    // The learners copy the log, but cannot prove that, and so are not added.
-    servers.loses_catchups = true;
-    servers.update(json!({ "num_replicas": 3 }));
-    assert_eq!(servers.node(host).status(servers.stream(host).unwrap()).unwrap().members.len(), 1);
-    servers.stop(host);
-    servers.faulty = host;
-    servers.fault = Some(corrupt_first_message);
-    servers.loses_catchups = false;
-    servers.start(host);
-    servers.operate("leader", |it| it.stream(host).is_some_and(|id| it.leads(host, id))).unwrap();
-    assert!(servers.fault.is_none(), "the member leads without the message");
-    servers.converge().and_then(|()| servers.keeps(&servers.acked)).unwrap();
+    for (failing_reads, is_salvaged) in [(0, true), (10, true), (usize::MAX, false)] {
+        let (mut servers, host) = with_only_replica();
+        servers.serve().unwrap();
+        // The learners copy the log, but cannot prove that, and so are not added.
+        servers.loses_catchups = true;
+        servers.update(json!({ "num_replicas": 3 }));
+        let status = servers.node(host).status(servers.stream(host).unwrap()).unwrap();
+        assert_eq!(status.members.len(), 1);
+        servers.stop(host);
+        servers.faulty = host;
+        servers.fault = Some(corrupt_first_message);
+        servers.failing_reads = failing_reads;
+        servers.loses_catchups = false;
+        servers.start(host);
+        let leads = |it: &mut Servers| it.stream(host).is_some_and(|id| it.leads(host, id));
+        servers.operate("leader", leads).unwrap();
+        assert_eq!(servers.fault.is_none(), is_salvaged, "{failing_reads} reads fail");
+        if is_salvaged {
+            servers.converge().and_then(|()| servers.keeps(&servers.acked)).unwrap();
+        }
+    }
 }
 
 #[test]
