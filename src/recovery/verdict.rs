@@ -231,14 +231,25 @@ impl View<'_> {
             && own.members.iter().any(has_lost)
     }
 
-    /// Whether no other server can be a member, given that the local log names none.
-    fn is_alone(&self) -> bool {
+    /// Whether no other server can be a member, given that the log of `member` names none.
+    fn is_alone(&self, member: PeerId) -> bool {
         let is_behind = |own: &Replica, (peer, it): (PeerId, &Replica)| {
-            peer == self.me || it.condition == Condition::Intact && it.end() <= own.end()
+            peer == member || it.condition == Condition::Intact && it.end() <= own.end()
         };
-        self.replicas.get(&self.me).is_some_and(|own| {
-            own.members == [self.me] && self.existing().all(|other| is_behind(own, other))
+        self.replicas.get(&member).is_some_and(|own| {
+            own.members == [member] && self.existing().all(|other| is_behind(own, other))
         })
+    }
+
+    /// The restored only member of a configured group, if a learner has records. Those may be of the
+    /// history that it has lost, at the same terms and indexes as its own.
+    fn restored_beside_learner(&self) -> Option<&Replica> {
+        let has_learner =
+            |member| self.existing().any(|(it, log)| it != member && log.has_records());
+        let is_meant = |(peer, it): &(PeerId, &Replica)| {
+            it.is_displaced() && self.is_alone(*peer) && has_learner(*peer)
+        };
+        self.existing().find(is_meant).filter(|_| self.target.is_none()).map(|(_, it)| it)
     }
 
     /// Returns `None` if the group has a leader, or a replica's state is about to change.
@@ -291,7 +302,10 @@ impl View<'_> {
             () if self.in_memory || is_empty => Some(Remedy::Continue),
             // The operator chose these disks, and the survivor has most of what any of them has.
             () if is_restored && self.existing().all(is_undamaged) => Some(Remedy::Continue),
-            () => (self.target.is_none() && self.is_alone()).then_some(Remedy::Alone),
+            () if let Some(only) = self.restored_beside_learner() => {
+                only.is_complete.then_some(Remedy::Continue)
+            }
+            () => (self.target.is_none() && self.is_alone(self.me)).then_some(Remedy::Alone),
         };
         Some(Verdict { survivor: self.survivor()?, may_elect, is_complete, remedy })
     }

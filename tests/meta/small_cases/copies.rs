@@ -643,3 +643,29 @@ fn a_founder_that_has_begun_its_stream_again_yields_to_the_member_that_it_had_ad
     servers.converge().and_then(|()| servers.keeps(&servers.acked[..2])).unwrap();
     assert!(servers.copies.iter().any(|(at, copy, _)| *at == 0 && copy.messages == 5));
 }
+
+#[test]
+fn a_learner_drops_the_records_that_its_restored_only_member_has_replaced() {
+    let mut servers = prepare(Shape::Configured, &[Intact, Absent]);
+    servers.start(0);
+    servers.serve().unwrap();
+    servers.stop(0);
+    let (snapshot, common) = (servers.snapshots().remove(0), servers.acked.len());
+    // The learner has the log, but not yet the earlier messages.
+    servers.loses_catchups = true;
+    (0..2).for_each(|at| servers.start(at));
+    servers.serve().unwrap();
+    (0..2).for_each(|at| servers.stop(at));
+
+    servers.servers[0].disk = snapshot;
+    servers.acked.truncate(common);
+    servers.start(0);
+    servers.serve().unwrap();
+    // Both branches get a record without a message, so that their sequences line up.
+    let sequence = jetwake::ids::Sequence::new(servers.acked.remove(0).0);
+    servers.ask(0, GroupId(0), Request::Delete { sequence, no_erase: true });
+    servers.serve().unwrap();
+    servers.loses_catchups = false;
+    servers.start(1);
+    servers.converge().and_then(|()| servers.keeps(&servers.acked)).unwrap();
+}
