@@ -13,6 +13,7 @@ use jetwake::wire::summarize;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use twox_hash::XxHash3_64;
 
 use crate::segment::Extent;
 use crate::state::encode;
@@ -22,6 +23,11 @@ pub(crate) type Run = (u64, u64);
 
 /// The maximum number of blocks in a leaf of [`Blocks`].
 const LEAF: usize = if cfg!(test) { 4 } else { 64 };
+
+/// The bytes of data that each checksum in a table covers.
+pub(crate) const PIECE: usize = 4096;
+/// A shorter block has no such checksums, and is always read whole.
+pub(crate) const MIN_PIECEWISE: usize = 4 * PIECE;
 
 /// A list of runs. Most blocks have one, which needs no allocation.
 #[derive(Clone, Debug, Deserialize)]
@@ -337,6 +343,7 @@ impl<'de> Visitor<'de> for Blocks {
 /// Encodes the table of the messages at `places` in `data`. It starts with their summary, which is
 /// empty if one of them cannot be decoded. Then each message has the difference between its sequence
 /// and the previous one's, the distance of its first byte from the previous one's end, and its length.
+/// The table of a large block ends with the checksum of each [`PIECE`], which earlier releases ignore.
 pub(crate) fn encode_table(data: &[u8], places: &[Place]) -> Bytes {
     let message =
         |place: &Place| (place.sequence, &data[place.offset as usize..][..place.length as usize]);
@@ -354,7 +361,43 @@ pub(crate) fn encode_table(data: &[u8], places: &[Place]) -> Bytes {
         entry
     };
     let entries: Vec<(u64, u32, u32)> = places.iter().map(entry).collect();
-    encode(&entries, table).into()
+    table = encode(&entries, table);
+    if data.len() >= MIN_PIECEWISE && places.len() > 1 {
+        table.extend(data.chunks(PIECE).flat_map(|piece| XxHash3_64::oneshot(piece).to_le_bytes()));
+    }
+    table.into()
+}
+
+/// What a read of a part of a block needs from its table.
+pub(crate) struct Table {
+    pub(crate) places: Vec<Place>,
+    /// Empty if the block can only be verified whole.
+    sums: Vec<u64>,
+}
+
+impl Table {
+    /// Decodes the table of a block with `length` bytes of data.
+    pub(crate) fn decode(table: &[u8], length: usize) -> Option<Self> {
+        let (places, rest) = take_places(table, length)?;
+        let sums = rest.as_chunks().0.iter().copied().map(u64::from_le_bytes);
+        let has_sums = rest.len() == 8 * length.div_ceil(PIECE);
+        Some(Self { places, sums: sums.filter(|_| has_sums).collect() })
+    }
+
+    pub(crate) const fn has_sums(&self) -> bool {
+        !self.sums.is_empty()
+    }
+
+    /// Whether these are the block's pieces from this offset on.
+    pub(crate) fn verifies(&self, offset: usize, pieces: &[u8]) -> bool {
+        let sums = self.sums.iter().skip(offset / PIECE).take(pieces.len().div_ceil(PIECE));
+        pieces.chunks(PIECE).map(XxHash3_64::oneshot).eq(sums.copied())
+    }
+
+    /// The memory that it takes.
+    pub(crate) fn bytes(&self) -> usize {
+        size_of::<Self>() + size_of_val(&self.places[..]) + size_of_val(&self.sums[..])
+    }
 }
 
 /// The summary in a table, if it has one.
@@ -365,7 +408,13 @@ pub(crate) fn decode_summary(table: &Bytes) -> Option<Bytes> {
 
 /// Decodes the table of a block with `length` bytes of data.
 pub(crate) fn decode_table(table: &[u8], length: usize) -> Option<Vec<Place>> {
-    let (_, entries): (&[u8], Vec<(u64, u32, u32)>) = postcard::from_bytes(table).ok()?;
+    take_places(table, length).map(|(places, _)| places)
+}
+
+/// Also returns the bytes that follow the places.
+fn take_places(table: &[u8], length: usize) -> Option<(Vec<Place>, &[u8])> {
+    let ((_, entries), rest) =
+        postcard::take_from_bytes::<(&[u8], Vec<(u64, u32, u32)>)>(table).ok()?;
     let (mut sequence, mut end) = (0_u64, 0_u32);
     let place = |(step, gap, bytes): (u64, u32, u32)| {
         let offset = end.wrapping_add(gap);
@@ -373,7 +422,7 @@ pub(crate) fn decode_table(table: &[u8], length: usize) -> Option<Vec<Place>> {
         let place = Place { sequence: Sequence::new(sequence), offset, length: bytes };
         (step > 0 && end as usize <= length).then_some(place)
     };
-    entries.into_iter().map(place).collect()
+    Some((entries.into_iter().map(place).collect::<Option<_>>()?, rest))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ mod conformance;
 mod damage;
 mod encoding;
 mod erasure;
+mod reads;
 mod rig;
 mod sectors;
 mod space;

@@ -5,6 +5,7 @@
 //! caller passes it commands, and calls [`commit`](Engine::commit), [`work`](Engine::work) and
 //! [`tick`](Engine::tick).
 
+mod bypass;
 mod changes;
 mod compaction;
 mod compression;
@@ -28,6 +29,8 @@ use jetwake::time::Time;
 use jetwake::wire::StorageType;
 use tokio::time::Instant;
 
+pub(crate) use self::bypass::Bypass;
+use self::bypass::Lent;
 use self::compaction::LogWatch;
 use self::compression::Compression;
 pub(crate) use self::erasure::Overwrite;
@@ -93,6 +96,8 @@ pub(crate) struct Outputs {
     pub(crate) report: Report,
     /// Must pass the jobs to a [`Reader`] in order.
     pub(crate) jobs: Box<dyn FnMut(Job) + Send>,
+    /// If it is set, every command must pass through it first.
+    pub(crate) bypass: Option<Arc<Bypass>>,
     /// For the fsyncs that log writes wait for.
     pub(crate) log_fsyncs: FsyncHook,
     /// For the fsyncs that stores request.
@@ -103,7 +108,13 @@ impl Outputs {
     /// Outputs for an engine that is given no commands.
     pub(crate) fn discarded() -> Self {
         let (log_fsyncs, store_fsyncs) = Default::default();
-        Self { report: Arc::new(drop), jobs: Box::new(drop), log_fsyncs, store_fsyncs }
+        Self {
+            report: Arc::new(drop),
+            jobs: Box::new(drop),
+            bypass: None,
+            log_fsyncs,
+            store_fsyncs,
+        }
     }
 }
 
@@ -146,6 +157,8 @@ pub(crate) struct Engine {
     /// For the engine's own reads.
     reader: Reader,
     waiting: Waiting,
+    /// The number of commands that are complete or staged.
+    performed: u64,
     /// The failure after which the engine writes nothing more.
     failed: Option<Failure>,
     indexed: Indexed,
@@ -194,6 +207,28 @@ impl Engine {
 
     /// Performs a disk command. Writes are reported by the next [`commit`](Self::commit).
     pub(crate) fn execute(&mut self, command: Command) {
+        if self.out.bypass.as_ref().is_none_or(|bypass| bypass.claim(&command)) {
+            self.perform(command);
+        }
+        self.performed += 1;
+    }
+
+    /// Runs an operation that waits for the disk. Reads go on meanwhile.
+    fn blocking<T>(&mut self, operation: impl FnOnce(&mut Writer, &State) -> T) -> T {
+        let Some(bypass) = &self.out.bypass else {
+            return operation(&mut self.writer, &self.state);
+        };
+        let (state, open) = (std::mem::take(&mut self.state), std::mem::take(&mut self.open));
+        let lent = Arc::new(Lent { state, open, written: self.writer.written() });
+        bypass.lend(lent.clone(), self.performed);
+        let result = operation(&mut self.writer, &lent.state);
+        bypass.recall();
+        let lent = Arc::into_inner(lent).expect("the bypass has returned the state");
+        (self.state, self.open) = (lent.state, lent.open);
+        result
+    }
+
+    fn perform(&mut self, command: Command) {
         match command {
             Command::Write { group, .. }
             | Command::Load { group, .. }
@@ -522,9 +557,9 @@ impl Engine {
         if self.failed.is_some() {
             return false;
         }
-        let mut result = self.writer.flush();
+        let mut result = self.blocking(|writer, _| writer.flush());
         while matches!(result, Err(WriteError::Full(_))) && self.release_reserve() {
-            result = self.writer.flush();
+            result = self.blocking(|writer, _| writer.flush());
         }
         match result {
             Ok(()) => self.wrote(),
@@ -536,7 +571,11 @@ impl Engine {
 
     /// Makes every change so far durable. Returns false if the disk is full or has failed.
     fn sync(&mut self) -> bool {
-        self.flush() && self.writer.sync().map_err(|failure| self.fail(failure)).is_ok()
+        self.flush()
+            && self
+                .blocking(|writer, _| writer.sync())
+                .map_err(|failure| self.fail(failure))
+                .is_ok()
     }
 
     /// Stops all writing, and fails the commands that wait for it. Reads go on.
@@ -562,9 +601,11 @@ impl Engine {
         }
         let (position, total) = (self.writer.written(), self.writer.total());
         self.indexed.total = total;
-        let mut result = index::write(&*self.volume, position, &self.state);
+        let volume = self.volume.clone();
+        let write = |_: &mut Writer, state: &State| index::write(&*volume, position, state);
+        let mut result = self.blocking(write);
         while matches!(result, Err(WriteError::Full(_))) && self.release_reserve() {
-            result = index::write(&*self.volume, position, &self.state);
+            result = self.blocking(write);
         }
         match result {
             Ok(length) => {
@@ -585,8 +626,8 @@ impl Engine {
     pub(crate) fn tick(&mut self) {
         if self.failed.is_none() {
             self.writer.confirm();
-            self.writer.watermark.sync().unwrap_or_else(|failure| self.fail(failure));
-            self.writer.parity.sync();
+            self.blocking(|writer, _| writer.watermark.sync()).unwrap_or_else(|it| self.fail(it));
+            self.blocking(|writer, _| writer.parity.sync());
         }
         if self.flush() {
             self.commit();

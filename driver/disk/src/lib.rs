@@ -2,7 +2,8 @@
 //!
 //! Logs, messages, votes and snapshots of all groups share one sequence of segment files. One thread
 //! appends to it, and one fsync serves every write that waits. A stream's store refers to the
-//! messages in the log records, so their bytes are written once. A second thread reads. Parity
+//! messages in the log records, so their bytes are written once. Other threads read, also during
+//! an fsync. Parity
 //! restores bad sectors. Other corrupt data is reported to the core, which repairs it from
 //! other replicas.
 //!
@@ -23,6 +24,7 @@
 //! | `segments/reserve.1`, … | space that is given up when the disk is full |
 
 mod blocks;
+mod cache;
 #[doc(hidden)]
 pub mod check;
 mod codec;
@@ -46,6 +48,7 @@ mod outage;
 mod pages;
 mod parity;
 mod placement;
+mod read_pool;
 mod reader;
 mod replay;
 mod restore;
@@ -79,7 +82,7 @@ use jetwake::memory::MemoryDisk;
 use tokio::time::Instant;
 
 use self::data_dir::DataDir;
-use self::engine::{Engine, FsyncHook, Outputs, Sizes};
+use self::engine::{Bypass, Engine, FsyncHook, Outputs, Sizes};
 use self::failure::damage;
 #[doc(hidden)]
 pub use self::failure::is_full;
@@ -88,6 +91,7 @@ pub use self::files::{Usage, create_private, usage};
 use self::keys::DataKey;
 pub use self::keys::{Encryption, KeySources};
 use self::memory_lane::MemoryLane;
+use self::read_pool::ReadPool;
 use self::reader::Job;
 use self::volume::{Directory, Volume};
 use self::worker::{Queue, Worker};
@@ -95,7 +99,7 @@ use self::worker::{Queue, Worker};
 /// The `tracing` target of this crate, under the name that log filters already use.
 const LOG: &str = "jetwake_driver::disk";
 
-/// Segments that each of a node's two disk threads keeps open between reads.
+/// Segments that the write thread keeps open between reads, and so do all other threads together.
 #[doc(hidden)]
 pub const MAX_OPEN_TABLES: usize = 256;
 
@@ -214,9 +218,11 @@ pub struct Owner<'a> {
 ///
 /// Dropping it blocks until all queued commands are complete.
 pub struct Disk {
-    /// Dropped before `reader`, to which it passes jobs.
+    /// Each passes jobs to the next, and is dropped before it.
     writer: Worker<Command>,
-    reader: Worker<Job>,
+    readers: Vec<Worker<()>>,
+    housekeeper: Worker<Job>,
+    bypass: Arc<Bypass>,
     /// See [`separate_memory`](Self::separate_memory).
     memory: Option<MemoryThread>,
     /// See [`keep_generations`](Self::keep_generations).
@@ -235,6 +241,21 @@ struct MemoryThread {
     lane: MemoryLane,
     worker: Worker<Command>,
     is_urgent: bool,
+}
+
+/// The engine's end of the pool. Its threads end after the engine, also if that panics.
+struct Feed(Arc<ReadPool>);
+
+impl Feed {
+    fn submit(&self, job: Job) {
+        self.0.submit(job);
+    }
+}
+
+impl Drop for Feed {
+    fn drop(&mut self) {
+        self.0.close();
+    }
 }
 
 impl std::fmt::Debug for Disk {
@@ -323,11 +344,13 @@ impl Disk {
         let report: Report = Arc::new(report);
         let (log_fsyncs, store_fsyncs) = (FsyncHook::default(), FsyncHook::default());
         let jobs = channel();
-        let queue = jobs.0.clone();
+        let pool = Arc::new(ReadPool::new(jobs.0.clone()));
+        let (of_bypass, of_engine) = (pool.clone(), Feed(pool.clone()));
+        let bypass = Arc::new(Bypass::new(move |job| of_bypass.submit(job)));
         let out = Outputs {
             report: report.clone(),
-            // `has_ended` reports a thread that has panicked.
-            jobs: Box::new(move |job| drop(queue.send(job))),
+            jobs: Box::new(move |job| of_engine.submit(job)),
+            bypass: Some(bypass.clone()),
             log_fsyncs: log_fsyncs.clone(),
             store_fsyncs: store_fsyncs.clone(),
         };
@@ -339,20 +362,32 @@ impl Disk {
         let opened = (0..).zip(groups).map(open).collect();
 
         let (mut reader, completed) = (engine.new_reader(), report.clone());
+        let assistants: Vec<_> = (0..read_pool::THREADS).map(|_| reader.assistant()).collect();
         let dir = Arc::new(dir);
-        let (lock, reader_lock) = (dir.clone(), dir.clone());
-        let writer = Worker::start("disk-write", channel(), move |queue| {
+        let (lock, housekeeper_lock) = (dir.clone(), dir.clone());
+        // If a thread fails to start, the writer must end first, because the others wait for it.
+        let (housekeeper, mut readers, writer);
+        readers = Vec::new();
+        writer = Worker::start("disk-write", channel(), move |queue| {
             run(engine, &queue);
             drop(lock);
         })?;
-        let reader = Worker::start("disk-read", jobs, move |jobs| {
+        housekeeper = Worker::start("disk-housekeep", jobs, move |jobs| {
             jobs.commands.iter().filter_map(|job| reader.perform(job)).for_each(&*completed);
-            drop((reader, reader_lock));
+            drop((reader, housekeeper_lock));
         })?;
+        for mut assistant in assistants {
+            let (pool, report) = (pool.clone(), report.clone());
+            readers.push(Worker::start("disk-read", channel(), move |_| {
+                pool.work(|job| assistant.attempt(job), &*report);
+            })?);
+        }
         let (has_turns, is_urgent) = (false, false);
         let disk = Self {
             writer,
-            reader,
+            readers,
+            housekeeper,
+            bypass,
             memory: None,
             generations: None,
             report,
@@ -459,7 +494,7 @@ impl Disk {
             return None;
         }
         // `has_ended` reports a thread that has panicked.
-        let command = pages::divert(command, |job| drop(self.reader.submit(Job::Page(job))))?;
+        let command = pages::divert(command, |job| drop(self.housekeeper.submit(Job::Page(job))))?;
         let refused = match &command {
             Command::Write { .. }
             | Command::Load { .. }
@@ -477,7 +512,9 @@ impl Disk {
             | Command::Reopen(_)
             | Command::SetAsideIfWritten { .. }
             | Command::SetAsideUnassigned { .. }
-            | Command::Page { .. } => self.writer.submit(command),
+            | Command::Page { .. } => {
+                self.bypass.admit(command, |it| self.writer.submit(it)).flatten()
+            }
             _ => return Some(command),
         };
         if let Some(command) = refused {
@@ -507,7 +544,8 @@ impl Disk {
     /// Whether a disk thread has panicked. The commands in its queue will never complete.
     pub fn has_ended(&self) -> bool {
         self.writer.has_ended()
-            || self.reader.has_ended()
+            || self.readers.iter().any(Worker::has_ended)
+            || self.housekeeper.has_ended()
             || self.generations.as_ref().is_some_and(Worker::has_ended)
             || self.memory.as_ref().is_some_and(|it| it.worker.has_ended())
     }
@@ -516,13 +554,15 @@ impl Disk {
     /// threads go on by themselves, and dropping the disk does not wait for them.
     #[doc(hidden)]
     pub fn finish_within(&mut self, limit: Duration) -> bool {
-        let has_written = self.writer.finish_within(limit);
-        // The reader ends only after the writer.
-        let limit = if has_written { limit } else { Duration::ZERO };
-        let has_read = self.reader.finish_within(limit);
-        self.generations.as_mut().is_none_or(|it| it.finish_within(limit))
-            && has_read
-            && has_written
+        let mut has_finished = self.writer.finish_within(limit);
+        // Each ends only after the one before.
+        let left = |has_finished| if has_finished { limit } else { Duration::ZERO };
+        for reader in &mut self.readers {
+            has_finished &= reader.finish_within(left(has_finished));
+        }
+        has_finished &= self.housekeeper.finish_within(left(has_finished));
+        self.generations.as_mut().is_none_or(|it| it.finish_within(left(has_finished)))
+            && has_finished
     }
 
     /// Waits until all queued commands are complete and reported, and unlocks the directory.

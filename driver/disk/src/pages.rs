@@ -5,7 +5,7 @@
 //!
 //! Invariant: a page of the saved index keeps its place until the next save.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 
@@ -27,6 +27,8 @@ const SUFFIX: &str = ".pages";
 const SEALED: &[u8] = b"pages";
 /// A start builds the pages again if that frees this many bytes, and three quarters of their file.
 const MAX_UNUSED: u64 = 1 << 20;
+/// Maximum pages of a stream that keep their place after they were read.
+const MAX_LENT: usize = 128;
 
 /// Work for [`Pages`]. A `number` is that of a group in the engine.
 pub(crate) enum PageJob {
@@ -96,20 +98,36 @@ struct Layout {
     retained: Vec<Place>,
     #[serde(skip)]
     in_memory: BTreeMap<u64, Bytes>,
+    /// The pages that the node has taken, oldest first. One that returns unchanged is not written again.
+    #[serde(skip)]
+    lent: VecDeque<Lent>,
+}
+
+struct Lent {
+    page: u64,
+    place: Place,
+    /// The checksum without encryption.
+    plain: u64,
 }
 
 impl Layout {
-    fn remove(&mut self, page: u64) -> Option<Place> {
-        let place = self.places.remove(&page)?;
+    fn release(&mut self, place: Place) {
         match place.is_saved {
             true => self.retained.push(place),
             false => self.free.entry(room(place.length)).or_default().push(place.offset),
         }
-        Some(place)
+    }
+
+    /// Keeps only the newest `count` of the lent pages' places.
+    fn release_lent(&mut self, count: usize) {
+        while self.lent.len() > count {
+            self.lent.pop_front().into_iter().for_each(|it| self.release(it.place));
+        }
     }
 
     /// Frees the places of the previous saved index.
     fn set_saved(&mut self, is_saved: bool) {
+        self.release_lent(0);
         for place in std::mem::take(&mut self.retained) {
             self.free.entry(room(place.length)).or_default().push(place.offset);
         }
@@ -164,9 +182,12 @@ impl Pages {
         let number = self.numbers.get(&group).copied().unwrap_or(!u64::from(group.0));
         match operation {
             PageOperation::Write { number: page, page: bytes } => {
-                self.layout(number).remove(page);
-                self.layout(number).in_memory.remove(&page);
-                self.write(number, page, bytes);
+                let layout = self.layout(number);
+                layout.places.remove(&page).into_iter().for_each(|place| layout.release(place));
+                layout.in_memory.remove(&page);
+                if !self.take_back(number, page, &bytes) {
+                    self.write(number, page, bytes);
+                }
             }
             PageOperation::Read { id: load, number: page } => {
                 let page = self.take(number, page);
@@ -224,16 +245,41 @@ impl Pages {
         if let Some(bytes) = self.layout(number).in_memory.remove(&page) {
             return Ok(bytes);
         }
+        let place = self.layout(number).places.remove(&page);
+        let place = place.ok_or_else(|| self.failure(number, "the page was never written"))?;
+        let (bytes, layout) = (self.read_plain(number, place), self.layout(number));
+        match &bytes {
+            Ok(bytes) => layout.lent.push_back(Lent { page, place, plain: checksum(bytes) }),
+            Err(_) => layout.release(place),
+        }
+        layout.release_lent(MAX_LENT);
+        bytes
+    }
+
+    /// Gives a page its old place again if that has these bytes. Returns whether it has.
+    fn take_back(&mut self, number: u64, page: u64, bytes: &Bytes) -> bool {
+        let lent = &mut self.layout(number).lent;
+        let found = lent.iter().position(|it| it.page == page).and_then(|at| lent.remove(at));
+        let Some(Lent { place, plain, .. }) = found else { return false };
+        let is_same =
+            plain == checksum(bytes) && self.read_plain(number, place).is_ok_and(|it| it == *bytes);
+        match is_same {
+            true => _ = self.layout(number).places.insert(page, place),
+            false => self.layout(number).release(place),
+        }
+        is_same
+    }
+
+    fn read_plain(&mut self, number: u64, place: Place) -> Result<Bytes, Failure> {
         let path = self.volume.path().join(name(number));
-        let failed = |what| Failure::Io(damage(&path, None, what));
-        let place =
-            self.layout(number).remove(page).ok_or_else(|| failed("the page was never written"))?;
         let bytes = self.read(number, place).map_err(|error| from_io(&path, &error))?;
         let Some(cipher) = &self.cipher else { return Ok(bytes.into()) };
-        cipher
-            .open(SEALED, &bytes)
-            .map(Bytes::from)
-            .ok_or_else(|| failed("the page cannot be decrypted"))
+        let plain = cipher.open(SEALED, &bytes).map(Bytes::from);
+        plain.ok_or_else(|| self.failure(number, "the page cannot be decrypted"))
+    }
+
+    fn failure(&self, number: u64, what: &str) -> Failure {
+        Failure::Io(damage(&self.volume.path().join(name(number)), None, what))
     }
 
     fn save(&mut self, number: u64, index: &[u8]) {
@@ -286,8 +332,9 @@ impl Pages {
     }
 
     fn delete_if_unused(&mut self, number: u64) {
-        let Layout { places, retained, in_memory, .. } = self.layout(number);
-        if places.is_empty() && retained.is_empty() && in_memory.is_empty() {
+        let Layout { places, retained, in_memory, lent, .. } = self.layout(number);
+        let is_saved = !retained.is_empty() || lent.iter().any(|it| it.place.is_saved);
+        if places.is_empty() && in_memory.is_empty() && !is_saved {
             self.layouts.remove(&number);
             self.file = None;
             // There may be no file. One that stays is emptied by the next page, or removed by a start.
@@ -301,7 +348,32 @@ mod tests {
     use jetwake::random::Random;
 
     use super::*;
+    use crate::simulated::{Files, Simulated};
     use crate::volume::Directory;
+
+    #[test]
+    fn a_page_that_returns_unchanged_is_not_written_again() {
+        for cipher in [None, Some(Cipher::new(&[7; 32]))] {
+            let mut files = Files::default();
+            files.cipher = cipher;
+            let volume = Simulated::new(files);
+            let mut pages = Pages::new(Arc::new(volume.clone()));
+            let mut perform = |it| pages.perform(PageJob::Perform(GroupId(0), it));
+            let write =
+                |number, byte| PageOperation::Write { number, page: vec![byte; 900].into() };
+            perform(write(0, 0));
+            for (byte, is_written) in [(1, true), (1, false), (1, false), (2, true)] {
+                let before = volume.files().written;
+                perform(write(1, byte));
+                assert_eq!(volume.files().written > before, is_written);
+                let read = perform(PageOperation::Read { id: LoadId::ZERO, number: 1 });
+                assert_eq!(
+                    read,
+                    Some(Event::PageRead { load: LoadId::ZERO, page: vec![byte; 900].into() })
+                );
+            }
+        }
+    }
 
     #[test]
     fn pages_come_back_also_after_a_restart_and_their_space_is_reused() {

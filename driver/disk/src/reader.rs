@@ -1,20 +1,22 @@
 //! Reads and verifies data. The engine says which extents to read, in a [`Job`].
 //!
-//! Jobs run on their own thread, so a slow read delays no write. That thread also deletes segments,
-//! in the order of its queue, so a segment outlives every read that was planned for it.
+//! Jobs run on other threads than the engine, so a slow read delays no write. The
+//! [pool](crate::read_pool) orders them, so that a segment outlives every read that was planned for it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::mpsc::Sender;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use jetwake::command::Place;
 use jetwake::event::{Damage, Damaged, Event, Failure, LostMessages, StoredMessage, StoredSummary};
 use jetwake::ids::{GroupId, LoadId, Sequence};
 
-use crate::blocks::{Block, Run, decode_summary, decode_table};
+use crate::LOG;
+use crate::blocks::{Block, MIN_PIECEWISE, PIECE, Run, Table, decode_summary, decode_table};
+use crate::cache::{Cache, Contents};
 use crate::codec::{self, Cipher};
 use crate::engine::Overwrite;
 use crate::failure::{damage, from_io, is_corrupt, is_of_bad_disk, is_out_of_descriptors};
@@ -22,10 +24,9 @@ use crate::pages::{PageJob, Pages};
 use crate::parity::{self, Parity};
 use crate::segment::{self, Extent, Seed};
 use crate::volume::{File, Volume, await_descriptor, unless_missing, write_zeros};
-use crate::{LOG, MAX_OPEN_TABLES};
 
-/// The number of blocks that a reader keeps, to serve consecutive small reads.
-const CACHED_BLOCKS: usize = 16;
+/// A read takes the whole block if it needs more than this fraction of it.
+const MAX_PART: u64 = 8;
 /// The pauses for which a read is repeated before its data counts as lost.
 const MAX_PAUSES: u32 = 40;
 
@@ -52,6 +53,37 @@ pub(crate) struct Wanted {
 
 impl Wanted {
     pub(crate) const ALL: Self = Self { run: (0, u64::MAX), messages: usize::MAX, bytes: u64::MAX };
+
+    /// Picks a block's wanted live messages, after `found` others, and takes their bytes. If a limit is
+    /// reached, also returns the sequence at which to continue.
+    fn select(
+        &mut self,
+        block: &Block,
+        places: &[Place],
+        found: usize,
+    ) -> (Vec<Place>, Option<u64>) {
+        let ((from, to), live, mut selected) = (self.run, &block.live, Vec::new());
+        let runs = live[live.partition_point(|run| run.1 < from)..].iter();
+        for &(first, last) in runs.take_while(|run| run.0 <= to) {
+            let low = places.partition_point(|place| place.sequence.get() < first.max(from));
+            for place in places[low..].iter().take_while(|it| it.sequence.get() <= last.min(to)) {
+                let count = found + selected.len();
+                if count > 0 && (count >= self.messages || u64::from(place.length) > self.bytes) {
+                    return (selected, Some(place.sequence.get()));
+                }
+                self.bytes = self.bytes.saturating_sub(place.length.into());
+                selected.push(*place);
+            }
+        }
+        (selected, None)
+    }
+}
+
+/// The message at a place, in `data` that begins at this offset of its block.
+fn message(data: &Bytes, start: usize, place: &Place) -> StoredMessage {
+    let offset = place.offset as usize - start;
+    let record = data.slice(offset..offset + place.length as usize);
+    StoredMessage { sequence: place.sequence, record }
 }
 
 /// Data of one group to verify, each piece with the number that `describe` names it by.
@@ -96,20 +128,13 @@ pub(crate) enum Job {
     Report(Box<Event>),
 }
 
-/// A verified block.
-struct Contents {
-    extents: [Extent; 2],
-    data: Bytes,
-    places: Vec<Place>,
-}
-
 pub(crate) struct Reader {
     volume: Arc<dyn Volume>,
     cipher: Option<Cipher>,
     seed: Seed,
-    files: BTreeMap<u32, Box<dyn File>>,
-    /// The most recently read blocks, newest first.
-    recent: VecDeque<Contents>,
+    cache: Arc<Mutex<Cache>>,
+    /// Whether it fails at once on corrupt data, which another reader then restores or reports.
+    is_assistant: bool,
     pages: Pages,
     /// The segments whose read errors have outlasted [`MAX_PAUSES`].
     unreadable: BTreeSet<u32>,
@@ -122,32 +147,60 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub(crate) fn new(volume: Arc<dyn Volume>, seed: Seed) -> Self {
-        let (cipher, files, recent) = (volume.cipher(), BTreeMap::new(), VecDeque::new());
         Self {
             pages: Pages::new(volume.clone()),
+            cipher: volume.cipher(),
             volume,
-            cipher,
             seed,
-            files,
-            recent,
+            cache: Arc::default(),
+            is_assistant: false,
             unreadable: BTreeSet::new(),
             corrupt: None,
             rewrites: false,
         }
     }
 
-    /// Performs a job, and returns the event that completes it.
-    pub(crate) fn perform(&mut self, job: Job) -> Option<Event> {
-        let (load, result) = match job {
-            Job::Records { id, group, first, records } => {
-                let records = self.records(&group, first, &records);
+    /// Returns a reader for [`attempt`](Self::attempt), which shares this one's cache.
+    pub(crate) fn assistant(&self) -> Self {
+        let cache = self.cache.clone();
+        Self { cache, is_assistant: true, ..Self::new(self.volume.clone(), self.seed) }
+    }
+
+    /// Performs a load or a read, unless its first record or any of its blocks is unreadable.
+    pub(crate) fn attempt(&mut self, job: &Job) -> Option<Event> {
+        self.load(job)
+            .filter(|it| !matches!(it, Event::LoadFailed { .. } | Event::MessagesLost { .. }))
+    }
+
+    /// Performs a job if it is a load or a read.
+    fn load(&mut self, job: &Job) -> Option<Event> {
+        let (load, result) = match *job {
+            Job::Records { id, ref group, first, ref records } => {
+                let records = self.records(group, first, records);
                 (id, records.map(|records| Event::Loaded { load: id, records }))
             }
-            Job::Snapshot { id, group, chunks, skip, length } => {
-                let part = self.snapshot(&group, &chunks).map(|bytes| {
+            Job::Snapshot { id, ref group, ref chunks, skip, length } => {
+                let part = self.snapshot(group, chunks).map(|bytes| {
                     bytes.slice(skip.min(bytes.len())..skip.saturating_add(length).min(bytes.len()))
                 });
                 (id, part.map(|part| Event::SnapshotLoaded { load: id, part }))
+            }
+            Job::Messages { id, ref group, wanted, ref blocks, next, summaries } => {
+                if summaries && let Some(event) = self.summaries(id, wanted.run, blocks, next) {
+                    return Some(event);
+                }
+                (id, self.read_blocks(id, group, wanted, blocks, next))
+            }
+            _ => return None,
+        };
+        Some(result.unwrap_or_else(|failure| Event::LoadFailed { load, failure }))
+    }
+
+    /// Performs a job, and returns the event that completes it.
+    pub(crate) fn perform(&mut self, job: Job) -> Option<Event> {
+        match job {
+            Job::Records { .. } | Job::Snapshot { .. } | Job::Messages { .. } => {
+                return self.load(&job);
             }
             Job::Verify(Verification { id, group, sources, describe, kind, .. }) => {
                 return sources.iter().find_map(|(number, source)| {
@@ -159,17 +212,10 @@ impl Reader {
                     }
                 });
             }
-            Job::Messages { id, group, wanted, blocks, next, summaries } => {
-                if summaries && let Some(event) = self.summaries(id, wanted.run, &blocks, next) {
-                    return Some(event);
-                }
-                (id, self.read_blocks(id, &group, wanted, &blocks, next))
-            }
             Job::Prefetch(extents) => {
                 for extent in extents {
                     self.file(extent.segment).ok()?.prefetch(extent.offset, extent.stored().into());
                 }
-                return None;
             }
             Job::Page(job) => return self.pages.perform(job),
             Job::Protect { segment, length, queued: _queued } => {
@@ -180,22 +226,17 @@ impl Reader {
                     let path = self.volume.path().join(parity::name(segment));
                     tracing::warn!(target: LOG, "{}: cannot compute the parity; the node tries again later: {error}", path.display());
                 }
-                return None;
             }
             Job::Report(event) => return Some(*event),
-            Job::Overwrite(job) => {
-                self.overwrite(job);
-                return None;
-            }
+            Job::Overwrite(job) => self.overwrite(job),
             Job::Delete { segment, shred } => {
                 if let Err(error) = self.delete(segment, shred) {
                     let path = self.path(segment);
                     tracing::error!(target: LOG, "{}: cannot delete the file; the next start tries again: {error}", path.display());
                 }
-                return None;
             }
-        };
-        Some(result.unwrap_or_else(|failure| Event::LoadFailed { load, failure }))
+        }
+        None
     }
 
     /// Returns the records before the first corrupt one. The load that starts there reports it.
@@ -287,47 +328,69 @@ impl Reader {
         wanted: &mut Wanted,
         out: &mut Vec<StoredMessage>,
     ) -> Result<Option<u64>, Failure> {
-        let Contents { data, places, .. } = self.block(group, source)?;
-        let (from, to) = wanted.run;
-        let live = &source.block.live;
-        for &(first, last) in &live[live.partition_point(|run| run.1 < from)..] {
-            if first > to {
-                break;
-            }
-            let low = places.partition_point(|place| place.sequence.get() < first.max(from));
-            let inside = |place: &&Place| place.sequence.get() <= last.min(to);
-            for &Place { sequence, offset, length } in places[low..].iter().take_while(inside) {
-                if !out.is_empty()
-                    && (out.len() >= wanted.messages || u64::from(length) > wanted.bytes)
-                {
-                    return Ok(Some(sequence.get()));
-                }
-                wanted.bytes = wanted.bytes.saturating_sub(length.into());
-                let record = data.slice(offset as usize..(offset + length) as usize);
-                out.push(StoredMessage { sequence, record });
-            }
+        let block = &source.block;
+        let cached = self.cache().block(block.extents());
+        if cached.is_none()
+            && let Some(stop) = self.few_messages(source, wanted, out)
+        {
+            return Ok(stop);
         }
-        Ok(None)
+        let contents = cached.map_or_else(|| self.block(group, source), Ok)?;
+        let (places, stop) = wanted.select(block, &contents.places, out.len());
+        out.extend(places.iter().map(|place| message(&contents.data, 0, place)));
+        Ok(stop)
     }
 
-    fn block(&mut self, group: &str, source: &BlockSource) -> Result<&Contents, Failure> {
+    /// Like [`messages`](Self::messages), and reads only the pieces of the block that have them. Returns
+    /// `None` if that would save little, or finds corrupt data.
+    fn few_messages(
+        &mut self,
+        source: &BlockSource,
+        wanted: &mut Wanted,
+        out: &mut Vec<StoredMessage>,
+    ) -> Option<Option<u64>> {
+        let BlockSource { block, data: Source { extent, staged }, .. } = source;
+        let (length, (from, to)) = (extent.length as usize, wanted.run);
+        let span = to.min(block.last()).saturating_sub(from.max(block.first())).saturating_add(1);
+        let is_few = block.bytes_of(span.min(wanted.messages as u64)) <= length as u64 / MAX_PART;
+        if !is_few || length < MIN_PIECEWISE || extent.encoded > 0 || staged.is_some() {
+            return None;
+        }
+        let (table, mut left) = (self.table(source).filter(|it| it.has_sums())?, *wanted);
+        let (places, stop) = left.select(block, &table.places, out.len());
+        let start = places.iter().map(|it| it.offset as usize).min()? / PIECE * PIECE;
+        let end = places.iter().map(|it| (it.offset + it.length) as usize).max()?;
+        let end = end.next_multiple_of(PIECE).min(length);
+        let pieces =
+            self.file(extent.segment).ok()?.read(extent.offset + start as u64, end - start);
+        let pieces = Bytes::from(pieces.ok().filter(|it| table.verifies(start, it))?);
+        out.extend(places.iter().map(|place| message(&pieces, start, place)));
+        *wanted = left;
+        Some(stop)
+    }
+
+    fn table(&mut self, BlockSource { block, table, .. }: &BlockSource) -> Option<Arc<Table>> {
+        if let Some(cached) = self.cache().table(block.table) {
+            return Some(cached);
+        }
+        let stored = self.stored(table).ok()?;
+        let table = Table::decode(&self.verify(block.table, stored)?, block.data.length as usize)?;
+        Some(Arc::new(table)).inspect(|it| self.cache().keep_table(block.table, it.clone()))
+    }
+
+    fn block(&mut self, group: &str, source: &BlockSource) -> Result<Arc<Contents>, Failure> {
         let BlockSource { block, data, table } = source;
-        let extents = [block.data, block.table];
-        let cached = self.recent.iter().position(|contents| contents.extents == extents);
-        let contents = match cached.and_then(|at| self.recent.remove(at)) {
-            Some(contents) => contents,
-            None => {
-                let what = || format!("store of {group}: block at sequence {}", block.first());
-                let data = self.read(data, &what)?;
-                let places = decode_table(&self.read(table, &what)?, data.len());
-                let places =
-                    places.ok_or_else(|| self.corrupt(block.table, &what, "invalid table"))?;
-                Contents { extents, data, places }
-            }
-        };
-        self.recent.truncate(CACHED_BLOCKS - 1);
-        self.recent.push_front(contents);
-        Ok(&self.recent[0])
+        let what = || format!("store of {group}: block at sequence {}", block.first());
+        let data = self.read(data, &what)?;
+        let places = decode_table(&self.read(table, &what)?, data.len());
+        let places = places.ok_or_else(|| self.corrupt(block.table, &what, "invalid table"))?;
+        let contents = Arc::new(Contents { extents: block.extents(), data, places });
+        self.cache().keep_block(contents.clone());
+        Ok(contents)
+    }
+
+    fn cache(&self) -> MutexGuard<'_, Cache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reads and verifies an extent. `what` describes it.
@@ -349,6 +412,9 @@ impl Reader {
             }
             Err(error) => return Err(from_io(&self.path(extent.segment), &error)),
         };
+        if self.is_assistant {
+            return Err(Failure::Io(damage(&self.path(extent.segment), Some(extent.offset), why)));
+        }
         match unless_missing(self.restore(extent)) {
             Ok(Some(Some(restored))) => Ok(restored),
             Ok(_) => self.read_again(source)?.ok_or_else(|| self.corrupt(extent, what, &why)),
@@ -405,22 +471,20 @@ impl Reader {
         Ok(self.file(segment)?.read(offset, length as usize)?.into())
     }
 
-    fn file(&mut self, segment: u32) -> io::Result<&dyn File> {
-        if !self.files.contains_key(&segment) {
-            if self.files.len() >= MAX_OPEN_TABLES {
-                self.files.pop_first();
-            }
-            let open = || self.volume.open_to_read(&segment::name(segment));
-            let file = match open() {
-                Err(error) if is_out_of_descriptors(&error) => {
-                    self.files.clear();
-                    await_descriptor(self.volume.path(), open)?
-                }
-                file => file?,
-            };
-            self.files.insert(segment, file);
+    fn file(&mut self, segment: u32) -> io::Result<Arc<dyn File>> {
+        if let Some(file) = self.cache().file(segment) {
+            return Ok(file);
         }
-        Ok(&*self.files[&segment])
+        let open = || self.volume.open_to_read(&segment::name(segment));
+        let file: Arc<dyn File> = match open() {
+            Err(error) if is_out_of_descriptors(&error) => {
+                self.cache().close_files();
+                await_descriptor(self.volume.path(), open)?.into()
+            }
+            file => file?.into(),
+        };
+        self.cache().keep_file(segment, file.clone());
+        Ok(file)
     }
 
     fn corrupt(&self, extent: Extent, what: &dyn Fn() -> String, why: &str) -> Failure {
@@ -438,9 +502,8 @@ impl Reader {
 
     /// Closes a segment's file, which would otherwise keep its space after its deletion.
     pub(crate) fn forget(&mut self, segment: u32) {
-        self.files.remove(&segment);
+        self.cache().forget(segment);
         self.unreadable.remove(&segment);
-        self.recent.retain(|contents| contents.extents[0].segment != segment);
     }
 
     fn overwrite(&mut self, mut job: Overwrite) {

@@ -12,7 +12,7 @@ use jetwake::random::Random;
 use rustix::io::Errno;
 
 use crate::DiskError;
-use crate::engine::{Engine, Outputs, Sizes};
+use crate::engine::{Bypass, Engine, Outputs, Sizes};
 use crate::memory_lane::{self, MemoryLane};
 use crate::reader::{Job, Reader};
 use crate::simulated::{Files, Simulated};
@@ -22,6 +22,7 @@ use crate::volume::PAGE;
 pub struct SimulatedDisk {
     volume: Simulated,
     engine: Engine,
+    bypass: Arc<Bypass>,
     reader: Reader,
     lane: MemoryLane,
     memory: MemoryDisk,
@@ -50,10 +51,12 @@ impl SimulatedDisk {
         (files.random, files.sector) = (seed, Some(PAGE as usize));
         let volume = Simulated::new(files);
         let ((job, jobs), (event, events)) = (channel(), channel());
-        let page_jobs = job.clone();
+        let (page_jobs, of_bypass) = (job.clone(), job.clone());
+        let bypass = Arc::new(Bypass::new(move |one| drop(of_bypass.send(one))));
         let out = Outputs {
             report: Arc::new(move |one| drop(event.send(one))),
             jobs: Box::new(move |one| drop(job.send(one))),
+            bypass: Some(bypass.clone()),
             ..Outputs::discarded()
         };
         let sizes = Sizes { segment, block: 2048, reserve: 512, headroom: Self::HEADROOM };
@@ -66,6 +69,7 @@ impl SimulatedDisk {
                 volume,
                 reader: engine.new_reader(),
                 engine,
+                bypass,
                 lane,
                 memory,
                 from_memory,
@@ -82,7 +86,8 @@ impl SimulatedDisk {
         let take = |it| self.from_memory.extend(memory_lane::perform(&mut self.memory, it));
         let command =
             crate::pages::divert(command, |job| drop(self.page_jobs.send(Job::Page(job))));
-        if let Some(command) = command.and_then(|it| self.lane.divert(it, take)) {
+        let command = command.and_then(|it| self.lane.divert(it, take));
+        if let Some(command) = command.and_then(|it| self.bypass.admit(it, |it| it)) {
             self.engine.execute(command);
         }
     }

@@ -55,7 +55,7 @@ pub(crate) trait Volume: Send + Sync {
 }
 
 /// An open file. Changes are durable only after [`sync`](Self::sync).
-pub(crate) trait File: Send {
+pub(crate) trait File: Send + Sync {
     /// Reads exactly `length` bytes.
     fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>>;
     /// Starts to load a range into the cache, if the system can.

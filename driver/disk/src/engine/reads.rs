@@ -8,8 +8,9 @@ use super::{Engine, LogWatch, Open};
 use crate::blocks::Block;
 use crate::failure::{damage, into_damage};
 use crate::pages::PageJob;
-use crate::reader::{BlockSource, Job, Wanted};
-use crate::state::Change;
+use crate::reader::{BlockSource, Job, Source, Wanted};
+use crate::segment::Extent;
+use crate::state::{Change, Group};
 
 /// Maximum size in bytes of a snapshot that is passed to the node in one piece.
 const MAX_UNCHUNKED_BYTES: u64 = 1 << 20;
@@ -144,8 +145,6 @@ impl Engine {
         Ok(Job::Snapshot { id, group: group.name.clone(), chunks, skip, length: size(bytes) })
     }
 
-    /// Only the tables know the messages' lengths, so this estimates how many blocks are needed.
-    /// The read then returns fewer messages than its limits allow, at worst.
     pub(super) fn plan_read(
         &self,
         id: LoadId,
@@ -154,21 +153,7 @@ impl Engine {
         summaries: bool,
     ) -> Result<Job, Failure> {
         let group = &self.state.groups[&self.number(group)?];
-        let (mut blocks, mut next, mut messages, mut bytes) = (Vec::new(), None, 0_u64, 0_u64);
-        for block in group.blocks.overlapping(wanted.run) {
-            if !blocks.is_empty() && (messages >= wanted.messages as u64 || bytes > wanted.bytes) {
-                next = Some(block.first());
-                break;
-            }
-            let live = block.live_from(wanted.run.0);
-            let (count, length) = match summaries {
-                true => (1, block.table.length.into()),
-                false => (live, block.bytes_of(live)),
-            };
-            (messages, bytes) = (messages.saturating_add(count), bytes.saturating_add(length));
-            blocks.push(self.block_source(block));
-        }
-        Ok(Job::Messages { id, group: group.name.clone(), wanted, blocks, next, summaries })
+        Ok(plan_messages(id, group, wanted, summaries, |extent| self.writer.source(extent)))
     }
 
     /// The tables after those of a read of summaries. They are small and far apart, so reading them
@@ -184,4 +169,34 @@ impl Engine {
         let (data, table) = (self.writer.source(block.data), self.writer.source(block.table));
         BlockSource { block: block.clone(), data, table }
     }
+}
+
+/// Only the tables know the messages' lengths, so this estimates how many blocks are needed.
+/// The read then returns fewer messages than its limits allow, at worst.
+pub(super) fn plan_messages(
+    id: LoadId,
+    group: &Group,
+    wanted: Wanted,
+    summaries: bool,
+    source: impl Fn(Extent) -> Source,
+) -> Job {
+    let (mut blocks, mut next, mut messages, mut bytes) = (Vec::new(), None, 0_u64, 0_u64);
+    for block in group.blocks.overlapping(wanted.run) {
+        if !blocks.is_empty() && (messages >= wanted.messages as u64 || bytes > wanted.bytes) {
+            next = Some(block.first());
+            break;
+        }
+        let live = block.live_from(wanted.run.0);
+        let (count, length) = match summaries {
+            true => (1, block.table.length.into()),
+            false => (live, block.bytes_of(live)),
+        };
+        (messages, bytes) = (messages.saturating_add(count), bytes.saturating_add(length));
+        blocks.push(BlockSource {
+            block: block.clone(),
+            data: source(block.data),
+            table: source(block.table),
+        });
+    }
+    Job::Messages { id, group: group.name.clone(), wanted, blocks, next, summaries }
 }

@@ -153,6 +153,7 @@ impl Engine {
             sizes,
             out,
             state,
+            performed: 0,
             open: BTreeMap::new(),
             memory: MemoryDisk::new(),
             writer,
