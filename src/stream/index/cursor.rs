@@ -4,6 +4,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use super::query::Selection;
+use super::tally::Tally;
 use super::{Filters, StreamIndex, Version};
 use crate::ids::Sequence;
 use crate::internal::work::{Allowance, Exhausted};
@@ -30,6 +31,8 @@ pub(crate) struct Cursor {
     pending: u64,
     counted: u64,
     seen: Option<Version>,
+    /// The first count, if it goes by subject.
+    tally: Tally,
     /// Visits beyond the caller's allowance.
     grace: usize,
     /// Whether the last call used up its allowance, and how often in a row the cursor has then had
@@ -72,6 +75,10 @@ impl Cursor {
             self.with_grace(allowance, |it, allowance| {
                 let selection =
                     Selection { filters: &it.filters, newest_through: it.newest_through };
+                if let Some(count) = it.tally.count(index, selection, it.counted, allowance)? {
+                    (it.counted, it.pending) = (index.last.saturating_add(1), count);
+                    return Ok(());
+                }
                 index.count_selected(selection, (&mut it.counted, &mut it.pending), allowance)
             })?;
         }
@@ -116,6 +123,7 @@ impl Cursor {
         if self.searched <= past.get() {
             self.search(index, 1, &mut Allowance::new(ADVANCE));
         }
+        self.tally.abandon();
         (self.position, self.setbacks) = (self.position.max(past.next().get()), 0);
         if self.searched < self.position {
             return self.start_over();
@@ -162,6 +170,7 @@ impl Cursor {
 
     fn start_over(&mut self) {
         self.ahead.clear();
+        self.tally = Tally::default();
         (self.searched, self.counted, self.pending) = (self.position, self.position, 0);
     }
 
@@ -182,6 +191,7 @@ impl Cursor {
             return self.start_over();
         };
         self.setbacks = 0;
+        self.tally.follow(index, &self.filters, seen);
         let (counted, through) = (self.position.max(1)..self.counted, self.newest_through);
         if counted.is_empty() && through < self.position.max(1) {
             return;

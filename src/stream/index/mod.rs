@@ -19,6 +19,7 @@ mod rows;
 mod saved;
 mod subjects;
 mod sweep;
+mod tally;
 mod tokens;
 
 use alloc::boxed::Box;

@@ -322,6 +322,16 @@ impl StreamIndex {
         Exhausted
     }
 
+    /// Counts from a stream's first message on, if so few subjects match that `steps` suffice.
+    pub(super) fn count_few(
+        &self,
+        of: Selection<'_>,
+        steps: usize,
+        allowance: &mut Allowance,
+    ) -> Option<u64> {
+        attempt(allowance, steps, |budget| self.count_by_subject(of, self.first, budget))
+    }
+
     fn count_by_subject(&self, of: Selection<'_>, from: u64, budget: &mut Budget) -> Option<u64> {
         let subjects = self.find_subjects(of.filters, budget)?;
         if subjects.len() == self.subjects.len() && of.newest_through < from.max(1) {

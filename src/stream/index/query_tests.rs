@@ -206,3 +206,23 @@ fn wildcard_queries_on_a_million_subjects_cost_as_much_as_their_matches() {
     assert_eq!(cursor.pending(&index), 999_980);
     assert!(steps(&index) < 100);
 }
+
+#[test]
+fn a_count_of_many_subjects_takes_steps_and_tests_no_old_message() {
+    let (mut index, text) = (StreamIndex::new(1), |at: u64| format!("s.{}.{}", at % 10, at % 2000));
+    (0..60_000).for_each(|at| append(&mut index, &text(at)));
+    for filter in ["s.>", "s.3.*"] {
+        let (mut cursor, mut steps) = (Cursor::new(Filters::new([filter]), Sequence::ZERO), 0);
+        let count = loop {
+            cursor.forget_grace(&index);
+            if let Ok(count) = cursor.count(&index, &mut Allowance::new(100)) {
+                break count;
+            }
+            steps += 1;
+            append(&mut index, &text(steps * 71));
+            index.remove(Sequence::new(steps * 97));
+        };
+        assert_eq!(count, scan(&index, &[filter], Sequence::ZERO, Sequence::ZERO).len() as u64);
+        assert!((10..30).contains(&steps), "{filter} takes {steps} steps");
+    }
+}

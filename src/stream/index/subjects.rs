@@ -161,6 +161,12 @@ impl Subjects {
         self.numbers.len()
     }
 
+    /// A number above those of all subjects.
+    pub(super) fn end(&self) -> u32 {
+        self.pages.last().map_or(0, |last| (self.pages.len() - 1) * PAGE + last.entries.len())
+            as u32
+    }
+
     /// The number of a subject that has a message.
     pub(super) fn find(&self, text: &[u8]) -> Option<u32> {
         self.find_hashed(self.hasher.hash(text), text)
