@@ -425,6 +425,16 @@ pub enum Event {
     GenerationsStored,
     /// Completes [`Command::ListCopies`](crate::command::Command::ListCopies).
     Copies(Vec<AsideCopy>),
+    /// Lets the node size its windows by the measured round trips and fsyncs, and keep only the log
+    /// records in memory that it still needs. Send it before the first [`Event::Opened`].
+    ///
+    /// [`Node::start`](crate::Node::start) sends this by itself, as its [`Setup`](crate::Setup) says.
+    Adapt {
+        /// The memory of the whole process. Near it, the node frees logs and indexes, then slows
+        /// publishers, and only then refuses messages for streams in memory.
+        /// [`MemoryUse`](crate::status::MemoryUse) shows the parts.
+        memory_budget: Option<ByteCount>,
+    },
 }
 
 /// The number of client sessions at which a new one evicts the least recently used.

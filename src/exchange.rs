@@ -49,6 +49,9 @@ pub(crate) enum ToShard {
     Liveness(Box<Liveness>),
     /// No predecessor of the stream with this group serves any more.
     Release(String),
+    /// The first subscription to a subject began, or the last ended, in the account with this number.
+    /// The pool sends it, once the shared index shows that.
+    Interest(usize, Bytes),
     /// The meta group's replica was set aside. The removal of all its streams follows.
     MetaReplaced,
     /// Asks for [`ToCoordinator::Confirmed`].

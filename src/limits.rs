@@ -22,7 +22,8 @@ pub struct Limits {
     /// The wire format allows at most 65,535.
     pub append_entry_entries: u16,
     /// Maximum uncommitted append entries. At the limit, the leader waits and batches proposals
-    /// into larger ones.
+    /// into larger ones. After [`Event::Adapt`](crate::Event::Adapt), it sends full ones within a
+    /// window of up to half of [`follower_unwritten`](Self::follower_unwritten).
     pub append_entries_in_flight: usize,
     /// Maximum bytes of queued proposals per group. A proposal that would exceed it is rejected
     /// with "insufficient resources", unless the queue is empty, so a single message or batch may

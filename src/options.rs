@@ -55,7 +55,9 @@ pub struct Options {
     pub one_way_commits: bool,
     /// Maximum batches of records that the node's leaders have sent, and its own disk has not
     /// written yet. Further proposals wait their turn, so that many busy groups send fewer and
-    /// larger records. A write counts for at most 50 ms. Default: no limit.
+    /// larger records. A write counts for at most 50 ms. After
+    /// [`Event::Adapt`](crate::event::Event::Adapt), the limit applies only while the disk writes
+    /// within 1 ms. Default: no limit.
     pub flushes_in_flight: Option<NonZeroUsize>,
 }
 

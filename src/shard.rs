@@ -152,6 +152,7 @@ impl Shard {
             ToShard::Sibling(message) => jetstream.hear_sibling(groups, *message),
             ToShard::Committed(_)
             | ToShard::Inquire(_)
+            | ToShard::Interest(..)
             | ToShard::Passed(_)
             | ToShard::RestoreRefused(..)
             | ToShard::Advisory { .. } => jetstream.hear(groups, message),

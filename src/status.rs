@@ -8,6 +8,7 @@
 //! * [`Assignments`] lists the streams and consumers that the meta group has assigned, from
 //!   [`Node::assignments`](crate::Node::assignments).
 //! * [`Unfit`] is the reason why the server should not lead, from [`Node::unfit`](crate::Node::unfit).
+//! * [`MemoryUse`] has the parts of the memory budget, from [`MemoryUse::of`].
 //! * [`Work`] counts the work that grows with the data, from [`Node::work`](crate::Node::work).
 
 #[doc(inline)]
@@ -16,6 +17,8 @@ pub use crate::cluster::assignments::{Assigned, AssignedConsumer, Assignments, S
 pub use crate::command::Role;
 #[doc(no_inline)]
 pub use crate::event::{Damage, RecoveryStatus};
+#[doc(inline)]
+pub use crate::groups::memory::MemoryUse;
 #[doc(inline)]
 pub use crate::internal::work::Work;
 #[doc(inline)]

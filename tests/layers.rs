@@ -24,6 +24,7 @@ const LAYERS: &[&str] = &[
     "memory",
     "machine",
     // State that the groups of a node share.
+    "allowances",
     "api_json",
     "hashed",
     "cluster_facts",

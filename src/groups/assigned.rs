@@ -428,6 +428,8 @@ impl Groups {
         self.usage.set_arriving(group.account, &mut group.arriving, [0; 2]);
         self.pace.count_stored(group.charged, [0; 2]);
         self.footprint.remove(&group);
+        self.memory.remove(&group);
+        super::review_memory!(self);
         self.pace.uncounted.remove(&id);
         self.out.forget(id);
         self.timers.set(id, None);

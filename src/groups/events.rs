@@ -7,7 +7,7 @@ use super::group::{Group, StateMachine};
 use super::recovery::Halt;
 use super::step::Effect;
 use super::view::View;
-use super::{Groups, error_answer};
+use super::{Groups, error_answer, review_memory};
 use crate::event::{Event, Failure, Request, Routed, StateMachineEvent};
 use crate::exchange::{PeerMessage, ToCoordinator};
 use crate::ids::{GroupId, RequestId};
@@ -46,7 +46,7 @@ impl Groups {
                 }
             }
             Event::Written { through } => {
-                self.flushes.written(through);
+                self.flushes.written(self.now, through);
                 while let Some(group) = self.out.next_written(through) {
                     self.with(group, |group, cx| group.raft.handle_written(cx, through));
                 }
@@ -129,6 +129,10 @@ impl Groups {
                 self.pace.options = *options;
             }
             Event::DiskExhausted(exhausted) => self.pace.disk_exhausted = exhausted,
+            Event::Adapt { memory_budget } => {
+                self.memory.adapt(memory_budget, &self.config.limits);
+                review_memory!(self);
+            }
             Event::EraseRanges => self.pace.erases_ranges = true,
             Event::WorkPerStep(visits) => self.pace.work.set_step(visits),
             Event::PageIndexes { resident } => self.pace.resident_messages = Some(resident),

@@ -11,6 +11,7 @@ use super::info_requests::PendingInfoRequests;
 use super::linearizable::Queries;
 use super::member_settings::MemberSettings;
 use super::membership::Changes;
+use super::memory::{Held, Thresholds};
 use super::plain::{Plain, refuse_state};
 use super::recovery::{self, Census, Halt};
 use super::resizing::ResizeTarget;
@@ -45,8 +46,8 @@ pub(crate) struct Group {
     pub(crate) leading: Option<Term>,
     /// Requests waiting for the snapshot in progress.
     pub(super) snapshot_requests: Vec<RequestId>,
-    /// The compactable log bytes at which the next snapshot is attempted.
-    snapshot_at: u64,
+    /// The compactable log bytes at the last attempt of a snapshot; zero once the log is compacted.
+    snapshot_tried: u64,
     /// See [`Event::CompactLog`](crate::event::Event::CompactLog).
     pub(super) compaction_requested: bool,
     /// Whether the last snapshot describes messages that were since repaired, so that followers
@@ -89,6 +90,8 @@ pub(crate) struct Group {
     pub(super) arriving: [u64; 2],
     /// Its share of the [footprint](super::footprint).
     pub(super) footprint: [u64; 3],
+    /// Its share of the node's [memory](super::memory).
+    pub(super) held: Held,
     /// The result of [`deadline_besides_raft`](Self::deadline_besides_raft) when the group was last
     /// settled.
     pub(super) other_deadline: Option<(Time, Wake)>,
@@ -182,14 +185,13 @@ impl Group {
         {
             raft.stores_messages_on_disk();
         }
-        let snapshot_at = context.limits.log_before_snapshot.get();
         Self {
             id,
             raft,
             machine,
             leading: None,
             snapshot_requests: Vec::new(),
-            snapshot_at,
+            snapshot_tried: 0,
             compaction_requested: false,
             snapshot_stale: false,
             info,
@@ -212,6 +214,7 @@ impl Group {
             charged: [0; 2],
             arriving: [0; 2],
             footprint: [0; 3],
+            held: Held::default(),
             other_deadline: None,
             at_rest: false,
             has_predecessor: false,
@@ -690,7 +693,7 @@ impl Group {
     }
 
     /// Starts a snapshot when the log has grown enough, and tries again when it has grown by the
-    /// same amount. Log catchups in progress delay it until the log is twice the threshold.
+    /// same amount. Log catchups in progress delay it for a while.
     fn compact_log(&mut self, context: &mut Context<'_>) {
         if self.compaction_requested
             && self.stream().is_none_or(Stream::is_current)
@@ -701,21 +704,21 @@ impl Group {
             self.compaction_requested = false;
             self.begin_snapshot(context);
         }
-        // A snapshot larger than the log that it frees would take disk bandwidth from the log.
-        let step = self.log_before_snapshot(context).max(self.raft.snapshot_bytes());
+        let Thresholds { usual: step, forced } = Thresholds::of(self, context);
         let bytes = match self.raft.log_bytes() < step {
             true => 0,
             false => self.raft.compactable().bytes,
         };
         if bytes < step {
-            self.snapshot_at = step;
+            self.snapshot_tried = 0;
         }
-        if bytes < self.snapshot_at || self.raft.may_snapshot(bytes / 2 >= step).is_err() {
+        let due = self.snapshot_tried.saturating_add(step);
+        if bytes < due || self.raft.may_snapshot(bytes >= forced).is_err() {
             return;
         }
         // A rejected snapshot costs as much, and an immediate retry would be rejected too.
         if self.begin_snapshot(context) {
-            self.snapshot_at = bytes.saturating_add(step);
+            self.snapshot_tried = bytes;
         }
     }
 

@@ -55,6 +55,9 @@ impl Groups {
                 self.footprint
             ));
         }
+        if !self.memory.check(self.slots.iter()) {
+            return Err(format!("{:?} differs from the sum of the groups", self.memory.own()));
+        }
         for (at, what) in ["bytes in memory", "bytes in files"].into_iter().enumerate() {
             check_sum(
                 what,

@@ -11,7 +11,7 @@
 // responds to other servers. `routing` passes requests to leaders, and
 // `machines` has the plain groups that are created at run time. `liveness` follows the peers.
 // `disk_repair` and `recovery` bring damaged groups back into service.
-// `charges` and `footprint` count the bytes of streams.
+// `charges` and `footprint` count the bytes of streams, and `memory` divides the node's memory.
 // `view` follows the coordinator, and `handover` passes on the leaderships of an unfit server.
 pub(crate) mod assigned;
 mod charges;
@@ -33,6 +33,7 @@ pub(crate) mod liveness;
 pub(crate) mod machines;
 mod member_settings;
 pub(crate) mod membership;
+pub(crate) mod memory;
 pub(crate) mod meta;
 pub(crate) mod meta_host;
 mod outcomes;
@@ -91,7 +92,7 @@ macro_rules! borrow_context {
     ($groups:ident, $account:expr, $timers:expr) => {
         $crate::context::Context {
             now: $groups.now,
-            limits: &$groups.config.limits,
+            limits: $groups.memory.limits(&$groups.config.limits),
             timers: $timers,
             random: &mut $groups.random,
             out: &mut $groups.out,
@@ -103,6 +104,18 @@ macro_rules! borrow_context {
     };
 }
 use borrow_context;
+
+/// Applies what the totals of [`Memory`](memory::Memory) allow. The pool sizes the catchups of several shards.
+macro_rules! review_memory {
+    ($groups:ident) => {
+        $groups.pace.allowed = $groups.memory.review(&$groups.config.limits);
+        if $groups.siblings.workers == 0 {
+            let max = $groups.memory.for_catchups(&$groups.config.limits);
+            $crate::groups::size_budget(&mut $groups.budget, max, &$groups.config.limits);
+        }
+    };
+}
+use review_memory;
 
 /// The replicas of one part of a node.
 #[derive(Debug)]
@@ -117,7 +130,8 @@ pub(crate) struct Groups {
     /// The messages for the coordinator.
     pub(crate) mail: VecDeque<ToCoordinator>,
     pub(crate) siblings: siblings::Siblings,
-    budget: Budget,
+    pub(crate) budget: Budget,
+    pub(crate) memory: memory::Memory,
     pub(crate) pace: Pace,
     pub(crate) batches: OpenBatches,
     pub(crate) usage: Usage,
@@ -149,13 +163,18 @@ pub(crate) struct Groups {
     pub(crate) journal: Journal,
 }
 
-/// Creates the catchup budget. One peer may use at most three quarters, so that a dead peer does
-/// not block the others.
+/// Creates the catchup budget.
 fn budget(limits: &Limits) -> Budget {
-    let max = limits.stream_catchups_in_flight.get();
+    let mut budget = Budget::new(u64::MAX, u64::MAX);
+    size_budget(&mut budget, limits.stream_catchups_in_flight.get(), limits);
+    budget
+}
+
+/// One peer may use at most three quarters, so that a dead peer does not block the others.
+pub(crate) fn size_budget(budget: &mut Budget, max: u64, limits: &Limits) {
     let max_per_peer = max - max / 4;
     inject_bug!(limits, CatchupTakesWholeBudget, max_per_peer = max);
-    Budget::new(max, max_per_peer)
+    budget.resize(max, max_per_peer);
 }
 
 impl Groups {
@@ -177,6 +196,7 @@ impl Groups {
             mail: VecDeque::new(),
             siblings,
             budget: budget(&config.limits),
+            memory: memory::Memory::default(),
             pace: Pace::default(),
             batches: OpenBatches::default(),
             usage: Usage::default(),
@@ -298,7 +318,7 @@ impl Groups {
 
     /// When the next group may flush, unless a write completes earlier; `None` if none waits.
     pub(crate) fn next_flush(&self) -> Option<Time> {
-        self.flushes.due(self.now, self.pace.options.flushes_in_flight)
+        self.flushes.due(self.now, &self.pace)
     }
 
     /// Does the work for the assignments that the steps since the last call may have left.

@@ -4,7 +4,7 @@ use super::charges::Charge;
 use super::group::{Group, StateMachine};
 use super::info::Names;
 use super::journal::Entry;
-use super::{Groups, borrow_context};
+use super::{Groups, borrow_context, review_memory};
 use crate::context::Context;
 use crate::ids::{GroupId, LoadId, Sequence};
 use crate::stream::{Reader, Stream};
@@ -68,7 +68,7 @@ impl Groups {
         };
         let context = borrow_context!(self, group.account, self.stretch.of(group, &self.config));
         let result = step(group, stream, context)?;
-        if group.raft.has_to_flush(&self.config.limits) {
+        if group.raft.has_to_flush(self.memory.limits(&self.config.limits)) {
             self.flushes.insert(id);
         }
         Some(result)
@@ -144,7 +144,7 @@ impl Groups {
         }
         match effect {
             Effect::Queued => {
-                if group.raft.has_to_flush(&self.config.limits) {
+                if group.raft.has_to_flush(self.memory.limits(&self.config.limits)) {
                     self.flushes.insert(id);
                 }
                 return;
@@ -182,6 +182,8 @@ impl Groups {
             }
         }
         self.footprint.update(group);
+        self.memory.update(group, self.pace.allowed, &self.config.limits);
+        review_memory!(self);
         self.pace.pairs.watch(group.raft.others());
         match &group.machine {
             StateMachine::Stream(stream) if stream.is_uncounted() => self.pace.uncounted.insert(id),
@@ -192,7 +194,7 @@ impl Groups {
         }
         group.other_deadline = group.deadline_besides_raft();
         let deadline = earliest!(group.raft.deadline(), group.other_deadline);
-        if group.raft.has_to_flush(&self.config.limits) {
+        if group.raft.has_to_flush(self.memory.limits(&self.config.limits)) {
             self.flushes.insert(id);
         }
         if !matches!(group.machine, StateMachine::Plain(_)) {

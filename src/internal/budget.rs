@@ -55,6 +55,12 @@ impl Budget {
         }
     }
 
+    /// Changes the limits. The bytes in flight may exceed the new ones for a while.
+    pub(crate) const fn resize(&mut self, max: u64, max_per_peer: u64) {
+        self.kick |= max > self.max;
+        (self.max, self.max_per_peer) = (max, max_per_peer);
+    }
+
     /// Bytes in flight on the whole node. Upstream: `gcbTotal`.
     pub const fn total(&self) -> u64 {
         self.in_flight

@@ -1,6 +1,7 @@
 //! Plumbing that all groups of a node share. The crate root re-exports these modules, hidden from
 //! the docs, for tests and the simulator.
 
+pub(crate) mod allowances;
 pub(crate) mod api_json;
 pub mod budget;
 pub(crate) mod client_link;

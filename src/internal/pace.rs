@@ -5,6 +5,7 @@ use alloc::collections::BTreeSet;
 use core::time::Duration;
 
 use crate::ids::GroupId;
+use crate::internal::allowances::Allowances;
 use crate::internal::cluster_facts::ClusterFacts;
 use crate::internal::contacts::Contacts;
 use crate::internal::fitness::Fitness;
@@ -20,6 +21,7 @@ pub struct Pace {
     pub(crate) next: Time,
     pub(crate) wall: WallClock,
     pub(crate) options: Options,
+    pub(crate) allowed: Allowances,
     pub(crate) pairs: Contacts,
     pub(crate) fitness: Fitness,
     /// See [`Event::DiskFull`](crate::event::Event::DiskFull).

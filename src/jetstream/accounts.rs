@@ -5,12 +5,13 @@
 //! is selected. Its parts also run retention and mirrors for the accounts without a connection.
 
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::JetStream;
 use super::agenda::Agenda;
 use super::api::subscribe_to_api;
-use super::link::{Link, account_of};
+use super::link::{Link, Subscriptions, account_of};
 use crate::cluster::assignments::Change;
 use crate::cluster::committed::Served;
 use crate::command::{Command, Report};
@@ -115,6 +116,15 @@ impl Accounts {
     /// The link of the account with this number.
     pub(crate) fn link(&self, number: usize) -> Option<&Link> {
         self.get(number).map(JetStream::link)
+    }
+
+    /// Gives an account the subscriptions that all shards read, or takes them back.
+    pub(crate) fn share_interest(&mut self, number: usize, shared: Option<&Arc<Subscriptions>>) {
+        let account = match number.checked_sub(1) {
+            Some(position) => self.further.get_mut(position),
+            None => Some(&mut self.global),
+        };
+        account.into_iter().for_each(|it| it.parts.link.interest.share(shared));
     }
 
     /// Whether this node leads a consumer of the global account, and takes its pulls and acks now.
@@ -304,7 +314,10 @@ impl Accounts {
             ToShard::Passed(account) => account,
             _ => ClientInfo::GLOBAL_ACCOUNT,
         };
-        let number = groups.out.account_number(name);
+        let number = match message {
+            ToShard::Interest(number, _) => number,
+            _ => groups.out.account_number(name),
+        };
         self.with(groups, number, |account, groups| account.hear(groups, message));
     }
 

@@ -24,6 +24,7 @@ use alloc::vec::Vec;
 
 pub(crate) use self::accounts::Accounts;
 use self::api::{Api, subscribe_to_api};
+pub(crate) use self::link::Subscriptions;
 use self::link::{Hop, Link, in_account, refuse_discarded, send_notice};
 use self::parts::Parts;
 use self::sourcing::Post;
@@ -92,11 +93,7 @@ impl JetStream {
             }
             ClientEvent::Interest { subject, queue, present } => {
                 self.parts.link.interest.set(&subject, queue, present);
-                self.parts.delivery.interest_changed(&subject);
-                if self.parts.link.interest.has_congestion() {
-                    self.resume_output(groups);
-                }
-                self.parts.transfers.wake();
+                self.hear(groups, ToShard::Interest(self.parts.link.number, subject));
             }
             ClientEvent::Discarded { subject, reply } => refuse_discarded(groups, &subject, &reply),
             ClientEvent::UseLongAckSubjects => self.parts.link.long_ack_subjects = true,
@@ -132,6 +129,7 @@ impl JetStream {
                 let limits = &mut groups.config.limits;
                 let most = limits.message_ceilings().map(|(_, ceiling)| ceiling);
                 limits.message = most.into_iter().fold(bytes, Ord::min);
+                groups.memory.derive_limits(limits);
             }
             ClientEvent::Capacity(server) => {
                 groups.pace.options.server.iter_mut().for_each(|own| own.clone_from(&server));
@@ -230,6 +228,13 @@ impl JetStream {
     fn hear(&mut self, groups: &mut Groups, message: ToShard) {
         let Parts { link, retention, .. } = &mut self.parts;
         match message {
+            ToShard::Interest(_, subject) => {
+                self.parts.delivery.interest_changed(&subject);
+                if self.parts.link.interest.has_congestion() {
+                    self.resume_output(groups);
+                }
+                self.parts.transfers.wake();
+            }
             ToShard::Committed(it) if it.account == link.account => {
                 self.api.note_committed(groups, *it)
             }

@@ -11,7 +11,8 @@ use crate::consumer::Consumer;
 use crate::event::Address;
 use crate::groups::Groups;
 use crate::groups::group::Group;
-use crate::ids::{GroupId, GroupName, Index, PeerId};
+use crate::groups::memory::{Held, MemoryUse};
+use crate::ids::{ByteCount, GroupId, GroupName, Index, PeerId};
 use crate::internal::client_link::ClientCounters;
 use crate::internal::work::Work;
 use crate::machine::{ACCOUNT, PlacedGroup};
@@ -114,7 +115,7 @@ impl Node {
 
     /// Bytes in flight for all stream catchups that the node serves. This exceeds
     /// [`Limits::stream_catchups_in_flight`](crate::limits::Limits::stream_catchups_in_flight) only
-    /// if a single catchup exceeds its shard's part of that.
+    /// by one read of each shard.
     pub const fn catchup_bytes(&self) -> u64 {
         self.pool.catchup_bytes()
     }
@@ -190,7 +191,7 @@ impl Node {
     }
 
     /// The name of a storage limit that the node's streams have reached, so that it refuses
-    /// publishes: `stored_bytes`, `max_file_store` or `max_memory_store`.
+    /// publishes: `stored_bytes`, `max_file_store`, `max_memory_store` or `max_memory`.
     pub fn reached_storage_limit(&self) -> Option<&'static str> {
         let ([memory, files], server) = (
             self.pool.home.groups.pace.stored_on_node(),
@@ -198,6 +199,8 @@ impl Node {
         );
         if memory.saturating_add(files) >= self.pool.home.groups.config.limits.stored_bytes.get() {
             Some("stored_bytes")
+        } else if self.pool.home.groups.pace.allowed.full.is_some() {
+            Some("max_memory")
         } else if files > server?.disk.get() {
             Some("max_file_store")
         } else {
@@ -270,5 +273,24 @@ impl Node {
             let group = GroupName::new("node").expect("the name has only letters");
             InvariantViolation { group, what }
         })
+    }
+}
+
+impl MemoryUse {
+    /// The bytes that a node holds for each purpose.
+    pub fn of(node: &Node) -> Self {
+        let all = || node.pool.shards().map(|it| &it.groups).chain([&node.coordinator.host.groups]);
+        let held = all().fold(Held::default(), |sum, groups| sum + groups.memory.own());
+        let recent: u64 = all().map(|groups| groups.out.clients.recent.bytes()).sum();
+        let accounts = node.pool.home.groups.out.links().count() as u32;
+        let backlog: u64 = (0..accounts).map(|number| node.account_backlog(number)).sum();
+        Self {
+            streams: ByteCount::new(held.streams),
+            logs: ByteCount::new(held.logs),
+            buffers: ByteCount::new(held.stores + backlog),
+            caches: ByteCount::new(held.indexes() + recent),
+            catchups: ByteCount::new(held.catchups + node.catchup_bytes()),
+            ..node.pool.home.groups.memory.summary()
+        }
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::config::{Config, GroupKind};
 use crate::event::Event;
-use crate::ids::GroupId;
+use crate::ids::{ByteCount, GroupId};
 use crate::options::{Options, Sharding};
 use crate::time::Duration;
 
@@ -34,6 +34,8 @@ pub struct Setup {
     /// The disk's record for [`Event::Generations`], which the program passes too. It needs `sets_aside`.
     /// Default: `None`, for a disk that keeps no such record.
     pub generations: Option<Bytes>,
+    /// See [`Event::Adapt`]. Default: `None`.
+    pub memory_budget: Option<ByteCount>,
 }
 
 impl Default for Setup {
@@ -47,6 +49,7 @@ impl Default for Setup {
             erases_ranges: true,
             sharding: Sharding::new(1),
             generations: None,
+            memory_budget: None,
         }
     }
 }
@@ -69,6 +72,7 @@ impl Setup {
             Event::WatchPeers { silence },
             Event::WatchFitness,
             Event::StartRelay,
+            Event::Adapt { memory_budget: self.memory_budget },
         ]);
         events.extend(self.sets_aside.then_some(Event::RecoverGroups));
         events.extend(self.generations.clone().filter(|_| self.sets_aside).map(Event::Generations));

@@ -6,9 +6,8 @@ use super::Pool;
 use super::job::Input;
 use crate::canary::inject_bug;
 use crate::event::{ClientEvent, Event, Request, Task};
-use crate::exchange::PeerMessage;
+use crate::exchange::{PeerMessage, ToShard};
 use crate::groups::siblings::HOME;
-use crate::ids::ByteCount;
 use crate::internal::client_link::Route;
 use crate::stream::header_field;
 
@@ -98,6 +97,11 @@ impl Pool {
 
     fn route(&mut self, mut event: Event) {
         let (now, mut to) = (self.home.groups.now, HOME);
+        if let Event::Client(event) = &event
+            && self.follow_interest(event)
+        {
+            return;
+        }
         match &mut event {
             Event::Client(_) => to = self.route_of_client(&event),
             Event::Submit { id, group, request } => {
@@ -164,9 +168,6 @@ impl Pool {
                 part.flushes_in_flight = part
                     .flushes_in_flight
                     .and_then(|it| NonZeroUsize::new(it.get().div_ceil(count)));
-                part.clients
-                    .iter_mut()
-                    .for_each(|it| it.cache = ByteCount::new(it.cache.get() / count as u64));
                 self.send_to_workers(&Event::Options(part));
             }
             Event::ServersNamed(names) => {
@@ -175,6 +176,30 @@ impl Pool {
             _ => self.send_to_workers(&event),
         }
         self.send(to, event);
+    }
+
+    /// Keeps the clients' subscriptions up to date. Returns whether that completes the event.
+    fn follow_interest(&mut self, event: &ClientEvent) -> bool {
+        let (account, event) = in_account(event);
+        let change = match event {
+            ClientEvent::Interest { subject, queue, present } => Some((subject, queue, *present)),
+            ClientEvent::Connected { .. } | ClientEvent::Disconnected => None,
+            _ => return false,
+        };
+        if !self.home.groups.out.clients.enabled || self.home.jetstream.link(account).is_none() {
+            return false;
+        } else if self.workers.iter().any(|it| it.shard.jetstream.link(account).is_none()) {
+            self.catch_up();
+        }
+        self.interest.change(account, &mut self.home, &mut self.workers, |all| match change {
+            Some((subject, queue, present)) => all.set(subject, queue.clone(), present),
+            None => *all = Default::default(),
+        });
+        let Some((subject, ..)) = change else { return false };
+        let (now, news) = (self.home.groups.now, || ToShard::Interest(account, subject.clone()));
+        self.workers.iter_mut().for_each(|worker| worker.push(now, Input::Message(news())));
+        self.home.hear(news());
+        true
     }
 
     /// Returns one shard that a client's event concerns, and sends copies to any others.

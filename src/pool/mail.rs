@@ -133,6 +133,7 @@ impl Pool {
             ToShard::Measure
             | ToShard::Survey(_)
             | ToShard::Advisory { .. }
+            | ToShard::Interest(..)
             | ToShard::Sibling(_) => {}
         }
         self.tell(to, message);

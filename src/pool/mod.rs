@@ -6,16 +6,20 @@
 //!
 //! * `events` routes the driver's events, and `mail` the messages of the coordinator and the shards.
 //! * `job` runs one worker, and `numbering` translates the ids of its commands.
+//! * `shares` divides the node's limits, and `interest` keeps the clients' subscriptions for all shards.
 
 mod events;
+mod interest;
 mod job;
 mod mail;
 mod numbering;
+mod shares;
 
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
+use self::interest::SharedInterest;
 pub(crate) use self::job::Inline;
 use self::job::Worker;
 pub use self::job::{Executor, Job};
@@ -26,7 +30,7 @@ use crate::config::{Config, ConfigError};
 use crate::event::Address;
 use crate::groups::Groups;
 use crate::groups::siblings::{HOME, Siblings, shard_of};
-use crate::ids::{ByteCount, GroupId};
+use crate::ids::GroupId;
 use crate::internal::client_link::Route;
 use crate::internal::hashed::HashMap;
 use crate::options::Sharding;
@@ -45,6 +49,7 @@ pub(crate) struct Pool {
     /// The worker that subscribes to each of the peers' subjects.
     subscribers: HashMap<Subject, usize>,
     mail: Mail,
+    interest: SharedInterest,
     /// The weight of the events that wait for a round.
     queued: u64,
     /// The atomic batches that they begin.
@@ -68,7 +73,8 @@ impl Pool {
     pub(crate) fn new(config: Config) -> Self {
         let home = Shard::new(config, Siblings::default());
         let (workers, subscribers, mail, queued, new_batches, routes, jobs) = Default::default();
-        Self { home, workers, subscribers, mail, queued, new_batches, routes, jobs }
+        let interest = SharedInterest::default();
+        Self { home, workers, subscribers, mail, interest, queued, new_batches, routes, jobs }
     }
 
     /// Creates the workers. It must precede every event.
@@ -87,13 +93,12 @@ impl Pool {
         for number in 1..=count {
             let mut config = home.config.clone();
             config.seed = Random::salt(config.seed, &format!("shard {number}"));
-            let budget = &mut config.limits.stream_catchups_in_flight;
-            *budget = ByteCount::new((budget.get() / count as u64).max(1));
             let mut shard = Shard::new(config, Siblings::new(number, count));
             shard.groups.out.is_of_worker = true;
             self.workers.push(Worker::new(shard));
         }
         self.groups_mut().for_each(|it| it.usage.unshared = Some(BTreeMap::new()));
+        self.share_totals();
         Ok(())
     }
 
@@ -181,6 +186,7 @@ impl Pool {
             (self.queued, self.new_batches) = (0, 0);
             return false;
         }
+        self.interest.lend(&mut self.workers);
         self.share_totals();
         // In one round, each worker could use all that is left of a limit.
         let home = &self.home.groups;
@@ -221,6 +227,7 @@ impl Pool {
 
     /// Has one worker handle its queued input. Only such a step opens groups, so their ids are unique.
     fn step(&mut self, number: usize) {
+        self.interest.lend(&mut self.workers);
         let (home, worker) = (&mut self.home.groups, &mut self.workers[number - 1]);
         if !worker.input.is_empty() {
             worker.shard.groups.groups_opened = home.groups_opened;
@@ -257,23 +264,5 @@ impl Pool {
         out.clients.counters.add(core::mem::take(&mut shard.groups.out.clients.counters));
         self.mail.collect(shard);
         self.pass_news(number);
-    }
-
-    /// Tells each shard what the others have taken of the node's limits.
-    fn share_totals(&mut self) {
-        let (mut stored, mut uncounted, mut batches, mut scrub) = ([0; 2], 0, 0, Time::ZERO);
-        for Groups { pace, batches: own, .. } in self.groups_mut() {
-            own.elsewhere = 0;
-            stored = [0, 1].map(|at| stored[at] + pace.stored[at]);
-            uncounted += pace.uncounted.len();
-            batches += own.count();
-            scrub = scrub.max(pace.next);
-        }
-        for Groups { pace, batches: own, .. } in self.groups_mut() {
-            pace.stored_elsewhere = [0, 1].map(|at| stored[at] - pace.stored[at]);
-            pace.is_counting_elsewhere = uncounted > pace.uncounted.len();
-            own.elsewhere = batches - own.count();
-            pace.next = scrub;
-        }
     }
 }

@@ -3,7 +3,8 @@
 //!
 //! Proposals are encoded directly into the append entry that will carry them. An append entry is
 //! sent when fewer than `Limits::append_entries_in_flight` are uncommitted, so batches grow under
-//! load. Only entries of the leader's own term count towards a commit (Raft paper, section 5.4.2).
+//! load. A full one need not wait while the [`Window`] has room. Only entries of the leader's own
+//! term count towards a commit (Raft paper, section 5.4.2).
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
@@ -19,6 +20,7 @@ use super::non_members::{Joining, Leaving};
 use super::progress::Progress;
 use super::reads::Question;
 use super::snapshot::Effect;
+use super::window::Window;
 use super::{Context, DropReason, Log, PeerStatus, Position, Raft, State, View, lend, view};
 use crate::canary::inject_bug;
 use crate::command::{Command, Destination, Report, Role};
@@ -44,6 +46,8 @@ pub(super) struct Leader {
     /// Unsent proposals, in append entries within the size limit. The last one is still open.
     waiting: VecDeque<Waiting>,
     waiting_bytes: u64,
+    /// The uncommitted records, if the node adapts its windows.
+    window: Window,
     /// Whether the last append entry sent ends in a batch that the first waiting one continues.
     continues: bool,
     /// Bytes of entries in the last append entry sent: the size estimate for the next one.
@@ -127,8 +131,21 @@ impl Leader {
 
     pub(super) fn release_memory(&mut self) {
         self.waiting.shrink_to_fit();
+        self.window.release_memory();
         // The first record after a sleep need not be as large as the last one before it.
         self.last_bytes = 0;
+    }
+
+    /// Whether the pipeline and the leader's disk take the first queued append entry.
+    fn may_send(&self, log: &Log, limits: &Limits) -> bool {
+        let records = log.last().index.since(log.commit());
+        // A catchup's window may be twice as large, so that a lagging follower gains on the leader.
+        let window = self.window.size().min(limits.follower_unwritten.get() / 2);
+        let is_full = self.waiting.len() > 1;
+        (records < limits.append_entries_in_flight as u64
+            || is_full
+                && self.window.in_flight() < window.saturating_sub(limits.append_entry_bytes.get()))
+            && log.accepts_proposals(limits)
     }
 
     /// Restarts the heartbeats after a sleep.
@@ -305,12 +322,10 @@ impl Raft {
         let State::Leader(leader) = &self.state else {
             return self.questions.is_due() && !self.stands_aside();
         };
-        let has_room =
-            self.last_index().since(self.log.commit()) < limits.append_entries_in_flight as u64;
         match leader.waiting.is_empty() {
             _ if self.rounds.wanted() => true,
             true => leader.announced < self.log.commit(),
-            false => has_room && self.log.accepts_proposals(limits),
+            false => leader.may_send(&self.log, limits),
         }
     }
 
@@ -318,9 +333,7 @@ impl Raft {
     /// a round for waiting reads. The node calls this after handling its events, so that one append
     /// entry carries all their proposals.
     pub fn flush(&mut self, context: &mut Context<'_>) {
-        let max = context.limits.append_entries_in_flight as u64;
-        while self.log.last().index.since(self.log.commit()) < max
-            && self.log.accepts_proposals(context.limits)
+        while self.state.leader().is_some_and(|it| it.may_send(&self.log, context.limits))
             && self.send_waiting(context)
         {}
         let State::Leader(leader) = &mut self.state else {
@@ -367,6 +380,9 @@ impl Raft {
     pub(super) fn send_append(&mut self, context: &mut Context<'_>, builder: AppendEntryBuilder) {
         let record = view!(self).next_record(builder, self.terms.current());
         self.broadcast(context, record.clone());
+        if let (true, State::Leader(leader)) = (context.pace.allowed.adapts, &mut self.state) {
+            leader.window.send(context.now, self.log.last().index.next(), record.len() as u64);
+        }
         self.log.append(self.terms.current(), record, context.out);
     }
 
@@ -479,7 +495,7 @@ impl Raft {
                 progress.round = progress.round.max(round);
             }
             self.rounds.end_if(|round| leader.confirms(view!(self), round));
-            self.advance_commit();
+            self.advance_commit(context.now);
             self.add_if_caught_up(context, peer);
         }
         Ok(())
@@ -531,7 +547,7 @@ impl Raft {
     }
 
     /// Commits the highest index that a quorum has reached, if its record is of the current term.
-    pub(super) fn advance_commit(&mut self) {
+    pub(super) fn advance_commit(&mut self, now: Time) {
         let State::Leader(leader) = &self.state else { return };
         if self.log.commit() >= self.log.last().index {
             return;
@@ -547,7 +563,8 @@ impl Raft {
         }
         let own_term = self.log.term(agreed) == Some(self.terms.current());
         inject_bug!(self, OldTermCommitted, own_term = true);
-        if own_term {
+        if let (true, State::Leader(leader)) = (own_term, &mut self.state) {
+            leader.window.acknowledge(now, agreed);
             self.log.commit_to(agreed);
         }
     }

@@ -42,6 +42,7 @@ mod leader;
 mod loaded;
 mod loads;
 mod log;
+mod log_memory;
 mod member_changes;
 mod membership;
 mod non_members;
@@ -63,6 +64,7 @@ mod startup;
 mod status;
 mod term;
 mod view;
+mod window;
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -102,6 +104,7 @@ pub use health::{Health, Lacking};
 pub(crate) use leader::APPEND_ENTRY_OVERHEAD;
 pub use leader::ProposeError;
 pub use log::Position;
+pub(crate) use log_memory::LogMemory;
 pub use membership::{Change, ChangeError, ChangeState, Membership};
 pub use quorum::Members;
 pub(crate) use read_index::ReadIndex;
@@ -416,7 +419,7 @@ impl Raft {
                     self.become_leader(context);
                 }
             }
-            State::Leader(_) => self.advance_commit(),
+            State::Leader(_) => self.advance_commit(context.now),
             State::Startup(_) | State::Halted(_) => {}
         }
     }

@@ -59,6 +59,7 @@ impl Fixture {
 
     pub(super) fn run<T>(&mut self, step: impl FnOnce(&mut Env<'_>) -> T) -> T {
         step(&mut Env {
+            adapts: false,
             view: view!(self),
             now: Time::ZERO,
             limits: &self.limits,

@@ -47,6 +47,8 @@ pub(crate) struct Env<'a> {
     pub(crate) view: &'a View<'a>,
     pub(crate) now: Time,
     pub(crate) limits: &'a Limits,
+    /// See [`Event::Adapt`](crate::event::Event::Adapt).
+    pub(crate) adapts: bool,
     pub(crate) timers: &'a Timers,
     pub(crate) random: &'a mut Random,
     pub(crate) out: &'a mut Outbox,
@@ -59,6 +61,7 @@ macro_rules! lend {
             view: $crate::raft::view!($member),
             now: $context.now,
             limits: $context.limits,
+            adapts: $context.pace.allowed.adapts,
             timers: $context.timers,
             random: $context.random,
             out: $context.out,

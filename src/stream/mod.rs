@@ -134,7 +134,7 @@ pub struct Stream {
     key: u64,
     /// A copy of the node's wall clock, for [`deadline`](Self::deadline).
     wall: WallClock,
-    contents: Contents,
+    pub(crate) contents: Contents,
     phase: Phase,
     suspension: resume::Suspension,
     /// The nanoseconds by which this server's wall clock is ahead of the last leader's.
@@ -163,9 +163,9 @@ pub struct Stream {
     compared: Option<Compared>,
     /// Which peers have every message, as far as this leader knows.
     completeness: PeerCompleteness,
-    snapshot: Option<PendingSnapshot>,
+    snapshot: Option<Box<PendingSnapshot>>,
     /// The result of the last catchup.
-    last_catchup: Option<CatchupProgress>,
+    last_catchup: Option<Box<CatchupProgress>>,
     remover: Remover,
     /// Refusals that hold only if a quorum confirms this leadership. The group takes them.
     pub(crate) unconfirmed: VecDeque<(crate::ids::RequestId, Bytes)>,
@@ -532,7 +532,7 @@ impl Stream {
         self.contents.persist_schedules_now(context.out, context.now);
         self.contents.write_mark(context.out);
         let through = self.contents.store.sync(context.out);
-        self.snapshot = Some(PendingSnapshot { index, term, data, through });
+        self.snapshot = Some(Box::new(PendingSnapshot { index, term, data, through }));
         self.snapshot_synced();
         true
     }
@@ -557,8 +557,11 @@ impl Stream {
     }
 
     fn snapshot_synced(&mut self) {
-        let synced = |pending: &mut PendingSnapshot| self.contents.store.is_synced(pending.through);
-        if let Some(PendingSnapshot { index, term, data, .. }) = self.snapshot.take_if(synced) {
+        let synced =
+            |pending: &mut Box<PendingSnapshot>| self.contents.store.is_synced(pending.through);
+        if let Some(PendingSnapshot { index, term, data, .. }) =
+            self.snapshot.take_if(synced).map(|it| *it)
+        {
             self.notices.push_back(Notice::Snapshot { index, term, data });
         }
     }

@@ -67,6 +67,7 @@ impl Stream {
     pub(crate) fn exchange_pages(&mut self, context: &mut Context<'_>) {
         let is_file = self.config.storage == StorageType::File;
         let Some(resident) = context.pace.resident_messages.filter(|_| is_file) else { return };
+        let resident = resident.min(context.pace.allowed.resident_messages.unwrap_or(u64::MAX));
         let index = &mut self.contents.index;
         // A key takes far more memory than its message, and a write to it would wait for the page.
         let keys = if self.config.max_msgs_per_subject > 0 { index.subjects() as u64 } else { 0 };

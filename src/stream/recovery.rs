@@ -57,7 +57,7 @@ impl Stream {
             #[cfg(feature = "canaries")]
             Some(Outcome::LogGivenUp) => return self.notices.push_back(Notice::LogGivenUp),
         };
-        (self.phase, self.last_catchup) = (Phase::Current, Some(progress));
+        (self.phase, self.last_catchup) = (Phase::Current, Some(progress.into()));
         if !self.rescan(context, &differing, "they are missing or do not match the server's") {
             // Any messages still missing cannot be fetched from any member.
             self.contents.complete_snapshot(context.out, context.now);
@@ -263,7 +263,7 @@ impl Stream {
     pub fn catchup(&self, now: Time) -> Option<CatchupProgress> {
         match &self.phase {
             Phase::CatchingUp(follower) => Some(follower.progress(&self.contents, now)),
-            _ => self.last_catchup.clone(),
+            _ => self.last_catchup.as_deref().cloned(),
         }
     }
 
@@ -287,7 +287,7 @@ impl Stream {
         progress.phase = failure.to_string();
         let turn = &mut Turn { context, contents: &mut self.contents, peers: &self.peers };
         self.phase = Phase::Stopped(follower.handle_failure(turn, &progress.phase));
-        self.last_catchup = Some(progress);
+        self.last_catchup = Some(progress.into());
     }
 
     /// Starts to replace the ascending, disjoint `runs` with messages from other members. Returns

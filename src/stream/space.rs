@@ -54,6 +54,9 @@ impl NoSpace {
         storage: StorageType,
         staged: u64,
     ) -> Result<(), Self> {
+        if let (StorageType::Memory, Some((stored, limit))) = (storage, context.pace.allowed.full) {
+            return Err(Self::OverCapacity { stored, setting: "75 % of the memory budget", limit });
+        }
         let Some(server) = &context.pace.options.server else { return Ok(()) };
         let [memory, files] = context.pace.stored_on_node();
         let (stored, setting, limit) = match storage {

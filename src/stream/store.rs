@@ -89,7 +89,7 @@ impl StoreQueue {
     }
 
     /// Bytes that the store has not written yet.
-    pub(super) const fn bytes(&self) -> u64 {
+    pub(crate) const fn bytes(&self) -> u64 {
         self.bytes
     }
 

@@ -5,6 +5,7 @@ mod administration;
 mod alternates;
 mod api;
 mod backup;
+mod budgets;
 #[path = "../support/cluster.rs"]
 mod cluster;
 mod consumer_steps;

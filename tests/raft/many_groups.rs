@@ -124,7 +124,7 @@ fn busy_groups_take_turns_with_larger_records() {
     const ROUNDS: usize = 60;
     let [unlimited, limited] = [0, 10].map(|max| {
         let mut cluster = with_flushes_in_flight(max);
-        cluster.fsync = [DELAY; 3];
+        cluster.fsync = [DELAY * 9 / 10; 3];
         for _ in 0..ROUNDS {
             cluster.propose_everywhere();
             cluster.wait(DELAY);
@@ -135,6 +135,24 @@ fn busy_groups_take_turns_with_larger_records() {
         cluster.records_written
     });
     assert!(limited * 5 < unlimited, "{limited} records, and {unlimited} without a limit");
+}
+
+#[test]
+fn on_a_slow_disk_all_groups_share_the_next_fsync() {
+    let (mut cluster, fsync) = (with_flushes_in_flight(32), DELAY * 10);
+    cluster.fsync = [fsync; 3];
+    let fsyncs: Vec<_> = (1..=3)
+        .map(|round| {
+            cluster.propose_everywhere();
+            let is_applied = |cluster: &mut Cluster| {
+                cluster.wait(fsync + DELAY * 3);
+                cluster.least_applied(0) == round
+            };
+            (1..).find(|_| is_applied(&mut cluster)).unwrap()
+        })
+        .collect();
+    // The first fsync shows that the disk is slow.
+    assert_eq!(fsyncs, [2, 1, 1]);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use jetwake::command::Role;
 use jetwake::node::health::GroupHealth;
 use jetwake::node::names::Kind;
 use jetwake::raft::{Catchup, Gap};
+use jetwake::status::MemoryUse;
 use jetwake_disk::Usage;
 use jetwake_net::transport::Counters;
 use serde_json::Value;
@@ -89,6 +90,7 @@ impl Scrape {
         self.streams(&mut out);
         self.consumers(&mut out);
         self.totals(&mut out);
+        self.memory(&mut out);
         self.disk(&mut out);
         self.nats_clients(&mut out);
         self.transport(&mut out);
@@ -180,6 +182,34 @@ impl Scrape {
             ([("kind", "consumer")], health.assigned_consumers),
         ];
         out.gauge("meta_assignments", "Streams or consumers that clients have created.", assigned);
+    }
+
+    fn memory(&self, out: &mut Families) {
+        let MemoryUse { budget, streams, logs, buffers, caches, catchups, is_short, .. } =
+            self.sample.memory;
+        let clients = self.listener.as_ref().and_then(|varz| varz["client_memory"].as_u64());
+        let parts = [
+            ("streams", streams),
+            ("logs", logs),
+            ("buffers", buffers),
+            ("caches", caches),
+            ("catchups", catchups),
+        ];
+        let parts = parts
+            .map(|(part, bytes)| (part, bytes.get()))
+            .into_iter()
+            .chain(clients.map(|it| ("clients", it)));
+        out.gauge(
+            "memory_bytes",
+            "Bytes that a part of the server holds.",
+            parts.map(|(part, bytes)| ([("part", part)], bytes)),
+        );
+        out.gauge(
+            "memory_budget_bytes",
+            "The memory budget, or 0 without one.",
+            [([], budget.unwrap_or_default().get())],
+        );
+        out.gauge("memory_short", "1 while the budget slows publishers.", [([], is_short.into())]);
     }
 
     fn disk(&self, out: &mut Families) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use jetwake::node::health::Checkup;
 use jetwake::node::names::{Kind, Names};
 use jetwake::node::{ClientCounters, Node};
+use jetwake::status::MemoryUse;
 use jetwake::{GroupId, Time};
 use jetwake_net::transport::{Counters, Drops, Transport};
 use tokio::sync::oneshot;
@@ -76,6 +77,7 @@ pub struct Sample {
     pub(crate) counters: Arc<Counters>,
     pub(crate) drops: Arc<Drops>,
     pub(crate) catchup_bytes: u64,
+    pub(crate) memory: MemoryUse,
     pub(crate) certificate_expires: Option<Time>,
     /// Whether the connection for NATS clients is up; `None` if the node has none.
     pub(crate) nats_connected: Option<bool>,
@@ -120,6 +122,7 @@ impl Sample {
             drops: Arc::clone(transport.drops()),
             certificate_expires: transport.certificate_expires(),
             catchup_bytes: node.catchup_bytes(),
+            memory: MemoryUse::of(node),
             nats_connected: transport.client_options().and(node.clients_connected()),
             nats: node.client_counters().clone(),
             nats_backlog: node.client_backlog(),

@@ -14,6 +14,7 @@ use jetwake::options::AccountOptions;
 use jetwake_net::nkey::public_key;
 use jetwake_router::{Limits, Role};
 use jetwake_tokio::disk::KeySources;
+use jetwake_tokio::memory_budget::MemoryBudget;
 use jetwake_tokio::settings::{
     Account, DEFAULT_CLUSTER, JetStream, RawSettings, ServerConfig, Sources,
 };
@@ -96,8 +97,11 @@ pub struct Config {
     /// The file that records the node's run for `jetwake replay`, if any. It is not encrypted.
     pub trace_file: Option<PathBuf>,
     /// The number of shards for the streams that clients create, each with a thread: 1 to 64. By default,
-    /// it is `JETWAKE_THREADS`, or else half of the cores and at most 8.
+    /// it is `JETWAKE_THREADS`, or else 1.
     pub threads: Option<usize>,
+    /// The memory budget of the process in bytes; zero for none. By default, it is the lower of
+    /// `GOMEMLIMIT` and the limit of the process's cgroup.
+    pub max_memory: Option<u64>,
     /// For the program: the file for its process ID.
     pub pid_file: Option<PathBuf>,
     /// For the program: the directory for a file with its addresses.
@@ -160,6 +164,7 @@ impl Config {
             node: RawSettings::default(),
             trace_file: None,
             threads: None,
+            max_memory: None,
             pid_file: None,
             ports_file_dir: None,
             log_file: None,
@@ -394,7 +399,7 @@ impl Config {
             self.add_cluster(&mut config)?;
         }
         config.trace.clone_from(&self.trace_file);
-        config.threads = self.threads;
+        (config.threads, config.max_memory) = (self.threads, self.max_memory);
         config.jetstream.insert(jetstream.clone()).accounts.clone_from(&self.accounts);
         if !self.node.limits.contains_key("message") {
             let limit = &mut config.settings.limits.message;
@@ -405,6 +410,10 @@ impl Config {
                 .max(jetwake::ids::ByteCount::new(self.limits.max_payload.min(most) as u64));
         }
         Ok(Some(config))
+    }
+
+    pub(crate) fn memory_budget(&self) -> Result<Option<MemoryBudget>, ServeError> {
+        MemoryBudget::find(self.max_memory).map_err(|error| self.refuse("max_memory", error.why))
     }
 }
 

@@ -12,12 +12,15 @@ use jetwake::event::ClientEvent;
 use jetwake::options::ClientOptions;
 use jetwake_net::transport::LocalClients;
 use jetwake_router::Router;
+use jetwake_tokio::memory_budget::MemoryBudget;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::shared::Shared;
 
 /// An account's backlog at which the node takes no more of its events, so that publishers stall.
 const MAX_BACKLOG: u64 = 16 << 20;
+/// The divisor of the memory budget that lowers it.
+const BACKLOG_PART: u64 = 32;
 /// Maximum duration of such a pause. Then the node gets the messages and refuses what exceeds its
 /// own limit, so that one stream without a quorum does not block the others.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
@@ -42,8 +45,11 @@ pub(crate) struct Link {
 }
 
 /// The accounts with a large backlog, each with the end of its pause.
-#[derive(Debug, Default)]
-struct Pauses(BTreeMap<u32, Pin<Box<Sleep>>>);
+#[derive(Debug)]
+struct Pauses {
+    max_backlog: u64,
+    ends: BTreeMap<u32, Pin<Box<Sleep>>>,
+}
 
 impl Pauses {
     /// Takes an account's events of this turn.
@@ -53,11 +59,11 @@ impl Pauses {
         number: u32,
         backlog: u64,
     ) -> impl Iterator<Item = ClientEvent> {
-        let is_paused = backlog >= MAX_BACKLOG
+        let is_paused = backlog >= self.max_backlog
             && Instant::now()
-                < self.0.entry(number).or_insert_with(|| Box::pin(sleep(MAX_PAUSE))).deadline();
-        if backlog < MAX_BACKLOG {
-            self.0.remove(&number);
+                < self.ends.entry(number).or_insert_with(|| Box::pin(sleep(MAX_PAUSE))).deadline();
+        if backlog < self.max_backlog {
+            self.ends.remove(&number);
         }
         let next = move || {
             (!is_paused || router.has_node_alert(number)).then(|| router.node_event(number))?
@@ -83,11 +89,13 @@ impl Waiting {
 }
 
 impl Link {
-    pub(crate) fn new(shared: Arc<Shared>, cluster: &str) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, cluster: &str, budget: Option<MemoryBudget>) -> Self {
         let mut options = ClientOptions::default();
         options.cluster = cluster.into();
         let names = shared.with(|state| state.router.identity().accounts.clone());
-        let (connected, pauses, has_taken, commands) = Default::default();
+        let max_backlog = MemoryBudget::part(budget, BACKLOG_PART, MAX_BACKLOG);
+        let pauses = Pauses { max_backlog, ends: BTreeMap::new() };
+        let (connected, has_taken, commands) = Default::default();
         Self { shared, options, names, connected, pauses, has_taken, commands }
     }
 }
@@ -106,8 +114,8 @@ impl LocalClients for Link {
     }
 
     fn poll_ready(&mut self, context: &mut Context<'_>, backlogs: &[u64]) -> Poll<()> {
-        let pauses = &mut self.pauses.0;
-        pauses.retain(|number, _| backlogs.get(*number as usize) >= Some(&MAX_BACKLOG));
+        let Pauses { max_backlog, ends: pauses } = &mut self.pauses;
+        pauses.retain(|number, _| backlogs.get(*number as usize) >= Some(max_backlog));
         let paused = pauses
             .iter_mut()
             .filter_map(|(number, end)| end.as_mut().poll(context).is_pending().then_some(*number));

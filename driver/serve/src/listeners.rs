@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jetwake_router::{Identity, Limits, Listener};
+use jetwake_tokio::memory_budget::MemoryBudget;
 use rustix::net::{AddressFamily, SocketType, sockopt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -18,6 +19,9 @@ use crate::login::{Gate, check_stays_mapped};
 use crate::reload::{check_stays_closed, describe};
 use crate::server::most_sockets;
 use crate::shared::Shared;
+
+/// The divisor of the memory budget that gives the default `max_client_memory`.
+const CLIENTS_PART: u64 = 4;
 
 /// The length of the queue of connections that wait to be accepted.
 const BACKLOG: i32 = 4096;
@@ -133,7 +137,15 @@ impl Addresses {
         gate: &Gate,
         identity: Identity,
     ) -> Result<(Identity, Limits), ServeError> {
-        let (mut identity, limits) = describe(config, gate, self.standard, identity)?;
+        let (mut identity, mut limits) = describe(config, gate, self.standard, identity)?;
+        if limits.max_client_memory == Limits::default().max_client_memory {
+            let part = MemoryBudget::part(
+                config.memory_budget()?,
+                CLIENTS_PART,
+                limits.max_client_memory as u64,
+            );
+            limits.max_client_memory = (part as usize).max(limits.max_payload.saturating_mul(2));
+        }
         if let (Some(address), Some(view), Some(websocket)) =
             (self.websocket, config.for_websocket(), &gate.websocket)
         {

@@ -85,6 +85,7 @@ pub(crate) fn needing_restart(old: &Config, new: &Config) -> Result<Vec<String>,
         ("cluster.name", old.cluster_name() != new.cluster_name()),
         ("trace_file", old.trace_file != new.trace_file),
         ("threads", old.threads != new.threads),
+        ("max_memory", old.max_memory != new.max_memory),
         ("pid_file", old.pid_file != new.pid_file),
         ("ports_file_dir", old.ports_file_dir != new.ports_file_dir),
     ];

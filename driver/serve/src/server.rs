@@ -137,7 +137,8 @@ impl Server {
         let mut idle_monitor = None;
         if let Some(node) = node {
             let domain = config.domain.clone();
-            let link = Link::new(Arc::clone(&shared), config.cluster_name());
+            let link =
+                Link::new(Arc::clone(&shared), config.cluster_name(), config.memory_budget()?);
             let (in_memory, (started, start)) = (config.store_dir.is_none(), oneshot::channel());
             let (stop, failure) = (stopped(phases.clone()), failed.clone());
             spawn("node", (failed.clone(), node_runs), move || async move {

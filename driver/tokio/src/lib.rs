@@ -30,6 +30,8 @@
 pub mod clock;
 pub mod embed;
 #[doc(hidden)]
+pub mod memory_budget;
+#[doc(hidden)]
 pub mod open_files;
 pub mod runtime;
 pub mod server;

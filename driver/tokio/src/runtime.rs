@@ -16,7 +16,7 @@ mod requests;
 pub(crate) mod threads;
 mod throttle;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +32,7 @@ use jetwake::node::{Node, health};
 use jetwake::options::{ClientOptions, Options};
 use jetwake::subject::Subject;
 use jetwake::time::Time;
+use jetwake::wire::StorageType;
 use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -215,6 +216,8 @@ pub struct Runtime<S> {
     /// The meta record that the formation has last seen, and the time.
     followed: (Option<jetwake::ids::Index>, Time),
     throttle: LogThrottle,
+    /// The groups in memory, whose frequent snapshots are routine.
+    in_memory: BTreeSet<GroupId>,
     pub(crate) monitor: Option<Monitor>,
     /// The reason for which the node must stop.
     conflict: Option<String>,
@@ -268,6 +271,7 @@ impl<S: Storage> Runtime<S> {
             addresses: Addresses::default(),
             followed: (None, Time::ZERO),
             throttle: LogThrottle::default(),
+            in_memory: BTreeSet::new(),
             monitor: None,
             conflict: None,
             storage_limit_logged: None,
@@ -577,7 +581,8 @@ impl<S: Storage> Runtime<S> {
                             }
                         }
                     }
-                    log::report(&self.names, group, &report);
+                    let in_memory = group.is_some_and(|it| self.in_memory.contains(&it));
+                    log::report(&self.names, group, in_memory, &report);
                 }
                 Command::Write { .. }
                 | Command::Load { .. }
@@ -621,12 +626,14 @@ impl<S: Storage> Runtime<S> {
 
     /// Updates the names and the statistics for a command that opens or closes a group.
     fn note_group(&mut self, command: &Command) {
-        if let Command::OpenGroup { group, name, .. } = command {
+        if let Command::OpenGroup { group, name, storage } = command {
+            self.in_memory.extend((*storage == StorageType::Memory).then_some(*group));
             self.names.opened(&self.node, *group, name);
             if let Some(stream) = self.names.stream(*group) {
                 tracing::info!(target: LOG, group = &*printable(stream), id = %name, "opening the replica");
             }
         } else if let Command::CloseGroup(group) = *command {
+            self.in_memory.remove(&group);
             self.monitor.iter_mut().for_each(|it| it.commits.closed(group));
             if let Some(named) = self.names.closed(group).filter(|it| it.kind == Kind::Stream) {
                 tracing::info!(target: LOG, group = &*printable(&named.name), "replica closed");

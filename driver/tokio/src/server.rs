@@ -29,9 +29,9 @@ use std::sync::Arc;
 use jetwake::command::Command;
 use jetwake::config::ConfigError;
 use jetwake::event::{Event, Opened};
-use jetwake::ids::{GroupId, GroupName, PeerId};
+use jetwake::ids::{ByteCount, GroupId, GroupName, PeerId};
 use jetwake::memory::MemoryDisk;
-use jetwake::node::Node;
+use jetwake::node::{Node, Setup};
 use jetwake::wire::StorageType;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
@@ -41,13 +41,14 @@ use crate::client::META_GROUP;
 use crate::clock::Clock;
 use crate::disk::{Disk, DiskError, Owner};
 use crate::embed::{Hub, JetStreamHandle, StreamHandle};
+use crate::memory_budget::MemoryBudget;
 use crate::monitor::{About, Monitor};
 use crate::runtime::{Observer, Runtime, RuntimeError, Storage};
 use crate::settings::{ServerConfig, Settings};
 use crate::trace_file::TraceFile;
 use crate::transport::PeerTransport;
 use crate::transport::tls::{Security, TlsError};
-use crate::transport::{self, Inbound, Transport, TransportError, TransportSettings};
+use crate::transport::{self, Bounds, Inbound, Transport, TransportError, TransportSettings};
 use crate::{LOG, open_files, randomness};
 
 /// An error that prevents a node from starting or from reloading its settings.
@@ -239,6 +240,7 @@ impl<S: Storage> StorageServer<S> {
         }
         server.check_accounts(attach.is_some())?;
         let shards = crate::runtime::threads::shard_count(server.threads)?;
+        let budget = MemoryBudget::find(server.max_memory)?;
         let mut config = server.core(seed)?;
         config.domain = domain.unwrap_or(config.domain);
         if let PeerTransport::Nats(access) = &settings.way {
@@ -253,6 +255,7 @@ impl<S: Storage> StorageServer<S> {
         let mut observer = server.trace.clone().map(create).transpose()?;
         let names: Vec<GroupName> = config.groups.iter().map(|group| group.name.clone()).collect();
         let mut transport = settings.transport(security, seed);
+        fit_queues(&mut transport.bounds, budget);
         if own.is_none() {
             transport.bounds.clients = max_clients(&transport, names.len())?;
         }
@@ -305,6 +308,10 @@ impl<S: Storage> StorageServer<S> {
             transport: transport.reloader(),
             capacity: capacity.filter(|_| has_listener),
         };
+        if let Some(MemoryBudget { bytes, source }) = budget {
+            tracing::info!(target: LOG, "the memory budget is {} MiB, from {source}", bytes >> 20);
+            apply_budget(&mut setup, budget);
+        }
         setup.sharding.count = shards;
         if shards > 1 && server.jetstream.is_some() {
             tracing::info!(target: LOG, "streams run in {shards} shards");
@@ -353,6 +360,22 @@ impl<S: Storage> StorageServer<S> {
     /// Those of [`Runtime::run`].
     pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), RuntimeError> {
         self.runtime.run(self.inbound, self.disk, stop).await
+    }
+}
+
+/// Limits the queues for each peer and client to a part of the memory budget.
+fn fit_queues(bounds: &mut Bounds, budget: Option<MemoryBudget>) {
+    for (bytes, divisor) in [(&mut bounds.peer_queue, 8), (&mut bounds.client_bytes, 32)] {
+        *bytes = MemoryBudget::part(budget, divisor, *bytes as u64) as usize;
+    }
+}
+
+/// Passes the memory budget to the node, and limits its backlog and its cache to a part of that.
+fn apply_budget(setup: &mut Setup, budget: Option<MemoryBudget>) {
+    setup.memory_budget = budget.map(|it| ByteCount::new(it.bytes));
+    let Some(clients) = &mut setup.options.clients else { return };
+    for (bytes, divisor) in [(&mut clients.backlog, 8), (&mut clients.cache, 64)] {
+        *bytes = ByteCount::new(MemoryBudget::part(budget, divisor, bytes.get()));
     }
 }
 

@@ -23,7 +23,7 @@ type Key = (GroupId, Sequence);
 #[derive(Debug, Default)]
 pub(crate) struct Recent {
     /// Maximum bytes.
-    pub(crate) capacity: u64,
+    capacity: u64,
     records: BTreeMap<Key, Bytes>,
     /// Each insertion and its bytes, which count until it leaves this queue.
     order: VecDeque<(Key, u64)>,
@@ -32,6 +32,23 @@ pub(crate) struct Recent {
 }
 
 impl Recent {
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Sets the maximum bytes, and drops the oldest copies beyond them.
+    pub(crate) fn resize(&mut self, capacity: u64) {
+        self.capacity = capacity;
+        self.evict();
+    }
+
+    fn evict(&mut self) {
+        while let Some((key, bytes)) = self.order.pop_front_if(|_| self.bytes > self.capacity) {
+            self.records.remove(&key);
+            self.bytes -= bytes;
+        }
+    }
+
     pub(crate) fn get(&self, group: GroupId, sequence: Sequence) -> Option<&Bytes> {
         self.records.get(&(group, sequence))
     }
@@ -48,10 +65,7 @@ impl Recent {
             return;
         }
         self.bytes += bytes;
-        while let Some((key, bytes)) = self.order.pop_front_if(|_| self.bytes > self.capacity) {
-            self.records.remove(&key);
-            self.bytes -= bytes;
-        }
+        self.evict();
         self.records.insert((group, sequence), Bytes::copy_from_slice(record));
         self.order.push_back(((group, sequence), bytes));
     }

@@ -3,6 +3,7 @@
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
+use alloc::sync::Arc;
 
 use bytes::Bytes;
 
@@ -55,7 +56,7 @@ impl Captured {
 }
 
 /// The subscriptions to one subject. Most subjects have no queue group, and then allocate nothing.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Queues {
     has_plain: bool,
     /// The number of the subject's tokens that are no wildcards.
@@ -64,17 +65,19 @@ struct Queues {
 }
 
 /// A set of subjects with queue groups. An empty name stands for plain subscriptions.
-#[derive(Debug, Default)]
-struct Subscriptions {
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Subscriptions {
     subjects: FilterTree<Queues>,
     count: usize,
+    /// Whether a subscription has found no room.
+    incomplete: bool,
 }
 
 impl Subscriptions {
-    /// Returns false if there is no room for the subscription.
-    fn set(&mut self, subject: &[u8], queue: Bytes, present: bool) -> bool {
+    pub(crate) fn set(&mut self, subject: &[u8], queue: Bytes, present: bool) {
         if present && self.count >= MAX_SUBSCRIPTIONS {
-            return false;
+            self.incomplete = true;
+            return;
         }
         let mut queues = self.subjects.remove(subject).unwrap_or_default();
         let tokens = subject.split(|byte| *byte == b'.');
@@ -88,12 +91,19 @@ impl Subscriptions {
         if queues.has_plain || !queues.names.is_empty() {
             self.subjects.insert(subject, queues);
         }
-        true
     }
 
     /// Among those that receive a subject, the most literal tokens, and how many have that number.
     fn closest(&self, subject: &[u8]) -> Option<(u32, usize)> {
-        let mut found = None;
+        self.closest_with(None, subject)
+    }
+
+    /// Like [`closest`](Self::closest), including the result from another set.
+    fn closest_with(
+        &self,
+        mut found: Option<(u32, usize)>,
+        subject: &[u8],
+    ) -> Option<(u32, usize)> {
         self.subjects.matching(subject, &mut |it| {
             let equal =
                 found.filter(|(most, _)| *most == it.literals).map_or(0, |(_, count)| count);
@@ -107,19 +117,30 @@ impl Subscriptions {
 /// The subscriptions of an account's clients.
 #[derive(Debug, Default)]
 pub(crate) struct Interest {
-    all: Subscriptions,
+    /// With several shards, only the inboxes of this one's relay.
+    own: Subscriptions,
+    /// The index that all shards read, if there are several.
+    shared: Option<Arc<Subscriptions>>,
     /// Those whose subscribers have too much unsent output.
     congested: Subscriptions,
     /// Those with a subscriber to which nothing more can be sent.
     blocked: Subscriptions,
-    incomplete: bool,
     version: u64,
 }
 
 impl Interest {
     pub(crate) fn set(&mut self, subject: &[u8], queue: Bytes, present: bool) {
-        self.incomplete |= !self.all.set(subject, queue, present);
+        self.own.set(subject, queue, present);
         self.version += 1;
+    }
+
+    pub(crate) fn share(&mut self, shared: Option<&Arc<Subscriptions>>) {
+        self.shared = shared.cloned();
+        self.version += 1;
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Subscriptions> {
+        core::iter::once(&self.own).chain(self.shared.as_deref())
     }
 
     pub(crate) fn set_congested(&mut self, subject: &[u8], queue: Bytes, congested: bool) {
@@ -137,14 +158,16 @@ impl Interest {
     /// Whether a subscription to a subject is blocked, or all its readers are congested. The readers
     /// are the most specific subscriptions. An observer neither pauses them nor makes them overflow.
     pub(crate) fn is_congested(&self, subject: &[u8]) -> bool {
-        let are_all = |slow| Some(slow) >= self.all.closest(subject);
+        let are_all =
+            |slow| Some(slow) >= self.all().fold(None, |found, it| it.closest_with(found, subject));
         self.has_congestion()
             && (self.blocked.closest(subject).is_some()
                 || self.congested.closest(subject).is_some_and(are_all))
     }
 
+    /// The owner of the shared index clears that.
     pub(crate) fn clear(&mut self) {
-        *self = Self { version: self.version + 1, ..Self::default() };
+        *self = Self { shared: self.shared.take(), version: self.version + 1, ..Self::default() };
     }
 
     /// A number that changes whenever the subscriptions do.
@@ -158,14 +181,14 @@ impl Interest {
         // subscriptions. It prefixes their reply subjects with `_GR_.<cluster>.<server>.`.
         let routed = subject.strip_prefix(b"_GR_.");
         let inbox = routed.and_then(|rest| rest.splitn(3, |byte| *byte == b'.').nth(2));
-        self.incomplete || self.all.closest(inbox.unwrap_or(subject)).is_some()
+        self.all().any(|it| it.incomplete || it.closest(inbox.unwrap_or(subject)).is_some())
     }
 
     /// Whether there is a subscription to exactly this subject in this queue group. As in
     /// nats-server, a wildcard subscription does not start a push consumer.
     pub(crate) fn has(&self, subject: &[u8], queue: &[u8]) -> bool {
         let has = |it: &Queues| it.has_plain && queue.is_empty() || it.names.contains(queue);
-        self.incomplete || self.all.subjects.get(subject).is_some_and(has)
+        self.all().any(|it| it.incomplete || it.subjects.get(subject).is_some_and(has))
     }
 }
 

@@ -25,6 +25,7 @@ pub(super) use self::advisory::{Asset, capturing};
 use self::audit::Audit;
 use self::bulk::Bulk;
 use self::fast_batch::FastBatches;
+pub(crate) use self::interest::Subscriptions;
 pub(super) use self::interest::{Captured, Interest};
 use self::pending::PendingRequests;
 pub(super) use self::pending::refuse_discarded;
@@ -163,7 +164,7 @@ impl Link {
             return false;
         };
         groups.out.clients.enable(options.leaf, &groups.config.domain);
-        groups.out.clients.recent.capacity = options.cache.get();
+        groups.out.clients.recent.resize(options.cache.get());
         let started = groups.wall_time();
         for (id, group) in (0..).map(GroupId).zip(groups.config.groups.clone()) {
             let GroupKind::Stream(config) = group.kind else { continue };

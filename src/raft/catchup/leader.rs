@@ -3,12 +3,12 @@
 //!
 //! Each session has its own window and never blocks the others. The window starts small and doubles
 //! with each progress report, up to `Limits::log_catchup_in_flight`, so little is wasted on a
-//! follower that keeps restarting its catchup. nats-server sends no progress reports, but requests
+//! follower that keeps restarting its catchup. It is larger if the measured [`Window`] is.
+//! nats-server sends no progress reports, but requests
 //! a new catchup after the last record it received, so the window outlives its session. Every entry
 //! carries the leader's term, so that followers ignore a deposed leader's session.
 
 use alloc::boxed::Box;
-use alloc::collections::VecDeque;
 use alloc::format;
 
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use crate::limits::Limits;
 use crate::raft::leader::append_entry_of;
 use crate::raft::progress::Progress;
 use crate::raft::snapshot::{Body, Effect, InlineSnapshot, Snapshots};
+use crate::raft::window::Window;
 use crate::raft::{Env, Load, Loads, Position, View, send_to};
 use crate::subject::{self, Subject};
 use crate::time::Time;
@@ -40,9 +41,8 @@ pub(crate) struct CatchupSession {
     end: Index,
     /// The snapshot that the follower fetches in chunks before it receives records.
     pub(super) transfer: Option<OutgoingTransfer>,
-    /// The index and size of each record sent but not yet durable on the follower, ascending.
-    sent: VecDeque<(Index, u64)>,
-    in_flight: u64,
+    /// The records that were sent, and are not yet durable on the follower.
+    sent: Window,
     unacked: Unacked,
     /// Maximum bytes in flight. Once the window is at its maximum, a few records may be in flight
     /// regardless of their size.
@@ -72,10 +72,20 @@ impl CatchupSession {
 
     /// Whether one more record may be sent. A lagging follower must not receive records more slowly
     /// than an up-to-date one, which has several live entries in flight.
-    fn has_capacity(&self, limits: &Limits) -> bool {
-        let grown = self.window >= limits.log_catchup_in_flight.get();
-        let records = self.sent.len() as u64;
-        self.in_flight < self.window || grown && records < limits.log_catchup_records()
+    fn has_capacity(&self, env: &Env<'_>) -> bool {
+        let grown = self.window >= env.limits.log_catchup_in_flight.get();
+        self.room(env) > 0 || grown && self.sent.records() < env.limits.log_catchup_records()
+    }
+
+    /// The bytes that the window has left.
+    fn room(&self, Env { limits, adapts, .. }: &Env<'_>) -> u64 {
+        let measured = if *adapts { self.sent.size() } else { 0 };
+        let doubled = self.window.min(limits.log_catchup_in_flight.get());
+        doubled.max(measured.min(limits.follower_unwritten.get())).saturating_sub(self.in_flight())
+    }
+
+    pub(crate) const fn in_flight(&self) -> u64 {
+        self.sent.in_flight()
     }
 
     /// Whether an ack of a live entry reaches the end of the log at the time of the request, and is
@@ -164,8 +174,7 @@ impl CatchupSender<'_, '_> {
             next,
             end: self.env.view.log.last().index,
             transfer,
-            sent: VecDeque::new(),
-            in_flight: 0,
+            sent: Window::default(),
             unacked: Unacked::default(),
             window,
             loading,
@@ -190,7 +199,7 @@ impl CatchupSender<'_, '_> {
         };
         if reads {
             (session.inbox, session.end) = (inbox.clone(), end);
-            (session.sent, session.in_flight) = (VecDeque::new(), 0);
+            session.sent = Window::default();
             session.from = index;
             session.unacked = Unacked::default();
             session.extend_deadline(self.env);
@@ -266,12 +275,11 @@ impl CatchupSender<'_, '_> {
                 let (inbox, index) = (session.inbox.clone(), session.next.previous());
                 return self.start(index, inbox);
             }
-            if !session.has_capacity(self.env.limits) || session.next > last {
+            if !session.has_capacity(self.env) || session.next > last {
                 break;
             }
             let Some(record) = self.env.view.log.record(session.next).cloned() else {
-                let capacity = session.window.saturating_sub(session.in_flight);
-                let max = ByteCount::new(self.env.limits.load.get().min(capacity));
+                let max = ByteCount::new(self.env.limits.load.get().min(session.room(self.env)));
                 let load = self.env.out.load(self.env.view.group, session.next, last, max);
                 session.loading = Some(self.loads.insert(load, Load::Catchup(self.peer)));
                 return None;
@@ -281,7 +289,7 @@ impl CatchupSender<'_, '_> {
             }
         }
         self.send_end_marker();
-        self.progress.session.take_if(|session| session.next > last && session.sent.is_empty());
+        self.progress.session.take_if(|session| session.next > last && session.sent.records() == 0);
         None
     }
 
@@ -313,8 +321,7 @@ impl CatchupSender<'_, '_> {
         let session = self.progress.session.as_mut()?;
         let bytes = payload.len() as u64;
         self.progress.last_session = (session.next, session.window);
-        session.sent.push_back((session.next, bytes));
-        session.in_flight += bytes;
+        session.sent.send(self.env.now, session.next, bytes);
         let index = session.next;
         session.next = index.next();
         self.send_part(index, payload);
@@ -332,11 +339,7 @@ impl CatchupSender<'_, '_> {
         }
         session.transfer.take_if(|transfer| index >= transfer.snapshot.index);
         session.unacked.release(index.get());
-        let before = session.in_flight;
-        while let Some((_, bytes)) = session.sent.pop_front_if(|(sent, _)| *sent <= index) {
-            session.in_flight -= bytes;
-        }
-        if session.in_flight < before {
+        if session.sent.acknowledge(self.env.now, index) {
             let max = self.env.limits.log_catchup_in_flight.get();
             session.window = session.window.saturating_mul(2).min(max);
         }

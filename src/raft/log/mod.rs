@@ -266,6 +266,17 @@ impl Log {
         }
     }
 
+    /// Frees the cached records up to `through`, and the oldest beyond `max_bytes`.
+    pub(crate) fn evict(&mut self, through: Index, max_bytes: u64) {
+        self.cache.compact(through);
+        self.cache.shrink_to(max_bytes);
+    }
+
+    /// Frees the records that were read back, up to `through`.
+    pub(crate) fn evict_loaded(&mut self, through: Index) {
+        self.loaded.compact(through);
+    }
+
     /// Frees the records in memory, all of which must be durable. They are loaded again on demand.
     pub(crate) fn release_memory(&mut self) {
         self.cache = Cache::new(self.cache.max_bytes);
@@ -318,7 +329,12 @@ impl Cache {
         }
         self.bytes += record.len() as u64;
         self.records.push_back(record);
-        while self.bytes > self.max_bytes && self.records.len() > 1 {
+        self.shrink_to(self.max_bytes);
+    }
+
+    /// Drops the oldest records, but never the newest.
+    fn shrink_to(&mut self, max_bytes: u64) {
+        while self.bytes > max_bytes && self.records.len() > 1 {
             self.drop_front();
         }
     }

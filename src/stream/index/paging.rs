@@ -147,6 +147,11 @@ impl StreamIndex {
         paging.resumes.into_iter().chain(paging.saving.deadline).min()
     }
 
+    /// The number of messages whose rows are in memory.
+    pub(crate) fn resident_rows(&self) -> u64 {
+        self.messages.saturating_sub(self.paging.as_ref().map_or(0, |paging| paging.absent))
+    }
+
     /// Whether the index may have pages.
     pub(crate) const fn is_paging(&self) -> bool {
         self.paging.is_some()

@@ -120,9 +120,14 @@ pub(super) struct NodeArguments {
     limits: Vec<(String, toml::Value)>,
 
     /// The number of threads that run the streams which clients create, from 1 to 64 [default:
-    /// JETWAKE_THREADS, or else half of the cores and at most 8].
+    /// JETWAKE_THREADS, or else 1].
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=64))]
     threads: Option<u8>,
+
+    /// The memory budget of the process, such as 512MiB, or 0 for none [default: the lower of
+    /// GOMEMLIMIT and the cgroup's limit].
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    max_memory: Option<u64>,
 
     #[command(flatten)]
     tls: TlsArguments,
@@ -227,13 +232,18 @@ pub(super) fn limit(text: &str) -> Result<(String, toml::Value), String> {
     Ok((name, value.parse::<i64>().map_or_else(|_| value.into(), Into::into)))
 }
 
+pub(super) fn size(text: &str) -> Result<u64, String> {
+    let bytes = crate::text::number(text, true).and_then(|it| it.try_into().ok());
+    bytes.ok_or_else(|| "expected a number of bytes, such as 512MiB or 2GB".into())
+}
+
 pub(super) fn run(mut arguments: NodeArguments) -> Result<(), Failure> {
     let trace = arguments.trace.take().map(|path| flag_path("trace", &path)).transpose()?;
     let until_stdin_closes = arguments.until_stdin_closes;
-    let threads = arguments.threads.map(usize::from);
+    let (threads, max_memory) = (arguments.threads.map(usize::from), arguments.max_memory);
     let sources = sources(arguments)?;
     let mut config = sources.load().map_err(|error| failure(&sources, error))?;
-    config.threads = threads;
+    (config.threads, config.max_memory) = (threads, max_memory);
     block_on(async {
         let (stop, hangup) = (stop_signal(until_stdin_closes)?, signal(SignalKind::hangup())?);
         let Some(server) = start(&config, trace.as_deref()).await? else { return Ok(()) };

@@ -119,9 +119,14 @@ pub(super) struct ServeArguments {
     log_size_limit: Option<u64>,
 
     /// The number of threads that run the streams which clients create, from 1 to 64 [default:
-    /// JETWAKE_THREADS, or else half of the cores and at most 8].
+    /// JETWAKE_THREADS, or else 1].
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=64))]
     threads: Option<u8>,
+
+    /// The memory budget of the process, such as 512MiB, or 0 for none [default: the lower of
+    /// GOMEMLIMIT and the cgroup's limit].
+    #[arg(long, value_name = "SIZE", value_parser = super::node::size)]
+    max_memory: Option<u64>,
 
     /// Record every event of JetStream in a file, unencrypted, for `jetwake replay`.
     #[arg(long, value_name = "FILE")]
@@ -239,6 +244,7 @@ impl ServeArguments {
         config.node.limits.extend(self.limits.iter().cloned());
         config.log_size_limit = self.log_size_limit.unwrap_or(config.log_size_limit);
         config.threads = self.threads.map(usize::from);
+        config.max_memory = self.max_memory;
         config.trace_file =
             self.trace_file.as_ref().map(|it| flag_path("trace-file", it)).transpose()?;
         config.pid_file = self.pid.clone().or(config.pid_file);

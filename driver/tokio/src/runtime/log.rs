@@ -8,7 +8,7 @@ use jetwake::status::Unfit;
 use crate::LOG;
 use crate::text::printable;
 
-pub(super) fn report(names: &Names, group: Option<GroupId>, report: &Report) {
+pub(super) fn report(names: &Names, group: Option<GroupId>, in_memory: bool, report: &Report) {
     let named = group.and_then(|group| names.get(group));
     let joined = named.is_some_and(|named| named.joins);
     let group = &*printable(named.map_or("", |named| &named.name));
@@ -28,6 +28,10 @@ pub(super) fn report(names: &Names, group: Option<GroupId>, report: &Report) {
             log!(debug, snapshot = %covered, %last, "log opened");
         }
         Report::Opened { covered, last } => log!(info, snapshot = %covered, %last, "log opened"),
+        Report::Snapshot { index, installed: false } if in_memory => {
+            log!(debug, %index, "snapshot taken")
+        }
+        Report::Compacted { through, .. } if in_memory => log!(debug, %through, "log compacted"),
         Report::Compacted { through, freed } => {
             let (records, bytes) = (freed.records, freed.bytes);
             log!(info, %through, records, bytes, "log compacted");

@@ -17,19 +17,14 @@ use crate::LOG;
 
 /// The least work for which a thread is woken.
 const MIN_WORK: Duration = Duration::from_micros(50);
-/// The most shards by default. Each keeps a copy of the assignments and of the clients' subscriptions.
-const MAX_DEFAULT: usize = 8;
 const VARIABLE: &str = "JETWAKE_THREADS";
 
-/// The configured number of shards, or else that of the environment, or one for every two cores.
+/// The configured number of shards, or else that of the environment, or one.
 pub(crate) fn shard_count(configured: Option<usize>) -> Result<usize, ConfigError> {
     let (field, text) = match (configured, std::env::var_os(VARIABLE)) {
         (Some(count), _) => ("threads", count.to_string()),
         (None, Some(text)) if !text.is_empty() => (VARIABLE, text.to_string_lossy().into()),
-        _ => {
-            return Ok(thread::available_parallelism()
-                .map_or(1, |it| (it.get() / 2).clamp(1, MAX_DEFAULT)));
-        }
+        _ => return Ok(1),
     };
     text.parse().ok().filter(|count| (1..=Sharding::MAX).contains(count)).ok_or_else(|| {
         ConfigError {

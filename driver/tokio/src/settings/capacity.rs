@@ -4,6 +4,7 @@ use jetwake::ids::ByteCount;
 use jetwake::options::ServerOptions;
 
 use super::{JetStream, Settings};
+use crate::memory_budget::{MemoryBudget, machine_memory};
 
 /// The memory for streams if the system does not report its size, as in nats-server.
 const DEFAULT_MEMORY: u64 = 256 << 20;
@@ -38,11 +39,7 @@ fn share(bytes: u64) -> u64 {
     bytes >> dropped << dropped
 }
 
-/// The machine's memory in bytes, or the limit of the process's container if that is lower.
+/// The limit of the process's environment in bytes, or else the machine's memory.
 fn system_memory() -> Option<u64> {
-    let info = std::fs::read_to_string("/proc/meminfo").ok()?;
-    let line = info.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let total = line.split_whitespace().next()?.parse::<u64>().ok()?.saturating_mul(1024);
-    let limit = std::fs::read_to_string("/sys/fs/cgroup/memory.max").ok();
-    Some(limit.and_then(|limit| limit.trim().parse().ok()).unwrap_or(total).min(total))
+    MemoryBudget::of_environment().map(|it| it.bytes).or_else(machine_memory)
 }

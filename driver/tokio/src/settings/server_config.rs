@@ -36,8 +36,11 @@ pub struct ServerConfig {
     /// The file that records the run for `jetwake replay`, if any. It is not encrypted.
     pub trace: Option<PathBuf>,
     /// The number of shards for the streams that clients create, each with a thread: 1 to 64. By default,
-    /// it is `JETWAKE_THREADS`, or else half of the cores and at most 8.
+    /// it is `JETWAKE_THREADS`, or else 1.
     pub threads: Option<usize>,
+    /// The memory budget of the process in bytes; zero for none. By default, it is the lower of
+    /// `GOMEMLIMIT` and the limit of the process's cgroup.
+    pub max_memory: Option<u64>,
     /// The routes from which `jetwake serve` finds its peers and the members of its meta group.
     #[doc(hidden)]
     pub routing: Option<crate::transport::discovery::Routing>,
@@ -60,6 +63,7 @@ impl From<Settings> for ServerConfig {
             trace,
             leaf_streams,
             threads: None,
+            max_memory: None,
             routing: None,
         }
     }

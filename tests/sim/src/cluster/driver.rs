@@ -35,6 +35,8 @@ const SMALL_LIMITS: PerMillion = 250_000;
 const SMALL_STEPS: PerMillion = 330_000;
 /// The share of runs in which indexes keep only a few messages in memory.
 const SMALL_INDEXES: PerMillion = 330_000;
+/// The share of processes with a memory budget that they reach.
+const SMALL_BUDGETS: PerMillion = 250_000;
 /// The share of a sharded node's messages and writes after which its turn goes on.
 const LONG_TURNS: PerMillion = 300_000;
 /// The visits of a node's default step.
@@ -69,6 +71,8 @@ pub(crate) struct Driver {
     pub(super) dice: Dice,
     /// Draws the shards of each process, and the lengths of its turns.
     shard_dice: Dice,
+    /// Draws the memory budget of each process.
+    memory_dice: Dice,
     /// The storage engines, if the run uses them instead of the disk model.
     pub(super) engines: Option<Engines>,
 }
@@ -148,6 +152,7 @@ impl Driver {
             pages: vec![MemoryDisk::new(); setup.machines],
             hosts,
             shard_dice: own.fork(),
+            memory_dice: own.fork(),
             surveyed: BTreeSet::new(),
             dice,
             engines,
@@ -273,6 +278,11 @@ impl Cluster {
                     driver.shard_dice.duration(&(Duration::ZERO..Duration::from_millis(20)));
             }
         }
+        // The messages are small, and so is a budget that makes memory short.
+        let budget =
+            driver.memory_dice.chance(SMALL_BUDGETS).then(|| 4096 << driver.memory_dice.below(8));
+        setup.memory_budget = budget.map(ByteCount::new);
+        self.coverage.add("starts with a memory budget", budget.is_some().into());
         host.is_sharded = setup.sharding.count > 1;
         self.coverage.add("starts with several shards", host.is_sharded.into());
         Node::start(clock.shows(self.now), config, &setup)

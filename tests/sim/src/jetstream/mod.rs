@@ -54,6 +54,7 @@ pub const STATES: &[&str] = &[
     "pulls ended by a leader change",
     "schedules fired",
     "snapshots installed",
+    "starts with a memory budget",
     "starts with several shards",
     "streams changed",
     "streams created",

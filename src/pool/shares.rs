@@ -1,0 +1,59 @@
+//! Divides the node's limits among its shards, between two rounds.
+
+use super::Pool;
+use crate::groups::memory::Held;
+use crate::groups::{Groups, size_budget};
+use crate::time::Time;
+
+/// The part of a `limit` for one of `count` shards. It keeps its `own` bytes, and gets an equal share of
+/// what is not `used`, or gives up an equal share of the excess. The parts add up to the limit.
+const fn part(limit: u64, used: u64, own: u64, count: u64) -> u64 {
+    (own + limit.saturating_sub(used) / count)
+        .saturating_sub(used.saturating_sub(limit).div_ceil(count))
+}
+
+impl Pool {
+    /// Tells each shard what the others have taken of the node's limits.
+    pub(super) fn share_totals(&mut self) {
+        let (mut stored, mut uncounted, mut batches, mut scrub) = ([0; 2], 0, 0, Time::ZERO);
+        for Groups { pace, batches: own, .. } in self.groups_mut() {
+            own.elsewhere = 0;
+            stored = [0, 1].map(|at| stored[at] + pace.stored[at]);
+            uncounted += pace.uncounted.len();
+            batches += own.count();
+            scrub = scrub.max(pace.next);
+        }
+        for Groups { pace, batches: own, .. } in self.groups_mut() {
+            pace.stored_elsewhere = [0, 1].map(|at| stored[at] - pace.stored[at]);
+            pace.is_counting_elsewhere = uncounted > pace.uncounted.len();
+            own.elsewhere = batches - own.count();
+            pace.next = scrub;
+        }
+        self.share_memory();
+    }
+
+    /// Lets each shard borrow what the others leave of the memory, the catchup budget and the cache.
+    fn share_memory(&mut self) {
+        let (mut held, mut in_flight, mut cached) = (Held::default(), 0, 0);
+        for Groups { memory, budget, out, .. } in self.groups_mut() {
+            held = held + memory.own();
+            in_flight += budget.total();
+            cached += out.clients.recent.bytes();
+        }
+        let count = self.workers.len() as u64 + 1;
+        for Groups { memory, budget, out, pace, config, .. } in self.groups_mut() {
+            memory.elsewhere = held - memory.own();
+            pace.allowed = memory.review(&config.limits);
+            let catchups = memory.for_catchups(&config.limits);
+            size_budget(
+                budget,
+                part(catchups, in_flight, budget.total(), count).max(1),
+                &config.limits,
+            );
+            let cache = pace.options.clients.as_ref().map_or(0, |it| it.cache.get());
+            let recent = &mut out.clients.recent;
+            // A shard whose copies are never read again must not keep the others out.
+            recent.resize(part(cache, cached, recent.bytes(), count).max(cache / count));
+        }
+    }
+}

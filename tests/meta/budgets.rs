@@ -1,0 +1,228 @@
+//! A node's windows on a distant network, and its memory with and without a budget.
+
+use jetwake::command::Role;
+use jetwake::config::MetaConfig;
+use jetwake::event::ClientEvent;
+use jetwake::ids::{ByteCount, RequestId};
+use jetwake::status::{Catchup, MemoryUse};
+use jetwake::time::Duration;
+use jetwake::wire::StreamConfig;
+use jetwake::{Answer, Event, GroupId, GroupKind, Request};
+use jetwake_sim::Dice;
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, Hooks};
+use crate::rig::api;
+
+const MIB: u64 = 1 << 20;
+const SECOND: Duration = Duration::from_secs(1);
+const FIRST: GroupId = GroupId(0);
+/// The size of each message.
+const PAYLOAD: usize = 16 << 10;
+
+#[derive(Default)]
+struct World {
+    latency: Duration,
+    /// The most that any server has held, besides its streams in memory.
+    peak: u64,
+    was_short: bool,
+}
+
+type Servers = Cluster<World>;
+
+impl Hooks for World {
+    const BATCHES: bool = true;
+
+    fn before_poll(servers: &mut Servers, at: usize) {
+        let MemoryUse { logs, buffers, catchups, is_short, .. } = MemoryUse::of(servers.node(at));
+        servers.peak = servers.peak.max(logs.get() + buffers.get() + catchups.get());
+        servers.was_short |= is_short;
+    }
+
+    fn route(servers: &mut Servers, from: usize, to: usize, event: Event) {
+        servers.queue_after(if from == to { Duration::ZERO } else { servers.latency }, to, event);
+    }
+}
+
+impl Servers {
+    fn start(count: usize, groups: Vec<GroupKind>, budget: Option<u64>) -> Self {
+        let named = groups.into_iter().enumerate().map(|(number, it)| (format!("G{number}"), it));
+        let mut servers = Self::stopped(count, named);
+        for at in 0..count {
+            let setup = servers.servers[at].setup.as_mut().unwrap();
+            setup.memory_budget = budget.map(ByteCount::new);
+            setup.options.server.get_or_insert_default().memory = ByteCount::new(1 << 40);
+            servers.start_empty(at);
+        }
+        servers.wait(SECOND * 30);
+        servers
+    }
+
+    fn with_streams(count: usize, budget: Option<u64>) -> Self {
+        let stream = |name: String| GroupKind::Stream(StreamConfig::new(&name, [name.clone()]));
+        Self::start(3, (0..count).map(|number| stream(format!("S{number}"))).collect(), budget)
+    }
+
+    /// Returns servers with a stream in memory, and its leader and group.
+    fn with_memory_stream(
+        count: usize,
+        max_msgs: i64,
+        budget: Option<u64>,
+    ) -> (Self, usize, GroupId) {
+        let mut servers = Self::start(count, vec![meta()], budget);
+        let config = json!({ "name": "S0", "storage": "memory", "num_replicas": count, "max_msgs": max_msgs });
+        servers.ask(servers.leader(FIRST), FIRST, api("STREAM.CREATE.S0", &config.to_string()));
+        servers.wait(SECOND * 10);
+        let group = servers.node(0).assigned_stream(&crate::key("S0")).unwrap();
+        let leader = servers.leader(group);
+        (servers, leader, group)
+    }
+
+    fn leader(&self, group: GroupId) -> usize {
+        let role = |at: usize| self.servers[at].node.as_ref()?.status(group)?.role;
+        (0..self.count()).find(|at| role(*at) == Some(Role::Leader)).expect("a leader")
+    }
+
+    /// Publishes to the configured stream with this number, or the only assigned one.
+    fn publish(&mut self, group: GroupId, number: u32, bytes: u64) -> Vec<RequestId> {
+        // The stream would compress a regular payload.
+        let mut dice = Dice::new(1);
+        let payload = (0..PAYLOAD).map(|_| dice.below(256) as u8).collect();
+        let request =
+            Request::Publish { subject: format!("S{number}").into(), header: "".into(), payload };
+        let leader = self.leader(group);
+        (0..bytes / PAYLOAD as u64)
+            .map(|_| self.queue_request(leader, group, request.clone()))
+            .collect()
+    }
+
+    fn is_stored(&self, id: &RequestId) -> bool {
+        let Some(Answer::Json(json)) = self.answers.get(id) else { return false };
+        serde_json::from_slice::<Value>(json).unwrap()["seq"].as_u64() > Some(0)
+    }
+
+    /// The round trips until a condition holds.
+    fn round_trips(&mut self, holds: impl Fn(&Self) -> bool) -> u32 {
+        let began = self.now;
+        while !holds(self) {
+            assert!(self.now.since(began) < SECOND * 120, "no progress");
+            self.wait(self.latency);
+        }
+        self.now.since(began).div_duration_f64(self.latency * 2).ceil() as u32
+    }
+
+    fn is_level(&self, group: GroupId) -> bool {
+        (1..self.count()).all(|at| self.node(at).applied(group) == self.node(0).applied(group))
+    }
+}
+
+fn meta() -> GroupKind {
+    GroupKind::Meta(MetaConfig { cluster: "C".into(), ..MetaConfig::default() })
+}
+
+#[test]
+fn windows_grow_with_the_round_trip() {
+    for millis in [15, 200] {
+        let mut servers = Servers::with_streams(1, None);
+        servers.latency = Duration::from_millis(millis);
+        let late = (servers.leader(FIRST) + 1) % 3;
+        servers.kill(late);
+        let publishes = [0, 1].map(|_| {
+            let ids = servers.publish(FIRST, 0, 16 * MIB);
+            servers.round_trips(|it| ids.last().is_some_and(|id| it.is_stored(id)))
+        });
+        servers.create_node(late);
+        servers.open_disk(late);
+        servers.round_trips(|it| it.node(late).status(FIRST).unwrap().catchup != Catchup::None);
+        let catchup = servers.round_trips(|it| it.is_level(FIRST));
+        println!(
+            "{millis} ms each way: 16 MiB take {publishes:?} round trips, and a catchup of 32 MiB {catchup}"
+        );
+        assert!(publishes[0] <= 5 && publishes[1] <= 3 && catchup <= 5);
+    }
+}
+
+#[test]
+fn the_log_of_a_stream_in_memory_follows_its_messages() {
+    for count in [1, 3] {
+        let (mut servers, _, group) = Servers::with_memory_stream(count, 10, None);
+        for _ in 0..80 {
+            let ids = servers.publish(group, 0, MIB / 4);
+            servers.wait(SECOND / 100);
+            assert!(ids.iter().all(|id| servers.is_stored(id)));
+        }
+        assert!(servers.peak < 2 * MIB, "{} bytes with {count} servers", servers.peak);
+    }
+}
+
+#[test]
+fn busy_streams_and_their_catchups_share_one_budget() {
+    const STREAMS: u32 = 24;
+    let peaks = [None, Some(64 * MIB)].map(|budget| {
+        let mut servers = Servers::with_streams(STREAMS as usize, budget);
+        servers.kill(2);
+        servers.wait(SECOND * 30);
+        servers.latency = Duration::from_millis(5);
+        for round in 0..16 {
+            if round == 12 {
+                // The stopped server lacks 72 MiB, of which the leaders spare a part.
+                let spared = (0..2).map(|at| MemoryUse::of(servers.node(at)).logs.get()).max();
+                assert!(spared <= Some(budget.map_or(33 * MIB, |it| it / 16)), "{spared:?}");
+                servers.create_node(2);
+                servers.open_disk(2);
+            }
+            let ids: Vec<_> =
+                (0..STREAMS).flat_map(|it| servers.publish(GroupId(it), it, MIB / 4)).collect();
+            servers.round_trips(|it| ids.iter().all(|id| it.is_stored(id)));
+        }
+        servers.round_trips(|it| (0..STREAMS).all(|group| it.is_level(GroupId(group))));
+        servers.wait(SECOND);
+        assert_eq!(servers.was_short, budget.is_some());
+        assert!(
+            (0..3).all(|at| MemoryUse::of(servers.node(at)).logs.get() < MIB / 16),
+            "{budget:?}"
+        );
+        servers.peak / MIB
+    });
+    assert!(peaks[0] > 64 && peaks[1] <= 16, "{peaks:?} MiB");
+}
+
+#[test]
+fn a_stream_in_memory_refuses_messages_at_three_quarters_of_the_budget() {
+    let (mut servers, leader, group) = Servers::with_memory_stream(3, -1, Some(32 * MIB));
+    let stores_more = |servers: &mut Servers| {
+        let ids = servers.publish(group, 0, MIB);
+        servers.wait(SECOND);
+        assert!(ids.iter().all(|id| servers.answers.contains_key(id)));
+        ids.iter().all(|id| servers.is_stored(id))
+    };
+    assert_eq!((0..32).take_while(|_| stores_more(&mut servers)).count(), 24);
+    assert_eq!(servers.node(leader).reached_storage_limit(), Some("max_memory"));
+    assert!(MemoryUse::of(servers.node(leader)).streams.get() > 24 * MIB);
+
+    servers.ask(
+        leader,
+        group,
+        Request::Purge { filter: "".into(), before: Default::default(), keep: 0 },
+    );
+    servers.wait(SECOND);
+    assert!(stores_more(&mut servers));
+}
+
+#[test]
+fn shards_share_one_index_of_the_subscriptions() {
+    let [one, eight] = [1, 8].map(|shards| {
+        let mut servers = Servers::stopped(1, [("G".into(), meta())]);
+        servers.servers[0].shards = shards;
+        servers.servers[0].setup.as_mut().unwrap().options.clients = Some(Default::default());
+        servers.start_empty(0);
+        servers.handle(0, Event::Client(ClientEvent::Connected { max_payload: MIB }));
+        let subscribe = |number| {
+            let (subject, queue) = (format!("device.{number}.commands").into(), "".into());
+            servers
+                .handle(0, Event::Client(ClientEvent::Interest { subject, queue, present: true }));
+        };
+        allocation_counter::measure(|| (0..3000).for_each(subscribe)).bytes_current
+    });
+    assert!(one > 300_000 && eight < one * 6 / 5, "{one} and {eight} bytes");
+}
