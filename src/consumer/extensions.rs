@@ -35,9 +35,9 @@ pub(crate) struct Letter {
 pub(crate) struct Extensions {
     /// Whether a message was ever deferred. Deliveries then no longer follow the stream's order.
     pub(super) reordered: bool,
-    /// The number of the last dead letter. Numbers increase, also from one life of a consumer in
-    /// memory to the next, because each is at least the time of its step.
-    last_letter: u64,
+    /// The number of the last dead letter. Each is at least the time of its step, so numbers usually
+    /// also increase when a consumer starts over.
+    pub(crate) last_letter: u64,
     /// The letters that are not known to be stored, by number.
     pub(crate) letters: BTreeMap<u64, Letter>,
     #[serde(skip)]

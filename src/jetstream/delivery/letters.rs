@@ -6,6 +6,9 @@
 //!
 //! A refused letter keeps its number until the target has committed a later one, and with it a gap.
 //! Only then is the letter *parked*, to be sent again under a new number.
+//!
+//! Numbers follow the clock. A consumer that starts over after the clock went back may find the target's
+//! position ahead of its own numbers. It parks the letters up to there too.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -13,7 +16,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::acks::{Acks, propose_ack, propose_letter};
+use super::acks::{Acks, propose_ack};
 use super::dispatcher::Dispatcher;
 use super::outgoing::with_field;
 use super::turn::{Task, Turn};
@@ -57,6 +60,38 @@ pub(super) struct Letters {
     /// Whether the last read ended before the first letter's message.
     alone: bool,
     refusals: Refusals,
+    numbers: Numbers,
+}
+
+/// Tells this consumer's numbers from those that it used before it lost its state.
+#[derive(Debug, Default)]
+struct Numbers {
+    /// The highest number that this leader or an earlier one can have offered.
+    offered: Option<u64>,
+    /// Whether no letter has had a receipt yet. The first is then offered alone, because a later one
+    /// could move the position past a number that the target took for a repetition.
+    is_new: bool,
+    /// A position of the target that is higher than `offered`. It has stored no letter up to there.
+    foreign: u64,
+}
+
+impl Numbers {
+    fn start(&mut self, consumer: &Consumer) {
+        if self.offered.is_none() {
+            let last = consumer.extensions.last_letter;
+            (self.offered, self.is_new) = (Some(last), last == 0);
+        }
+    }
+
+    /// Notes the target's position. A newer leader's looks foreign too, but then this one commits
+    /// nothing.
+    fn note(&mut self, position: u64) {
+        let Some(offered) = self.offered else { return };
+        self.is_new &= offered == 0;
+        if position > offered {
+            self.foreign = self.foreign.max(position);
+        }
+    }
 }
 
 /// The turns that refused letters take.
@@ -94,6 +129,7 @@ fn batch_of(messages: impl Iterator<Item = Sequence>, index: &StreamIndex) -> Ve
 impl Letters {
     /// Takes the target's response to a batch.
     pub(super) fn confirm(&mut self, receipt: LetterReceipt) {
+        self.numbers.note(receipt.last);
         // Beyond the batch, a number may be that of a newer leader, or of an earlier life.
         let [stored, refused] = [receipt.last, receipt.refused].map(|it| it.min(self.last));
         if stored > self.stored {
@@ -134,6 +170,7 @@ impl Letters {
 
     /// Acts on the receipts, and reads the next batch. Returns the time of the next run.
     pub(super) fn run(&mut self, turn: &mut Turn<'_>, acks: &mut Acks) -> Option<Time> {
+        self.numbers.start(turn.consumer);
         turn.consumer.extensions.dead().next()?;
         turn.consumer.config().dead_letter_subject()?;
         let later = turn.context.now + RETRY.0;
@@ -152,17 +189,20 @@ impl Letters {
             let (sequence, stored) = (letter.sequence, self.stored);
             let is_removed = sequence <= index.last() && !index.contains(sequence);
             inject_bug!(turn.context.limits, LetterReleasedEarly, stored = self.last);
-            if number > stored && !is_removed {
+            let is_foreign = number <= self.numbers.foreign && !is_removed;
+            if number > stored && !is_removed && !is_foreign {
                 break;
             }
-            if !turn.has_room() {
+            if !turn.has_room() || is_foreign && !turn.context.pace.outdated.all_skip_letters {
                 return false;
             }
             if turn.consumer.projected().pending.contains_key(&sequence) {
                 // The message is pending again, after a reset that is not committed yet.
-            } else if number > stored {
+            } else if number > stored && is_removed {
                 acks.release(turn, sequence);
-            } else if self.gaps.iter().any(|(from, to)| (from..=to).contains(&&number)) {
+            } else if is_foreign
+                || self.gaps.iter().any(|(from, to)| (from..=to).contains(&&number))
+            {
                 turn.propose(&ConsumerOp::ParkLetter { stream: sequence });
                 self.parked_by = turn.consumer.steps_proposed();
             } else {
@@ -186,7 +226,13 @@ impl Letters {
             let from = if own.unparked < last { own.unparked.next() } else { Sequence::ZERO };
             for sequence in batch_of(parked.range(from..).map(|(sequence, _)| *sequence), index) {
                 if turn.has_room() && !turn.consumer.projected().pending.contains_key(&sequence) {
-                    propose_letter(turn, sequence, None);
+                    let earliest = self.numbers.foreign.saturating_add(1);
+                    let timestamp = turn.context.wall_time().as_nanos().max(earliest);
+                    turn.propose(&ConsumerOp::DeadLetter {
+                        stream: sequence,
+                        timestamp,
+                        terminated: None,
+                    });
                     own.unparked = sequence;
                 }
             }
@@ -202,7 +248,8 @@ impl Letters {
         let after = [*through, *retried, 0].into_iter().find(|it| next(*it).next().is_some())?;
         let is_new = next(*through).next().is_some();
         if self.retry_at.is_none_or(|at| at <= now) || is_new && !self.is_under_way {
-            let count = if core::mem::take(&mut self.alone) { 1 } else { MAX_LETTERS };
+            let is_alone = core::mem::take(&mut self.alone) || self.numbers.is_new;
+            let count = if is_alone { 1 } else { MAX_LETTERS };
             let messages = next(after).take(count).map(|(_, letter)| letter.sequence);
             turn.shared.tasks.push(Task::ReadLetters(batch_of(messages, index)));
             self.pause = (self.pause * 2).clamp(RETRY.0, RETRY.1);
@@ -240,6 +287,7 @@ impl Dispatcher {
             turn.consumer.next_letters(after.max(released)).map_while(write).collect();
         if let Some((last, _)) = letters.last() {
             self.letters.last = *last;
+            self.letters.numbers.offered = self.letters.numbers.offered.max(Some(*last));
             let after = if after > released { after } else { 0 };
             let may_skip = after > 0 || turn.context.pace.outdated.all_skip_letters;
             let floor = turn.consumer.next_letters(0).next().filter(|_| may_skip).map(|it| it.0);

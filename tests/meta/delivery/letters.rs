@@ -1,6 +1,8 @@
 //! Dead letters that carry the message.
 
+use jetwake::ids::GroupName;
 use jetwake::time::Duration;
+use jetwake::{Command, Event};
 use serde_json::json;
 
 use super::{Client, text};
@@ -167,6 +169,53 @@ fn a_letter_is_not_stored_again_after_its_confirmation_was_lost() {
     client.servers.wait(Duration::from_secs(30));
     client.script(r#"info => {"num_redelivered":0}"#);
     assert_eq!(client.count("DEAD"), 1);
+}
+
+#[test]
+fn a_consumer_that_starts_over_stores_its_letters_although_the_clock_went_back() {
+    // In the second case, the clock passes the earlier letter between the two new ones.
+    for (behind, pause) in [(3600, 0), (100, 90)] {
+        let mut client = Client::upgraded();
+        client.create_target();
+        client.config["mem_storage"] = true.into();
+        client.script(CONSUMER);
+        client.script(
+            r#"consumer {"ack_wait":3600000000000}
+            publish a a
+            pull a => a:1 #1 +1
+            ack 1 +TERM
+            wait 1000"#,
+        );
+        assert_eq!(client.count("DEAD"), 1);
+        let info = client.servers.js("CONSUMER.INFO.S.C", "");
+        let group = GroupName::new(info["cluster"]["raft_group"].as_str().unwrap()).unwrap();
+        client.servers.stop_each(0..3);
+        for server in &mut client.servers.servers {
+            server.disk.perform(Command::EraseGroup(group.clone()));
+        }
+        client.servers.start_each(0..3);
+        client.servers.wait(Duration::from_secs(30));
+        client.take();
+        for at in 0..3 {
+            client.servers.queue(at, Event::WallClockBehind { by: Duration::from_secs(behind) });
+        }
+        // Both letters wait until a stream captures their subject again.
+        let subject = |it| {
+            format!(
+                r#"api STREAM.UPDATE.DEAD {{"name":"DEAD","subjects":["{it}"],"num_replicas":3}}"#
+            )
+        };
+        client.script(&subject("other"));
+        client.step("pull", "a 2");
+        assert_eq!(client.take().len(), 2);
+        client.step("ack", "1 +TERM");
+        client.servers.wait(Duration::from_secs(pause));
+        client.step("ack", "2 +TERM");
+        client.take();
+        client.script(&subject("dead.>"));
+        client.servers.wait(Duration::from_secs(10));
+        assert_eq!((client.count("DEAD"), client.backlog()), (3, [0; 3]), "{behind} s");
+    }
 }
 
 #[test]
