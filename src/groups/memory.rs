@@ -217,6 +217,7 @@ impl Memory {
         let for_streams = self.budget.map(|budget| (budget / 4 * 3).max(MIN_STREAMS));
         Allowances {
             adapts: true,
+            small_records: configured.log_catchup_records(),
             spares_records: all.logs <= spare,
             resident_messages: rows.map(|rows| rows.max(MIN_ROWS)),
             full: for_streams.filter(|max| all.streams > *max).map(|max| (all.streams, max)),

@@ -1,14 +1,31 @@
 //! What the node's memory allows a group at present. `groups::memory` decides it.
 
+use crate::limits::Limits;
+
+/// The bytes up to which the records of a window count as small.
+const SMALL_RECORDS: u64 = 256 << 10;
+
 /// The default is that of a node without [`Event::Adapt`](crate::event::Event::Adapt).
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Allowances {
     /// Whether the node has had that event.
     pub(crate) adapts: bool,
+    /// The records that a catchup may have in flight according to the configured limits.
+    pub(crate) small_records: u64,
     /// Whether a log may keep records that only a lagging follower needs.
     pub(crate) spares_records: bool,
     /// The most messages whose index one stream keeps in memory.
     pub(crate) resident_messages: Option<u64>,
     /// The bytes of the streams in memory and their limit, while they exceed it.
     pub(crate) full: Option<(u64, u64)>,
+}
+
+impl Allowances {
+    /// Whether a window that has reached its bytes still takes a record, because it has so few. Short
+    /// memory lowers their number only for large records. Otherwise a member with short memory would
+    /// never catch up with a leader that has enough.
+    pub(crate) const fn are_few(self, records: u64, bytes: u64, limits: &Limits) -> bool {
+        records < limits.log_catchup_records()
+            || records < self.small_records && bytes < SMALL_RECORDS
+    }
 }

@@ -533,7 +533,7 @@ impl Raft {
     fn has_capacity(&self, context: &Context<'_>, entry: &AppendEntry, live: bool) -> bool {
         let declines =
             self.room.is_exhausted(context) && self.room.declines(&self.log, entry, live);
-        self.log.accepts(entry, context.limits) && !declines
+        self.log.accepts(entry, context.limits, context.pace.allowed) && !declines
     }
 
     /// Resumes a catchup that was waiting for this member's disk, once the disk has caught up.

@@ -53,13 +53,17 @@ impl Fixture {
     }
 
     pub(super) fn next_record(&self, term: u64) -> Bytes {
-        let entries = leader::append_entry_of(&[(EntryKind::Normal, b"entry")]);
+        self.next_record_with(term, b"entry")
+    }
+
+    pub(super) fn next_record_with(&self, term: u64, data: &[u8]) -> Bytes {
+        let entries = leader::append_entry_of(&[(EntryKind::Normal, data)]);
         view!(self).next_record(entries, Term::new(term))
     }
 
     pub(super) fn run<T>(&mut self, step: impl FnOnce(&mut Env<'_>) -> T) -> T {
         step(&mut Env {
-            adapts: false,
+            allowed: &Default::default(),
             view: view!(self),
             now: Time::ZERO,
             limits: &self.limits,

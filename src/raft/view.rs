@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::{Log, Membership, Position, Subjects};
 use crate::ids::{GroupId, GroupName, Index, PeerId, Term};
+use crate::internal::allowances::Allowances;
 use crate::limits::{Limits, Timers};
 use crate::outbox::Outbox;
 use crate::random::Random;
@@ -47,8 +48,7 @@ pub(crate) struct Env<'a> {
     pub(crate) view: &'a View<'a>,
     pub(crate) now: Time,
     pub(crate) limits: &'a Limits,
-    /// See [`Event::Adapt`](crate::event::Event::Adapt).
-    pub(crate) adapts: bool,
+    pub(crate) allowed: &'a Allowances,
     pub(crate) timers: &'a Timers,
     pub(crate) random: &'a mut Random,
     pub(crate) out: &'a mut Outbox,
@@ -61,7 +61,7 @@ macro_rules! lend {
             view: $crate::raft::view!($member),
             now: $context.now,
             limits: $context.limits,
-            adapts: $context.pace.allowed.adapts,
+            allowed: &$context.pace.allowed,
             timers: $context.timers,
             random: $context.random,
             out: $context.out,

@@ -74,12 +74,13 @@ impl CatchupSession {
     /// than an up-to-date one, which has several live entries in flight.
     fn has_capacity(&self, env: &Env<'_>) -> bool {
         let grown = self.window >= env.limits.log_catchup_in_flight.get();
-        self.room(env) > 0 || grown && self.sent.records() < env.limits.log_catchup_records()
+        self.room(env) > 0
+            || grown && env.allowed.are_few(self.sent.records(), self.in_flight(), env.limits)
     }
 
     /// The bytes that the window has left.
-    fn room(&self, Env { limits, adapts, .. }: &Env<'_>) -> u64 {
-        let measured = if *adapts { self.sent.size() } else { 0 };
+    fn room(&self, Env { limits, allowed, .. }: &Env<'_>) -> u64 {
+        let measured = if allowed.adapts { self.sent.size() } else { 0 };
         let doubled = self.window.min(limits.log_catchup_in_flight.get());
         doubled.max(measured.min(limits.follower_unwritten.get())).saturating_sub(self.in_flight())
     }

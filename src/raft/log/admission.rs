@@ -2,6 +2,7 @@
 
 use crate::canary::inject_bug;
 use crate::ids::{Index, Term};
+use crate::internal::allowances::Allowances;
 use crate::limits::Limits;
 use crate::raft::{DropReason, Log, Position};
 use crate::wire::AppendEntry;
@@ -59,12 +60,17 @@ impl Log {
     }
 
     /// Whether a record may be submitted to the disk. A record already in the log always may; a new
-    /// one may while fewer than [`Limits::follower_unwritten`] bytes are unwritten. Regardless of
-    /// size, as many records may be unwritten as a leader can have in flight.
-    pub(crate) fn accepts(&self, entry: &AppendEntry, limits: &Limits) -> bool {
+    /// one may while fewer than [`Limits::follower_unwritten`] bytes are unwritten. Beyond that,
+    /// as many records may be unwritten as a leader can have in flight, if the memory allows it.
+    pub(crate) fn accepts(
+        &self,
+        entry: &AppendEntry,
+        limits: &Limits,
+        allowed: Allowances,
+    ) -> bool {
         let new = !entry.entries.is_empty() && entry.previous_index == self.last;
-        let records = self.last.since(self.durable);
-        !new || self.unwritten() < max_unwritten(limits) || records < limits.log_catchup_records()
+        let (records, bytes) = (self.last.since(self.durable), self.unwritten());
+        !new || bytes < max_unwritten(limits) || allowed.are_few(records, bytes, limits)
     }
 
     /// Whether the unwritten records fill at least half their limit.
@@ -88,4 +94,34 @@ impl Log {
 /// The limit on unwritten bytes: at least twice what a catchup can have in flight.
 fn max_unwritten(limits: &Limits) -> u64 {
     limits.follower_unwritten.get().max(limits.log_catchup_in_flight.get().saturating_mul(2)).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::ByteCount;
+    use crate::raft::tests::Fixture;
+
+    #[test]
+    fn a_log_with_short_memory_accepts_as_many_small_records_as_a_leader_sends() {
+        let byte = ByteCount::new(1);
+        let short = Limits {
+            follower_unwritten: byte,
+            log_catchup_in_flight: byte,
+            append_entries_in_flight: 1,
+            ..Limits::default()
+        };
+        let allowed = Allowances { small_records: 8, ..Allowances::default() };
+        for (size, expected) in [(100, 8), (200 << 10, 2)] {
+            let (mut fixture, data) = (Fixture::new(&[2]), alloc::vec![0; size]);
+            let accepted = (0..100).take_while(|_| {
+                let record = fixture.next_record_with(2, &data);
+                let entry = AppendEntry::decode(&record).unwrap();
+                let is_accepted = fixture.log.accepts(&entry, &short, allowed);
+                fixture.log.append(Term::new(2), record, &mut fixture.out);
+                is_accepted
+            });
+            assert_eq!(accepted.count() as u64, expected, "records of {size} bytes");
+        }
+    }
 }
