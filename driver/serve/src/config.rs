@@ -310,6 +310,7 @@ impl Config {
     }
 
     pub(crate) fn check_clients(&self) -> Result<(), ServeError> {
+        self.memory_budget()?;
         let Limits { max_payload, max_control_line, max_pending, .. } = self.limits;
         let ranges = [
             ("max_payload", max_payload, MAX_PAYLOAD),

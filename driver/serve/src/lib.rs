@@ -15,8 +15,8 @@
 //! # }
 //! ```
 //!
-//! The server has two threads of its own, one for the node and one for the sockets and TLS of
-//! clients. `docs/serve.md` is its manual.
+//! The server has a thread of its own for the node, and one for the sockets and TLS of clients, or
+//! several with four cores or more. `docs/serve.md` is its manual.
 
 mod conf;
 mod config;
@@ -33,6 +33,7 @@ mod routes_only;
 mod server;
 mod shared;
 mod socket;
+mod socket_threads;
 mod tls;
 mod websocket;
 

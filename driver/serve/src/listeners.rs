@@ -19,6 +19,7 @@ use crate::login::{Gate, check_stays_mapped};
 use crate::reload::{check_stays_closed, describe};
 use crate::server::most_sockets;
 use crate::shared::Shared;
+use crate::socket_threads::SocketThreads;
 
 /// The divisor of the memory budget that gives the default `max_client_memory`.
 const CLIENTS_PART: u64 = 4;
@@ -89,11 +90,11 @@ impl Listeners {
     }
 
     /// Accepts clients until it is dropped.
-    pub(crate) async fn accept(self, shared: Arc<Shared>) {
+    pub(crate) async fn accept(self, shared: Arc<Shared>, threads: &SocketThreads) {
         let sockets = Arc::new(Semaphore::new(most_sockets().min(1 << 24)));
-        tokio::join!(accept(self.standard, &sockets, &shared, serve_client), async {
+        tokio::join!(accept(self.standard, &sockets, &shared, threads, serve_client), async {
             if let Some(listener) = self.websocket {
-                accept(listener, &sockets, &shared, serve_websocket).await;
+                accept(listener, &sockets, &shared, threads, serve_websocket).await;
             }
         });
     }
@@ -103,6 +104,7 @@ async fn accept<F: Future<Output = ()> + Send + 'static>(
     listener: std::net::TcpListener,
     sockets: &Arc<Semaphore>,
     shared: &Arc<Shared>,
+    threads: &SocketThreads,
     serve: fn(Arc<Shared>, TcpStream, SocketAddr) -> F,
 ) {
     let listener = match TcpListener::from_std(listener) {
@@ -116,7 +118,7 @@ async fn accept<F: Future<Output = ()> + Send + 'static>(
                 let address = SocketAddr::new(address.ip().to_canonical(), address.port());
                 let _ = stream.set_nodelay(true);
                 let shared = Arc::clone(shared);
-                tokio::spawn(async move {
+                threads.serve(stream, move |stream| async move {
                     serve(shared, stream, address).await;
                     drop(socket);
                 });

@@ -13,6 +13,7 @@ use jetwake_router::{ConnectionId, Identity, Router};
 use jetwake_tokio::monitor::{Inspector, Monitor};
 use jetwake_tokio::server::{Extension, Reloader};
 use jetwake_tokio::settings::ServerConfig;
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -28,6 +29,7 @@ use crate::reload::{check_stays_closed, enabled, needing_restart, node_events};
 use crate::routes_only::RoutesOnly;
 use crate::shared::Shared;
 use crate::socket::serve_route;
+use crate::socket_threads::SocketThreads;
 
 /// Maximum time that a single server waits for its streams before it accepts clients.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,20 +51,21 @@ pub struct Server {
     monitoring: Monitoring,
     /// Dropping the sender stops the server.
     accepts: watch::Sender<bool>,
-    /// Gets the node's failure, if any. It closes when both threads have finished their work.
+    /// Gets the node's failure, if any. It closes when all threads have finished their work.
     ended: mpsc::Receiver<ServeError>,
 }
 
 /// Runs a future on a new thread. The thread drops `guard` after everything that it has spawned.
-fn spawn<F: Future<Output = ()>>(
+pub(crate) fn spawn<F: Future<Output = ()>>(
     name: &str,
     guard: impl Send + 'static,
     future: impl FnOnce() -> F + Send + 'static,
-) -> Result<(), ServeError> {
+) -> Result<Handle, ServeError> {
     // A busy publisher must not delay the readiness of other sockets for long.
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().event_interval(15).build();
     let runtime = runtime.map_err(ServeError::io("start a runtime"))?;
+    let handle = runtime.handle().clone();
     let run = move || {
         runtime.block_on(future());
         runtime.shutdown_background();
@@ -71,7 +74,7 @@ fn spawn<F: Future<Output = ()>>(
     std::thread::Builder::new()
         .name(name.into())
         .spawn(run)
-        .map(drop)
+        .map(|_| handle)
         .map_err(ServeError::io("start a thread"))
 }
 
@@ -170,8 +173,9 @@ impl Server {
         let (for_clients, node_ended) =
             (Arc::clone(&shared), handles.is_some().then_some(node_ended));
         let for_requests = monitoring.clone();
+        let sockets = (listeners, SocketThreads::start(&failed)?);
         spawn("clients", (failed, idle_monitor), move || {
-            run_clients(for_clients, phases, for_requests, listeners, routes, node_ended)
+            run_clients(for_clients, phases, for_requests, sockets, routes, node_ended)
         })?;
         let current = Mutex::new(config.clone());
         let server = Self {
@@ -406,7 +410,7 @@ async fn run_clients(
     shared: Arc<Shared>,
     mut phases: watch::Receiver<bool>,
     monitoring: Monitoring,
-    listeners: Listeners,
+    (listeners, threads): (Listeners, SocketThreads),
     routes: Option<Routes>,
     node: Option<oneshot::Receiver<()>>,
 ) {
@@ -421,10 +425,12 @@ async fn run_clients(
         tokio::spawn(routes.run(move |route| serve_route(Arc::clone(&for_routes), route)));
     }
     let stop = stopped(phases.clone());
-    let accepting = Arc::clone(&shared);
+    // The threads outlive the listeners, which a lame duck closes.
+    let threads = Arc::new(threads);
+    let (accepting, in_turn) = (Arc::clone(&shared), Arc::clone(&threads));
     tokio::spawn(async move {
         tokio::select! {
-            () = listeners.accept(accepting) => {}
+            () = listeners.accept(accepting, &in_turn) => {}
             _ = phases.wait_for(|accepts| !accepts) => {}
         }
     });

@@ -3,6 +3,7 @@
 use async_nats::jetstream::{self, consumer::pull, kv};
 use futures_util::StreamExt;
 
+use crate::http_get;
 use crate::support::{PROGRAM, Run, assert_contains, eventually, jetwake, utf8};
 use crate::{Raw, Servers, create_orders};
 
@@ -109,4 +110,31 @@ async fn a_trace_has_the_clients_messages_and_replays() {
     assert_contains(std::fs::read(&trace).unwrap().escape_ascii(), "two blue");
     jetwake(&["replay"]).arg(&trace).run().succeeds();
     jetwake(&["serve", "-t", "--as-nats-server"]).args(flags).run().fails(1, "needs jetstream");
+}
+
+#[tokio::test]
+async fn a_memory_budget_limits_the_streams_in_memory_and_shows_its_parts() {
+    let mut servers = Servers::new();
+    jetwake(&["serve", "-t", "--max-memory", "1MiB"]).run().fails(2, "expected at least 32MiB");
+    servers.start(0, "jetstream {}", &["--max-memory", "32MiB"]).await;
+    servers.logs(0, "the memory budget is 32 MiB, from max_memory").await;
+    // The first client stays on the thread that accepts, and the second gets another.
+    let (_first, context) = (servers.client(0).await, jetstream::new(servers.client(0).await));
+    let storage = jetstream::stream::StorageType::Memory;
+    let config = jetstream::stream::Config { name: "M".into(), storage, ..Default::default() };
+    let stream = context.create_stream(config).await.unwrap();
+    let publish = async || context.publish("M", vec![0; 900_000].into()).await.unwrap().await;
+    for _ in 0..28 {
+        publish().await.unwrap();
+    }
+    assert_contains(&publish().await.unwrap_err().to_string(), "insufficient resources");
+    servers.logs(0, "max_memory is reached").await;
+
+    let metrics = http_get(&servers.ports.address(3), "/metrics").await;
+    for line in ["budget_bytes 33554432", "bytes{part=\"streams\"} 252", "bytes{part=\"clients\"}"]
+    {
+        assert_contains(&metrics, &format!("jetwake_memory_{line}"));
+    }
+    stream.purge().await.unwrap();
+    publish().await.unwrap();
 }

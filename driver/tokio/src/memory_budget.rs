@@ -1,6 +1,7 @@
 //! Finds the memory that a server may use: from its settings, `GOMEMLIMIT` or its cgroup.
 
 use std::path::Path;
+use std::sync::OnceLock;
 
 use jetwake::config::ConfigError;
 
@@ -38,7 +39,13 @@ impl MemoryBudget {
     }
 
     /// The lower of `GOMEMLIMIT` and the cgroup's limit, unless the machine has less memory.
+    /// The process reads them once, so that all its parts agree.
     pub(crate) fn of_environment() -> Option<Self> {
+        static FOUND: OnceLock<Option<MemoryBudget>> = OnceLock::new();
+        *FOUND.get_or_init(Self::read_environment)
+    }
+
+    fn read_environment() -> Option<Self> {
         let text = std::env::var_os(VARIABLE).unwrap_or_default();
         let limits = [
             (go_limit(&text.to_string_lossy()), VARIABLE),

@@ -476,6 +476,9 @@ impl<S: Storage> Runtime<S> {
                 for PeerMessage { subject, reply, payload } in messages {
                     if self.interest.covers(&subject) {
                         let payload = detach(&subject, payload);
+                        // Each group keeps a reply subject, and each catchup many.
+                        let reply = reply
+                            .map(|it| Subject::from_bytes(Bytes::copy_from_slice(it.as_bytes())));
                         self.handle(now, Event::Received { from, subject, reply, payload });
                     } else if subject != Addresses::SUBJECT {
                         self.transport.counters().messages_unheard.add(1);

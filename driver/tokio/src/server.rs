@@ -363,11 +363,13 @@ impl<S: Storage> StorageServer<S> {
     }
 }
 
-/// Limits the queues for each peer and client to a part of the memory budget.
+/// Limits the queues for each peer and client, and that of the event loop, to a part of the memory budget.
 fn fit_queues(bounds: &mut Bounds, budget: Option<MemoryBudget>) {
     for (bytes, divisor) in [(&mut bounds.peer_queue, 8), (&mut bounds.client_bytes, 32)] {
         *bytes = MemoryBudget::part(budget, divisor, *bytes as u64) as usize;
     }
+    // A batch takes up to two read buffers of 256 KiB.
+    bounds.batches = MemoryBudget::part(budget, 16 << 20, bounds.batches as u64).max(4) as usize;
 }
 
 /// Passes the memory budget to the node, and limits its backlog and its cache to a part of that.

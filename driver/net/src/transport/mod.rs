@@ -74,6 +74,8 @@ pub use requester::{ClientRequest, Requester};
 pub use rights::Rights;
 #[doc(hidden)]
 pub use serving::LocalClients;
+#[doc(hidden)]
+pub use thread::is_wanted as has_network_threads;
 pub(crate) use tls::Connection;
 
 use body::{Envelope, Hello, PeerMessage, Role};

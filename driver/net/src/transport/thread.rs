@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 const MIN_CORES: usize = 4;
 
 /// Whether connections get their own threads. `JETWAKE_NETWORK_THREADS` overrides the default.
-pub(super) fn is_wanted() -> bool {
+pub fn is_wanted() -> bool {
     match std::env::var("JETWAKE_NETWORK_THREADS").as_deref() {
         Ok("on") => true,
         Ok("off") => false,
