@@ -115,7 +115,7 @@ async fn a_trace_has_the_clients_messages_and_replays() {
 #[tokio::test]
 async fn a_memory_budget_limits_the_streams_in_memory_and_shows_its_parts() {
     let mut servers = Servers::new();
-    jetwake(&["serve", "-t", "--max-memory", "1MiB"]).run().fails(2, "expected at least 32MiB");
+    jetwake(&["serve", "-t", "--max-memory", "1MiB"]).run().fails(1, "expected at least 32MiB");
     servers.start(0, "jetstream {}", &["--max-memory", "32MiB"]).await;
     servers.logs(0, "the memory budget is 32 MiB, from max_memory").await;
     // The first client stays on the thread that accepts, and the second gets another.
