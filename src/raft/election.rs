@@ -5,6 +5,7 @@
 //! the minimum election timeout (Raft thesis, section 6.4.1), unless the leader announced a
 //! transfer or its connection has closed.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 
@@ -12,7 +13,7 @@ use bytes::Bytes;
 
 use super::failover::{election_timeout, short_timeout};
 use super::{
-    Cancelled, Context, DropReason, Follower, Incarnation, Members, Raft, State, View,
+    Cancelled, Context, DropReason, Follower, Incarnation, Members, Position, Raft, State, View,
     check_identity, send_to, view,
 };
 use crate::canary::inject_bug;
@@ -34,6 +35,23 @@ pub(super) enum CampaignReason {
     Timeout,
     /// The leader transferred leadership to this member, or a campaign was explicitly requested.
     Requested,
+}
+
+/// A vote request that a follower has ignored because of its leader's lease. That of a transfer's target
+/// can arrive before the transfer itself, and the target does not repeat it within an election timeout.
+#[derive(Debug)]
+pub(super) struct IgnoredRequest {
+    request: VoteRequest,
+    pub(super) reply: Option<Subject>,
+}
+
+impl IgnoredRequest {
+    /// The request, if the candidate had the transfer at this position when it sent that.
+    pub(super) fn after(&self, transfer: Position) -> Option<Bytes> {
+        let VoteRequest { last_term, last_index, .. } = self.request;
+        ((last_term, last_index) == (transfer.term, transfer.index))
+            .then(|| self.request.to_bytes())
+    }
 }
 
 /// The state of a candidate.
@@ -191,6 +209,9 @@ impl Raft {
             self.state.has_lease(context, view!(self)) && self.leader() != Some(candidate);
         let ignored = ignored || context.pace.fitness.is_deaf(candidate);
         if candidate == self.me || ignored && request.term > self.terms.promised() {
+            if let State::Follower(follower) = &mut self.state {
+                follower.ignored = Some(Box::new(IgnoredRequest { request, reply }));
+            }
             return Ok(());
         }
         self.check_term(context, request.term)?;

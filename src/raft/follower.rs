@@ -16,6 +16,7 @@ use bytes::Bytes;
 use super::catchup::arrivals::Arrivals;
 use super::catchup::follower::{ActiveCatchup, Phase};
 use super::election::CampaignReason;
+use super::election::IgnoredRequest;
 use super::failover::{election_timeout, short_timeout};
 use super::invariants::holds;
 use super::log::admission::LogMatch;
@@ -47,6 +48,7 @@ pub(super) struct Follower {
     pub(super) timeout: Duration,
     /// Whether the leader has announced a leadership transfer.
     pub(super) transfer: bool,
+    pub(super) ignored: Option<Box<IgnoredRequest>>,
     /// When the leader disconnected or fell silent, until it or a successor shows that it runs.
     pub(super) suspected_since: Option<Time>,
     /// Whether this member, which is unfit, has left the others time to elect one of them.
@@ -92,7 +94,7 @@ impl Follower {
 
     /// Resets the state for a new term whose leader is unknown.
     pub(super) fn forget_leader(&mut self) {
-        (self.leader, self.transfer) = (None, false);
+        (self.leader, self.transfer, self.ignored) = (None, false, None);
         (self.reply, self.owes_ack) = (None, false);
         (self.matched, self.acknowledged, self.leader_commit) = Default::default();
     }
@@ -263,6 +265,13 @@ impl Raft {
             follower.owes_ack &= follower.acknowledged < follower.matched;
         }
         self.acknowledge(context);
+        if let State::Follower(follower @ Follower { transfer: true, .. }) = &mut self.state
+            && let Some(ignored) = follower.ignored.take()
+            && let Some(request) = ignored.after(self.log.last())
+        {
+            // Its sender was checked when it arrived.
+            return self.handle_vote_request(context, None, ignored.reply, &request);
+        }
         Ok(())
     }
 

@@ -1,7 +1,8 @@
-//! A follower's reaction to a closed connection, with the default timers.
+//! A follower's reaction to a closed connection and to a transfer, with the default timers.
 
 use jetwake::command::Role;
 use jetwake::event::Event;
+use jetwake::wire::EntryKind;
 use jetwake_sim::lone::Lone;
 
 use crate::common::{after, follower, millis, peer, seconds, set_options, term};
@@ -62,5 +63,18 @@ fn a_follower_that_alone_lost_the_connection_returns_to_its_leader() {
         node.hear(&after(2));
         node.wait(seconds(1));
         assert_eq!((node.status().role, term(&node)), (Some(Role::Follower), 1));
+    }
+}
+
+#[test]
+fn a_vote_request_that_overtakes_its_transfer_gets_its_response_afterwards() {
+    // The transfer is record 3, so a request with a shorter log is that of an earlier campaign.
+    for (last, expected) in [(3, vec![true]), (2, vec![])] {
+        let mut node = follower(2, 2);
+        node.ask_vote("n3", 2, 1, last);
+        assert_eq!(node.votes(), []);
+        node.hear(&after(2).part(EntryKind::LeaderTransfer, peer("n3").as_bytes().to_vec()));
+        assert_eq!(node.votes().iter().map(|it| it.granted).collect::<Vec<_>>(), expected);
+        assert_eq!(term(&node), 1 + expected.len() as u64);
     }
 }
