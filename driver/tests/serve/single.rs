@@ -127,7 +127,7 @@ async fn a_memory_budget_limits_the_streams_in_memory_and_shows_its_parts() {
     for _ in 0..28 {
         publish().await.unwrap();
     }
-    assert_contains(&publish().await.unwrap_err().to_string(), "insufficient resources");
+    assert_contains(publish().await.unwrap_err().to_string(), "insufficient resources");
     servers.logs(0, "max_memory is reached").await;
 
     let metrics = http_get(&servers.ports.address(3), "/metrics").await;
