@@ -28,6 +28,12 @@ pub fn read_files(input: &[u8]) {
     let places = blocks::decode_table(bytes, 4096).unwrap_or_default();
     assert!(places.is_sorted_by(|a, b| a.sequence < b.sequence));
     assert!(places.iter().all(|place| place.offset + place.length <= 4096));
+    if let Some(table) = blocks::Table::decode(bytes, 4096) {
+        assert_eq!(table.places, places);
+        // A piece beyond the block has no checksum.
+        assert!(!table.verifies(4096, bytes));
+        assert!(table.has_sums() || !table.verifies(0, bytes));
+    }
     assert!(blocks::decode_summary(&bytes.to_vec().into()).is_none_or(|it| !it.is_empty()));
     let (seed, start) = (Seed(0), Position { segment: 1, offset: 0 });
     let volume = Simulated::new(Files::default());
