@@ -41,6 +41,8 @@ pub(crate) struct Rig {
     pub(crate) loses_sync_replies: BTreeSet<usize>,
     /// Whether append entries that add a member are lost.
     pub(crate) loses_additions: bool,
+    /// Whether the responses to flow control with which links acknowledge are lost, and their heartbeats.
+    pub(crate) loses_confirmations: bool,
     /// Servers that neither send nor receive messages of the meta group.
     pub(crate) behind: BTreeSet<usize>,
     /// Servers that receive no messages, and servers that receive none from outside their set.
@@ -77,6 +79,8 @@ pub(crate) struct Rig {
     pub(crate) elected: BTreeSet<usize>,
     /// The number of messages in each assigned replica that was set aside.
     pub(crate) set_aside: Vec<usize>,
+    /// The responses to resets of consumers that have reached each server.
+    pub(crate) reset_responses: Vec<(usize, Event)>,
     /// A server whose messages of the meta group are delayed, and those messages.
     late: Option<(usize, VecDeque<Event>)>,
     /// A server whose log writes do not complete yet, and their completions.
@@ -180,7 +184,9 @@ impl Hooks for Rig {
         if let Event::Received { subject, payload, .. } = &event {
             let of_meta = subject.as_bytes().ends_with(b"._meta_");
             let either = |set: &BTreeSet<usize>| set.contains(&from) || set.contains(&to);
+            let has = |text: &str| payload.windows(text.len()).any(|it| it == text.as_bytes());
             if either(&servers.cut_off)
+                || servers.loses_confirmations && has("Nats-Last-Consumer")
                 || servers.deaf.contains(&to)
                 || servers.island.contains(&from) != servers.island.contains(&to)
                 || of_meta && either(&servers.behind)
@@ -190,6 +196,9 @@ impl Hooks for Rig {
                 || servers.loses_additions && adds_a_peer(payload)
             {
                 return;
+            }
+            if subject.as_bytes().starts_with(b"$JSC.SERVICE") && has("reset_seq") {
+                servers.reset_responses.push((to, event.clone()));
             }
             if let Some((_, late)) = servers.late.as_mut().filter(|late| of_meta && late.0 == to) {
                 return late.push_back(event);

@@ -18,9 +18,8 @@ use super::turn::{Advisory, Task, Turn};
 use crate::canary::inject_bug;
 use crate::event::{ClientMessage, ConsumerAction};
 use crate::ids::{PeerId, Sequence};
-use crate::jetstream::link::check_api_level;
+use crate::jetstream::link::{ECHO, check_api_level, header_number};
 use crate::outbox::Outbox;
-use crate::stream::header_field;
 use crate::stream::index::StreamIndex;
 use crate::wire::{
     Ack, AckPolicy, AckSubject, ApiError, ApiResponse, ConsumerConfig, ConsumerOp, DeliverPolicy,
@@ -107,7 +106,7 @@ impl Dispatcher {
                 let done = ApiResponse::success(ResponseType::ConsumerUnpin);
                 let response = ApiResponse { error, success: false, ..done };
                 respond(turn.context.out, reply.clone(), response.to_bytes());
-            } else if let Err(error) = level.and_then(|()| self.reset(turn, reply, payload)) {
+            } else if let Err(error) = level.and_then(|()| self.reset(turn, message)) {
                 // nats-server does not omit the sequence from an error.
                 let refusal = ApiResponse::error(ResponseType::ConsumerReset, error).to_bytes();
                 respond(turn.context.out, reply.clone(), with_reset_seq(&refusal, Sequence::ZERO));
@@ -118,8 +117,7 @@ impl Dispatcher {
     /// Handles the response to a flow control request.
     fn confirm_flow(&mut self, turn: &mut Turn<'_>, response: &ClientMessage) {
         let Some(push) = &mut self.push else { return };
-        let last = header_field(&response.header, "Nats-Last-Stream");
-        let last = last.and_then(|last| core::str::from_utf8(last).ok()?.parse().ok());
+        let last = header_number(&response.header, "Nats-Last-Stream");
         if push.confirm(&response.subject)
             && let Some(last) = last.map(Sequence::new)
             && turn.has_room()
@@ -236,11 +234,12 @@ impl Dispatcher {
         accepted.then_some(())
     }
 
-    fn reset(&mut self, turn: &mut Turn<'_>, reply: &Bytes, body: &Bytes) -> Result<(), ApiError> {
+    fn reset(&mut self, turn: &mut Turn<'_>, message: &ClientMessage) -> Result<(), ApiError> {
         #[derive(Default, Deserialize)]
         struct Request {
             seq: Option<Sequence>,
         }
+        let ClientMessage { reply, header, payload: body, .. } = message;
         let request: Request = match body.is_empty() {
             true => Request::default(),
             false => read_json("consumer_reset", body, turn.context.limits).map_err(invalid)?,
@@ -274,7 +273,7 @@ impl Dispatcher {
             }
             turn.propose(step);
             self.restart(turn, index, *stream);
-            let response = Task::Reset(reply.clone(), *stream);
+            let response = Task::Reset(reply.clone(), *stream, header_number(header, ECHO));
             self.responses.push_back((turn.consumer.steps_proposed(), response));
         }
         Ok(())

@@ -15,7 +15,9 @@ use crate::exchange::ToCoordinator;
 use crate::groups::Groups;
 use crate::groups::group::StateMachine;
 use crate::ids::{GroupId, Sequence};
-use crate::jetstream::link::{Link, acknowledged_origin, capturing, identity_header, send_notice};
+use crate::jetstream::link::{
+    Link, acknowledged_origin, capturing, identity_header, send_notice, with_echo,
+};
 use crate::stream::Reader;
 use crate::wire::control::{LetterOffer, LetterReceipt, Notice};
 use crate::wire::{ConsumerAssignment, ConsumerInfoResponse, ResponseType};
@@ -60,9 +62,9 @@ impl Delivery {
                 self.refresh_consumer(groups, link, id);
                 return true;
             }
-            Task::Reset(reply, sequence) => {
+            Task::Reset(reply, sequence, echo) => {
                 self.refresh_consumer(groups, link, id);
-                confirm_reset(groups, id, reply, sequence);
+                confirm_reset(groups, id, reply, sequence, echo);
             }
             Task::Advise(kind, mut fields) => {
                 fields["stream"] = dispatcher.key.name.as_str().into();
@@ -194,12 +196,18 @@ fn sender_of_letters(groups: &Groups, dispatcher: &Dispatcher) -> Option<String>
     Some(format!("{}.{created}", dispatcher.names))
 }
 
-fn confirm_reset(groups: &mut Groups, id: GroupId, reply: Bytes, sequence: Sequence) {
+fn confirm_reset(
+    groups: &mut Groups,
+    id: GroupId,
+    reply: Bytes,
+    sequence: Sequence,
+    echo: Option<u64>,
+) {
     if acknowledged_origin(groups, id).is_some_and(|it| it.logged_config().is_none()) {
         // The stream's identity is not known yet. The link repeats its request.
         return;
     }
-    let header = identity_header(groups, id);
+    let header = with_echo(identity_header(groups, id), echo);
     groups.with_names(id, |group, cx, names| {
         let Some(info) = group.consumer_info_for_clients(cx, names) else { return };
         let json = ConsumerInfoResponse::info(ResponseType::ConsumerReset, info).to_bytes();

@@ -46,8 +46,9 @@ pub(crate) enum Task {
     Serving,
     /// Publish an advisory.
     Advise(Advisory, Value),
-    /// Respond to a request that reset the consumer to this sequence.
-    Reset(Bytes, Sequence),
+    /// Respond to a request that reset the consumer to this sequence, and repeat its
+    /// [`ECHO`](crate::jetstream::link::ECHO).
+    Reset(Bytes, Sequence, Option<u64>),
     /// Pass a delivery to the stream that captures this deliver subject.
     Capture(Bytes, ClientMessage),
     /// Ask that stream's leader for credit.

@@ -68,6 +68,20 @@ pub(super) fn check_api_level(header: &[u8]) -> Result<(), ApiError> {
 
 /// The header field with which a mirror or source recognizes an origin that was recreated.
 pub(super) const STREAM_IDENTITY: &str = "Nats-Stream-Identity";
+/// The header field with a number that the response to a consumer's reset repeats. A link in this
+/// cluster has one reply subject for all its requests.
+pub(super) const ECHO: &str = "Jetwake-Echo";
+
+/// The value of a header field, if it is a number.
+pub(super) fn header_number(header: &[u8], name: &str) -> Option<u64> {
+    core::str::from_utf8(crate::stream::header_field(header, name)?).ok()?.parse().ok()
+}
+
+/// Adds the field [`ECHO`] to a header, unless that is empty.
+pub(super) fn with_echo(header: Bytes, echo: Option<u64>) -> Bytes {
+    let Some((fields, echo)) = header.strip_suffix(b"\r\n").zip(echo) else { return header };
+    [fields, alloc::format!("{ECHO}: {echo}\r\n\r\n").as_bytes()].concat().into()
+}
 
 /// Distinguishes streams of the same name. Upstream: `identity` of `streamAssignment`.
 pub(super) fn identity(created: GoTime) -> String {

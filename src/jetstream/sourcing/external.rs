@@ -22,14 +22,15 @@ use crate::command::Message;
 use crate::event::ClientMessage;
 use crate::ids::{PeerId, Sequence};
 use crate::internal::client_link::ClientLink;
-use crate::jetstream::link::STREAM_IDENTITY;
+use crate::jetstream::link::{ECHO, STREAM_IDENTITY, header_number, with_echo};
 use crate::limits::Limits;
 use crate::random::Random;
 use crate::stream::header_field;
 use crate::time::{Duration, Time};
 use crate::wire::resend::Resend;
 use crate::wire::{
-    AckPolicy, AckSubject, ApiError, ExternalStream, SequenceActivity, SequencePair, read_json,
+    AckPolicy, AckSubject, ApiError, ExternalStream, GoTime, SequenceActivity, SequencePair,
+    read_json,
 };
 
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -58,8 +59,11 @@ pub(super) struct External {
     /// Whether responses to flow control requests acknowledge the consumer's messages.
     acknowledges: bool,
     state: State,
+    past: Past,
     /// The line of the last response, if that came from another node of this cluster.
     line: Option<Box<LineEnd>>,
+    /// The [`ECHO`] of the requests in this cluster since the link last learned of another origin.
+    echo: Option<u64>,
     /// The time of the last request.
     requested_at: Time,
     /// The earliest time for the next request.
@@ -84,6 +88,29 @@ enum State {
     },
 }
 
+/// What the origin had at its last response. A recreated consumer numbers its deliveries as one that was
+/// reset, so only this tells a repeated message from a new one with its sequence.
+#[derive(Debug, Default)]
+struct Past {
+    /// The sequence through which the consumer repeats nothing.
+    floor: Sequence,
+    /// The origin's time in nanoseconds, if it has told that.
+    time: Option<i64>,
+    /// The time of a message that made the link ask again. The next response covers it, whatever the
+    /// origin's clocks say.
+    doubted: Option<i64>,
+}
+
+impl Past {
+    /// Whether the origin may have had a message at its last response.
+    fn covers(&mut self, message: &Message) -> bool {
+        let time = message.time.as_timestamp();
+        let covers = message.sequence > self.floor && self.time.is_none_or(|it| time <= it);
+        self.doubted = (!covers).then_some(time);
+        covers
+    }
+}
+
 /// The fields of the response to a consumer's creation that a link needs.
 #[derive(Deserialize)]
 struct Created {
@@ -93,6 +120,7 @@ struct Created {
     num_pending: u64,
     #[serde(default)]
     config: Policy,
+    ts: Option<GoTime>,
 }
 
 #[derive(Default, Deserialize)]
@@ -115,8 +143,10 @@ fn is_response(message: &ClientMessage) -> bool {
     message.reply.is_empty() && !message.payload.is_empty()
 }
 
-fn number(header: &[u8], name: &str) -> Option<u64> {
-    core::str::from_utf8(header_field(header, name)?).ok()?.parse().ok()
+/// The origin that a response names.
+fn identity_in(header: &[u8]) -> Option<&str> {
+    let identity = core::str::from_utf8(header_field(header, STREAM_IDENTITY)?).ok();
+    identity.filter(|text| text.bytes().all(|c| c.is_ascii_graphic()))
 }
 
 impl External {
@@ -235,7 +265,8 @@ impl External {
     }
 
     fn request(&mut self, link: &Link, random: &mut Random) -> ClientMessage {
-        let token: String = random.inbox_token().into_iter().map(char::from).collect();
+        let drawn = random.inbox_token();
+        let token: String = drawn.into_iter().map(char::from).collect();
         let (ExternalStream { api, deliver }, stream) = (&self.prefixes, &link.source.name);
         let reply = Bytes::from(format!("$JSC.R.{token}"));
         if let Some(consumer) = &link.consumer {
@@ -245,6 +276,8 @@ impl External {
             let subject = format!("{api}.CONSUMER.RESET.{stream}.{}", consumer.name).into();
             // With this field, nats-server names the stream's identity in its response.
             let header = format!("NATS/1.0\r\n{STREAM_IDENTITY}: {}\r\n\r\n", link.identity).into();
+            let echo = self.is_looped.then(|| *self.echo.get_or_insert(u64::from_le_bytes(drawn)));
+            let header = with_echo(header, echo);
             return ClientMessage { subject, reply, header, payload: Bytes::new() };
         }
         let kind = if link.is_mirror { "M" } else { "S" };
@@ -291,6 +324,15 @@ impl External {
         ClientMessage { subject: subject.into(), reply, header, payload }
     }
 
+    /// Whether a response names another origin, and may be older than what the link knows. A source that
+    /// believed it would forget its position, and copy its unacknowledged messages again.
+    fn is_outdated(&self, link: &Link, message: &ClientMessage) -> bool {
+        self.is_looped
+            && is_response(message)
+            && identity_in(&message.header).is_some_and(|it| it != link.identity)
+            && header_number(&message.header, ECHO).is_some_and(|it| Some(it) != self.echo)
+    }
+
     /// Handles a message to the inbox that another node has numbered.
     pub(super) fn handle_at(
         &mut self,
@@ -300,7 +342,9 @@ impl External {
         place: Place,
         message: ClientMessage,
     ) {
-        if self.line.as_ref().is_some_and(|line| line.has_passed(place)) {
+        if self.line.as_ref().is_some_and(|line| line.has_passed(place))
+            || self.is_outdated(link, &message)
+        {
             return;
         }
         if is_response(&message) {
@@ -332,6 +376,9 @@ impl External {
         limits: &Limits,
         message: ClientMessage,
     ) {
+        if self.is_outdated(link, &message) {
+            return;
+        }
         let restarts = self.is_looped && is_response(&message);
         if restarts {
             self.line = None;
@@ -343,7 +390,7 @@ impl External {
         let goes_on = match &mut self.state {
             State::Idle => false,
             State::Receiving { delivered, .. } if !restarts => {
-                receive(link, now, delivered, self.acknowledges, message)
+                receive(link, now, delivered, self.acknowledges.then_some(&mut self.past), message)
                     && link.queued_bytes() < MAX_QUEUED
             }
             // A repeated request resets the consumer twice.
@@ -369,7 +416,7 @@ impl External {
         let api = &self.prefixes.api;
         match read_json::<Created>("consumer_create_response", &message.payload, limits) {
             Ok(Created { error: Some(error), .. }) => self.refused(link, now, error),
-            Ok(Created { delivered: Some(delivered), num_pending, config, .. }) => {
+            Ok(Created { delivered: Some(delivered), num_pending, config, ts, .. }) => {
                 self.acknowledges = config.ack_policy == AckPolicy::FlowControl;
                 self.is_legacy |= !config.sourcing && !self.acknowledges;
                 if link.consumer.is_some() && !self.acknowledges {
@@ -379,15 +426,19 @@ impl External {
                     });
                     return false;
                 }
-                let identity = header_field(&message.header, STREAM_IDENTITY);
-                let identity = identity.and_then(|text| core::str::from_utf8(text).ok());
-                let identity = identity.filter(|text| text.bytes().all(|c| c.is_ascii_graphic()));
+                let identity = identity_in(&message.header);
+                self.echo.take_if(|_| identity.is_some_and(|it| it != link.identity));
                 if identity.is_some_and(|identity| link.identify(identity)) {
                     return false;
                 }
-                if delivered.consumer_seq == 0 {
-                    link.skip(Sequence::new(delivered.stream_seq));
-                }
+                let floor = if delivered.consumer_seq == 0 { delivered.stream_seq } else { 0 };
+                link.skip(Sequence::new(floor));
+                let time = ts.and_then(|it| it.unix_nanos());
+                self.past = Past {
+                    floor: Sequence::new(if link.consumer.is_some() { floor } else { 0 }),
+                    time: time.and(time.max(self.past.doubted)),
+                    doubted: None,
+                };
                 link.hear(now, Some(num_pending));
                 return true;
             }
@@ -414,14 +465,16 @@ impl External {
     }
 }
 
-/// Handles a delivery or a status, and returns whether the link has every delivery so far.
+/// Handles a delivery or a status, and returns whether the link has every delivery so far. A link
+/// that acknowledges has a `past`.
 fn receive(
     link: &mut Link,
     now: Time,
     delivered: &mut SequencePair,
-    acknowledges: bool,
+    past: Option<&mut Past>,
     message: ClientMessage,
 ) -> bool {
+    let acknowledges = past.is_some();
     let ClientMessage { reply, header, payload, .. } = message;
     if let Some((ack, subject)) = split_reply(&reply) {
         if ack.consumer != delivered.consumer.next() || ack.stream <= delivered.stream {
@@ -432,6 +485,10 @@ fn receive(
         let message = Message { sequence: ack.stream, time, subject, header, payload };
         if acknowledges && link.has_passed_over(&message) {
             link.fail(&format!("the origin has a new message at sequence {}", ack.stream));
+            return false;
+        }
+        // The link would acknowledge this message without copying it.
+        if message.sequence <= link.received() && past.is_some_and(|it| !it.covers(&message)) {
             return false;
         }
         link.receive(message);
@@ -453,7 +510,7 @@ fn receive(
         link.confirm(reply, position());
         return true;
     }
-    if number(&header, "Nats-Last-Consumer") != Some(consumer.get()) {
+    if header_number(&header, "Nats-Last-Consumer") != Some(consumer.get()) {
         return false;
     }
     match header_field(&header, "Nats-Consumer-Stalled") {
@@ -466,7 +523,7 @@ fn receive(
         None => {
             // As in nats-server, a filtered mirror ends at its last match.
             let is_unfiltered = link.filters.is_empty() && link.consumer.is_none();
-            let last = number(&header, "Nats-Last-Stream").filter(|_| is_unfiltered);
+            let last = header_number(&header, "Nats-Last-Stream").filter(|_| is_unfiltered);
             link.skip(Sequence::new(last.unwrap_or_default()));
             link.hear(now, Some(0));
         }

@@ -67,6 +67,66 @@ fn a_source_follows_a_recreated_origin_and_a_mirror_releases_none_of_its_message
     }
 }
 
+/// Moves a leader, and waits until the link has reset its consumer.
+fn lead(servers: &mut Servers, step_down: &str, at: usize) {
+    let request = json!({ "placement": { "preferred": crate::rig::server_name(at) } });
+    servers.js(step_down, &request.to_string());
+    servers.wait(Duration::from_secs(10));
+}
+
+/// A source `S` that has copied one message, and got no delivery since its last reset.
+fn with_idle_source(leader: usize) -> Servers {
+    let mut servers = with_work_queue("a");
+    add_consumer(&mut servers, "flow_control");
+    add_copy(&mut servers, "sources");
+    lead(&mut servers, "CONSUMER.LEADER.STEPDOWN.O.C", 0);
+    [2, leader].into_iter().for_each(|at| lead(&mut servers, "STREAM.LEADER.STEPDOWN.S", at));
+    servers
+}
+
+fn recreate_origin(servers: &mut Servers) {
+    let config = info(servers, "O")["config"].take();
+    ok(servers.js("STREAM.DELETE.O", ""));
+    servers.js_create(config);
+    add_consumer(servers, "flow_control");
+    lead(servers, "CONSUMER.LEADER.STEPDOWN.O.C", 0);
+}
+
+#[test]
+fn an_idle_source_copies_the_first_message_of_a_recreated_origin() {
+    for leader in [0, 1] {
+        let mut servers = with_idle_source(leader);
+        recreate_origin(&mut servers);
+        publish(&mut servers, "a");
+        servers.wait(Duration::from_secs(10));
+        assert_eq!([listing(&mut servers, "S"), listing(&mut servers, "O")], ["1:o.a 2:o.a", ""]);
+    }
+}
+
+#[test]
+fn a_late_response_of_a_deleted_origin_makes_a_source_copy_nothing_twice() {
+    for changes_leader in [false, true] {
+        let mut servers = with_idle_source(1);
+        let late = std::mem::take(&mut servers.reset_responses);
+        assert!(!late.is_empty());
+        recreate_origin(&mut servers);
+        publish(&mut servers, "a");
+        servers.wait(Duration::from_secs(10));
+        if changes_leader {
+            lead(&mut servers, "STREAM.LEADER.STEPDOWN.S", 2);
+        }
+        servers.loses_confirmations = true;
+        publish(&mut servers, "a");
+        let copies = "1:o.a 2:o.a 3:o.a";
+        assert_eq!([listing(&mut servers, "S"), listing(&mut servers, "O")], [copies, "2:o.a"]);
+        late.into_iter().for_each(|(to, event)| servers.queue(to, event));
+        servers.run();
+        servers.loses_confirmations = false;
+        servers.wait(Duration::from_secs(10));
+        assert_eq!([listing(&mut servers, "S"), listing(&mut servers, "O")], [copies, ""]);
+    }
+}
+
 #[test]
 fn a_source_copies_the_new_messages_of_a_queue_in_memory_that_has_started_over() {
     let mut servers = Servers::serving(3);
