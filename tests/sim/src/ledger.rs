@@ -317,6 +317,17 @@ impl GroupLedger {
         change
     }
 
+    /// Whether a committed record of this incarnation names a machine as a member.
+    pub(crate) fn has_admitted(&self, machine: Machine, incarnation: u64) -> bool {
+        let mut records = self.records.range(self.origin..=self.committed_through);
+        records.any(|(index, records)| {
+            let is_committed =
+                |it: &&Record| *index == self.origin || self.committed(*index) == Some(it.digest);
+            index.get() >> records::INCARNATION_SHIFT == incarnation
+                && records.iter().filter(is_committed).any(|it| it.voters.contains(machine))
+        })
+    }
+
     /// The last record that is known to have been committed in a term before this one.
     pub fn committed_before(&self, term: Term) -> Index {
         let earlier = self.by_term.iter().rev().find(|(committed, _)| *committed < term);

@@ -54,7 +54,7 @@ pub(super) struct Losses {
     /// The machines whose nodes may have been told of the corrupt records in their logs.
     found_corrupt: BTreeSet<Machine>,
     /// The members that were set aside after the faults.
-    rejoining: Vec<Machine>,
+    pub(super) rejoining: Vec<Machine>,
     /// The founder that has begun a second history, until it sets that aside.
     pub(super) blind_founder: Option<Machine>,
 }
@@ -630,9 +630,13 @@ impl Cluster {
     pub(super) fn have_rejoined(&self) -> bool {
         (0..self.setup.groups.len() as u32).map(GroupId).all(|group| {
             let is_behind = |at| self.is_former(at, group) && self.names_itself(at, group);
+            // Within an incarnation, only a request removes a member.
+            let incarnation = self.best_end(group).index.get() >> INCARNATION_SHIFT;
+            let was_removed =
+                |at| self.ledger.group(group).is_some_and(|it| it.has_admitted(at, incarnation));
             let mut rejoining = self.losses[group.0 as usize].rejoining.iter();
             !self.machines().into_iter().any(is_behind)
-                && rejoining.all(|at| self.members_of(group).contains(at))
+                && rejoining.all(|at| self.members_of(group).contains(at) || was_removed(*at))
         })
     }
 
@@ -752,4 +756,4 @@ impl Cluster {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

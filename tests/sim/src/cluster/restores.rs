@@ -294,3 +294,43 @@ impl Cluster {
         self.restores.restored.contains(&machine) || self.restores.forked.contains(group)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::losses::tests::recovering_with;
+    use crate::membership::Change;
+    use crate::{ClientPlan, Setup};
+
+    #[test]
+    fn a_removed_member_stays_removed_when_its_original_disk_returns() {
+        let (group, second) = (GroupId(0), Duration::from_secs(1));
+        let mut setup = Setup { timers: crate::workload::quick_timers(), ..Setup::stream(3) };
+        setup.network.names_senders = true;
+        let mut cluster = recovering_with(setup);
+        cluster.wait_for_leader(group);
+        cluster.run_for(second);
+        let member = cluster.followers(group)[0];
+        let stop = |cluster: &mut Cluster| {
+            cluster.add_client(ClientPlan { messages: 3, ..ClientPlan::default() });
+            cluster.run_for(second * 2);
+            cluster.crash(member);
+            cluster.run_for(second);
+            cluster.snapshot_disk(member)
+        };
+        let copy = stop(&mut cluster);
+        cluster.restart(member);
+        let original = stop(&mut cluster);
+        cluster.restore_disk(member, copy);
+        cluster.restart(member);
+        cluster.run_for(second * 2);
+        cluster.change_members(group, Change::Remove(member));
+        stop(&mut cluster);
+        cluster.restore_disk(member, original);
+        cluster.heal();
+        cluster.wait("it is set aside", second * 10, |it| it.losses[0].rejoining == [member]);
+        cluster.settle();
+        assert_eq!(cluster.violations().first().map(ToString::to_string), None);
+        assert!(!cluster.members_of(group).contains(&member));
+    }
+}

@@ -9,7 +9,10 @@ use crate::{ClientPlan, Dice, Setup};
 
 /// A cluster with one stream, whose groups recover.
 fn recovering(machines: usize) -> Cluster {
-    let setup = Setup { timers: crate::workload::quick_timers(), ..Setup::stream(machines) };
+    recovering_with(Setup { timers: crate::workload::quick_timers(), ..Setup::stream(machines) })
+}
+
+pub(in crate::cluster) fn recovering_with(setup: Setup) -> Cluster {
     let mut drivers = (0..).map(|it| Driver::draw(&mut setup.clone(), None, Dice::new(it)));
     let driver = drivers.find(|driver| driver.recovers).unwrap();
     Cluster::with_driver(1, setup, driver)
