@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Deref;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use jetwake::command::Place;
@@ -191,13 +192,14 @@ impl Block {
 
 /// A stream's blocks in order, in leaves that are not empty. Their ranges do not overlap.
 ///
-/// Most blocks are appended, which leaves the leaves full, unlike the nodes of a B-tree.
+/// Most blocks are appended, which leaves the leaves full, unlike the nodes of a B-tree. A clone shares
+/// each leaf until that changes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Blocks(VecDeque<Vec<Block>>);
+pub(crate) struct Blocks(VecDeque<Arc<Vec<Block>>>);
 
 impl Blocks {
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Block> {
-        self.0.iter().flatten()
+        self.0.iter().flat_map(|leaf| leaf.iter())
     }
 
     /// The last live sequence, or zero.
@@ -215,20 +217,20 @@ impl Blocks {
     /// The blocks whose ranges overlap this one, in order.
     pub(crate) fn overlapping(&self, (from, to): Run) -> impl Iterator<Item = &Block> {
         let (leaf, at) = self.find(from).unwrap_or((self.0.len(), 0));
-        let blocks = self.0.range(leaf..).flatten().skip(at);
+        let blocks = self.0.range(leaf..).flat_map(|leaf| leaf.iter()).skip(at);
         blocks.take_while(move |block| from <= to && block.first() <= to)
     }
 
     /// The first block that ends at or after a sequence. Its live messages must not be changed.
     pub(crate) fn at_or_after(&mut self, sequence: u64) -> Option<&mut Block> {
         let (leaf, at) = self.find(sequence)?;
-        self.0[leaf].get_mut(at)
+        Arc::make_mut(&mut self.0[leaf]).get_mut(at)
     }
 
     /// Removes a range of messages.
     pub(crate) fn remove(&mut self, run @ (from, to): Run) {
         let Some((mut leaf, mut at)) = self.find(from).filter(|_| from <= to) else { return };
-        while let Some(blocks) = self.0.get_mut(leaf) {
+        while let Some(blocks) = self.0.get_mut(leaf).map(Arc::make_mut) {
             let overlapping = blocks[at..].iter().take_while(|block| block.first() <= to).count();
             let goes_on = at + overlapping == blocks.len();
             let is_emptied = |block: &mut Block| {
@@ -260,7 +262,7 @@ impl Blocks {
                 continue;
             };
             // These leave the block's last message, so the block stays.
-            let (block, mut end) = (&mut self.0[leaf][at], first.1);
+            let (block, mut end) = (&mut Arc::make_mut(&mut self.0[leaf])[at], first.1);
             let last = block.last();
             let is_inside = |run: &&Run| {
                 std::mem::replace(&mut end, run.1) < run.0 && run.0 <= run.1 && run.1 < last
@@ -280,7 +282,7 @@ impl Blocks {
             self.remove((first, block.last()));
         }
         let Some((leaf, at)) = self.find(first) else { return self.push(block) };
-        let blocks = &mut self.0[leaf];
+        let blocks = Arc::make_mut(&mut self.0[leaf]);
         let next = &mut blocks[at];
         let before = (next.first() < first).then(|| {
             let count = next.live.partition_point(|run| run.0 < first);
@@ -292,15 +294,15 @@ impl Blocks {
         if blocks.len() > LEAF {
             let upper = blocks.split_off(LEAF / 2);
             blocks.shrink_to_fit();
-            self.0.insert(leaf + 1, upper);
+            self.0.insert(leaf + 1, upper.into());
         }
     }
 
     /// Appends a block that follows all others.
     fn push(&mut self, block: Block) {
         match self.0.back_mut().filter(|leaf| leaf.len() < LEAF) {
-            Some(leaf) => leaf.push(block),
-            None => self.0.push_back(vec![block]),
+            Some(leaf) => Arc::make_mut(leaf).push(block),
+            None => self.0.push_back(vec![block].into()),
         }
     }
 }
@@ -308,7 +310,8 @@ impl Blocks {
 /// The stored form is a map from each block's first live sequence to the block.
 impl Serialize for Blocks {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut pairs = serializer.serialize_seq(Some(self.0.iter().map(Vec::len).sum()))?;
+        let mut pairs =
+            serializer.serialize_seq(Some(self.0.iter().map(|leaf| leaf.len()).sum()))?;
         self.iter().try_for_each(|block| pairs.serialize_element(&(block.first(), block)))?;
         pairs.end()
     }

@@ -2,6 +2,7 @@
 //!
 //! `JETWAKE_DISK_TEST_SEEDS` sets the number of random workloads per test.
 
+mod chores;
 mod conformance;
 mod damage;
 mod encoding;
@@ -91,8 +92,9 @@ fn cut_power(rig: &Rig) -> Files {
 
 #[test]
 fn reads_match_the_model_after_every_step_and_after_a_restart() {
-    for seed in seeds() {
+    for (seed, has_slow_chores) in seeds().flat_map(|seed| [(seed, false), (seed, true)]) {
         let (workload, mut rig) = (Workload::mixed(seed, 1200), Rig::start(Files::default()));
+        rig.has_slow_chores = has_slow_chores;
         let mut open = std::collections::BTreeMap::new();
         for (at, step) in workload.steps.iter().enumerate() {
             rig.step(step);
@@ -120,12 +122,19 @@ fn reads_match_the_model_after_every_step_and_after_a_restart() {
 
 #[test]
 fn a_power_cut_before_any_operation_keeps_a_prefix_with_everything_reported() {
-    let workloads = |seed| [(seed, Workload::mixed(seed, 400)), (seed, Workload::bounded(seed))];
-    for (seed, workload) in seeds().flat_map(workloads) {
+    let workloads = |seed| {
+        [
+            (seed, Workload::mixed(seed, 400), false),
+            (seed, Workload::mixed(seed, 400), true),
+            (seed, Workload::bounded(seed), false),
+        ]
+    };
+    for (seed, workload, has_slow_chores) in seeds().flat_map(workloads) {
         let mut random = Random::new(seed);
         let volume = Simulated::default();
         volume.files().history = Some(Vec::new());
         let (mut rig, mut reported, mut cuts) = (Rig::on(&volume, TINY).unwrap(), 0, 0);
+        rig.has_slow_chores = has_slow_chores;
         for (at, step) in workload.steps.iter().enumerate() {
             let events = rig.step(step);
             let mut history = volume.files().history.replace(Vec::new()).unwrap();

@@ -3,18 +3,21 @@
 //! Every change goes into that one sequence, in command order. One fsync therefore serves all
 //! groups, and a crash keeps a prefix of the commands. The engine has no thread and no clock: its
 //! caller passes it commands, and calls [`commit`](Engine::commit), [`work`](Engine::work) and
-//! [`tick`](Engine::tick).
+//! [`tick`](Engine::tick). It leaves reads to [jobs](Job), and other slow work to [chores](crate::chore).
 
+mod backlog;
 mod bypass;
 mod changes;
 mod compaction;
 mod compression;
 mod erasure;
+mod indexing;
 mod reads;
 mod reclaim;
 mod saved_indexes;
 mod space;
 mod start;
+mod survey;
 mod verify;
 
 use std::collections::BTreeMap;
@@ -35,27 +38,29 @@ use self::compaction::LogWatch;
 use self::compression::Compression;
 pub(crate) use self::erasure::Overwrite;
 use self::erasure::Overwriting;
+use self::indexing::Indexed;
 use self::reclaim::Reclaim;
 use self::space::Room;
 pub(crate) use self::space::{KEPT_FOR_START, RESERVE};
 use self::verify::{Protector, Verifier};
+use crate::blocks::Block;
+use crate::chore::Chores;
 use crate::failure::{WriteError, damage};
 use crate::pages::PageJob;
 use crate::reader::{Job, Reader, Wanted};
-use crate::segment::Position;
+use crate::segment::Extent;
 use crate::state::{ASIDE, Change, State, encode};
 use crate::volume::{Space, Volume};
 use crate::writer::Writer;
-use crate::{LOG, Report, index, unclaimed};
+use crate::{LOG, Report, unclaimed};
 
 /// Staged bytes at which store changes are written, although no command waits for them.
 const FLUSH_BYTES: u64 = 1 << 20;
 /// Bytes below which writing costs less than waking a thread.
 pub(crate) const SMALL_BYTES: u64 = 16 << 10;
-/// The segments that a start may have to replay, unless the index is large.
-const SEGMENTS_PER_INDEX: u64 = 4;
-/// The minimum ratio of the bytes written to segments to those written to the index.
-const BYTES_PER_INDEX_BYTE: u64 = 8;
+/// A block is small if this many of its size fit into a full one. Each block takes memory, so
+/// neighbouring small ones are merged.
+const SMALL_PER_BLOCK: u64 = 32;
 
 /// Receives the latency of fsyncs, once the node is monitored.
 pub(crate) type FsyncHook = Arc<OnceLock<Box<dyn Fn(Duration) + Send + Sync>>>;
@@ -79,6 +84,14 @@ impl Sizes {
         self.block / 256
     }
 
+    fn is_tiny(self, block: &Block) -> bool {
+        block.live_bytes() < self.tiny() && block.data != Extent::LOST
+    }
+
+    const fn is_small(self, live_bytes: u64) -> bool {
+        live_bytes < self.block / SMALL_PER_BLOCK
+    }
+
     /// Chooses smaller sizes for a small file system.
     pub(crate) fn of(space: Option<Space>) -> Self {
         let total = space.map_or(u64::MAX, |space| space.total);
@@ -96,6 +109,8 @@ pub(crate) struct Outputs {
     pub(crate) report: Report,
     /// Must pass the jobs to a [`Reader`] in order.
     pub(crate) jobs: Box<dyn FnMut(Job) + Send>,
+    /// Call [`Engine::work`] after each of them.
+    pub(crate) chores: Chores,
     /// If it is set, every command must pass through it first.
     pub(crate) bypass: Option<Arc<Bypass>>,
     /// For the fsyncs that log writes wait for.
@@ -111,6 +126,7 @@ impl Outputs {
         Self {
             report: Arc::new(drop),
             jobs: Box::new(drop),
+            chores: Chores::inline(),
             bypass: None,
             log_fsyncs,
             store_fsyncs,
@@ -172,21 +188,6 @@ pub(crate) struct Engine {
     encoded: Vec<u8>,
 }
 
-/// The index file.
-#[derive(Default)]
-struct Indexed {
-    position: Position,
-    length: u64,
-    /// [`Writer::total`] when it was last written.
-    total: u64,
-    /// Whether the state has changed since.
-    stale: bool,
-    /// Whether a group was created since.
-    lacks_group: bool,
-    /// The most items that a survey has counted, from the last one before it was written on.
-    items: u64,
-}
-
 impl Engine {
     pub(crate) const fn state(&self) -> &State {
         &self.state
@@ -214,14 +215,14 @@ impl Engine {
     }
 
     /// Runs an operation that waits for the disk. Reads go on meanwhile.
-    fn blocking<T>(&mut self, operation: impl FnOnce(&mut Writer, &State) -> T) -> T {
+    fn blocking<T>(&mut self, operation: impl FnOnce(&mut Writer) -> T) -> T {
         let Some(bypass) = &self.out.bypass else {
-            return operation(&mut self.writer, &self.state);
+            return operation(&mut self.writer);
         };
         let (state, open) = (std::mem::take(&mut self.state), std::mem::take(&mut self.open));
         let lent = Arc::new(Lent { state, open, written: self.writer.written() });
         bypass.lend(lent.clone(), self.performed);
-        let result = operation(&mut self.writer, &lent.state);
+        let result = operation(&mut self.writer);
         bypass.recall();
         let lent = Arc::into_inner(lent).expect("the bypass has returned the state");
         (self.state, self.open) = (lent.state, lent.open);
@@ -522,11 +523,7 @@ impl Engine {
         if self.writer.staged() >= FLUSH_BYTES {
             self.flush();
         }
-        let unindexed = self.writer.total() - self.indexed.total;
-        let interval = SEGMENTS_PER_INDEX * self.sizes.segment;
-        if unindexed >= interval.max(BYTES_PER_INDEX_BYTE * self.indexed.length) {
-            self.write_index();
-        }
+        self.advance_index();
     }
 
     /// Like [`commit`](Self::commit), for a caller that does not wait for room.
@@ -557,25 +554,25 @@ impl Engine {
         if self.failed.is_some() {
             return false;
         }
-        let mut result = self.blocking(|writer, _| writer.flush());
+        let mut result = self.blocking(Writer::flush);
         while matches!(result, Err(WriteError::Full(_))) && self.release_reserve() {
-            result = self.blocking(|writer, _| writer.flush());
+            result = self.blocking(Writer::flush);
         }
         match result {
             Ok(()) => self.wrote(),
             Err(WriteError::Full(failure)) => self.stall(failure),
             Err(WriteError::Fatal(failure)) => self.fail(failure),
         }
+        self.is_writable()
+    }
+
+    const fn is_writable(&self) -> bool {
         self.failed.is_none() && !self.room.is_stalled()
     }
 
     /// Makes every change so far durable. Returns false if the disk is full or has failed.
     fn sync(&mut self) -> bool {
-        self.flush()
-            && self
-                .blocking(|writer, _| writer.sync())
-                .map_err(|failure| self.fail(failure))
-                .is_ok()
+        self.flush() && self.blocking(Writer::sync).map_err(|failure| self.fail(failure)).is_ok()
     }
 
     /// Stops all writing, and fails the commands that wait for it. Reads go on.
@@ -594,40 +591,26 @@ impl Engine {
         self.failed = Some(failure);
     }
 
-    /// Replaces the index file. Without room for it, the previous one stays in use.
-    fn write_index(&mut self) {
-        if !self.sync() {
-            return;
+    /// Whether [`work`](Self::work) has something to do. That may change when a chore is done.
+    pub(crate) fn has_work(&self) -> bool {
+        self.indexed.has_result() || self.can_reclaim()
+    }
+
+    /// Takes the results of chores, and does a step of the work that they have prepared.
+    pub(crate) fn work(&mut self) {
+        if self.failed.is_none() {
+            self.writer.parity.resume_writing();
         }
-        let (position, total) = (self.writer.written(), self.writer.total());
-        self.indexed.total = total;
-        let volume = self.volume.clone();
-        let write = |_: &mut Writer, state: &State| index::write(&*volume, position, state);
-        let mut result = self.blocking(write);
-        while matches!(result, Err(WriteError::Full(_))) && self.release_reserve() {
-            result = self.blocking(write);
-        }
-        match result {
-            Ok(length) => {
-                self.indexed = Indexed {
-                    position,
-                    length,
-                    total,
-                    items: self.reclaim.items,
-                    ..Indexed::default()
-                }
-            }
-            Err(WriteError::Full(_)) => {}
-            Err(WriteError::Fatal(failure)) => self.fail(failure),
-        }
+        self.reclaim();
+        self.advance_index();
     }
 
     /// Does the periodic work. Call it a few times a second.
     pub(crate) fn tick(&mut self) {
         if self.failed.is_none() {
             self.writer.confirm();
-            self.blocking(|writer, _| writer.watermark.sync()).unwrap_or_else(|it| self.fail(it));
-            self.blocking(|writer, _| writer.parity.sync());
+            self.writer.watermark.begin_sync(&self.out.chores).unwrap_or_else(|it| self.fail(it));
+            self.writer.parity.begin_sync(&self.out.chores);
         }
         if self.flush() {
             self.commit();
@@ -638,14 +621,6 @@ impl Engine {
         }
     }
 
-    /// Writes a small index again if a group is missing from it. Only one change has the group's name, and
-    /// without it the later ones are of no use. Call it with every tick.
-    pub(crate) fn index_new_groups(&mut self) {
-        if std::mem::take(&mut self.indexed.lacks_group) && self.indexed.length < self.sizes.block {
-            self.write_index();
-        }
-    }
-
     /// Completes all commands, and writes the index so that the next start replays nothing.
     ///
     /// # Errors
@@ -653,9 +628,7 @@ impl Engine {
     pub(crate) fn close(mut self) -> Result<(), Failure> {
         self.commit();
         self.preserve_corrupt();
-        if self.indexed.stale {
-            self.write_index();
-        }
+        self.write_index();
         self.writer.parity.sync();
         self.drain()
     }

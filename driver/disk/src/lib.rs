@@ -2,10 +2,9 @@
 //!
 //! Logs, messages, votes and snapshots of all groups share one sequence of segment files. One thread
 //! appends to it, and one fsync serves every write that waits. A stream's store refers to the
-//! messages in the log records, so their bytes are written once. Other threads read, also during
-//! an fsync. Parity
-//! restores bad sectors. Other corrupt data is reported to the core, which repairs it from
-//! other replicas.
+//! messages in the log records, so their bytes are written once. Other threads read, and do the
+//! housekeeping. Parity restores bad sectors. Other corrupt data is reported to the core, which repairs it
+//! from other replicas.
 //!
 //! The data directory holds the following; `docs/storage-format.md` has the details.
 //!
@@ -27,6 +26,7 @@ mod blocks;
 mod cache;
 #[doc(hidden)]
 pub mod check;
+mod chore;
 mod codec;
 #[cfg(feature = "format-2")]
 mod compat;
@@ -78,9 +78,9 @@ use jetwake::bytes::Bytes;
 use jetwake::command::{Command, PageOperation, StoreChange};
 use jetwake::event::{Event, Failure, Opened};
 use jetwake::ids::{GroupId, GroupName};
-use jetwake::memory::MemoryDisk;
 use tokio::time::Instant;
 
+use self::chore::{Chores, Task};
 use self::data_dir::DataDir;
 use self::engine::{Bypass, Engine, FsyncHook, Outputs, Sizes};
 use self::failure::damage;
@@ -90,7 +90,7 @@ pub use self::failure::is_full;
 pub use self::files::{Usage, create_private, usage};
 use self::keys::DataKey;
 pub use self::keys::{Encryption, KeySources};
-use self::memory_lane::MemoryLane;
+use self::memory_lane::{MemoryLane, MemoryStorage};
 use self::read_pool::ReadPool;
 use self::reader::Job;
 use self::volume::{Directory, Volume};
@@ -220,11 +220,12 @@ pub struct Owner<'a> {
 pub struct Disk {
     /// Each passes jobs to the next, and is dropped before it.
     writer: Worker<Command>,
+    chores: Worker<Task>,
     readers: Vec<Worker<()>>,
     housekeeper: Worker<Job>,
     bypass: Arc<Bypass>,
     /// See [`separate_memory`](Self::separate_memory).
-    memory: Option<MemoryThread>,
+    memory: Option<(MemoryLane, MemoryStorage)>,
     /// See [`keep_generations`](Self::keep_generations).
     generations: Option<Worker<Bytes>>,
     report: Report,
@@ -235,12 +236,6 @@ pub struct Disk {
     is_urgent: bool,
     /// The threads share it, so that it stays locked while they run.
     _dir: Arc<DataDir>,
-}
-
-struct MemoryThread {
-    lane: MemoryLane,
-    worker: Worker<Command>,
-    is_urgent: bool,
 }
 
 /// The engine's end of the pool. Its threads end after the engine, also if that panics.
@@ -343,13 +338,16 @@ impl Disk {
 
         let report: Report = Arc::new(report);
         let (log_fsyncs, store_fsyncs) = (FsyncHook::default(), FsyncHook::default());
-        let jobs = channel();
+        let (jobs, tasks) = (channel(), channel());
+        let submit = tasks.0.clone();
         let pool = Arc::new(ReadPool::new(jobs.0.clone()));
         let (of_bypass, of_engine) = (pool.clone(), Feed(pool.clone()));
         let bypass = Arc::new(Bypass::new(move |job| of_bypass.submit(job)));
         let out = Outputs {
             report: report.clone(),
             jobs: Box::new(move |job| of_engine.submit(job)),
+            // `has_ended` reports a thread that has panicked.
+            chores: Chores::new(move |task| drop(submit.send(task))),
             bypass: Some(bypass.clone()),
             log_fsyncs: log_fsyncs.clone(),
             store_fsyncs: store_fsyncs.clone(),
@@ -364,13 +362,21 @@ impl Disk {
         let (mut reader, completed) = (engine.new_reader(), report.clone());
         let assistants: Vec<_> = (0..read_pool::THREADS).map(|_| reader.assistant()).collect();
         let dir = Arc::new(dir);
-        let (lock, housekeeper_lock) = (dir.clone(), dir.clone());
+        let (lock, chores_lock, housekeeper_lock) = (dir.clone(), dir.clone(), dir.clone());
         // If a thread fails to start, the writer must end first, because the others wait for it.
-        let (housekeeper, mut readers, writer);
+        let (housekeeper, mut readers, chores, writer);
         readers = Vec::new();
         writer = Worker::start("disk-write", channel(), move |queue| {
             run(engine, &queue);
             drop(lock);
+        })?;
+        let bell = writer.bell();
+        chores = Worker::start("disk-chores", tasks, move |tasks| {
+            for task in &tasks.commands {
+                task();
+                bell.ring();
+            }
+            drop(chores_lock);
         })?;
         housekeeper = Worker::start("disk-housekeep", jobs, move |jobs| {
             jobs.commands.iter().filter_map(|job| reader.perform(job)).for_each(&*completed);
@@ -385,6 +391,7 @@ impl Disk {
         let (has_turns, is_urgent) = (false, false);
         let disk = Self {
             writer,
+            chores,
             readers,
             housekeeper,
             bypass,
@@ -411,21 +418,12 @@ impl Disk {
         self.store_fsyncs.get_or_init(|| Box::new(store));
     }
 
-    /// Gives the groups in memory that [`perform_in_turn`](Self::perform_in_turn) opens from now on a
-    /// thread of their own. It reports [`Event::WrittenAhead`] and [`Event::StoredAhead`].
+    /// Keeps the groups in memory that [`perform_in_turn`](Self::perform_in_turn) opens from now on
+    /// away from the disk's thread. That method may then report their results itself. Their writes complete with
+    /// [`Event::WrittenAhead`] and [`Event::StoredAhead`].
     #[doc(hidden)]
     pub fn separate_memory(&mut self) -> Result<(), DiskError> {
-        let (mut memory, report) = (MemoryDisk::new(), self.report.clone());
-        let worker = Worker::start("disk-memory", channel(), move |queue| {
-            loop {
-                match queue.next(Instant::now() + Duration::from_secs(3600)) {
-                    Ok(it) => memory_lane::perform(&mut memory, it).into_iter().for_each(&*report),
-                    Err(RecvTimeoutError::Timeout) => {}
-                    Err(RecvTimeoutError::Disconnected) => break,
-                }
-            }
-        })?;
-        self.memory = Some(MemoryThread { lane: MemoryLane::default(), worker, is_urgent: false });
+        self.memory = Some((MemoryLane::default(), MemoryStorage::start(self.report.clone())?));
         Ok(())
     }
 
@@ -459,12 +457,8 @@ impl Disk {
     /// Like [`perform`](Self::perform), but the commands of one turn share a wake-up of the thread.
     #[doc(hidden)]
     pub fn perform_in_turn(&mut self, mut command: Command) -> Option<Command> {
-        if let Some(memory) = &mut self.memory {
-            command = memory.lane.divert(command, |command| {
-                memory.is_urgent |= is_urgent(&command);
-                // `has_ended` reports a thread that has panicked.
-                memory.worker.submit(command);
-            })?;
+        if let Some((lane, storage)) = &mut self.memory {
+            command = lane.divert(command, |command| storage.submit(command))?;
         }
         if !self.has_turns {
             return self.perform(command);
@@ -477,11 +471,6 @@ impl Disk {
     #[doc(hidden)]
     pub fn end_turn(&mut self) {
         self.has_turns = true;
-        if let Some(memory) = &mut self.memory
-            && std::mem::take(&mut memory.is_urgent)
-        {
-            memory.worker.wake();
-        }
         if std::mem::take(&mut self.is_urgent) {
             self.writer.wake();
         }
@@ -544,10 +533,11 @@ impl Disk {
     /// Whether a disk thread has panicked. The commands in its queue will never complete.
     pub fn has_ended(&self) -> bool {
         self.writer.has_ended()
+            || self.chores.has_ended()
             || self.readers.iter().any(Worker::has_ended)
             || self.housekeeper.has_ended()
             || self.generations.as_ref().is_some_and(Worker::has_ended)
-            || self.memory.as_ref().is_some_and(|it| it.worker.has_ended())
+            || self.memory.as_ref().is_some_and(|(_, storage)| storage.worker.has_ended())
     }
 
     /// Takes no more commands, and returns whether the queued ones completed in time. If not, the
@@ -557,6 +547,7 @@ impl Disk {
         let mut has_finished = self.writer.finish_within(limit);
         // Each ends only after the one before.
         let left = |has_finished| if has_finished { limit } else { Duration::ZERO };
+        has_finished &= self.chores.finish_within(left(has_finished));
         for reader in &mut self.readers {
             has_finished &= reader.finish_within(left(has_finished));
         }

@@ -1,16 +1,25 @@
 //! Takes the commands of the groups in memory past the engine, so that a slow or hung disk does not
 //! delay them.
 //!
-//! Invariant: all commands of one group take the same way, in order. The engine's reports of writes
+//! Invariant: the commands of one group are performed in order. The engine's reports of writes
 //! may cover some that are still queued here, but any read of their data is queued behind them.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::channel;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use jetwake::command::Command;
+use jetwake::command::{Command, LogChange, StoreChange};
 use jetwake::event::Event;
-use jetwake::ids::GroupId;
+use jetwake::ids::{GroupId, Sequence};
 use jetwake::memory::MemoryDisk;
 use jetwake::wire::StorageType;
+
+use crate::worker::Worker;
+use crate::{DiskError, Report};
+
+/// The most messages that a brief command reads or removes.
+const BRIEF: u64 = 1024;
 
 /// The open groups in memory.
 #[derive(Debug, Default)]
@@ -57,4 +66,107 @@ pub(crate) fn perform(memory: &mut MemoryDisk, command: Command) -> Option<Event
         Event::Stored { through } => Event::StoredAhead(through),
         other => other,
     })
+}
+
+/// Whether a command's cost does not grow with its group.
+fn is_brief(command: &Command) -> bool {
+    let span = |(first, last): &(Sequence, Sequence)| last.get().saturating_sub(first.get());
+    let are_few = |ranges: &[(Sequence, Sequence)]| {
+        ranges.iter().map(span).fold(ranges.len() as u64, u64::saturating_add) <= BRIEF
+    };
+    match command {
+        Command::Write { change, .. } => matches!(change, LogChange::Append { .. }),
+        Command::Store { change, .. } => match change {
+            StoreChange::Messages { .. } | StoreChange::Mark => true,
+            StoreChange::Exchange(exchange) => are_few(&exchange.removed),
+            StoreChange::Remove(ranges) => are_few(ranges),
+            _ => false,
+        },
+        Command::Read { first, last, messages, .. } => {
+            *messages as u64 <= BRIEF || are_few(&[(*first, *last)])
+        }
+        _ => false,
+    }
+}
+
+/// The data of the groups in memory. A brief command costs less than waking a thread, so its caller
+/// performs it, unless the thread has earlier commands.
+pub(crate) struct MemoryStorage {
+    shared: Arc<Shared>,
+    pub(crate) worker: Worker<Command>,
+}
+
+struct Shared {
+    disk: Mutex<MemoryDisk>,
+    /// The commands of the thread that it has not reported.
+    queued: AtomicUsize,
+    report: Report,
+}
+
+impl Shared {
+    fn perform(&self, command: Command) {
+        let mut disk = self.disk.lock().unwrap_or_else(PoisonError::into_inner);
+        perform(&mut disk, command).into_iter().for_each(&*self.report);
+    }
+}
+
+impl MemoryStorage {
+    pub(crate) fn start(report: Report) -> Result<Self, DiskError> {
+        let shared = Arc::new(Shared { disk: Mutex::default(), queued: 0.into(), report });
+        let of_thread = shared.clone();
+        let worker = Worker::start("disk-memory", channel(), move |queue| {
+            for command in &queue.commands {
+                of_thread.perform(command);
+                of_thread.queued.fetch_sub(1, Ordering::Release);
+            }
+        })?;
+        Ok(Self { shared, worker })
+    }
+
+    pub(crate) fn submit(&mut self, command: Command) {
+        if self.shared.queued.load(Ordering::Acquire) == 0 && is_brief(&command) {
+            return self.shared.perform(command);
+        }
+        self.shared.queued.fetch_add(1, Ordering::Relaxed);
+        // `Disk::has_ended` reports a thread that has panicked.
+        self.worker.submit(command);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Barrier;
+    use std::thread;
+
+    use jetwake::ids::{GroupName, Index, WriteId};
+
+    use super::*;
+
+    #[test]
+    fn the_caller_performs_a_brief_command_unless_that_would_overtake_another() {
+        let (group, name, storage) =
+            (GroupId(0), GroupName::new("g").unwrap(), StorageType::Memory);
+        let (gate, (sender, events)) = (Arc::new(Barrier::new(2)), channel());
+        let (hangs, caller) = (gate.clone(), thread::current().id());
+        let report = move |event| match event {
+            Event::WrittenAhead(id) => {
+                sender.send((id.get(), thread::current().id() == caller)).unwrap()
+            }
+            _ => drop(hangs.wait()),
+        };
+        let append = |at| {
+            let change = LogChange::Append { index: Index::new(at), record: "record".into() };
+            Command::Write { id: WriteId::new(at), group, change }
+        };
+        let mut memory = MemoryStorage::start(Arc::new(report)).unwrap();
+        memory.submit(Command::OpenGroup { group, name, storage });
+        memory.submit(append(1));
+        gate.wait();
+        assert_eq!(events.recv(), Ok((1, false)));
+        while memory.shared.queued.load(Ordering::Acquire) > 0 {
+            thread::yield_now();
+        }
+        memory.submit(append(2));
+        assert_eq!(events.recv(), Ok((2, true)));
+    }
 }

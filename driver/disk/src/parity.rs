@@ -298,6 +298,7 @@ mod tests {
     use jetwake::random::Random;
 
     use super::*;
+    use crate::chore::Chores;
     use crate::segment::Position;
     use crate::simulated::Simulated;
 
@@ -384,7 +385,7 @@ mod tests {
         let append = |bytes| {
             segment.write(5, &[b" second"]).unwrap();
             writer.append(b" second");
-            writer.finish();
+            writer.finish(&Chores::inline());
             Some(bytes)
         };
         Parity::open(&volume, 1, Seed(0)).unwrap().restore(&*segment, 0..5, true, append).unwrap();

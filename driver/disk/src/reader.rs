@@ -30,7 +30,7 @@ const MAX_PART: u64 = 8;
 /// The pauses for which a read is repeated before its data counts as lost.
 const MAX_PAUSES: u32 = 40;
 
-/// An extent, and its bytes if they are not written yet.
+/// An extent, and its stored bytes if they are not written yet, or were read ahead.
 pub(crate) struct Source {
     pub(crate) extent: Extent,
     pub(crate) staged: Option<Bytes>,
@@ -469,6 +469,12 @@ impl Reader {
             return Ok(source.staged.clone().unwrap_or_default());
         }
         Ok(self.file(segment)?.read(offset, length as usize)?.into())
+    }
+
+    /// Like [`stored`](Self::stored), if the bytes are written and have the right checksum.
+    pub(crate) fn intact(&mut self, extent: Extent) -> Option<Bytes> {
+        let stored = self.stored(&Source { extent, staged: None }).ok()?;
+        self.verify(extent, stored.clone()).and(Some(stored))
     }
 
     fn file(&mut self, segment: u32) -> io::Result<Arc<dyn File>> {

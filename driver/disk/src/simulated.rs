@@ -12,6 +12,7 @@ use jetwake::random::Random;
 use rustix::io::Errno;
 
 use crate::codec::Cipher;
+use crate::segment;
 use crate::volume::{File, PAGE, Space, Volume};
 
 /// A write is torn in units of this many bytes, which is far less than a disk's sector.
@@ -68,6 +69,8 @@ pub(crate) struct Files {
     pub(crate) heals_after: Option<u32>,
     /// The number of operations so far that change something.
     pub(crate) operations: usize,
+    /// The fsyncs so far of other files than segments.
+    pub(crate) other_fsyncs: usize,
     /// The bytes written so far.
     pub(crate) written: usize,
     /// The result of [`Volume::random`].
@@ -334,6 +337,8 @@ impl File for Handle {
     /// Like Linux, an fsync that fails forgets the writes, although reads still return them.
     fn sync(&self) -> io::Result<()> {
         let mut files = self.0.files();
+        let name = files.names.iter().find(|(_, inode)| **inode == self.1).map(|(name, _)| name);
+        files.other_fsyncs += usize::from(name.and_then(|it| segment::number(it)).is_none());
         let result = files.operation();
         if let Some(inode) = files.inodes.get_mut(&self.1) {
             let edits = std::mem::take(&mut inode.unsynced);

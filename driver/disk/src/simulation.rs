@@ -12,6 +12,7 @@ use jetwake::random::Random;
 use rustix::io::Errno;
 
 use crate::DiskError;
+use crate::chore::Deferred;
 use crate::engine::{Bypass, Engine, Outputs, Sizes};
 use crate::memory_lane::{self, MemoryLane};
 use crate::reader::{Job, Reader};
@@ -23,6 +24,7 @@ pub struct SimulatedDisk {
     volume: Simulated,
     engine: Engine,
     bypass: Arc<Bypass>,
+    chores: Deferred,
     reader: Reader,
     lane: MemoryLane,
     memory: MemoryDisk,
@@ -53,7 +55,9 @@ impl SimulatedDisk {
         let ((job, jobs), (event, events)) = (channel(), channel());
         let (page_jobs, of_bypass) = (job.clone(), job.clone());
         let bypass = Arc::new(Bypass::new(move |one| drop(of_bypass.send(one))));
+        let chores = Deferred::default();
         let out = Outputs {
+            chores: chores.chores(),
             report: Arc::new(move |one| drop(event.send(one))),
             jobs: Box::new(move |one| drop(job.send(one))),
             bypass: Some(bypass.clone()),
@@ -70,6 +74,7 @@ impl SimulatedDisk {
                 reader: engine.new_reader(),
                 engine,
                 bypass,
+                chores,
                 lane,
                 memory,
                 from_memory,
@@ -92,18 +97,20 @@ impl SimulatedDisk {
         }
     }
 
-    /// Ends one iteration of the write thread. Returns whether background work remains.
+    /// Ends one iteration of the write thread, and does its chores. Returns whether background work remains.
     pub fn commit(&mut self) -> bool {
         self.engine.commit();
         self.engine.work();
+        self.chores.run();
         self.engine.has_work()
     }
 
-    /// Does the periodic work of the write thread.
+    /// Does the periodic work of the write thread. The next [`commit`](Self::commit) takes its results.
     pub fn tick(&mut self) {
         self.engine.tick();
         self.engine.index_new_groups();
         self.engine.verify();
+        self.chores.run();
     }
 
     /// Does the work of the read thread, and returns the events of all threads.
@@ -145,6 +152,7 @@ impl SimulatedDisk {
     pub fn stop(self) -> BTreeMap<String, Vec<u8>> {
         // A disk that is full or has failed keeps what it has.
         let _ = self.engine.close();
+        self.chores.run();
         contents(&self.volume.files())
     }
 }

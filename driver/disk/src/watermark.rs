@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut};
 use jetwake::event::Failure;
 
+use crate::chore::{Chore, Chores};
 use crate::failure::{from_io, is_full, unless_corrupt};
 use crate::segment::{Position, Seed};
 use crate::volume::{File, Volume, unless_missing};
@@ -67,15 +68,16 @@ pub(crate) struct WatermarkFile {
     volume: Arc<dyn Volume>,
     mark: Watermark,
     /// Set once the file exists durably.
-    file: Option<Box<dyn File>>,
-    /// Whether `mark` is durable.
+    file: Option<Arc<dyn File>>,
+    /// Whether `mark` is durable, unless `syncing` fails.
     durable: bool,
+    syncing: Option<Chore<io::Result<()>>>,
 }
 
 impl WatermarkFile {
     /// Durably replaces the contents of the file, which is created if necessary.
     pub(crate) fn open(volume: Arc<dyn Volume>, mark: Watermark) -> Result<Self, Failure> {
-        let mut this = Self { volume, mark, file: None, durable: false };
+        let mut this = Self { volume, mark, file: None, durable: false, syncing: None };
         this.sync().map(|()| this)
     }
 
@@ -87,7 +89,30 @@ impl WatermarkFile {
         self.unless_full(result)
     }
 
+    /// Has a chore fsync the file, unless the last one is still running. Returns the failure of that.
+    pub(crate) fn begin_sync(&mut self, chores: &Chores) -> Result<(), Failure> {
+        if self.syncing.as_ref().is_some_and(|chore| !chore.is_done()) {
+            return Ok(());
+        }
+        self.finish_sync()?;
+        if self.durable {
+            return Ok(());
+        }
+        let result = self.write();
+        if let Some(file) = self.file.clone().filter(|_| result.is_ok()) {
+            (self.syncing, self.durable) = (Some(chores.start(move || file.sync())), true);
+        }
+        self.unless_full(result)
+    }
+
+    fn finish_sync(&mut self) -> Result<(), Failure> {
+        let result = self.syncing.take().map_or(Ok(()), Chore::finish);
+        self.durable &= result.is_ok();
+        self.unless_full(result)
+    }
+
     pub(crate) fn sync(&mut self) -> Result<(), Failure> {
+        self.finish_sync()?;
         if self.durable {
             return Ok(());
         }
@@ -111,7 +136,7 @@ impl WatermarkFile {
         file.write(0, &[&copy, &zeros, &copy, &zeros])?;
         file.sync()?;
         self.volume.sync()?;
-        self.file = Some(file);
+        self.file = Some(file.into());
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError};
-use std::thread::{JoinHandle, park_timeout};
+use std::thread::{JoinHandle, Thread, park_timeout};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -25,12 +25,27 @@ pub(crate) struct Worker<T> {
     thread: Option<JoinHandle<()>>,
     /// Whether the thread may sleep for longer than [`LINGER`].
     is_idle: Arc<AtomicBool>,
+    has_rung: Arc<AtomicBool>,
 }
 
 /// The thread's end of the queue.
 pub(crate) struct Queue<T> {
     pub(crate) commands: Receiver<T>,
     is_idle: Arc<AtomicBool>,
+    has_rung: Arc<AtomicBool>,
+}
+
+/// Ends a thread's current or next wait as its deadline would. It does not keep the queue open.
+pub(crate) struct Bell {
+    has_rung: Arc<AtomicBool>,
+    thread: Option<Thread>,
+}
+
+impl Bell {
+    pub(crate) fn ring(&self) {
+        self.has_rung.store(true, Ordering::Release);
+        self.thread.iter().for_each(Thread::unpark);
+    }
 }
 
 impl<T> Queue<T> {
@@ -45,7 +60,9 @@ impl<T> Queue<T> {
             match self.commands.try_recv() {
                 Ok(command) => break Ok(command),
                 Err(TryRecvError::Disconnected) => break Err(RecvTimeoutError::Disconnected),
-                Err(TryRecvError::Empty) if now >= deadline => {
+                Err(TryRecvError::Empty)
+                    if now >= deadline || self.has_rung.swap(false, Ordering::Acquire) =>
+                {
                     break Err(RecvTimeoutError::Timeout);
                 }
                 Err(TryRecvError::Empty) if now >= idle_from => park_timeout(deadline - now),
@@ -63,11 +80,11 @@ impl<T: Send + 'static> Worker<T> {
         (sender, commands): (Sender<T>, Receiver<T>),
         work: impl FnOnce(Queue<T>) + Send + 'static,
     ) -> Result<Self, DiskError> {
-        let is_idle = Arc::<AtomicBool>::default();
-        let queue = Queue { commands, is_idle: Arc::clone(&is_idle) };
+        let (is_idle, has_rung) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
+        let queue = Queue { commands, is_idle: is_idle.clone(), has_rung: has_rung.clone() };
         let thread = std::thread::Builder::new().name(name.into()).spawn(move || work(queue));
         let thread = thread.map_err(|error| DiskError::io(Path::new(name), error))?;
-        Ok(Self { queue: Some(sender), thread: Some(thread), is_idle })
+        Ok(Self { queue: Some(sender), thread: Some(thread), is_idle, has_rung })
     }
 }
 
@@ -86,6 +103,11 @@ impl<T> Worker<T> {
 
     pub(crate) fn wake(&self) {
         self.thread.iter().for_each(|thread| thread.thread().unpark());
+    }
+
+    pub(crate) fn bell(&self) -> Bell {
+        let thread = self.thread.as_ref().map(|thread| thread.thread().clone());
+        Bell { has_rung: self.has_rung.clone(), thread }
     }
 
     /// Closes the queue, and detaches the thread unless it ends in time. Returns whether it ended.

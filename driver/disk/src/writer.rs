@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jetwake::event::Failure;
 
+use crate::chore::Chores;
 use crate::codec::{self, Cipher};
 use crate::failure::{WriteError, from_io};
 use crate::parity::ParityWriter;
@@ -43,6 +44,7 @@ impl Batch {
 
 pub(crate) struct Writer {
     volume: Arc<dyn Volume>,
+    chores: Chores,
     cipher: Option<Cipher>,
     seed: Seed,
     segment_bytes: u64,
@@ -73,7 +75,7 @@ pub(crate) struct Writer {
 impl Writer {
     /// Continues at `end`, up to which the segments must be durable.
     pub(crate) fn new(
-        volume: Arc<dyn Volume>,
+        (volume, chores): (Arc<dyn Volume>, Chores),
         (seed, segment_bytes): (Seed, u64),
         mut segments: BTreeMap<u32, u64>,
         (file, end): (Box<dyn File>, Position),
@@ -85,6 +87,7 @@ impl Writer {
         Self {
             cipher: volume.cipher(),
             volume,
+            chores,
             seed,
             segment_bytes,
             segments,
@@ -257,7 +260,7 @@ impl Writer {
         if let Some((next, parity)) = next {
             self.parity.close();
             self.sync().map_err(WriteError::Fatal)?;
-            std::mem::replace(&mut self.parity, parity).finish();
+            std::mem::replace(&mut self.parity, parity).finish(&self.chores);
             (self.file, self.synced) = (next, 0);
             self.written = Position { segment: segment + 1, offset: 0 };
             self.segments.insert(segment + 1, 0);

@@ -15,6 +15,7 @@ use jetwake::random::Random;
 use jetwake::wire::StorageType;
 
 use crate::DiskError;
+use crate::chore::Deferred;
 use crate::engine::{Engine, Outputs, Sizes};
 use crate::fuzzing::TINY;
 use crate::reader::{Job, Reader};
@@ -40,6 +41,9 @@ pub(super) struct Contents {
 pub(super) struct Rig {
     pub(super) volume: Simulated,
     pub(super) engine: Engine,
+    pub(super) chores: Deferred,
+    /// Whether chores wait for the end of the next [`Step::Work`], instead of that of their own step.
+    pub(super) has_slow_chores: bool,
     reader: Reader,
     jobs: Receiver<Job>,
     page_jobs: Sender<Job>,
@@ -62,8 +66,9 @@ impl Rig {
 
     fn with(volume: &Simulated, sizes: Sizes, alone: bool) -> Result<Self, DiskError> {
         let ((job, jobs), (event, events)) = (channel(), channel());
-        let page_jobs = job.clone();
+        let (page_jobs, chores) = (job.clone(), Deferred::default());
         let out = Outputs {
+            chores: chores.chores(),
             report: Arc::new(move |one| drop(event.send(one))),
             jobs: Box::new(move |one| drop(job.send(one))),
             ..Outputs::discarded()
@@ -74,6 +79,8 @@ impl Rig {
             volume: volume.clone(),
             reader: engine.new_reader(),
             engine,
+            chores,
+            has_slow_chores: false,
             jobs,
             page_jobs,
             events,
@@ -86,7 +93,8 @@ impl Rig {
         self.events.try_iter().chain(read).collect()
     }
 
-    pub(super) fn step(&mut self, step: &Step) -> Vec<Event> {
+    /// Does only what the write thread does.
+    pub(super) fn step_engine(&mut self, step: &Step) {
         match step {
             Step::Command(command) => {
                 let take = |job| drop(self.page_jobs.send(Job::Page(job)));
@@ -98,12 +106,20 @@ impl Rig {
             Step::Tick => self.engine.tick(),
             Step::Work => self.engine.work(),
         }
+    }
+
+    pub(super) fn step(&mut self, step: &Step) -> Vec<Event> {
+        self.step_engine(step);
+        if !self.has_slow_chores || matches!(step, Step::Work) {
+            self.chores.run();
+        }
         self.events()
     }
 
     /// Lets the engine finish its background work.
     pub(super) fn settle(&mut self) -> Vec<Event> {
         let mut events = Vec::new();
+        self.has_slow_chores = false;
         for _ in 0..40 {
             events.extend(self.step(&Step::Tick));
             while self.engine.has_work() {
@@ -228,7 +244,7 @@ impl Workload {
             }
             let older = Sequence::new(this.mark(0).last.get().saturating_sub(12));
             this.publish(0, (3, 400), false, vec![(Sequence::ZERO, older)]);
-            this.push(Step::Tick);
+            [Step::Tick, Step::Work, Step::Work].into_iter().for_each(|step| this.push(step));
         }
         this
     }

@@ -40,6 +40,8 @@ pub(super) struct LogWatch {
 pub(super) struct Footprint {
     /// The records of the log, and the tiny blocks that would be joined without them.
     pub(super) log: u64,
+    /// The length of those records, before any compression.
+    pub(super) record_bytes: u64,
     /// The live messages.
     pub(super) messages: u64,
     /// Those that are stored in the records of the log.
@@ -103,7 +105,7 @@ impl Engine {
                 (watch.last, watch.rested, watch.asked) = (group.last(), 0, false);
             }
             if group.mark.is_some() || may_shrink(group) {
-                bytes.add(group.log_bytes());
+                bytes.add(footprint.record_bytes);
                 records.add(group.log.len() as u64);
             }
             waste.add(if watch.asked { 0 } else { footprint.waste(group, sizes) });
@@ -111,7 +113,7 @@ impl Engine {
         let mut requests = 0;
         for (id, open) in self.open.iter_mut().filter(|(_, open)| !open.watch.asked) {
             let Some((group, footprint)) = found(open.number) else { continue };
-            let (watch, log) = (&mut open.watch, group.log_bytes());
+            let (watch, log) = (&mut open.watch, footprint.record_bytes);
             let (is_stream, is_cheap) = (group.mark.is_some(), snapshot_bytes(group) <= log);
             // Each record takes memory, and a start reads them all.
             let long = (is_stream || is_cheap && may_shrink(group))

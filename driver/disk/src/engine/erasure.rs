@@ -4,23 +4,53 @@
 //! start needs the old data, and the reader overwrites all data of the segment that has no extent.
 //! Headers, changes and live data keep their bytes, so a crash in between loses nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use super::Engine;
+use super::indexing::Referenced;
 use crate::parity::Parity;
 use crate::reader::Job;
-use crate::segment::{DATA, Extent, HEADER, Header, Position, Seed};
+use crate::segment::{DATA, HEADER, Header, Position, Seed};
 use crate::volume::{File, Volume, write_zeros};
 
 /// Receives whether an [`Overwrite`] succeeded.
 type Outcome = Arc<OnceLock<bool>>;
 
-/// The segments that the reader is overwriting, each with the count of erasures that this completes.
+/// The segments to overwrite, each with the count of erasures that this completes.
 #[derive(Default)]
-pub(super) struct Overwriting(BTreeMap<u32, (Option<u64>, Outcome)>);
+pub(super) struct Overwriting {
+    /// Those that wait for the next index.
+    planned: BTreeMap<u32, Option<u64>>,
+    /// Those that wait for the index that is being written.
+    indexing: BTreeMap<u32, Option<u64>>,
+    /// Those that the reader has.
+    running: BTreeMap<u32, (Option<u64>, Outcome)>,
+}
+
+impl Overwriting {
+    pub(super) fn segments(&self) -> BTreeSet<u32> {
+        self.planned
+            .keys()
+            .chain(self.indexing.keys())
+            .chain(self.running.keys())
+            .copied()
+            .collect()
+    }
+
+    /// Returns the segments that wait for this index.
+    pub(super) fn index_begins(&mut self) -> Vec<u32> {
+        self.indexing = std::mem::take(&mut self.planned);
+        self.indexing.keys().copied().collect()
+    }
+
+    /// A later survey selects the segments again.
+    pub(super) fn index_has_failed(&mut self) {
+        self.indexing.clear();
+    }
+}
 
 /// The job of overwriting the unreferenced data of a segment.
 pub(crate) struct Overwrite {
@@ -75,7 +105,7 @@ impl Engine {
     /// is emptied and deleted instead.
     pub(super) fn finish_overwrites(&mut self) {
         let mut finished = false;
-        self.overwriting.0.retain(|segment, (erasures, outcome)| {
+        self.overwriting.running.retain(|segment, (erasures, outcome)| {
             let Some(&succeeded) = outcome.get() else { return true };
             if !succeeded {
                 self.state.in_place.remove(segment);
@@ -92,33 +122,23 @@ impl Engine {
         }
     }
 
-    pub(super) fn is_overwriting(&self, segment: u32) -> bool {
-        self.overwriting.0.contains_key(&segment)
-    }
-
-    /// Has the reader overwrite these segments. Each comes with its count of erasures, unless it
-    /// still has stale extents.
-    pub(super) fn overwrite(&mut self, segments: &[(u32, Option<u64>)]) {
+    /// Asks for the index after which the reader overwrites these segments. Each comes with its count of
+    /// erasures, unless it still has stale extents.
+    pub(super) fn plan_overwrites(&mut self, segments: &[(u32, Option<u64>)]) {
         if segments.iter().any(|(segment, _)| *segment == self.writer.written().segment) {
             self.writer.end_segment();
         }
-        self.indexed.stale = true;
-        self.write_index();
-        if self.indexed.stale {
-            return self.reclaim.changed();
-        }
-        let mut live: BTreeMap<_, _> = segments.iter().map(|it| (it.0, Vec::new())).collect();
-        let mut keep = |extent: Extent| {
-            if let Some(ranges) = live.get_mut(&extent.segment) {
-                ranges.push(extent.offset..extent.offset.saturating_add(extent.stored().into()));
-            }
-        };
-        self.state.groups.values().flat_map(|group| group.extents()).for_each(&mut keep);
-        for &(segment, erasures) in segments {
-            let (length, keep) = (self.writer.segments[&segment], live.remove(&segment));
-            let Some(keep) = keep else { continue };
+        self.overwriting.planned.extend(segments.iter().copied());
+        self.indexed.is_wanted |= !segments.is_empty();
+    }
+
+    /// Has the reader overwrite the data to which the new index does not refer.
+    pub(super) fn overwrite(&mut self, mut referenced: Referenced) {
+        for (segment, erasures) in std::mem::take(&mut self.overwriting.indexing) {
+            let length = self.writer.segments.get(&segment).copied();
+            let Some((length, keep)) = length.zip(referenced.remove(&segment)) else { continue };
             let outcome = Outcome::default();
-            self.overwriting.0.insert(segment, (erasures, outcome.clone()));
+            self.overwriting.running.insert(segment, (erasures, outcome.clone()));
             self.reader.forget(segment);
             (self.out.jobs)(Job::Overwrite(Overwrite { segment, length, keep, outcome }));
         }

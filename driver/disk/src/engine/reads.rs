@@ -5,7 +5,6 @@ use jetwake::event::{Damaged, Event, Failure, Opened, RecoveryStatus, SnapshotFo
 use jetwake::ids::{GroupId, GroupName, Index, LoadId};
 
 use super::{Engine, LogWatch, Open};
-use crate::blocks::Block;
 use crate::failure::{damage, into_damage};
 use crate::pages::PageJob;
 use crate::reader::{BlockSource, Job, Source, Wanted};
@@ -163,11 +162,6 @@ impl Engine {
         let group = &self.state.groups[&self.number(group).ok()?];
         let following = group.blocks.overlapping(((*next)?, wanted.run.1));
         Some(Job::Prefetch(following.take(blocks.len()).map(|block| block.table).collect()))
-    }
-
-    pub(super) fn block_source(&self, block: &Block) -> BlockSource {
-        let (data, table) = (self.writer.source(block.data), self.writer.source(block.table));
-        BlockSource { block: block.clone(), data, table }
     }
 }
 

@@ -65,7 +65,8 @@ impl Engine {
         }
         harmless.iter().for_each(|found| tracing::warn!(target: LOG, "{found}; writing it again"));
         let length = files.get(index::NAME).copied().unwrap_or(0);
-        let mut indexed = Indexed { length, ..Indexed::default() };
+        let mut indexed = Indexed::default();
+        indexed.length = length;
         let mut degraded = !harmless.is_empty() || !index::has_backup(&*volume, length / 2);
         let (mut state, end) = match replayed {
             Some((index, end)) => {
@@ -130,7 +131,7 @@ impl Engine {
         }
         indexed.stale = end != indexed.position;
         let writer = Writer::new(
-            volume.clone(),
+            (volume.clone(), out.chores.clone()),
             (state.seed, sizes.segment),
             segments,
             (file, end),
@@ -176,6 +177,7 @@ impl Engine {
         engine.make_room_to_start();
         // Otherwise each of a series of crashes would add to the next replay.
         if degraded || engine.indexed.position.segment < end.segment {
+            engine.indexed.stale = true;
             engine.write_index();
         }
         Ok(engine)

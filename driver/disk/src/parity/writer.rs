@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::stripe::{Growing, LANES, Layout, SIDES, Stripe};
 use super::{Parity, name};
 use crate::LOG;
+use crate::chore::{Chore, Chores};
 use crate::segment::{Position, Seed};
 use crate::volume::{File, Volume};
 
@@ -16,22 +17,23 @@ struct Lane {
     open: Growing,
     /// The one of its slots that may be overwritten.
     side: u64,
-    /// Whether it has grown since it was written.
+    /// Whether it has grown since it was written, or since `unwritten`.
     has_grown: bool,
+    /// Its parity as of the segment's last fsync, while both of its slots are taken.
+    unwritten: Option<Stripe>,
     /// Whether it was written since the file's last fsync.
     is_unsynced: bool,
 }
 
-/// A stripe to write, and its slot.
-struct Entry {
-    slot: u64,
-    stripe: Stripe,
-}
+/// The slot of a stripe, and its encoding.
+type Entry = (u64, Vec<u8>);
 
 pub(crate) struct ParityWriter {
     volume: Arc<dyn Volume>,
     layout: Layout,
-    file: Option<Box<dyn File>>,
+    file: Option<Arc<dyn File>>,
+    /// The fsync of the file. It covers the lanes that are unsynced.
+    syncing: Option<Chore<io::Result<()>>>,
     lanes: Vec<Lane>,
     /// The length of the segment.
     end: u64,
@@ -86,11 +88,25 @@ impl ParityWriter {
         open: Vec<Growing>,
         end: u64,
     ) -> Self {
-        let lane = |open| Lane { open, side: 0, has_grown: file.is_err(), is_unsynced: false };
+        let lane = |open| Lane {
+            open,
+            side: 0,
+            has_grown: file.is_err(),
+            unwritten: None,
+            is_unsynced: false,
+        };
         let lanes = open.into_iter().map(lane).collect();
-        let mut this =
-            Self { volume, layout, file: None, lanes, end, closed: Vec::new(), warned: false };
-        this.file = file.map_err(|error| this.warn(&error)).ok();
+        let mut this = Self {
+            volume,
+            layout,
+            file: None,
+            syncing: None,
+            lanes,
+            end,
+            closed: Vec::new(),
+            warned: false,
+        };
+        this.file = file.map(Arc::from).map_err(|error| this.warn(&error)).ok();
         this
     }
 
@@ -105,8 +121,7 @@ impl ParityWriter {
             lane.open.append(in_sector);
             lane.has_grown = true;
             if lane.open.is_full() {
-                self.closed
-                    .push(Entry { slot: layout.closed_slot(number), stripe: lane.open.stripe() });
+                self.closed.push((layout.closed_slot(number), lane.open.stripe().encode()));
                 lane.open = Growing::new(layout, number + LANES);
             }
             self.end += in_sector.len() as u64;
@@ -115,18 +130,32 @@ impl ParityWriter {
     }
 
     /// Writes the parity of all appended bytes, which must be durable. That survives the end of the
-    /// process at once, and a power failure after the next [`sync`](Self::sync).
+    /// process at once, and a power failure after the next fsync of the file. During such an fsync, the
+    /// growing stripes wait for [`resume_writing`](Self::resume_writing).
     pub(crate) fn write(&mut self) {
-        let entry = |lane: &Lane| {
-            let stripe = lane.open.stripe();
-            Entry { slot: self.layout.open_slot(stripe.number, lane.side), stripe }
-        };
-        let grown: Vec<_> = self.lanes.iter().filter(|lane| lane.has_grown).map(entry).collect();
-        if let Err(error) = self.write_closed_and(&grown) {
-            return self.warn(&error);
+        for lane in self.lanes.iter_mut().filter(|lane| lane.has_grown) {
+            (lane.unwritten, lane.has_grown) = (Some(lane.open.stripe()), false);
         }
-        for lane in &mut self.lanes {
-            lane.is_unsynced |= std::mem::take(&mut lane.has_grown);
+        self.write_closed();
+        self.resume_writing();
+    }
+
+    /// Writes the growing stripes as of the last [`write`](Self::write), unless an fsync is running.
+    pub(crate) fn resume_writing(&mut self) {
+        if self.syncing.as_ref().is_some_and(|chore| !chore.is_done()) {
+            return;
+        }
+        self.finish_sync();
+        let entry = |lane: &Lane| {
+            let stripe = lane.unwritten.as_ref()?;
+            Some((self.layout.open_slot(stripe.number, lane.side), stripe.encode()))
+        };
+        let grown: Vec<_> = self.lanes.iter().filter_map(entry).collect();
+        let is_written = self.write_slots(&grown);
+        for lane in self.lanes.iter_mut().filter(|lane| lane.unwritten.is_some()) {
+            lane.unwritten = None;
+            lane.is_unsynced |= is_written;
+            lane.has_grown |= !is_written;
         }
     }
 
@@ -134,40 +163,60 @@ impl ParityWriter {
     pub(crate) fn close(&mut self) {
         for stripe in self.lanes.drain(..).map(|lane| lane.open.stripe()).filter(|it| it.end() > 0)
         {
-            self.closed.push(Entry { slot: self.layout.closed_slot(stripe.number), stripe });
+            self.closed.push((self.layout.closed_slot(stripe.number), stripe.encode()));
         }
     }
 
-    /// Makes the parity of an ended, durable segment durable.
-    pub(crate) fn finish(mut self) {
+    /// Writes the parity of an ended, durable segment. A chore makes it durable.
+    pub(crate) fn finish(mut self, chores: &Chores) {
         self.close();
-        self.write_closed_and(&[]).unwrap_or_else(|error| self.warn(&error));
-        self.sync_file();
+        self.write_closed();
+        chores.start(move || {
+            self.finish_sync();
+            let synced = self.file.as_ref().map_or(Ok(()), |file| file.sync());
+            synced.unwrap_or_else(|error| self.warn(&error));
+        });
     }
 
-    fn write_closed_and(&mut self, open: &[Entry]) -> io::Result<()> {
-        let file = match &self.file {
-            Some(file) => file,
-            None => self.file.insert(self.volume.open(&name(self.layout.segment))?),
+    fn write_closed(&mut self) {
+        let closed = std::mem::take(&mut self.closed);
+        if !self.write_slots(&closed) {
+            self.closed = closed;
+        }
+    }
+
+    /// Returns whether that has succeeded.
+    fn write_slots(&mut self, entries: &[Entry]) -> bool {
+        let mut write = |run: &[Entry]| {
+            let file = match &self.file {
+                Some(file) => file,
+                None => self.file.insert(self.volume.open(&name(self.layout.segment))?.into()),
+            };
+            let pieces: Vec<_> = run.iter().map(|(_, bytes)| &bytes[..]).collect();
+            file.write(run[0].0 * self.layout.slot(), &pieces)
         };
-        let is_next = |a: &Entry, b: &Entry| a.slot + 1 == b.slot;
-        for run in self.closed.chunk_by(is_next).chain(open.chunk_by(is_next)) {
-            let slots: Vec<_> = run.iter().map(|entry| entry.stripe.encode()).collect();
-            let pieces: Vec<_> = slots.iter().map(Vec::as_slice).collect();
-            file.write(run[0].slot * self.layout.slot(), &pieces)?;
-        }
-        self.closed.clear();
-        Ok(())
+        let written = entries.chunk_by(|a, b| a.0 + 1 == b.0).try_for_each(&mut write);
+        written.map_err(|error| self.warn(&error)).is_ok()
     }
 
+    /// Has a chore fsync the file, unless the last one is still running.
+    pub(crate) fn begin_sync(&mut self, chores: &Chores) {
+        self.resume_writing();
+        let is_due = self.syncing.is_none() && self.lanes.iter().any(|lane| lane.is_unsynced);
+        if let Some(file) = self.file.clone().filter(|_| is_due) {
+            self.syncing = Some(chores.start(move || file.sync()));
+        }
+    }
+
+    /// Makes the written parity durable.
     pub(crate) fn sync(&mut self) {
-        if self.lanes.iter().any(|lane| lane.is_unsynced) {
-            self.sync_file();
-        }
+        self.finish_sync();
+        self.begin_sync(&Chores::inline());
+        self.finish_sync();
     }
 
-    fn sync_file(&mut self) {
-        let Some(synced) = self.file.as_ref().map(|file| file.sync()) else { return };
+    fn finish_sync(&mut self) {
+        let Some(synced) = self.syncing.take().map(Chore::finish) else { return };
         for lane in self.lanes.iter_mut().filter(|lane| lane.is_unsynced) {
             lane.is_unsynced = false;
             match synced {

@@ -225,8 +225,9 @@ impl Cluster {
         match step {
             Step::Commit => (volume.commit_is_due, has_work) = (false, engine.commit()),
             Step::Tick => {
+                engine.commit();
                 engine.tick();
-                has_work = engine.commit();
+                has_work = true;
             }
             Step::Report | Step::Memory => {}
         }
