@@ -21,8 +21,9 @@ use crate::server::most_sockets;
 use crate::shared::Shared;
 use crate::socket_threads::SocketThreads;
 
-/// The divisor of the memory budget that gives the default `max_client_memory`.
-const CLIENTS_PART: u64 = 4;
+/// The divisor of the memory budget that gives the default `max_client_memory`. The clients' buffers can
+/// reserve twice what that counts.
+const CLIENTS_PART: u64 = 8;
 
 /// The length of the queue of connections that wait to be accepted.
 const BACKLOG: i32 = 4096;
