@@ -4,7 +4,7 @@
 # instead of building them.
 # --headline selects the headline rows. --kafka adds Kafka, and needs Java 17 and Maven.
 # Usage: jetstream.sh [--headline | --kafka] [-list] [-threads] [-counts] [-serve] [-baseline PROGRAM]
-#     [-run REGEXP] [-systems REGEXP] [-runs 3] [-scale 1] [-dir DIR]
+#     [-run REGEXP] [-systems REGEXP] [-runs 3] [-scale 1] [-dir DIR] [-fsync 2ms] [-round-trip 1ms]
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 target=${CARGO_TARGET_DIR:-$root/target}

@@ -36,7 +36,7 @@ var systems = []system{jetwake, baseline, natsAlways, natsDefault, kafkaFlush, k
 // A node is one process.
 type node struct {
 	name, data, url, health string
-	arguments               []string
+	arguments, environment  []string
 	process                 *exec.Cmd
 	// The file behind the data directory, if that is a volume.
 	image string
@@ -75,14 +75,13 @@ func (c *cluster) start() {
 	}
 	free := freeAddresses(11)
 	clients, peers, monitors, hub, leaves := free[0:3], free[3:6], free[6:9], free[9], free[10]
-	server := func(name, config string) []string {
-		file := filepath.Join(c.dir, name+".conf")
-		check(os.WriteFile(file, []byte(config), 0o600))
-		return []string{*serverProgram, "-c", file}
+	var routes []string
+	for _, peer := range peers {
+		routes = append(routes, distant(c.ctx, peer))
 	}
 	if c.system == jetwake && !*serve {
 		config := fmt.Sprintf("listen: %q\nleafnodes { listen: %q }\ndefault_js_domain { \"$G\": \"\" }\n", hub, leaves)
-		c.hub = &node{name: "hub", arguments: server("hub", config)}
+		c.hub = &node{name: "hub", arguments: []string{*serverProgram, "-c", c.configFile("hub", config)}}
 		c.run(c.hub)
 	}
 	for i := range 3 {
@@ -91,23 +90,17 @@ func (c *cluster) start() {
 		if *countLosses {
 			n.createVolume()
 		}
-		if c.system == jetwake && *serve {
-			n.url = clients[i]
-			n.arguments = append([]string{c.program, "serve"}, server(n.name, fmt.Sprintf(
-				"server_name: %s\nlisten: %q\nhttp: %q\njetstream { store_dir: %q }\ncluster { routes: [n1=%s, n2=%s, n3=%s] }\n",
-				n.name, clients[i], monitors[i], n.data, peers[0], peers[1], peers[2]))[1:]...)
-		} else if c.system == jetwake {
+		if c.hub != nil {
 			n.url = hub
 			n.arguments = []string{c.program, "node", "--name", n.name, "--listen", peers[i], "--http", monitors[i],
 				"--dir", n.data, "--insecure-plaintext", "--jetstream", "--nats-leaf", "nats://" + leaves,
 				"--peer", fmt.Sprintf("n1=%s,n2=%s,n3=%s", peers[0], peers[1], peers[2])}
 		} else {
-			sync := map[system]string{natsAlways: ", sync_interval: always"}[c.system]
 			n.url = clients[i]
-			n.arguments = server(n.name, fmt.Sprintf(
-				"server_name: %s\nlisten: %q\nhttp: %q\njetstream { store_dir: %q%s }\n"+
-					"cluster { name: C, listen: %q, routes: [\"nats://%s\", \"nats://%s\", \"nats://%s\"] }\n",
-				n.name, clients[i], monitors[i], n.data, sync, peers[i], peers[0], peers[1], peers[2]))
+			n.arguments = c.serverCommand(n.name, fmt.Sprintf(
+				"server_name: %s\nlisten: %q\nhttp: %q\n%s"+
+					"cluster { name: C, listen: %q, advertise: %q, routes: [\"nats://%s\", \"nats://%s\", \"nats://%s\"] }\n",
+				n.name, clients[i], monitors[i], c.jetStreamBlock(n), peers[i], routes[i], routes[0], routes[1], routes[2]))
 		}
 		c.nodes = append(c.nodes, n)
 		c.run(n)
@@ -124,10 +117,31 @@ func (c *cluster) start() {
 	})
 }
 
+func (c *cluster) configFile(name, config string) string {
+	file := filepath.Join(c.dir, name+".conf")
+	check(os.WriteFile(file, []byte(config), 0o600))
+	return file
+}
+
+// serverCommand is the command of `jetwake serve` or nats-server with this configuration.
+func (c *cluster) serverCommand(name, config string) []string {
+	if c.system == jetwake {
+		return []string{c.program, "serve", "-c", c.configFile(name, config)}
+	}
+	return []string{*serverProgram, "-c", c.configFile(name, config)}
+}
+
+func (c *cluster) jetStreamBlock(n *node) string {
+	sync := map[system]string{natsAlways: ", sync_interval: always"}[c.system]
+	return fmt.Sprintf("jetstream { store_dir: %q%s }\n", n.data, sync)
+}
+
 func (c *cluster) run(n *node) {
 	log := must(os.OpenFile(filepath.Join(c.dir, n.name+".log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600))
 	defer log.Close()
-	process := exec.Command(n.arguments[0], n.arguments[1:]...)
+	command := withSlowDisk(n.arguments)
+	process := exec.Command(command[0], command[1:]...)
+	process.Env = append(os.Environ(), n.environment...)
 	process.Stdout, process.Stderr = log, log
 	process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	check(process.Start())

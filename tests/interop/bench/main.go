@@ -55,6 +55,9 @@ func main() {
 	if len(chosen) == 0 || flag.NArg() > 0 || *runs < 1 || !(*scale > 0) {
 		log.Fatal("expected only flags, a -run that matches a workload of -list, and positive -runs and -scale")
 	}
+	if *roundTrip > 0 && !*serve {
+		log.Fatal("-round-trip needs -serve")
+	}
 	if *list {
 		for _, w := range chosen {
 			fmt.Printf("%-14s %s\n", w.name, w.rows[0].what)

@@ -3,8 +3,6 @@ package main
 import (
 	"fmt"
 	"math/rand/v2"
-	"os"
-	"path/filepath"
 	"slices"
 	"syscall"
 	"time"
@@ -31,17 +29,7 @@ func start(c *cluster) []float64 {
 	c.close()
 	var fresh, again []float64
 	for round := range 11 {
-		n := &node{name: fmt.Sprint("single", round), url: freeAddresses(1)[0]}
-		n.data = filepath.Join(c.dir, n.name)
-		sync := map[system]string{natsAlways: ", sync_interval: always"}[c.system]
-		file := filepath.Join(c.dir, n.name+".conf")
-		check(os.WriteFile(file, fmt.Appendf(nil, "listen: %q\njetstream { store_dir: %q%s }\n", n.url, n.data, sync), 0o600))
-		n.arguments = []string{*serverProgram, "-c", file}
-		if c.system == jetwake {
-			n.arguments = []string{c.program, "serve", "-c", file}
-		}
-		c.nodes = append(c.nodes, n)
-
+		n := c.singleServer(fmt.Sprint("single", round))
 		fresh = append(fresh, c.timeStart(n, func() error {
 			_, err := c.js.AccountInfo(c.ctx)
 			return err
