@@ -363,11 +363,7 @@ impl Raft {
         } else if subject::is_catchup_progress(subject) {
             self.handle_catchup_progress(context, from, reply, payload)
         } else if *subject == self.subjects.votes && RecordRequest::is_one(payload) {
-            if self.recovery.is_forked() {
-                // Its record may differ from the group's, despite an equal term and index.
-                return;
-            }
-            self.record_server.serve(lend!(self, context), &mut self.loads, from, reply, payload)
+            self.handle_record_request(context, from, reply, payload)
         } else if self.recovery.tail().is_some_and(|tail| tail.listens_at(subject)) {
             self.handle_record_response(context, from, payload)
         } else if *subject == self.subjects.votes {

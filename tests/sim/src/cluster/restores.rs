@@ -323,10 +323,10 @@ mod tests {
         let original = stop(&mut cluster);
         cluster.restore_disk(member, copy);
         cluster.restart(member);
-        cluster.run_for(second * 2);
-        cluster.change_members(group, Change::Remove(member));
         stop(&mut cluster);
         cluster.restore_disk(member, original);
+        // The leader still sends it a few heartbeats.
+        cluster.change_members(group, Change::Remove(member));
         cluster.heal();
         cluster.wait("it is set aside", second * 10, |it| it.losses[0].rejoining == [member]);
         cluster.settle();

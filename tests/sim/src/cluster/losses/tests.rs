@@ -5,7 +5,7 @@ use jetwake::time::Duration;
 use super::*;
 use crate::cluster::driver::Driver;
 use crate::disk::Rot;
-use crate::{ClientPlan, Dice, Setup};
+use crate::{Change, ClientPlan, Dice, Setup};
 
 /// A cluster with one stream, whose groups recover.
 fn recovering(machines: usize) -> Cluster {
@@ -79,4 +79,29 @@ fn a_message_that_only_an_unproven_record_holds_is_set_aside() {
     assert_eq!(cluster.violations().first().map(ToString::to_string), None);
     assert_eq!(cluster.coverage.get(waived::UNPROVEN), 1);
     assert_eq!(cluster.coverage.get("messages that were only set aside"), 1);
+}
+
+#[test]
+fn a_member_learns_of_a_removal_that_a_corrupt_record_hides() {
+    let (group, second) = (GroupId(0), Duration::from_secs(1));
+    let mut cluster = recovering(3);
+    cluster.wait_for_leader(group);
+    cluster.add_client(ClientPlan { messages: 5, ..ClientPlan::default() });
+    cluster.run_for(second * 2);
+    let member = cluster.followers(group)[0];
+    let hiding = cluster.disk(member).log(group).unwrap().last();
+    cluster.change_members(group, Change::Remove(member));
+    cluster.run_for(second);
+    cluster.crash(member);
+    while cluster.disk(member).log(group).unwrap().is_readable(hiding) {
+        cluster.disk_mut(member).corrupt(group, hiding);
+    }
+    cluster.worsen(group, Harm::Damaged);
+    cluster.restart(member);
+    cluster.run_for(second * 5);
+    let members = cluster.status(member, group).unwrap().members;
+    assert_eq!(cluster.machines_of(&members), cluster.members_of(group));
+    cluster.settle();
+    cluster.disturb_sleeping_groups();
+    assert_eq!(cluster.violations().first().map(ToString::to_string), None);
 }
