@@ -149,3 +149,12 @@ fn a_cluster_may_settle_before_an_engine_notices_free_space() {
     let (_, healed) = story.split_once("the faults are over").expect("the end of the faults");
     assert!(healed.contains("DiskFull(false)"), "{healed}");
 }
+
+#[test]
+fn a_group_that_is_damaged_before_its_first_election_is_rescued() {
+    let printed = sim(&["--seed", "11600675", "--nodes", "3", "--minutes", "0.0625"]).succeeds();
+    let (reached, _) = printed.split_once("states not reached").expect("a short run");
+    for state in ["replicas damaged before their first write", "groups rescued"] {
+        assert_contains(reached, state);
+    }
+}

@@ -12,6 +12,7 @@ use jetwake::ids::{GroupId, GroupName, Index};
 use jetwake::time::Duration;
 use jetwake::wire::StorageType;
 
+use super::losses::Harm;
 use super::{Cluster, Due};
 use crate::dice::Dice;
 use crate::disk::{MEMORY_TAKES, Recovered, Wreck};
@@ -439,6 +440,11 @@ impl Cluster {
             }
         };
         let disk = &self.disks[machine.0];
+        // Such a replica cannot tell that it had nothing to lose.
+        let unwritten =
+            groups.iter().filter(|(group, it)| !it.log.is_sound() && disk.log(*group).is_none());
+        let unwritten: Vec<_> =
+            unwritten.map(|(group, _)| *group).filter(|_| self.recovers_groups()).collect();
         groups.retain(|(group, recovered)| {
             disk.writes_to(*group, recovered).is_err()
                 || disk
@@ -458,6 +464,10 @@ impl Cluster {
             if state == BAD_SECTOR { Hazard::Sector } else { Hazard::FileDamage },
         );
         self.log(machine, None, |_| Kind::Fault(what));
+        for group in unwritten {
+            self.coverage.count("replicas damaged before their first write");
+            self.worsen(group, Harm::Damaged);
+        }
         for (group, recovered) in groups {
             let mut members = self.members_of(group).into_iter();
             let second = members.any(|other| other != machine && !self.is_sound(other, group));
