@@ -153,8 +153,8 @@ fn a_cluster_may_settle_before_an_engine_notices_free_space() {
 #[test]
 fn a_group_that_is_damaged_before_its_first_election_is_rescued() {
     let printed = sim(&["--seed", "11600675", "--nodes", "3", "--minutes", "0.0625"]).succeeds();
-    let (reached, _) = printed.split_once("states not reached").expect("a short run");
-    for state in ["replicas damaged before their first write", "groups rescued"] {
-        assert_contains(reached, state);
+    let (_, missing) = printed.split_once("states not reached").expect("a short run");
+    for state in ["files truncated", "groups rescued"] {
+        assert!(!missing.contains(state), "{state}: {printed}");
     }
 }

@@ -49,7 +49,12 @@ fn applies(
             // A snapshot covers the record, and it had nothing to apply.
             continue;
         }
-        let Some(digest) = log.digest(index) else {
+        // An impaired member discards its log. A record that changed no message shows only in a later mark.
+        let discarded = || {
+            let mut records = known.records_at(index).iter().filter(|_| log.is_impaired());
+            records.rfind(|it| known.has_quorum(index, it.digest).is_ok()).map(|it| it.digest)
+        };
+        let Some(digest) = log.digest(index).or_else(discarded) else {
             return Err(format!("{machine} applies {index} of {group}, which it does not have"));
         };
         if let Err((copies, quorum)) = known.has_quorum(index, digest) {
@@ -86,7 +91,11 @@ fn removes(machine: Machine, group: GroupId, last: Index, scene: &Scene<'_>) -> 
 
 #[cfg(test)]
 mod tests {
-    use super::super::stage::{Stage, append, record, reset, snapshot, store_mark, truncate};
+    use jetwake::event::{Impairment, Loss, RecoveryStatus};
+
+    use super::super::stage::{
+        Stage, append, record, reset, snapshot, store_mark, truncate, write,
+    };
     use super::*;
 
     #[test]
@@ -100,6 +109,21 @@ mod tests {
         assert_eq!(stage.commanded(&mut CommittedStays, 0, &store_mark(1)), Ok(()));
         let found = stage.commanded(&mut CommittedStays, 0, &store_mark(2));
         assert!(found.unwrap_err().contains("does not have"));
+    }
+
+    #[test]
+    fn only_an_impaired_member_may_have_discarded_a_record_and_only_one_with_a_quorum() {
+        let impaired =
+            RecoveryStatus::Impaired(Impairment { lost: Loss::Everything, found: Vec::new() });
+        for (holders, is_impaired, passes) in [(2, true, true), (2, false, false), (1, true, false)]
+        {
+            let mut stage = Stage::new();
+            (0..holders).for_each(|at| stage.write(at, &append(1, &record(1, 0, 0, b"one"))));
+            let status = if is_impaired { impaired.clone() } else { RecoveryStatus::Whole };
+            stage.write(2, &write(LogChange::Standing(status)));
+            let found = stage.commanded(&mut CommittedStays, 2, &store_mark(1));
+            assert_eq!(found.is_ok(), passes, "{holders} holders: {found:?}");
+        }
     }
 
     /// A member that got its lost messages from a peer further ahead must not seem to have applied

@@ -311,10 +311,11 @@ impl Cluster {
     /// The members of a group according to its leader. Returns `None` if no leader has the highest
     /// term, or if its node is handling an event. Followers and deposed leaders may have an
     /// outdated membership.
-    fn led_members(&self, group: GroupId) -> Option<Vec<Machine>> {
+    pub(super) fn led_members(&self, group: GroupId) -> Option<Vec<Machine>> {
         let status = self.status(self.leader(group)?, group)?;
         let others = self.machines().into_iter().filter_map(|machine| self.status(machine, group));
-        if others.map(|other| other.term).max() > Some(status.term) {
+        let stored = self.disks.iter().filter_map(|disk| Some(disk.log(group)?.vote()?.term));
+        if others.map(|other| other.term).chain(stored).max() > Some(status.term) {
             return None;
         }
         Some(self.machines_of(&status.members))

@@ -465,7 +465,6 @@ impl Cluster {
         );
         self.log(machine, None, |_| Kind::Fault(what));
         for group in unwritten {
-            self.coverage.count("replicas damaged before their first write");
             self.worsen(group, Harm::Damaged);
         }
         for (group, recovered) in groups {

@@ -105,3 +105,17 @@ fn a_member_learns_of_a_removal_that_a_corrupt_record_hides() {
     cluster.disturb_sleeping_groups();
     assert_eq!(cluster.violations().first().map(ToString::to_string), None);
 }
+
+#[test]
+fn a_deposed_leader_does_not_name_the_members_although_its_successor_is_down() {
+    let (group, mut cluster) = (GroupId(0), recovering(3));
+    let deposed = cluster.wait_for_leader(group);
+    assert_eq!(cluster.led_members(group), Some(cluster.machines()));
+    let others = cluster.followers(group);
+    cluster.isolate(deposed);
+    cluster.wait("a successor", cluster.patience(), |it| {
+        it.leader(group).is_some_and(|at| at != deposed)
+    });
+    others.into_iter().for_each(|at| cluster.crash(at));
+    assert_eq!((cluster.leader(group), cluster.led_members(group)), (Some(deposed), None));
+}
