@@ -363,7 +363,18 @@ impl Raft {
         } else if subject::is_catchup_progress(subject) {
             self.handle_catchup_progress(context, from, reply, payload)
         } else if *subject == self.subjects.votes && RecordRequest::is_one(payload) {
-            self.handle_record_request(context, from, reply, payload)
+            if self.recovery.is_forked() {
+                // Its record may differ from the group's, despite an equal term and index.
+                return;
+            }
+            let env = lend!(self, context);
+            match self.record_server.serve(env, &mut self.loads, from, reply, payload) {
+                // The corrupt record hides the sender's removal, which the leader's log shows.
+                Err(DropReason::NotAMember(peer)) if self.self_managed && !self.assigned => {
+                    self.handle_learner(context, peer)
+                }
+                served => served,
+            }
         } else if self.recovery.tail().is_some_and(|tail| tail.listens_at(subject)) {
             self.handle_record_response(context, from, payload)
         } else if *subject == self.subjects.votes {

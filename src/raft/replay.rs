@@ -7,7 +7,6 @@ use bytes::Bytes;
 use super::{Context, DropReason, Position, Raft, lend};
 use crate::ids::{Index, PeerId};
 use crate::recovery::Company;
-use crate::subject::Subject;
 use crate::wire::AppendEntry;
 
 impl Raft {
@@ -40,27 +39,6 @@ impl Raft {
             .filter(|anchor| anchor.index.next() == first);
         let Some(tail) = self.recovery.tail_mut() else { return };
         tail.await_record(lend!(self, context), anchor);
-    }
-
-    pub(super) fn handle_record_request(
-        &mut self,
-        context: &mut Context<'_>,
-        from: Option<PeerId>,
-        reply: Option<Subject>,
-        payload: &Bytes,
-    ) -> Result<(), DropReason> {
-        if self.recovery.is_forked() {
-            // Its record may differ from the group's, despite an equal term and index.
-            return Ok(());
-        }
-        match self.record_server.serve(lend!(self, context), &mut self.loads, from, reply, payload)
-        {
-            // The corrupt record hides the sender's removal, which the leader's log shows.
-            Err(DropReason::NotAMember(peer)) if self.self_managed && !self.assigned => {
-                self.handle_learner(context, peer)
-            }
-            served => served,
-        }
     }
 
     /// Handles a member's response to a record request. Several members may respond to each.

@@ -20,7 +20,7 @@ fn half_purged() -> Workload {
 #[test]
 fn the_writer_reads_nothing_and_fsyncs_only_segments() {
     let (workload, mut rig) = (half_purged(), Rig::on(&Simulated::default(), SIZES).unwrap());
-    let housekeeping = [Step::Tick, Step::Work, Step::Work, Step::Work];
+    let housekeeping = [Step::Tick, Step::Commit, Step::Commit, Step::Commit];
     let (volume, mut peak) = (rig.volume.clone(), 0);
     let counts = || {
         let files = volume.files();
@@ -28,7 +28,8 @@ fn the_writer_reads_nothing_and_fsyncs_only_segments() {
     };
     for step in workload.steps.iter().chain(housekeeping.iter().cycle().take(600)) {
         let before = counts();
-        rig.step_engine(step);
+        // As in the write thread.
+        [step, &Step::Work].into_iter().for_each(|step| rig.step_engine(step));
         assert_eq!(counts(), before, "{step:?}");
         rig.chores.run();
         rig.events();
