@@ -12,6 +12,7 @@ use alloc::sync::Arc;
 use bytes::Bytes;
 
 use super::failover::{election_timeout, short_timeout};
+use super::non_members::ask_whether_removed;
 use super::{
     Cancelled, Context, DropReason, Follower, Incarnation, Members, Position, Raft, State, View,
     check_identity, send_to, view,
@@ -120,9 +121,8 @@ impl Raft {
         if !able || skips || !self.may_be_elected() || last_term {
             return self.become_follower(context, None);
         }
-        if self.self_managed && !self.assigned && matches!(self.state, State::Candidate(_)) {
-            // The others ignore the campaigns of a member that has missed its removal.
-            self.announce_learner(context);
+        if matches!(self.state, State::Candidate(_)) {
+            ask_whether_removed(self, context);
         }
         let fallback_term = match (&self.state, reason) {
             (State::Candidate(candidate), CampaignReason::Timeout) => candidate.fallback_term,

@@ -20,6 +20,7 @@ use super::election::IgnoredRequest;
 use super::failover::{election_timeout, short_timeout};
 use super::invariants::holds;
 use super::log::admission::LogMatch;
+use super::non_members::ask_whether_removed;
 use super::snapshot::is_snapshot;
 use super::{
     Cancelled, Catchup, Context, DropReason, Log, LostState, Position, Raft, State, StateForm,
@@ -693,13 +694,20 @@ impl Raft {
         let intact = self.is_intact();
         let State::Follower(follower) = &mut self.state else { return };
         if context.now >= follower.last_contact + follower.timeout {
-            follower.leader = None;
+            let had_leader = follower.leader.take().is_some();
             follower.last_contact = context.now;
-            match intact {
-                true if follower.yields(context, self.membership.others()) => return,
-                true => return self.campaign(context, CampaignReason::Timeout),
-                false => return self.end_catchup(context.out),
+            if intact && follower.yields(context, self.membership.others()) {
+                return;
             }
+            if intact {
+                self.campaign(context, CampaignReason::Timeout);
+            } else {
+                self.end_catchup(context.out);
+            }
+            if !had_leader && matches!(self.state, State::Follower(_)) {
+                ask_whether_removed(self, context);
+            }
+            return;
         }
         let Some(active) = &mut follower.catchup else { return };
         active.ask_for_lost(lend!(self, context));

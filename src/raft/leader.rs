@@ -406,7 +406,10 @@ impl Raft {
         }
         leader.heartbeat_at = next_beat(context);
         let lost = context.timers.lost_quorum;
-        if !leader.quorum_reachable(self.membership.current(), self.me, context.now, lost) {
+        let members = self.membership.current();
+        if !leader.quorum_reachable(members, self.me, context.now, lost)
+            || self.assigned && members.are_deserted(context.pace)
+        {
             return self.become_follower(context, None);
         }
         let view = view!(self);

@@ -130,13 +130,19 @@ impl Leader {
     }
 }
 
+/// Has a member of a configured group ask for the log, after a whole election timeout without a leader.
+/// It may have missed its removal: the others then ignore its campaigns, and no leader sends to it.
+pub(super) fn ask_whether_removed(raft: &Raft, context: &mut Context<'_>) {
+    if raft.self_managed && !raft.assigned && raft.may_be_elected() && !raft.is_new() {
+        raft.announce_learner(context);
+    }
+}
+
 impl Raft {
-    /// Asks whichever member leads for the log, unless this node follows as a member. A candidate asks
-    /// too, because it may have missed its removal.
+    /// Asks whichever member leads for the log, unless this node is a member that knows a leader.
     pub(crate) fn announce_learner(&self, context: &mut Context<'_>) {
-        let is_outside =
-            matches!(self.state, State::Follower(_)) && !self.members().contains(&self.me);
-        if is_outside || matches!(self.state, State::Candidate(_)) {
+        let is_served = self.members().contains(&self.me) && self.leader().is_some();
+        if !is_served && matches!(self.state, State::Follower(_) | State::Candidate(_)) {
             context.out.push(Command::Send {
                 // The leader may have joined after the end of this log.
                 to: Destination::Subscribers,

@@ -3,7 +3,9 @@
 use alloc::vec::Vec;
 
 use crate::ids::{Index, PeerId};
+use crate::pace::Pace;
 use crate::wire::PeerState;
+use crate::wire::control::Unfit;
 
 /// Groups of up to this many members are counted without allocating.
 const INLINE_MEMBERS: usize = 8;
@@ -70,6 +72,14 @@ impl Members {
     /// The number of members that form a majority.
     pub const fn quorum(&self) -> usize {
         self.size / 2 + 1
+    }
+
+    /// Whether no quorum remains without the members whose servers were removed from the cluster and
+    /// have stopped. Nothing is gained by waiting for those.
+    pub(crate) fn are_deserted(&self, pace: &Pace) -> bool {
+        let has_departed =
+            |peer| pace.cluster.has_left(peer) && pace.fitness.of(peer) == Some(Unfit::Stopped);
+        self.size - self.iter().filter(|peer| has_departed(*peer)).count() < self.quorum()
     }
 
     /// The highest index that a quorum has reached, given each member's match index.

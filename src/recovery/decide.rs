@@ -87,6 +87,9 @@ fn needs_no_consent(
         // A copy brings back the messages that were deleted since.
         return false;
     }
+    if found.is_deserted && outlives_removed_servers(facts, found) && loses_nothing(facts, found) {
+        return true;
+    }
     let is_new = !found.any(|it| it.exists() && it.condition != Condition::New);
     if facts.kind == Kind::Plain && !in_memory && !is_new {
         // Only the application knows what a lost record meant.
@@ -114,7 +117,12 @@ fn outlives_removed_servers(facts: &Facts<'_>, found: &Findings<'_>) -> bool {
         && !found.any(|it| it.condition == Condition::Halted)
         && (facts.policy.in_memory && !facts.may_be_outdated()
             || is_moved_consumer
-            || facts.knows_target() && view.has_everything(Replica::is_unused))
+            || loses_nothing(facts, found))
+}
+
+/// Whether this replica has every committed record, provided that the missing servers have left.
+fn loses_nothing(facts: &Facts<'_>, found: &Findings<'_>) -> bool {
+    facts.knows_target() && facts.view_of_members(found.replicas).has_everything(Replica::is_unused)
 }
 
 /// Whether the other member of a pair in memory may take no census, because it runs an earlier

@@ -131,6 +131,8 @@ pub(crate) struct Findings<'a> {
     pub(crate) unchanged_for: Duration,
     /// Whether a server has just connected or claimed a rescue, and has time to respond.
     pub(crate) is_verifying: bool,
+    /// Whether the members that a quorum needs were removed from the cluster, and have stopped.
+    pub(crate) is_deserted: bool,
     /// Whether an operator has agreed to a rescue from this replica.
     pub(crate) has_consent: bool,
     pub(crate) timers: &'a Timers,

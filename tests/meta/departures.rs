@@ -89,6 +89,11 @@ fn retire(servers: &mut Servers, which: &[usize]) {
         assert!(servers.wait_within(SECOND * 6, |it| !it.node(at).is_needed()));
         servers.handle(at, Event::Stopping);
         servers.stop(at);
+        for other in servers.others(at) {
+            if servers.servers[other].node.is_some() {
+                servers.handle(other, Event::Disconnected(servers.peer(at)));
+            }
+        }
     }
 }
 
@@ -100,6 +105,12 @@ fn a_stream_outlives_two_of_its_three_servers_that_retire() {
         leaving.remove(survivor);
         leaving.chunks(together).for_each(|which| retire(&mut servers, which));
         leaving.iter().for_each(|at| remove(&mut servers, *at));
+        // No timeout delays the survivor.
+        servers.wait(SECOND * 5);
+        let leader = servers.stream_leader("S").expect("a leader");
+        let members =
+            servers.node(leader).status(servers.group(leader, "S").unwrap()).unwrap().members;
+        assert!(leaving.iter().all(|at| !members.contains(&servers.peer(*at))), "{members:?}");
         await_move(&mut servers, &leaving, 3);
     }
 }

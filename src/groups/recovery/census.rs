@@ -65,6 +65,8 @@ pub(in crate::groups) struct Census {
     /// The member that the last verdict would elect.
     backed: Option<Candidate>,
     is_alone: bool,
+    /// See [`Findings::is_deserted`].
+    is_deserted: bool,
     /// The time until which an operator's consent to a rescue from this replica holds.
     consent_until: Time,
     /// The time at which a survivor may ask for the snapshot that renumbers its log.
@@ -103,6 +105,7 @@ impl Census {
             verdict: None,
             backed: None,
             is_alone: false,
+            is_deserted: false,
             consent_until: Time::ZERO,
             snapshot_at: Time::ZERO,
         }
@@ -229,6 +232,7 @@ impl Census {
             leaderless_for: now.since(self.led_at),
             unchanged_for: now.since(self.changed.time),
             is_verifying: now < self.verify_until,
+            is_deserted: self.is_deserted,
             has_consent: now < self.consent_until,
             timers,
         }
@@ -249,9 +253,11 @@ impl Census {
         group.raft.await_census(context, waits);
         let raft = &group.raft;
         let quick = timers.heartbeat / QUICK_ROUNDS;
-        if self.round == 0 && (waits || !raft.is_intact()) {
+        self.is_deserted = group.wanted.is_some() && raft.members().are_deserted(context.pace);
+        if self.round == 0 && (waits || self.is_deserted || !raft.is_intact()) {
             // Most impaired members hear from a leader within a heartbeat.
-            let wait = if self.rejoins || raft.is_alone() { 0 } else { QUICK_ROUNDS + 1 };
+            let expects_none = self.rejoins || self.is_deserted || raft.is_alone();
+            let wait = if expects_none { 0 } else { QUICK_ROUNDS + 1 };
             self.next_round = self.next_round.min(self.led_at + quick * wait);
         }
         let is_applied = || raft.may_snapshot(true).is_ok_and(|it| it.index == raft.last_index());

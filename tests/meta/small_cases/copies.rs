@@ -248,6 +248,32 @@ fn a_late_server_sets_its_messages_aside_although_the_restored_ones_have_removed
 }
 
 #[test]
+fn an_impaired_member_learns_of_a_removal_that_it_has_missed() {
+    let cases =
+        [[RolledBack, RolledBack, Intact], [Intact, Intact, RolledBack], [Intact, Intact, Corrupt]];
+    for shape in [Shape::Configured, Shape::Assigned, Shape::Plain] {
+        for case in cases {
+            let mut servers = prepare(shape, &case);
+            (0..2).for_each(|at| servers.start(at));
+            servers.serve().unwrap();
+            let leader = (0..2).find(|at| servers.leads(*at, GroupId(0))).unwrap();
+            let peer = servers.peer(2);
+            servers.ask(leader, GroupId(0), Request::RemovePeer { peer });
+            servers.wait(SECOND * 20);
+            servers.start(2);
+
+            let learns = servers.operate("news of the removal", |it| {
+                let members = |at| it.node(at).status(GroupId(0)).unwrap().members;
+                members(2) == members(leader) && !members(2).contains(&peer)
+            });
+            assert_eq!(learns, Ok(()), "{shape:?} {case:?}");
+            servers.wait(SECOND * 30);
+            assert_eq!(servers.list()["undecided"], 0, "{shape:?} {case:?}");
+        }
+    }
+}
+
+#[test]
 fn a_stream_with_the_sequences_of_an_older_one_skips_beyond_them() {
     let (mut servers, host) = with_only_replica();
     servers.wait(SECOND * 600);

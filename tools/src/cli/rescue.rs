@@ -310,7 +310,7 @@ pub(super) fn run(arguments: RescueArguments) -> Result<(), Failure> {
         session.check_name(&list)?;
         if list.groups.is_empty() || !confirm {
             list.print(json)?;
-            let next = if confirm { "try again later" } else { "add --confirm" };
+            let next = if list.groups.is_empty() { "try again later" } else { "add --confirm" };
             let hint = format!("nothing was changed: start the missing servers, or {next}");
             return if list.groups.is_empty() && list.undecided == 0 {
                 Ok(())

@@ -325,8 +325,8 @@ mod tests {
         cluster.restart(member);
         stop(&mut cluster);
         cluster.restore_disk(member, original);
-        // The leader still sends it a few heartbeats.
         cluster.change_members(group, Change::Remove(member));
+        cluster.run_for(second * 3);
         cluster.heal();
         cluster.wait("it is set aside", second * 10, |it| it.losses[0].rejoining == [member]);
         cluster.settle();
