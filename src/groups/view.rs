@@ -51,6 +51,7 @@ impl View {
         }
         let Some(meta @ MetaStatus { id, has_left, .. }) = meta else { return };
         let members = meta.others.clone();
+        groups.pace.cluster.outside_of = has_left.then(|| members.to_vec());
         let before = groups.view.meta.replace(meta).filter(|it| it.has_left).map(|it| it.others);
         (groups.view.openings, groups.view.is_changing) = (Openings::default(), false);
         groups.has_changed = true;

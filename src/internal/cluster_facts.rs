@@ -29,6 +29,8 @@ pub(crate) struct ClusterFacts {
     pub(crate) removed: Vec<PeerId>,
     /// The committed members of the meta group; empty unless this server knows its assignments.
     pub(crate) meta_members: Vec<PeerId>,
+    /// The servers that remain in the meta group, if this one has been removed from it.
+    pub(crate) outside_of: Option<Vec<PeerId>>,
     /// The lowest number of a stream's update since the meta group's last rescue; zero without one.
     pub(crate) first_update: u64,
     /// The rollbacks that some local replica may not have responded to, oldest first.
@@ -74,6 +76,11 @@ impl ClusterFacts {
     /// The number of the last rollback; zero without one.
     pub(crate) fn last_rollback(&self) -> u64 {
         self.rollbacks.last().map_or(0, |it| it.number)
+    }
+
+    /// Whether this server has been removed from the meta group, and `server` remains in it.
+    pub(crate) fn is_left_to(&self, server: &PeerId) -> bool {
+        self.outside_of.as_ref().is_some_and(|remaining| remaining.contains(server))
     }
 
     /// Whether an operator or a rescue has removed this server from the meta group.

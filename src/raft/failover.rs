@@ -42,6 +42,15 @@ impl Follower {
     }
 }
 
+/// Handles a poll from a follower's leader. If the members have deserted that leader, it has stepped down,
+/// and its census would wait for as long as this follower reports a leader.
+pub(crate) fn forget_deserted_leader(raft: &mut Raft, context: &Context<'_>) {
+    let is_deserted = raft.assigned && raft.members().are_deserted(context.pace);
+    if let State::Follower(follower) = &mut raft.state {
+        follower.leader.take_if(|_| is_deserted);
+    }
+}
+
 impl Raft {
     /// Suspects a leader without contact for `silence`, and returns whether it did. The campaign starts
     /// `later` than it could, so that the elections of many groups do not delay each other's votes.

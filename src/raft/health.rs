@@ -181,6 +181,10 @@ impl Raft {
     /// The health of this member at `now`, tolerating silence of up to `too_long`.
     pub fn health_at(&self, now: Time, too_long: Duration) -> Health {
         let applying = || self.applies.health(self.log.commit());
+        let has_been_removed = || {
+            let was_named = self.membership.ever().any(|peer| peer == self.me);
+            was_named && !self.assigned && !self.may_be_elected() && self.leader().is_none()
+        };
         let leader = match &self.state {
             State::Startup(_) => return Health::Opening,
             State::Halted(why) => return Health::Aside(why.clone()),
@@ -195,6 +199,8 @@ impl Raft {
                 return if self.leads() { Health::Healthy } else { applying() };
             }
             State::Candidate(_) => None,
+            // No leader repairs a replica that it has removed.
+            State::Follower(_) if !self.is_intact() && has_been_removed() => None,
             State::Follower(_) if !self.is_intact() => {
                 let waits = self.recovery.describe(view!(self), self.leader()).unwrap_or_default();
                 return if self.is_new() { Health::New(waits) } else { Health::Impaired(waits) };

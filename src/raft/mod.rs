@@ -100,6 +100,7 @@ use view::{Env, View, lend, view};
 
 pub use awaited::{Awaited, AwaitedCommand};
 pub use catchup::follower::{Cancelled, Catchup, Gap};
+pub(crate) use failover::forget_deserted_leader;
 pub use health::{Health, Lacking};
 pub(crate) use leader::APPEND_ENTRY_OVERHEAD;
 pub use leader::ProposeError;

@@ -134,6 +134,16 @@ fn has_silent_partner(facts: &Facts<'_>, found: &Findings<'_>) -> bool {
         && found.replicas.len() == 1
 }
 
+/// Whether a server that has left the cluster must campaign, because no member on a remaining server
+/// could win an election against its log.
+pub(crate) fn needs_outsider(facts: &Facts<'_>, found: &Findings<'_>) -> bool {
+    let Some(own) = found.replicas.get(&facts.me) else { return false };
+    let can_lead =
+        |it: &Replica| it.condition == Condition::Intact && it.is_complete && it.end() >= own.end();
+    let mut remaining = facts.disk.others.iter().filter(|peer| facts.cluster.is_left_to(peer));
+    !remaining.any(|peer| found.replicas.get(peer).is_some_and(can_lead))
+}
+
 /// Whether an only replica starts a new incarnation without a census. Otherwise its records would mix
 /// with those of another data directory, or of members that are assigned again.
 #[inline]

@@ -46,7 +46,7 @@ pub(crate) struct Verdict {
 }
 
 impl Replica {
-    const fn end(&self) -> (Term, Index) {
+    pub(super) const fn end(&self) -> (Term, Index) {
         (self.last_term, self.last_index)
     }
 

@@ -81,6 +81,34 @@ fn a_server_that_missed_its_removal_learns_of_it_and_hands_over_its_only_replica
     }
 }
 
+#[test]
+fn a_removed_server_leads_if_no_remaining_member_has_its_log() {
+    for is_emptied in [false, true] {
+        let mut servers = cluster(5, 2);
+        let removed = servers.stream_leader("S").unwrap();
+        let partner = servers.follower("S");
+        servers.stop(partner);
+        servers.client_send("S", "", "", "unacknowledged");
+        remove(&mut servers, removed);
+        servers.wait(SECOND * 15);
+        if is_emptied {
+            servers.lose_disk(partner);
+        }
+        servers.start(partner);
+        if is_emptied {
+            // The lost log may have removed the other member, and gone on alone.
+            let stuck = crate::rescue::rescue(&mut servers, partner, true, None);
+            assert!(crate::rescue::names(&stuck).contains(&"S"), "{stuck}");
+        }
+        servers.wait(SECOND * 40);
+        let leader = servers.stream_leader("S");
+        assert!(leader.is_some_and(|at| at != removed), "{is_emptied}: {leader:?}");
+        assert!(servers.stored(leader.unwrap(), "S") >= Some(1));
+        let sequence = ok(servers.js_publish("S", "x"))["seq"].as_u64();
+        assert!(is_emptied || sequence <= Some(3) && servers.set_aside.is_empty(), "{sequence:?}");
+    }
+}
+
 /// Stops these servers together through lame duck mode, as the program does.
 fn retire(servers: &mut Servers, which: &[usize]) {
     which.iter().for_each(|at| servers.handle(*at, Event::LameDuck));
@@ -104,9 +132,12 @@ fn a_stream_outlives_two_of_its_three_servers_that_retire() {
         let mut leaving = servers.hosts("S");
         leaving.remove(survivor);
         leaving.chunks(together).for_each(|which| retire(&mut servers, which));
-        leaving.iter().for_each(|at| remove(&mut servers, *at));
+        remove(&mut servers, leaving[0]);
+        // The first replacement begins to follow the survivor.
+        servers.wait(SECOND * 2);
+        remove(&mut servers, leaving[1]);
         // No timeout delays the survivor.
-        servers.wait(SECOND * 5);
+        servers.wait(SECOND * 4);
         let leader = servers.stream_leader("S").expect("a leader");
         let members =
             servers.node(leader).status(servers.group(leader, "S").unwrap()).unwrap().members;

@@ -81,6 +81,10 @@ fn await_replicas(servers: &mut Servers, replicas: usize, messages: usize) {
             && it.node(0).status(META).is_some_and(|meta| meta.members.len() == it.count())
     });
     assert_eq!(servers.complaints, [""; 0]);
+    for node in servers.servers.iter().filter_map(|it| it.node.as_ref()) {
+        let observes = |group| node.status(group).is_some_and(|it| it.observer);
+        assert!(!node.groups().any(observes), "a server that has joined again may lead");
+    }
 }
 
 #[test]

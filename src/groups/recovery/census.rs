@@ -19,7 +19,9 @@ use crate::ids::{Index, PeerId, Sequence};
 use crate::internal::cluster_facts::ClusterFacts;
 use crate::limits::Timers;
 use crate::raft::{LostState, Position};
-use crate::recovery::decide::{Action, Decision, Founding, decide, found_group, plan_rescue};
+use crate::recovery::decide::{
+    Action, Decision, Founding, decide, found_group, needs_outsider, plan_rescue,
+};
 use crate::recovery::facts::Findings;
 use crate::recovery::verdict::{Remedy, Verdict};
 use crate::recovery::{Facts, Incarnation, Phase};
@@ -67,6 +69,8 @@ pub(in crate::groups) struct Census {
     is_alone: bool,
     /// See [`Findings::is_deserted`].
     is_deserted: bool,
+    /// The last result of [`needs_outsider`].
+    pub(super) needs_outsider: bool,
     /// The time until which an operator's consent to a rescue from this replica holds.
     consent_until: Time,
     /// The time at which a survivor may ask for the snapshot that renumbers its log.
@@ -106,6 +110,7 @@ impl Census {
             backed: None,
             is_alone: false,
             is_deserted: false,
+            needs_outsider: false,
             consent_until: Time::ZERO,
             snapshot_at: Time::ZERO,
         }
@@ -337,7 +342,9 @@ impl Census {
             found = Findings { has_consent: true, ..found }
         );
         let term = found.highest_term();
-        let decision = decide(group.raft.phase, &self.facts(group, &context.pace.cluster), &found);
+        let facts = self.facts(group, &context.pace.cluster);
+        let decision = decide(group.raft.phase, &facts, &found);
+        self.needs_outsider = decision.is_some() && needs_outsider(&facts, &found);
         self.verdict = decision.map(|it| it.verdict);
         let backed = self.backed.take();
         let Some(Decision { action, is_stuck, verdict }) = decision else { return };

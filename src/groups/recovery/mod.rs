@@ -35,7 +35,7 @@ use crate::context::Context;
 use crate::event::{Damage, Impairment, RecoveryStatus};
 use crate::ids::{GroupId, GroupName, Index, PeerId};
 use crate::outbox::Outbox;
-use crate::raft::{Change, ChangeError, LostState, Position};
+use crate::raft::{Change, ChangeError, LostState, Position, forget_deserted_leader};
 use crate::recovery::decide::{Encounter, meet, rescues_itself};
 use crate::recovery::{Incarnation, Phase};
 use crate::wire::control::recovery::{Condition, Poll, Replica, Step};
@@ -70,6 +70,23 @@ fn census<'a>(group: &'a mut Group, context: &mut Context<'_>) -> &'a mut Census
     group.census.get_or_insert_with(|| Box::new(Census::new(context)))
 }
 
+/// Lets a server that has left the cluster lead only while no member on a remaining server can.
+fn review_outsider(group: &mut Group, context: &mut Context<'_>) {
+    let (raft, cluster) = (&group.raft, &context.pace.cluster);
+    let Some(wanted) = group.wanted.as_ref().filter(|_| cluster.outside_of.is_some()) else {
+        return;
+    };
+    let mut remaining = raft.others().iter().filter(|peer| cluster.is_left_to(peer));
+    let yields = if raft.leader() == Some(raft.me()) {
+        // A leader that has a replacement hands over when it is removed from the group.
+        let stays = raft.leads() && wanted.members.contains(&raft.me());
+        stays && remaining.any(|peer| raft.keeps_up(context, *peer))
+    } else {
+        remaining.next().is_some() && !group.census.as_ref().is_some_and(|it| it.needs_outsider)
+    };
+    group.raft.set_observer(context, yields);
+}
+
 /// Starts, advances or ends a group's census. Returns whether the group must settle again.
 pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
     if !group.raft.policy.takes_census {
@@ -79,6 +96,7 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
         Halt::settle(group, context);
         return false;
     }
+    review_outsider(group, context);
     if group.raft.phase == Phase::Renumbering && !group.raft.is_survivor() {
         group.raft.phase.finish_rescue();
     }
@@ -242,7 +260,12 @@ fn review_consumers(groups: &mut Groups, id: GroupId) -> Option<()> {
 }
 
 fn answer_poll(groups: &mut Groups, sender: PeerId, poll: Poll) {
-    find(groups, &poll.group).and_then(|id| review_consumers(groups, id));
+    if let Some(id) = find(groups, &poll.group) {
+        review_consumers(groups, id);
+        if groups.slots.get(id).is_some_and(|it| it.raft.leader() == Some(sender)) {
+            groups.with(id, |group, context| forget_deserted_leader(&mut group.raft, context));
+        }
+    }
     let awaits_meta =
         poll.assigned && groups.meta.is_some() && !groups.pace.cluster.knows_assignments;
     let replica = match named(groups, &poll.group) {

@@ -252,14 +252,15 @@ fn an_impaired_member_learns_of_a_removal_that_it_has_missed() {
     let cases =
         [[RolledBack, RolledBack, Intact], [Intact, Intact, RolledBack], [Intact, Intact, Corrupt]];
     for shape in [Shape::Configured, Shape::Assigned, Shape::Plain] {
-        for case in cases {
+        // The leader sends to a removed member for three more heartbeats.
+        for (case, away) in cases.into_iter().flat_map(|case| [(case, 0), (case, 1), (case, 20)]) {
             let mut servers = prepare(shape, &case);
             (0..2).for_each(|at| servers.start(at));
             servers.serve().unwrap();
             let leader = (0..2).find(|at| servers.leads(*at, GroupId(0))).unwrap();
             let peer = servers.peer(2);
             servers.ask(leader, GroupId(0), Request::RemovePeer { peer });
-            servers.wait(SECOND * 20);
+            servers.wait(SECOND * away);
             servers.start(2);
 
             let learns = servers.operate("news of the removal", |it| {
@@ -269,6 +270,8 @@ fn an_impaired_member_learns_of_a_removal_that_it_has_missed() {
             assert_eq!(learns, Ok(()), "{shape:?} {case:?}");
             servers.wait(SECOND * 30);
             assert_eq!(servers.list()["undecided"], 0, "{shape:?} {case:?}");
+            let health = servers.node(2).health(GroupId(0), servers.now);
+            assert!(!matches!(health, Some(Health::Impaired(_))), "{shape:?} {case:?}: {health:?}");
         }
     }
 }
