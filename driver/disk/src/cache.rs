@@ -6,7 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jetwake::command::Place;
 
-use crate::MAX_OPEN_TABLES;
 use crate::blocks::Table;
 use crate::segment::{Extent, Position};
 use crate::volume::File;
@@ -39,8 +38,9 @@ impl Cache {
         self.files.get(&segment).cloned()
     }
 
-    pub(crate) fn keep_file(&mut self, segment: u32, file: Arc<dyn File>) {
-        if self.files.len() >= MAX_OPEN_TABLES {
+    /// Keeps a file open, among at most `max`.
+    pub(crate) fn keep_file(&mut self, segment: u32, file: Arc<dyn File>, max: usize) {
+        if self.files.len() >= max {
             self.files.pop_first();
         }
         self.files.insert(segment, file);

@@ -489,7 +489,8 @@ impl Reader {
             }
             file => file?.into(),
         };
-        self.cache().keep_file(segment, file.clone());
+        let max = self.volume.max_open_segments();
+        self.cache().keep_file(segment, file.clone(), max);
         Ok(file)
     }
 

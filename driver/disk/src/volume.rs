@@ -6,11 +6,13 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rustix::process::{Resource, getrlimit};
+
 use crate::codec::Cipher;
 use crate::data_dir::sync_dir;
 use crate::failure::{is_full, is_out_of_descriptors, unless_corrupt};
 use crate::files::private_file;
-use crate::{LOG, outage};
+use crate::{LOG, MAX_OPEN_TABLES, outage};
 
 /// The unit in which the operating system caches a file, in bytes.
 pub(crate) const PAGE: u64 = 4096;
@@ -43,6 +45,10 @@ pub(crate) trait Volume: Send + Sync {
     /// The unit in which the disk loses data, in bytes. It is part of the format.
     fn sector(&self) -> usize {
         PAGE as usize
+    }
+    /// The segments that a reader may keep open between reads.
+    fn max_open_segments(&self) -> usize {
+        MAX_OPEN_TABLES
     }
     /// Waits before a failed read is repeated.
     fn pause(&self) {
@@ -154,6 +160,12 @@ impl Directory {
 }
 
 impl Volume for Directory {
+    fn max_open_segments(&self) -> usize {
+        // Both caches together leave most of a low limit on open files to the clients.
+        let share = getrlimit(Resource::Nofile).current.map_or(u64::MAX, |limit| limit / 32);
+        share.clamp(1, MAX_OPEN_TABLES as u64) as usize
+    }
+
     fn path(&self) -> &Path {
         &self.0
     }

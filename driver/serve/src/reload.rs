@@ -12,7 +12,7 @@ use jetwake_tokio::settings::{JetStream, ServerConfig};
 use crate::config::Config;
 use crate::error::ServeError;
 use crate::login::Gate;
-use crate::server::most_sockets;
+use crate::server::most_connections;
 
 /// The router's view of a configuration, given its view so far.
 pub(crate) fn describe(
@@ -43,7 +43,7 @@ pub(crate) fn describe(
     let mut limits = config.limits.clone();
     limits.max_payload = config.max_payload();
     limits.auth_timeout += config.tls.as_ref().map_or(Duration::ZERO, |tls| tls.delay());
-    limits.max_connections = limits.max_connections.min(most_sockets() / 8 * 7);
+    limits.max_connections = limits.max_connections.min(most_connections());
     Ok((identity, limits))
 }
 

@@ -11,6 +11,7 @@ use jetwake_net::transport::Transport;
 use jetwake_net::transport::routes::Routes;
 use jetwake_router::{ConnectionId, Identity, Router};
 use jetwake_tokio::monitor::{Inspector, Monitor};
+use jetwake_tokio::open_files;
 use jetwake_tokio::server::{Extension, Reloader};
 use jetwake_tokio::settings::ServerConfig;
 use tokio::runtime::Handle;
@@ -35,8 +36,6 @@ use crate::socket_threads::SocketThreads;
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time that a stopping server waits for its last output to reach the clients.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
-/// The file descriptors that are kept from clients, so that the disk always has some.
-const RESERVED_FILES: usize = 1024;
 
 /// A running server. Dropping it stops the server in the background.
 pub struct Server {
@@ -80,8 +79,14 @@ pub(crate) fn spawn<F: Future<Output = ()>>(
 
 /// Maximum sockets of clients, including those that are being refused or closed.
 pub(crate) fn most_sockets() -> usize {
-    let allowed = jetwake_tokio::open_files::raise_limit();
-    allowed - RESERVED_FILES.min(allowed / 2)
+    let allowed = open_files::raise_limit();
+    allowed - open_files::reserved(allowed).min(allowed / 2)
+}
+
+/// Maximum connections of clients. A few sockets remain, to tell further clients of that limit.
+pub(crate) fn most_connections() -> usize {
+    let sockets = most_sockets();
+    sockets - sockets.div_ceil(32)
 }
 
 impl Server {
@@ -124,6 +129,9 @@ impl Server {
         };
         identity.jetstream = node.is_some();
         let (identity, limits) = addresses.describe(&config, &gate, identity)?;
+        if limits.max_connections < config.limits.max_connections {
+            tracing::info!(target: LOG, "the limit on open files lowers max_connections to {}", limits.max_connections);
+        }
         let mut router = Router::new(identity, limits, randomness::draw());
         if node.is_none() {
             router.run_without_node();

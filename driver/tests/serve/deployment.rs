@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::support::{PROGRAM, Run, assert_contains, eventually, jetwake, tree, utf8};
-use crate::{Servers, create_orders, http_get};
+use crate::{Raw, Servers, create_orders, http_get};
 
 /// The rest of the first line with this beginning.
 fn directive<'a>(text: &'a str, start: &str) -> &'a str {
@@ -161,6 +161,25 @@ fn a_signal_without_a_pid_goes_to_the_only_server() {
         assert_contains(ended.printed(), "found no server");
         assert_contains(ended.printed(), "found several servers");
     }
+}
+
+#[tokio::test]
+async fn clients_get_most_of_a_low_limit_on_open_files() {
+    let mut servers = Servers::new();
+    servers.configure(0, "");
+    let (conf, dir) = (servers.file(0, "conf"), servers.dir(0));
+    let mut command = Command::new("sh");
+    command.args(["-c", "ulimit -n 512 && exec \"$@\"", "sh", PROGRAM, "serve"]);
+    servers.launch(0, command.args(["--until-stdin-closes", "-c", utf8(&conf), "-sd", utf8(&dir)]));
+    servers.logs(0, "Server is ready").await;
+    assert_contains(servers.log(0), "lowers max_connections to 341");
+    let mut clients = Vec::new();
+    for _ in 0..340 {
+        let mut client = Raw::connect(&servers.address(0), "", "PING|").await;
+        assert_eq!(client.line().await, "PONG");
+        clients.push(client);
+    }
+    assert_eq!(publish(&servers).await, 1);
 }
 
 #[tokio::test]

@@ -101,8 +101,8 @@ fn a_node_has_as_many_files_as_the_system_allows() {
 /// Fails if clients take the file descriptors that the disk needs.
 #[tokio::test]
 async fn clients_get_the_files_that_a_node_does_not_need() {
-    let (dir, prefix) = (tempdir(), "the system allows 300 open files, expected ");
-    let error = limited("-n 300", dir.path()).arg("--until-stdin-closes").run().fails(1, prefix);
+    let (dir, prefix) = (tempdir(), "the system allows 200 open files, expected ");
+    let error = limited("-n 200", dir.path()).arg("--until-stdin-closes").run().fails(1, prefix);
     let needed = error.split_once(prefix).and_then(|(_, rest)| rest.split(' ').next());
     let needed: usize = needed.expect(&error).parse().expect(&error);
 

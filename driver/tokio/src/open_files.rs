@@ -5,11 +5,7 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::disk::MAX_OPEN_TABLES;
 use crate::transport::MAX_HANDSHAKES;
-
-/// Descriptors for the conversion of an old data directory, and the rest of the process.
-const OTHERS: usize = 256;
 
 /// Raises the soft limit to the hard limit if possible, and returns the limit in effect.
 pub fn raise_limit() -> usize {
@@ -21,8 +17,15 @@ pub fn raise_limit() -> usize {
     limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 
+/// The descriptors that are kept for the disk and the rest of the process, if this many are `allowed`.
+/// The disk's open segments take at most half of them.
+#[doc(hidden)]
+pub fn reserved(allowed: usize) -> usize {
+    (allowed / 8).clamp(160, 1024)
+}
+
 /// The maximum number of descriptors that a node needs without any clients.
-pub(crate) const fn without_clients(groups: usize, peers: usize) -> usize {
+pub(crate) fn without_clients(allowed: usize, groups: usize, peers: usize) -> usize {
     // A group has a vote file and an incoming snapshot. A peer has a connection in each direction.
-    2 * MAX_OPEN_TABLES + MAX_HANDSHAKES + OTHERS + 2 * groups + 2 * peers
+    reserved(allowed) + MAX_HANDSHAKES + 2 * groups + 2 * peers
 }

@@ -483,14 +483,14 @@ fn check_certificate(server: &ServerConfig, security: &Security) -> Result<(), T
 /// The configured maximum number of clients, reduced to fit the limit on open files.
 fn max_clients(settings: &TransportSettings, groups: usize) -> Result<usize, StartError> {
     let (allowed, wanted) = (open_files::raise_limit(), settings.bounds.clients);
-    let expected = open_files::without_clients(groups, settings.peers.len());
+    let expected = open_files::without_clients(allowed, groups, settings.peers.len());
     let capacity = allowed.saturating_sub(expected);
     if capacity == 0 {
         return Err(StartError::OpenFiles { allowed, expected });
     }
     if capacity < wanted {
         tracing::warn!(
-            target: LOG, "the system allows {allowed} open files: accepting at most {capacity} clients instead of {wanted}"
+            target: LOG, "the system allows {allowed} open files: the cluster port accepts at most {capacity} clients instead of {wanted}"
         );
     }
     Ok(wanted.min(capacity))
