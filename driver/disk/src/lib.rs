@@ -99,7 +99,7 @@ use self::worker::{Queue, Worker};
 /// The `tracing` target of this crate, under the name that log filters already use.
 const LOG: &str = "jetwake_driver::disk";
 
-/// Segments that the write thread keeps open between reads, and so do all other threads together.
+/// Maximum segments that the write thread keeps open between reads, and so do all other threads together.
 #[doc(hidden)]
 pub const MAX_OPEN_TABLES: usize = 256;
 
@@ -231,9 +231,10 @@ pub struct Disk {
     report: Report,
     log_fsyncs: FsyncHook,
     store_fsyncs: FsyncHook,
-    /// Whether the caller has called `end_turn`, and whether it has queued an urgent command since.
+    /// Whether the caller has called `end_turn`.
     has_turns: bool,
-    is_urgent: bool,
+    /// Whether it has queued an urgent command since; `None` if it has queued none at all.
+    is_urgent: Option<bool>,
     /// The threads share it, so that it stays locked while they run.
     _dir: Arc<DataDir>,
 }
@@ -388,7 +389,7 @@ impl Disk {
                 pool.work(|job| assistant.attempt(job), &*report);
             })?);
         }
-        let (has_turns, is_urgent) = (false, false);
+        let (has_turns, is_urgent) = (false, None);
         let disk = Self {
             writer,
             chores,
@@ -454,7 +455,8 @@ impl Disk {
         other
     }
 
-    /// Like [`perform`](Self::perform), but the commands of one turn share a wake-up of the thread.
+    /// Like [`perform`](Self::perform), but the commands of one turn share a wake-up of the thread,
+    /// and so an fsync.
     #[doc(hidden)]
     pub fn perform_in_turn(&mut self, mut command: Command) -> Option<Command> {
         if let Some((lane, storage)) = &mut self.memory {
@@ -463,7 +465,7 @@ impl Disk {
         if !self.has_turns {
             return self.perform(command);
         }
-        self.is_urgent |= is_urgent(&command);
+        self.is_urgent = self.is_urgent.max(Some(is_urgent(&command)));
         self.queue(command)
     }
 
@@ -471,8 +473,10 @@ impl Disk {
     #[doc(hidden)]
     pub fn end_turn(&mut self) {
         self.has_turns = true;
-        if std::mem::take(&mut self.is_urgent) {
-            self.writer.wake();
+        match self.is_urgent.take() {
+            Some(true) => self.writer.wake(),
+            Some(false) => self.writer.wake_if_idle(),
+            None => {}
         }
     }
 
@@ -502,7 +506,7 @@ impl Disk {
             | Command::SetAsideIfWritten { .. }
             | Command::SetAsideUnassigned { .. }
             | Command::Page { .. } => {
-                self.bypass.admit(command, |it| self.writer.submit(it)).flatten()
+                self.bypass.admit(command, |it| self.writer.submit_quietly(it)).flatten()
             }
             _ => return Some(command),
         };

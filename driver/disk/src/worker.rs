@@ -55,7 +55,7 @@ impl<T> Queue<T> {
         let result = loop {
             let now = Instant::now();
             self.is_idle.store(now >= idle_from, Ordering::Relaxed);
-            // Pairs with the fence in `submit`: one of the two threads sees the other's write.
+            // Pairs with the fence in `wake_if_idle`: one of the two threads sees the other's write.
             fence(Ordering::SeqCst);
             match self.commands.try_recv() {
                 Ok(command) => break Ok(command),
@@ -92,13 +92,24 @@ impl<T> Worker<T> {
     /// Queues a command, which the thread takes within [`LINGER`], or after [`wake`](Self::wake).
     /// Returns the command if the thread has exited.
     pub(crate) fn submit(&self, command: T) -> Option<T> {
+        let refused = self.submit_quietly(command);
+        self.wake_if_idle();
+        refused
+    }
+
+    /// Like [`submit`](Self::submit), for one of several commands that the thread should take together.
+    /// Call [`wake_if_idle`](Self::wake_if_idle) or `wake` after the last.
+    pub(crate) fn submit_quietly(&self, command: T) -> Option<T> {
         let Some(queue) = &self.queue else { return Some(command) };
-        let refused = queue.send(command).err().map(|refused| refused.0);
+        queue.send(command).err().map(|refused| refused.0)
+    }
+
+    /// Has the thread take the queued commands within [`LINGER`].
+    pub(crate) fn wake_if_idle(&self) {
         fence(Ordering::SeqCst);
         if self.is_idle.load(Ordering::Relaxed) {
             self.wake();
         }
-        refused
     }
 
     pub(crate) fn wake(&self) {
@@ -161,5 +172,14 @@ mod tests {
             assert_eq!(worker.submit(pause), None);
             assert_eq!(results.recv_timeout(Duration::from_secs(30)), Ok(pause));
         }
+
+        while !worker.is_idle.load(Ordering::Relaxed) {
+            std::thread::sleep(LINGER);
+        }
+        std::thread::sleep(LINGER * 20);
+        assert_eq!(worker.submit_quietly(0), None);
+        assert!(results.recv_timeout(LINGER * 20).is_err(), "a quiet command wakes nobody");
+        worker.wake_if_idle();
+        assert_eq!(results.recv_timeout(Duration::from_secs(30)), Ok(0));
     }
 }

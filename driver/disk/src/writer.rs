@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jetwake::event::Failure;
 
-use crate::chore::Chores;
+use crate::chore::{Chore, Chores};
 use crate::codec::{self, Cipher};
 use crate::failure::{WriteError, from_io};
 use crate::parity::ParityWriter;
@@ -45,6 +45,8 @@ impl Batch {
 pub(crate) struct Writer {
     volume: Arc<dyn Volume>,
     chores: Chores,
+    /// The fsync of the previous segment's parity. It must be done before the next segment ends.
+    ended_parity: Option<Chore<()>>,
     cipher: Option<Cipher>,
     seed: Seed,
     segment_bytes: u64,
@@ -88,6 +90,7 @@ impl Writer {
             cipher: volume.cipher(),
             volume,
             chores,
+            ended_parity: None,
             seed,
             segment_bytes,
             segments,
@@ -260,7 +263,9 @@ impl Writer {
         if let Some((next, parity)) = next {
             self.parity.close();
             self.sync().map_err(WriteError::Fatal)?;
-            std::mem::replace(&mut self.parity, parity).finish(&self.chores);
+            self.ended_parity.take().into_iter().for_each(Chore::finish);
+            let ended = std::mem::replace(&mut self.parity, parity);
+            self.ended_parity = Some(ended.finish(&self.chores));
             (self.file, self.synced) = (next, 0);
             self.written = Position { segment: segment + 1, offset: 0 };
             self.segments.insert(segment + 1, 0);

@@ -168,14 +168,14 @@ impl ParityWriter {
     }
 
     /// Writes the parity of an ended, durable segment. A chore makes it durable.
-    pub(crate) fn finish(mut self, chores: &Chores) {
+    pub(crate) fn finish(mut self, chores: &Chores) -> Chore<()> {
         self.close();
         self.write_closed();
         chores.start(move || {
             self.finish_sync();
             let synced = self.file.as_ref().map_or(Ok(()), |file| file.sync());
             synced.unwrap_or_else(|error| self.warn(&error));
-        });
+        })
     }
 
     fn write_closed(&mut self) {
