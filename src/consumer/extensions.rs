@@ -1,10 +1,10 @@
-//! The replicated state of order by key and of dead letters.
+//! The replicated state of order by key, of dead letters and of reserved deliveries.
 //!
 //! A deferred message is in `redelivered` with a count of zero, and a dead letter is there as an
 //! exhausted message. Retention, snapshots and backups therefore keep both without knowing them.
 //! The stream's ack floor never passes a deferred message.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -18,6 +18,8 @@ use crate::wire::{AckPolicy, ConsumerOp, ConsumerState, Fault, Pending, WireErro
 const IN_SNAPSHOT: u8 = 249;
 /// The same if the parked letters and the number of dropped ones follow it.
 const WITH_PARKED: u8 = 248;
+/// The same if the reservations follow those.
+const WITH_RESERVED: u8 = 247;
 /// The pending messages that one acknowledgement examines on average, to move the floor.
 const SCANNED_PER_ACK: u64 = 32;
 
@@ -28,6 +30,14 @@ pub(crate) struct Letter {
     pub(crate) deliveries: u64,
     /// The text of a terminate; `None` if the message has exhausted its deliveries.
     pub(crate) terminated: Option<Bytes>,
+}
+
+/// A message that a leader may have sent before it committed the delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Reservation {
+    pub(crate) sequence: Sequence,
+    /// The message's time in nanoseconds since the Unix epoch.
+    pub(crate) timestamp: i64,
 }
 
 /// The state that nats-server's snapshots have no place for.
@@ -48,6 +58,9 @@ pub(crate) struct Extensions {
     /// The number of letters that were given up.
     #[serde(skip)]
     pub(crate) dropped: u64,
+    /// The reservations beyond the last delivery.
+    #[serde(skip)]
+    pub(crate) reserved: BTreeSet<Reservation>,
 }
 
 impl ConsumerState {
@@ -91,7 +104,7 @@ impl Extensions {
             .or_else(|| self.letters.remove(&self.numbers.remove(&sequence)?))
     }
 
-    /// Updates the letters for a committed step. Call it before the step is applied to `state`.
+    /// Updates the letters and reservations for a committed step. Call it before the step is applied to `state`.
     pub(super) fn note(&mut self, state: &ConsumerState, step: &ConsumerOp) {
         match *step {
             ConsumerOp::DeadLetter { stream, timestamp, ref terminated } => {
@@ -117,15 +130,36 @@ impl Extensions {
                 self.take(stream);
             }
             ConsumerOp::ResetSequence { .. } => {
-                (self.letters, self.numbers, self.parked) = Default::default();
+                (self.letters, self.numbers, self.parked, self.reserved) = Default::default();
+            }
+            ConsumerOp::Reserve { stream: sequence, timestamp } => {
+                self.reserved.insert(Reservation { sequence, timestamp });
+            }
+            ConsumerOp::Unreserve { stream: sequence, timestamp } => {
+                self.reserved.remove(&Reservation { sequence, timestamp });
             }
             _ => {}
         }
     }
 
+    /// Drops the reservations that the deliveries have reached.
+    pub(super) fn reached(&mut self, delivered: Sequence) {
+        while self.reserved.first().is_some_and(|it| it.sequence <= delivered) {
+            self.reserved.pop_first();
+        }
+    }
+
     /// Puts this state before the rest of a snapshot, in the oldest format that can hold it.
     pub(super) fn prepend_to(&self, rest: Bytes) -> Bytes {
-        let own = if self.dropped > 0 || !self.parked.is_empty() {
+        let own = if !self.reserved.is_empty() {
+            postcard::to_allocvec(&(
+                WITH_RESERVED,
+                self,
+                &self.parked,
+                self.dropped,
+                &self.reserved,
+            ))
+        } else if self.dropped > 0 || !self.parked.is_empty() {
             postcard::to_allocvec(&(WITH_PARKED, self, &self.parked, self.dropped))
         } else if self.is_used() {
             postcard::to_allocvec(&(IN_SNAPSHOT, self))
@@ -137,7 +171,7 @@ impl Extensions {
 
     /// Splits a snapshot into this state and the rest.
     pub(super) fn split(data: &Bytes) -> Result<(Self, Bytes), WireError> {
-        let [format @ (IN_SNAPSHOT | WITH_PARKED), own @ ..] = &data[..] else {
+        let [format @ (IN_SNAPSHOT | WITH_PARKED | WITH_RESERVED), own @ ..] = &data[..] else {
             return Ok((Self::default(), data.clone()));
         };
         let malformed = |_| {
@@ -145,9 +179,12 @@ impl Extensions {
             WireError { format: "consumer_state", field: "extensions", offset: 1, fault }
         };
         let (mut this, mut rest) = postcard::take_from_bytes::<Self>(own).map_err(malformed)?;
-        if *format == WITH_PARKED {
+        if *format != IN_SNAPSHOT {
             ((this.parked, this.dropped), rest) =
                 postcard::take_from_bytes(rest).map_err(malformed)?;
+        }
+        if *format == WITH_RESERVED {
+            (this.reserved, rest) = postcard::take_from_bytes(rest).map_err(malformed)?;
         }
         this.numbers = this.letters.iter().map(|(number, it)| (it.sequence, *number)).collect();
         Ok((this, data.slice_ref(rest)))

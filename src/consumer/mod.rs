@@ -37,7 +37,7 @@ use released::Released;
 pub use crate::event::ConsumerAction as Wish;
 pub(crate) use backlog::BACKLOG_PREFIX;
 pub use backlog::Backlog;
-pub(crate) use extensions::Letter;
+pub(crate) use extensions::{Letter, Reservation};
 pub use leadership::Decided;
 pub(crate) use live::LiveInfo;
 pub use released::split_snapshot;
@@ -188,6 +188,7 @@ impl Consumer {
         self.extensions.note(&self.state, &step);
         let state = (&mut self.state, &mut self.extensions.reordered);
         extensions::apply(state, &self.rules, &step, self.released.keeps_exhausted())?;
+        self.extensions.reached(self.state.delivered.stream);
         match step {
             ConsumerOp::AddPendingRequest { reply } => {
                 if self.inboxes.len() < MAX_INBOXES {

@@ -95,6 +95,8 @@ pub(super) fn apply(
         ConsumerOp::Defer { .. } | ConsumerOp::DeadLetter { .. } => {}
         // They change only the letters.
         ConsumerOp::ParkLetter { .. } | ConsumerOp::DropLetter { .. } => {}
+        // They change only the reservations.
+        ConsumerOp::Reserve { .. } | ConsumerOp::Unreserve { .. } => {}
         // Already rejected after decoding.
         ConsumerOp::Unknown { .. } => {}
     }

@@ -91,6 +91,16 @@ pub(crate) struct Contents {
 }
 
 impl Contents {
+    /// Whether new messages are likely to be read soon.
+    pub(crate) const fn has_readers(&self) -> bool {
+        self.store.is_read
+    }
+
+    /// Notes that a consumer waits for a new message.
+    pub(crate) const fn expect_readers(&mut self) {
+        self.store.is_read = true;
+    }
+
     pub(crate) fn new(
         group: GroupId,
         sync: Subject,

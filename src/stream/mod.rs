@@ -110,6 +110,7 @@ pub(crate) use publish::copy::NotCopied;
 pub(crate) use publish::header::Trace;
 #[doc(hidden)]
 pub use publish::header::field as header_field;
+pub(crate) use publish::previews::Preview;
 pub(crate) use publish::{Publisher, without_api_level, without_source};
 pub(crate) use reconfigure::check_described;
 pub(crate) use repair::fetch::Donor;

@@ -20,7 +20,7 @@ pub(crate) struct StoreQueue {
     /// unsynced data.
     synced: Option<StoreId>,
     syncing: Option<StoreId>,
-    /// Whether a consumer or a get has read from the store.
+    /// Whether a consumer or a get has read from the store, or a consumer waits for a message.
     pub(super) is_read: bool,
     /// The reads that wait for the rest of a record, while the index is ahead of the store.
     held: Option<Vec<Command>>,

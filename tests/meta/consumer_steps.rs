@@ -529,3 +529,21 @@ fn step_sequence(step: &ConsumerOp) -> Sequence {
         _ => Sequence::ZERO,
     }
 }
+
+#[test]
+fn a_snapshot_keeps_the_open_reservations() {
+    let reserve = |stream| ConsumerOp::Reserve { stream: seq(stream), timestamp: 7 };
+    let snapshot_after = |steps: &[ConsumerOp]| {
+        let mut consumer = of(AckPolicy::Explicit);
+        apply(&mut consumer, steps);
+        consumer.snapshot()
+    };
+    let without = snapshot_after(&[delivered(1, 5, 1)]);
+    let withdrawal = ConsumerOp::Unreserve { stream: seq(6), timestamp: 7 };
+    assert_eq!(snapshot_after(&[reserve(5), reserve(6), delivered(1, 5, 1), withdrawal]), without);
+
+    let with = snapshot_after(&[reserve(5), reserve(6), delivered(1, 5, 1)]);
+    let mut other = of(AckPolicy::Explicit);
+    other.install(Index::new(3), &with).expect("it is a snapshot");
+    assert!(other.snapshot() == with && with != without);
+}

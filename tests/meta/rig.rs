@@ -43,6 +43,8 @@ pub(crate) struct Rig {
     pub(crate) loses_additions: bool,
     /// Whether the responses to flow control with which links acknowledge are lost, and their heartbeats.
     pub(crate) loses_confirmations: bool,
+    /// The messages between servers that contain this text are lost.
+    pub(crate) loses_text: Option<&'static str>,
     /// Servers that neither send nor receive messages of the meta group.
     pub(crate) behind: BTreeSet<usize>,
     /// Servers that receive no messages, and servers that receive none from outside their set.
@@ -187,6 +189,7 @@ impl Hooks for Rig {
             let has = |text: &str| payload.windows(text.len()).any(|it| it == text.as_bytes());
             if either(&servers.cut_off)
                 || servers.loses_confirmations && has("Nats-Last-Consumer")
+                || servers.loses_text.is_some_and(has)
                 || servers.deaf.contains(&to)
                 || servers.island.contains(&from) != servers.island.contains(&to)
                 || of_meta && either(&servers.behind)

@@ -63,6 +63,10 @@ fn consumer_op() -> impl Strategy<Value = ConsumerOp> {
         (sequence(), sequence())
             .prop_map(|(consumer, stream)| ConsumerOp::Acks { consumer, stream }),
         sequence().prop_map(|stream| ConsumerOp::Skip { stream }),
+        (sequence(), signed())
+            .prop_map(|(stream, timestamp)| ConsumerOp::Reserve { stream, timestamp }),
+        (sequence(), signed())
+            .prop_map(|(stream, timestamp)| ConsumerOp::Unreserve { stream, timestamp }),
         data(80).prop_map(|reply| ConsumerOp::AddPendingRequest { reply }),
         data(80).prop_map(|reply| ConsumerOp::RemovePendingRequest { reply }),
         (sequence(), data(80))

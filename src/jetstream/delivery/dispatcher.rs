@@ -1,8 +1,9 @@
 //! Delivers the messages of one consumer during one leadership.
 //!
 //! Invariant: a delivery that must be acknowledged, and the confirmation of an acknowledgement,
-//! leave only once their step is committed, and in the order of their steps. The one exception is a
-//! delivery of a single replica in memory, which a restart forgets anyway.
+//! leave only once their step is committed, and in the order of their steps. The step of a
+//! delivery may be its [reservation](super::reservations). The one exception is a delivery of a single
+//! replica in memory, which a restart forgets anyway.
 //!
 //! Upstream: `loopAndGatherMsgs`, `deliverMsg` and `deleteNotActive` in `server/consumer.go`.
 
@@ -15,7 +16,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde_json::json;
 
-use super::acks::{Acks, deliveries};
+use super::acks::{Acks, Redeliveries, deliveries};
 use super::announcer::Announcer;
 use super::held::Held;
 use super::inboxes::Inboxes;
@@ -26,11 +27,12 @@ use super::pacing::Pacing;
 use super::pulls::{Backlog, Pulls, REPLICA_WAIT};
 use super::push::Push;
 use super::reader::{MAX_READ, Reader};
+use super::reservations::{Cover, Reservations, may_reserve};
 use super::turn::{Advisory, Source, Task, Turn, positive};
 use super::watch::Await;
 use crate::canary::inject_bug;
 use crate::cluster::assignments::StreamKey;
-use crate::consumer::LiveInfo;
+use crate::consumer::{Consumer, LiveInfo};
 use crate::event::ClientMessage;
 use crate::ids::{GroupId, Index, Sequence, Term};
 use crate::internal::work::Exhausted;
@@ -103,6 +105,10 @@ pub(super) struct Dispatcher {
     pub(super) acks: Acks,
     pub(super) held: Held,
     pub(super) letters: Letters,
+    reservations: Reservations,
+    /// Whether it may still count an earlier leader's reservations without leaving a gap in its own
+    /// consumer sequences.
+    takes_over: bool,
     announcer: Announcer,
     pub(super) outgoing: Outgoing,
     pub(super) inboxes: Option<Inboxes>,
@@ -136,7 +142,13 @@ pub(super) struct Dispatcher {
 }
 
 impl Dispatcher {
-    pub(super) fn new(now: Time, term: Term, key: StreamKey, name: String) -> Self {
+    pub(super) fn new(
+        now: Time,
+        term: Term,
+        key: StreamKey,
+        name: String,
+        consumer: &Consumer,
+    ) -> Self {
         let names = format!("{}.{name}", key.name);
         Self {
             ack_prefix: Bytes::new(),
@@ -156,6 +168,8 @@ impl Dispatcher {
             acks: Acks::default(),
             held: Held::default(),
             letters: Letters::default(),
+            reservations: Reservations::inherit(consumer),
+            takes_over: true,
             announcer: Announcer::default(),
             outgoing: Outgoing::default(),
             inboxes: None,
@@ -200,11 +214,13 @@ impl Dispatcher {
         let stop = match (counted, turn.source) {
             (Err(stop), _) => stop,
             _ if self.has_new_link || responded || !self.responses.is_empty() => Stop::Busy,
-            (_, Some(source)) if self.reader.is_some() && !source.is_applying => {
-                self.deliver(turn, source.index)
-            }
+            (_, Some(source)) if self.reader.is_some() && !source.is_applying => self
+                .take_over(turn, source.index)
+                .err()
+                .unwrap_or_else(|| self.deliver(turn, source.index)),
             _ => Stop::Behind,
         };
+        let reserves = self.review_reservations(turn, stop);
         let idle = matches!(stop, Stop::Drained | Stop::Ineligible | Stop::Paused(_));
         let lagging = idle && self.pulls.end_no_wait(turn, &mut self.outgoing);
         let passed = self.passed();
@@ -217,7 +233,11 @@ impl Dispatcher {
             Stop::Searching if turn.source.is_some_and(|it| it.index.awaits_page()) => {
                 Await::Progress
             }
-            _ if lagging => Await::Progress,
+            _ if lagging || self.reservations.has_own() => Await::Progress,
+            _ if self.takes_over && self.reservations.first_inherited().is_some() => {
+                Await::Progress
+            }
+            Stop::Drained if reserves => Await::Preview,
             Stop::Drained => Await::Message,
             // A growing backlog may reach the threshold of a request.
             Stop::Ineligible if self.pulls.len() > 0 => Await::Progress,
@@ -251,6 +271,55 @@ impl Dispatcher {
         self.deadline = deadlines.into_iter().flatten().min().map(|time| (later(time), why));
     }
 
+    /// Makes and withdraws reservations after a run of deliveries. Returns whether it would make more.
+    fn review_reservations(&mut self, turn: &mut Turn<'_>, stop: Stop) -> bool {
+        self.reservations.reached(turn.consumer.projected().delivered.stream);
+        if !matches!(stop, Stop::Reading | Stop::Searching) {
+            self.reservations.withdraw_unused(turn);
+        }
+        let reserves = stop == Stop::Drained && may_reserve(turn);
+        if reserves {
+            self.reservations.reserve(turn, &self.filters, self.demand());
+        }
+        reserves
+    }
+
+    /// Counts the messages that an earlier leader may have sent, so that their clients can acknowledge them.
+    fn take_over(&mut self, turn: &mut Turn<'_>, index: &StreamIndex) -> Result<(), Stop> {
+        while self.takes_over
+            && self.reservations.first_inherited().is_some_and(|first| first <= index.last())
+            && turn.consumer.projected().pending.len()
+                < turn.consumer.max_ack_pending(turn.context.limits)
+            && let Some(reader) = &mut self.reader
+        {
+            if turn.consumer.has_keys() || reader.undelivered(turn, index)? == 0 {
+                self.takes_over = false;
+            } else if let Some(message) = reader.peek(index, &self.acks.due, false) {
+                self.takes_over = self.reservations.cover(message) == Cover::Inherited;
+            } else {
+                reader.read(turn, &Redeliveries::default(), 1)?;
+                return Err(Stop::Reading);
+            }
+            if self.takes_over {
+                self.count_as_sent(turn, index)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Proposes the first delivery of the next message, which is read, without sending it.
+    fn count_as_sent(&mut self, turn: &mut Turn<'_>, index: &StreamIndex) -> Result<(), Stop> {
+        let reader = self.reader.as_mut().filter(|_| turn.has_room()).ok_or(Stop::Busy)?;
+        let message = reader.take(turn.context.now, index, false).ok_or(Stop::Reading)?;
+        let stream = message.sequence;
+        self.delivered = SequencePair { consumer: self.delivered.consumer.next(), stream };
+        propose_delivery(turn, self.delivered, 1);
+        self.acks.delivered(turn, stream, 1);
+        self.acks.keys.iter_mut().for_each(|keys| keys.delivered(stream, &message.subject));
+        self.reservations.reached(stream);
+        Ok(())
+    }
+
     fn count_backlog(&mut self, turn: &mut Turn<'_>) {
         turn.consumer.backlog = self.letters.backlog(turn.consumer);
         turn.consumer.backlog.deferred = self.acks.keys.as_ref().map_or(0, Keys::len) as u64;
@@ -260,6 +329,7 @@ impl Dispatcher {
     fn position(&mut self, turn: &mut Turn<'_>) -> Result<(), Exhausted> {
         if self.delivered != turn.consumer.projected().delivered {
             self.skipped = Sequence::ZERO;
+            self.reservations.distrust();
         } else if self.reader.is_some() {
             return Ok(());
         }
@@ -302,7 +372,7 @@ impl Dispatcher {
             if turn.consumer.config().replay_policy == ReplayPolicy::Original {
                 self.pacing.replay_through = index.last();
             }
-            let step = if is_volatile(turn) { 0 } else { turn.consumer.steps_proposed() };
+            let step = if turn.is_volatile() { 0 } else { turn.consumer.steps_proposed() };
             self.responses.push_back((step, Task::Serving));
         }
         Ok(())
@@ -540,10 +610,17 @@ impl Dispatcher {
             }
         }
         let undelivered = undelivered + self.acks.keys.as_ref().map_or(0, Keys::len) as u64;
-        let count =
-            if is_first { 1 } else { deliveries(turn.consumer, sequence).saturating_add(1) };
+        let cover = if again { Cover::None } else { self.reservations.cover(message) };
+        let count = match cover {
+            Cover::Inherited => 2,
+            _ if is_first => 1,
+            _ => deliveries(turn.consumer, sequence).saturating_add(1),
+        };
         if turn.consumer.exceeds(count) {
-            // An update has lowered `max_deliver` since the message became due.
+            // An update has lowered `max_deliver` since the message was reserved, or became due.
+            if cover == Cover::Inherited {
+                return self.count_as_sent(turn, index);
+            }
             self.acks.time_out(turn, sequence);
             return Ok(());
         }
@@ -590,14 +667,15 @@ impl Dispatcher {
         let step = if config.ack_policy != AckPolicy::None {
             propose_delivery(turn, at, count);
             self.acks.delivered(turn, sequence, count);
-            turn.consumer.steps_proposed()
+            self.takes_over = false;
+            if let Cover::Own(step) = cover { step } else { turn.consumer.steps_proposed() }
         } else if config.max_deliver > 0 {
             // The next leader must not repeat the message. The step follows at the end of the run.
             turn.consumer.steps_proposed() + 1
         } else {
             0
         };
-        let step = if is_volatile(turn) { 0 } else { step };
+        let step = if turn.is_volatile() { 0 } else { step };
         let (header, payload) = match bare {
             Some(header) => (header, Bytes::new()),
             None => (message.header, message.payload),
@@ -706,13 +784,8 @@ impl Dispatcher {
         (self.delivered, self.acks) = (turn.consumer.projected().delivered, Acks::default());
         (self.last_delivery, self.last_ack, self.skipped) = (None, None, Sequence::ZERO);
         self.push.iter_mut().for_each(Push::restart_flow);
+        self.reservations = Reservations::default();
     }
-}
-
-/// Whether a restart of this node erases the consumer's state, so that waiting for a commit would
-/// protect nothing.
-fn is_volatile(turn: &Turn<'_>) -> bool {
-    turn.consumer.config().mem_storage && turn.is_alone()
 }
 
 fn propose_delivery(turn: &mut Turn<'_>, at: SequencePair, count: u64) {

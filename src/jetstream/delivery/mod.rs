@@ -7,7 +7,7 @@
 // `dispatcher` decides what to send next. `requests` takes the messages of clients, `pulls` and
 // `push` hold the recipients, `reader` the messages, `acks` the unacknowledged ones, and `outgoing`
 // those that wait for a commit. `capture` paces deliveries into another stream. `keys` orders
-// messages by key, and `letters` sends dead letters.
+// messages by key, and `letters` sends dead letters. `reservations` saves a waiting client one commit.
 mod acks;
 mod announcer;
 mod capture;
@@ -23,6 +23,7 @@ mod pulls;
 mod push;
 mod reader;
 mod requests;
+mod reservations;
 mod setback;
 mod tasks;
 mod turn;
@@ -279,9 +280,9 @@ impl Delivery {
         }
         while let Some(id) = self.changed.pop_first() {
             if let Some(watch) = self.watches.get_mut(&id) {
-                let group = groups.group_at(id);
-                let index = group.and_then(Group::source).map(|source| source.index);
-                watch.wake(index, &mut self.due);
+                let source = groups.group_at(id).and_then(Group::source);
+                watch.wake(source.map(|it| it.index), &mut self.due);
+                watch.show(source.into_iter().flat_map(Source::previews), &mut self.due);
             }
             self.follow_claims(groups, id);
             self.collect_reads(groups, link, id);
@@ -381,7 +382,8 @@ impl Delivery {
         let Some((key, name)) = groups.assigned.consumer_of(id) else { return };
         let (stream, revision) = (groups.assigned_stream(key), consumer.revision());
         let config = consumer.config().clone();
-        let new = || Box::new(Dispatcher::new(groups.now, term, key.clone(), name.into()));
+        let new =
+            || Box::new(Dispatcher::new(groups.now, term, key.clone(), name.into(), consumer));
         let mut dispatcher = self.dispatchers.remove(&id).unwrap_or_else(new);
         self.unregister(id, &dispatcher);
         let mut filters: Vec<Bytes> =

@@ -42,6 +42,11 @@ impl Delivery {
                     reader.reads(load);
                 }
             }
+            Task::AskForPreviews => {
+                if let Some(stream) = dispatcher.stream.and_then(|it| groups.stream_mut(it)) {
+                    stream.contents.expect_readers();
+                }
+            }
             Task::ReadLetters(sequences) => {
                 let read = |it| groups.fetch(it, Reader::Consumer(id), &sequences, u64::MAX);
                 let load = dispatcher.stream.and_then(read);

@@ -38,6 +38,8 @@ pub(super) struct Shared {
 pub(crate) enum Task {
     /// Read these messages, up to this many bytes.
     Read(Vec<Sequence>, u64),
+    /// Have the stream show its messages in flight.
+    AskForPreviews,
     /// Read the messages of these dead letters.
     ReadLetters(Vec<Sequence>),
     /// Pass these dead letters to the stream that captures them.
@@ -138,6 +140,12 @@ impl Turn<'_> {
     /// Whether the consumer has only this replica.
     pub(super) fn is_alone(&self) -> bool {
         self.raft.others().is_empty()
+    }
+
+    /// Whether a restart of this node erases the consumer's state, so that waiting for a commit would
+    /// protect nothing.
+    pub(super) fn is_volatile(&self) -> bool {
+        self.consumer.config().mem_storage && self.is_alone()
     }
 
     /// The wall-clock time in nanoseconds since the Unix epoch.

@@ -7,7 +7,11 @@ use bytes::Bytes;
 
 use crate::ids::{GroupId, Sequence};
 use crate::internal::filter_tree::FilterTree;
+use crate::stream::Preview;
 use crate::stream::index::StreamIndex;
+
+/// Maximum consumers that are woken for one message in flight. A reservation costs each a further record.
+const MAX_RESERVING: usize = 16;
 
 /// What a consumer waits for from its stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,6 +19,8 @@ pub(super) enum Await {
     Nothing,
     /// A new message that matches its filters.
     Message,
+    /// The same, or the preview of one.
+    Preview,
     /// Any progress of the replica.
     Progress,
 }
@@ -25,9 +31,13 @@ pub(super) struct Watch {
     filters: BTreeMap<GroupId, Vec<Bytes>>,
     by_filter: FilterTree<BTreeSet<GroupId>>,
     await_message: BTreeSet<GroupId>,
+    /// A subset of `await_message`.
+    await_preview: BTreeSet<GroupId>,
     await_progress: BTreeSet<GroupId>,
     /// The last message for which consumers were woken.
     seen: Sequence,
+    /// The same for the messages in flight; zero if there were none.
+    previewed: Sequence,
 }
 
 impl Watch {
@@ -62,11 +72,12 @@ impl Watch {
 
     pub(super) fn set(&mut self, consumer: GroupId, awaits: Await) {
         let sets = [
-            (&mut self.await_message, Await::Message),
-            (&mut self.await_progress, Await::Progress),
+            (&mut self.await_message, matches!(awaits, Await::Message | Await::Preview)),
+            (&mut self.await_preview, awaits == Await::Preview),
+            (&mut self.await_progress, awaits == Await::Progress),
         ];
-        for (set, reason) in sets {
-            match awaits == reason {
+        for (set, belongs) in sets {
+            match belongs {
                 true => set.insert(consumer),
                 false => set.remove(&consumer),
             };
@@ -76,6 +87,27 @@ impl Watch {
     /// Whether no matching message has arrived since the consumer began to wait for one.
     pub(super) fn is_drained(&self, consumer: GroupId) -> bool {
         self.await_message.contains(&consumer)
+    }
+
+    /// Adds the consumers to `woken` that wait for a message which is newly in flight.
+    pub(super) fn show<'a>(
+        &mut self,
+        previews: impl Iterator<Item = &'a Preview>,
+        woken: &mut BTreeSet<GroupId>,
+    ) {
+        let shown = core::mem::take(&mut self.previewed);
+        for Preview { sequence, subject, .. } in previews {
+            self.previewed = *sequence;
+            if *sequence > shown && !self.await_preview.is_empty() {
+                let mut left = MAX_RESERVING;
+                self.by_filter.matching(subject, &mut |consumers| {
+                    for consumer in consumers.intersection(&self.await_preview).take(left) {
+                        woken.insert(*consumer);
+                        left -= 1;
+                    }
+                });
+            }
+        }
     }
 
     /// Moves the consumers whose wait is over to `woken`. `index` is `None` if the replica is

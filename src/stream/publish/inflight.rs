@@ -15,6 +15,7 @@ use super::checks::Staged;
 use super::counter::Counters;
 use super::deferred::Deferred;
 use super::evictions::Evicted;
+use super::previews::Previews;
 use super::replies::Replies;
 use super::storage::Held;
 use super::{Proposal, refused};
@@ -90,6 +91,7 @@ pub(crate) struct Leadership {
     /// The last proposed sequence, counting failed messages.
     pub(super) sequence: Sequence,
     pub(super) pending: VecDeque<Pending>,
+    pub(crate) previews: Previews,
     hasher: SipHasher13,
     /// Only looked up, never iterated, which keeps the core deterministic.
     subjects: HashTable<InFlight>,
@@ -154,6 +156,7 @@ impl Leadership {
         let Pending { request, kind } = self.pending.pop_front_if(is_next)?;
         if let PendingKind::Message(flight) = kind {
             self.remove_in_flight(&flight);
+            self.previews.applied(proposed);
         }
         request
     }
@@ -372,6 +375,7 @@ impl Leadership {
 
     pub(in crate::stream) fn release_memory(&mut self) {
         self.pending.shrink_to_fit();
+        self.previews.release_memory();
         self.held.release_memory();
     }
 }

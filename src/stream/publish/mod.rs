@@ -17,6 +17,7 @@ pub(super) mod header_edit;
 pub(super) mod inflight;
 pub(super) mod letters;
 mod plain;
+pub(super) mod previews;
 mod removals;
 pub(super) mod replies;
 mod storage;
@@ -61,6 +62,8 @@ pub struct Proposal {
     pending: Pending,
     /// The last message's id, or empty.
     id: Bytes,
+    /// The subject under which a message outside a batch will be stored.
+    subject: Option<Bytes>,
     /// The last message's subject and sum, in a counter stream.
     sum: Option<(Bytes, Sum)>,
     /// The time of validation, in nanoseconds since the epoch.
@@ -98,6 +101,7 @@ impl Proposal {
             entry: Entry::Encoded(data),
             pending: Pending { request, kind },
             id: Bytes::new(),
+            subject: None,
             sum: None,
             time: 0,
             schedule: None,
@@ -274,7 +278,7 @@ impl<'a> Publisher<'a> {
 
     /// Records that the group accepted a proposal of this leadership.
     pub(super) fn proposed(&mut self, proposal: Proposal) {
-        let Proposal { earlier, pending, id, sum, time, traced, .. } = proposal;
+        let Proposal { earlier, pending, id, subject, sum, time, traced, .. } = proposal;
         if let (true, Some(request), PendingKind::Message(flight)) =
             (traced, pending.request, &pending.kind)
         {
@@ -285,6 +289,9 @@ impl<'a> Publisher<'a> {
             self.entry_proposed(Pending { request: None, kind }, id, sum, time);
         }
         self.entry_proposed(pending, id, sum, time);
+        if let Some(subject) = subject {
+            self.preview(&subject, time);
+        }
     }
 
     fn entry_proposed(
@@ -415,15 +422,15 @@ pub(super) fn prepare(
 ) -> Result<Proposal, ApiError> {
     let Checked { stored, header, payload, id, flight, sum, .. } = checked;
     let time = context.wall_time().as_timestamp();
-    let sum = sum.map(|sum| (stored, sum));
+    let sum = sum.map(|sum| (stored.clone(), sum));
     let (message, sequence) = (Published { header, payload, ..message }, flight.sequence);
     let pending = Pending { request, kind: PendingKind::Message(flight) };
     let entry = match message.bytes() <= COMPRESS_ABOVE {
         true => Entry::Message { message, sequence, timestamp: time },
         false => Entry::Encoded(compressed(&message.view(sequence, time))?),
     };
-    let (schedule, traced) = (None, false);
-    Ok(Proposal { earlier: Vec::new(), entry, pending, id, sum, time, schedule, traced })
+    let (subject, schedule, traced) = (Some(stored), None, false);
+    Ok(Proposal { earlier: Vec::new(), entry, pending, id, subject, sum, time, schedule, traced })
 }
 
 /// The header of a batch's message as it is stored.

@@ -60,6 +60,7 @@ impl Publisher<'_> {
         }
         let pending = Pending { request: Some(request), kind: PendingKind::Message(flight) };
         self.entry_proposed(pending, Bytes::new(), None, timestamp);
+        self.preview(subject, timestamp);
         true
     }
 }

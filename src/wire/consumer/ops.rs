@@ -19,6 +19,8 @@ const DEFER: u8 = 248;
 const DEAD_LETTER: u8 = 247;
 const PARK_LETTER: u8 = 246;
 const DROP_LETTER: u8 = 245;
+const RESERVE: u8 = 244;
+const UNRESERVE: u8 = 243;
 
 /// One replicated change to a consumer's state. Cloning does not allocate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,6 +99,20 @@ pub enum ConsumerOp {
         /// The stream sequence.
         stream: Sequence,
     },
+    /// The leader may send a message before the op 7 of its first delivery is committed (op 244).
+    Reserve {
+        /// The stream sequence that the message gets if it is committed.
+        stream: Sequence,
+        /// The message's time, which tells it from another that may get that sequence instead.
+        timestamp: i64,
+    },
+    /// The leader has made no use of an op 244 (op 243).
+    Unreserve {
+        /// The stream sequence.
+        stream: Sequence,
+        /// The message's time.
+        timestamp: i64,
+    },
 }
 
 impl ConsumerOp {
@@ -122,12 +138,13 @@ impl ConsumerOp {
         let mut reader = Reader::new("consumer_op", data);
         let op = Op::from_u8(reader.u8("op")?);
         let stream = |it: &mut Reader<'_, [u8]>| it.uvarint("stream sequence").map(Sequence::new);
+        let time = |it: &mut Reader<'_, [u8]>| it.uvarint("time").map(varint::unzigzag);
         let step = match op {
             Op::Delivered => Self::Delivered {
                 consumer: Sequence::new(reader.uvarint("consumer sequence")?),
                 stream: stream(&mut reader)?,
                 count: reader.uvarint("count")?,
-                timestamp: varint::unzigzag(reader.uvarint("time")?),
+                timestamp: time(&mut reader)?,
             },
             Op::Acks => Self::Acks {
                 consumer: Sequence::new(reader.uvarint("consumer sequence")?),
@@ -148,6 +165,12 @@ impl ConsumerOp {
             Op::Unknown(DEFER) => Self::Defer { stream: stream(&mut reader)? },
             Op::Unknown(PARK_LETTER) => Self::ParkLetter { stream: stream(&mut reader)? },
             Op::Unknown(DROP_LETTER) => Self::DropLetter { stream: stream(&mut reader)? },
+            Op::Unknown(RESERVE) => {
+                Self::Reserve { stream: stream(&mut reader)?, timestamp: time(&mut reader)? }
+            }
+            Op::Unknown(UNRESERVE) => {
+                Self::Unreserve { stream: stream(&mut reader)?, timestamp: time(&mut reader)? }
+            }
             Op::Unknown(DEAD_LETTER) => {
                 let stream = stream(&mut reader)?;
                 let timestamp = reader.uvarint("time")?;
@@ -185,6 +208,8 @@ impl ConsumerOp {
             Self::DeadLetter { .. } => Op::Unknown(DEAD_LETTER),
             Self::ParkLetter { .. } => Op::Unknown(PARK_LETTER),
             Self::DropLetter { .. } => Op::Unknown(DROP_LETTER),
+            Self::Reserve { .. } => Op::Unknown(RESERVE),
+            Self::Unreserve { .. } => Op::Unknown(UNRESERVE),
         }
     }
 
@@ -206,6 +231,9 @@ impl ConsumerOp {
             Self::Unknown { bytes, .. } => return bytes.len(),
             Self::Defer { stream } | Self::ParkLetter { stream } | Self::DropLetter { stream } => {
                 varint::len(stream.get())
+            }
+            Self::Reserve { stream, timestamp } | Self::Unreserve { stream, timestamp } => {
+                varint::len(stream.get()) + varint::len(varint::zigzag(*timestamp))
             }
             Self::DeadLetter { stream, timestamp, terminated } => {
                 let reason = terminated.as_ref().map_or(0, |reason| 1 + reason.len());
@@ -244,6 +272,10 @@ impl ConsumerOp {
             }
             Self::Defer { stream } | Self::ParkLetter { stream } | Self::DropLetter { stream } => {
                 varint::put(buffer, stream.get())
+            }
+            Self::Reserve { stream, timestamp } | Self::Unreserve { stream, timestamp } => {
+                varint::put(buffer, stream.get());
+                varint::put(buffer, varint::zigzag(*timestamp));
             }
             Self::DeadLetter { stream, timestamp, terminated } => {
                 varint::put(buffer, stream.get());

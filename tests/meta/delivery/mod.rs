@@ -8,6 +8,7 @@ mod letters;
 mod positions;
 mod pulls;
 mod pushes;
+mod reservations;
 mod starts;
 
 use jetwake::event::ClientMessage;

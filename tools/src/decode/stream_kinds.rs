@@ -158,6 +158,14 @@ pub(super) fn consumer_op(message: &Message) -> Outcome {
         ConsumerOp::Defer { stream } => {
             decoded.with("step", "defer").with("sseq", sequence(stream))
         }
+        ConsumerOp::Reserve { stream, timestamp } => decoded
+            .with("step", "reserve")
+            .with("sseq", sequence(stream))
+            .with("ts", signed(timestamp)),
+        ConsumerOp::Unreserve { stream, timestamp } => decoded
+            .with("step", "unreserve")
+            .with("sseq", sequence(stream))
+            .with("ts", signed(timestamp)),
         ConsumerOp::ParkLetter { stream } => {
             decoded.with("step", "park_letter").with("sseq", sequence(stream))
         }

@@ -46,6 +46,8 @@ pub(super) fn consumer_step(step: &ConsumerOp) -> String {
         ConsumerOp::Acks { stream, .. } => format!("acknowledgement of message {stream}"),
         ConsumerOp::Skip { stream } => format!("skip to message {stream}"),
         ConsumerOp::Defer { stream } => format!("deferral of message {stream}"),
+        ConsumerOp::Reserve { stream, .. } => format!("reservation of message {stream}"),
+        ConsumerOp::Unreserve { stream, .. } => format!("unused reservation of message {stream}"),
         ConsumerOp::ParkLetter { stream } => format!("parked letter of message {stream}"),
         ConsumerOp::DropLetter { stream } => format!("dropped letter of message {stream}"),
         ConsumerOp::DeadLetter { stream, .. } => format!("dead letter of message {stream}"),

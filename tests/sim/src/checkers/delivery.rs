@@ -28,6 +28,8 @@ pub(crate) struct Delivery<'a> {
     pub(crate) message: Sequence,
     /// The consumer sequence.
     number: u64,
+    /// The message's time.
+    timestamp: i64,
 }
 
 impl<'a> Delivery<'a> {
@@ -36,7 +38,8 @@ impl<'a> Delivery<'a> {
         let consumer = tokens.next()?;
         let mut number = || tokens.next()?.parse().ok();
         let (count, message) = (number()?, Sequence::new(number()?));
-        Some(Self { consumer, count, message, number: number()? })
+        let (number, timestamp) = (number()?, number()?);
+        Some(Self { consumer, count, message, number, timestamp: i64::try_from(timestamp).ok()? })
     }
 }
 
@@ -51,6 +54,8 @@ pub(crate) struct Deliveries {
     pub(crate) was_narrowed: bool,
     /// From the log: the messages that wait for earlier ones of their key.
     deferred: BTreeSet<Sequence>,
+    /// From the log: the reservations that were not withdrawn, by sequence and time.
+    reserved: BTreeSet<(Sequence, i64)>,
     /// From the log: the last message that was delivered.
     last: Sequence,
     /// From the log: the unacknowledged messages, each with its first consumer sequence.
@@ -61,6 +66,8 @@ pub(crate) struct Deliveries {
     acked: BTreeSet<Sequence>,
     /// The number of times that a leader sent each message.
     sent: BTreeMap<Sequence, u64>,
+    /// The messages that a leader sent with a count of one, by sequence and time.
+    sent_first: BTreeSet<(Sequence, i64)>,
     /// The last consumer sequence of each leadership. A leader drops deliveries while it has no
     /// connection, so each connection starts over.
     numbers: BTreeMap<(Term, Connection), u64>,
@@ -110,6 +117,8 @@ impl Deliveries {
             extensions: before.extensions,
             was_narrowed: before.was_narrowed,
             answered: before.answered,
+            // The state does not show them.
+            reserved: before.reserved,
             last,
             pending: state.pending.iter().map(|(at, it)| (*at, it.sequence)).collect(),
             counts: state.pending.keys().map(count).collect(),
@@ -156,6 +165,12 @@ impl Deliveries {
                 }
                 self.acked.insert(stream);
             }
+            ConsumerOp::Reserve { stream, timestamp } => {
+                _ = self.reserved.insert((stream, timestamp))
+            }
+            ConsumerOp::Unreserve { stream, timestamp } => {
+                self.reserved.remove(&(stream, timestamp));
+            }
             ConsumerOp::Defer { stream } => _ = self.deferred.insert(stream),
             // The ack that follows is the consumer's own; `extensions` checks that it may give it.
             ConsumerOp::DeadLetter { stream, .. } => {
@@ -177,7 +192,7 @@ impl Deliveries {
         by: (Term, Connection),
         delivery: &Delivery<'_>,
     ) -> Result<(), Broken> {
-        let Delivery { count, message, number, .. } = *delivery;
+        let Delivery { count, message, number, timestamp, .. } = *delivery;
         // A deposed leader may learn late of a commit that precedes the ack. Its delivery is like
         // one that the network delays.
         if self.confirmed.range(self.covering(message)).any(|(_, term)| *term <= by.0) {
@@ -193,9 +208,15 @@ impl Deliveries {
         if times > max {
             return Err((BOUNDS, format!("message {message} is sent {times} times, of {max}")));
         }
-        let committed = self.counts.get(&message).is_some_and(|known| *known >= count);
-        if !committed && !self.is_volatile && self.config.ack_policy != AckPolicy::None {
+        if self.is_volatile || self.config.ack_policy == AckPolicy::None {
+            return Ok(());
+        }
+        let is_reserved = count == 1 && self.reserved.contains(&(message, timestamp));
+        if !is_reserved && self.counts.get(&message).is_none_or(|known| *known < count) {
             return Err((BOUNDS, format!("delivery {count} of message {message} is uncommitted")));
+        }
+        if count == 1 && !self.sent_first.insert((message, timestamp)) {
+            return Err((BOUNDS, format!("message {message} has two first deliveries")));
         }
         Ok(())
     }
@@ -285,7 +306,7 @@ mod tests {
         let (consumer, stream) = (Sequence::new(number), Sequence::new(message));
         let by = (Term::new(term), Server::new(1, Dice::new(1)).connection(Machine(0)));
         let committed = to.commit(&ConsumerOp::Delivered { consumer, stream, count, timestamp: 0 });
-        let delivery = Delivery { consumer: "c", count, message: stream, number };
+        let delivery = Delivery { consumer: "c", count, message: stream, number, timestamp: 0 };
         committed.and_then(|()| to.send(by, &delivery)).err().map_or("", |(rule, _)| rule)
     }
 
@@ -310,6 +331,26 @@ mod tests {
             let mut deliveries = with_one_delivery();
             assert_eq!(deliver(&mut deliveries, 2, second), "");
             assert_eq!(deliver(&mut deliveries, term, last), rule, "{second:?} {last:?}");
+        }
+    }
+
+    #[test]
+    fn a_reservation_covers_one_delivery_of_its_own_message() {
+        let (stream, by) = (Sequence::new(2), Server::new(1, Dice::new(1)).connection(Machine(0)));
+        let send = |to: &mut Deliveries, term, timestamp| {
+            let delivery =
+                Delivery { consumer: "c", count: 1, message: stream, number: 2, timestamp };
+            to.send((Term::new(term), by), &delivery).is_ok()
+        };
+        let reserve = ConsumerOp::Reserve { stream, timestamp: 7 };
+        let withdrawn = [reserve.clone(), ConsumerOp::Unreserve { stream, timestamp: 7 }];
+        for (steps, timestamp, is_covered) in
+            [(&withdrawn[..1], 7, true), (&withdrawn[..1], 8, false), (&withdrawn[..], 7, false)]
+        {
+            let mut deliveries = with_one_delivery();
+            steps.iter().for_each(|step| deliveries.commit(step).unwrap());
+            assert_eq!(send(&mut deliveries, 2, timestamp), is_covered);
+            assert!(!send(&mut deliveries, 3, timestamp));
         }
     }
 

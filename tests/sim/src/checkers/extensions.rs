@@ -95,7 +95,8 @@ impl Extensions {
     ) -> Result<(), Broken> {
         match *step {
             _ if self.limit.is_none() && !self.has_letters => {}
-            ConsumerOp::Delivered { consumer, stream, count: 1, .. }
+            // The count is two if an earlier leader has reserved the message.
+            ConsumerOp::Delivered { consumer, stream, count: 1 | 2, .. }
                 if !self.pending.contains_key(&stream) =>
             {
                 self.pending.insert(stream, consumer);

@@ -291,6 +291,7 @@ impl Cluster {
                 for step in normal.filter_map(|(_, data)| ConsumerOp::decode(data).ok()) {
                     match step {
                         ConsumerOp::Defer { .. } => self.coverage.count("messages deferred"),
+                        ConsumerOp::Reserve { .. } => self.coverage.count("deliveries reserved"),
                         ConsumerOp::ParkLetter { .. } => self.coverage.count("dead letters parked"),
                         ConsumerOp::DropLetter { .. } => {
                             self.coverage.count("dead letters dropped")

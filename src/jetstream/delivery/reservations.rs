@@ -1,0 +1,162 @@
+//! Lets a waiting client have a message as soon as its publish is committed.
+//!
+//! A node that leads both groups commits a reservation in the consumer's log while the stream commits
+//! the message. It then sends the message without waiting for the commit of the delivery.
+//!
+//! Invariant: a message leaves early only under a committed reservation of this leadership that was
+//! never withdrawn. A later leader counts each open reservation as a delivery, if its message exists.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::turn::{Source, Task, Turn};
+use crate::command::Message;
+use crate::consumer::{Consumer, Reservation};
+use crate::ids::Sequence;
+use crate::stream::Preview;
+use crate::subject::matches;
+use crate::wire::{AckPolicy, ConsumerOp};
+
+/// Maximum open reservations of a consumer.
+const MAX_OPEN: usize = 16;
+
+/// A reservation of this leadership.
+#[derive(Debug)]
+struct Own {
+    reservation: Reservation,
+    /// The number of its step; `None` once a later step may have cancelled it.
+    step: Option<u64>,
+}
+
+/// What a delivery can rely on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cover {
+    None,
+    /// This leader has reserved it in the step with this number.
+    Own(u64),
+    /// An earlier leader may have sent the message.
+    Inherited,
+}
+
+/// The open reservations, as they will be once all proposals are committed.
+#[derive(Debug, Default)]
+pub(super) struct Reservations {
+    own: VecDeque<Own>,
+    inherited: Vec<Reservation>,
+}
+
+impl Reservation {
+    fn of(message: &Message) -> Self {
+        Self { sequence: message.sequence, timestamp: message.time.as_timestamp() }
+    }
+
+    const fn of_preview(preview: &Preview) -> Self {
+        Self { sequence: preview.sequence, timestamp: preview.timestamp }
+    }
+}
+
+impl<'a> Source<'a> {
+    /// The messages in flight, if this replica leads.
+    pub(super) fn previews(self) -> impl Iterator<Item = &'a Preview> {
+        self.stream.leadership().into_iter().flat_map(|it| it.previews.iter())
+    }
+}
+
+/// Whether a consumer's leader may reserve deliveries.
+pub(super) fn may_reserve(turn: &Turn<'_>) -> bool {
+    let (config, pace) = (turn.consumer.config(), &turn.context.pace);
+    matches!(config.ack_policy, AckPolicy::Explicit | AckPolicy::All)
+        // The next leader must be able to repeat a message that may not have left.
+        && config.max_deliver != 1
+        && !turn.consumer.has_keys()
+        && !turn.is_volatile()
+        && pace.allowed.adapts
+        && pace.fitness.are_upgraded(turn.raft.others())
+}
+
+impl Reservations {
+    /// The reservations at the start of a leadership.
+    pub(super) fn inherit(consumer: &Consumer) -> Self {
+        let inherited = consumer.extensions.reserved.iter().copied().collect();
+        Self { own: VecDeque::new(), inherited }
+    }
+
+    pub(super) fn has_own(&self) -> bool {
+        !self.own.is_empty()
+    }
+
+    /// The first sequence that an earlier leader has reserved.
+    pub(super) fn first_inherited(&self) -> Option<Sequence> {
+        self.inherited.first().map(|it| it.sequence)
+    }
+
+    /// What the first delivery of a message can rely on.
+    pub(super) fn cover(&self, message: &Message) -> Cover {
+        let reservation = Reservation::of(message);
+        if self.inherited.contains(&reservation) {
+            return Cover::Inherited;
+        }
+        let own = self.own.iter().find(|it| it.reservation == reservation);
+        own.and_then(|it| it.step).map_or(Cover::None, Cover::Own)
+    }
+
+    /// Forgets the reservations through the last delivery, as the replicas do.
+    pub(super) fn reached(&mut self, delivered: Sequence) {
+        self.own.retain(|it| it.reservation.sequence > delivered);
+        self.inherited.retain(|it| it.sequence > delivered);
+    }
+
+    /// Stops relying on this leader's reservations, because the consumer may have been reset.
+    pub(super) fn distrust(&mut self) {
+        self.own.iter_mut().for_each(|it| it.step = None);
+    }
+
+    /// Reserves the matching messages in flight, for clients that can take `demand` of them.
+    pub(super) fn reserve(&mut self, turn: &mut Turn<'_>, filters: &[Bytes], demand: usize) {
+        let Some(source) = turn.source else { return };
+        if !source.stream.contents.has_readers() {
+            turn.shared.tasks.push(Task::AskForPreviews);
+        }
+        let state = turn.consumer.projected();
+        let (passed, pending) = (state.delivered.stream, state.pending.len());
+        let room = turn.consumer.max_ack_pending(turn.context.limits).saturating_sub(pending);
+        let max = MAX_OPEN.min(room).saturating_sub(self.inherited.len()).min(demand);
+        let is_wanted = |it: &&Preview| {
+            it.sequence > passed && filters.iter().any(|filter| matches(filter, &it.subject))
+        };
+        for reservation in source.previews().filter(is_wanted).map(Reservation::of_preview) {
+            if self.own.len() >= max || !turn.has_room() {
+                return;
+            }
+            let is_open = self.inherited.contains(&reservation)
+                || self.own.iter().any(|it| it.reservation == reservation);
+            if !is_open {
+                let (Reservation { sequence: stream, timestamp }, before) =
+                    (reservation, turn.consumer.steps_proposed());
+                turn.propose(&ConsumerOp::Reserve { stream, timestamp });
+                let step = Some(turn.consumer.steps_proposed()).filter(|step| *step > before);
+                self.own.push_back(Own { reservation, step });
+            }
+        }
+    }
+
+    /// Withdraws the reservations whose messages are no longer in flight, so that the next leader
+    /// does not count them. Call it when no stored message is about to be delivered.
+    pub(super) fn withdraw_unused(&mut self, turn: &mut Turn<'_>) {
+        let source = turn.source;
+        let is_in_flight = |reservation| {
+            let mut previews = source.into_iter().flat_map(Source::previews);
+            previews.any(|it| Reservation::of_preview(it) == reservation)
+        };
+        self.own.retain(|&Own { reservation, .. }| {
+            let stays = is_in_flight(reservation) || !turn.has_room();
+            if !stays {
+                let Reservation { sequence: stream, timestamp } = reservation;
+                turn.propose(&ConsumerOp::Unreserve { stream, timestamp });
+            }
+            stays
+        });
+    }
+}
