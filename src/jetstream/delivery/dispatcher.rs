@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde_json::json;
 
-use super::acks::{Acks, Redeliveries, deliveries};
+use super::acks::{Acks, deliveries};
 use super::announcer::Announcer;
 use super::held::Held;
 use super::inboxes::Inboxes;
@@ -27,7 +27,7 @@ use super::pacing::Pacing;
 use super::pulls::{Backlog, Pulls, REPLICA_WAIT};
 use super::push::Push;
 use super::reader::{MAX_READ, Reader};
-use super::reservations::{Cover, Reservations, may_reserve};
+use super::reservations::{Cover, Reservations};
 use super::turn::{Advisory, Source, Task, Turn, positive};
 use super::watch::Await;
 use crate::canary::inject_bug;
@@ -54,7 +54,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 
 /// The reason why a run of deliveries ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stop {
+pub(super) enum Stop {
     /// No client can take a message.
     NoDemand,
     /// There is no message to send.
@@ -105,10 +105,10 @@ pub(super) struct Dispatcher {
     pub(super) acks: Acks,
     pub(super) held: Held,
     pub(super) letters: Letters,
-    reservations: Reservations,
+    pub(super) reservations: Reservations,
     /// Whether it may still count an earlier leader's reservations without leaving a gap in its own
     /// consumer sequences.
-    takes_over: bool,
+    pub(super) takes_over: bool,
     announcer: Announcer,
     pub(super) outgoing: Outgoing,
     pub(super) inboxes: Option<Inboxes>,
@@ -271,55 +271,6 @@ impl Dispatcher {
         self.deadline = deadlines.into_iter().flatten().min().map(|time| (later(time), why));
     }
 
-    /// Makes and withdraws reservations after a run of deliveries. Returns whether it would make more.
-    fn review_reservations(&mut self, turn: &mut Turn<'_>, stop: Stop) -> bool {
-        self.reservations.reached(turn.consumer.projected().delivered.stream);
-        if !matches!(stop, Stop::Reading | Stop::Searching) {
-            self.reservations.withdraw_unused(turn);
-        }
-        let reserves = stop == Stop::Drained && may_reserve(turn);
-        if reserves {
-            self.reservations.reserve(turn, &self.filters, self.demand());
-        }
-        reserves
-    }
-
-    /// Counts the messages that an earlier leader may have sent, so that their clients can acknowledge them.
-    fn take_over(&mut self, turn: &mut Turn<'_>, index: &StreamIndex) -> Result<(), Stop> {
-        while self.takes_over
-            && self.reservations.first_inherited().is_some_and(|first| first <= index.last())
-            && turn.consumer.projected().pending.len()
-                < turn.consumer.max_ack_pending(turn.context.limits)
-            && let Some(reader) = &mut self.reader
-        {
-            if turn.consumer.has_keys() || reader.undelivered(turn, index)? == 0 {
-                self.takes_over = false;
-            } else if let Some(message) = reader.peek(index, &self.acks.due, false) {
-                self.takes_over = self.reservations.cover(message) == Cover::Inherited;
-            } else {
-                reader.read(turn, &Redeliveries::default(), 1)?;
-                return Err(Stop::Reading);
-            }
-            if self.takes_over {
-                self.count_as_sent(turn, index)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Proposes the first delivery of the next message, which is read, without sending it.
-    fn count_as_sent(&mut self, turn: &mut Turn<'_>, index: &StreamIndex) -> Result<(), Stop> {
-        let reader = self.reader.as_mut().filter(|_| turn.has_room()).ok_or(Stop::Busy)?;
-        let message = reader.take(turn.context.now, index, false).ok_or(Stop::Reading)?;
-        let stream = message.sequence;
-        self.delivered = SequencePair { consumer: self.delivered.consumer.next(), stream };
-        propose_delivery(turn, self.delivered, 1);
-        self.acks.delivered(turn, stream, 1);
-        self.acks.keys.iter_mut().for_each(|keys| keys.delivered(stream, &message.subject));
-        self.reservations.reached(stream);
-        Ok(())
-    }
-
     fn count_backlog(&mut self, turn: &mut Turn<'_>) {
         turn.consumer.backlog = self.letters.backlog(turn.consumer);
         turn.consumer.backlog.deferred = self.acks.keys.as_ref().map_or(0, Keys::len) as u64;
@@ -434,7 +385,7 @@ impl Dispatcher {
     }
 
     /// The number of messages that clients can take, counted no further than one read.
-    fn demand(&self) -> usize {
+    pub(super) fn demand(&self) -> usize {
         match &self.push {
             Some(push) => usize::from(push.is_open()) * MAX_READ,
             None => self.pulls.demand(MAX_READ as u64) as usize,
@@ -788,7 +739,7 @@ impl Dispatcher {
     }
 }
 
-fn propose_delivery(turn: &mut Turn<'_>, at: SequencePair, count: u64) {
+pub(super) fn propose_delivery(turn: &mut Turn<'_>, at: SequencePair, count: u64) {
     let (SequencePair { consumer, stream }, timestamp) = (at, turn.timestamp());
     turn.propose(&ConsumerOp::Delivered { consumer, stream, count, timestamp });
 }

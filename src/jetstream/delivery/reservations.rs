@@ -11,13 +11,16 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use super::acks::Redeliveries;
+use super::dispatcher::{Dispatcher, Stop, propose_delivery};
 use super::turn::{Source, Task, Turn};
 use crate::command::Message;
 use crate::consumer::{Consumer, Reservation};
 use crate::ids::Sequence;
 use crate::stream::Preview;
+use crate::stream::index::StreamIndex;
 use crate::subject::matches;
-use crate::wire::{AckPolicy, ConsumerOp};
+use crate::wire::{AckPolicy, ConsumerOp, SequencePair};
 
 /// Maximum open reservations of a consumer.
 const MAX_OPEN: usize = 16;
@@ -65,7 +68,7 @@ impl<'a> Source<'a> {
 }
 
 /// Whether a consumer's leader may reserve deliveries.
-pub(super) fn may_reserve(turn: &Turn<'_>) -> bool {
+fn may_reserve(turn: &Turn<'_>) -> bool {
     let (config, pace) = (turn.consumer.config(), &turn.context.pace);
     matches!(config.ack_policy, AckPolicy::Explicit | AckPolicy::All)
         // The next leader must be able to repeat a message that may not have left.
@@ -103,7 +106,7 @@ impl Reservations {
     }
 
     /// Forgets the reservations through the last delivery, as the replicas do.
-    pub(super) fn reached(&mut self, delivered: Sequence) {
+    fn reached(&mut self, delivered: Sequence) {
         self.own.retain(|it| it.reservation.sequence > delivered);
         self.inherited.retain(|it| it.sequence > delivered);
     }
@@ -114,7 +117,7 @@ impl Reservations {
     }
 
     /// Reserves the matching messages in flight, for clients that can take `demand` of them.
-    pub(super) fn reserve(&mut self, turn: &mut Turn<'_>, filters: &[Bytes], demand: usize) {
+    fn reserve(&mut self, turn: &mut Turn<'_>, filters: &[Bytes], demand: usize) {
         let Some(source) = turn.source else { return };
         if !source.stream.contents.has_readers() {
             turn.shared.tasks.push(Task::AskForPreviews);
@@ -144,7 +147,7 @@ impl Reservations {
 
     /// Withdraws the reservations whose messages are no longer in flight, so that the next leader
     /// does not count them. Call it when no stored message is about to be delivered.
-    pub(super) fn withdraw_unused(&mut self, turn: &mut Turn<'_>) {
+    fn withdraw_unused(&mut self, turn: &mut Turn<'_>) {
         let source = turn.source;
         let is_in_flight = |reservation| {
             let mut previews = source.into_iter().flat_map(Source::previews);
@@ -158,5 +161,64 @@ impl Reservations {
             }
             stays
         });
+    }
+}
+
+impl Dispatcher {
+    /// Makes and withdraws reservations after a run of deliveries. Returns whether it would make more.
+    pub(super) fn review_reservations(&mut self, turn: &mut Turn<'_>, stop: Stop) -> bool {
+        self.reservations.reached(turn.consumer.projected().delivered.stream);
+        if !matches!(stop, Stop::Reading | Stop::Searching) {
+            self.reservations.withdraw_unused(turn);
+        }
+        let reserves = stop == Stop::Drained && may_reserve(turn);
+        if reserves {
+            self.reservations.reserve(turn, &self.filters, self.demand());
+        }
+        reserves
+    }
+
+    /// Counts the messages that an earlier leader may have sent, so that their clients can acknowledge them.
+    pub(super) fn take_over(
+        &mut self,
+        turn: &mut Turn<'_>,
+        index: &StreamIndex,
+    ) -> Result<(), Stop> {
+        while self.takes_over
+            && self.reservations.first_inherited().is_some_and(|first| first <= index.last())
+            && turn.consumer.projected().pending.len()
+                < turn.consumer.max_ack_pending(turn.context.limits)
+            && let Some(reader) = &mut self.reader
+        {
+            if turn.consumer.has_keys() || reader.undelivered(turn, index)? == 0 {
+                self.takes_over = false;
+            } else if let Some(message) = reader.peek(index, &self.acks.due, false) {
+                self.takes_over = self.reservations.cover(message) == Cover::Inherited;
+            } else {
+                reader.read(turn, &Redeliveries::default(), 1)?;
+                return Err(Stop::Reading);
+            }
+            if self.takes_over {
+                self.count_as_sent(turn, index)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Proposes the first delivery of the next message, which is read, without sending it.
+    pub(super) fn count_as_sent(
+        &mut self,
+        turn: &mut Turn<'_>,
+        index: &StreamIndex,
+    ) -> Result<(), Stop> {
+        let reader = self.reader.as_mut().filter(|_| turn.has_room()).ok_or(Stop::Busy)?;
+        let message = reader.take(turn.context.now, index, false).ok_or(Stop::Reading)?;
+        let stream = message.sequence;
+        self.delivered = SequencePair { consumer: self.delivered.consumer.next(), stream };
+        propose_delivery(turn, self.delivered, 1);
+        self.acks.delivered(turn, stream, 1);
+        self.acks.keys.iter_mut().for_each(|keys| keys.delivered(stream, &message.subject));
+        self.reservations.reached(stream);
+        Ok(())
     }
 }
