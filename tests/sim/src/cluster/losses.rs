@@ -479,8 +479,9 @@ impl Cluster {
             !self.is_up(at) || self.network.is_cut(at, founder) || self.network.is_cut(founder, at)
         };
         if is_configured
-            && self.harm(group) == Harm::Damaged
+            && self.harm(group) >= Harm::Damaged
             && is_empty(founder)
+            && !self.machines().into_iter().all(is_empty)
             && self.names_only_itself(founder, group)
             && self.machines().into_iter().all(|at| is_empty(at) || is_unreachable(at))
         {

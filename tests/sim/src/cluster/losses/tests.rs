@@ -119,3 +119,29 @@ fn a_deposed_leader_does_not_name_the_members_although_its_successor_is_down() {
     others.into_iter().for_each(|at| cluster.crash(at));
     assert_eq!((cluster.leader(group), cluster.led_members(group)), (Some(deposed), None));
 }
+
+#[test]
+fn a_second_history_is_only_set_aside_also_after_an_earlier_loss() {
+    let (group, second) = (GroupId(0), Duration::from_secs(1));
+    let timers = crate::workload::quick_timers();
+    let mut setup = Setup { timers, founders: 1, ..Setup::stream(2) };
+    setup.network.names_senders = true;
+    let mut cluster = recovering_with(setup);
+    let (founder, added) = (cluster.wait_for_leader(group), Machine(1));
+    cluster.change_members(group, Change::Add(added));
+    cluster.add_client(ClientPlan { messages: 20, ..ClientPlan::default() });
+    cluster.run_for(second * 3);
+    cluster.worsen(group, Harm::Forgotten);
+    cluster.crash(added);
+    cluster.crash(founder);
+    cluster.spoil(founder, group, Rot::Wiped);
+    cluster.restart(founder);
+    cluster.add_client(ClientPlan { messages: 1, ..ClientPlan::default() });
+    cluster.run_for(second * 3);
+    assert_eq!(cluster.leader(group), Some(founder));
+    cluster.restart(added);
+    cluster.run_for(second * 10);
+    cluster.settle();
+    assert_eq!(cluster.violations().first().map(ToString::to_string), None);
+    assert_eq!(cluster.coverage.get("messages that were only set aside"), 1);
+}
