@@ -17,6 +17,7 @@ use super::recovery::{self, Census, Halt};
 use super::resizing::ResizeTarget;
 use super::routing::{NEVER, Routing};
 use super::step::Effect;
+use super::stream::Renewal;
 use super::{error_answer, refusal};
 use crate::cluster::info_request::Topic;
 use crate::cluster::meta::{self, Meta};
@@ -50,9 +51,7 @@ pub(crate) struct Group {
     snapshot_tried: u64,
     /// See [`Event::CompactLog`](crate::event::Event::CompactLog).
     pub(super) compaction_requested: bool,
-    /// Whether the last snapshot describes messages that were since repaired, so that followers
-    /// must not receive it.
-    pub(super) snapshot_stale: bool,
+    pub(super) renewal: Renewal,
     pub(crate) info: PendingInfoRequests,
     /// When this replica began to open; zero for a configured group.
     pub(crate) created: Time,
@@ -193,7 +192,7 @@ impl Group {
             snapshot_requests: Vec::new(),
             snapshot_tried: 0,
             compaction_requested: false,
-            snapshot_stale: false,
+            renewal: Renewal::Done,
             info,
             created: context.now,
             account: AccountNumber::default(),
@@ -357,6 +356,8 @@ impl Group {
             return Effect::Any;
         };
         match Kind::borrowed(subject) {
+            // A forked replica may have other messages at the same sequences.
+            Some(Kind::Sync(_) | Kind::Comparison(_)) if self.raft.recovery().is_forked() => {}
             Some(Kind::Sync(_)) => {
                 let log = self.raft.status().last.index;
                 stream.handle_sync_request(context, from, reply, payload, log);
@@ -374,6 +375,8 @@ impl Group {
             Some(Kind::SyncAck { token, bytes: Some(bytes) }) => {
                 stream.handle_catchup_ack(context, token, bytes, payload);
             }
+            // A new member would get the messages that were given up from the old log. It asks again.
+            _ if self.renewal == Renewal::Writing && self.raft.others().is_empty() => {}
             _ => self.raft.handle_message(context, from, subject, reply, payload),
         }
         Effect::Any
@@ -532,6 +535,9 @@ impl Group {
     pub(super) fn settle(&mut self, context: &mut Context<'_>) {
         self.raft.settle(context);
         recovery::alone::review(self, context);
+        if recovery::rollback::review(self, context) {
+            return self.settle(context);
+        }
         if let StateMachine::Plain(plain) = &mut self.machine {
             plain.check_recovered(context, &mut self.raft);
         }

@@ -17,6 +17,14 @@ use crate::stream::{Notice, Proposal, Stream};
 use crate::time::Time;
 use crate::wire::{ApiError, EntryKind, StreamAssignment};
 
+/// The replacement of a snapshot and a log that describe messages which were since repaired or given up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Renewal {
+    Done,
+    Due,
+    Writing,
+}
+
 impl Group {
     /// The state machine, if this is a stream's group.
     pub(crate) fn stream(&self) -> Option<&Stream> {
@@ -138,7 +146,9 @@ impl Group {
             any = true;
             match notice {
                 Notice::Ready | Notice::CaughtUp | Notice::Renewing => {
-                    self.snapshot_stale |= notice == Notice::Renewing;
+                    if notice == Notice::Renewing {
+                        self.renewal = Renewal::Due;
+                    }
                     self.raft.set_may_lead(stream.is_current());
                 }
                 Notice::Snapshot { index, data, .. } => {
@@ -167,12 +177,16 @@ impl Group {
 
     /// Starts a snapshot to replace one that describes messages which were since repaired.
     pub(super) fn replace_snapshot(&mut self, context: &mut Context<'_>) {
-        if let StateMachine::Stream(stream) = &mut self.machine
-            && self.snapshot_stale
-            && self.raft.may_snapshot(true).is_ok()
-        {
-            self.snapshot_stale = !stream.snapshot(context);
-        }
+        let StateMachine::Stream(stream) = &mut self.machine else { return };
+        self.renewal = match self.renewal {
+            Renewal::Due if self.raft.may_snapshot(true).is_ok() && stream.snapshot(context) => {
+                Renewal::Writing
+            }
+            Renewal::Writing if !stream.snapshotting() && !self.raft.snapshotting() => {
+                Renewal::Done
+            }
+            unchanged => unchanged,
+        };
     }
 }
 

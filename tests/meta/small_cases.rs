@@ -8,6 +8,7 @@
 
 mod copies;
 mod damage;
+mod forks;
 
 use std::collections::{BTreeMap, BTreeSet};
 

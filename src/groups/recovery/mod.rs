@@ -100,9 +100,6 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
     if group.raft.phase == Phase::Renumbering && !group.raft.is_survivor() {
         group.raft.phase.finish_rescue();
     }
-    if rollback::review(group, context) {
-        return true;
-    }
     if rescues_itself(&facts(group, &context.pace.cluster)) && describe(group).exists() {
         Census::new(context).rescue_alone(group, context);
         return true;

@@ -14,14 +14,14 @@ use crate::ids::GroupName;
 use crate::raft::LostState;
 use crate::recovery::rollback::{Leadership, Taint, after_rollback, taints_unassigned};
 
-/// Responds to the next rollback. Returns whether there was one.
-pub(super) fn review(group: &mut Group, context: &mut Context<'_>) -> bool {
+/// Responds to the next rollback, before the replica applies a record. Returns whether there was one.
+pub(in crate::groups) fn review(group: &mut Group, context: &mut Context<'_>) -> bool {
     let cluster = &context.pace.cluster;
     let Some(rollback) = cluster.rollbacks.iter().find(|it| it.number > group.reviewed) else {
         return false;
     };
     let raft = &group.raft;
-    if raft.is_opening() || raft.is_survivor() {
+    if !raft.policy.takes_census || raft.stands_aside() || raft.is_opening() || raft.is_survivor() {
         return false;
     }
     // A leader may not have noticed yet that it has lost its quorum.

@@ -360,7 +360,7 @@ fn a_snapshot_from_an_abandoned_history_yields_to_the_majority() {
 
 impl Servers {
     /// Restarts a server from another disk, and returns the one that it had.
-    fn exchange(&mut self, at: usize, disk: MemoryDisk) -> MemoryDisk {
+    pub(super) fn exchange(&mut self, at: usize, disk: MemoryDisk) -> MemoryDisk {
         self.stop(at);
         let old = std::mem::replace(&mut self.servers[at].disk, disk);
         self.start(at);
@@ -383,7 +383,7 @@ impl Servers {
         serde_json::from_slice::<Value>(info).unwrap()["config"].take()
     }
 
-    fn is_impaired(&self, at: usize) -> bool {
+    pub(super) fn is_impaired(&self, at: usize) -> bool {
         self.node(at).status(GroupId(0)).unwrap().standing != jetwake::event::RecoveryStatus::Whole
     }
 }

@@ -31,7 +31,7 @@ fn corrupt_third_record(event: Event) -> Event {
     }
 }
 
-fn corrupt_first_message(event: Event) -> Event {
+pub(super) fn corrupt_first_message(event: Event) -> Event {
     let first = Sequence::new(1);
     match event {
         Event::Read { load, messages, .. } if messages.iter().any(|it| it.sequence == first) => {

@@ -61,6 +61,12 @@ impl<'a> Copies<'a> {
             && self.log.is_readable(item.index)
     }
 
+    /// Whether the replica has stored the message, and can no longer read it.
+    pub(crate) fn has_lost(&self, item: &Item) -> bool {
+        let store = self.store;
+        item.sequence.is_some_and(|at| store.messages().contains_key(&at) && store.is_lost(at))
+    }
+
     /// Whether the replica has the item, or can apply its log up to it.
     pub(crate) fn has(&self, item: &Item) -> bool {
         let Self { log, store } = self;

@@ -53,6 +53,8 @@ pub(super) struct Losses {
     pub(super) found_unreadable: Vec<RangeInclusive<Sequence>>,
     /// The machines whose nodes may have been told of the corrupt records in their logs.
     found_corrupt: BTreeSet<Machine>,
+    /// The machines whose replica was blank before its last damage.
+    damaged_while_blank: BTreeSet<Machine>,
     /// The members that were set aside after the faults.
     pub(super) rejoining: Vec<Machine>,
     /// The founder that has begun a second history, until it sets that aside.
@@ -76,6 +78,7 @@ pub(super) struct Exposed {
     is_sole: bool,
     /// Whether the group has one member. A lost log may have been the only one to name it.
     is_unreplicated: bool,
+    is_blank: bool,
 }
 
 /// The end of a log, and the members according to it.
@@ -328,6 +331,7 @@ impl Cluster {
             members: voters.iter().filter(is_current).collect(),
             is_sole,
             is_unreplicated: is_sole || voters.iter().count() == 1,
+            is_blank: self.disks[machine.0].is_blank(group),
         })
     }
 
@@ -366,6 +370,12 @@ impl Cluster {
         let Some(exposed) = exposed else { return };
         let group = exposed.group;
         self.release(&exposed);
+        let blank = &mut self.losses[group.0 as usize].damaged_while_blank;
+        _ = if exposed.is_blank {
+            blank.insert(exposed.machine)
+        } else {
+            blank.remove(&exposed.machine)
+        };
         let is_empty = |at: &Machine| self.disks[at.0].is_blank(group);
         // The meta group tells an assigned stream or replicated group that it is not new.
         let is_assigned = group.0 as usize >= self.setup.groups.len();
@@ -550,7 +560,7 @@ impl Cluster {
             self.coverage.add(waived::UNFOUND_CORRUPTION, disk.is_corrupt(group).into());
             // One of two members is in every quorum, so it must lose nothing.
             return self.worsen(group, Harm::Lossy);
-        } else if !is_moved && !members.iter().all(|at| self.disks[at.0].is_blank(group)) {
+        } else if !is_moved && !members.iter().all(|at| self.has_responded_blank(*at, group)) {
             self.violate(CONSENT, format!("{survivor} rescues {group}, which has {members:?}"));
         }
         let absent = &self.operator.absent;
@@ -593,6 +603,15 @@ impl Cluster {
             }
         }
         self.worsen(group, Harm::Lossy);
+    }
+
+    /// Whether a replica is blank, or was so until a fault hit its stopped machine.
+    fn has_responded_blank(&self, machine: Machine, group: GroupId) -> bool {
+        let disk = &self.disks[machine.0];
+        disk.is_blank(group)
+            || !self.is_up(machine)
+                && !disk.has_records(group)
+                && self.losses[group.0 as usize].damaged_while_blank.contains(&machine)
     }
 
     /// Reduces the debt for the messages that only other machines than these have.
@@ -648,10 +667,16 @@ impl Cluster {
             self.losses[group.0 as usize].rejoining.push(machine);
         }
         let Some(exposed) = self.expose(machine, group) else { return };
+        let is_forked = self.is_marked_forked(machine, group);
+        let others = exposed.members.iter().filter(|at| **at != machine);
+        let copies: Vec<_> = others.filter_map(|at| Copies::on(&self.disks[at.0], group)).collect();
         for place in exposed.held {
             let item = &mut self.losses[group.0 as usize].survival.items[place];
-
-            if item.debt == Debt::Kept || self.assigned.gone.contains(&group) {
+            // A forked replica repairs no other, so a fault has destroyed the last copy that counts.
+            let is_destroyed = is_forked
+                && copies.iter().any(|it| it.has_lost(item))
+                && !copies.iter().any(|it| it.has(item));
+            if item.debt == Debt::Kept || is_destroyed || self.assigned.gone.contains(&group) {
                 item.debt = Debt::Nothing;
                 self.coverage.count("messages that were only set aside");
             }

@@ -303,6 +303,43 @@ mod tests {
     use crate::{ClientPlan, Setup};
 
     #[test]
+    fn a_message_that_only_a_forked_replica_can_read_is_set_aside() {
+        let (group, second) = (GroupId(0), Duration::from_secs(1));
+        let mut setup = Setup { timers: crate::workload::quick_timers(), ..Setup::stream(2) };
+        setup.network.names_senders = true;
+        let mut cluster = recovering_with(setup);
+        cluster.wait_for_leader(group);
+        let (member, other) = (Machine(0), Machine(1));
+        let stop = |cluster: &mut Cluster| {
+            cluster.add_client(ClientPlan { messages: 3, ..ClientPlan::default() });
+            cluster.run_for(second * 3);
+            cluster.crash(member);
+            cluster.run_for(second);
+            cluster.snapshot_disk(member)
+        };
+        let copy = stop(&mut cluster);
+        cluster.restart(member);
+        let original = stop(&mut cluster);
+        cluster.restore_disk(member, copy);
+        cluster.restart(member);
+        stop(&mut cluster);
+        cluster.snapshot(other, group);
+        cluster.restore_disk(member, original);
+        cluster.restart(member);
+        // The other finds its damage only when it serves the first one's successor.
+        cluster.wait("it is forked", second * 10, |it| it.is_marked_forked(member, group));
+        while !cluster.disk(other).store(group).unwrap().is_lost(jetwake::ids::Sequence::new(1)) {
+            let exposed = cluster.expose(other, group);
+            cluster.disk_mut(other).corrupt(group, jetwake::ids::Index::ZERO);
+            cluster.note_damage(exposed);
+        }
+        cluster.wait("it is set aside", second * 60, |it| !it.is_marked_forked(member, group));
+        cluster.settle();
+        assert_eq!(cluster.violations().first().map(ToString::to_string), None);
+        assert!(cluster.coverage.get("messages that were only set aside") > 0);
+    }
+
+    #[test]
     fn a_removed_member_stays_removed_when_its_original_disk_returns() {
         let (group, second) = (GroupId(0), Duration::from_secs(1));
         let mut setup = Setup { timers: crate::workload::quick_timers(), ..Setup::stream(3) };

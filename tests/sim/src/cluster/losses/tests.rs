@@ -1,5 +1,7 @@
 //! Scripts the losses for which a rule has an exception.
 
+use jetwake::event::Request;
+use jetwake::ids::ByteCount;
 use jetwake::time::Duration;
 
 use super::*;
@@ -79,6 +81,54 @@ fn a_message_that_only_an_unproven_record_holds_is_set_aside() {
     assert_eq!(cluster.violations().first().map(ToString::to_string), None);
     assert_eq!(cluster.coverage.get(waived::UNPROVEN), 1);
     assert_eq!(cluster.coverage.get("messages that were only set aside"), 1);
+}
+
+#[test]
+fn a_new_member_gets_no_message_that_the_only_replica_has_given_up() {
+    let (group, second) = (GroupId(0), Duration::from_secs(1));
+    let mut cluster = recovering(2);
+    let only = cluster.wait_for_leader(group);
+    cluster.add_client(ClientPlan { messages: 5, ..ClientPlan::default() });
+    cluster.run_for(second);
+    let other = cluster.followers(group)[0];
+    cluster.change_members(group, Change::Remove(other));
+    cluster.crash(other);
+    cluster.spoil(other, group, Rot::Wiped);
+    cluster.restart(other);
+    cluster.run_for(second);
+    let exposed = cluster.expose(only, group);
+    while !cluster.disk_mut(only).corrupt(group, Index::ZERO) {}
+    cluster.note_damage(exposed);
+    // A read finds the damage. The snapshot that replaces the log is slow, so the addition comes first.
+    cluster.disk_mut(only).conditions.sync = second / 20..second / 19;
+    let read = Request::Read { first: Sequence::new(1), most: 9, bytes: ByteCount::new(1 << 20) };
+    cluster.call(only, group, read, second).unwrap();
+    cluster.change_members(group, Change::Add(other));
+    cluster.settle();
+    assert_eq!(cluster.violations().first().map(ToString::to_string), None);
+}
+
+#[test]
+fn a_blank_replica_that_is_damaged_after_its_response_needs_no_consent() {
+    for (was_blank, rot) in [(true, Rot::Votes), (false, Rot::LogMissing)] {
+        let (group, survivor, damaged) = (GroupId(0), Machine(0), Machine(2));
+        let mut cluster = recovering(3);
+        cluster.wait("a vote or a record", Duration::from_secs(5), |it| {
+            let vote = it.disk(damaged).durable_log(group).and_then(Log::vote);
+            vote.is_some() && (was_blank || it.disk(damaged).has_records(group))
+        });
+        let node = cluster.processes[survivor.0].node.take().unwrap();
+        for machine in cluster.machines() {
+            cluster.crash(machine);
+            assert!(cluster.spoil(
+                machine,
+                group,
+                if machine == damaged { rot } else { Rot::Wiped }
+            ));
+        }
+        cluster.note_rescue(survivor, &node, group);
+        assert_eq!(cluster.violations().iter().any(|it| it.rule == CONSENT), !was_blank);
+    }
 }
 
 #[test]
