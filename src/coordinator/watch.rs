@@ -23,10 +23,10 @@ use crate::internal::pairs::{Outcome, Pairs};
 use crate::random::Random;
 use crate::time::{Duration, Time};
 use crate::wire::StreamAssignment;
-use crate::wire::control::{Channel, Condition, Control, Pulse, Unfit, Vitals};
+use crate::wire::control::{Channel, Condition, Control, Pulse, Revision, Unfit, Vitals};
 
 /// An upper limit on the bytes that [`Vitals`] add to a pulse.
-const VITALS_BYTES: u64 = 212;
+const VITALS_BYTES: u64 = 213;
 /// The changes that may wait for a peer's acknowledgement: this many for each group, and for 256 more.
 const UNACKED_PER_GROUP: usize = 8;
 
@@ -189,7 +189,9 @@ impl Watch {
         let control = if groups.pace.fitness.is_watched {
             let (condition, misses_recipient) = (groups.pace.fitness.own, self.pairs.is_quiet(to));
             let (wall, lease) = (groups.wall_time(), self.lease.vitals(to, groups.now));
-            Control::Vitals(groups.me, pulse, Vitals { condition, misses_recipient, wall, ..lease })
+            let revision = Revision::CURRENT;
+            let vitals = Vitals { condition, misses_recipient, wall, revision, ..lease };
+            Control::Vitals(groups.me, pulse, vitals)
         } else {
             Control::Pulse(groups.me, pulse)
         };

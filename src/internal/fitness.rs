@@ -12,7 +12,7 @@ use crate::ids::PeerId;
 use crate::internal::clock_lead::ClockLead;
 use crate::internal::pairs::Pairs;
 use crate::time::{Duration, Time};
-use crate::wire::control::{Condition, Unfit, Vitals};
+use crate::wire::control::{Condition, Revision, Unfit, Vitals};
 
 /// The ticks for which a peer must go on missing this node's pulses after it first said so.
 const DEAF_TICKS: u32 = 4;
@@ -41,7 +41,8 @@ struct Peer {
     reported: Condition,
     /// The ticks since it began to say that it misses this node's messages.
     missing_for: Option<u32>,
-    has_vitals: bool,
+    /// `None` if it sends no vitals.
+    revision: Option<Revision>,
     is_deaf: bool,
     is_silent: bool,
     /// Whether its connection has closed since its last pulse.
@@ -76,14 +77,20 @@ impl Fitness {
         self.peers.contains_key(&peer)
     }
 
-    /// Whether a peer runs release 0.3.0 or later, as its vitals show; `None` before its first pulse.
+    /// Whether a peer's release sends vitals; `None` before its first pulse.
     pub(crate) fn is_upgraded(&self, peer: PeerId) -> Option<bool> {
-        Some(self.peers.get(&peer)?.has_vitals)
+        Some(self.peers.get(&peer)?.revision.is_some())
     }
 
     /// Whether these peers are known to be [upgraded](Self::is_upgraded), and none is known not to be.
     pub(crate) fn are_upgraded(&self, peers: &[PeerId]) -> bool {
-        peers.iter().all(|it| self.has_pulsed(*it)) && self.peers.values().all(|it| it.has_vitals)
+        self.have_revision(peers, Revision::default())
+    }
+
+    /// Whether these peers are known to have a revision, and none is known to lack it.
+    pub(crate) fn have_revision(&self, peers: &[PeerId], revision: Revision) -> bool {
+        peers.iter().all(|it| self.has_pulsed(*it))
+            && self.peers.values().all(|it| it.revision >= Some(revision))
     }
 
     pub(crate) fn unfit_peers(&self) -> impl Iterator<Item = (PeerId, Unfit)> {
@@ -153,7 +160,7 @@ impl Fitness {
         *peer = Peer {
             reported,
             missing_for,
-            has_vitals: vitals.is_some(),
+            revision: vitals.map(|it| it.revision),
             is_deaf,
             ..Peer::default()
         };

@@ -16,6 +16,7 @@ use jetwake::limits::Limits;
 use jetwake::memory::{Log, MemoryDisk};
 use jetwake::options::Options;
 use jetwake::time::{Duration, Time};
+use jetwake::wire::control::{Channel, Control};
 use jetwake::wire::{
     AppendEntry, ConsumerAssignment, EntryKind, MetaSnapshot, RaftSnapshot, StreamAssignment,
 };
@@ -56,6 +57,8 @@ pub(crate) struct Rig {
     pub(crate) writes_ahead: Option<(usize, GroupId)>,
     /// Servers that act as the release before `Event::WatchFitness`, from their next start on.
     pub(crate) without_fitness: BTreeSet<usize>,
+    /// Servers whose vitals arrive as those of the release before their revision.
+    pub(crate) without_revision: BTreeSet<usize>,
     /// The number of elections that each server has won.
     pub(crate) elections: BTreeMap<usize, usize>,
     /// The erasures that each server has passed to its disk.
@@ -182,7 +185,15 @@ impl Hooks for Rig {
         }
     }
 
-    fn route(servers: &mut Servers, from: usize, to: usize, event: Event) {
+    fn route(servers: &mut Servers, from: usize, to: usize, mut event: Event) {
+        if let Event::Received { subject, payload, .. } = &mut event
+            && servers.without_revision.contains(&from)
+            && subject.as_bytes().starts_with(b"$JSC.PULSE.")
+            && let shorter = payload.slice(..payload.len() - 1)
+            && Control::decode(Channel::Pulse, &shorter).is_ok()
+        {
+            *payload = shorter;
+        }
         if let Event::Received { subject, payload, .. } = &event {
             let of_meta = subject.as_bytes().ends_with(b"._meta_");
             let either = |set: &BTreeSet<usize>| set.contains(&from) || set.contains(&to);

@@ -20,6 +20,7 @@ use crate::ids::Sequence;
 use crate::stream::Preview;
 use crate::stream::index::StreamIndex;
 use crate::subject::matches;
+use crate::wire::control::Revision;
 use crate::wire::{AckPolicy, ConsumerOp, SequencePair};
 
 /// Maximum open reservations of a consumer.
@@ -70,13 +71,14 @@ impl<'a> Source<'a> {
 /// Whether a consumer's leader may reserve deliveries.
 fn may_reserve(turn: &Turn<'_>) -> bool {
     let (config, pace) = (turn.consumer.config(), &turn.context.pace);
-    matches!(config.ack_policy, AckPolicy::Explicit | AckPolicy::All)
+    // A cumulative ack would cover a message that the next leader counts although it has not left.
+    config.ack_policy == AckPolicy::Explicit
         // The next leader must be able to repeat a message that may not have left.
         && config.max_deliver != 1
         && !turn.consumer.has_keys()
         && !turn.is_volatile()
         && pace.allowed.adapts
-        && pace.fitness.are_upgraded(turn.raft.others())
+        && pace.fitness.have_revision(turn.raft.others(), Revision::RESERVATIONS)
 }
 
 impl Reservations {

@@ -46,7 +46,8 @@ fn a_waiting_pull_gets_a_message_after_one_fsync() {
         ("{}", "", "data", 1),
         ("{}", id, "data", 1),
         ("{}", "", &large, 1),
-        (r#"{"filter_subject":"s.*","ack_policy":"all","max_ack_pending":1}"#, "", "data", 1),
+        (r#"{"filter_subject":"s.*","max_ack_pending":1}"#, "", "data", 1),
+        (r#"{"ack_policy":"all"}"#, "", "data", 2),
         (r#"{"max_deliver":1}"#, "", "data", 2),
     ] {
         let mut client = waiting(config, "9");
@@ -56,6 +57,20 @@ fn a_waiting_pull_gets_a_message_after_one_fsync() {
         client.script("ack 1 \n wait 100");
         client.post("s.a", "", payload);
         assert_eq!(client.await_delivery(), (fsyncs, "a:2 #2 +0".into()), "{config}");
+    }
+}
+
+/// The previous release sends vitals too, but would halt on a reservation.
+#[test]
+fn nothing_is_reserved_until_every_server_can_apply_it() {
+    let mut client = waiting("{}", "9");
+    let follower = client.servers.others(client.leader())[0];
+    client.servers.without_revision.insert(follower);
+    for expected in [(2, "a:1 #1 +0"), (1, "a:2 #2 +0")] {
+        client.script("wait 5000");
+        client.post("s.a", "", "data");
+        assert_eq!(client.await_delivery(), (expected.0, expected.1.into()));
+        client.servers.without_revision.clear();
     }
 }
 

@@ -28,7 +28,7 @@ pub use self::service::{
     ClientMessage, EntryId, LetterOffer, LetterReceipt, LineMark, Notice, Reminder, Usage,
 };
 pub use self::source::{Batch, Exchange, Holder, Message, Request, Ticket};
-pub(crate) use self::vitals::{Condition, MetaProgress, Stamp};
+pub(crate) use self::vitals::{Condition, MetaProgress, Revision, Stamp};
 pub use self::vitals::{Unfit, Vitals};
 use crate::ids::PeerId;
 use crate::subject::Subject;
@@ -195,7 +195,7 @@ impl Control {
             Self::Pulse(sender, pulse) => postcard::to_allocvec(&(sender, pulse)).ok(),
             Self::Recovery(sender, step) => postcard::to_allocvec(&(sender, step)).ok(),
             Self::Vitals(sender, pulse, vitals) => {
-                postcard::to_allocvec(&(sender, pulse, vitals)).ok()
+                postcard::to_allocvec(&(sender, pulse)).and_then(|it| vitals.encode(it)).ok()
             }
         };
         // This cannot fail: the vector grows as needed, and these types always serialize.
@@ -224,7 +224,7 @@ impl Control {
             Channel::Pulse => {
                 postcard::take_from_bytes(payload).and_then(|((sender, pulse), rest)| match rest {
                     [] => Ok(Self::Pulse(sender, pulse)),
-                    _ => Ok(Self::Vitals(sender, pulse, postcard::from_bytes(rest)?)),
+                    _ => Ok(Self::Vitals(sender, pulse, Vitals::decode(rest)?)),
                 })
             }
             Channel::Recovery => {

@@ -67,6 +67,35 @@ pub struct Vitals {
     pub(crate) meta: MetaProgress,
     /// The time on the sender's wall clock.
     pub(crate) wall: Time,
+    /// The records that the sender can apply. It is one byte after the other fields, unless it is zero.
+    #[serde(skip)]
+    pub(crate) revision: Revision,
+}
+
+/// Numbers the additions to the records of the groups, so that no leader proposes one that a member
+/// would halt on. Each addition needs a new number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Revision(pub(crate) u8);
+
+impl Revision {
+    /// Consumer operations 243 and 244, and the reservations in a consumer's snapshot.
+    pub(crate) const RESERVATIONS: Self = Self(1);
+    pub(crate) const CURRENT: Self = Self::RESERVATIONS;
+}
+
+impl Vitals {
+    /// Appends the encoding to a pulse.
+    pub(super) fn encode(&self, pulse: Vec<u8>) -> postcard::Result<Vec<u8>> {
+        let mut bytes = postcard::to_extend(self, pulse)?;
+        bytes.extend(Some(self.revision.0).filter(|it| *it > 0));
+        Ok(bytes)
+    }
+
+    /// Decodes the bytes after a pulse, and ignores what later releases add.
+    pub(super) fn decode(bytes: &[u8]) -> postcard::Result<Self> {
+        let (vitals, rest) = postcard::take_from_bytes::<Self>(bytes)?;
+        Ok(Self { revision: Revision(rest.first().copied().unwrap_or(0)), ..vitals })
+    }
 }
 
 /// A server's own view of its fitness.
