@@ -64,6 +64,8 @@ pub struct Connection {
     pub(crate) is_congested: bool,
     /// The connection's share of the memory of all clients.
     pub(crate) charged: usize,
+    /// Its incomplete input and its output from JetStream, as last counted.
+    pub(crate) burst: usize,
     pub(crate) timer: Option<Time>,
     pub(crate) closed: Option<&'static str>,
     /// Whether the connection is in the router's list for [`Router::poll`](crate::Router::poll).
@@ -87,6 +89,7 @@ impl Connection {
             exempt: 0,
             is_congested: false,
             charged: 0,
+            burst: 0,
             timer: None,
             closed: None,
             is_ready: false,

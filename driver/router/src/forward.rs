@@ -31,7 +31,8 @@ const NO_ECHO: &str = "Not delivered because of no echo";
 pub(crate) enum Origin<'a> {
     /// A local client, with its connection's number if it must not receive its own messages.
     Client(u64),
-    Node,
+    /// The node or the router, with the payload if clients may share it in place of a copy.
+    Node(Option<&'a Bytes>),
     Route(ConnectionId, Order<'a>),
 }
 
@@ -82,7 +83,8 @@ impl Router {
         }
         let mut matched = take(&mut self.matched);
         self.table.matching(routed.space, routed.to, &mut matched);
-        let (is_received, for_node, routes, payload) = Default::default();
+        let (is_received, for_node, routes) = Default::default();
+        let payload = if let Origin::Node(payload) = origin { payload.cloned() } else { None };
         let publisher = origin.trail().next().unwrap_or(0);
         let mut transit =
             Transit { origin, routed, publisher, is_received, for_node, routes, payload };
@@ -103,7 +105,7 @@ impl Router {
         // JetStream can respond on a node that the request did not come to, and so before that node
         // has learned of the inbox.
         if !transit.is_received
-            && matches!(origin, Origin::Node)
+            && matches!(origin, Origin::Node(_))
             && routed.to.starts_with(b"_INBOX.")
         {
             let open = self.routes.values().filter(|id| !self.is_overfull(**id, routed.space));

@@ -115,6 +115,9 @@ pub struct Limits {
     /// Maximum bytes that all clients hold together, in unwritten output, incomplete input and
     /// subscriptions. Past it, the connection that holds most is closed.
     pub max_client_memory: usize,
+    /// The bytes of incomplete input and of JetStream's output that may exceed
+    /// [`max_client_memory`](Self::max_client_memory), because healthy clients hold them only briefly.
+    pub client_burst: usize,
     /// The idle time after which a client gets a `PING`.
     pub ping_interval: Duration,
     /// Maximum unanswered pings. Then the connection is closed as stale.
@@ -132,6 +135,7 @@ impl Default for Limits {
             max_subscriptions: usize::MAX,
             max_pending: 64 << 20,
             max_client_memory: 1 << 30,
+            client_burst: 0,
             ping_interval: Duration::from_mins(2),
             ping_max: 2,
             auth_timeout: Duration::from_secs(2),

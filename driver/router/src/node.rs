@@ -25,6 +25,10 @@ const EVENT_OVERHEAD: usize = 160;
 /// The size of a buffer that small messages share.
 const SHARED_BYTES: usize = 32 << 10;
 
+/// The size from which the node's payload is not copied, so that its consumers share it. A smaller one
+/// could keep a far larger buffer alive.
+const UNCOPIED_FROM: usize = 256 << 10;
+
 /// The events of one account that the node has not taken yet.
 #[derive(Debug, Default)]
 pub(crate) struct NodeQueue {
@@ -218,7 +222,9 @@ impl Router {
         let subject = if subject.is_empty() || !is_one_argument(subject) { to } else { subject };
         if is_one_argument(to) && is_one_argument(reply) {
             let message = Message { subject, reply, header, payload };
-            self.forward(Origin::Node, &Routed { space, to, audience: Audience::Clients, message });
+            let routed = Routed { space, to, audience: Audience::Clients, message };
+            let shared = (payload.len() >= UNCOPIED_FROM).then_some(payload);
+            self.forward(Origin::Node(shared), &routed);
         }
     }
 

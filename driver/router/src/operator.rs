@@ -116,7 +116,7 @@ impl Router {
         };
         let message = Message { subject: to, ..response };
         self.forward(
-            Origin::Node,
+            Origin::Node(None),
             &Routed { space: Space::System, to, audience: Audience::Clients, message },
         );
         true

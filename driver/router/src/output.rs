@@ -12,17 +12,20 @@ pub(crate) const SHARED_FROM: usize = 4096;
 /// The size at which a buffer stops growing, and the amount that a driver takes at once.
 const CHUNK_BYTES: usize = 256 << 10;
 
+/// The address and the length of a payload's bytes.
+type PayloadId = (usize, usize);
+
 /// The shared payloads, each with the number of connections that hold it.
 #[derive(Debug, Default)]
 pub(crate) struct Payloads {
-    /// By the address of their bytes, which each entry keeps in use.
-    all: BTreeMap<usize, (Bytes, usize)>,
+    /// Each entry keeps its address in use.
+    all: BTreeMap<PayloadId, (Bytes, usize)>,
     pub(crate) bytes: usize,
 }
 
 impl Payloads {
-    fn hold(&mut self, payload: &Bytes) -> usize {
-        let id = payload.as_ptr().addr();
+    fn hold(&mut self, payload: &Bytes) -> PayloadId {
+        let id = (payload.as_ptr().addr(), payload.len());
         let add = || {
             self.bytes += payload.len();
             (payload.clone(), 0)
@@ -32,7 +35,7 @@ impl Payloads {
     }
 
     /// Returns the payload's length.
-    fn release(&mut self, id: usize) -> usize {
+    fn release(&mut self, id: PayloadId) -> usize {
         let Some((payload, holders)) = self.all.get_mut(&id) else { return 0 };
         let length = payload.len();
         *holders -= 1;
@@ -53,7 +56,7 @@ pub(crate) struct Output {
     sealed: usize,
     written: usize,
     /// The unwritten shared payloads, each with the value of `sealed` at its end.
-    shared: VecDeque<(usize, usize)>,
+    shared: VecDeque<(PayloadId, usize)>,
     shared_bytes: usize,
 }
 

@@ -28,6 +28,8 @@ use crate::{Identity, Limits};
 
 pub(crate) const SLOW_CONSUMER: &str = "Slow Consumer (Pending Bytes)";
 const OUT_OF_MEMORY: &str = "Slow Consumer (max_client_memory)";
+/// Replaces [`HIGH_MARK`] for clients while they hold more than half of their memory.
+const SHORT_MARK: usize = 256 << 10;
 /// The subscriptions of closed connections that one step removes, and the pause before the next.
 const ORPHANS_PER_STEP: usize = 1024;
 const ORPHAN_PAUSE: Duration = Duration::from_millis(1);
@@ -85,6 +87,8 @@ pub struct Router {
     pub(crate) payloads: Payloads,
     /// The memory of all clients, without the shared payloads.
     charged: usize,
+    /// The sum of [`Connection::burst`].
+    burst: usize,
     pub(crate) traces: Traces,
     pub(crate) orphans: Vec<Orphan>,
     /// The time of the next step that removes orphans.
@@ -118,6 +122,7 @@ impl Router {
             denials: Vec::new(),
             payloads: Payloads::default(),
             charged: 0,
+            burst: 0,
             traces: Traces::default(),
             orphans: Vec::new(),
             sweep_at: Time::ZERO,
@@ -258,7 +263,7 @@ impl Router {
         let Some(connection) = self.connections.get_mut(id.0) else { return };
         connection.output.written(&mut self.payloads, bytes);
         connection.exempt = connection.exempt.min(connection.pending());
-        if connection.pending() <= high_mark(connection, &self.limits) / 2 {
+        if connection.pending() <= high_mark(connection, &self.limits, &self.counters) / 2 {
             self.relieve(id);
         }
         self.charge(id);
@@ -338,7 +343,8 @@ impl Router {
         if pending > limit {
             return self.evict(id, SLOW_CONSUMER);
         }
-        connection.is_congested |= connection.pending() >= high_mark(connection, &self.limits);
+        connection.is_congested |=
+            connection.pending() >= high_mark(connection, &self.limits, &self.counters);
         self.congestion.pressure.slow_client |= !is_route && pending > limit / 4 * 3;
         self.wake(id);
         self.charge(id);
@@ -360,11 +366,14 @@ impl Router {
         let held =
             connection.output.own() + connection.input.len() + client.held + client.responses.bytes;
         self.charged = self.charged + held - std::mem::replace(&mut connection.charged, held);
+        let burst = connection.input.len() + connection.exempt;
+        self.burst = self.burst + burst - std::mem::replace(&mut connection.burst, burst);
         self.count_memory();
         let is_open_client =
             |(_, it): &(_, &Connection)| it.closed.is_none() && it.client().is_some();
         let size = |(_, it): &(_, &Connection)| it.charged + it.pending() - it.output.own();
-        while self.counters.client_memory > self.limits.max_client_memory
+        while self.counters.client_memory.saturating_sub(self.burst.min(self.limits.client_burst))
+            > self.limits.max_client_memory
             && let Some((largest, _)) = self.connections().filter(is_open_client).max_by_key(size)
         {
             self.evict(largest, OUT_OF_MEMORY);
@@ -393,6 +402,7 @@ impl Router {
         if connection.closed.is_none() {
             (connection.closed, connection.input) = (Some(reason), Vec::new());
             self.charged -= take(&mut connection.charged);
+            self.burst -= take(&mut connection.burst);
             connection.output.release(&mut self.payloads);
             if let Some(wait) = connection.waits_for {
                 self.congestion.stalled.remove(&(wait, id));
@@ -449,6 +459,12 @@ impl Router {
 }
 
 /// The unwritten bytes from which a connection is congested.
-fn high_mark(connection: &Connection, limits: &Limits) -> usize {
-    if connection.route().is_some() { HIGH_MARK } else { HIGH_MARK.min(limits.max_pending / 2) }
+fn high_mark(connection: &Connection, limits: &Limits, counters: &Counters) -> usize {
+    match connection.route() {
+        Some(_) => HIGH_MARK,
+        None if counters.client_memory > limits.max_client_memory / 2 => {
+            SHORT_MARK.min(limits.max_pending / 2)
+        }
+        None => HIGH_MARK.min(limits.max_pending / 2),
+    }
 }

@@ -207,6 +207,6 @@ impl Router {
         let is_storable = !to.starts_with(b"$") && self.accounts.has_jetstream(space);
         let audience = if is_storable { Audience::All } else { Audience::Clients };
         let message = Message { subject: to, payload: payload.as_bytes(), ..Message::default() };
-        self.forward(Origin::Node, &Routed { space, to, audience, message });
+        self.forward(Origin::Node(None), &Routed { space, to, audience, message });
     }
 }

@@ -26,7 +26,7 @@ pub(crate) async fn serve_client(shared: Arc<Shared>, stream: TcpStream, address
     });
     let connection = Registered::new(shared, id);
     match tls {
-        None => Pump::new(&connection, stream).run(None).await,
+        None => Pump::new(&connection, stream).run_client(None).await,
         // Boxed, so that a plain connection's task has no room for it.
         Some(tls) => Box::pin(serve_tls(&connection, stream, &tls)).await,
     }
@@ -39,7 +39,7 @@ async fn peek(stream: &TcpStream, deadline: Instant) -> Option<u8> {
 }
 
 /// Upstream: `createClientEx` in `server.go`.
-async fn serve_tls(connection: &Registered, mut stream: TcpStream, tls: &Tls) {
+async fn serve_tls(connection: &Arc<Registered>, mut stream: TcpStream, tls: &Tls) {
     let is_first = tls.settings.handshake_first
         && match tls.settings.handshake_fallback {
             Some(delay) => peek(&stream, Instant::now() + delay).await == Some(TLS_RECORD),
@@ -52,13 +52,13 @@ async fn serve_tls(connection: &Registered, mut stream: TcpStream, tls: &Tls) {
             return;
         };
         if tls.is_optional && peek(&stream, deadline).await != Some(TLS_RECORD) {
-            return Pump::new(connection, stream).run(None).await;
+            return Pump::new(connection, stream).run_client(None).await;
         }
     }
     match tls.accept(stream, deadline).await {
         Ok((stream, proof)) => {
             Pump::new(connection, stream)
-                .run(Some(&Evidence { proof: Some(proof), cookies: None }))
+                .run_client(Some(&Evidence { proof: Some(proof), cookies: None }))
                 .await;
         }
         Err(why) => connection.refuse(TLS_FAILURE, &why),
@@ -94,7 +94,7 @@ struct Upgrading {
 }
 
 impl Upgrading {
-    fn register(self) -> Registered {
+    fn register(self) -> Arc<Registered> {
         let Self { shared, listener, address, .. } = self;
         let nonce = listener.gate.nonce();
         let id =

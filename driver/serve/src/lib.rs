@@ -21,6 +21,7 @@
 mod conf;
 mod config;
 mod error;
+mod guests;
 mod handshake;
 mod import;
 mod link;

@@ -52,7 +52,7 @@ struct Pauses {
 }
 
 impl Pauses {
-    /// Takes an account's events of this turn.
+    /// Takes an account's events of this turn: those that fill its backlog, or all once a pause has ended.
     fn take(
         &mut self,
         router: &mut Router,
@@ -65,8 +65,17 @@ impl Pauses {
         if backlog < self.max_backlog {
             self.ends.remove(&number);
         }
+        let mut room = match self.max_backlog.saturating_sub(backlog) {
+            0 if !is_paused => u64::MAX,
+            room => room,
+        };
         let next = move || {
-            (!is_paused || router.has_node_alert(number)).then(|| router.node_event(number))?
+            let event = (room > 0 || router.has_node_alert(number))
+                .then(|| router.node_event(number))??;
+            if let ClientEvent::Message(message) = &event {
+                room = room.saturating_sub((message.header.len() + message.payload.len()) as u64);
+            }
+            Some(event)
         };
         std::iter::from_fn(next).take(MAX_EVENTS)
     }
@@ -176,5 +185,26 @@ impl LocalClients for Link {
                 .with(|state| self.commands.iter().for_each(|it| state.router.perform(now, it)));
             self.commands.clear();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jetwake::Time;
+    use jetwake_router::{Identity, Limits};
+
+    use super::*;
+
+    /// The node would refuse the messages beyond its own limit, although it can store them in turn.
+    #[test]
+    fn one_turn_takes_only_what_fills_the_backlog() {
+        let mut router = Router::new(Identity::default(), Limits::default(), 1);
+        let (subject, queue) = ("s".into(), Default::default());
+        router.perform(Time::ZERO, &ClientCommand::Subscribe { subject, queue });
+        let client = router.accept(Time::ZERO, None, String::new());
+        let input = format!("PUB s 1000\r\n{}\r\n", "x".repeat(1000)).repeat(20);
+        router.receive(Time::ZERO, client, input.as_bytes());
+        let mut pauses = Pauses { max_backlog: 5000, ends: BTreeMap::new() };
+        assert_eq!([0, 3000].map(|backlog| pauses.take(&mut router, 0, backlog).count()), [5, 2]);
     }
 }

@@ -24,6 +24,8 @@ use crate::socket_threads::SocketThreads;
 /// The divisor of the memory budget that gives the default `max_client_memory`. The clients' buffers can
 /// reserve twice what that counts.
 const CLIENTS_PART: u64 = 8;
+/// The further such parts that clients may hold briefly, up to the limit without a budget.
+const BURST_PARTS: usize = 3;
 
 /// The length of the queue of connections that wait to be accepted.
 const BACKLOG: i32 = 4096;
@@ -142,12 +144,11 @@ impl Addresses {
     ) -> Result<(Identity, Limits), ServeError> {
         let (mut identity, mut limits) = describe(config, gate, self.standard, identity)?;
         if limits.max_client_memory == Limits::default().max_client_memory {
-            let part = MemoryBudget::part(
-                config.memory_budget()?,
-                CLIENTS_PART,
-                limits.max_client_memory as u64,
-            );
+            let usual = limits.max_client_memory;
+            let part = MemoryBudget::part(config.memory_budget()?, CLIENTS_PART, usual as u64);
             limits.max_client_memory = (part as usize).max(limits.max_payload.saturating_mul(2));
+            let room = usual.saturating_sub(limits.max_client_memory);
+            limits.client_burst = limits.client_burst.max(room.min(part as usize * BURST_PARTS));
         }
         if let (Some(address), Some(view), Some(websocket)) =
             (self.websocket, config.for_websocket(), &gate.websocket)

@@ -152,9 +152,10 @@ impl Server {
                 Link::new(Arc::clone(&shared), config.cluster_name(), config.memory_budget()?);
             let (in_memory, (started, start)) = (config.store_dir.is_none(), oneshot::channel());
             let (stop, failure) = (stopped(phases.clone()), failed.clone());
+            let for_node = Arc::clone(&shared);
             spawn("node", (failed.clone(), node_runs), move || async move {
                 let parts = NodeParts { config: node, link, monitor, in_memory, domain };
-                if let Err(error) = parts.run(started, stop).await {
+                if let Err(error) = for_node.guests.admit_during(parts.run(started, stop)).await {
                     let _ = failure.try_send(error);
                 }
             })?;

@@ -12,6 +12,7 @@ use jetwake_router::{ConnectionId, Identity, Router};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
+use crate::guests::Guests;
 use crate::link::Waiting;
 use crate::login::{Gate, Verified};
 use crate::monitoring::requests::Reload;
@@ -73,6 +74,7 @@ pub(crate) struct Shared {
     /// Signals that the last client has left.
     pub(crate) emptied: Notify,
     pub(crate) verified: Verified,
+    pub(crate) guests: Guests,
     denials: Refusals,
     pub(crate) failed_logins: Refusals,
     pub(crate) disconnections: Refusals,
@@ -99,6 +101,7 @@ impl Shared {
         let clock = Clock { started: wall_clock(), origin: Instant::now() };
         Self {
             verified: Verified::default(),
+            guests: Guests::new(),
             denials: Refusals::default(),
             failed_logins: Refusals::default(),
             disconnections: Refusals::default(),

@@ -16,11 +16,12 @@ use bytes::{Buf, Bytes};
 use jetwake_net::transport::routes::Route;
 use jetwake_router::{Connect, ConnectionId};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::time::{Sleep, sleep, timeout};
+use tokio::time::{Sleep, sleep, sleep_until, timeout};
 
 use crate::LOG;
+use crate::guests::{Habit, IDLE, OverTcp, Seat};
 use crate::login::Evidence;
-use crate::shared::Shared;
+use crate::shared::{Shared, State};
 
 const READ_BYTES: usize = 64 * 1024;
 /// The pause of a publisher after input that went to a slow client, as in nats-server.
@@ -42,8 +43,8 @@ pub(crate) struct Registered {
 }
 
 impl Registered {
-    pub(crate) const fn new(shared: Arc<Shared>, id: ConnectionId) -> Self {
-        Self { shared, id, cause: OnceLock::new() }
+    pub(crate) fn new(shared: Arc<Shared>, id: ConnectionId) -> Arc<Self> {
+        Arc::new(Self { shared, id, cause: OnceLock::new() })
     }
 
     pub(crate) fn refuse(&self, reason: &'static str, cause: &str) {
@@ -152,10 +153,22 @@ enum Interruption {
     Login(Box<(Connect, String)>),
     /// The router has closed the connection.
     Closed,
+    /// The connection would be better served by another thread.
+    Misplaced,
 }
 
-pub(crate) struct Pump<'a, S> {
-    connection: &'a Registered,
+/// The thread that polls a connection.
+#[derive(Clone, Copy)]
+enum Place {
+    /// Its own, which it cannot leave.
+    Fixed,
+    Own,
+    /// The node's, as a [guest](crate::guests).
+    Node,
+}
+
+pub(crate) struct Pump<S> {
+    connection: Arc<Registered>,
     stream: S,
     /// The output that is being written, and the bytes that were written before it.
     output: VecDeque<Bytes>,
@@ -164,42 +177,116 @@ pub(crate) struct Pump<'a, S> {
     /// Runs while the socket takes no output.
     write_deadline: Option<Pin<Box<Sleep>>>,
     read_pause: Option<Pin<Box<Sleep>>>,
+    habit: Habit,
+    /// Whether there was input since a guest last checked.
+    has_read: bool,
 }
 
-impl<'a, S: AsyncRead + AsyncWrite + Unpin> Pump<'a, S> {
-    pub(crate) const fn new(connection: &'a Registered, stream: S) -> Self {
+impl<S: AsyncRead + AsyncWrite + Unpin + OverTcp + Send + 'static> Pump<S> {
+    /// Like [`run`](Self::run), but moves to the node's thread while the client waits for each response.
+    pub(crate) async fn run_client(mut self, evidence: Option<&Evidence>) {
+        loop {
+            let mut next = poll_fn(|context| self.poll(context, Place::Own)).await;
+            if let Ok(Interruption::Misplaced) = next {
+                if let Some(seat) = self.connection.shared.guests.take_seat() {
+                    let Some(returned) = Box::pin(self.visit(seat)).await else { return };
+                    (self, next) = returned;
+                }
+                self.habit = Habit::default();
+            }
+            if !self.respond(next, evidence).await {
+                return;
+            }
+        }
+    }
+
+    /// Runs on the node's thread until the first interruption. Returns `None` if that thread has panicked.
+    async fn visit(mut self, seat: Seat) -> Option<(Self, io::Result<Interruption>)> {
+        let mut closing = seat.closing.clone();
+        let stay = async move {
+            let next = tokio::select! {
+                biased;
+                next = self.stay() => next,
+                _ = closing.wait_for(|is_closed| *is_closed) => Ok(Interruption::Misplaced),
+            };
+            (self, next)
+        };
+        let (mut this, next) = seat.node.spawn(stay).await.ok()?;
+        // Without a free descriptor, the node's thread goes on watching the socket for this one.
+        let _ = this.move_here();
+        Some((this, next))
+    }
+
+    async fn stay(&mut self) -> io::Result<Interruption> {
+        let mut stays = self.move_here().is_ok();
+        while stays {
+            match timeout(IDLE, poll_fn(|context| self.poll(context, Place::Node))).await {
+                Ok(next) => return next,
+                Err(_) => stays = std::mem::take(&mut self.has_read),
+            }
+        }
+        Ok(Interruption::Misplaced)
+    }
+
+    /// Has the current thread watch the timers and the socket.
+    fn move_here(&mut self) -> io::Result<()> {
+        for timer in [&mut self.write_deadline, &mut self.read_pause].into_iter().flatten() {
+            timer.set(sleep_until(timer.deadline()));
+        }
+        self.stream.move_here()
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Pump<S> {
+    pub(crate) fn new(connection: &Arc<Registered>, stream: S) -> Self {
         Self {
-            connection,
+            connection: Arc::clone(connection),
             stream,
             output: VecDeque::new(),
             written: 0,
             needs_flush: false,
             write_deadline: None,
             read_pause: None,
+            habit: Habit::default(),
+            has_read: false,
         }
     }
 
+    /// Serves the connection on the current thread until it ends.
     pub(crate) async fn run(&mut self, evidence: Option<&Evidence>) {
         loop {
-            match poll_fn(|context| self.poll(context)).await {
-                Ok(Interruption::Login(login)) => {
-                    Box::pin(self.connection.log_in(login.0, &login.1, evidence)).await;
-                }
-                Ok(Interruption::Closed) => {
-                    return drop(Box::pin(timeout(LINGER, self.finish())).await);
-                }
-                Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-                    return self.connection.close("Slow Consumer (Write Deadline)");
-                }
-                Err(_) => return,
+            let next = poll_fn(|context| self.poll(context, Place::Fixed)).await;
+            if !self.respond(next, evidence).await {
+                return;
             }
         }
+    }
+
+    /// Handles an interruption. Returns whether the connection goes on.
+    async fn respond(
+        &mut self,
+        next: io::Result<Interruption>,
+        evidence: Option<&Evidence>,
+    ) -> bool {
+        match next {
+            Ok(Interruption::Login(login)) => {
+                Box::pin(self.connection.log_in(login.0, &login.1, evidence)).await;
+                return true;
+            }
+            Ok(Interruption::Misplaced) => return true,
+            Ok(Interruption::Closed) => drop(Box::pin(timeout(LINGER, self.finish())).await),
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+                self.connection.close("Slow Consumer (Write Deadline)");
+            }
+            Err(_) => {}
+        }
+        false
     }
 
     /// Writes the last output, and waits for the other side to close.
     async fn finish(&mut self) -> io::Result<()> {
         // The router no longer counts this connection's memory, so a backlog is not kept.
-        let Registered { shared, id, .. } = self.connection;
+        let Registered { shared, id, .. } = &*self.connection;
         let pending =
             shared.with(|state| state.router.connection(*id).map_or(0, |it| it.pending()));
         if pending.saturating_sub(self.written) > 16 * READ_BYTES {
@@ -212,14 +299,15 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Pump<'a, S> {
         shut_down(&mut self.stream).await
     }
 
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Interruption>> {
-        let Registered { shared, id, .. } = self.connection;
+    fn poll(&mut self, context: &mut Context<'_>, place: Place) -> Poll<io::Result<Interruption>> {
         loop {
+            let Registered { shared, id, .. } = &*self.connection;
             let (interruption, wants_input) = shared.with(|state| {
                 state.register(*id, context.waker());
                 let router = &mut state.router;
                 if self.output.is_empty() && self.written == 0 {
                     self.output = router.take_chunks(*id);
+                    self.habit.note_write(self.output.iter().map(Bytes::len).sum());
                 }
                 let connection = router.connection(*id).filter(|it| it.closed().is_none());
                 let Some(wants_input) = connection.map(|it| it.wants_input()) else {
@@ -230,6 +318,14 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Pump<'a, S> {
             });
             if let Some(interruption) = interruption {
                 return Poll::Ready(Ok(interruption));
+            }
+            let is_misplaced = match place {
+                Place::Fixed => false,
+                Place::Own => self.habit.is_formed(),
+                Place::Node => self.habit.is_lost(),
+            };
+            if is_misplaced {
+                return Poll::Ready(Ok(Interruption::Misplaced));
             }
             let has_written = self.poll_write(context)? == Poll::Ready(true);
             match if wants_input { self.poll_read(context)? } else { Poll::Pending } {
@@ -246,7 +342,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Pump<'a, S> {
 
     /// Writes the current output. Returns whether there was any.
     fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<bool>> {
-        let Registered { shared, id, .. } = self.connection;
+        let Registered { shared, id, .. } = &*self.connection;
         let has_output = !self.output.is_empty() || self.written > 0;
         while !self.output.is_empty() || self.needs_flush {
             let (stream, rest) = (Pin::new(&mut self.stream), &self.output);
@@ -294,10 +390,16 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Pump<'a, S> {
             if buffer.filled().is_empty() {
                 return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
-            let Registered { shared, id, .. } = self.connection;
-            if shared.with(|state| state.router.receive(shared.now(), *id, buffer.filled())) {
+            let Registered { shared, id, .. } = &*self.connection;
+            let (is_too_fast, woke_node) = shared.with(|State { router, node, .. }| {
+                let is_too_fast = router.receive(shared.now(), *id, buffer.filled());
+                (is_too_fast, node.as_ref().is_some_and(|waiting| waiting.is_over(router)))
+            });
+            if is_too_fast {
                 self.read_pause = Some(Box::pin(sleep(SLOW_PAUSE)));
             }
+            self.habit.note_read(buffer.filled().len(), woke_node);
+            self.has_read = true;
             Poll::Ready(Ok(buffer.filled().len()))
         })
     }

@@ -1,6 +1,6 @@
 //! Spreads the clients' sockets and their TLS over several threads, on a machine with enough cores.
 //!
-//! A connection stays on its thread. All threads share the router, so only routing takes turns.
+//! A connection leaves its thread only as a [guest](crate::guests). All threads share the router, so only routing takes turns.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

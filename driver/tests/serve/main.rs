@@ -5,6 +5,7 @@ mod accounts;
 mod browser;
 mod cluster;
 mod deployment;
+mod guests;
 mod operators;
 mod single;
 #[path = "../support/mod.rs"]

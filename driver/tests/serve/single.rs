@@ -112,6 +112,19 @@ async fn a_trace_has_the_clients_messages_and_replays() {
     jetwake(&["serve", "-t", "--as-nats-server"]).args(flags).run().fails(1, "needs jetstream");
 }
 
+/// glibc reserves 64 MiB of addresses for each further arena.
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+#[tokio::test]
+async fn the_threads_share_their_freed_memory_under_a_small_budget() {
+    let mut sizes = Vec::new();
+    for budget in ["256MiB", "0"] {
+        let mut servers = Servers::new();
+        servers.start(0, "jetstream {}", &["--max-memory", budget]).await;
+        sizes.push(servers.memory("VmSize") >> 20);
+    }
+    assert!(sizes[0] + 4 * 64 < sizes[1], "{sizes:?} MiB");
+}
+
 #[tokio::test]
 async fn a_memory_budget_limits_the_streams_in_memory_and_shows_its_parts() {
     let mut servers = Servers::new();

@@ -111,7 +111,7 @@ impl Client {
     }
 
     /// Logs in with these fields, after the `INFO`.
-    fn connect(&self, servers: &Servers, fields: &str) -> io::Result<Secure> {
+    pub(crate) fn connect(&self, servers: &Servers, fields: &str) -> io::Result<Secure> {
         let mut stream = dial(&servers.address(0));
         line(&mut stream)?;
         let mut stream = self.secure(stream);

@@ -103,7 +103,7 @@ impl Router {
             // A slow operator must not pause the client that the event is about.
             let pressure = take(&mut self.congestion.pressure);
             let (space, audience) = (Space::System, Audience::Clients);
-            self.forward(Origin::Node, &Routed { space, to, audience, message });
+            self.forward(Origin::Node(None), &Routed { space, to, audience, message });
             self.congestion.pressure = pressure;
         }
     }

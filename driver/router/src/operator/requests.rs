@@ -183,7 +183,7 @@ impl Router {
             Some(None) => {}
             None => {
                 let audience = Audience::Clients;
-                self.forward(Origin::Node, &Routed { space, to, audience, message });
+                self.forward(Origin::Node(None), &Routed { space, to, audience, message });
             }
         }
         self.sweep();

@@ -18,6 +18,57 @@ fn subscribers_share_a_payload() {
 }
 
 #[test]
+fn the_consumers_of_a_large_message_share_it() {
+    let limits = Limits { max_client_memory: 5_000_000, ..Limits::default() };
+    let mut mesh = Mesh::new(1, &limits, false);
+    let readers = [(); 20].map(|()| mesh.client(0, "SUB a q 1|"));
+    let large = ClientMessage { payload: vec![b'x'; 1_000_000].into(), ..message(b"a") };
+    (0..20).for_each(|_| mesh.perform(0, &ClientCommand::Publish(large.clone())));
+    assert_eq!(readers.iter().map(|it| mesh.read(*it).matches("MSG").count()).sum::<usize>(), 20);
+}
+
+#[test]
+fn jetstream_pauses_before_its_readers_exhaust_the_clients_memory() {
+    let limits = Limits { max_client_memory: 5_000_000, ..Limits::default() };
+    let mut mesh = Mesh::new(1, &limits, false);
+    let reader = mesh.client(0, "SUB a 1|");
+    let part = ClientMessage { payload: vec![b'x'; 100_000].into(), ..message(b"a") };
+    let congestion = |mesh: &mut Mesh| {
+        std::iter::from_fn(|| mesh.routers[0].node_event(0)).find_map(|event| match event {
+            ClientEvent::InterestCongested { congested, .. } => Some(congested),
+            _ => None,
+        })
+    };
+    while congestion(&mut mesh) != Some(true) {
+        mesh.perform(0, &ClientCommand::Publish(part.clone()));
+        assert_eq!(mesh.closed(reader), None);
+    }
+    mesh.take(reader);
+    assert_eq!(congestion(&mut mesh), Some(false));
+}
+
+#[test]
+fn only_incomplete_input_and_the_output_of_jetstream_may_use_the_burst() {
+    let limits =
+        Limits { max_client_memory: 1_500_000, client_burst: 4_000_000, ..Limits::default() };
+    let input = |mesh: &mut Mesh| _ = mesh.client(0, &megabyte("b")[..999_999]);
+    let delivery = |mesh: &mut Mesh| {
+        let large = ClientMessage { payload: vec![b'x'; 1_000_000].into(), ..message(b"a") };
+        mesh.perform(0, &ClientCommand::Publish(large));
+    };
+    let core = |mesh: &mut Mesh| _ = mesh.client(0, &megabyte("a"));
+    for (add, fitting) in [(input as fn(&mut Mesh), 5), (delivery, 5), (core, 1)] {
+        let mut mesh = Mesh::new(1, &limits, false);
+        mesh.client(0, "SUB a 1|");
+        let fits = |_: &u32| {
+            add(&mut mesh);
+            mesh.routers[0].counters().slow_consumers == 0
+        };
+        assert_eq!((0..9).take_while(fits).count(), fitting);
+    }
+}
+
+#[test]
 fn a_hung_server_stalls_only_those_who_flood_it() {
     let mut mesh = Mesh::open(3);
     let [_, reader] =
