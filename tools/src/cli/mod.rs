@@ -13,6 +13,7 @@ mod decode;
 mod demo;
 mod fork;
 mod get;
+mod heap;
 mod import;
 mod info;
 mod keys;
@@ -165,7 +166,9 @@ pub fn main() -> ExitCode {
 fn run(command: Command, serving: Option<jetwake_serve::Config>) -> Result<(), Failure> {
     match command {
         Command::Serve(arguments) => {
-            serving.map_or(Ok(()), |config| serve::run(&arguments, &config))
+            let Some(config) = serving else { return Ok(()) };
+            heap::fit_to_budget(config.max_memory);
+            serve::run(&arguments, &config)
         }
         Command::Import(arguments) => import::run(arguments),
         Command::Demo(arguments) => demo::run(arguments),

@@ -244,6 +244,7 @@ pub(super) fn run(mut arguments: NodeArguments) -> Result<(), Failure> {
     let sources = sources(arguments)?;
     let mut config = sources.load().map_err(|error| failure(&sources, error))?;
     (config.threads, config.max_memory) = (threads, max_memory);
+    super::heap::fit_to_budget(max_memory);
     block_on(async {
         let (stop, hangup) = (stop_signal(until_stdin_closes)?, signal(SignalKind::hangup())?);
         let Some(server) = start(&config, trace.as_deref()).await? else { return Ok(()) };

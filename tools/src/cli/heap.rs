@@ -1,0 +1,81 @@
+//! Fits glibc's allocator to the memory budget.
+//!
+//! glibc gives each thread an *arena*, and reuses freed memory only within it. Every thread then keeps
+//! its own peak. It also keeps the free pages within an arena, although a large allocation cannot use them.
+
+use std::fs::File;
+use std::io::Seek;
+use std::time::Duration;
+
+use jetwake_tokio::memory_budget::MemoryBudget;
+
+/// The bytes of the budget that allow one arena.
+const BUDGET_PER_ARENA: u64 = 512 << 20;
+/// With more arenas than this, every thread of a server has its own anyway.
+const MAX_ARENAS: u64 = 32;
+/// The bytes by which the process is expected to grow in a millisecond at most.
+const FASTEST_GROWTH: u64 = 1 << 20;
+
+/// Call it before the process starts a thread.
+pub(super) fn fit_to_budget(max_memory: Option<u64>) {
+    // The server's start reports an invalid budget.
+    let Ok(Some(MemoryBudget { bytes, .. })) = MemoryBudget::find(max_memory) else { return };
+    let arenas = (bytes / BUDGET_PER_ARENA).max(1);
+    if arenas <= MAX_ARENAS && std::env::var_os("MALLOC_ARENA_MAX").is_none() {
+        glibc::limit_arenas(arenas as i32);
+    }
+    let watch = std::thread::Builder::new().name("heap".into()).spawn(move || trim_near(bytes));
+    if let Err(error) = watch {
+        tracing::warn!(
+            "cannot start the thread heap, so freed memory may exceed the budget: {error}"
+        );
+    }
+}
+
+/// Returns the free pages to the system whenever the resident size has grown, and is near the budget.
+fn trim_near(budget: u64) -> Option<()> {
+    let (near, step) = (budget - budget / 8, budget / 64);
+    // It stays open, because clients may take every free descriptor.
+    let mut status = File::open("/proc/self/status").ok()?;
+    let mut lowest = 0;
+    loop {
+        let mut size = resident(&mut status)?;
+        if size >= near.max(lowest + step) {
+            glibc::trim();
+            size = resident(&mut status)?;
+            lowest = size;
+        }
+        lowest = lowest.min(size);
+        let pause = near.saturating_sub(size).max(step) / FASTEST_GROWTH;
+        std::thread::sleep(Duration::from_millis(pause.clamp(10, 1000)));
+    }
+}
+
+/// The resident bytes of the process, from its open `/proc/self/status`.
+fn resident(status: &mut File) -> Option<u64> {
+    status.rewind().ok()?;
+    let text = std::io::read_to_string(status).ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
+}
+
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+#[expect(unsafe_code, reason = "neither std nor rustix offers these calls")]
+mod glibc {
+    pub(super) fn limit_arenas(count: i32) {
+        // SAFETY: the call takes only numbers, and glibc holds the allocator's lock while it stores them.
+        unsafe { libc::mallopt(libc::M_ARENA_MAX, count) };
+    }
+
+    pub(super) fn trim() {
+        // SAFETY: the call takes only a number, locks each arena, and touches only free memory.
+        unsafe { libc::malloc_trim(0) };
+    }
+}
+
+#[cfg(not(all(target_os = "linux", target_env = "gnu")))]
+mod glibc {
+    pub(super) const fn limit_arenas(_: i32) {}
+
+    pub(super) const fn trim() {}
+}
