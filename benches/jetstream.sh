@@ -2,8 +2,9 @@
 # Measures jetwake beside nats-server with the same nats.go client, and prints a table of medians.
 # Needs Linux and Go, and 10 GB of disk for the purge. JETWAKE and NATS_SERVER name programs to use
 # instead of building them.
+# --tables prints the main tables of docs/performance.md, and needs strace.
 # --headline selects the headline rows. --kafka adds Kafka, and needs Java 17 and Maven.
-# Usage: jetstream.sh [--headline | --kafka] [-list] [-threads] [-counts] [-serve] [-baseline PROGRAM]
+# Usage: jetstream.sh [--tables | --headline | --kafka] [-list] [-threads] [-counts] [-serve] [-baseline PROGRAM]
 #     [-run REGEXP] [-systems REGEXP] [-runs 3] [-scale 1] [-dir DIR] [-fsync 2ms] [-round-trip 1ms]
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)

@@ -35,6 +35,8 @@ var (
 	countLosses     = flag.Bool("jepsen", false, "count lost messages under faults instead of measuring speed")
 )
 
+const someFailed = "some runs failed, and are not in the medians"
+
 // A workload produces one figure for each of its rows.
 type workload struct {
 	name string
@@ -55,6 +57,15 @@ func main() {
 	if len(chosen) == 0 || flag.NArg() > 0 || *runs < 1 || !(*scale > 0) {
 		log.Fatal("expected only flags, a -run that matches a workload of -list, and positive -runs and -scale")
 	}
+	if *printsTables {
+		if *filter != "" || *scale != 1 || *fsyncDelay > 0 || *roundTrip > 0 {
+			log.Fatal("-tables sets -run, -scale, -fsync and -round-trip itself")
+		}
+		if !printTables() {
+			log.Fatal(someFailed)
+		}
+		return
+	}
 	if *roundTrip > 0 && !*serve {
 		log.Fatal("-round-trip needs -serve")
 	}
@@ -69,37 +80,12 @@ func main() {
 	var besideKafka, besideBaseline, threadTable, countTable string
 	failed := false
 	for _, w := range chosen {
-		results, counted := map[system][][]float64{}, map[system][][]float64{}
-		for round := range *runs {
-			for turn := range systems {
-				// Each round starts with another system.
-				s := systems[(round+turn)%len(systems)]
-				if !matches(*systemFilter, string(s)) || s == baseline && *baselineProgram == "" || s.isKafka() && (*kafkaClasspath == "" || w.name != kafkaWorkload) {
-					continue
-				}
-				figures, err := measure(s, func(c *cluster) []float64 {
-					if s.isKafka() {
-						return produce(c)
-					}
-					figures := append(w.run(c), c.busiestThread()...)
-					if c.counts != nil {
-						counted[s] = append(counted[s], c.counts)
-					}
-					return figures
-				})
-				if err != nil {
-					log.Printf("%s on %s FAILED: %v", w.name, s, err)
-					failed = true
-					continue
-				}
-				log.Printf("%s on %s: %.2f", w.name, s, figures[:len(w.rows)])
-				results[s] = append(results[s], figures)
-			}
-		}
+		result := compare(w, systems)
+		results, counted := result.figures, result.counts
+		failed = failed || result.failed
 		for place, r := range w.rows {
-			own, always, usual := median(results[jetwake], place), median(results[natsAlways], place), median(results[natsDefault], place)
-			cells := []string{r.what, format(own), format(always), format(own / always), format(usual), format(own / usual), r.target}
-			table += tableRow(cells...)
+			own := median(results[jetwake], place)
+			table += tableRow(append(result.besideNats(r, place), r.target)...)
 			before := median(results[baseline], place)
 			besideBaseline += tableRow(r.what, format(own), format(before), format(own/before))
 		}
@@ -133,8 +119,52 @@ func main() {
 		fmt.Print("\n| workload | system | busiest thread, s | % of its process | all nodes, s |\n|---|---|---|---|---|\n", threadTable)
 	}
 	if failed {
-		log.Fatal("some runs failed, and are not in the medians")
+		log.Fatal(someFailed)
 	}
+}
+
+// A comparison holds the figures and the counts of each run of one workload.
+type comparison struct {
+	figures, counts map[system][][]float64
+	failed          bool
+}
+
+// compare runs a workload on those of the systems that the flags allow, in turns.
+func compare(w workload, among []system) comparison {
+	result := comparison{figures: map[system][][]float64{}, counts: map[system][][]float64{}}
+	for round := range *runs {
+		for turn := range among {
+			// Each round starts with another system.
+			s := among[(round+turn)%len(among)]
+			if !matches(*systemFilter, string(s)) || s == baseline && *baselineProgram == "" || s.isKafka() && (*kafkaClasspath == "" || w.name != kafkaWorkload) {
+				continue
+			}
+			figures, err := measure(s, func(c *cluster) []float64 {
+				if s.isKafka() {
+					return produce(c)
+				}
+				figures := append(w.run(c), c.busiestThread()...)
+				if c.counts != nil {
+					result.counts[s] = append(result.counts[s], c.counts)
+				}
+				return figures
+			})
+			if err != nil {
+				log.Printf("%s on %s FAILED: %v", w.name, s, err)
+				result.failed = true
+				continue
+			}
+			log.Printf("%s on %s: %.2f", w.name, s, figures[:len(w.rows)])
+			result.figures[s] = append(result.figures[s], figures)
+		}
+	}
+	return result
+}
+
+// besideNats returns the cells of a row: its name, jetwake's median, and each nats-server's with the ratio.
+func (c comparison) besideNats(r row, place int) []string {
+	own, always, usual := median(c.figures[jetwake], place), median(c.figures[natsAlways], place), median(c.figures[natsDefault], place)
+	return []string{r.what, format(own), format(always), format(own / always), format(usual), format(own / usual)}
 }
 
 func tableRow(cells ...string) string { return "| " + strings.Join(cells, " | ") + " |\n" }
