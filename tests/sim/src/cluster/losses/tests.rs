@@ -94,15 +94,17 @@ fn a_new_member_gets_no_message_that_the_only_replica_has_given_up() {
     cluster.change_members(group, Change::Remove(other));
     cluster.crash(other);
     cluster.spoil(other, group, Rot::Wiped);
-    cluster.restart(other);
     cluster.run_for(second);
     let exposed = cluster.expose(only, group);
     while !cluster.disk_mut(only).corrupt(group, Index::ZERO) {}
     cluster.note_damage(exposed);
     // A read finds the damage. The snapshot that replaces the log is slow, so the addition comes first.
-    cluster.disk_mut(only).conditions.sync = second / 20..second / 19;
-    let read = Request::Read { first: Sequence::new(1), most: 9, bytes: ByteCount::new(1 << 20) };
+    cluster.disk_mut(only).conditions.sync = second / 2..second;
+    let store = cluster.disk(only).store(group).unwrap();
+    let first = *store.messages().keys().find(|it| store.is_lost(**it)).unwrap();
+    let read = Request::Read { first, most: 9, bytes: ByteCount::new(1 << 20) };
     cluster.call(only, group, read, second).unwrap();
+    cluster.restart(other);
     cluster.change_members(group, Change::Add(other));
     cluster.settle();
     assert_eq!(cluster.violations().first().map(ToString::to_string), None);
