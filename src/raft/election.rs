@@ -190,7 +190,9 @@ impl Raft {
                 self.member_announced(context, candidate);
             }
             let is_recovering = reply.is_some() && self.policy.takes_census;
-            if is_recovering && self.others().contains(&candidate) {
+            if is_recovering
+                && self.membership.possible_others(self.log.commit()).contains(&candidate)
+            {
                 self.note_prober(context, candidate);
             }
             self.refuse_vote(context.out, candidate, reply);

@@ -124,11 +124,16 @@ impl Raft {
         if self.recovery.note_probe(peer) {
             self.probe_terms(context);
         }
-        let quorum = self.members().quorum();
         if let (true, State::Leader(leader)) = (self.policy.in_memory, &mut self.state) {
             leader.peers.entry(peer).or_default().has_lost_votes = true;
-            let followers = self.membership.others().iter().filter_map(|it| leader.peers.get(it));
-            if followers.filter(|it| it.has_lost_votes).count() >= quorum {
+            let has_lost =
+                |peer: &PeerId| leader.peers.get(peer).is_some_and(|it| it.has_lost_votes);
+            // A successor need not have known of a pending change.
+            let possible = [
+                self.membership.at(self.log.last().index),
+                self.membership.before_pending(self.log.commit()),
+            ];
+            if possible.iter().any(|it| it.iter().filter(has_lost).count() >= it.quorum()) {
                 // They may have had another leader, whose sequences the census will skip.
                 self.become_follower(context, None);
             }

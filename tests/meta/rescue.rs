@@ -130,6 +130,37 @@ fn a_deposed_leader_repeats_no_sequence_although_the_others_have_forgotten_its_s
 }
 
 #[test]
+fn a_deposed_leader_repeats_no_sequence_while_it_removes_a_member_that_has_forgotten_its_successor()
+{
+    // All this happens before the leader misses its quorum.
+    let lost_quorum = Duration::from_secs(40);
+    let mut servers = Servers::serving_with(3, |config, _| config.timers.lost_quorum = lost_quorum);
+    servers.js_create(json!({ "name": "S", "num_replicas": 3, "storage": "memory" }));
+    publish(&mut servers);
+    servers.wait(Duration::from_secs(3));
+    let (deposed, group) = servers.await_stream_leader("S");
+    let others = servers.others(deposed);
+    servers.cut_off(deposed, true);
+    servers.disconnect(deposed);
+    servers.wait(Duration::from_secs(3));
+    assert_eq!(ok(servers.js_publish("S", "x"))["seq"], 2);
+    servers.stop_each(others.clone());
+    others.iter().for_each(|at| servers.keep_meta_alone(*at));
+    servers.cut_off(deposed, false);
+    servers.connect(deposed);
+    servers.start(others[0]);
+    servers.await_leader();
+    servers.wait(Duration::from_secs(2));
+    let config = json!({ "name": "S", "num_replicas": 2, "storage": "memory" });
+    servers.client_send("$JS.API.STREAM.UPDATE.S", "reply", "", &config.to_string());
+    servers.wait_for("the removal", |it| it.node(deposed).status(group).unwrap().change.is_some());
+    assert_eq!(servers.stream_leader("S"), Some(deposed));
+    servers.start(others[1]);
+    servers.wait(lost_quorum * 2);
+    assert!(publish(&mut servers) > SKIPPED);
+}
+
+#[test]
 fn emptied_founders_do_not_found_a_group_again_that_a_later_member_still_has() {
     let mut servers = cluster(3, 3, "file");
     for at in [0, 1] {
