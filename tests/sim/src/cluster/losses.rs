@@ -531,7 +531,10 @@ impl Cluster {
         // A consumer does not wait for the stopped servers that it is moved off.
         let leaves = |at: &Machine| self.is_leaving(*at, group, Some(node));
         let others = || members.iter().filter(|at| **at != survivor);
-        let stopped = || others().filter(|at| !self.is_up(**at));
+        // A server that has just started responds only once it has opened the group.
+        let is_open =
+            |at: Machine| self.is_up(at) && self.processes[at.0].roles.contains_key(&group);
+        let stopped = || others().filter(|at| !is_open(**at));
         let is_moved = others().all(leaves)
             || matches!(self.groups[group.0 as usize], GroupKind::Consumer(_))
                 && stopped().count() > 0

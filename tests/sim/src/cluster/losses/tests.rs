@@ -1,5 +1,6 @@
 //! Scripts the losses for which a rule has an exception.
 
+use jetwake::config::MetaConfig;
 use jetwake::event::Request;
 use jetwake::ids::ByteCount;
 use jetwake::time::Duration;
@@ -196,4 +197,42 @@ fn a_second_history_is_only_set_aside_also_after_an_earlier_loss() {
     cluster.settle();
     assert_eq!(cluster.violations().first().map(ToString::to_string), None);
     assert_eq!(cluster.coverage.get("messages that were only set aside"), 1);
+}
+
+#[test]
+fn a_moved_consumer_waits_for_no_removed_server_that_has_yet_to_open_it() {
+    for restarts in [false, true] {
+        let (meta, consumer, second) = (GroupId(0), GroupId(2), Duration::from_secs(1));
+        let config = MetaConfig { cluster: "C".into(), ..MetaConfig::default() };
+        let setup = Setup::of(4, vec![GroupKind::Meta(config)]);
+        let mut cluster =
+            recovering_with(Setup { timers: crate::workload::quick_timers(), ..setup });
+        let api = |subject: &str, payload: &str| Request::Api {
+            client: r#"{"acc":"$G"}"#.into(),
+            subject: format!("$JS.API.{subject}").into(),
+            payload: payload.to_owned().into(),
+        };
+        let leader = cluster.wait_for_leader(meta);
+        for request in [
+            api("STREAM.CREATE.S", r#"{"name":"S","num_replicas":3}"#),
+            api("CONSUMER.CREATE.S.C", r#"{"stream_name":"S","config":{"durable_name":"C"}}"#),
+        ] {
+            cluster.run_for(second);
+            cluster.call(leader, meta, request, second * 5).unwrap();
+        }
+        cluster.run_for(second);
+        let hosts: Vec<_> = cluster.voters(consumer).iter().filter(|at| *at != leader).collect();
+        let (survivor, removed) = (hosts[0], hosts[1]);
+        cluster.ask(leader, meta, Request::RemovePeer { peer: cluster.peers[removed.0] });
+        cluster.wait("it is moved", second * 5, |it| {
+            it.is_leaving(removed, consumer, it.processes[survivor.0].node.as_deref())
+        });
+        if restarts {
+            cluster.crash(removed);
+            cluster.restart(removed);
+        }
+        let node = cluster.processes[survivor.0].node.take().unwrap();
+        cluster.note_rescue(survivor, &node, consumer);
+        assert_eq!(cluster.violations().iter().any(|it| it.rule == CONSENT), !restarts);
+    }
 }
