@@ -17,6 +17,7 @@ pub(crate) mod assigned;
 mod charges;
 pub(crate) mod consumer;
 pub(crate) mod control;
+mod departure;
 mod disk_repair;
 mod events;
 mod flushes;

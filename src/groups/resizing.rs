@@ -1,7 +1,7 @@
 //! Moves a group's membership to the target that the meta group assigned.
 //!
-//! The group's own leader makes one change at a time. It removes no member before all new ones are
-//! added, nor while the remaining members are missing records, messages or applied state. Only then
+//! The group's own leader makes one change at a time. It removes no running member before all new ones
+//! are added, and none while the remaining members are missing records, messages or applied state. Only then
 //! does it report to the meta group, whose committed entry closes and erases the removed replicas.
 //! A replica that is still needed is therefore kept, however often servers restart in between.
 //!
@@ -11,6 +11,7 @@
 use alloc::vec::Vec;
 
 use super::Groups;
+use super::departure::Departures;
 use super::group::{Group, StateMachine};
 use super::recovery::facts;
 use super::retirement::Retirement;
@@ -50,7 +51,7 @@ enum Step {
     None,
     /// This change was begun. If it fails, the next one begins no earlier than this time.
     Change(Change, Time),
-    /// A remaining member is missing data. Check again at this time.
+    /// A remaining member is missing data, or one that has left the cluster still runs. Check again at this time.
     Wait(Time),
     /// Two of the three servers retire. Take the next step at this time.
     Retire(Time),
@@ -264,8 +265,12 @@ impl Group {
         let keeps_up =
             |peer| self.raft.keeps_up(context, peer) && context.pace.fitness.is_responsive(peer);
         let keeps_others_out = |peer| self.raft.keeps_others_out(context, peer);
-        let is_blocked =
-            || members.iter().any(|peer| wanted.can_go_first(peer, members, keeps_others_out));
+        let departures = Departures::of(&self.raft, context);
+        let departed = departures.removable();
+        let is_blocked = || {
+            departed.is_some()
+                || members.iter().any(|peer| wanted.can_go_first(peer, members, keeps_others_out))
+        };
         match wanted.step {
             Step::Change(Change::Add(_), _) if is_blocked() => {}
             Step::Change(change, retry_at) => match self.raft.state_of(change) {
@@ -281,9 +286,15 @@ impl Group {
             Step::Wait(retry_at) | Step::Report(retry_at) if now < retry_at => return false,
             _ => {}
         }
-        let change = wanted.next_change(members, me, keeps_up, keeps_others_out, can_join);
+        let change = match departed {
+            Some(peer) => Some(Change::Remove(peer)),
+            None => wanted.next_change(members, me, keeps_up, keeps_others_out, can_join),
+        };
         if change.is_none() && !wanted.must_report(&self.raft) && !has_lost_update {
-            wanted.step = Step::None;
+            wanted.step = match departures.are_expected() {
+                true => Step::Wait(now + context.timers.heartbeat),
+                false => Step::None,
+            };
             return false;
         }
         let drops_any = wanted.drops_any();
@@ -296,7 +307,16 @@ impl Group {
             _ => true,
         };
         let has_all = |peer| self.raft.has_last_change(peer) && has_messages(peer);
-        let safe = wanted.is_safe(change, members, keeps_up, has_all, keeps_others_out);
+        let safe = match departed {
+            Some(_) => {
+                members.iter().filter(|it| keeps_up(*it) && has_all(*it)).count()
+                    >= members.quorum()
+            }
+            None => {
+                !departures.leave_no_quorum()
+                    && wanted.is_safe(change, members, keeps_up, has_all, keeps_others_out)
+            }
+        };
         inject_bug!(context.limits, GoneBeforeCaughtUp, safe = true);
         if !safe {
             wanted.step = Step::Wait(now + context.timers.heartbeat);

@@ -68,15 +68,23 @@ impl Retirement {
     }
 }
 
-/// Whether a survivor still needs this server to commit its removal of the other retired member.
+/// Whether a survivor still needs this server to commit its removal of the other member, which has retired
+/// or [departed](super::departure).
 pub(crate) fn is_needed(groups: &Groups) -> bool {
+    let Groups { pace, me, .. } = groups;
     groups.slots.iter().any(|Group { raft, wanted, .. }| {
-        let retirement =
-            wanted.as_ref().and_then(|it| Retirement::of(raft, &it.members, &groups.pace));
-        retirement.is_some_and(|Retirement { survivor }| {
-            survivor != groups.me
-                && groups.pace.fitness.is_responsive(survivor)
-                && raft.membership().at(raft.log().commit()).size() == 3
-        })
+        let committed = raft.membership().at(raft.log().commit());
+        let Some(wanted) = wanted.as_ref().filter(|_| committed.size() == 3) else { return false };
+        let survives = |peer| peer != *me && pace.fitness.is_responsive(peer);
+        match Retirement::of(raft, &wanted.members, pace) {
+            Some(Retirement { survivor }) => survives(survivor),
+            None => {
+                committed.contains(me)
+                    && committed
+                        .iter()
+                        .any(|it| pace.cluster.has_left(it) && !pace.fitness.is_responsive(it))
+                    && committed.iter().any(survives)
+            }
+        }
     })
 }

@@ -42,6 +42,7 @@ impl View {
         let has_learned = facts.knows_assignments && !groups.pace.cluster.knows_assignments;
         let has_rollback = facts.last_rollback() > groups.pace.cluster.last_rollback();
         let may_list = facts.keeps_generations && !groups.pace.cluster.keeps_generations;
+        let has_new_members = facts.meta_members != groups.pace.cluster.meta_members;
         (groups.peers, groups.pace.cluster, groups.pace.outdated) = (peers, facts, outdated);
         if may_list && groups.siblings.is_home() {
             recovery::Copies::refresh(groups);
@@ -64,6 +65,13 @@ impl View {
                     let has_member = group.raft.others().iter().any(|it| members.contains(it));
                     group.raft.set_observer(context, has_left && has_member);
                 });
+            }
+        }
+        if has_new_members {
+            let is_removed = |peer: &_| groups.pace.cluster.has_left(*peer);
+            for id in groups.select(|it| it.raft.leads() && it.raft.others().iter().any(is_removed))
+            {
+                groups.with(id, |_, _| {});
             }
         }
         if has_learned {

@@ -110,7 +110,10 @@ fn outlives_removed_servers(facts: &Facts<'_>, found: &Findings<'_>) -> bool {
     let view = facts.view_of_members(found.replicas);
     let mut missing = view.electorate();
     missing.retain(|peer| !found.replicas.contains_key(peer));
-    let Some(target) = view.target.filter(|_| !missing.is_empty()) else { return false };
+    let Some(target) = view.target else { return false };
+    if missing.is_empty() {
+        return outlives_impaired_partner(facts, found);
+    }
     let is_moved_consumer =
         facts.kind == Kind::Consumer && !target.iter().any(|peer| missing.contains(peer));
     missing.iter().all(|peer| facts.cluster.has_left(*peer))
@@ -118,6 +121,16 @@ fn outlives_removed_servers(facts: &Facts<'_>, found: &Findings<'_>) -> bool {
         && (facts.policy.in_memory && !facts.may_be_outdated()
             || is_moved_consumer
             || loses_nothing(facts, found))
+}
+
+/// Whether the other member of a pair has left the cluster, and responds without its records. That must
+/// be no worse than its silence.
+fn outlives_impaired_partner(facts: &Facts<'_>, found: &Findings<'_>) -> bool {
+    let [partner] = facts.disk.others else { return false };
+    let adds_nothing = |it: &Replica| it.has_lost() && it.commit <= facts.disk.last_index;
+    facts.cluster.has_left(*partner)
+        && found.replicas.get(partner).is_some_and(adds_nothing)
+        && loses_nothing(facts, found)
 }
 
 /// Whether this replica has every committed record, provided that the missing servers have left.

@@ -180,6 +180,7 @@ impl<'a> Facts<'a> {
             replicas,
             servers: self.assignment.map_or(&[], |it| it.servers),
             target: self.assignment.map(|it| it.target),
+            meta_members: &self.cluster.meta_members,
             in_memory: self.policy.in_memory,
             led: self.assignment.and_then(|it| it.led),
         }

@@ -17,6 +17,8 @@ pub(crate) struct View<'a> {
     pub(crate) servers: &'a [PeerId],
     /// The members that the meta group wants; `None` for a configured group.
     pub(crate) target: Option<&'a [PeerId]>,
+    /// The members of the meta group; empty if they are unknown.
+    pub(crate) meta_members: &'a [PeerId],
     pub(crate) in_memory: bool,
     /// The last term in which the local replica is known to have led.
     pub(crate) led: Option<Term>,
@@ -55,7 +57,7 @@ impl Replica {
     }
 
     /// Whether it may have lost votes or acknowledged records.
-    const fn has_lost(&self) -> bool {
+    pub(super) const fn has_lost(&self) -> bool {
         self.is_displaced()
             || matches!(
                 self.condition,
@@ -180,7 +182,11 @@ impl View<'_> {
         // The lost logs may have held one more change of members.
         let may_be_added = |(peer, _)| !is_witness(&peer) && !members.contains(&peer);
         let may_be_removed = |peer: &PeerId| {
-            is_witness(peer) && self.target.is_some_and(|target| !target.contains(peer))
+            let has_left = !self.meta_members.is_empty() && !self.meta_members.contains(peer);
+            // A leader removes a wanted member that has left the cluster, unless it is one of two.
+            let may_go =
+                |target: &[PeerId]| !target.contains(peer) || has_left && members.len() > 2;
+            is_witness(peer) && self.target.is_some_and(may_go)
         };
         let (size, lost_now) = (members.len(), lost(members));
         let may_have_changed = self.existing().any(may_be_added)
@@ -339,7 +345,15 @@ mod tests {
         let present = peers.iter().zip(servers.chars()).filter(|(_, state)| *state != '-');
         let replicas = &present.map(|(peer, state)| (*peer, replica(state))).collect();
         let target = Some(&peers[peers.len() - wanted..]);
-        let view = View { me: peers[0], replicas, servers: &peers, target, in_memory, led: None };
+        let view = View {
+            me: peers[0],
+            replicas,
+            servers: &peers,
+            target,
+            in_memory,
+            led: None,
+            meta_members: &[],
+        };
         let verdict = view.judge().expect("no leader is known");
         let longest = replicas.values().map(|it| it.last_index).max();
         assert_eq!(Some(replicas[&verdict.survivor].last_index), longest);
@@ -376,8 +390,15 @@ mod tests {
 
     fn judge_pair(replicas: [Replica; 2]) -> Verdict {
         let (servers, replicas) = (&pair(), &pair().into_iter().zip(replicas).collect());
-        let view =
-            View { me: servers[0], replicas, servers, target: None, in_memory: false, led: None };
+        let view = View {
+            me: servers[0],
+            replicas,
+            servers,
+            target: None,
+            in_memory: false,
+            led: None,
+            meta_members: &[],
+        };
         view.judge().expect("no leader is known")
     }
 
@@ -463,6 +484,7 @@ mod tests {
                 target: None,
                 in_memory: false,
                 led: None,
+                meta_members: &[],
             };
             assert!(matches!(view.judge().unwrap().remedy, Some(Remedy::Elect(..))));
         }

@@ -1,6 +1,6 @@
 //! Servers that are removed or retired in a row, or two at once, strand no group.
 
-use jetwake::event::Event;
+use jetwake::event::{Event, Request};
 use jetwake::options::Options;
 use jetwake::time::Duration;
 use serde_json::json;
@@ -116,12 +116,84 @@ fn retire(servers: &mut Servers, which: &[usize]) {
         // The survivor first waits for three heartbeats.
         assert!(servers.wait_within(SECOND * 6, |it| !it.node(at).is_needed()));
         servers.handle(at, Event::Stopping);
-        servers.stop(at);
-        for other in servers.others(at) {
-            if servers.servers[other].node.is_some() {
-                servers.handle(other, Event::Disconnected(servers.peer(at)));
-            }
+        kill(servers, at);
+    }
+}
+
+/// Stops a server, and closes its connections.
+fn kill(servers: &mut Servers, at: usize) {
+    servers.stop(at);
+    for other in servers.others(at) {
+        if servers.servers[other].node.is_some() {
+            servers.handle(other, Event::Disconnected(servers.peer(at)));
         }
+    }
+}
+
+#[test]
+fn a_stream_outlives_two_servers_that_are_each_retired_and_then_removed() {
+    for (survivor, pause) in (0..3).flat_map(|at| [(at, 0), (at, 3)]) {
+        let mut servers = cluster(5, 3);
+        let mut leaving = servers.hosts("S");
+        leaving.remove(survivor);
+        for &at in &leaving {
+            retire(&mut servers, &[at]);
+            remove(&mut servers, at);
+            servers.wait(SECOND * pause);
+        }
+        await_move(&mut servers, &leaving, 3);
+    }
+}
+
+#[test]
+fn a_removed_server_without_a_replacement_is_no_member_while_it_is_down() {
+    for stops_first in [true, false] {
+        let mut servers = cluster(5, 5);
+        for at in [4, 3] {
+            if stops_first {
+                kill(&mut servers, at);
+            } else {
+                remove(&mut servers, at);
+            }
+            servers.wait(SECOND * 30);
+            if stops_first {
+                remove(&mut servers, at);
+            } else {
+                kill(&mut servers, at);
+            }
+            servers.wait(SECOND * 15);
+            assert_eq!(servers.members_of_stream("S"), Some(at));
+        }
+        // An emptied member needs the term of every other.
+        kill(&mut servers, 2);
+        servers.lose_disk(2);
+        servers.start(2);
+        servers.wait_for("its recovery", |it| it.stored(2, "S") == Some(1) && it.healthy(2));
+        for at in [3, 4] {
+            servers.start(at);
+            let request = Request::AddPeer { peer: servers.peer(at) };
+            let leader = servers.await_leader();
+            servers.ask(leader, META, request);
+            servers.wait(SECOND * 15);
+        }
+        await_move(&mut servers, &[], 5);
+    }
+}
+
+#[test]
+fn a_pair_outlives_a_removed_server_that_has_lost_its_disk() {
+    for (has_led, returns) in [(true, true), (false, true), (true, false), (false, false)] {
+        let mut servers = cluster(4, 2);
+        let lost =
+            if has_led { servers.stream_leader("S").unwrap() } else { servers.follower("S") };
+        kill(&mut servers, lost);
+        servers.lose_disk(lost);
+        remove(&mut servers, lost);
+        if returns {
+            servers.start(lost);
+        }
+        await_move(&mut servers, &[lost], 2);
+        assert!(servers.set_aside.iter().all(|at| *at == lost), "{:?}", servers.set_aside);
     }
 }
 
