@@ -25,6 +25,7 @@ use crate::ids::{PeerId, WriteId};
 use crate::internal::cluster_facts::Rollback;
 use crate::random::Random;
 use crate::recovery::lineage::Lineage;
+use crate::recovery::rollback::is_former_majority;
 use crate::subject::Subject;
 use crate::time::{Duration, Time};
 use crate::wire::control::generation::{
@@ -69,6 +70,8 @@ pub(crate) struct Generations {
     swept: u64,
     /// See [`Record::cut_off`].
     cut_off: Option<Time>,
+    /// See [`Record::members`].
+    members: Vec<PeerId>,
     /// Whether the meta group's replica was forked at the last tick.
     is_meta_forked: bool,
     /// The messages that may pass now. The node empties this within the same event.
@@ -104,7 +107,7 @@ impl Generations {
     /// Starts from the stored record. One that cannot be read counts as missing.
     pub(super) fn start(host: &mut MetaHost, stored: &[u8]) -> Self {
         let Groups { config, now, me, out, pace, .. } = &mut host.groups;
-        let Record { own, peers, pending, cut_off, meta_forked_at } =
+        let Record { own, peers, pending, cut_off, meta_forked_at, members } =
             Record::decode(stored).unwrap_or_default();
         pace.cluster.keeps_generations = true;
         pace.cluster.was_cut_off = cut_off;
@@ -128,6 +131,7 @@ impl Generations {
             raised: 0,
             swept: 0,
             cut_off,
+            members,
             is_meta_forked: false,
             released: VecDeque::new(),
         };
@@ -260,7 +264,7 @@ impl Generations {
         if !groups.admit_size(NO_GROUP, message) {
             return;
         }
-        let Some(Comparison { sender, own, yours, partners, others, is_request }) =
+        let Some(Comparison { sender, own, yours, partners, others, is_request, members }) =
             Comparison::decode(payload)
         else {
             let why = format!("{}: expected a message that this version knows", self.subject);
@@ -274,11 +278,13 @@ impl Generations {
         let accuses = self.own.lineage(&yours) != Lineage::Continues;
         self.peers.get_mut(&sender).into_iter().for_each(|it| it.has_accused |= accuses);
         if self.own.explains(&yours).is_none() {
-            self.accept_rollback(host, sender, &yours, last_write);
+            self.accept_rollback(host, sender, &yours, &members, last_write);
         }
-        let is_accepted = self.check_peer(host, sender, own, partners);
+        let origin = self.check_peer(host, sender, own, partners.clone());
+        let is_accepted = origin.is_some();
         if is_accepted && !accuses {
-            self.check_others(host, sender, &others);
+            let yielding = if origin == Some(Origin::Abandoned) { &partners[..] } else { &[] };
+            self.check_others(host, sender, &others, yielding);
         }
         if is_request {
             self.send(&mut host.groups, sender, false);
@@ -297,12 +303,14 @@ impl Generations {
         }
     }
 
-    /// Records that a `witness` has known a state of this disk that its history lacks.
+    /// Records that a `witness` has known a state of this disk that its history lacks. `members` are those of
+    /// the meta group, as the witness knows them.
     fn accept_rollback(
         &mut self,
         host: &mut MetaHost,
         witness: PeerId,
         known: &History,
+        members: &[PeerId],
         last_write: WriteId,
     ) {
         // The witness's gate stays closed until the new history is announced.
@@ -334,7 +342,9 @@ impl Generations {
             .is_some_and(|it| matches!(it.origin, Origin::RolledBack | Origin::Abandoned));
         let acted = acted.filter(|_| !was_told);
         let partners = self.mark_partners(acted.map(|it| it.min(self.run)), witness);
+        let is_involved = |it| it == host.groups.me || partners.contains(&it);
         let origin = match partners.is_empty() {
+            false if is_former_majority(is_involved, &self.members, members) => Origin::Abandoned,
             false => Origin::Forked,
             true if is_abandoned => Origin::Abandoned,
             true => Origin::RolledBack,
@@ -382,16 +392,17 @@ impl Generations {
         self.peers.iter().filter(|(_, it)| it.known.is_partner).map(|(id, _)| *id).collect()
     }
 
-    /// Takes a peer's history, unless that peer has yet to learn of its rollback. Returns whether it did.
+    /// Takes a peer's history, unless that peer has yet to learn of its rollback. Returns the origin
+    /// of its difference from the known one.
     fn check_peer(
         &mut self,
         host: &mut MetaHost,
         id: PeerId,
         history: History,
         partners: Vec<PeerId>,
-    ) -> bool {
-        let Some(peer) = self.peer(&host.groups, id) else { return false };
-        let Some(origin) = history.explains(&peer.known.history) else { return false };
+    ) -> Option<Origin> {
+        let peer = self.peer(&host.groups, id)?;
+        let origin = history.explains(&peer.known.history)?;
         if origin != Origin::Latest {
             // The held messages are from before the peer knew of its rollback.
             peer.gate = Some(Gate::discarding());
@@ -408,19 +419,27 @@ impl Generations {
         if origin == Origin::Forked && !is_handled {
             self.raise(host, self.rollback(id, origin, partners));
         }
-        true
+        Some(origin)
     }
 
     /// Finds the restored servers that a peer has heard without knowing better. It may have a forked log
-    /// from them, and they may be out of this server's reach.
-    fn check_others(&mut self, host: &mut MetaHost, partner: PeerId, others: &[(PeerId, History)]) {
+    /// from them, and they may be out of this server's reach. What it did with the `yielding` ones is given up.
+    fn check_others(
+        &mut self,
+        host: &mut MetaHost,
+        partner: PeerId,
+        others: &[(PeerId, History)],
+        yielding: &[PeerId],
+    ) {
         for (id, history) in others {
             if let Some(Peer { known, .. }) = self.peers.get_mut(id)
                 && let Some(fork) = history.fork_from(&known.history)
                 && known.shown_fork.replace(fork) != Some(fork)
             {
                 self.is_dirty = true;
-                self.raise(host, self.rollback(*id, Origin::Forked, Vec::from([partner])));
+                if !yielding.contains(id) {
+                    self.raise(host, self.rollback(*id, Origin::Forked, Vec::from([partner])));
+                }
             }
         }
     }
@@ -476,8 +495,10 @@ impl Generations {
         let others = self.peers.iter().filter(|(id, _)| is_new && **id != to);
         let others = others.map(|(id, it)| (*id, it.known.history.end(SHOWN_RUNS))).collect();
         let partners = self.partners();
+        let members = self.members.clone();
         let payload =
-            Comparison { sender: groups.me, own, yours, partners, others, is_request }.to_bytes();
+            Comparison { sender: groups.me, own, yours, partners, others, is_request, members }
+                .to_bytes();
         let subject = Comparison::subject(to);
         let to = Destination::Peers([to].into());
         groups.out.push(Command::Send { to, subject, reply: None, payload });
@@ -524,9 +545,18 @@ impl Generations {
         self.is_meta_forked = is_forked;
     }
 
+    /// Keeps the meta group's members for the comparisons at the next start, which precede its election.
+    fn note_members(&mut self, members: &[PeerId]) {
+        if (1..=MAX_PEERS).contains(&members.len()) && members != self.members {
+            self.members = members.to_vec();
+            self.is_dirty = true;
+        }
+    }
+
     /// Ends the rollbacks that all replicas have responded to, and stores the record if that is due.
     pub(super) fn tick(&mut self, host: &mut MetaHost, shard: ShardStatus, last_write: WriteId) {
         self.note_meta_fork(host);
+        self.note_members(&host.groups.pace.cluster.meta_members);
         let raised = self.raised;
         let is_reviewed = |groups: &Groups| shard.reviewed.min(reviewed_through(groups)) == raised;
         if self.swept < raised && is_reviewed(&host.groups) {
@@ -553,6 +583,7 @@ impl Generations {
             pending: self.pending.clone().into_iter().collect(),
             cut_off: self.cut_off,
             meta_forked_at: groups.pace.cluster.meta_forked_at,
+            members: self.members.clone(),
         };
         groups.out.push(Command::StoreGenerations(record.to_bytes()));
         self.storing = Some(record.own);

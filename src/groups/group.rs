@@ -351,6 +351,9 @@ impl Group {
             self.handle_announcement(context, from, sender, payload);
             return Effect::Any;
         }
+        if recovery::rollback::is_suspended(self, &context.pace.cluster) {
+            return Effect::Any;
+        }
         let StateMachine::Stream(stream) = &mut self.machine else {
             self.raft.handle_message(context, from, subject, reply, payload);
             return Effect::Any;

@@ -45,6 +45,36 @@ pub(crate) fn after_rollback(
     }
 }
 
+/// Whether a replica that [`after_rollback`] leaves intact must first learn its current assignment. It
+/// has a quorum of the members in its log, but the rest of the cluster may have changed those.
+pub(crate) fn needs_assignment(facts: &Facts<'_>, rollback: &Rollback) -> bool {
+    rollback.server == facts.me
+        && facts.assignment.is_some()
+        && facts.disk.has_records
+        && !facts.policy.in_memory
+        && !facts.cluster.knows_assignments
+        && is_minority(facts, rollback)
+}
+
+/// Whether a restored server and its partners are a majority of the meta group only by their `own`
+/// members, and not by those that a witness has `known`. They have then run a second cluster.
+pub(crate) fn is_former_majority(
+    is_involved: impl Fn(PeerId) -> bool,
+    own: &[PeerId],
+    known: &[PeerId],
+) -> bool {
+    is_majority_of(own, &is_involved) && !known.is_empty() && !is_majority_of(known, &is_involved)
+}
+
+fn is_majority_of(members: &[PeerId], counts: impl Fn(PeerId) -> bool) -> bool {
+    members.iter().filter(|it| counts(**it)).count() * 2 > members.len()
+}
+
+/// Whether the restored server and its partners are at most half of the known servers.
+const fn is_minority(facts: &Facts<'_>, rollback: &Rollback) -> bool {
+    (rollback.partners.len() + 1) * 2 <= facts.cluster.servers.len() + 1
+}
+
 /// Whether the replicas without an assignment may be forked. They are closed, and so cannot decide.
 pub(crate) const fn taints_unassigned(rollback: &Rollback) -> bool {
     matches!(rollback.origin, Origin::Forked | Origin::Abandoned)
@@ -63,14 +93,21 @@ fn after_own_rollback(
     if rollback.origin == Origin::RolledBack || !has_quorum(facts, rollback) {
         return Some(Taint::RolledBack);
     }
-    let is_minority = (rollback.partners.len() + 1) * 2 <= facts.cluster.servers.len() + 1;
+    let is_minority = is_minority(facts, rollback);
     if is_minority && Incarnation::of(disk.term) > Incarnation::default() {
         // Copies may have been rescued beside a live majority.
         return Some(Taint::Forked);
     }
     // What it has helped to commit since the rollback must stay.
     let is_unused = rollback.is_of_this_run && leadership == Leadership::NoneYet;
-    is_unused.then_some(Taint::RolledBack)
+    if is_unused {
+        return Some(Taint::RolledBack);
+    }
+    // The group has grown or moved since, so it has a quorum without these servers.
+    let assignment = facts.assignment.filter(|_| is_minority && facts.cluster.knows_assignments);
+    let is_outnumbered =
+        assignment.is_some_and(|it| !is_majority_of(it.target, |at| rollback.involves(at)));
+    is_outnumbered.then_some(Taint::Forked)
 }
 
 /// Whether the restored server and its partners are a quorum of the members, or may have been one.

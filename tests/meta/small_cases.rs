@@ -79,6 +79,8 @@ struct Watch {
     loses_catchups: bool,
     /// Two servers that do not reach each other.
     cut: Option<[usize; 2]>,
+    /// The servers that reach only each other.
+    island: Vec<usize>,
     faulty: usize,
     /// Changes the events of that server, until a group is set aside or its store is repaired.
     fault: Option<fn(Event) -> Event>,
@@ -139,7 +141,9 @@ impl Hooks for Watch {
     }
 
     fn route(servers: &mut Servers, from: usize, to: usize, mut event: Event) {
-        if servers.cut.is_some_and(|cut| cut == [from, to] || cut == [to, from]) {
+        if servers.cut.is_some_and(|cut| cut == [from, to] || cut == [to, from])
+            || servers.island.contains(&from) != servers.island.contains(&to)
+        {
             return;
         }
         if let Some(fault) = servers.fault.filter(|_| to == servers.faulty) {

@@ -254,7 +254,8 @@ impl Census {
         let is_unasked = |it: &PeerId| !group.has(*it) && !self.replicas.contains_key(it);
         let is_starting = !group.info.had_leader && now.since(self.led_at) < timers.heartbeat * 2;
         let waits = is_starting && assigned.any(is_unasked)
-            || now < self.verify_until && self.informant.is_some_and(|it| !self.has_responded(it));
+            || now < self.verify_until && self.informant.is_some_and(|it| !self.has_responded(it))
+            || super::rollback::is_suspended(group, &context.pace.cluster);
         group.raft.await_census(context, waits);
         let raft = &group.raft;
         let quick = timers.heartbeat / QUICK_ROUNDS;

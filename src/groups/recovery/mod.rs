@@ -158,8 +158,12 @@ pub(super) fn settle(group: &mut Group, context: &mut Context<'_>) -> bool {
 
 /// Wakes the groups that have waited until this server knows its assignments.
 pub(super) fn assignments_known(groups: &mut Groups) {
-    let is_overtaken = |it: &Group| facts(it, &groups.pace.cluster).is_overtaken();
-    for id in groups.select(|it| it.wanted.is_some() && !it.raft.is_intact() || is_overtaken(it)) {
+    let has_waited = |group: &Group| {
+        let facts = facts(group, &groups.pace.cluster);
+        group.wanted.is_some() && (!group.raft.is_intact() || facts.disk.owes_review)
+            || facts.is_overtaken()
+    };
+    for id in groups.select(has_waited) {
         groups.with(id, |_, _| {});
     }
     Superseded::report_unassigned(groups);

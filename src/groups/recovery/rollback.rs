@@ -11,19 +11,32 @@ use crate::event::{Damage, Impairment};
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::ids::GroupName;
+use crate::internal::cluster_facts::{ClusterFacts, Rollback};
 use crate::raft::LostState;
-use crate::recovery::rollback::{Leadership, Taint, after_rollback, taints_unassigned};
+use crate::recovery::rollback::{
+    Leadership, Taint, after_rollback, needs_assignment, taints_unassigned,
+};
 
-/// Responds to the next rollback, before the replica applies a record. Returns whether there was one.
+/// The next rollback, if the replica is able to respond to one.
+fn next<'a>(group: &Group, cluster: &'a ClusterFacts) -> Option<&'a Rollback> {
+    let rollback = cluster.rollbacks.iter().find(|it| it.number > group.reviewed)?;
+    let raft = &group.raft;
+    let is_busy = raft.stands_aside() || raft.is_opening() || raft.is_survivor();
+    (raft.policy.takes_census && !is_busy).then_some(rollback)
+}
+
+/// Whether the replica's response waits for its assignment. Meanwhile it takes no message of its group,
+/// and does not campaign.
+pub(in crate::groups) fn is_suspended(group: &Group, cluster: &ClusterFacts) -> bool {
+    next(group, cluster).is_some_and(|it| needs_assignment(&facts(group, cluster), it))
+}
+
+/// Responds to the next rollback, before the replica applies a record. Returns whether the group must
+/// settle again.
 pub(in crate::groups) fn review(group: &mut Group, context: &mut Context<'_>) -> bool {
     let cluster = &context.pace.cluster;
-    let Some(rollback) = cluster.rollbacks.iter().find(|it| it.number > group.reviewed) else {
-        return false;
-    };
+    let Some(rollback) = next(group, cluster) else { return false };
     let raft = &group.raft;
-    if !raft.policy.takes_census || raft.stands_aside() || raft.is_opening() || raft.is_survivor() {
-        return false;
-    }
     // A leader may not have noticed yet that it has lost its quorum.
     let supports = |it: &&_| !rollback.distrusts(**it) && raft.keeps_up(context, **it);
     let has_quorum = raft.others().iter().filter(supports).count() + 1 >= raft.members().quorum();
@@ -32,9 +45,18 @@ pub(in crate::groups) fn review(group: &mut Group, context: &mut Context<'_>) ->
         None if group.info.had_leader => Leadership::Lost,
         None => Leadership::NoneYet,
     };
+    let taint = after_rollback(&facts(group, cluster), leadership, rollback);
+    if taint.is_none() && is_suspended(group, cluster) {
+        let has_leader = raft.leader().is_some();
+        if has_leader {
+            group.raft.wake(context);
+            group.raft.transfer(context, None);
+        }
+        return has_leader;
+    }
     group.reviewed = rollback.number;
     inject_bug!(context.limits, RollbackIgnored, { return true });
-    let file = match after_rollback(&facts(group, cluster), leadership, rollback) {
+    let file = match taint {
         Some(Taint::RolledBack) => Impairment::ROLLED_BACK,
         Some(Taint::Forked) => Impairment::FORKED,
         None => return true,

@@ -43,3 +43,81 @@ fn a_forked_replica_repairs_no_other() {
     servers.converge().and_then(|()| servers.keeps(&servers.acked)).unwrap();
     assert!(servers.fault.is_none());
 }
+
+/// How restored servers that have run by themselves meet the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Meeting {
+    Reconnected,
+    Restarted,
+    OthersRestarted,
+}
+
+/// Five servers with a stream on all, and their disks from when it had three replicas.
+fn grown(founders: usize) -> (Servers, Vec<(usize, MemoryDisk)>) {
+    let mut servers = Servers::of_shape(Shape::Assigned, 5);
+    servers.servers.iter_mut().for_each(|it| it.config.groups[0].members.truncate(founders));
+    (0..founders).for_each(|at| servers.start(at));
+    servers.wait(SECOND * 15);
+    servers.create(3);
+    servers.serve().unwrap();
+    let hosts = (0..founders).filter(|at| servers.stream(*at).is_some());
+    let snapshots = hosts.map(|at| (at, servers.servers[at].disk.clone())).collect();
+    for at in founders..5 {
+        servers.start(at);
+        let leader = (0..founders).find(|at| servers.leads(*at, META)).unwrap();
+        servers.ask(leader, META, Request::AddPeer { peer: servers.peer(at) });
+        servers.wait(SECOND * 10);
+    }
+    servers.update(json!({ "num_replicas": 5 }));
+    servers.converge().and_then(|()| servers.serve()).unwrap();
+    (servers, snapshots)
+}
+
+/// Restores two of the former three members, which elect leaders out of the others' reach.
+fn former_majority_yields(founders: usize) {
+    use Meeting::{OthersRestarted, Reconnected, Restarted};
+    for meeting in [Reconnected, Restarted, OthersRestarted] {
+        let (mut servers, mut snapshots) = grown(founders);
+        snapshots.truncate(2);
+        let restored: Vec<_> = snapshots.iter().map(|(at, _)| *at).collect();
+        restored.iter().for_each(|at| servers.stop(*at));
+        let live = servers.running();
+        servers.serve().unwrap();
+        servers.island.clone_from(&restored);
+        snapshots.into_iter().for_each(|(at, disk)| _ = servers.exchange(at, disk));
+        // Their terms overtake those of the live servers.
+        for _ in 0..3 {
+            restored.iter().for_each(|at| servers.stop(*at));
+            restored.iter().for_each(|at| servers.start(*at));
+            servers.wait(SECOND * 15);
+        }
+        assert!(restored.iter().any(|at| servers.leads(*at, servers.stream(*at).unwrap())));
+
+        servers.island.clear();
+        if meeting == Reconnected {
+            for (&one, &other) in live.iter().flat_map(|it| restored.iter().map(move |at| (it, at)))
+            {
+                servers.queue(one, Event::Connected(servers.peer(other)));
+                servers.queue(other, Event::Connected(servers.peer(one)));
+            }
+        } else {
+            let restarted = if meeting == Restarted { &restored } else { &live };
+            restarted.iter().for_each(|at| servers.stop(*at));
+            restarted.iter().for_each(|at| servers.start(*at));
+        }
+        let result = servers.converge().and_then(|()| servers.keeps(&servers.acked));
+        assert_eq!(result, Ok(()), "{meeting:?}");
+        assert!(!servers.has_rescued, "{meeting:?}");
+        assert!(servers.copies.iter().all(|(at, ..)| restored.contains(at)), "{meeting:?}");
+    }
+}
+
+#[test]
+fn snapshots_from_before_a_cluster_grew_yield_to_its_majority() {
+    former_majority_yields(3);
+}
+
+#[test]
+fn snapshots_from_before_a_stream_grew_yield_to_its_majority() {
+    former_majority_yields(5);
+}

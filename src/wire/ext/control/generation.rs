@@ -48,7 +48,8 @@ pub(crate) enum Origin {
     RolledBack,
     /// An earlier one. The server may have helped to commit records before it learned that.
     Forked,
-    /// One that another copy of the disk has replaced since. The server learned that before it acted again.
+    /// One that another copy of the disk has replaced since, as the server learned before it acted again.
+    /// Or an earlier one, from which it has acted only among a former majority of the cluster.
     Abandoned,
 }
 
@@ -66,6 +67,8 @@ pub(crate) struct Comparison {
     pub(crate) others: Vec<(PeerId, History)>,
     /// Whether the recipient responds with its own message.
     pub(crate) is_request: bool,
+    /// The sender's [`Record::members`].
+    pub(crate) members: Vec<PeerId>,
 }
 
 /// What a server stores.
@@ -79,6 +82,8 @@ pub(crate) struct Record {
     pub(crate) cut_off: Option<Time>,
     /// The wall-clock time at which its replica of the meta group was last found to be forked.
     pub(crate) meta_forked_at: Option<Time>,
+    /// The committed members of the meta group when the server last followed its leader.
+    pub(crate) members: Vec<PeerId>,
 }
 
 /// What a server stores about one peer.
@@ -106,7 +111,7 @@ impl Comparison {
     pub(crate) fn decode(payload: &[u8]) -> Option<Self> {
         let fits = |it: &Self| {
             it.own.runs.len().max(it.yours.runs.len()) <= MAX_RUNS
-                && it.partners.len().max(it.others.len()) <= MAX_PEERS
+                && it.partners.len().max(it.others.len()).max(it.members.len()) <= MAX_PEERS
                 && it.others.iter().all(|(_, other)| other.runs.len() <= MAX_RUNS)
         };
         postcard::from_bytes(payload).ok().filter(fits)
@@ -145,8 +150,9 @@ mod tests {
             partners: vec![peer],
             others: vec![(peer, own.clone())],
             is_request: true,
+            members: vec![peer],
         };
-        let bytes = [&id, history, &[0, 0, 0, 1], &id, &[1], &id, history, &[1]].concat();
+        let bytes = [&id, history, &[0, 0, 0, 1], &id, &[1], &id, history, &[1, 1], &id].concat();
         assert_eq!(message.to_bytes(), bytes);
         assert_eq!(Comparison::decode(&bytes), Some(message));
 
@@ -163,9 +169,11 @@ mod tests {
             pending,
             cut_off: Some(Time::from_nanos(9)),
             meta_forked_at: Some(Time::from_nanos(4)),
+            members: vec![peer],
         };
         let bytes =
-            [&[1], history, &[1], &id, history, &[7, 1, 1, 8, 1], &id, &[1, 1, 9, 1, 4]].concat();
+            [&[1], history, &[1], &id, history, &[7, 1, 1, 8, 1], &id, &[1, 1, 9, 1, 4, 1], &id]
+                .concat();
         assert_eq!(record.to_bytes(), bytes);
         assert_eq!(Record::decode(&bytes), Some(record));
     }
