@@ -52,6 +52,8 @@ pub(crate) struct Group {
     /// See [`Event::CompactLog`](crate::event::Event::CompactLog).
     pub(super) compaction_requested: bool,
     pub(super) renewal: Renewal,
+    /// The bytes of messages that a consumer's dispatcher held after its last turn.
+    pub(crate) delivery_bytes: u64,
     pub(crate) info: PendingInfoRequests,
     /// When this replica began to open; zero for a configured group.
     pub(crate) created: Time,
@@ -193,6 +195,7 @@ impl Group {
             snapshot_tried: 0,
             compaction_requested: false,
             renewal: Renewal::Done,
+            delivery_bytes: 0,
             info,
             created: context.now,
             account: AccountNumber::default(),

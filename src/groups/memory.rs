@@ -14,15 +14,20 @@ use core::ops::{Add, Sub};
 use super::group::{Group, StateMachine};
 use crate::context::Context;
 use crate::ids::ByteCount;
-use crate::internal::allowances::Allowances;
+use crate::internal::allowances::{Allowances, Share};
 use crate::limits::Limits;
 use crate::raft::LogMemory;
+use crate::stream::open_batch_bytes;
 use crate::wire::StorageType;
 
 /// The divisors of the parts: logs with their buffers, the indexes of streams in files, and stream catchups.
 const LOGS: u64 = 8;
 const INDEXES: u64 = 8;
 const CATCHUPS: u64 = 16;
+/// The divisors of the messages that consumers have read, and of the atomic batches that are still open.
+const DELIVERIES: u64 = 16;
+const BATCHES: u64 = 8;
+const MIN_BATCHES: u64 = 1 << 20;
 /// The divisor of one load or read, of which every group may have one in flight.
 const LOAD: u64 = 1024;
 const MIN_LOAD: u64 = 64 << 10;
@@ -52,7 +57,8 @@ pub struct MemoryUse {
     pub streams: ByteCount,
     /// Log records that are cached or wait for the disk, and the logs of groups in memory.
     pub logs: ByteCount,
-    /// Changes of stores that wait for the disk, and clients' requests that are not answered.
+    /// Changes of stores that wait for the disk, clients' requests that are not answered, open atomic
+    /// batches, and the messages that consumers have read.
     pub buffers: ByteCount,
     /// The cache of recent messages, and an upper estimate of the indexes of streams in files.
     pub caches: ByteCount,
@@ -69,6 +75,8 @@ pub(crate) struct Held {
     pub(crate) logs: u64,
     pub(crate) stores: u64,
     pub(crate) catchups: u64,
+    pub(crate) deliveries: u64,
+    pub(crate) batches: u64,
     /// The indexes' rows in memory, and the streams that have enough messages to give rows up.
     rows: u64,
     large_streams: u64,
@@ -78,10 +86,12 @@ impl Held {
     fn of(group: &Group) -> Self {
         let LogMemory { records, catchups } = LogMemory::of(&group.raft);
         let logs = if group.in_memory { group.raft.log_bytes() } else { records };
-        let mut held = Self { logs, catchups, ..Self::default() };
+        let deliveries = if group.leading.is_some() { group.delivery_bytes } else { 0 };
+        let mut held = Self { logs, catchups, deliveries, ..Self::default() };
         let Some(stream) = group.stream() else { return held };
         let messages = stream.index().messages();
         held.stores = stream.contents.store.bytes();
+        held.batches = open_batch_bytes(stream);
         if stream.config().storage == StorageType::Memory {
             held.streams = stream.stored_bytes() + messages * MESSAGE_OVERHEAD;
         } else {
@@ -101,6 +111,8 @@ impl Held {
             logs: with(self.logs, other.logs),
             stores: with(self.stores, other.stores),
             catchups: with(self.catchups, other.catchups),
+            deliveries: with(self.deliveries, other.deliveries),
+            batches: with(self.batches, other.batches),
             rows: with(self.rows, other.rows),
             large_streams: with(self.large_streams, other.large_streams),
         }
@@ -220,6 +232,9 @@ impl Memory {
             small_records: configured.log_catchup_records(),
             spares_records: all.logs <= spare,
             resident_messages: rows.map(|rows| rows.max(MIN_ROWS)),
+            deliveries: free.map(|free| Share { used: all.deliveries, max: free / DELIVERIES }),
+            batches: free
+                .map(|free| Share { used: all.batches, max: (free / BATCHES).max(MIN_BATCHES) }),
             full: for_streams.filter(|max| all.streams > *max).map(|max| (all.streams, max)),
         }
     }

@@ -68,6 +68,10 @@ impl Groups {
         };
         let context = borrow_context!(self, group.account, self.stretch.of(group, &self.config));
         let result = step(group, stream, context)?;
+        if group.delivery_bytes != group.held.deliveries {
+            self.memory.update(group, self.pace.allowed, &self.config.limits);
+            review_memory!(self);
+        }
         if group.raft.has_to_flush(self.memory.limits(&self.config.limits)) {
             self.flushes.insert(id);
         }

@@ -18,6 +18,17 @@ pub(crate) struct Allowances {
     pub(crate) resident_messages: Option<u64>,
     /// The bytes of the streams in memory and their limit, while they exceed it.
     pub(crate) full: Option<(u64, u64)>,
+    /// The messages that consumers have read and not sent; `None` without a budget.
+    pub(crate) deliveries: Option<Share>,
+    /// The open atomic batches; `None` without a budget.
+    pub(crate) batches: Option<Share>,
+}
+
+/// The bytes that the whole node holds for one purpose, and their part of the budget.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Share {
+    pub(crate) used: u64,
+    pub(crate) max: u64,
 }
 
 impl Allowances {

@@ -287,7 +287,7 @@ impl MemoryUse {
         Self {
             streams: ByteCount::new(held.streams),
             logs: ByteCount::new(held.logs),
-            buffers: ByteCount::new(held.stores + backlog),
+            buffers: ByteCount::new(held.stores + held.batches + held.deliveries + backlog),
             caches: ByteCount::new(held.indexes() + recent),
             catchups: ByteCount::new(held.catchups + node.catchup_bytes()),
             ..node.pool.home.groups.memory.summary()

@@ -316,6 +316,11 @@ fn complete(config: &mut StreamConfig) {
     }
 }
 
+/// The bytes of the atomic batches that a stream's publishers are still sending.
+pub(crate) fn open_batch_bytes(stream: &Stream) -> u64 {
+    stream.leadership().map_or(0, |it| it.batches.bytes())
+}
+
 impl Stream {
     /// Creates a stream that waits for [`open`](Self::open). As in nats-server, a stream without
     /// subjects uses its name as its subject.

@@ -12,7 +12,7 @@ use jetwake_sim::Dice;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Hooks};
-use crate::rig::api;
+use crate::rig::{self, api};
 
 const MIB: u64 = 1 << 20;
 const SECOND: Duration = Duration::from_secs(1);
@@ -225,4 +225,66 @@ fn shards_share_one_index_of_the_subscriptions() {
         allocation_counter::measure(|| (0..3000).for_each(subscribe)).bytes_current
     });
     assert!(one > 300_000 && eight < one * 6 / 5, "{one} and {eight} bytes");
+}
+
+/// One server with NATS clients, and a budget of 16 MiB.
+fn serving_within_budget() -> rig::Servers {
+    let mut servers = rig::Servers::serving(1);
+    servers.servers[0].setup.as_mut().unwrap().memory_budget = Some(ByteCount::new(16 * MIB));
+    servers.restart_as_they_are();
+    servers.js_create(json!({ "name": "S", "allow_atomic": true }));
+    servers
+}
+
+#[test]
+fn consumers_of_large_messages_take_turns_within_the_budget() {
+    const CONSUMERS: usize = 40;
+    let fsync = Duration::from_millis(10);
+    let mut servers = serving_within_budget();
+    (0..3).for_each(|_| _ = rig::ok(servers.js_publish("S", &"x".repeat(256 << 10))));
+    (0..CONSUMERS).for_each(|it| _ = servers.js_consumer("S", &format!("C{it}"), json!({})));
+    servers.listen("in.*", "");
+    servers.write_times.insert(0, fsync);
+    for it in 0..CONSUMERS {
+        servers.client_queue(
+            &format!("$JS.API.CONSUMER.MSG.NEXT.S.C{it}"),
+            &format!("in.{it}"),
+            "",
+            "3",
+        );
+    }
+    let (mut delivered, mut peak) = (0, 0);
+    for _ in 0..90 {
+        servers.wait(fsync);
+        // Each delivery is held until its fsync ends.
+        let count = servers.received("in.*").len();
+        assert!(count <= 8, "{count} at once");
+        delivered += count;
+        peak = peak.max(MemoryUse::of(servers.node(0)).buffers.get());
+    }
+    assert_eq!(delivered, CONSUMERS * 3);
+    assert!((MIB / 2..2 * MIB).contains(&peak), "{peak}");
+    assert_eq!(MemoryUse::of(servers.node(0)).buffers.get(), 0);
+}
+
+#[test]
+fn large_atomic_batches_give_way_to_one_within_the_budget() {
+    let mut servers = serving_within_budget();
+    let mut send = |batch: usize, number: usize, size: usize| {
+        let commit = if number == 40 { "Nats-Batch-Commit: 1\r\n" } else { "" };
+        let header = format!(
+            "NATS/1.0\r\nNats-Batch-Id: {batch}\r\nNats-Batch-Sequence: {number}\r\n{commit}\r\n"
+        );
+        let response = servers.request("S", &header, &"x".repeat(size)).unwrap().payload;
+        let error = serde_json::from_slice(&response).ok().and_then(|it| rig::code(&it));
+        assert!(matches!(error, None | Some(10210)), "{error:?}");
+        error.is_none()
+    };
+    let mut open: Vec<_> = (0..10).collect();
+    for number in 1..=40 {
+        open.retain(|batch| send(*batch, number, 100 << 10));
+        assert!(send(100 + number, 1, 10), "a small batch");
+    }
+    assert_eq!(open.len(), 1);
+    assert_eq!(servers.stored(0, "S"), Some(40));
 }

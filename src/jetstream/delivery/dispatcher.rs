@@ -418,7 +418,7 @@ impl Dispatcher {
             self.skip_ahead(turn, index);
         } else if let Some(reader) = &mut self.reader
             && (stop == Stop::Reading || self.delivered.consumer != before.consumer)
-            && reader.read(turn, &self.acks.due, demand).is_err()
+            && reader.read(turn, &self.acks.due, demand, stop == Stop::Reading).is_err()
             && stop == Stop::Reading
         {
             return Stop::Searching;

@@ -21,6 +21,7 @@ mod outgoing;
 mod pacing;
 mod pulls;
 mod push;
+mod read_budget;
 mod reader;
 mod requests;
 mod reservations;
@@ -307,7 +308,9 @@ impl Delivery {
         id: GroupId,
     ) -> Vec<Task> {
         self.review_consumer(groups, link, transfers, id);
-        self.take_turn(groups, link, id, &mut Dispatcher::run).unwrap_or_default()
+        let tasks = self.take_turn(groups, link, id, &mut Dispatcher::run);
+        self.due.extend(self.shared.reads.pass_turn(groups.pace.allowed.deliveries, id));
+        tasks.unwrap_or_default()
     }
 
     /// Records what a dispatcher waits for after its run.
@@ -392,7 +395,7 @@ impl Delivery {
             filters.push(Bytes::from_static(b">"));
         }
         if (stream, &filters) != (dispatcher.stream, &dispatcher.filters) {
-            self.shared.buffered -= dispatcher.reader.take().map_or(0, |old| old.bytes());
+            self.shared.reads.held -= dispatcher.reader.take().map_or(0, |old| old.bytes());
             (dispatcher.starting, dispatcher.acks.keys) = (None, None);
         }
         if let Some(stream) = stream {
@@ -424,7 +427,8 @@ impl Delivery {
         self.unregister(id, &dispatcher);
         self.timers.set(id, None);
         self.stalled.remove(&id);
-        self.shared.buffered -= dispatcher.bytes();
+        self.shared.reads.remove(id, dispatcher.bytes());
+        self.due.extend(self.shared.reads.pass_turn(groups.pace.allowed.deliveries, id));
         groups.out.set_client_subscriptions(Route::Consumer(id), Vec::new());
         if dispatcher.push.is_some() {
             return;
@@ -484,7 +488,8 @@ impl Delivery {
                 dispatcher,
                 &mut Turn { id, context, consumer, raft, source, drained, link, shared },
             );
-            shared.buffered = shared.buffered - before + dispatcher.bytes();
+            shared.reads.held = shared.reads.held - before + dispatcher.bytes();
+            group.delivery_bytes = dispatcher.bytes();
             Some(core::mem::take(&mut shared.tasks))
         })
     }
@@ -492,7 +497,7 @@ impl Delivery {
     /// Checks the count of buffered bytes, and that the indexes have exactly the dispatchers.
     pub(super) fn check_invariants(&self) -> Result<(), String> {
         let all = || self.dispatchers.iter().map(|(id, dispatcher)| (*id, dispatcher));
-        check_sum("bytes of deliveries", self.shared.buffered, all().map(|(_, it)| it.bytes()))?;
+        check_sum("bytes of deliveries", self.shared.reads.held, all().map(|(_, it)| it.bytes()))?;
         let pushing = all().filter_map(|(id, it)| Some((it.push.as_ref()?.subject.clone(), id)));
         let watching: BTreeSet<_> = all().filter_map(|(id, it)| Some((it.stream?, id))).collect();
         let watches = self.watches.iter();

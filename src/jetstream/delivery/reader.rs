@@ -20,9 +20,7 @@ const MIN_READ: usize = 64;
 pub(super) const MAX_READ: usize = 4096;
 /// Maximum bytes of one read. The next read starts once less than this is buffered.
 const READ_BYTES: u64 = 2 << 20;
-/// While the node's consumers hold more bytes than this, each reads only [`SMALL_READ_BYTES`], and
-/// only when it has nothing left to send.
-const NODE_BYTES: u64 = 64 << 20;
+/// The same while memory is scarce.
 const SMALL_READ_BYTES: u64 = 32 << 10;
 /// The time for which messages that were read ahead are kept without a delivery.
 const KEEP: Duration = Duration::from_secs(1);
@@ -202,19 +200,22 @@ impl Reader {
         Some(message)
     }
 
-    /// Starts a read if too few messages are buffered for a demand of this many.
+    /// Starts a read if too few messages are buffered for a demand of this many. `is_needed` is whether
+    /// nothing else holds up the next delivery.
     pub(super) fn read(
         &mut self,
         turn: &mut Turn<'_>,
         due: &Redeliveries,
         demand: usize,
+        is_needed: bool,
     ) -> Result<(), Exhausted> {
         let Some(index) = turn.source.map(|source| source.index) else { return Ok(()) };
         if self.reading.is_some() || self.retry_at.is_some() {
             return Ok(());
         }
         let count = demand.saturating_mul(2).clamp(MIN_READ, MAX_READ);
-        let scarce = turn.shared.buffered > NODE_BYTES;
+        let share = turn.context.pace.allowed.deliveries;
+        let scarce = turn.shared.reads.is_scarce(share);
         let redeliveries = due.len() > 0 && self.again.is_empty();
         let wants_more =
             self.ahead.is_empty() || !scarce && self.ahead.len() < count && self.bytes < READ_BYTES;
@@ -232,8 +233,12 @@ impl Reader {
         let Some(size) = sequences.first().and_then(|first| index.max_size_of(*first)) else {
             return Ok(());
         };
+        let size = u64::from(size);
+        if !turn.shared.reads.admit(share, turn.id, size, is_needed) {
+            return Ok(());
+        }
         let max = if scarce { SMALL_READ_BYTES } else { READ_BYTES };
-        let bytes = (u64::from(size) * sequences.len() as u64).min(max);
+        let bytes = (size * sequences.len() as u64).min(max).max(size);
         self.reading = Some(Reading { load: None, redeliveries, bytes });
         turn.shared.tasks.push(Task::Read(sequences, max));
         Ok(())

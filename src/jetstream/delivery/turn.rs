@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use serde_json::Value;
 
 use super::claims::Claims;
+use super::read_budget::ReadBudget;
 use crate::consumer::Consumer;
 use crate::context::Context;
 use crate::event::ClientMessage;
@@ -25,8 +26,7 @@ use crate::wire::{ConsumerOp, EntryKind};
 pub(super) struct Shared {
     /// The buffer from which ack subjects are cut, so that they need no allocation each.
     pub(super) subjects: BytesMut,
-    /// Bytes of messages that all dispatchers hold.
-    pub(super) buffered: u64,
+    pub(super) reads: ReadBudget,
     pub(super) tasks: Vec<Task>,
     pub(super) claims: Claims,
     /// The consumers that wait until the claims are known.

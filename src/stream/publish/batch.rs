@@ -20,6 +20,7 @@ use super::{Part, Proposal, Publisher, header_edit};
 use crate::command::{Answer, Report};
 use crate::context::Context;
 use crate::ids::{GroupId, RequestId, Sequence};
+use crate::internal::allowances::Share;
 use crate::stream::index::stored_size;
 use crate::time::Time;
 use crate::wire::{API_LEVEL, ApiError, BatchMessageView, StorageType, StreamMessageView};
@@ -116,6 +117,11 @@ impl Batches {
     /// The earliest timeout of a batch.
     pub(in crate::stream) fn deadline(&self) -> Option<Time> {
         self.open.values().map(|batch| batch.until).min()
+    }
+
+    /// The bytes of the open batches.
+    pub(in crate::stream) fn bytes(&self) -> u64 {
+        self.open.values().map(|batch| batch.bytes).sum()
     }
 
     /// If this header commits an open batch, an upper bound on the stored size of its buffered messages.
@@ -216,6 +222,10 @@ impl Batches {
             self.abandon(context, group, &id, "incomplete");
             return Err(ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH);
         }
+        if end == End::NotYet && crowds_out_others(context, batch.bytes, message.bytes()) {
+            self.abandon(context, group, &id, "large");
+            return Err(ApiError::ATOMIC_PUBLISH_TOO_MANY_INFLIGHT);
+        }
         batch.bytes = batch.bytes.saturating_add(message.bytes());
         if size > limits.batch_messages as u64 || batch.bytes > limits.batch_bytes.get() {
             self.abandon(context, group, &id, "large");
@@ -237,6 +247,14 @@ impl Batches {
         }
         Ok(Outcome::Committed(batch.messages))
     }
+}
+
+/// Whether a batch must give way instead of growing, because the node's open batches exceed their part of
+/// its memory. A small batch never does, nor one that has `held` more than all others together.
+fn crowds_out_others(context: &Context<'_>, held: u64, added: u64) -> bool {
+    let Some(Share { used, max }) = context.pace.allowed.batches else { return false };
+    let is_small = (held + added).saturating_mul(context.limits.node_batches as u64) <= max;
+    used > max && !is_small && held <= used / 2
 }
 
 /// Whether a message ends its batch.

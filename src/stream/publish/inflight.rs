@@ -102,7 +102,7 @@ pub(crate) struct Leadership {
     /// The id of the last proposed message, or `None` if it is unknown.
     pub(super) last_message_id: Option<Bytes>,
     /// Batches that their publishers have not committed yet.
-    pub(super) batches: Batches,
+    pub(in crate::stream) batches: Batches,
     /// The sums of counters.
     pub(super) counters: Counters,
     /// Publishes that wait for retention to make room.
