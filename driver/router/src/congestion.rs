@@ -63,7 +63,8 @@ pub(crate) struct Pressure {
     /// Its sender, if that is a client.
     pub(crate) client: Option<ConnectionId>,
     pub(crate) wait: Option<Wait>,
-    /// Whether it went to a client with more than three quarters of `max_pending` unwritten.
+    /// Whether it went to a client with more than three quarters of `max_pending` unwritten, or less
+    /// while memory is short.
     pub(crate) slow_client: bool,
 }
 

@@ -4,6 +4,7 @@ use jetwake::Time;
 
 use crate::client::Client;
 use crate::congestion::Wait;
+use crate::memory::Charge;
 use crate::output::Output;
 use crate::route::Route;
 
@@ -63,9 +64,7 @@ pub struct Connection {
     pub(crate) exempt: usize,
     pub(crate) is_congested: bool,
     /// The connection's share of the memory of all clients.
-    pub(crate) charged: usize,
-    /// Its incomplete input and its output from JetStream, as last counted.
-    pub(crate) burst: usize,
+    pub(crate) charged: Charge,
     pub(crate) timer: Option<Time>,
     pub(crate) closed: Option<&'static str>,
     /// Whether the connection is in the router's list for [`Router::poll`](crate::Router::poll).
@@ -88,8 +87,7 @@ impl Connection {
             output: Output::default(),
             exempt: 0,
             is_congested: false,
-            charged: 0,
-            burst: 0,
+            charged: Charge::default(),
             timer: None,
             closed: None,
             is_ready: false,

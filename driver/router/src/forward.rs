@@ -394,7 +394,7 @@ impl Router {
         let output = &mut connection.output;
         write_head(output.buffer(), &subscription.sid, &message);
         match shared {
-            Some(payload) => output.share(&mut self.payloads, payload),
+            Some(payload) => output.share(&mut self.memory.payloads, payload),
             None => output.buffer().extend_from_slice(message.payload),
         }
         self.count_sent(to, message.size());

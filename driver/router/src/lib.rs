@@ -31,6 +31,7 @@ mod connection;
 mod forward;
 mod frame;
 mod listener;
+mod memory;
 mod node;
 mod operator;
 mod output;
@@ -115,15 +116,22 @@ pub struct Limits {
     /// Maximum bytes that all clients hold together, in unwritten output, incomplete input and
     /// subscriptions. Past it, the connection that holds most is closed.
     pub max_client_memory: usize,
-    /// The bytes of incomplete input and of JetStream's output that may exceed
-    /// [`max_client_memory`](Self::max_client_memory), because healthy clients hold them only briefly.
-    pub client_burst: usize,
+    /// The memory of the whole process in bytes, if it is limited. It lowers the marks at which senders
+    /// slow down, and closes no connection.
+    pub memory_budget: Option<usize>,
     /// The idle time after which a client gets a `PING`.
     pub ping_interval: Duration,
     /// Maximum unanswered pings. Then the connection is closed as stale.
     pub ping_max: u32,
     /// The time within which a client must send its credentials.
     pub auth_timeout: Duration,
+}
+
+impl Limits {
+    /// One part in `divisor` of the memory budget, and at most `max`.
+    pub(crate) fn part(&self, divisor: usize, max: usize) -> usize {
+        self.memory_budget.map_or(max, |budget| max.min(budget / divisor))
+    }
 }
 
 impl Default for Limits {
@@ -135,7 +143,7 @@ impl Default for Limits {
             max_subscriptions: usize::MAX,
             max_pending: 64 << 20,
             max_client_memory: 1 << 30,
-            client_burst: 0,
+            memory_budget: None,
             ping_interval: Duration::from_mins(2),
             ping_max: 2,
             auth_timeout: Duration::from_secs(2),

@@ -73,6 +73,8 @@ impl Output {
     /// The buffer to append to.
     pub(crate) fn buffer(&mut self) -> &mut Vec<u8> {
         if self.tail.len() >= CHUNK_BYTES {
+            // A backlog would otherwise reserve up to twice what it counts.
+            self.tail.shrink_to_fit();
             self.seal();
         }
         &mut self.tail

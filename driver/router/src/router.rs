@@ -16,9 +16,10 @@ use slab::Slab;
 use crate::accounts::Accounts;
 use crate::congestion::{Congestion, HIGH_MARK, Pressure};
 use crate::connection::{Connection, ConnectionId, Peer, Traffic};
+use crate::memory::{Charge, ClientMemory};
 use crate::node::NodeQueue;
 use crate::operator::{Events, Requests, Tickets};
-use crate::output::{Output, Payloads};
+use crate::output::Output;
 use crate::policy::Policies;
 use crate::protocol::{AUTHORIZATION, Parsed};
 use crate::route::MAX_ROUTE_PENDING;
@@ -28,8 +29,6 @@ use crate::{Identity, Limits};
 
 pub(crate) const SLOW_CONSUMER: &str = "Slow Consumer (Pending Bytes)";
 const OUT_OF_MEMORY: &str = "Slow Consumer (max_client_memory)";
-/// Replaces [`HIGH_MARK`] for clients while they hold more than half of their memory.
-const SHORT_MARK: usize = 256 << 10;
 /// The subscriptions of closed connections that one step removes, and the pause before the next.
 const ORPHANS_PER_STEP: usize = 1024;
 const ORPHAN_PAUSE: Duration = Duration::from_millis(1);
@@ -84,11 +83,7 @@ pub struct Router {
     pub(crate) busy_accounts: BTreeSet<u32>,
     pub(crate) policies: Policies,
     pub(crate) denials: Vec<String>,
-    pub(crate) payloads: Payloads,
-    /// The memory of all clients, without the shared payloads.
-    charged: usize,
-    /// The sum of [`Connection::burst`].
-    burst: usize,
+    pub(crate) memory: ClientMemory,
     pub(crate) traces: Traces,
     pub(crate) orphans: Vec<Orphan>,
     /// The time of the next step that removes orphans.
@@ -120,9 +115,7 @@ impl Router {
             busy_accounts: BTreeSet::new(),
             policies: Policies::default(),
             denials: Vec::new(),
-            payloads: Payloads::default(),
-            charged: 0,
-            burst: 0,
+            memory: ClientMemory::default(),
             traces: Traces::default(),
             orphans: Vec::new(),
             sweep_at: Time::ZERO,
@@ -261,9 +254,9 @@ impl Router {
     /// Reports that so many of the taken bytes have been written.
     pub fn written(&mut self, id: ConnectionId, bytes: usize) {
         let Some(connection) = self.connections.get_mut(id.0) else { return };
-        connection.output.written(&mut self.payloads, bytes);
+        connection.output.written(&mut self.memory.payloads, bytes);
         connection.exempt = connection.exempt.min(connection.pending());
-        if connection.pending() <= high_mark(connection, &self.limits, &self.counters) / 2 {
+        if connection.pending() <= high_mark(connection, &self.limits, &self.memory) / 2 {
             self.relieve(id);
         }
         self.charge(id);
@@ -344,8 +337,9 @@ impl Router {
             return self.evict(id, SLOW_CONSUMER);
         }
         connection.is_congested |=
-            connection.pending() >= high_mark(connection, &self.limits, &self.counters);
-        self.congestion.pressure.slow_client |= !is_route && pending > limit / 4 * 3;
+            connection.pending() >= high_mark(connection, &self.limits, &self.memory);
+        self.congestion.pressure.slow_client |=
+            !is_route && pending > self.memory.mark(&self.limits, limit / 4 * 3);
         self.wake(id);
         self.charge(id);
     }
@@ -363,25 +357,17 @@ impl Router {
         let Some(client) = connection.client().filter(|_| connection.closed.is_none()) else {
             return;
         };
-        let held =
-            connection.output.own() + connection.input.len() + client.held + client.responses.bytes;
-        self.charged = self.charged + held - std::mem::replace(&mut connection.charged, held);
-        let burst = connection.input.len() + connection.exempt;
-        self.burst = self.burst + burst - std::mem::replace(&mut connection.burst, burst);
-        self.count_memory();
+        let other = connection.input.len() + client.held + client.responses.bytes;
+        let charge = Charge { output: connection.output.own(), other };
+        self.counters.client_memory = self.memory.update(&mut connection.charged, charge);
         let is_open_client =
             |(_, it): &(_, &Connection)| it.closed.is_none() && it.client().is_some();
-        let size = |(_, it): &(_, &Connection)| it.charged + it.pending() - it.output.own();
-        while self.counters.client_memory.saturating_sub(self.burst.min(self.limits.client_burst))
-            > self.limits.max_client_memory
+        let size = |(_, it): &(_, &Connection)| it.charged.other + it.pending();
+        while self.counters.client_memory > self.limits.max_client_memory
             && let Some((largest, _)) = self.connections().filter(is_open_client).max_by_key(size)
         {
             self.evict(largest, OUT_OF_MEMORY);
         }
-    }
-
-    const fn count_memory(&mut self) {
-        self.counters.client_memory = self.charged + self.payloads.bytes;
     }
 
     fn evict(&mut self, id: ConnectionId, reason: &'static str) {
@@ -401,9 +387,7 @@ impl Router {
         let connection = &mut self.connections[id.0];
         if connection.closed.is_none() {
             (connection.closed, connection.input) = (Some(reason), Vec::new());
-            self.charged -= take(&mut connection.charged);
-            self.burst -= take(&mut connection.burst);
-            connection.output.release(&mut self.payloads);
+            connection.output.release(&mut self.memory.payloads);
             if let Some(wait) = connection.waits_for {
                 self.congestion.stalled.remove(&(wait, id));
             }
@@ -414,7 +398,8 @@ impl Router {
             }
             self.counters.failed_logins +=
                 u64::from(reason == AUTHORIZATION || reason.starts_with("TLS"));
-            self.count_memory();
+            self.counters.client_memory =
+                self.memory.update(&mut connection.charged, Charge::default());
             self.set_timer(id, None);
             self.doomed.push(id);
             self.wake(id);
@@ -459,12 +444,9 @@ impl Router {
 }
 
 /// The unwritten bytes from which a connection is congested.
-fn high_mark(connection: &Connection, limits: &Limits, counters: &Counters) -> usize {
+fn high_mark(connection: &Connection, limits: &Limits, memory: &ClientMemory) -> usize {
     match connection.route() {
         Some(_) => HIGH_MARK,
-        None if counters.client_memory > limits.max_client_memory / 2 => {
-            SHORT_MARK.min(limits.max_pending / 2)
-        }
-        None => HIGH_MARK.min(limits.max_pending / 2),
+        None => memory.mark(limits, HIGH_MARK.min(limits.max_pending / 2)),
     }
 }

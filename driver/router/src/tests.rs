@@ -1,5 +1,6 @@
 //! Conversations with one router, and with three that are connected by routes.
 
+mod budget;
 mod isolation;
 mod trust;
 
@@ -133,6 +134,10 @@ impl Mesh {
             )
             .collect()
     }
+}
+
+fn megabyte(subject: &str) -> String {
+    format!("PUB {subject} 1000000\r\n{}\r\n", "x".repeat(1_000_000))
 }
 
 fn message(subject: &[u8]) -> ClientMessage {

@@ -21,11 +21,9 @@ use crate::server::most_sockets;
 use crate::shared::Shared;
 use crate::socket_threads::SocketThreads;
 
-/// The divisor of the memory budget that gives the default `max_client_memory`. The clients' buffers can
-/// reserve twice what that counts.
-const CLIENTS_PART: u64 = 8;
-/// The further such parts that clients may hold briefly, up to the limit without a budget.
-const BURST_PARTS: usize = 3;
+/// The divisors of the memory budget that give the defaults of `max_client_memory` and `max_pending`.
+const CLIENTS_PART: usize = 2;
+const PENDING_PART: usize = 8;
 
 /// The length of the queue of connections that wait to be accepted.
 const BACKLOG: i32 = 4096;
@@ -134,6 +132,21 @@ async fn accept<F: Future<Output = ()> + Send + 'static>(
     }
 }
 
+/// Lowers the limits that have their defaults. They keep room for a few of the largest messages.
+fn fit_to_budget(limits: &mut Limits, budget: MemoryBudget) {
+    let (budget, usual) = (usize::try_from(budget.bytes).unwrap_or(usize::MAX), Limits::default());
+    limits.memory_budget = Some(budget);
+    if limits.max_client_memory == usual.max_client_memory {
+        let part = |divisor: usize, messages| {
+            limits.max_payload.saturating_mul(messages).max(budget / divisor)
+        };
+        limits.max_client_memory = part(CLIENTS_PART, 4).min(usual.max_client_memory);
+        if limits.max_pending == usual.max_pending {
+            limits.max_pending = part(PENDING_PART, 2).min(usual.max_pending);
+        }
+    }
+}
+
 impl Addresses {
     /// The router's view of both listeners, given its view so far.
     pub(crate) fn describe(
@@ -143,12 +156,8 @@ impl Addresses {
         identity: Identity,
     ) -> Result<(Identity, Limits), ServeError> {
         let (mut identity, mut limits) = describe(config, gate, self.standard, identity)?;
-        if limits.max_client_memory == Limits::default().max_client_memory {
-            let usual = limits.max_client_memory;
-            let part = MemoryBudget::part(config.memory_budget()?, CLIENTS_PART, usual as u64);
-            limits.max_client_memory = (part as usize).max(limits.max_payload.saturating_mul(2));
-            let room = usual.saturating_sub(limits.max_client_memory);
-            limits.client_burst = limits.client_burst.max(room.min(part as usize * BURST_PARTS));
+        if let Some(budget) = config.memory_budget()? {
+            fit_to_budget(&mut limits, budget);
         }
         if let (Some(address), Some(view), Some(websocket)) =
             (self.websocket, config.for_websocket(), &gate.websocket)

@@ -3,6 +3,7 @@
 mod access;
 mod accounts;
 mod browser;
+mod budget;
 mod cluster;
 mod deployment;
 mod guests;

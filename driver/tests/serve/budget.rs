@@ -1,0 +1,28 @@
+//! The limits that follow the memory budget.
+
+use super::*;
+
+#[tokio::test]
+async fn subscriptions_may_take_the_clients_whole_part() {
+    for (settings, stays) in [("", true), ("max_client_memory: 4MB", false)] {
+        let mut servers = Servers::new();
+        servers.start(0, settings, &["--max-memory", "32MiB"]).await;
+        let all: String = (0..5000).map(|sid| format!("SUB a.b.c.{sid} {sid}|")).collect();
+        let mut client = Raw::connect(&servers.address(0), "", &(all + "PING|")).await;
+        if stays {
+            assert_eq!(client.line().await, "PONG");
+        } else {
+            servers.logs(0, "Slow Consumer (max_client_memory)").await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn one_subscriber_may_hold_an_eighth_unless_a_limit_is_set() {
+    for (settings, mib) in [("", 32), ("max_pending: 100MB", 100), ("max_client_memory: 99MB", 64)]
+    {
+        let mut servers = Servers::new();
+        servers.start(0, settings, &["--max-memory", "256MiB"]).await;
+        assert_eq!(servers.get(0, "/varz").await.1["max_pending"], mib << 20);
+    }
+}
