@@ -171,14 +171,14 @@ impl Addresses {
     }
 
     /// The configuration that a reload can apply. A WebSocket listener keeps its address, and all its
-    /// settings if the new configuration has none.
+    /// settings if the new configuration has none. The memory budget stays.
     pub(crate) fn reloadable(self, current: &Config, new: &Config) -> Result<Config, ServeError> {
         let websocket = new.websocket.clone().or_else(|| current.websocket.clone());
         let websocket = websocket.zip(self.websocket).map(|(mut own, address)| {
             own.host = Some(address.ip().to_string());
             own
         });
-        let new = Config { websocket, ..new.clone() };
+        let new = Config { websocket, max_memory: current.max_memory, ..new.clone() };
         check_stays_mapped(current, &new)?;
         if let (Some(before), Some(after)) = (current.for_websocket(), new.for_websocket()) {
             check_stays_closed(&before, &after)

@@ -128,7 +128,7 @@ pub(crate) fn node_events(
         new.jetstream.iter().map(|it| ClientEvent::Quotas(it.quotas(&new.accounts).into())),
     );
     let differs = old.jetstream != new.jetstream || old.accounts.len() != new.accounts.len();
-    let changed = node.jetstream.as_ref().filter(|_| differs);
-    events.extend(changed.map(|it| ClientEvent::Capacity(it.server(&node.settings).into())));
+    let changed = differs.then(|| node.capacity()).flatten();
+    events.extend(changed.map(|it| ClientEvent::Capacity(it.into())));
     events
 }

@@ -26,3 +26,10 @@ async fn one_subscriber_may_hold_an_eighth_unless_a_limit_is_set() {
         assert_eq!(servers.get(0, "/varz").await.1["max_pending"], mib << 20);
     }
 }
+
+#[tokio::test]
+async fn the_default_max_memory_store_follows_the_budget() {
+    let mut servers = Servers::new();
+    servers.start(0, "jetstream {}", &["--max-memory", "64MiB"]).await;
+    assert_eq!(servers.get(0, "/jsz").await.1["config"]["max_memory"], 48 << 20);
+}

@@ -55,7 +55,8 @@ impl CapacityWatch {
     pub(super) fn reload(&self, config: &ServerConfig) {
         let mut latest = self.lock();
         let mut config = config.clone();
-        // Only a restart changes the directory.
+        // Only a restart changes the directory and the budget.
+        config.max_memory = latest.max_memory;
         config.settings.dir.clone_from(&latest.settings.dir);
         *latest = Arc::new(config);
     }
@@ -78,10 +79,9 @@ struct Watcher {
 impl Watcher {
     fn check(&mut self) {
         let config = self.latest.lock().clone();
-        let Some(jetstream) = config.jetstream.as_ref().filter(|it| it.max_file_store.is_none())
-        else {
+        if config.jetstream.as_ref().is_none_or(|it| it.max_file_store.is_some()) {
             return;
-        };
+        }
         let Ok(space) = rustix::fs::statvfs(&config.settings.dir) else { return };
         let free = space.f_bavail.saturating_mul(space.f_frsize);
         // A reload may have measured the disk again, at a moment when it was full.
@@ -91,7 +91,7 @@ impl Watcher {
             return;
         }
         self.least_free = free;
-        let mut server = jetstream.server(&config.settings);
+        let Some(mut server) = config.capacity() else { return };
         let was_default =
             self.config.jetstream.as_ref().is_some_and(|it| it.max_file_store.is_none());
         let has_gained = server.disk.get().saturating_sub(self.offered) > self.offered / MIN_GAIN;

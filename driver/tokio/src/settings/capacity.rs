@@ -3,17 +3,32 @@
 use jetwake::ids::ByteCount;
 use jetwake::options::ServerOptions;
 
-use super::{JetStream, Settings};
+use super::{JetStream, ServerConfig, Settings};
 use crate::memory_budget::{MemoryBudget, machine_memory};
 
 /// The memory for streams if the system does not report its size, as in nats-server.
 const DEFAULT_MEMORY: u64 = 256 << 20;
 
+impl ServerConfig {
+    /// This server's tags and total capacity, if it has JetStream. The data directory must exist.
+    #[doc(hidden)]
+    pub fn capacity(&self) -> Option<ServerOptions> {
+        let budget = self.max_memory.filter(|bytes| *bytes > 0);
+        Some(self.jetstream.as_ref()?.capacity(&self.settings, budget))
+    }
+}
+
 impl JetStream {
-    /// This server's tags and total capacity. The data directory must exist.
+    /// Like [`ServerConfig::capacity`], for a server without `max_memory`.
     #[doc(hidden)]
     pub fn server(&self, settings: &Settings) -> ServerOptions {
-        let memory = self.max_memory_store.or_else(|| system_memory().map(share));
+        self.capacity(settings, None)
+    }
+
+    fn capacity(&self, settings: &Settings, budget: Option<u64>) -> ServerOptions {
+        let available =
+            || budget.or_else(environment_limit).into_iter().chain(machine_memory()).min();
+        let memory = self.max_memory_store.or_else(|| available().map(share));
         let disk = self.max_file_store.or_else(|| {
             let usage = crate::disk::usage(&settings.dir);
             let used: u64 = usage.parts.iter().map(|(_, bytes)| bytes).sum();
@@ -39,7 +54,7 @@ fn share(bytes: u64) -> u64 {
     bytes >> dropped << dropped
 }
 
-/// The limit of the process's environment in bytes, or else the machine's memory.
-fn system_memory() -> Option<u64> {
-    MemoryBudget::of_environment().map(|it| it.bytes).or_else(machine_memory)
+/// The limit of the process's environment in bytes.
+fn environment_limit() -> Option<u64> {
+    MemoryBudget::of_environment().map(|it| it.bytes)
 }

@@ -136,7 +136,7 @@ impl ServerConfig {
     fn options(&self, mut clients: Option<ClientOptions>) -> Options {
         let mut options = Options::recommended();
         options.one_way_commits = matches!(self.settings.way, PeerTransport::Direct);
-        options.server = self.jetstream.as_ref().map(|jetstream| jetstream.server(&self.settings));
+        options.server = self.capacity();
         // The settings have no creation time, and that of the data directory survives a restart.
         let born = self.settings.dir.metadata().and_then(|metadata| metadata.created()).ok();
         let born = born.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
