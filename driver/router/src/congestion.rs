@@ -11,20 +11,37 @@ use std::mem::{replace, take};
 
 use jetwake::event::ClientEvent;
 
-use crate::Router;
 use crate::accounts::Space;
 use crate::connection::{ConnectionId, Peer};
 use crate::route::MAX_ROUTE_PENDING;
 use crate::table::Key;
+use crate::{Limits, Router};
 
-/// The unwritten bytes from which a connection is congested, until half of them are written.
-pub(crate) const HIGH_MARK: usize = 8 << 20;
+/// A size in bytes that a memory budget lowers to one part in `divisor`.
+#[derive(Clone, Copy)]
+pub(crate) struct Mark {
+    usual: usize,
+    divisor: usize,
+}
+
+impl Mark {
+    pub(crate) fn under(self, limits: &Limits) -> usize {
+        limits.part(self.divisor, self.usual)
+    }
+}
+
+/// The unwritten bytes from which a client is congested, until half of them are written.
+pub(crate) const CLIENT_MARK: usize = 8 << 20;
+/// The same for a route, and for an account's queue for the node.
+pub(crate) const HIGH_MARK: Mark = Mark { usual: 8 << 20, divisor: 128 };
+/// The size of that queue at which a route that adds to it stalls, because its node has not slowed down.
+pub(crate) const ROUTE_MARK: Mark = Mark { usual: 96 << 20, divisor: 16 };
 /// The bytes that one client may add to a congested route, and the clients of one account.
 const CLIENT_EXCESS: usize = 1 << 20;
-const ACCOUNT_EXCESS: usize = 32 << 20;
+const ACCOUNT_EXCESS: Mark = Mark { usual: 32 << 20, divisor: 32 };
 /// The bytes of one account's deliveries on a congested route at which a subscription there blocks
 /// them, even if they also have a subscriber that keeps up.
-const DELIVERY_EXCESS: usize = 32 << 20;
+const DELIVERY_EXCESS: Mark = Mark { usual: 32 << 20, divisor: 32 };
 /// The bytes at which JetStream gets no further input from that account. Only output that cannot
 /// pause, such as republished messages, comes this far.
 const OUTPUT_EXCESS: usize = MAX_ROUTE_PENDING / 2;
@@ -91,7 +108,7 @@ impl Router {
             let own = clients.entry(client).or_default();
             *own += bytes;
             if *own >= CLIENT_EXCESS
-                || *account >= ACCOUNT_EXCESS
+                || *account >= ACCOUNT_EXCESS.under(&self.limits)
                 || pending >= MAX_ROUTE_PENDING / 2
             {
                 pressure.wait = Some(Wait::Route(id));
@@ -106,7 +123,7 @@ impl Router {
         let Some(Peer::Route(route)) = self.connections.get(id.0).map(|it| &it.peer) else {
             return false;
         };
-        route.excess.deliveries.get(&space) >= Some(&DELIVERY_EXCESS)
+        route.excess.deliveries.get(&space) >= Some(&DELIVERY_EXCESS.under(&self.limits))
     }
 
     /// Whether a queue that an input has filled still exists. The same input may have closed a route.

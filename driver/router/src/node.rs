@@ -10,7 +10,7 @@ use jetwake::event::{ClientEvent, ClientMessage};
 
 use crate::Router;
 use crate::accounts::Space;
-use crate::congestion::{HIGH_MARK, Strain, Wait};
+use crate::congestion::{HIGH_MARK, ROUTE_MARK, Strain, Wait};
 use crate::connection::ConnectionId;
 use crate::forward::Origin;
 use crate::frame::{Audience, Frame, Routed};
@@ -18,8 +18,6 @@ use crate::operator::is_ticket;
 use crate::protocol::{Message, is_one_argument};
 use crate::table::{Entry, Key, Members};
 
-/// The size of a queue at which a route that adds to it stalls, because its node has not slowed down.
-const ROUTE_MARK: usize = 96 << 20;
 /// The bytes that an event counts beyond its contents.
 const EVENT_OVERHEAD: usize = 160;
 /// The size of a buffer that small messages share.
@@ -38,6 +36,8 @@ pub(crate) struct NodeQueue {
     alerts: VecDeque<ClientEvent>,
     /// The routes that must drain before the node gets more than alerts.
     pub(crate) held_by: BTreeSet<ConnectionId>,
+    /// Whether the queue has reached its mark, and has not fallen to half of that since.
+    is_full: bool,
     /// Whether the other nodes know the queue as full.
     is_announced: bool,
     /// The unused rest of the last shared buffer.
@@ -128,13 +128,14 @@ impl Router {
             (false, true) => _ = self.busy_accounts.remove(&number),
             _ => {}
         }
-        if queue.bytes >= if pressure.client.is_some() { HIGH_MARK } else { ROUTE_MARK } {
+        if queue.bytes < HIGH_MARK.under(&self.limits) {
+            return;
+        }
+        queue.is_full = true;
+        if pressure.client.is_some() || queue.bytes >= ROUTE_MARK.under(&self.limits) {
             pressure.wait = Some(Wait::Node(number));
         }
-        if queue.bytes >= HIGH_MARK
-            && pressure.client.is_none()
-            && !replace(&mut queue.is_announced, true)
-        {
+        if pressure.client.is_none() && !replace(&mut queue.is_announced, true) {
             self.broadcast(&Frame::Full(space, true));
         }
     }
@@ -163,7 +164,7 @@ impl Router {
             self.busy_accounts.remove(&account);
         }
         queue.bytes -= bytes;
-        if queue.bytes < HIGH_MARK / 2 && queue.bytes + bytes >= HIGH_MARK / 2 {
+        if queue.bytes <= HIGH_MARK.under(&self.limits) / 2 && take(&mut queue.is_full) {
             if take(&mut queue.is_announced)
                 && let Some(space) = self.accounts.served(account)
             {
@@ -177,7 +178,9 @@ impl Router {
 
     /// Whether any route has much unwritten output. The node's events say which deliveries must pause.
     pub fn is_congested(&self) -> bool {
-        self.routes.values().any(|id| self.connections[id.0].pending() >= HIGH_MARK)
+        self.routes
+            .values()
+            .any(|id| self.connections[id.0].pending() >= HIGH_MARK.under(&self.limits))
     }
 
     /// Performs a command of the node.

@@ -14,7 +14,7 @@ use jetwake::random::Random;
 use slab::Slab;
 
 use crate::accounts::Accounts;
-use crate::congestion::{Congestion, HIGH_MARK, Pressure};
+use crate::congestion::{CLIENT_MARK, Congestion, HIGH_MARK, Pressure};
 use crate::connection::{Connection, ConnectionId, Peer, Traffic};
 use crate::memory::{Charge, ClientMemory};
 use crate::node::NodeQueue;
@@ -446,7 +446,7 @@ impl Router {
 /// The unwritten bytes from which a connection is congested.
 fn high_mark(connection: &Connection, limits: &Limits, memory: &ClientMemory) -> usize {
     match connection.route() {
-        Some(_) => HIGH_MARK,
-        None => memory.mark(limits, HIGH_MARK.min(limits.max_pending / 2)),
+        Some(_) => HIGH_MARK.under(limits),
+        None => memory.mark(limits, CLIENT_MARK.min(limits.max_pending / 2)),
     }
 }

@@ -25,3 +25,31 @@ fn only_output_counts_towards_the_budgets_mark_for_pauses() {
         [(); 3].map(|()| mesh.routers[0].receive(NOW, publisher.1, megabyte("a.1").as_bytes()));
     assert_eq!(pauses, [false, false, true]);
 }
+
+fn is_read(mesh: &Mesh, (at, id): At) -> bool {
+    mesh.routers[at].connection(id).unwrap().wants_input()
+}
+
+#[test]
+fn the_queues_towards_another_node_follow_the_budget() {
+    let mut mesh = with_budget(2, 128);
+    mesh.node_subscribes(1, "a", "");
+    let [inbound, outbound] = mesh.routes.remove(0);
+    let publish = format!("PUB a 100000|{}|", "x".repeat(100_000));
+    let mut rounds = 0;
+    while is_read(&mesh, inbound) {
+        let is_free = |_: &u32| {
+            let client = mesh.client(0, &publish);
+            is_read(&mesh, client)
+        };
+        assert_eq!((0..99).take_while(is_free).count(), 52, "1 MiB, and an excess of 4 MiB");
+        let frames = mesh.take(outbound);
+        mesh.routers[1].receive(NOW, inbound.1, &frames);
+        rounds += 1;
+    }
+    assert_eq!(rounds, 2);
+    // A change of the marks must not leave anyone stalled.
+    let identity = mesh.routers[1].identity().clone();
+    mesh.routers[1].reconfigure(identity, Limits::default());
+    assert_eq!((mesh.node_messages(1).len(), is_read(&mesh, inbound)), (106, true));
+}
