@@ -10,9 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::{replace, take};
 
 use jetwake::event::ClientEvent;
+use slab::Slab;
 
 use crate::accounts::Space;
-use crate::connection::{ConnectionId, Peer};
+use crate::connection::{Connection, ConnectionId, Peer};
+use crate::gets::Sender;
 use crate::route::MAX_ROUTE_PENDING;
 use crate::table::Key;
 use crate::{Limits, Router};
@@ -91,6 +93,15 @@ pub(crate) struct Congestion {
     pub(crate) stalled: BTreeSet<(Wait, ConnectionId)>,
     /// The entries that the node or the routes know as congested.
     entries: BTreeSet<usize>,
+}
+
+impl Congestion {
+    /// The sender of the current input.
+    pub(crate) fn sender(&self, connections: &Slab<Connection>) -> Sender {
+        let client = self.pressure.client;
+        let is_slow = client.map_or(!self.entries.is_empty(), |id| connections[id.0].is_congested);
+        Sender { client, is_slow }
+    }
 }
 
 impl Router {

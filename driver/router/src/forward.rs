@@ -98,8 +98,9 @@ impl Router {
             let trace = self.traces.current.as_mut();
             let header = trace.map(|it| it.add_node(routed.message.header, self.tickets.short()));
             let header = header.as_deref().unwrap_or(routed.message.header);
+            let sender = self.congestion.sender(&self.connections);
             self.send_to_node(routed.space, |queue| {
-                queue.push_message(&Message { header, ..routed.message })
+                queue.push_message(sender, &Message { header, ..routed.message })
             });
         }
         // JetStream can respond on a node that the request did not come to, and so before that node

@@ -30,6 +30,7 @@ mod congestion;
 mod connection;
 mod forward;
 mod frame;
+mod gets;
 mod listener;
 mod memory;
 mod node;

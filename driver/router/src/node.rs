@@ -14,6 +14,7 @@ use crate::congestion::{HIGH_MARK, ROUTE_MARK, Strain, Wait};
 use crate::connection::ConnectionId;
 use crate::forward::Origin;
 use crate::frame::{Audience, Frame, Routed};
+use crate::gets::{GetLane, Sender};
 use crate::operator::is_ticket;
 use crate::protocol::{Message, is_one_argument};
 use crate::table::{Entry, Key, Members};
@@ -34,6 +35,7 @@ pub(crate) struct NodeQueue {
     bytes: usize,
     /// The events about congestion, which pass the others.
     alerts: VecDeque<ClientEvent>,
+    gets: GetLane,
     /// The routes that must drain before the node gets more than alerts.
     pub(crate) held_by: BTreeSet<ConnectionId>,
     /// Whether the queue has reached its mark, and has not fallen to half of that since.
@@ -46,7 +48,19 @@ pub(crate) struct NodeQueue {
 
 impl NodeQueue {
     fn is_idle(&self) -> bool {
-        (self.events.is_empty() || !self.held_by.is_empty()) && self.alerts.is_empty()
+        (self.events.is_empty() && self.gets.is_empty() || !self.held_by.is_empty())
+            && self.alerts.is_empty()
+    }
+
+    fn pop(&mut self) -> Option<ClientEvent> {
+        self.alerts.pop_front().or_else(|| self.gets.pop()).or_else(|| {
+            let (event, bytes) = self.events.pop_front()?;
+            self.bytes -= bytes;
+            if let ClientEvent::Message(_) = event {
+                self.gets.note_taken();
+            }
+            Some(event)
+        })
     }
 
     fn push(&mut self, event: ClientEvent, bytes: usize) {
@@ -59,7 +73,7 @@ impl NodeQueue {
         self.push(ClientEvent::Interest { subject, queue, present }, bytes);
     }
 
-    pub(crate) fn push_message(&mut self, message: &Message<'_>) {
+    pub(crate) fn push_message(&mut self, sender: Sender, message: &Message<'_>) {
         let Message { subject, reply, header, payload } = *message;
         let parts = [subject, reply, header, payload];
         let bytes = parts.iter().map(|part| part.len()).sum();
@@ -74,10 +88,13 @@ impl NodeQueue {
             self.shared.split().freeze()
         };
         let [subject, reply, header] = [subject, reply, header].map(|it| all.split_to(it.len()));
-        self.push(
-            ClientEvent::Message(ClientMessage { subject, reply, header, payload: all }),
-            bytes,
-        );
+        let event = ClientEvent::Message(ClientMessage { subject, reply, header, payload: all });
+        if self.gets.admits(sender, message.subject, bytes + EVENT_OVERHEAD) {
+            self.gets.push(event, bytes + EVENT_OVERHEAD);
+        } else {
+            self.gets.note_queued(sender);
+            self.push(event, bytes);
+        }
     }
 }
 
@@ -96,6 +113,14 @@ impl Router {
     /// has no room for messages.
     pub fn has_node_alert(&self, account: u32) -> bool {
         self.node.get(account as usize).is_some_and(|queue| !queue.alerts.is_empty())
+    }
+
+    /// Whether an account's next message is a get that passes the messages of other connections. The
+    /// node should take that even while it has no room for publishes.
+    pub fn has_node_get(&self, account: u32) -> bool {
+        self.node
+            .get(account as usize)
+            .is_some_and(|it| !it.gets.is_empty() && it.held_by.is_empty())
     }
 
     /// Follows the accounts of the identity. One that gains JetStream may have subscribers already.
@@ -121,14 +146,14 @@ impl Router {
     pub(crate) fn send_to_node(&mut self, space: Space, push: impl FnOnce(&mut NodeQueue)) {
         let Some(number) = self.accounts.served_as(space).filter(|_| self.has_node) else { return };
         let (queue, pressure) = (&mut self.node[number as usize], &mut self.congestion.pressure);
-        let was_idle = queue.is_idle();
+        let (was_idle, before) = (queue.is_idle(), queue.bytes);
         push(queue);
         match (was_idle, queue.is_idle()) {
             (true, false) => _ = self.busy_accounts.insert(number),
             (false, true) => _ = self.busy_accounts.remove(&number),
             _ => {}
         }
-        if queue.bytes < HIGH_MARK.under(&self.limits) {
+        if queue.bytes == before || queue.bytes < HIGH_MARK.under(&self.limits) {
             return;
         }
         queue.is_full = true;
@@ -150,8 +175,7 @@ impl Router {
     /// connections that send to that account's JetStream stall.
     pub fn node_event(&mut self, account: u32) -> Option<ClientEvent> {
         let queue = self.node.get_mut(account as usize).filter(|it| !it.is_idle())?;
-        let (mut event, bytes) =
-            queue.alerts.pop_front().map(|it| (it, 0)).or_else(|| queue.events.pop_front())?;
+        let mut event = queue.pop()?;
         // The router's subjects have no domain, but a node in a domain expects it in API requests.
         if let ClientEvent::Message(ClientMessage { subject, .. }) = &mut event
             && !self.identity.domain.is_empty()
@@ -163,7 +187,6 @@ impl Router {
         if queue.is_idle() {
             self.busy_accounts.remove(&account);
         }
-        queue.bytes -= bytes;
         if queue.bytes <= HIGH_MARK.under(&self.limits) / 2 && take(&mut queue.is_full) {
             if take(&mut queue.is_announced)
                 && let Some(space) = self.accounts.served(account)

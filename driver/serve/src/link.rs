@@ -21,6 +21,8 @@ use crate::shared::Shared;
 const MAX_BACKLOG: u64 = 16 << 20;
 /// The divisor of the memory budget that lowers it.
 const BACKLOG_PART: u64 = 32;
+/// The multiple of that backlog up to which the node still takes gets. It refuses them from four.
+const GETS_FACTOR: u64 = 2;
 /// Maximum duration of such a pause. Then the node gets the messages and refuses what exceeds its
 /// own limit, so that one stream without a quorum does not block the others.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
@@ -51,6 +53,11 @@ struct Pauses {
     ends: BTreeMap<u32, Pin<Box<Sleep>>>,
 }
 
+/// Whether an account's next event is one that the node takes during a pause.
+fn passes(router: &Router, number: u32, takes_gets: bool) -> bool {
+    router.has_node_alert(number) || takes_gets && router.has_node_get(number)
+}
+
 impl Pauses {
     /// Takes an account's events of this turn: those that fill its backlog, or all once a pause has ended.
     fn take(
@@ -69,8 +76,9 @@ impl Pauses {
             0 if !is_paused => u64::MAX,
             room => room,
         };
+        let takes_gets = backlog < self.max_backlog * GETS_FACTOR;
         let next = move || {
-            let event = (room > 0 || router.has_node_alert(number))
+            let event = (room > 0 || passes(router, number, takes_gets))
                 .then(|| router.node_event(number))??;
             if let ClientEvent::Message(message) = &event {
                 room = room.saturating_sub((message.header.len() + message.payload.len()) as u64);
@@ -84,8 +92,8 @@ impl Pauses {
 /// The node's event loop while it waits.
 pub(crate) struct Waiting {
     pub(crate) waker: Waker,
-    /// The accounts whose messages it does not take now, in ascending order.
-    paused: Vec<u32>,
+    /// The accounts whose messages it does not take now, each with whether it takes their gets.
+    paused: BTreeMap<u32, bool>,
 }
 
 impl Waiting {
@@ -93,7 +101,7 @@ impl Waiting {
     pub(crate) fn is_over(&self, router: &Router) -> bool {
         router
             .busy_accounts()
-            .any(|it| self.paused.binary_search(&it).is_err() || router.has_node_alert(it))
+            .any(|it| self.paused.get(&it).is_none_or(|takes_gets| passes(router, it, *takes_gets)))
     }
 }
 
@@ -125,9 +133,10 @@ impl LocalClients for Link {
     fn poll_ready(&mut self, context: &mut Context<'_>, backlogs: &[u64]) -> Poll<()> {
         let Pauses { max_backlog, ends: pauses } = &mut self.pauses;
         pauses.retain(|number, _| backlogs.get(*number as usize) >= Some(max_backlog));
-        let paused = pauses
-            .iter_mut()
-            .filter_map(|(number, end)| end.as_mut().poll(context).is_pending().then_some(*number));
+        let paused = pauses.iter_mut().filter_map(|(number, end)| {
+            let takes_gets = backlogs[*number as usize] < *max_backlog * GETS_FACTOR;
+            end.as_mut().poll(context).is_pending().then_some((*number, takes_gets))
+        });
         let waiting = Waiting { paused: paused.collect(), waker: context.waker().clone() };
         self.shared.with(|state| {
             if waiting.is_over(&state.router) || !state.settings.is_empty() {
@@ -206,5 +215,20 @@ mod tests {
         router.receive(Time::ZERO, client, input.as_bytes());
         let mut pauses = Pauses { max_backlog: 5000, ends: BTreeMap::new() };
         assert_eq!([0, 3000].map(|backlog| pauses.take(&mut router, 0, backlog).count()), [5, 2]);
+    }
+
+    #[tokio::test]
+    async fn a_paused_account_takes_the_gets_of_other_connections() {
+        let mut router = Router::new(Identity::default(), Limits::default(), 1);
+        let (subject, queue) = (">".into(), Default::default());
+        router.perform(Time::ZERO, &ClientCommand::Subscribe { subject, queue });
+        for first in ["PUB s 0\r\n\r\n", "SUB r 1\r\n"] {
+            let client = router.accept(Time::ZERO, None, String::new());
+            let input = format!("{first}PUB $JS.API.DIRECT.GET.S.s r 0\r\n\r\n");
+            router.receive(Time::ZERO, client, input.as_bytes());
+        }
+        let mut pauses = Pauses { max_backlog: 5000, ends: BTreeMap::new() };
+        let taken = [10_000, 5000, 0].map(|backlog| pauses.take(&mut router, 0, backlog).count());
+        assert_eq!(taken, [0, 1, 3]);
     }
 }

@@ -53,3 +53,18 @@ fn the_queues_towards_another_node_follow_the_budget() {
     mesh.routers[1].reconfigure(identity, Limits::default());
     assert_eq!((mesh.node_messages(1).len(), is_read(&mesh, inbound)), (106, true));
 }
+
+#[test]
+fn a_few_gets_pass_the_messages_of_other_connections() {
+    let mut mesh = with_budget(1, 32);
+    mesh.node_subscribes(0, ">", "");
+    let get = |reply| format!("PUB $JS.API.STREAM.MSG.GET.S {reply} 0||");
+    let writer = mesh.client(0, &(megabyte("a") + &get("own")));
+    let reader = mesh.client(0, &get("other"));
+    assert_eq!([writer, reader].map(|it| is_read(&mesh, it)), [false, true]);
+    mesh.say(reader, &(get("flood").repeat(1000) + "PUB $JS.API.DIRECT.GET.S last 0||"));
+    assert!(!is_read(&mesh, reader));
+    let mut order = Vec::from_iter(mesh.node_messages(0).into_iter().map(|it| it.reply));
+    order.dedup();
+    assert_eq!(order, ["other", "flood", "", "own", "flood", "last"]);
+}
