@@ -151,6 +151,7 @@ impl Router {
         for (_, id) in self.congestion.stalled.extract_if(all, |_| true).collect::<Vec<_>>() {
             let connection = &mut self.connections[id.0];
             (connection.waits_for, connection.last_input) = (None, self.now);
+            self.intake.review(id, connection, &self.limits);
             self.wake(id);
         }
     }

@@ -4,6 +4,7 @@ use jetwake::Time;
 
 use crate::client::Client;
 use crate::congestion::Wait;
+use crate::intake::Turn;
 use crate::memory::Charge;
 use crate::output::Output;
 use crate::route::Route;
@@ -71,6 +72,7 @@ pub struct Connection {
     pub(crate) is_ready: bool,
     /// The full queue that the last input has added to.
     pub(crate) waits_for: Option<Wait>,
+    pub(crate) turn: Option<Turn>,
 }
 
 impl Connection {
@@ -92,6 +94,7 @@ impl Connection {
             closed: None,
             is_ready: false,
             waits_for: None,
+            turn: None,
         }
     }
 
@@ -111,6 +114,7 @@ impl Connection {
     pub fn wants_input(&self) -> bool {
         self.closed.is_none()
             && self.waits_for.is_none()
+            && !self.turn.as_ref().is_some_and(Turn::is_waiting)
             && !self.client().is_some_and(Client::is_waiting)
     }
 

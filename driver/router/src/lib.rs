@@ -31,6 +31,7 @@ mod connection;
 mod forward;
 mod frame;
 mod gets;
+mod intake;
 mod listener;
 mod memory;
 mod node;

@@ -16,6 +16,7 @@ use slab::Slab;
 use crate::accounts::Accounts;
 use crate::congestion::{CLIENT_MARK, Congestion, HIGH_MARK, Pressure};
 use crate::connection::{Connection, ConnectionId, Peer, Traffic};
+use crate::intake::Intake;
 use crate::memory::{Charge, ClientMemory};
 use crate::node::NodeQueue;
 use crate::operator::{Events, Requests, Tickets};
@@ -84,6 +85,7 @@ pub struct Router {
     pub(crate) policies: Policies,
     pub(crate) denials: Vec<String>,
     pub(crate) memory: ClientMemory,
+    pub(crate) intake: Intake,
     pub(crate) traces: Traces,
     pub(crate) orphans: Vec<Orphan>,
     /// The time of the next step that removes orphans.
@@ -116,6 +118,7 @@ impl Router {
             policies: Policies::default(),
             denials: Vec::new(),
             memory: ClientMemory::default(),
+            intake: Intake::default(),
             traces: Traces::default(),
             orphans: Vec::new(),
             sweep_at: Time::ZERO,
@@ -209,6 +212,7 @@ impl Router {
                 connection.waits_for = Some(wait);
                 self.congestion.stalled.insert((wait, id));
             }
+            self.intake.review(id, connection, &self.limits);
             self.charge(id);
         }
         self.sweep();
@@ -280,10 +284,15 @@ impl Router {
     /// The time at which [`expire`](Self::expire) is due.
     pub fn deadline(&self) -> Option<Time> {
         let sweep = (!self.orphans.is_empty()).then_some(self.sweep_at);
-        [self.timers.first().map(|(when, _)| *when), sweep, self.traces.deadline()]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.timers.first().map(|(when, _)| *when),
+            sweep,
+            self.traces.deadline(),
+            self.intake.deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Sends pings, closes the connections that have not answered or logged in, and goes on removing the
@@ -291,6 +300,7 @@ impl Router {
     pub fn expire(&mut self, now: Time) {
         self.now = now;
         self.expire_traces();
+        self.intake.expire(now, &mut self.connections);
         if self.sweep_at <= now {
             self.sweep_at = now + ORPHAN_PAUSE;
             self.remove_orphans(ORPHANS_PER_STEP);
@@ -387,6 +397,7 @@ impl Router {
         let connection = &mut self.connections[id.0];
         if connection.closed.is_none() {
             (connection.closed, connection.input) = (Some(reason), Vec::new());
+            self.intake.review(id, connection, &self.limits);
             connection.output.release(&mut self.memory.payloads);
             if let Some(wait) = connection.waits_for {
                 self.congestion.stalled.remove(&(wait, id));
@@ -406,7 +417,7 @@ impl Router {
         }
     }
 
-    /// Removes the subscriptions that are spent, or whose connections are closed.
+    /// Removes the subscriptions that are spent, or whose connections are closed, and starts the turns that have room.
     pub(crate) fn sweep(&mut self) {
         while let Some(subscription) = self.spent.pop() {
             self.unsubscribe(subscription);
@@ -419,6 +430,9 @@ impl Router {
             }
             self.relieve(id);
             self.remove_orphans(ORPHANS_PER_STEP.min(self.orphans.len() - before));
+        }
+        while let Some(id) = self.intake.start_next(self.now, &mut self.connections, &self.limits) {
+            self.wake(id);
         }
     }
 

@@ -68,3 +68,52 @@ fn a_few_gets_pass_the_messages_of_other_connections() {
     order.dedup();
     assert_eq!(order, ["other", "flood", "", "own", "flood", "last"]);
 }
+
+#[test]
+fn many_large_messages_take_turns_until_the_node_has_room() {
+    let limits =
+        Limits { max_client_memory: 16 << 20, memory_budget: Some(32 << 20), ..Limits::default() };
+    let mut mesh = Mesh::new(1, &limits, false);
+    mesh.node_subscribes(0, "a", "");
+    let input = megabyte("a").repeat(2);
+    let mut clients = [(); 30].map(|()| (mesh.client(0, ""), input.as_bytes().chunks(60_000)));
+    for _ in 0..30 {
+        for _ in 0..99 {
+            for (client, rest) in &mut clients {
+                if is_read(&mesh, *client)
+                    && let Some(chunk) = rest.next()
+                {
+                    mesh.routers[0].receive(NOW, client.1, chunk);
+                }
+            }
+        }
+        assert_eq!(
+            (mesh.routers[0].counters().slow_consumers, mesh.node_messages(0).len()),
+            (0, 2)
+        );
+    }
+}
+
+#[test]
+fn an_unfinished_message_delays_only_large_ones_of_its_account_and_only_briefly() {
+    let mut mesh =
+        Mesh::new(1, &Limits { memory_budget: Some(8 << 20), ..Limits::default() }, true);
+    let large = ("A", 999_999);
+    let clients = [large, large, large, large, ("A", 9), ("B", 999_999)].map(|(account, size)| {
+        let client = mesh.login(0, &user_of(account));
+        mesh.say(client, &format!("PUB a {size}|x"));
+        client
+    });
+    assert_eq!(clients.map(|it| is_read(&mesh, it)), [true, false, false, false, true, true]);
+    let due = NOW + Duration::from_secs(1);
+    assert_eq!(mesh.routers[0].deadline(), Some(due));
+    while mesh.routers[0].poll().is_some() {}
+    mesh.routers[0].expire(due);
+    assert_eq!(mesh.routers[0].poll(), Some(clients[1].1));
+    mesh.say(clients[0], "x");
+    assert_eq!(clients.map(|it| is_read(&mesh, it)), [true, true, false, false, true, true]);
+    for (_, id) in [clients[2], clients[1]] {
+        mesh.routers[0].remove(id);
+    }
+    assert!(is_read(&mesh, clients[3]));
+}
