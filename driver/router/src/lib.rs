@@ -118,6 +118,9 @@ pub struct Limits {
     /// Maximum bytes that all clients hold together, in unwritten output, incomplete input and
     /// subscriptions. Past it, the connection that holds most is closed.
     pub max_client_memory: usize,
+    /// Maximum unwritten bytes of all clients together, without JetStream's and the first 256 KiB of
+    /// each client. Past it, the connection with most of them is closed.
+    pub max_total_pending: usize,
     /// The memory of the whole process in bytes, if it is limited. It lowers the marks at which senders
     /// slow down, and closes no connection.
     pub memory_budget: Option<usize>,
@@ -145,6 +148,7 @@ impl Default for Limits {
             max_subscriptions: usize::MAX,
             max_pending: 64 << 20,
             max_client_memory: 1 << 30,
+            max_total_pending: usize::MAX,
             memory_budget: None,
             ping_interval: Duration::from_mins(2),
             ping_max: 2,

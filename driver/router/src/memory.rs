@@ -5,6 +5,7 @@
 use std::mem::replace;
 
 use crate::Limits;
+use crate::connection::Connection;
 use crate::output::Payloads;
 
 /// The divisor of the memory budget that gives the output from which memory is short.
@@ -15,9 +16,25 @@ const SHORT_MARK: usize = 256 << 10;
 /// The bytes that clients hold, without the shared payloads.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Charge {
-    pub(crate) output: usize,
+    output: usize,
     /// Subscriptions, permitted responses and incomplete input.
-    pub(crate) other: usize,
+    other: usize,
+    /// The unwritten bytes from JetStream, and the others beyond [`SHORT_MARK`]. Both include shared payloads.
+    exempt: usize,
+    behind: usize,
+}
+
+impl Charge {
+    /// That of an open client.
+    pub(crate) fn of(connection: &Connection) -> Option<Self> {
+        let client = connection.client().filter(|_| connection.closed.is_none())?;
+        Some(Self {
+            output: connection.output.own(),
+            other: connection.input.len() + client.held + client.responses.bytes,
+            exempt: connection.exempt,
+            behind: connection.pending().saturating_sub(connection.exempt + SHORT_MARK),
+        })
+    }
 }
 
 #[derive(Debug, Default)]
@@ -32,7 +49,23 @@ impl ClientMemory {
         let old = replace(charge, new);
         self.sum.output = self.sum.output + new.output - old.output;
         self.sum.other = self.sum.other + new.other - old.other;
+        self.sum.exempt = self.sum.exempt + new.exempt - old.exempt;
+        self.sum.behind = self.sum.behind + new.behind - old.behind;
         self.sum.output + self.sum.other + self.payloads.bytes
+    }
+
+    /// If the clients are over a limit, returns the measure of each one's share in that.
+    pub(crate) fn excess(&self, limits: &Limits) -> Option<fn(&Connection) -> usize> {
+        let output = self.sum.output + self.payloads.bytes;
+        // The sum alone would count a shared payload for each of its receivers.
+        let behind = self.sum.behind.min(output.saturating_sub(self.sum.exempt));
+        if output + self.sum.other > limits.max_client_memory {
+            Some(|it| it.charged.other + it.pending())
+        } else if behind > limits.max_total_pending {
+            Some(|it| it.charged.behind)
+        } else {
+            None
+        }
     }
 
     /// Lowers a mark for one client's unwritten bytes while memory is short.

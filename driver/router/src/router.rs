@@ -364,17 +364,13 @@ impl Router {
     /// the limit.
     pub(crate) fn charge(&mut self, id: ConnectionId) {
         let connection = &mut self.connections[id.0];
-        let Some(client) = connection.client().filter(|_| connection.closed.is_none()) else {
-            return;
-        };
-        let other = connection.input.len() + client.held + client.responses.bytes;
-        let charge = Charge { output: connection.output.own(), other };
+        let Some(charge) = Charge::of(connection) else { return };
         self.counters.client_memory = self.memory.update(&mut connection.charged, charge);
         let is_open_client =
             |(_, it): &(_, &Connection)| it.closed.is_none() && it.client().is_some();
-        let size = |(_, it): &(_, &Connection)| it.charged.other + it.pending();
-        while self.counters.client_memory > self.limits.max_client_memory
-            && let Some((largest, _)) = self.connections().filter(is_open_client).max_by_key(size)
+        while let Some(share) = self.memory.excess(&self.limits)
+            && let Some((largest, _)) =
+                self.connections().filter(is_open_client).max_by_key(|(_, it)| share(it))
         {
             self.evict(largest, OUT_OF_MEMORY);
         }

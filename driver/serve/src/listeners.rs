@@ -21,7 +21,7 @@ use crate::server::most_sockets;
 use crate::shared::Shared;
 use crate::socket_threads::SocketThreads;
 
-/// The divisors of the memory budget that give the defaults of `max_client_memory` and `max_pending`.
+/// The divisors of the memory budget that give the defaults of `max_client_memory` and `max_total_pending`.
 const CLIENTS_PART: usize = 2;
 const PENDING_PART: usize = 8;
 
@@ -132,7 +132,7 @@ async fn accept<F: Future<Output = ()> + Send + 'static>(
     }
 }
 
-/// Lowers the limits that have their defaults. They keep room for a few of the largest messages.
+/// Lowers the limits, unless `max_client_memory` is set. They keep room for a few of the largest messages.
 fn fit_to_budget(limits: &mut Limits, budget: MemoryBudget) {
     let (budget, usual) = (usize::try_from(budget.bytes).unwrap_or(usize::MAX), Limits::default());
     limits.memory_budget = Some(budget);
@@ -141,9 +141,7 @@ fn fit_to_budget(limits: &mut Limits, budget: MemoryBudget) {
             limits.max_payload.saturating_mul(messages).max(budget / divisor)
         };
         limits.max_client_memory = part(CLIENTS_PART, 4).min(usual.max_client_memory);
-        if limits.max_pending == usual.max_pending {
-            limits.max_pending = part(PENDING_PART, 2).min(usual.max_pending);
-        }
+        limits.max_total_pending = part(PENDING_PART, 2).min(limits.max_total_pending);
     }
 }
 

@@ -18,13 +18,14 @@ async fn subscriptions_may_take_the_clients_whole_part() {
 }
 
 #[tokio::test]
-async fn one_subscriber_may_hold_an_eighth_unless_a_limit_is_set() {
-    for (settings, mib) in [("", 32), ("max_pending: 100MB", 100), ("max_client_memory: 99MB", 64)]
-    {
-        let mut servers = Servers::new();
-        servers.start(0, settings, &["--max-memory", "256MiB"]).await;
-        assert_eq!(servers.get(0, "/varz").await.1["max_pending"], mib << 20);
-    }
+async fn a_subscriber_that_never_reads_is_closed_before_the_clients_whole_part() {
+    let mut servers = Servers::new();
+    servers.start(0, "", &["--max-memory", "32MiB"]).await;
+    let mut subscriber = Raw::connect(&servers.address(0), "", "SUB a 1|PING|").await;
+    assert_eq!(subscriber.line().await, "PONG");
+    let flood = format!("PUB a 1000000|{}|", "x".repeat(1_000_000)).repeat(15);
+    let _publisher = Raw::connect(&servers.address(0), "", &flood).await;
+    servers.logs(0, "Slow Consumer (max_client_memory)").await;
 }
 
 #[tokio::test]

@@ -117,3 +117,22 @@ fn an_unfinished_message_delays_only_large_ones_of_its_account_and_only_briefly(
     }
     assert!(is_read(&mesh, clients[3]));
 }
+
+#[test]
+fn subscribers_that_fall_behind_share_one_limit() {
+    let mut mesh =
+        Mesh::new(1, &Limits { max_total_pending: 2_000_000, ..Limits::default() }, false);
+    let all: String = (0..3000).map(|sid| format!("SUB s.{sid} {sid}|")).collect();
+    let clients = [&all, "SUB a 1|", "SUB b 1|", "SUB b 1|"].map(|first| mesh.client(0, first));
+    for (subject, closes) in [("b", false), ("a", true)] {
+        mesh.client(
+            0,
+            &format!("PUB {subject} 900000|{}|", "x".repeat(900_000))
+                .repeat(1 + usize::from(closes)),
+        );
+        assert_eq!(clients.map(|it| mesh.closed(it).is_some()), [false, closes, false, false]);
+    }
+    let many = [(); 50].map(|()| mesh.client(0, "SUB c 1|"));
+    mesh.client(0, &format!("PUB c 1000|{}|", "x".repeat(1000)).repeat(64));
+    assert_eq!(many.map(|it| mesh.closed(it)), [None; 50]);
+}

@@ -44,22 +44,23 @@ fn jetstream_pauses_before_its_readers_exhaust_the_clients_memory() {
 }
 
 #[test]
-fn input_and_output_count_against_the_clients_memory() {
-    let limits = Limits { max_client_memory: 5_500_000, ..Limits::default() };
+fn only_core_output_counts_against_the_total_of_pending_bytes() {
+    let limits =
+        Limits { max_client_memory: 5_500_000, max_total_pending: 1_500_000, ..Limits::default() };
     let input = |mesh: &mut Mesh| _ = mesh.client(0, &megabyte("b")[..999_999]);
     let delivery = |mesh: &mut Mesh| {
         let large = ClientMessage { payload: vec![b'x'; 1_000_000].into(), ..message(b"a") };
         mesh.perform(0, &ClientCommand::Publish(large));
     };
     let core = |mesh: &mut Mesh| _ = mesh.client(0, &megabyte("a"));
-    for add in [input as fn(&mut Mesh), delivery, core] {
+    for (add, fitting) in [(input as fn(&mut Mesh), 5), (delivery, 5), (core, 1)] {
         let mut mesh = Mesh::new(1, &limits, false);
         mesh.client(0, "SUB a 1|");
         let fits = |_: &u32| {
             add(&mut mesh);
             mesh.routers[0].counters().slow_consumers == 0
         };
-        assert_eq!((0..9).take_while(fits).count(), 5);
+        assert_eq!((0..9).take_while(fits).count(), fitting);
     }
 }
 
