@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use jetwake::command::{Answer, Message};
+use jetwake::config::GroupKind;
 use jetwake::event::Request;
 use jetwake::ids::{ByteCount, GroupId, Index, RequestId, Sequence};
 use jetwake::limits::Limits;
@@ -95,6 +96,19 @@ impl Default for ClientPlan {
 }
 
 impl ClientPlan {
+    /// Ends the client's own faults. One that sends only batches also stops leaving them open, which it does
+    /// after a message that is too large: each would block its next ones until a timeout.
+    pub(crate) fn heal(&mut self, group: &GroupKind) {
+        self.losses = 0;
+        if let (true, GroupKind::Stream(config)) = (self.batches.only, group) {
+            self.batches.leaves = 0;
+            if let Ok(max @ 1..) = usize::try_from(config.max_msg_size) {
+                let max = max.saturating_sub(MESSAGE_OVERHEAD);
+                self.payload = self.payload.start.min(max)..self.payload.end.min(max);
+            }
+        }
+    }
+
     /// Whether every batch is within a leader's limits.
     pub fn batches_fit(&self, limits: &Limits) -> bool {
         let most = self.batches.most;

@@ -179,6 +179,10 @@ impl Member {
         self.node.check_invariants()
     }
 
+    pub(crate) fn reached_storage_limit(&self) -> Option<&'static str> {
+        self.node.reached_storage_limit()
+    }
+
     pub const fn catchup_bytes(&self) -> u64 {
         self.node.catchup_bytes()
     }

@@ -93,8 +93,15 @@ impl Deliveries {
         self.excused.contains(&message)
     }
 
-    /// Starts over from the state after a loss. `stored` has the stream's messages.
-    pub(crate) fn resume(&mut self, state: &ConsumerState, stored: &Contents) {
+    /// Starts over from the state after a loss. `stored` has the stream's messages, and `applied` the steps
+    /// of the leader's log that led to that state.
+    pub(crate) fn resume(
+        &mut self,
+        state: &ConsumerState,
+        stored: &Contents,
+        applied: &[ConsumerOp],
+    ) {
+        applied.iter().for_each(|step| self.note_reservation(step));
         let last = state.delivered.stream;
         let may_be_done = |at: &Sequence| {
             *at <= last && !state.pending.contains_key(at)
@@ -165,11 +172,8 @@ impl Deliveries {
                 }
                 self.acked.insert(stream);
             }
-            ConsumerOp::Reserve { stream, timestamp } => {
-                _ = self.reserved.insert((stream, timestamp))
-            }
-            ConsumerOp::Unreserve { stream, timestamp } => {
-                self.reserved.remove(&(stream, timestamp));
+            ConsumerOp::Reserve { .. } | ConsumerOp::Unreserve { .. } => {
+                self.note_reservation(step)
             }
             ConsumerOp::Defer { stream } => _ = self.deferred.insert(stream),
             // The ack that follows is the consumer's own; `extensions` checks that it may give it.
@@ -184,6 +188,18 @@ impl Deliveries {
             return Err((BOUNDS, format!("{pending} messages are pending; the limit is {max}")));
         }
         Ok(())
+    }
+
+    fn note_reservation(&mut self, step: &ConsumerOp) {
+        match *step {
+            ConsumerOp::Reserve { stream, timestamp } => {
+                _ = self.reserved.insert((stream, timestamp))
+            }
+            ConsumerOp::Unreserve { stream, timestamp } => {
+                _ = self.reserved.remove(&(stream, timestamp))
+            }
+            _ => {}
+        }
     }
 
     /// Checks a delivery as its leader sends it.
@@ -351,6 +367,11 @@ mod tests {
             steps.iter().for_each(|step| deliveries.commit(step).unwrap());
             assert_eq!(send(&mut deliveries, 2, timestamp), is_covered);
             assert!(!send(&mut deliveries, 3, timestamp));
+
+            // The same steps are committed while a loss has suspended the rules.
+            let mut deliveries = with_one_delivery();
+            deliveries.resume(&ConsumerState::default(), &Contents::new(), steps);
+            assert_eq!(send(&mut deliveries, 2, timestamp), is_covered);
         }
     }
 

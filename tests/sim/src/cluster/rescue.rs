@@ -44,6 +44,7 @@ impl Cluster {
     pub(super) fn operator_acts(&mut self) {
         self.agenda.put(self.now + INTERVAL, Due::OperatorActs);
         self.end_stand_offs();
+        self.lift_exhausted_budgets();
         self.check_former_leaders();
         let Operator { listing, confirming, .. } = &mut self.operator;
         confirming.retain(|id| self.requests.contains_key(id));
@@ -85,6 +86,17 @@ impl Cluster {
             let group = Some(self.numbers.name(group).as_str().into());
             let id = self.ask(machine, GroupId(0), Request::Rescue { confirm: true, group });
             self.operator.confirming.push(id);
+        }
+    }
+
+    /// Gives more memory to the nodes that ask for it. A node's budget may be below what its peers store.
+    fn lift_exhausted_budgets(&mut self) {
+        for machine in self.machines() {
+            let node = self.processes[machine.0].node.as_ref();
+            if node.is_some_and(|it| it.reached_storage_limit() == Some("max_memory")) {
+                self.note(Some(machine), "memory budgets lifted");
+                self.deliver(machine, jetwake::Event::Adapt { memory_budget: None });
+            }
         }
     }
 

@@ -115,7 +115,7 @@ impl Cluster {
         for machine in self.machines() {
             self.introduce(machine, group);
         }
-        self.resume_promises(node, group);
+        self.resume_promises(leader, node, group);
         self.coverage.count("groups checked again after a loss");
         self.log(leader, group, |_| {
             Kind::Reported(format!("every rule applies again after record {applied}"))

@@ -93,7 +93,7 @@ impl Cluster {
         }
         self.mend();
         for client in &mut self.clients {
-            client.plan.losses = 0;
+            client.plan.heal(&self.groups[client.plan.group.0 as usize]);
         }
         for machine in self.machines() {
             let disk = &mut self.disks[machine.0];
@@ -772,6 +772,25 @@ fn check_batches(replica: &Replica, history: &History) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_client_of_oversized_batches_makes_progress_once_the_faults_are_over() {
+        let mut setup = crate::Setup::stream(1);
+        setup.limits.batches = 1;
+        let GroupKind::Stream(config) = &mut setup.groups[0] else { panic!("a stream") };
+        config.allow_atomic = true;
+        config.max_msg_size = 1000;
+        let mut cluster = Cluster::new(1, setup);
+        let batches = crate::batches::BatchPlan { only: true, most: 16, ..Default::default() };
+        cluster.add_client(crate::ClientPlan {
+            batches,
+            payload: 1000..2000,
+            ..Default::default()
+        });
+        cluster.run_for(Duration::from_secs(5));
+        assert_eq!(cluster.histories[0].acknowledgements(), 0);
+        cluster.settle_soundly();
+    }
 
     #[test]
     fn consumers_are_compared_at_one_index_although_the_leader_removes_inboxes() {

@@ -199,19 +199,56 @@ fn a_second_history_is_only_set_aside_also_after_an_earlier_loss() {
     assert_eq!(cluster.coverage.get("messages that were only set aside"), 1);
 }
 
+fn with_meta_group(machines: usize) -> Cluster {
+    let config = MetaConfig { cluster: "C".into(), ..MetaConfig::default() };
+    let setup = Setup::of(machines, vec![GroupKind::Meta(config)]);
+    recovering_with(Setup { timers: crate::workload::quick_timers(), ..setup })
+}
+
+fn api(subject: &str, payload: &str) -> Request {
+    Request::Api {
+        client: r#"{"acc":"$G"}"#.into(),
+        subject: format!("$JS.API.{subject}").into(),
+        payload: payload.to_owned().into(),
+    }
+}
+
+#[test]
+fn the_operator_lifts_a_budget_that_is_too_small_for_a_catchup() {
+    let (meta, stream, second) = (GroupId(0), GroupId(1), Duration::from_secs(1));
+    let mut cluster = with_meta_group(3);
+    let leader = cluster.wait_for_leader(meta);
+    cluster
+        .machines()
+        .into_iter()
+        .for_each(|at| cluster.deliver(at, Event::Adapt { memory_budget: None }));
+    cluster.run_for(second);
+    let config = r#"{"name":"S","subjects":["s.*"],"num_replicas":3,"storage":"memory"}"#;
+    cluster.call(leader, meta, api("STREAM.CREATE.S", config), second * 5).unwrap();
+    cluster.stop_clients();
+    cluster.add_client(ClientPlan {
+        group: stream,
+        messages: 60,
+        payload: 200_000..200_001,
+        ..ClientPlan::default()
+    });
+    cluster.run_for(second * 10);
+    let small = cluster.followers(stream)[0];
+    cluster.crash(small);
+    cluster.restart(small);
+    cluster.deliver(small, Event::Adapt { memory_budget: Some(ByteCount::new(4096)) });
+    cluster.run_for(second * 10);
+    assert!(!cluster.is_healthy(stream));
+    cluster.heal();
+    cluster.wait("it has caught up", second * 60, |it| it.is_healthy(stream));
+    assert_eq!(cluster.coverage.get("memory budgets lifted"), 1);
+}
+
 #[test]
 fn a_moved_consumer_waits_for_no_removed_server_that_has_yet_to_open_it() {
     for restarts in [false, true] {
         let (meta, consumer, second) = (GroupId(0), GroupId(2), Duration::from_secs(1));
-        let config = MetaConfig { cluster: "C".into(), ..MetaConfig::default() };
-        let setup = Setup::of(4, vec![GroupKind::Meta(config)]);
-        let mut cluster =
-            recovering_with(Setup { timers: crate::workload::quick_timers(), ..setup });
-        let api = |subject: &str, payload: &str| Request::Api {
-            client: r#"{"acc":"$G"}"#.into(),
-            subject: format!("$JS.API.{subject}").into(),
-            payload: payload.to_owned().into(),
-        };
+        let mut cluster = with_meta_group(4);
         let leader = cluster.wait_for_leader(meta);
         for request in [
             api("STREAM.CREATE.S", r#"{"name":"S","num_replicas":3}"#),

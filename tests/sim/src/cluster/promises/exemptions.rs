@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use jetwake::ids::{GroupId, Index, Sequence};
+use jetwake::wire::ConsumerOp;
 
 use super::{Promises, selects};
 use crate::checkers::removals::Reason;
@@ -141,7 +142,12 @@ impl Cluster {
     }
 
     /// Continues the checks of a group from the state of its leader, which is on this node.
-    pub(in crate::cluster) fn resume_promises(&mut self, node: &Member, group: GroupId) {
+    pub(in crate::cluster) fn resume_promises(
+        &mut self,
+        leader: Machine,
+        node: &Member,
+        group: GroupId,
+    ) {
         let Some(JetStream { promises, clients, .. }) = self.jetstream.as_deref_mut() else {
             return;
         };
@@ -186,7 +192,15 @@ impl Cluster {
             }
             if let Some(consumer) = node.consumer(group).filter(|_| *own == group) {
                 *followed = node.applied(group).unwrap_or_default();
-                deliveries.resume(consumer.state(), stored);
+                let records = self.disks[leader.0].log(group).into_iter().flat_map(Log::records);
+                let applied =
+                    records.filter(|(at, _)| at <= followed).filter_map(|(_, it)| ledger::read(it));
+                let mut steps = Vec::new();
+                for (_, record) in applied {
+                    let normal = record.entries.iter().filter(|(kind, _)| *kind == 0);
+                    steps.extend(normal.filter_map(|(_, data)| ConsumerOp::decode(data).ok()));
+                }
+                deliveries.resume(consumer.state(), stored, &steps);
             }
         }
     }
