@@ -354,7 +354,15 @@ impl Generations {
         self.run = self.run.max(known.runs.last().map_or(0, |it| it.id.saturating_add(1)));
         if let Some(run) = self.own.runs.get_mut(at) {
             run.origin = origin;
+            let told = self.own.runs.get(first_unaware).map_or(self.run, |it| it.id);
             self.own.advance(self.run);
+            // A second witness must not take the peers that this server hears from now on for partners.
+            if let Some(run) = self.own.runs.iter_mut().find(|it| it.id == told)
+                && run.origin == Origin::Latest
+                && origin != Origin::Forked
+            {
+                run.origin = Origin::RolledBack;
+            }
         } else {
             self.run = self.run.wrapping_add(1);
             self.own.begin(self.run, origin);

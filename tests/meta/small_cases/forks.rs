@@ -121,3 +121,24 @@ fn snapshots_from_before_a_cluster_grew_yield_to_its_majority() {
 fn snapshots_from_before_a_stream_grew_yield_to_its_majority() {
     former_majority_yields(5);
 }
+
+#[test]
+fn a_second_witness_of_an_abandoned_disk_stays_intact() {
+    let mut servers = prepare(Shape::Configured, &[Intact; 3]);
+    let snapshot = servers.snapshots().remove(0);
+    (0..3).for_each(|at| servers.start(at));
+    servers.serve().unwrap();
+    let original = servers.exchange(0, snapshot.clone());
+    servers.converge().and_then(|()| servers.serve()).unwrap();
+    // The last server knows of one rollback more, so the first witness's news does not satisfy it.
+    servers.stop(1);
+    servers.exchange(0, snapshot);
+    servers.wait(SECOND * 5);
+    servers.stop(2);
+    servers.exchange(0, original);
+    servers.start(1);
+    servers.wait(SECOND * 20);
+    servers.start(2);
+    servers.converge().and_then(|()| servers.keeps(&servers.acked)).unwrap();
+    assert!(!servers.has_rescued && servers.copies.iter().all(|(at, ..)| *at == 0));
+}

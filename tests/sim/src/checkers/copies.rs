@@ -51,6 +51,20 @@ impl Origin<'_> {
         }
     }
 
+    /// Expects no message at a sequence where a mirror already has one that the origin has since replaced.
+    /// A survivor keeps its last records, although a lost majority may have committed others.
+    pub(crate) fn excuse_replaced(
+        &mut self,
+        mirror: &Contents,
+        replaced: &[(Sequence, StreamMessage)],
+    ) {
+        let is_taken = |at: &Sequence| {
+            let copy = mirror.get(at).map(|it| &it.payload);
+            replaced.iter().any(|(sequence, it)| sequence == at && Some(&it.payload) == copy)
+        };
+        self.wanted.retain(|at| !is_taken(at));
+    }
+
     pub(crate) fn check_mirror(&self, mirror: &Contents) -> Result<(), String> {
         self.check(mirror.iter().map(|(sequence, message)| (*sequence, message)), true)
     }
@@ -81,6 +95,17 @@ mod tests {
             )
         };
         (1..).zip(originals).map(message).collect()
+    }
+
+    #[test]
+    fn a_mirror_cannot_take_a_second_message_at_one_sequence() {
+        let (stored, replaced) = (&contents(&[7]), Vec::from_iter(contents(&[1])));
+        for (copies, is_excused) in [(&[1][..], true), (&[2], false), (&[], false)] {
+            let wanted = vec![Sequence::new(1)];
+            let mut origin = Origin { name: "O", stored, wanted, is_falsified: &|_| false };
+            origin.excuse_replaced(&contents(copies), &replaced);
+            assert_eq!(origin.check_mirror(&Contents::new()).is_ok(), is_excused);
+        }
     }
 
     #[test]

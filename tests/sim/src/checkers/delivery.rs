@@ -77,6 +77,10 @@ pub(crate) struct Deliveries {
     pub(crate) answered: BTreeSet<Sequence>,
     /// The messages with which the consumer may have finished before it recovered from a loss.
     excused: BTreeSet<Sequence>,
+    /// Whether it is an emptied consumer of new messages that has yet to commit its position.
+    starts_over: bool,
+    /// That position. The stream may have applied more of its log since the rules resumed.
+    first_owed: Sequence,
 }
 
 impl Deliveries {
@@ -90,7 +94,7 @@ impl Deliveries {
     }
 
     pub(crate) fn is_excused(&self, message: Sequence) -> bool {
-        self.excused.contains(&message)
+        message < self.first_owed || self.excused.contains(&message)
     }
 
     /// Starts over from the state after a loss. `stored` has the stream's messages, and `applied` the steps
@@ -118,6 +122,8 @@ impl Deliveries {
             .chain(self.excused.iter().copied())
             .collect();
         let count = |at: &Sequence| (*at, state.redelivered.get(at).map_or(1, |it| it + 1));
+        let starts_over =
+            self.config.deliver_policy == DeliverPolicy::New && last == Sequence::ZERO;
         let before = std::mem::take(self);
         *self = Self {
             config: before.config,
@@ -130,6 +136,8 @@ impl Deliveries {
             pending: state.pending.iter().map(|(at, it)| (*at, it.sequence)).collect(),
             counts: state.pending.keys().map(count).collect(),
             excused,
+            starts_over,
+            first_owed: before.first_owed,
             ..Self::default()
         };
         self.extensions.resume(&self.pending, &self.excused, stored);
@@ -147,7 +155,12 @@ impl Deliveries {
     /// Follows a committed step.
     pub(crate) fn commit(&mut self, step: &ConsumerOp) -> Result<(), Broken> {
         match *step {
+            ConsumerOp::ResetSequence { stream, .. } if self.starts_over => {
+                self.starts_over = false;
+                self.first_owed = stream;
+            }
             ConsumerOp::Delivered { consumer, stream, count, .. } => {
+                self.starts_over = false;
                 if count > 1 && self.pending.get(&stream) == Some(&consumer) {
                     // The step ends the message's deliveries.
                     self.pending.remove(&stream);
@@ -347,6 +360,22 @@ mod tests {
             let mut deliveries = with_one_delivery();
             assert_eq!(deliver(&mut deliveries, 2, second), "");
             assert_eq!(deliver(&mut deliveries, term, last), rule, "{second:?} {last:?}");
+        }
+    }
+
+    #[test]
+    fn an_emptied_consumer_of_new_messages_owes_those_from_its_first_position() {
+        for (deliver_policy, excused) in [(DeliverPolicy::New, 2), (DeliverPolicy::All, 0)] {
+            let mut deliveries =
+                Deliveries::new(ConsumerConfig { deliver_policy, ..Default::default() });
+            deliveries.resume(&ConsumerState::default(), &Contents::new(), &[]);
+            for stream in [3, 9].map(Sequence::new) {
+                deliveries.commit(&ConsumerOp::ResetSequence { stream, reply: "".into() }).unwrap();
+            }
+            assert_eq!(
+                (1..9).filter(|at| deliveries.is_excused(Sequence::new(*at))).count(),
+                excused
+            );
         }
     }
 

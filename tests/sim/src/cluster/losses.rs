@@ -263,6 +263,16 @@ impl Cluster {
             return false;
         }
         let best = self.best_end(group);
+        // A forked member that had begun a rescue may have completed it in the records that it has lost.
+        let has_begun_rescue = |at| {
+            self.is_marked_forked(at, group)
+                && self.incarnation(at, group) > best.term.get() >> INCARNATION_SHIFT
+        };
+        if self.groups[group.0 as usize] == GroupKind::Plain
+            && best.voters.iter().any(has_begun_rescue)
+        {
+            return true;
+        }
         let ends = best.voters.iter().filter(|at| !absent.contains(at));
         let ends = ends.filter_map(|at| self.log_end(at, group));
         let ends = ends.filter(|end| {

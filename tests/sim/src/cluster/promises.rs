@@ -681,12 +681,16 @@ impl Cluster {
                 |it: &StreamMessage| selects(source, &it.subject) && !earlier.contains(&it.payload);
             wanted.retain(|at| *at > promises.records[&group].forked_through);
             wanted.retain(|at| is_final && stored.get(at).is_none_or(is_owed));
-            let origin = Origin {
+            let mut origin = Origin {
                 name: &source.name,
                 stored,
                 wanted: wanted.into_iter().collect(),
                 is_falsified: &|at| self.disks.iter().any(|disk| disk.was_falsified(group, at, at)),
             };
+            if is_mirror {
+                origin
+                    .excuse_replaced(&promises.stored[&copy], &promises.records[&group].displaced);
+            }
             let checked =
                 if is_mirror { origin.check_mirror(&held) } else { origin.check_source(&held) };
             checked.map_err(|what| (rule, format!("group {copy} copies group {group}: {what}")))?;

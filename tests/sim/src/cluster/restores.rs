@@ -340,6 +340,40 @@ mod tests {
     }
 
     #[test]
+    fn a_plain_group_needs_consent_beside_a_forked_disk_that_had_begun_a_rescue() {
+        let (group, second) = (GroupId(0), Duration::from_secs(1));
+        let mut setup = Setup { timers: crate::workload::quick_timers(), ..Setup::plain(2) };
+        setup.network.names_senders = true;
+        let mut cluster = recovering_with(setup);
+        let (member, other) = (Machine(0), Machine(1));
+        cluster.add_client(ClientPlan { messages: 3, ..ClientPlan::default() });
+        cluster.run_for(second * 3);
+        cluster.crash(member);
+        let copy = cluster.snapshot_disk(member);
+        cluster.restart(member);
+        cluster.run_for(second * 3);
+        cluster.crash(other);
+        cluster.run_for(second * 5);
+        cluster.operator.confirmed.insert(group);
+        cluster.ask(member, group, jetwake::Request::Rescue { confirm: true, group: None });
+        cluster.wait("it has stored the new term", second * 10, |it| {
+            let vote = it.disk(member).durable_log(group).and_then(|log| log.vote());
+            vote.is_some_and(|it| it.term.get() >> crate::records::INCARNATION_SHIFT > 0)
+        });
+        cluster.crash(member);
+        let original = cluster.snapshot_disk(member);
+        cluster.restore_disk(member, copy);
+        [member, other].into_iter().for_each(|at| cluster.restart(at));
+        cluster.run_for(second * 5);
+        [member, other].into_iter().for_each(|at| cluster.crash(at));
+        cluster.run_for(second);
+        cluster.restore_disk(member, original);
+        cluster.settle();
+        assert_eq!(cluster.violations().first().map(ToString::to_string), None);
+        assert_eq!(cluster.coverage.get("groups rescued"), 2);
+    }
+
+    #[test]
     fn a_removed_member_stays_removed_when_its_original_disk_returns() {
         let (group, second) = (GroupId(0), Duration::from_secs(1));
         let mut setup = Setup { timers: crate::workload::quick_timers(), ..Setup::stream(3) };
