@@ -204,6 +204,7 @@ impl Cluster {
                         && cluster.is_healthy(group)
                         && cluster.is_repaired(group)
                         && cluster.all_is_committed(group)
+                        && cluster.members_know_themselves(group)
                         && cluster.replicas_agree(group)
                 };
                 cluster.groups().all(rests)
@@ -421,6 +422,13 @@ impl Cluster {
             let last = self.disks[at.0].log(group).map(|log| log.last());
             self.status(at, group)
                 .is_some_and(|status| last.is_none_or(|last| status.commit >= last))
+        })
+    }
+
+    /// A leader counts a new member at once, before any disk has the record of that change.
+    fn members_know_themselves(&self, group: GroupId) -> bool {
+        self.members_of(group).into_iter().all(|at| {
+            self.status(at, group).is_some_and(|it| it.members.contains(&self.processes[at.0].peer))
         })
     }
 
