@@ -8,6 +8,7 @@
 //! Upstream: `monitorStream` and `monitorConsumer` in `server/jetstream_cluster.go` do the same for
 //! a stream move; when scaling down, they remove replicas immediately.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::Groups;
@@ -33,9 +34,9 @@ use crate::wire::{
 /// A group's target membership, and the progress towards it.
 #[derive(Debug)]
 pub(super) struct ResizeTarget {
-    pub(super) members: Vec<PeerId>,
+    pub(super) members: Box<[PeerId]>,
     /// All servers in the assignment, including those waiting to be removed.
-    pub(super) assigned: Vec<PeerId>,
+    pub(super) assigned: Box<[PeerId]>,
     /// The log position up to which the replicas of all other servers are not needed, as recorded
     /// by the meta group.
     not_needed: Position,
@@ -187,8 +188,8 @@ impl Group {
     pub(super) fn want_members(&mut self, members: &[PeerId], group: &RaftGroup) {
         let not_needed = Position::from(&group.let_go);
         let same = self.wanted.as_ref().is_some_and(|wanted| {
-            (&wanted.members[..], &wanted.assigned, wanted.not_needed)
-                == (members, &group.peers, not_needed)
+            (&wanted.members[..], &wanted.assigned[..], wanted.not_needed)
+                == (members, &group.peers[..], not_needed)
         });
         if same {
             return;
@@ -196,7 +197,8 @@ impl Group {
         if let StateMachine::Stream(stream) = &mut self.machine {
             stream.forget_who_has_all();
         }
-        let (members, assigned) = (members.to_vec(), group.peers.clone());
+        let members = members.into();
+        let assigned = group.peers[..].into();
         let led = self.wanted.as_ref().and_then(|wanted| wanted.led);
         self.wanted = Some(ResizeTarget { members, assigned, not_needed, step: Step::None, led });
     }
@@ -321,7 +323,7 @@ impl Group {
         if !safe {
             wanted.step = Step::Wait(now + context.timers.heartbeat);
             // Ask only peers that keep up: any other may still lose the data that it reports.
-            let mut incomplete = wanted.members.clone();
+            let mut incomplete = wanted.members.to_vec();
             incomplete.extend(members.iter().filter(|peer| !wanted.members.contains(peer)));
             incomplete.retain(|peer| self.raft.keeps_up(context, *peer) && !has_all(*peer));
             let incomplete: Vec<_> =
@@ -339,7 +341,7 @@ impl Group {
         if let StateMachine::Stream(stream) = &mut self.machine
             && self.raft.policy.takes_census
             && !self.in_memory
-            && wanted.members == [me]
+            && *wanted.members == [me]
             && !stream.check_store(context)
         {
             wanted.step = Step::Read(now + context.timers.heartbeat);

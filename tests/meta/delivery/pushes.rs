@@ -202,7 +202,9 @@ fn abandoned_ordered_consumers_leave_nothing_behind() {
         assert_eq!((servers.on_disk(at), servers.open_groups(at)), before);
         let node = format!("{:?}", servers.node(at));
         assert!(node.contains("dispatchers: {}") && node.contains("watches: {}"));
-        assert!(node.contains("pushing: {}") && node.contains("buffered: 0"));
+        assert!(
+            node.contains("pushing: {}") && node.contains("held: 0, waiting: [], called: None")
+        );
     }
 }
 
