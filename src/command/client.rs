@@ -48,4 +48,7 @@ pub enum ClientCommand {
     /// Publish an advisory about the servers in the system account. See
     /// [`SystemAccount`](crate::event::ClientEvent::SystemAccount).
     PublishToSystem(ClientMessage),
+    /// The node has used up its [`Room`](crate::event::ClientEvent::Room). Give it a new one once the
+    /// clients have taken enough of their output.
+    RoomUsed,
 }

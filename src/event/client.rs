@@ -99,4 +99,9 @@ pub enum ClientEvent {
     /// Whether the driver keeps the clients out while it imports streams. Meanwhile no consumer counts
     /// as inactive, and the [quotas](Self::Quotas) do not apply.
     Importing(bool),
+    /// The bytes that the node may send to clients from now on. Once it has, it issues
+    /// [`RoomUsed`](crate::command::ClientCommand::RoomUsed), and reads no large message until the next
+    /// such event. It issues nothing for a room of zero. Without a memory budget no message is large, and
+    /// a new connection has no limit.
+    Room(ByteCount),
 }

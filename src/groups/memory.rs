@@ -26,7 +26,7 @@ const INDEXES: u64 = 8;
 const CATCHUPS: u64 = 16;
 /// The divisors of the messages that consumers have read, and of the atomic batches that are still open.
 const DELIVERIES: u64 = 16;
-const BATCHES: u64 = 8;
+const BATCHES: u64 = 4;
 const MIN_BATCHES: u64 = 1 << 20;
 /// The divisor of one load or read, of which every group may have one in flight.
 const LOAD: u64 = 1024;

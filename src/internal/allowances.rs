@@ -2,6 +2,9 @@
 
 use crate::limits::Limits;
 
+/// This many reads that are not large fit the deliveries' part.
+const SMALL_READS: u64 = 512;
+const MAX_SMALL_READ: u64 = 64 << 10;
 /// The bytes up to which the records of a window count as small.
 const SMALL_RECORDS: u64 = 256 << 10;
 
@@ -32,6 +35,11 @@ pub(crate) struct Share {
 }
 
 impl Allowances {
+    /// Whether a read for clients is so large that it waits for memory. A smaller one never does.
+    pub(crate) fn is_large(&self, bytes: u64) -> bool {
+        self.deliveries.is_some_and(|it| bytes > (it.max / SMALL_READS).min(MAX_SMALL_READ))
+    }
+
     /// Whether a window that has reached its bytes still takes a record, because it has so few. Short
     /// memory lowers their number only for large records. Otherwise a member with short memory would
     /// never catch up with a leader that has enough.

@@ -140,6 +140,8 @@ pub(crate) struct ClientLink {
     domain_api: Bytes,
     /// The server's limit; `None` while there is no connection.
     pub(super) max_payload: Option<u64>,
+    /// What remains of this shard's part of the [`Room`](crate::event::ClientEvent::Room), in bytes.
+    pub(crate) room: Option<u64>,
     /// The subscriptions of each route, as the server knows them.
     pub(super) subscriptions: BTreeMap<Route, Vec<Subscription>>,
     /// The subscriptions of the workers.
@@ -190,6 +192,11 @@ impl ClientLink {
 
     pub(crate) const fn is_connected(&self) -> bool {
         self.max_payload.is_some()
+    }
+
+    /// Whether large messages may be read for the clients.
+    pub(crate) fn has_room(&self) -> bool {
+        self.room != Some(0)
     }
 
     /// Whether consumers could receive a publish. If not, it is counted. A server passes on larger

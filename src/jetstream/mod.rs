@@ -124,6 +124,12 @@ impl JetStream {
                     self.resume_output(groups);
                 }
             }
+            ClientEvent::Room(bytes) => {
+                let shards = groups.siblings.workers.max(1) as u64;
+                groups.out.clients.room = Some(bytes.get().div_ceil(shards));
+                self.parts.delivery.use_new_room(groups);
+                self.parts.gets.start_reads(groups, &mut self.parts.link);
+            }
             ClientEvent::SystemAccount(exists) => groups.out.has_system_account = exists,
             ClientEvent::MaxMessage(bytes) => {
                 let limits = &mut groups.config.limits;

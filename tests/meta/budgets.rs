@@ -232,7 +232,7 @@ fn serving_within_budget() -> rig::Servers {
     let mut servers = rig::Servers::serving(1);
     servers.servers[0].setup.as_mut().unwrap().memory_budget = Some(ByteCount::new(16 * MIB));
     servers.restart_as_they_are();
-    servers.js_create(json!({ "name": "S", "allow_atomic": true }));
+    servers.js_create(json!({ "name": "S", "allow_atomic": true, "allow_direct": true }));
     servers
 }
 
@@ -268,23 +268,96 @@ fn consumers_of_large_messages_take_turns_within_the_budget() {
 }
 
 #[test]
-fn large_atomic_batches_give_way_to_one_within_the_budget() {
-    let mut servers = serving_within_budget();
-    let mut send = |batch: usize, number: usize, size: usize| {
-        let commit = if number == 40 { "Nats-Batch-Commit: 1\r\n" } else { "" };
-        let header = format!(
-            "NATS/1.0\r\nNats-Batch-Id: {batch}\r\nNats-Batch-Sequence: {number}\r\n{commit}\r\n"
-        );
-        let response = servers.request("S", &header, &"x".repeat(size)).unwrap().payload;
-        let error = serde_json::from_slice(&response).ok().and_then(|it| rig::code(&it));
-        assert!(matches!(error, None | Some(10210)), "{error:?}");
-        error.is_none()
-    };
-    let mut open: Vec<_> = (0..10).collect();
-    for number in 1..=40 {
-        open.retain(|batch| send(*batch, number, 100 << 10));
-        assert!(send(100 + number, 1, 10), "a small batch");
+fn large_messages_wait_for_room_in_the_clients_output_and_small_ones_pass() {
+    const CLIENTS: usize = 20;
+    for (subject, request) in [
+        ("DIRECT.GET.S", r#"{"seq":1}"#),
+        ("DIRECT.GET.S", r#"{"seq":1,"batch":1}"#),
+        ("STREAM.MSG.GET.S", r#"{"seq":1}"#),
+        ("CONSUMER.MSG.NEXT.S.C#", "1"),
+    ] {
+        let mut servers = serving_within_budget();
+        for size in [256 << 10, 10] {
+            rig::ok(servers.js_publish("S", &"x".repeat(size)));
+        }
+        servers.listen("in.*", "");
+        servers.client_event(0, ClientEvent::Room(ByteCount::new(0)));
+        for it in 0..CLIENTS {
+            servers.js_consumer("S", &format!("C{it}"), json!({}));
+            let subject = format!("$JS.API.{}", subject.replace('#', &it.to_string()));
+            servers.client_send(&subject, &format!("in.{it}"), "", request);
+        }
+        assert_eq!(servers.received("in.*"), [], "{subject}");
+        let small = servers.request("$JS.API.DIRECT.GET.S", "", r#"{"seq":2}"#).unwrap();
+        assert_eq!(small.payload.len(), 10);
+        let mut answered = 0;
+        while answered < CLIENTS {
+            servers.client_event(0, ClientEvent::Room(ByteCount::new(1)));
+            servers.wait(SECOND / 100);
+            let count = servers.received("in.*").iter().filter(|it| !it.payload.is_empty()).count();
+            assert!((1..=8).contains(&count), "{subject}: {count} after {answered}");
+            answered += count;
+        }
     }
-    assert_eq!(open.len(), 1);
-    assert_eq!(servers.stored(0, "S"), Some(40));
+}
+
+#[test]
+fn paced_consumers_leave_the_memory_to_those_that_can_send() {
+    for pace in [json!({ "rate_limit_bps": 800 }), json!({ "replay_policy": "original" })] {
+        let mut servers = serving_within_budget();
+        for gap in [60, 0, 0] {
+            rig::ok(servers.js_publish("S", &"x".repeat(600 << 10)));
+            servers.wait(SECOND * gap);
+        }
+        servers.listen("in", "");
+        for it in 0..20 {
+            let mut config = pace.clone();
+            let subject = format!("paced.{it}");
+            servers.listen(&subject, "");
+            config["deliver_subject"] = subject.into();
+            config["ack_policy"] = "none".into();
+            servers.js_consumer("S", &format!("P{it}"), config);
+        }
+        servers.js_consumer("S", "C", json!({}));
+        servers.client_send("$JS.API.CONSUMER.MSG.NEXT.S.C", "in", "", "3");
+        servers.wait(SECOND / 10);
+        assert_eq!(servers.received("in").len(), 3, "{pace}");
+        if pace["replay_policy"].is_string() {
+            assert_eq!(servers.received("paced.*").len(), 20);
+            servers.wait(SECOND * 61);
+            assert_eq!(servers.received("paced.*").len(), 40);
+        }
+    }
+}
+
+/// Sends one message of a batch that has `length` of them. Returns whether the batch goes on.
+fn send_in_batch(
+    servers: &mut rig::Servers,
+    batch: usize,
+    number: usize,
+    length: usize,
+    size: usize,
+) -> bool {
+    let commit = if number == length { "Nats-Batch-Commit: 1\r\n" } else { "" };
+    let header = format!(
+        "NATS/1.0\r\nNats-Batch-Id: {batch}\r\nNats-Batch-Sequence: {number}\r\n{commit}\r\n"
+    );
+    let response = servers.request("S", &header, &"x".repeat(size)).unwrap().payload;
+    let error = serde_json::from_slice(&response).ok().and_then(|it| rig::code(&it));
+    assert!(matches!(error, None | Some(10210)), "{error:?}");
+    error.is_none()
+}
+
+#[test]
+fn atomic_batches_give_way_to_one_only_beyond_their_part_of_the_budget() {
+    for (batches, length, committed) in [(10, 40, 1), (6, 6, 6)] {
+        let mut servers = serving_within_budget();
+        let mut open: Vec<_> = (0..batches).collect();
+        for number in 1..=length {
+            open.retain(|batch| send_in_batch(&mut servers, *batch, number, length, 100 << 10));
+            assert!(send_in_batch(&mut servers, 100 + number, 1, 2, 10), "a small batch");
+        }
+        assert_eq!(open.len(), committed);
+        assert_eq!(servers.stored(0, "S"), Some(committed * length));
+    }
 }

@@ -103,6 +103,11 @@ impl Connection {
         self.output.pending()
     }
 
+    /// The length of the operation whose input is incomplete, as far as that is known.
+    pub const fn awaited(&self) -> usize {
+        self.needs
+    }
+
     /// The reason why the router has ended the connection, if it has. The driver then writes the
     /// remaining output, and closes the socket.
     pub const fn closed(&self) -> Option<&'static str> {

@@ -82,6 +82,8 @@ pub(crate) enum Frame<'a> {
     Response(Message<'a>),
     /// Whether the sender's JetStream has too many waiting messages of an account.
     Full(Space, bool),
+    /// Whether the sender's clients have too much of JetStream's output unwritten in an account.
+    OutputFull(Space, bool),
 }
 
 impl<'a> Frame<'a> {
@@ -144,6 +146,7 @@ impl<'a> Frame<'a> {
                 write(4, space, 0, &[subject, reply, header, payload]);
             }
             Self::Full(space, is_full) => write(6, space, is_full.into(), &[]),
+            Self::OutputFull(space, is_full) => write(10, space, is_full.into(), &[]),
             Self::Response(Message { subject, reply, header, payload }) => {
                 write(5, Space::System, 0, &[subject, reply, header, payload]);
             }
@@ -197,6 +200,7 @@ impl<'a> Frame<'a> {
                 }
             }
             6 => Self::Full(space, node),
+            10 => Self::OutputFull(space, node),
             3..=9 => {
                 let message =
                     Message { subject: next()?, reply: next()?, header: next()?, payload: next()? };

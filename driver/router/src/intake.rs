@@ -1,7 +1,8 @@
 //! Under a memory budget, the clients of an account take turns to send large messages. Otherwise all
 //! of those would grow together, and then overfill the next queue together.
 //!
-//! A turn lasts until its message is complete and its client is not stalled.
+//! A turn lasts until its message is complete and its client is not stalled. The largest messages have
+//! a line of their own, because they take longest on a slow link.
 //!
 //! Invariant: no client can keep a turn. After [`TURN`] it goes on without one, unless it waits for
 //! the local node, which pauses only for a limited time.
@@ -20,14 +21,22 @@ use crate::connection::{Connection, ConnectionId};
 
 /// The length beyond which an operation needs a turn.
 const LARGE: usize = 64 << 10;
-/// The divisor of the memory budget that gives the bytes of an account's turns. One always fits.
+/// The length beyond which it joins the line of the largest.
+const LARGEST: usize = 256 << 10;
+/// The divisor of the memory budget that gives the bytes of a line's turns. One always fits.
 const TURNS_PART: usize = 16;
 const TURN: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct LineId {
+    space: Space,
+    is_of_largest: bool,
+}
 
 /// A client's claim to send a large message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Turn {
-    space: Space,
+    line: LineId,
     /// The number of the client's earlier messages, and the length of this one.
     message: u64,
     bytes: usize,
@@ -49,7 +58,6 @@ impl Turn {
     }
 }
 
-/// The turns of one account.
 #[derive(Debug, Default)]
 struct Line {
     running_bytes: usize,
@@ -58,9 +66,9 @@ struct Line {
 
 #[derive(Debug, Default)]
 pub(crate) struct Intake {
-    lines: BTreeMap<Space, Line>,
-    /// The accounts in which a turn may be able to start.
-    changed: Vec<Space>,
+    lines: BTreeMap<LineId, Line>,
+    /// The lines in which a turn may be able to start.
+    changed: Vec<LineId>,
     ends: BTreeSet<(Time, ConnectionId)>,
     last_key: u64,
 }
@@ -87,15 +95,16 @@ impl Intake {
             && let Some(space) = connection.client().map(|client| client.space)
         {
             self.last_key += 1;
-            self.lines.entry(space).or_default().waiting.insert(self.last_key, id);
-            self.changed.push(space);
+            let line = LineId { space, is_of_largest: connection.needs > LARGEST };
+            self.lines.entry(line).or_default().waiting.insert(self.last_key, id);
+            self.changed.push(line);
             let state = State::Waiting(self.last_key);
-            connection.turn = Some(Turn { space, message, bytes: connection.needs, state });
+            connection.turn = Some(Turn { line, message, bytes: connection.needs, state });
         }
     }
 
     fn end(&mut self, id: ConnectionId, turn: &mut Turn) {
-        let line = self.lines.entry(turn.space).or_default();
+        let line = self.lines.entry(turn.line).or_default();
         match replace(&mut turn.state, State::Over) {
             State::Waiting(key) => _ = line.waiting.remove(&key),
             State::Running(end) => {
@@ -104,7 +113,7 @@ impl Intake {
             }
             State::Over => return,
         }
-        self.changed.push(turn.space);
+        self.changed.push(turn.line);
     }
 
     /// Starts a turn that has room, and returns its client.

@@ -40,6 +40,7 @@ mod output;
 mod policy;
 mod protocol;
 mod publish;
+mod rooms;
 mod route;
 mod router;
 mod table;

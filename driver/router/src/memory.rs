@@ -5,8 +5,10 @@
 use std::mem::replace;
 
 use crate::Limits;
+use crate::accounts::Space;
 use crate::connection::Connection;
 use crate::output::Payloads;
+use crate::rooms::Rooms;
 
 /// The divisor of the memory budget that gives the output from which memory is short.
 const OUTPUT_PART: usize = 16;
@@ -16,6 +18,8 @@ const SHORT_MARK: usize = 256 << 10;
 /// The bytes that clients hold, without the shared payloads.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Charge {
+    /// The account of a single client.
+    space: Option<Space>,
     output: usize,
     /// Subscriptions, permitted responses and incomplete input.
     other: usize,
@@ -29,6 +33,7 @@ impl Charge {
     pub(crate) fn of(connection: &Connection) -> Option<Self> {
         let client = connection.client().filter(|_| connection.closed.is_none())?;
         Some(Self {
+            space: Some(client.space),
             output: connection.output.own(),
             other: connection.input.len() + client.held + client.responses.bytes,
             exempt: connection.exempt,
@@ -40,13 +45,20 @@ impl Charge {
 #[derive(Debug, Default)]
 pub(crate) struct ClientMemory {
     pub(crate) payloads: Payloads,
+    pub(crate) rooms: Rooms,
     sum: Charge,
 }
 
 impl ClientMemory {
     /// Replaces one client's charge. Returns the bytes of all clients.
-    pub(crate) const fn update(&mut self, charge: &mut Charge, new: Charge) -> usize {
+    pub(crate) fn update(&mut self, charge: &mut Charge, new: Charge, limits: &Limits) -> usize {
         let old = replace(charge, new);
+        if let Some(space) = old.space {
+            self.rooms.count(space, old.exempt, 0, limits);
+        }
+        if let Some(space) = new.space {
+            self.rooms.count(space, 0, new.exempt, limits);
+        }
         self.sum.output = self.sum.output + new.output - old.output;
         self.sum.other = self.sum.other + new.other - old.other;
         self.sum.exempt = self.sum.exempt + new.exempt - old.exempt;

@@ -222,7 +222,9 @@ impl Router {
                 let entry = self.table.entry(Key::new(space, subject, queue));
                 let subscribes = matches!(command, ClientCommand::Subscribe { .. });
                 self.change_entry(entry, |entry| entry.node = subscribes);
+                self.memory.rooms.start(space, &self.limits);
             }
+            ClientCommand::RoomUsed => self.memory.rooms.note_used(space),
             ClientCommand::Publish(ClientMessage { subject, header, payload, .. })
                 if is_ticket(subject) =>
             {

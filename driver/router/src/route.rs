@@ -181,6 +181,7 @@ impl Router {
                 self.route_mut(id).full.remove(&space);
                 self.resume(Wait::Peer(id, space));
             }
+            Frame::OutputFull(space, is_full) => self.memory.rooms.set_full(space, id, is_full),
             Frame::Request(space, message) => self.queue_request(space, &message),
             Frame::Response(message) => _ = self.redeem_ticket(message),
         }
@@ -208,6 +209,7 @@ impl Router {
 
     pub(crate) fn forget_route(&mut self, id: ConnectionId) {
         self.routes.retain(|_, route| *route != id);
+        self.memory.rooms.forget_route(id);
         for entry in take(&mut self.route_mut(id).entries) {
             let routes = self.table.entries[entry].routes.iter_mut();
             routes

@@ -10,12 +10,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jetwake::Time;
+use jetwake::event::ClientEvent;
+use jetwake::ids::ByteCount;
 use jetwake::random::Random;
 use slab::Slab;
 
 use crate::accounts::Accounts;
 use crate::congestion::{CLIENT_MARK, Congestion, HIGH_MARK, Pressure};
 use crate::connection::{Connection, ConnectionId, Peer, Traffic};
+use crate::frame::Frame;
 use crate::intake::Intake;
 use crate::memory::{Charge, ClientMemory};
 use crate::node::NodeQueue;
@@ -23,6 +26,7 @@ use crate::operator::{Events, Requests, Tickets};
 use crate::output::Output;
 use crate::policy::Policies;
 use crate::protocol::{AUTHORIZATION, Parsed};
+use crate::rooms::News;
 use crate::route::MAX_ROUTE_PENDING;
 use crate::table::Table;
 use crate::trace::Traces;
@@ -365,7 +369,8 @@ impl Router {
     pub(crate) fn charge(&mut self, id: ConnectionId) {
         let connection = &mut self.connections[id.0];
         let Some(charge) = Charge::of(connection) else { return };
-        self.counters.client_memory = self.memory.update(&mut connection.charged, charge);
+        self.counters.client_memory =
+            self.memory.update(&mut connection.charged, charge, &self.limits);
         let is_open_client =
             |(_, it): &(_, &Connection)| it.closed.is_none() && it.client().is_some();
         while let Some(share) = self.memory.excess(&self.limits)
@@ -406,14 +411,15 @@ impl Router {
             self.counters.failed_logins +=
                 u64::from(reason == AUTHORIZATION || reason.starts_with("TLS"));
             self.counters.client_memory =
-                self.memory.update(&mut connection.charged, Charge::default());
+                self.memory.update(&mut connection.charged, Charge::default(), &self.limits);
             self.set_timer(id, None);
             self.doomed.push(id);
             self.wake(id);
         }
     }
 
-    /// Removes the subscriptions that are spent, or whose connections are closed, and starts the turns that have room.
+    /// Removes the subscriptions that are spent, or whose connections are closed. Then lets the
+    /// senders of large messages go on, as far as there is room.
     pub(crate) fn sweep(&mut self) {
         while let Some(subscription) = self.spent.pop() {
             self.unsubscribe(subscription);
@@ -429,6 +435,14 @@ impl Router {
         }
         while let Some(id) = self.intake.start_next(self.now, &mut self.connections, &self.limits) {
             self.wake(id);
+        }
+        while let Some((space, news)) = self.memory.rooms.take_news(&self.limits) {
+            match news {
+                News::Full(is_full) => self.broadcast(&Frame::OutputFull(space, is_full)),
+                News::Room(bytes) => {
+                    self.alert_node(space, ClientEvent::Room(ByteCount::new(bytes as u64)));
+                }
+            }
         }
     }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use jetwake_net::transport::routes::Route;
-use jetwake_router::{Connect, ConnectionId};
+use jetwake_router::{Connect, Connection, ConnectionId, Limits};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Sleep, sleep, sleep_until, timeout};
 
@@ -155,6 +155,13 @@ enum Interruption {
     Closed,
     /// The connection would be better served by another thread.
     Misplaced,
+}
+
+/// The pause after an operation of this length. Under a budget it counts each read that a large message
+/// has taken, so that those are as slow as small ones.
+fn slow_pause(length: usize, limits: &Limits) -> Duration {
+    let reads = if limits.memory_budget.is_some() { length / READ_BYTES } else { 1 };
+    SLOW_PAUSE * reads.max(1) as u32
 }
 
 /// The thread that polls a connection.
@@ -391,16 +398,31 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Pump<S> {
                 return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
             let Registered { shared, id, .. } = &*self.connection;
-            let (is_too_fast, woke_node) = shared.with(|State { router, node, .. }| {
+            let (pause, woke_node) = shared.with(|State { router, node, .. }| {
+                let awaited = router.connection(*id).map_or(0, Connection::awaited);
                 let is_too_fast = router.receive(shared.now(), *id, buffer.filled());
-                (is_too_fast, node.as_ref().is_some_and(|waiting| waiting.is_over(router)))
+                let pause = is_too_fast.then(|| slow_pause(awaited, router.limits()));
+                (pause, node.as_ref().is_some_and(|waiting| waiting.is_over(router)))
             });
-            if is_too_fast {
-                self.read_pause = Some(Box::pin(sleep(SLOW_PAUSE)));
-            }
+            self.read_pause = pause.map(|it| Box::pin(sleep(it)));
             self.habit.note_read(buffer.filled().len(), woke_node);
             self.has_read = true;
             Poll::Ready(Ok(buffer.filled().len()))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn under_a_budget_a_large_message_pauses_its_publisher_for_each_read() {
+        let cases = [(None, 1 << 20, 10), (Some(1 << 28), 0, 10), (Some(1 << 28), 1 << 20, 160)];
+        for (memory_budget, length, millis) in cases {
+            let mut limits = Limits::default();
+            limits.memory_budget = memory_budget;
+            assert_eq!(slow_pause(length, &limits), Duration::from_millis(millis));
+        }
     }
 }

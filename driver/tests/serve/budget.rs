@@ -1,6 +1,7 @@
 //! The limits that follow the memory budget.
 
 use super::*;
+use crate::support::assert_contains;
 
 #[tokio::test]
 async fn subscriptions_may_take_the_clients_whole_part() {
@@ -26,6 +27,21 @@ async fn a_subscriber_that_never_reads_is_closed_before_the_clients_whole_part()
     let flood = format!("PUB a 1000000|{}|", "x".repeat(1_000_000)).repeat(15);
     let _publisher = Raw::connect(&servers.address(0), "", &flood).await;
     servers.logs(0, "Slow Consumer (max_client_memory)").await;
+}
+
+#[tokio::test]
+async fn a_burst_of_large_gets_closes_no_client() {
+    let mut servers = Servers::new();
+    servers.start(0, "jetstream {}", &["--max-memory", "32MiB"]).await;
+    let client = servers.client(0).await;
+    create_orders(&client, 1).await;
+    client.request("orders.a", vec![b'x'; 400_000].into()).await.unwrap();
+    let gets = r#"PUB $JS.API.STREAM.MSG.GET.ORDERS in 9|{"seq":1}|"#.repeat(100);
+    let mut reader = Raw::connect(&servers.address(0), "", &format!("SUB in 1|{gets}")).await;
+    for _ in 0..100 {
+        assert_contains(reader.line().await, "MSG in");
+        assert!(reader.line().await.len() > 400_000);
+    }
 }
 
 #[tokio::test]

@@ -152,6 +152,7 @@ impl Outbox {
     /// Records the state of the connection, and issues all subscriptions on a new one.
     pub(crate) fn set_client_connection(&mut self, max_payload: Option<u64>) {
         self.clients.max_payload = max_payload;
+        self.clients.room = None;
         if max_payload.is_some() && !self.is_of_worker {
             let mut all: Vec<_> = self.clients.subscriptions.values().flatten().cloned().collect();
             all.extend(self.clients.of_workers.iter().map(|(it, _)| it.clone()));
@@ -170,7 +171,9 @@ impl Outbox {
             return Ok(());
         }
         self.admit_to_clients(&message)?;
+        let size = message.size();
         self.push_for_clients(ClientCommand::Publish(message));
+        self.use_room(size);
         Ok(())
     }
 
@@ -191,8 +194,18 @@ impl Outbox {
         let admitted = self.admit_to_clients(&message);
         self.clients.counters.undeliverable += u64::from(admitted == Err(NotSent::TooLarge));
         admitted?;
+        let size = message.size();
         self.push_for_clients(ClientCommand::Deliver { to, queue, message });
+        self.use_room(size);
         Ok(())
+    }
+
+    fn use_room(&mut self, bytes: u64) {
+        let Some(room) = self.clients.room.as_mut().filter(|room| **room > 0) else { return };
+        *room = room.saturating_sub(bytes);
+        if *room == 0 {
+            self.push_for_clients(ClientCommand::RoomUsed);
+        }
     }
 
     fn admit_to_clients(&mut self, message: &ClientMessage) -> Result<(), NotSent> {

@@ -26,6 +26,7 @@ use super::outgoing::{Outgoing, with_field};
 use super::pacing::Pacing;
 use super::pulls::{Backlog, Pulls, REPLICA_WAIT};
 use super::push::Push;
+use super::read_budget::Supply;
 use super::reader::{MAX_READ, Reader};
 use super::reservations::{Cover, Reservations};
 use super::turn::{Advisory, Source, Task, Turn, positive};
@@ -577,6 +578,10 @@ impl Dispatcher {
         }
         let not_before = self.pacing.not_before(message);
         if not_before > now {
+            let supply = Supply::of(turn.context.pace, turn.context.out);
+            if !turn.shared.reads.lets_keep(supply, message.payload.len() as u64) {
+                reader.postpone(not_before);
+            }
             return Err(Stop::Paced(not_before));
         }
         if let Some(push) = &mut self.push {

@@ -43,6 +43,7 @@ use self::dispatcher::Dispatcher;
 use self::inboxes::LEADERSHIP_CHANGE;
 use self::outgoing::send_status;
 use self::push::Push;
+use self::read_budget::Supply;
 use self::tasks::assignment_of;
 use self::turn::{Shared, Source, Task, Turn};
 use self::watch::Watch;
@@ -223,6 +224,11 @@ impl Delivery {
         self.due.extend(core::mem::take(&mut self.stalled));
     }
 
+    /// Lets the next consumer read a large message, if the clients' output has room again.
+    pub(super) fn use_new_room(&mut self, groups: &Groups) {
+        self.due.extend(self.shared.reads.call_next(Supply::of(&groups.pace, &groups.out)));
+    }
+
     /// Ends the pull requests of the consumers that no other node can take over.
     pub(super) fn stop(&mut self, groups: &mut Groups, link: &mut Link) {
         for id in self.dispatchers.keys().copied().collect::<Vec<_>>() {
@@ -309,7 +315,7 @@ impl Delivery {
     ) -> Vec<Task> {
         self.review_consumer(groups, link, transfers, id);
         let tasks = self.take_turn(groups, link, id, &mut Dispatcher::run);
-        self.due.extend(self.shared.reads.pass_turn(groups.pace.allowed.deliveries, id));
+        self.due.extend(self.shared.reads.pass_turn(Supply::of(&groups.pace, &groups.out), id));
         tasks.unwrap_or_default()
     }
 
@@ -428,7 +434,7 @@ impl Delivery {
         self.timers.set(id, None);
         self.stalled.remove(&id);
         self.shared.reads.remove(id, dispatcher.bytes());
-        self.due.extend(self.shared.reads.pass_turn(groups.pace.allowed.deliveries, id));
+        self.due.extend(self.shared.reads.pass_turn(Supply::of(&groups.pace, &groups.out), id));
         groups.out.set_client_subscriptions(Route::Consumer(id), Vec::new());
         if dispatcher.push.is_some() {
             return;

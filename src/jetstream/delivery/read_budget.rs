@@ -1,20 +1,33 @@
 //! Keeps the messages that consumers have read within their part of the node's memory.
 //!
 //! From half of that part, consumers read little. A large message cannot be read in pieces, so beyond
-//! the whole part its consumers take turns.
+//! the whole part its consumers take turns. They also wait in line while the clients' output has no room.
 //!
-//! Invariant: a consumer waits only while another of the same shard and account holds messages. That one
-//! runs again when it sends or drops them, and passes the turn on.
+//! Invariant: a consumer waits only for that room, or while another of the same shard and account holds
+//! messages. That one runs again when it sends or drops them, and passes the turn on.
 
 use alloc::collections::VecDeque;
 
 use crate::ids::GroupId;
-use crate::internal::allowances::Share;
+use crate::internal::allowances::Allowances;
+use crate::internal::outbox::Outbox;
+use crate::internal::pace::Pace;
 
 /// The bytes from which memory is scarce without a budget.
 const UNBUDGETED: u64 = 64 << 20;
-/// This many messages that are not large fit the part.
-const SMALL_MESSAGES: u64 = 512;
+
+/// What the node's memory and the clients' output allow now.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Supply {
+    allowed: Allowances,
+    has_room: bool,
+}
+
+impl Supply {
+    pub(super) fn of(pace: &Pace, out: &Outbox) -> Self {
+        Self { allowed: pace.allowed, has_room: out.clients.has_room() }
+    }
+}
 
 /// The memory of the dispatchers of one shard and account.
 #[derive(Debug, Default)]
@@ -29,26 +42,29 @@ pub(super) struct ReadBudget {
 
 impl ReadBudget {
     /// Whether each consumer reads little, and only when it has nothing left to send.
-    pub(super) fn is_scarce(&self, share: Option<Share>) -> bool {
-        self.held > UNBUDGETED || share.is_some_and(|it| it.used > it.max / 2)
+    pub(super) fn is_scarce(&self, supply: Supply) -> bool {
+        self.held > UNBUDGETED
+            || supply.allowed.deliveries.is_some_and(|it| it.used > it.max / 2 || !supply.has_room)
+    }
+
+    /// Whether a consumer may keep a message of this size that it cannot send yet.
+    pub(super) fn lets_keep(&self, supply: Supply, size: u64) -> bool {
+        !supply.allowed.is_large(size) || !self.is_scarce(supply) && self.waiting.is_empty()
     }
 
     /// Whether a consumer may read a message of this size now. One whose client `is_waiting` is called later.
     pub(super) fn admit(
         &mut self,
-        share: Option<Share>,
+        supply: Supply,
         consumer: GroupId,
         size: u64,
         is_waiting: bool,
     ) -> bool {
-        if share.is_none_or(|it| size <= it.max / SMALL_MESSAGES) {
-            return true;
-        }
-        if !is_waiting {
-            return !self.is_scarce(share) && self.waiting.is_empty();
+        if !is_waiting || !supply.allowed.is_large(size) {
+            return self.lets_keep(supply, size);
         }
         let has_turn =
-            self.called == Some(consumer) || self.waiting.is_empty() && self.has_room(share);
+            self.called == Some(consumer) || self.waiting.is_empty() && self.has_room(supply);
         if !has_turn && !self.waiting.contains(&consumer) {
             self.waiting.push_back(consumer);
         }
@@ -56,9 +72,14 @@ impl ReadBudget {
     }
 
     /// Follows a consumer's run. Returns the consumer that must run, because it is its turn.
-    pub(super) fn pass_turn(&mut self, share: Option<Share>, ran: GroupId) -> Option<GroupId> {
+    pub(super) fn pass_turn(&mut self, supply: Supply, ran: GroupId) -> Option<GroupId> {
         self.called.take_if(|it| *it == ran);
-        if self.called.is_some() || !self.has_room(share) {
+        self.call_next(supply)
+    }
+
+    /// Starts the next turn if there is room for it, and returns its consumer.
+    pub(super) fn call_next(&mut self, supply: Supply) -> Option<GroupId> {
+        if self.called.is_some() || !self.has_room(supply) {
             return None;
         }
         self.called = self.waiting.pop_front();
@@ -70,7 +91,8 @@ impl ReadBudget {
         self.waiting.retain(|it| *it != consumer);
     }
 
-    fn has_room(&self, share: Option<Share>) -> bool {
-        self.held == 0 || share.is_none_or(|it| it.used < it.max)
+    fn has_room(&self, supply: Supply) -> bool {
+        let Some(share) = supply.allowed.deliveries else { return true };
+        supply.has_room && (self.held == 0 || share.used < share.max)
     }
 }

@@ -6,6 +6,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use super::acks::Redeliveries;
+use super::read_budget::Supply;
 use super::turn::{Task, Turn};
 use crate::cluster::configs::filters;
 use crate::command::Message;
@@ -48,6 +49,8 @@ pub(super) struct Reader {
     bytes: u64,
     reading: Option<Reading>,
     retry_at: Option<Time>,
+    /// No new message is read before this time.
+    postponed_until: Option<Time>,
     last_used: Time,
 }
 
@@ -120,6 +123,7 @@ impl Reader {
             bytes: 0,
             reading: None,
             retry_at: None,
+            postponed_until: None,
             last_used: Time::ZERO,
         }
     }
@@ -144,16 +148,29 @@ impl Reader {
 
     pub(super) fn deadline(&self) -> Option<Time> {
         let release = (self.bytes > 0).then(|| self.last_used + KEEP);
-        self.retry_at.into_iter().chain(release).min()
+        [self.retry_at, self.postponed_until, release].into_iter().flatten().min()
     }
 
     pub(super) fn run_timers(&mut self, now: Time) {
         self.retry_at.take_if(|at| *at <= now);
+        self.postponed_until.take_if(|at| *at <= now);
         if self.bytes > 0 && self.last_used + KEEP <= now {
-            // A read in flight continues after the dropped messages, so it is dropped too.
-            (self.ahead, self.again) = (VecDeque::new(), VecDeque::new());
-            (self.bytes, self.reading) = (0, None);
+            self.drop_messages();
         }
+    }
+
+    /// Frees the messages of a consumer that can send none before `until`.
+    pub(super) fn postpone(&mut self, until: Time) {
+        self.postponed_until = Some(until);
+        self.drop_messages();
+    }
+
+    fn drop_messages(&mut self) {
+        self.ahead = VecDeque::new();
+        self.again = VecDeque::new();
+        self.bytes = 0;
+        // A read in flight continues after the dropped messages.
+        self.reading = None;
     }
 
     /// The next new messages, if none is read yet. [`pass`](Self::pass) moves past them.
@@ -214,8 +231,8 @@ impl Reader {
             return Ok(());
         }
         let count = demand.saturating_mul(2).clamp(MIN_READ, MAX_READ);
-        let share = turn.context.pace.allowed.deliveries;
-        let scarce = turn.shared.reads.is_scarce(share);
+        let supply = Supply::of(turn.context.pace, turn.context.out);
+        let scarce = turn.shared.reads.is_scarce(supply);
         let redeliveries = due.len() > 0 && self.again.is_empty();
         let wants_more =
             self.ahead.is_empty() || !scarce && self.ahead.len() < count && self.bytes < READ_BYTES;
@@ -224,7 +241,11 @@ impl Reader {
             sequences.retain(|sequence| index.contains(*sequence));
             sequences.sort_unstable();
             sequences
-        } else if wants_more && !turn.drained && self.undelivered(turn, index)? > 0 {
+        } else if wants_more
+            && self.postponed_until.is_none()
+            && !turn.drained
+            && self.undelivered(turn, index)? > 0
+        {
             let from = self.ahead.back().map_or(Sequence::ZERO, |last| last.sequence.next());
             turn.search(|allowance| self.cursor.peek(index, (from, count), allowance))?
         } else {
@@ -234,7 +255,7 @@ impl Reader {
             return Ok(());
         };
         let size = u64::from(size);
-        if !turn.shared.reads.admit(share, turn.id, size, is_needed) {
+        if !turn.shared.reads.admit(supply, turn.id, size, is_needed) {
             return Ok(());
         }
         let max = if scarce { SMALL_READ_BYTES } else { READ_BYTES };

@@ -1,8 +1,9 @@
 //! Serves direct gets and `STREAM.MSG.GET` from a local replica of the stream.
 //!
 //! A request selects its messages only when it may read them: while the connection is not
-//! congested, and the node's reads are within their budget. A batch reads in parts, and queues
-//! again after each. So a waiting request holds no messages.
+//! congested, and the node's reads are within their budget. A large read also needs room in the
+//! clients' output. A batch reads in parts, and queues again after each. So a waiting request holds
+//! no messages.
 //!
 //! A linearizable get first waits for a read index: `STREAM.MSG.GET` always, and a direct get if the
 //! stream asks for it.
@@ -40,6 +41,8 @@ use crate::wire::{ApiError, ResponseType, StreamConfig};
 
 /// No further read starts while the node's gets are reading this many bytes.
 const MAX_READING: u64 = 8 << 20;
+/// The divisor of the deliveries' part of a memory budget that lowers it.
+const READING_PART: u64 = 4;
 /// Maximum bytes of one read, unless a single message is larger.
 const READ_BYTES: u64 = 1 << 20;
 /// The bytes that a read counts in addition to its messages.
@@ -58,6 +61,8 @@ pub(super) struct Gets {
     behind: BTreeMap<GroupId, VecDeque<(Index, Get)>>,
     /// Requests that wait for their turn to read.
     ready: VecDeque<Get>,
+    /// Requests whose next read is large, while the clients' output has no room.
+    large: VecDeque<Get>,
     /// The gets whose inboxes are congested, in order.
     paused: VecDeque<Get>,
     paused_bytes: u64,
@@ -131,7 +136,7 @@ impl Get {
         }
         let Ok(start) = request.start(index) else { return Ok(Vec::new()) };
         let found = if !request.last_by_subj.is_empty() {
-            self.previous.take().or_else(|| index.last_of(&request.last_by_subj))
+            self.previous.or_else(|| index.last_of(&request.last_by_subj))
         } else if request.next_by_subj.is_empty() {
             Some(start).filter(|sequence| index.contains(*sequence))
         } else {
@@ -418,11 +423,18 @@ impl Gets {
         self.start_reads(groups, link);
     }
 
+    /// Takes the request whose turn it is.
+    fn take_next(&mut self, has_room: bool) -> Option<Get> {
+        self.large.pop_front_if(|_| has_room).or_else(|| self.ready.pop_front())
+    }
+
     /// Starts the reads that the budget and the connection allow.
     pub(super) fn start_reads(&mut self, groups: &mut Groups, link: &mut Link) {
+        let allowed = groups.pace.allowed;
+        let max_reading = allowed.deliveries.map_or(MAX_READING, |it| it.max / READING_PART);
         while !link.congested
-            && self.reading_bytes < MAX_READING
-            && let Some(mut get) = self.ready.pop_front()
+            && self.reading_bytes < max_reading.clamp(READ_BYTES, MAX_READING)
+            && let Some(mut get) = self.take_next(groups.out.clients.has_room())
         {
             if link.interest.is_congested(&get.reply) {
                 self.pause(groups, link, get);
@@ -441,7 +453,7 @@ impl Gets {
                     selected.map(|sequences| {
                         let first = sequences.first().map_or(0, size);
                         let bytes = sequences.iter().map(size).sum::<u64>().min(READ_BYTES);
-                        (sequences, bytes.max(first) + READ_OVERHEAD)
+                        (sequences, bytes.max(first))
                     })
                 }
                 _ => Err(get.unavailable()),
@@ -452,7 +464,11 @@ impl Gets {
                     self.behind.entry(get.group).or_default().push_front((Index::ZERO, get));
                     continue;
                 }
-                Ok(selected) => selected,
+                Ok((_, bytes)) if !groups.out.clients.has_room() && allowed.is_large(bytes) => {
+                    self.large.push_back(get);
+                    continue;
+                }
+                Ok((sequences, bytes)) => (sequences, bytes + READ_OVERHEAD),
                 Err(end) => {
                     finish(groups, link, get, end);
                     continue;
@@ -461,6 +477,7 @@ impl Gets {
             let load = groups
                 .fetch(get.group, Reader::Get, &sequences, READ_BYTES)
                 .unwrap_or(LoadId::ZERO);
+            get.previous = None;
             self.reading_bytes += bytes;
             self.reading.insert((get.group, load), (bytes, get));
         }
@@ -476,6 +493,7 @@ impl Gets {
         let behind = behind.chain(self.unconfirmed.values().flatten().map(|(_, get)| get));
         let all = behind
             .chain(&self.ready)
+            .chain(&self.large)
             .chain(&self.paused)
             .chain(self.reading.values().map(|(_, get)| get));
         check_sum("bytes of gets", link.get_bytes, all.map(|get| get.weight))

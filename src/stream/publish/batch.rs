@@ -223,6 +223,8 @@ impl Batches {
             return Err(ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH);
         }
         if end == End::NotYet && crowds_out_others(context, batch.bytes, message.bytes()) {
+            let why = "the open atomic batches exceed their part of the memory budget".into();
+            context.out.report(group, Report::Refused { from: None, why });
             self.abandon(context, group, &id, "large");
             return Err(ApiError::ATOMIC_PUBLISH_TOO_MANY_INFLIGHT);
         }

@@ -95,23 +95,25 @@ fn many_large_messages_take_turns_until_the_node_has_room() {
 }
 
 #[test]
-fn an_unfinished_message_delays_only_large_ones_of_its_account_and_only_briefly() {
+fn an_unfinished_message_delays_only_similar_ones_of_its_account_and_only_briefly() {
     let mut mesh =
         Mesh::new(1, &Limits { memory_budget: Some(8 << 20), ..Limits::default() }, true);
-    let large = ("A", 999_999);
-    let clients = [large, large, large, large, ("A", 9), ("B", 999_999)].map(|(account, size)| {
+    let mut begin = |(account, size): (&str, usize)| {
         let client = mesh.login(0, &user_of(account));
         mesh.say(client, &format!("PUB a {size}|x"));
         client
-    });
-    assert_eq!(clients.map(|it| is_read(&mesh, it)), [true, false, false, false, true, true]);
+    };
+    let clients = [("A", 999_999); 4].map(&mut begin);
+    let others = [("A", 9), ("A", 100_000), ("B", 999_999)].map(begin);
+    assert_eq!(clients.map(|it| is_read(&mesh, it)), [true, false, false, false]);
+    assert_eq!(others.map(|it| is_read(&mesh, it)), [true; 3]);
     let due = NOW + Duration::from_secs(1);
     assert_eq!(mesh.routers[0].deadline(), Some(due));
     while mesh.routers[0].poll().is_some() {}
     mesh.routers[0].expire(due);
     assert_eq!(mesh.routers[0].poll(), Some(clients[1].1));
     mesh.say(clients[0], "x");
-    assert_eq!(clients.map(|it| is_read(&mesh, it)), [true, true, false, false, true, true]);
+    assert_eq!(clients.map(|it| is_read(&mesh, it)), [true, true, false, false]);
     for (_, id) in [clients[2], clients[1]] {
         mesh.routers[0].remove(id);
     }
@@ -135,4 +137,46 @@ fn subscribers_that_fall_behind_share_one_limit() {
     let many = [(); 50].map(|()| mesh.client(0, "SUB c 1|"));
     mesh.client(0, &format!("PUB c 1000|{}|", "x".repeat(1000)).repeat(64));
     assert_eq!(many.map(|it| mesh.closed(it)), [None; 50]);
+}
+
+/// The rooms that each node has got since the last call.
+fn rooms(mesh: &mut Mesh) -> [Vec<u64>; 2] {
+    mesh.settle();
+    [0, 1].map(|at| {
+        let events = std::iter::from_fn(|| mesh.routers[at].node_event(0));
+        let room = |it| if let ClientEvent::Room(bytes) = it { Some(bytes.get()) } else { None };
+        events.filter_map(room).collect()
+    })
+}
+
+#[test]
+fn no_node_has_room_while_the_clients_of_one_hold_too_much_of_its_output() {
+    const ROOM: u64 = 256 << 10;
+    for ending in ["a client reads", "a client leaves", "the route closes"] {
+        let mut mesh = with_budget(2, 16);
+        (0..2).for_each(|at| mesh.node_subscribes(at, "a", ""));
+        assert_eq!(rooms(&mut mesh), [[ROOM], [ROOM]]);
+        let clients = [0, 1, 2, 3, 4].map(|it| mesh.client(0, &format!("SUB in.{it} 1|")));
+        for it in 0..clients.len() {
+            mesh.perform(1, &ClientCommand::RoomUsed);
+            assert_eq!(rooms(&mut mesh), [vec![], vec![ROOM]]);
+            let payload = vec![0; 1_000_000].into();
+            let message = ClientMessage { payload, ..message(format!("in.{it}").as_bytes()) };
+            mesh.perform(1, &ClientCommand::Publish(message));
+        }
+        assert_eq!(rooms(&mut mesh), [[0], [0]]);
+        mesh.perform(1, &ClientCommand::RoomUsed);
+        assert!(!rooms(&mut mesh)[1].contains(&ROOM));
+        match ending {
+            "a client reads" => drop(mesh.take(clients[0])),
+            "a client leaves" => drop(mesh.routers[0].remove(clients[0].1)),
+            _ => {
+                for (at, id) in mesh.routes.remove(0) {
+                    mesh.routers[at].remove(id);
+                }
+            }
+        }
+        let local = if ending == "the route closes" { vec![] } else { vec![ROOM] };
+        assert_eq!(rooms(&mut mesh), [local, vec![ROOM]], "{ending}");
+    }
 }

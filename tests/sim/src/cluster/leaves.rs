@@ -290,6 +290,8 @@ impl Cluster {
             Fault::Clog | Fault::SlowLink => {
                 server.clog(machine, until);
                 server.routers.iter_mut().for_each(|routers| routers.clog(machine, until));
+                let room = |bytes| Frame::ToNode(ClientEvent::Room(ByteCount::new(bytes)));
+                server.sent.push((now, server.connection(machine), room(0)));
                 for (at, congested) in [(now + lasts / 2, true), (until, false)] {
                     // A run sends too little for a router to report this itself.
                     let (subject, queue) = (">".into(), "".into());
@@ -301,6 +303,7 @@ impl Cluster {
                     });
                     server.sent.push((at, server.connection(machine), frame));
                 }
+                server.sent.push((until, server.connection(machine), room(u64::MAX)));
                 self.note(Some(machine), "leaf connections clogged");
             }
             Fault::Weather | Fault::Replay if server.routers.is_some() && dice.chance(500_000) => {

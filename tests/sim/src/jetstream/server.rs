@@ -171,6 +171,7 @@ impl Server {
             ClientCommand::Deliver { to, queue, message } => {
                 return Ok(self.receivers(&to, &queue, &message));
             }
+            ClientCommand::RoomUsed => true,
             _ => false,
         };
         if valid { Ok(Vec::new()) } else { Err(format!("{machine} must not issue {command:?}")) }
