@@ -119,6 +119,10 @@ pub(crate) enum ToCoordinator {
     StepDown(Option<PeerId>),
     /// This peer has the connection for clients that this node lacks.
     HandOver(PeerId),
+    /// No further request will arrive for the meta leader, whose leadership is about to end.
+    Held,
+    /// The server's limits have changed.
+    Limit(Box<crate::options::ServerLimits>),
     /// The peers without such a connection.
     Disconnected(Vec<PeerId>),
     ServeClients(Vec<ConfiguredStream>),
@@ -198,6 +202,8 @@ pub(crate) struct MetaStatus {
     pub(crate) servers: Servers,
     /// The term in which it leads, and takes requests.
     pub(crate) leading: Option<Term>,
+    /// Whether that leadership is about to end.
+    pub(crate) has_succession: bool,
     pub(crate) applied: Index,
     pub(crate) commit: Index,
     pub(crate) is_current: bool,

@@ -611,3 +611,7 @@ pub fn needs_operator(subject: &[u8]) -> bool {
 /// The beginning of the subjects on which a node's own listener takes its messages.
 #[doc(hidden)]
 pub const TICKET: &[u8] = b"_SYS_.";
+
+/// The header field with which a node's own listener marks the gets of a connection that has published.
+#[doc(hidden)]
+pub const AFTER_PUBLISHES: &str = "Jetwake-After-Publishes";

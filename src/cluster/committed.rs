@@ -92,6 +92,13 @@ impl Meta {
         }
     }
 
+    /// Replaces those limits of the configuration that a reload can change.
+    pub(crate) fn limit(&mut self, limits: &crate::options::ServerLimits) {
+        self.config.consumers.max_ack_pending = limits.max_ack_pending.into();
+        self.config.consumers.max_request_batch = limits.max_request_batch.into();
+        self.config.most_replicated_assets = limits.max_ha_assets;
+    }
+
     pub(crate) fn quotas(&self) -> Option<&Quotas> {
         self.clients.as_ref().map(|clients| &clients.served.quotas)
     }

@@ -78,7 +78,7 @@ pub struct Meta {
     /// One element per uncommitted proposal of this leader's term, in order.
     pub(super) waiting: VecDeque<Option<Waiting>>,
     /// The number of proposals in `waiting` that are client requests.
-    pub(super) client_requests: usize,
+    pub(crate) client_requests: usize,
     /// Fallback names for servers that have not reported about themselves.
     names: BTreeMap<PeerId, String>,
     reported: Servers,

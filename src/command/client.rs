@@ -1,6 +1,8 @@
 //! Commands for the NATS connection on which a node serves clients.
 
 use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -51,4 +53,18 @@ pub enum ClientCommand {
     /// The node has used up its [`Room`](crate::event::ClientEvent::Room). Give it a new one once the
     /// clients have taken enough of their output.
     RoomUsed,
+    /// A leader is about to step down. Have every server keep its clients' messages to these subjects
+    /// from JetStream, in order, and then send [`Held`](crate::event::ClientEvent::Held). End the hold
+    /// after a few seconds if no node releases it.
+    Hold {
+        /// The name of the leader's group.
+        name: String,
+        /// The subjects, which may have wildcards.
+        subjects: Vec<Bytes>,
+    },
+    /// This node serves the group of this name. Have every server end its [`Hold`](Self::Hold), if there
+    /// is one, and route the messages that it has kept.
+    Release(String),
+    /// Route a client's request to JetStream again, because this node will not serve it.
+    Reroute(ClientMessage),
 }

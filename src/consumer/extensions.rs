@@ -20,6 +20,8 @@ const IN_SNAPSHOT: u8 = 249;
 const WITH_PARKED: u8 = 248;
 /// The same if the reservations follow those.
 const WITH_RESERVED: u8 = 247;
+/// The same if the kept keys follow those.
+const WITH_KEYS: u8 = 246;
 /// The pending messages that one acknowledgement examines on average, to move the floor.
 const SCANNED_PER_ACK: u64 = 32;
 
@@ -61,6 +63,9 @@ pub(crate) struct Extensions {
     /// The reservations beyond the last delivery.
     #[serde(skip)]
     pub(crate) reserved: BTreeSet<Reservation>,
+    /// The keys of the pending messages that the stream has removed.
+    #[serde(skip)]
+    pub(crate) kept_keys: BTreeMap<Sequence, u64>,
 }
 
 impl ConsumerState {
@@ -104,7 +109,7 @@ impl Extensions {
             .or_else(|| self.letters.remove(&self.numbers.remove(&sequence)?))
     }
 
-    /// Updates the letters and reservations for a committed step. Call it before the step is applied to `state`.
+    /// Updates the letters, reservations and keys for a committed step. Call it before the step is applied to `state`.
     pub(super) fn note(&mut self, state: &ConsumerState, step: &ConsumerOp) {
         match *step {
             ConsumerOp::DeadLetter { stream, timestamp, ref terminated } => {
@@ -128,9 +133,14 @@ impl Extensions {
             }
             ConsumerOp::Acks { consumer, stream } if consumer > state.ack_floor.consumer => {
                 self.take(stream);
+                self.kept_keys.remove(&stream);
+            }
+            ConsumerOp::KeepKey { stream, key } if state.pending.contains_key(&stream) => {
+                self.kept_keys.insert(stream, key);
             }
             ConsumerOp::ResetSequence { .. } => {
                 (self.letters, self.numbers, self.parked, self.reserved) = Default::default();
+                self.kept_keys.clear();
             }
             ConsumerOp::Reserve { stream: sequence, timestamp } => {
                 self.reserved.insert(Reservation { sequence, timestamp });
@@ -142,16 +152,28 @@ impl Extensions {
         }
     }
 
-    /// Drops the reservations that the deliveries have reached.
-    pub(super) fn reached(&mut self, delivered: Sequence) {
-        while self.reserved.first().is_some_and(|it| it.sequence <= delivered) {
+    /// Drops the reservations that the deliveries have reached, and the oldest keys that no worker has.
+    pub(super) fn prune(&mut self, state: &ConsumerState) {
+        while self.reserved.first().is_some_and(|it| it.sequence <= state.delivered.stream) {
             self.reserved.pop_first();
+        }
+        while self.kept_keys.keys().next().is_some_and(|it| !state.pending.contains_key(it)) {
+            self.kept_keys.pop_first();
         }
     }
 
     /// Puts this state before the rest of a snapshot, in the oldest format that can hold it.
     pub(super) fn prepend_to(&self, rest: Bytes) -> Bytes {
-        let own = if !self.reserved.is_empty() {
+        let own = if !self.kept_keys.is_empty() {
+            postcard::to_allocvec(&(
+                WITH_KEYS,
+                self,
+                &self.parked,
+                self.dropped,
+                &self.reserved,
+                &self.kept_keys,
+            ))
+        } else if !self.reserved.is_empty() {
             postcard::to_allocvec(&(
                 WITH_RESERVED,
                 self,
@@ -171,7 +193,9 @@ impl Extensions {
 
     /// Splits a snapshot into this state and the rest.
     pub(super) fn split(data: &Bytes) -> Result<(Self, Bytes), WireError> {
-        let [format @ (IN_SNAPSHOT | WITH_PARKED | WITH_RESERVED), own @ ..] = &data[..] else {
+        let [format @ (IN_SNAPSHOT | WITH_PARKED | WITH_RESERVED | WITH_KEYS), own @ ..] =
+            &data[..]
+        else {
             return Ok((Self::default(), data.clone()));
         };
         let malformed = |_| {
@@ -183,8 +207,11 @@ impl Extensions {
             ((this.parked, this.dropped), rest) =
                 postcard::take_from_bytes(rest).map_err(malformed)?;
         }
-        if *format == WITH_RESERVED {
+        if matches!(*format, WITH_RESERVED | WITH_KEYS) {
             (this.reserved, rest) = postcard::take_from_bytes(rest).map_err(malformed)?;
+        }
+        if *format == WITH_KEYS {
+            (this.kept_keys, rest) = postcard::take_from_bytes(rest).map_err(malformed)?;
         }
         this.numbers = this.letters.iter().map(|(number, it)| (it.sequence, *number)).collect();
         Ok((this, data.slice_ref(rest)))

@@ -188,7 +188,7 @@ impl Consumer {
         self.extensions.note(&self.state, &step);
         let state = (&mut self.state, &mut self.extensions.reordered);
         extensions::apply(state, &self.rules, &step, self.released.keeps_exhausted())?;
-        self.extensions.reached(self.state.delivered.stream);
+        self.extensions.prune(&self.state);
         match step {
             ConsumerOp::AddPendingRequest { reply } => {
                 if self.inboxes.len() < MAX_INBOXES {

@@ -95,8 +95,8 @@ pub(super) fn apply(
         ConsumerOp::Defer { .. } | ConsumerOp::DeadLetter { .. } => {}
         // They change only the letters.
         ConsumerOp::ParkLetter { .. } | ConsumerOp::DropLetter { .. } => {}
-        // They change only the reservations.
-        ConsumerOp::Reserve { .. } | ConsumerOp::Unreserve { .. } => {}
+        // They change only the reservations and the kept keys.
+        ConsumerOp::Reserve { .. } | ConsumerOp::Unreserve { .. } | ConsumerOp::KeepKey { .. } => {}
         // Already rejected after decoding.
         ConsumerOp::Unknown { .. } => {}
     }

@@ -98,6 +98,7 @@ impl Feed {
             others: raft.others().clone(),
             servers: group.servers(groups.now, &groups.config.timers),
             leading: group.leading,
+            has_succession: group.succession.is_some(),
             applied,
             commit: raft.log().commit(),
             is_current: raft.is_current(),

@@ -36,9 +36,10 @@ use crate::exchange::{PeerMessage, ShardStatus, ToCoordinator, ToShard};
 use crate::groups::Groups;
 use crate::groups::journal::{Bookmark, Entry};
 use crate::groups::meta_host::MetaHost;
+use crate::groups::succession::{Goal, Stage, Succession};
 use crate::ids::PeerId;
+use crate::jetstream::api::hand_over_group;
 use crate::jetstream::api::meta::{MetaApi, restore};
-use crate::jetstream::api::{hand_over_group, step_down};
 use crate::time::Time;
 use crate::wake::{Wake, earliest};
 use crate::wire::control::{Channel, Control};
@@ -113,7 +114,6 @@ impl Coordinator {
             }
             Event::WatchPeers { .. }
             | Event::WatchFitness
-            | Event::Stopping
             | Event::RecoverGroups
             | Event::Generations(_)
             | Event::GenerationsStored
@@ -129,6 +129,7 @@ impl Coordinator {
             | Event::DiskFull(_)
             | Event::DiskExhausted(_)
             | Event::LameDuck
+            | Event::Stopping
             | Event::Options(_)
             | Event::WorkPerStep(_)
             | Event::WallClockBehind { .. } => Share::Part,
@@ -269,7 +270,11 @@ impl Coordinator {
                 }
             }),
             ToCoordinator::Repeat(change) => host.with_meta(|meta| meta.repeat(change)),
-            ToCoordinator::StepDown(to) => host.with(|meta, cx| step_down(meta, cx, to)),
+            ToCoordinator::StepDown(to) => {
+                host.with(|meta, cx| Succession::begin(meta, cx, Goal::StepDown(to)))
+            }
+            ToCoordinator::Held => host.with(|meta, _| Succession::reach(meta, Stage::Draining)),
+            ToCoordinator::Limit(limits) => host.with_meta(|it| it.limit(&limits)),
             ToCoordinator::HandOver(to) => host.with(|meta, cx| hand_over_group(meta, cx, to)),
             ToCoordinator::Disconnected(peers) => host.with_meta(|it| it.set_disconnected(peers)),
             ToCoordinator::ServeClients(streams) => host.with_meta(|it| it.serve_clients(streams)),

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ClientMessage;
 use crate::ids::ByteCount;
-use crate::options::{AccountOptions, Quotas, ServerOptions};
+use crate::options::{AccountOptions, Quotas, ServerLimits, ServerOptions};
 
 /// An event from the connection to the NATS server that JetStream clients use. A node ignores these
 /// events unless [`Options::clients`](crate::options::Options::clients) is set.
@@ -104,4 +104,13 @@ pub enum ClientEvent {
     /// such event. It issues nothing for a room of zero. Without a memory budget no message is large, and
     /// a new connection has no limit.
     Room(ByteCount),
+    /// The driver performs [`Hold`](crate::command::ClientCommand::Hold),
+    /// [`Release`](crate::command::ClientCommand::Release) and
+    /// [`Reroute`](crate::command::ClientCommand::Reroute) in all accounts. Send it after the options.
+    CanHold,
+    /// All servers have begun the [`Hold`](crate::command::ClientCommand::Hold) of this name. Send it
+    /// after the last message that has passed them before.
+    Held(String),
+    /// Replaces these limits of the node's configuration. They apply to later requests.
+    Limits(Box<ServerLimits>),
 }

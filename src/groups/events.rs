@@ -121,6 +121,7 @@ impl Groups {
                 }
             }
             Event::LameDuck => super::recovery::prepare_to_stop(self),
+            Event::Stopping => self.pace.is_stopping = true,
             Event::Options(options) => {
                 if let Some(clients) = options.clients.as_ref().filter(|_| self.cluster.is_empty())
                 {
@@ -175,7 +176,6 @@ impl Groups {
             | Event::DeadlineReached
             | Event::WatchPeers { .. }
             | Event::WatchFitness
-            | Event::Stopping
             | Event::RecoverGroups
             | Event::ServersNamed(_)
             | Event::ServerTold { .. }

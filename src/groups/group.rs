@@ -11,13 +11,14 @@ use super::info_requests::PendingInfoRequests;
 use super::linearizable::Queries;
 use super::member_settings::MemberSettings;
 use super::membership::Changes;
-use super::memory::{Held, Thresholds};
+use super::memory::Held;
 use super::plain::{Plain, refuse_state};
 use super::recovery::{self, Census, Halt};
 use super::resizing::ResizeTarget;
 use super::routing::{NEVER, Routing};
 use super::step::Effect;
 use super::stream::Renewal;
+use super::succession::{Goal, Succession};
 use super::{error_answer, refusal};
 use crate::cluster::info_request::Topic;
 use crate::cluster::meta::{self, Meta};
@@ -45,10 +46,12 @@ pub(crate) struct Group {
     pub(crate) machine: StateMachine,
     /// The term in which the state machine was last notified that this member leads, if it does.
     pub(crate) leading: Option<Term>,
+    /// The planned end of that leadership.
+    pub(crate) succession: Option<Box<Succession>>,
     /// Requests waiting for the snapshot in progress.
     pub(super) snapshot_requests: Vec<RequestId>,
     /// The compactable log bytes at the last attempt of a snapshot; zero once the log is compacted.
-    snapshot_tried: u64,
+    pub(super) snapshot_tried: u64,
     /// See [`Event::CompactLog`](crate::event::Event::CompactLog).
     pub(super) compaction_requested: bool,
     pub(super) renewal: Renewal,
@@ -191,6 +194,7 @@ impl Group {
             raft,
             machine,
             leading: None,
+            succession: None,
             snapshot_requests: Vec::new(),
             snapshot_tried: 0,
             compaction_requested: false,
@@ -272,7 +276,9 @@ impl Group {
         let settings = self.settings.as_deref().and_then(MemberSettings::deadline);
         let changes = earliest!(self.changes.deadline(), wanted, settings);
         let changes = changes.map(|time| (time, Wake::Members));
-        let routed = self.routing.deadline().map(|time| (time, Wake::Request));
+        let succession = self.succession.as_deref().map(Succession::deadline);
+        let routed =
+            earliest!(self.routing.deadline(), succession).map(|time| (time, Wake::Request));
         let census = self.census.as_ref().map(|census| (census.deadline(), Wake::Repair));
         earliest!(machine, census, info, changes, routed)
     }
@@ -451,9 +457,11 @@ impl Group {
         match (&mut self.machine, request) {
             (_, Request::StepDown { to }) => {
                 let kind = ResponseType::StreamLeaderStepDown;
-                let answer = match self.raft.step_down(context, to) {
-                    Ok(()) => ApiResponse::success(kind),
-                    Err(error) => ApiResponse::error(kind, refusal(error)),
+                let answer = if self.raft.leader() == Some(self.raft.me()) {
+                    Succession::begin(self, context, Goal::StepDown(to));
+                    ApiResponse::success(kind)
+                } else {
+                    ApiResponse::error(kind, refusal(raft::ProposeError::NotLeader))
                 };
                 context.out.answer(id, Answer::Json(answer.to_bytes()));
             }
@@ -594,7 +602,8 @@ impl Group {
         self.answer_snapshots(context);
         self.admit_joining(context);
         self.changes.settle(context, &self.raft);
-        if self.repair_disk(context) || recovery::settle(self, context) {
+        let has_stepped_down = self.succession.is_some() && Succession::settle(self, context);
+        if has_stepped_down || self.repair_disk(context) || recovery::settle(self, context) {
             self.settle(context);
         }
     }
@@ -704,46 +713,6 @@ impl Group {
         self.leading = leading;
     }
 
-    /// Starts a snapshot when the log has grown enough, and tries again when it has grown by the
-    /// same amount. Log catchups in progress delay it for a while.
-    fn compact_log(&mut self, context: &mut Context<'_>) {
-        if self.compaction_requested
-            && self.stream().is_none_or(Stream::is_current)
-            && self.meta().is_none_or(Meta::may_snapshot)
-            && self.raft.may_snapshot(true).is_ok()
-        {
-            // If this attempt fails, the disk asks again when the log has changed.
-            self.compaction_requested = false;
-            self.begin_snapshot(context);
-        }
-        let Thresholds { usual: step, forced } = Thresholds::of(self, context);
-        let bytes = match self.raft.log_bytes() < step {
-            true => 0,
-            false => self.raft.compactable().bytes,
-        };
-        if bytes < step {
-            self.snapshot_tried = 0;
-        }
-        let due = self.snapshot_tried.saturating_add(step);
-        if bytes < due || self.raft.may_snapshot(bytes >= forced).is_err() {
-            return;
-        }
-        // A rejected snapshot costs as much, and an immediate retry would be rejected too.
-        if self.begin_snapshot(context) {
-            self.snapshot_tried = bytes;
-        }
-    }
-
-    /// Returns whether the state machine began a snapshot, or was asked for one.
-    pub(super) fn begin_snapshot(&mut self, context: &mut Context<'_>) -> bool {
-        match &mut self.machine {
-            StateMachine::Plain(_) => self.ask_for_snapshot(context),
-            StateMachine::Stream(stream) => stream.snapshot(context),
-            StateMachine::Consumer(_) => self.snapshot_consumer(context),
-            StateMachine::Meta(_) => self.snapshot_meta(context),
-        }
-    }
-
     /// Closes the group. Pending requests fail with an unknown outcome, and the group issues no
     /// more writes.
     pub(super) fn close(&mut self, context: &mut Context<'_>) {
@@ -762,33 +731,6 @@ impl Group {
         }
         for id in self.changes.take_waiting() {
             context.out.answer(id, not_available());
-        }
-    }
-
-    fn answer_snapshots(&mut self, context: &mut Context<'_>) {
-        let writes = match &mut self.machine {
-            StateMachine::Plain(plain) => match plain.settle_snapshot(context, self.id, &self.raft)
-            {
-                None => return,
-                Some(true) => false,
-                Some(false) => {
-                    let description = "the state machine did not complete a snapshot".into();
-                    let error = ApiError { description, ..ApiError::CLUSTER_NOT_AVAIL };
-                    let fail = |id| context.out.answer(id, error_answer(error.clone()));
-                    return self.snapshot_requests.drain(..).for_each(fail);
-                }
-            },
-            StateMachine::Stream(stream) => stream.snapshotting() || self.raft.snapshotting(),
-            StateMachine::Meta(meta) => meta.snapshotting.is_some() || self.raft.snapshotting(),
-            StateMachine::Consumer(_) => self.raft.snapshotting(),
-        };
-        // A halted member never finishes its snapshot.
-        if self.snapshot_requests.is_empty() || writes && !self.raft.stands_aside() {
-            return;
-        }
-        for id in self.snapshot_requests.drain(..) {
-            let answer = format!("{{\"compacted\":{}}}", self.raft.status().first.previous());
-            context.out.answer(id, Answer::Json(Bytes::from(answer.into_bytes())));
         }
     }
 }

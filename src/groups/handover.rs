@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 
 use super::Groups;
 use super::group::Group;
+use super::succession::{Goal, Succession};
 use crate::context::Context;
 use crate::ids::{GroupId, PeerId, Term};
 use crate::time::{Duration, Time};
@@ -41,8 +42,9 @@ impl Handover {
             return *self = Self::default();
         }
         self.offers.retain(|_, offer| groups.now.since(offer.at) < RETRY_AFTER);
-        let led = groups.slots.iter().filter(|Group { id, raft, .. }| {
+        let led = groups.slots.iter().filter(|Group { id, raft, succession, .. }| {
             Some(*id) > self.cursor
+                && succession.is_none()
                 && raft.leader() == Some(groups.me)
                 && fitness.yields_to_any(raft.others())
         });
@@ -79,7 +81,7 @@ impl Handover {
         context.random.shuffle(&mut peers);
         if let Some(to) = peers.into_iter().min_by_key(|peer| fitness.of(*peer)) {
             self.offers.insert((group.id, to), Offer { term, at: context.now, is_declined: false });
-            group.raft.transfer(context, Some(to));
+            Succession::begin(group, context, Goal::Transfer(to));
         }
     }
 }

@@ -22,6 +22,12 @@ use crate::wire::{ApiError, StreamConfig};
 #[derive(Debug, Default)]
 pub(super) struct Queries(VecDeque<(RequestId, ReadIndex, Waiting)>);
 
+impl Queries {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
 #[derive(Debug)]
 enum Waiting {
     Query(Query),

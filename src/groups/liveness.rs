@@ -21,6 +21,7 @@ impl Group {
     pub(super) fn may_sleep(&self) -> bool {
         self.meta().is_none()
             && self.is_settled()
+            && self.succession.is_none()
             && self.snapshot_requests.is_empty()
             && self.wanted.as_ref().is_none_or(|wanted| wanted.deadline().is_none())
             && self.changes.deadline().is_none()

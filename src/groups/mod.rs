@@ -15,6 +15,7 @@
 // `view` follows the coordinator, and `handover` passes on the leaderships of an unfit server.
 pub(crate) mod assigned;
 mod charges;
+mod compaction;
 pub(crate) mod consumer;
 pub(crate) mod control;
 mod departure;
@@ -49,8 +50,9 @@ pub(crate) mod siblings;
 pub(crate) mod slots;
 mod state_machine_events;
 mod step;
-mod stream;
+pub(crate) mod stream;
 mod stretch;
+pub(crate) mod succession;
 mod sweep;
 pub(crate) mod timers;
 pub(crate) mod view;

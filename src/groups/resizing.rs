@@ -16,6 +16,7 @@ use super::departure::Departures;
 use super::group::{Group, StateMachine};
 use super::recovery::facts;
 use super::retirement::Retirement;
+use super::succession::Succession;
 use crate::canary::inject_bug;
 use crate::cluster::consumer_group::target_peers;
 use crate::context::Context;
@@ -56,7 +57,7 @@ enum Step {
     Wait(Time),
     /// Two of the three servers retire. Take the next step at this time.
     Retire(Time),
-    /// The leader reads its store. Check again after each step, and at this time.
+    /// The leader reads its store, or completes its clients' requests. Check again after each step, and at this time.
     Read(Time),
     /// The result must be reported to the meta group, and again at this time.
     Report(Time),
@@ -349,6 +350,12 @@ impl Group {
         }
         if let (Change::Add(peer), StateMachine::Stream(stream)) = (change, &mut self.machine) {
             stream.forget_of(context, peer);
+        }
+        let awaits_clients = change == Change::Remove(me) && !Succession::lets_leave(self, context);
+        let Some(wanted) = &mut self.wanted else { return false };
+        if awaits_clients {
+            wanted.step = Step::Read(now + context.timers.heartbeat);
+            return false;
         }
         if matches!(change, Change::Remove(_)) {
             // The addition that this member blocks begins again after its removal.

@@ -53,11 +53,20 @@ impl Group {
         id: RequestId,
         request: Request,
     ) {
-        if matches!(request, Request::Read { .. } | Request::ReadLast { .. }) && self.is_outside() {
+        let is_read = matches!(request, Request::Read { .. } | Request::ReadLast { .. });
+        if is_read && self.is_outside() {
             let why =
                 "this server is not a member of the stream: it was removed, or is not added yet";
             let error = ApiError::STREAM_GENERAL.with(&[("err", &why)]);
             return context.out.answer(id, error_answer(error));
+        }
+        if self.succession.is_some()
+            && !is_read
+            && request != Request::Snapshot
+            && !context.out.clients.owns(id)
+        {
+            // The driver's client asks the successor. NATS clients are held before they come here.
+            return context.out.answer(id, error_answer(ApiError::CLUSTER_NOT_LEADER));
         }
         let StateMachine::Stream(stream) = &mut self.machine else { return };
         match request {
@@ -243,6 +252,13 @@ impl Groups {
             self.with(id, |_, _| {});
         }
     }
+}
+
+/// A group's stream, if this is its only replica and has clients' messages in flight. A request then
+/// waits for those, because on a single nats-server it would see them.
+pub(crate) fn stream_with_publishes(group: &Group) -> Option<&Stream> {
+    let stream = group.stream().filter(|_| group.raft.others().is_empty())?;
+    stream.leadership().is_some_and(|it| it.has_requests()).then_some(stream)
 }
 
 /// Passes a stream's proposal to Raft.

@@ -22,6 +22,9 @@ use crate::wire::ClientInfo;
 /// The prefix of API subjects.
 pub(crate) const API: &str = "$JS.API.";
 
+/// The prefix of the inboxes that client libraries use by default.
+pub(crate) const INBOX: &str = "_INBOX.";
+
 /// The queue group in which a stream's replicas share its direct gets. Upstream: `dgetGroup`.
 pub(crate) const DIRECT_GET_QUEUE: &[u8] = b"_sys_";
 /// The first id of the requests that the node makes for NATS clients.
@@ -156,6 +159,10 @@ pub(crate) struct ClientLink {
     /// Messages from and to those consumers, until they are passed to all nodes. The consumers'
     /// flow control limits them.
     pub(crate) looped: VecDeque<ClientMessage>,
+    /// Whether a stream captures some of the clients' usual inboxes.
+    pub(crate) captures_inboxes: bool,
+    /// The responses that a stream may capture, each with its inbox, until the parts next run.
+    pub(crate) responses: Vec<(Bytes, ClientMessage)>,
     pub(crate) counters: ClientCounters,
     pub(crate) recent: Recent,
 }
@@ -183,6 +190,28 @@ impl ClientLink {
     /// Whether a route has a subscription.
     pub(crate) fn serves(&self, route: Route) -> bool {
         self.subscriptions.contains_key(&route)
+    }
+
+    /// The subjects of a route's subscriptions.
+    pub(crate) fn subjects_of(&self, route: Route) -> impl Iterator<Item = Bytes> {
+        self.subscriptions.get(&route).into_iter().flatten().map(|(subject, _)| subject.clone())
+    }
+
+    /// Whether a stream may capture an inbox. This rules out most without a lookup. On a client
+    /// connection, the server returns the node's messages.
+    pub(crate) fn may_be_captured(&self, inbox: &[u8]) -> bool {
+        self.leaf
+            && (self.captures_inboxes || !inbox.starts_with(INBOX.as_bytes()))
+            && !inbox.starts_with(crate::subject::TICKET)
+            && !self.looped_subjects.contains(inbox)
+    }
+
+    /// Keeps a copy of a response if a stream may capture its inbox.
+    pub(crate) fn offer_to_streams(&mut self, inbox: &Bytes, response: &ClientMessage) {
+        if self.may_be_captured(inbox) && self.max_payload.is_some_and(|max| response.size() <= max)
+        {
+            self.responses.push((inbox.clone(), response.clone()));
+        }
     }
 
     /// The server's limit on a message's header and payload; `None` while there is no connection.

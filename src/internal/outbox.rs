@@ -57,6 +57,8 @@ pub struct Outbox {
     pub(crate) direct_gets: BTreeSet<GroupId>,
     /// See [`SystemAccount`](crate::event::ClientEvent::SystemAccount).
     pub(crate) has_system_account: bool,
+    /// See [`ClientEvent::CanHold`](crate::event::ClientEvent::CanHold).
+    pub(crate) can_hold: bool,
     /// Whether the home shard keeps the subscriptions for clients, also while there is no connection.
     pub(crate) is_of_worker: bool,
     /// The injected bug, for code that has no access to `Limits`.

@@ -26,6 +26,8 @@ pub struct Pace {
     pub(crate) fitness: Fitness,
     /// See [`Event::DiskFull`](crate::event::Event::DiskFull).
     pub(crate) disk_full: bool,
+    /// See [`Event::Stopping`](crate::event::Event::Stopping).
+    pub(crate) is_stopping: bool,
     /// See [`Event::DiskExhausted`](crate::event::Event::DiskExhausted).
     pub(crate) disk_exhausted: bool,
     /// The bytes of messages in the shard's streams: those in memory, and those in files.

@@ -23,18 +23,19 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 pub(crate) use self::accounts::Accounts;
-use self::api::{Api, subscribe_to_api};
+use self::api::{Api, note_held, subscribe_to_api};
 pub(crate) use self::link::Subscriptions;
 use self::link::{Hop, Link, in_account, refuse_discarded, send_notice};
 use self::parts::Parts;
 use self::sourcing::Post;
 use crate::cluster::assignments::Change;
+use crate::command::ClientCommand;
 use crate::event::{ClientEvent, ClientMessage};
 use crate::exchange::{ToCoordinator, ToShard};
 use crate::groups::Groups;
 use crate::groups::siblings::{owns, pass_on};
 use crate::ids::{GroupId, PeerId};
-use crate::internal::client_link::Route;
+use crate::internal::client_link::{API, INBOX, Route};
 use crate::options::ServerOptions;
 use crate::stream::Trace;
 use crate::time::Time;
@@ -137,6 +138,17 @@ impl JetStream {
                 limits.message = most.into_iter().fold(bytes, Ord::min);
                 groups.memory.derive_limits(limits);
             }
+            ClientEvent::CanHold => groups.out.can_hold = true,
+            ClientEvent::Held(name) => note_held(groups, &name),
+            ClientEvent::Limits(new) => {
+                let limits = &mut groups.config.limits;
+                limits.batches = new.batches;
+                limits.node_batches = new.node_batches;
+                limits.batch_messages = new.batch_messages;
+                limits.batch_time = new.batch_time;
+                groups.memory.derive_limits(limits);
+                groups.tell(ToCoordinator::Limit(new));
+            }
             ClientEvent::Capacity(server) => {
                 groups.pace.options.server.iter_mut().for_each(|own| own.clone_from(&server));
                 groups.tell(ToCoordinator::Capacity(ServerOptions::clone(&server)));
@@ -167,6 +179,13 @@ impl JetStream {
         groups.out.clients.routes(&message.subject, &mut self.routes);
         groups.out.clients.counters.unrouted += u64::from(self.routes.is_empty());
         groups.out.clients.remove_domain(&mut message.subject);
+        // No other replica has received a direct get.
+        let is_get = |it: &[u8]| {
+            it.strip_prefix(API.as_bytes()).is_some_and(|it| it.starts_with(b"DIRECT.GET."))
+        };
+        if self.routes.is_empty() && groups.out.can_hold && is_get(&message.subject) {
+            return groups.out.push_for_clients(ClientCommand::Reroute(message));
+        }
         if let [Route::Publish(group)] = self.routes[..]
             && self.parts.link.extend_fast_batch(groups, group, &mut message)
         {
@@ -332,6 +351,10 @@ impl JetStream {
     /// Follows a change of assignments, for which the local groups were just opened and closed.
     fn follow_change(&mut self, groups: &mut Groups, change: &Change) {
         self.follow(groups);
+        if change.stream().account == self.parts.link.account {
+            let inboxes = [INBOX.as_bytes(), b">"].concat();
+            groups.out.clients.captures_inboxes = self.parts.link.is_captured(groups, &inboxes);
+        }
         self.parts.retention.follow_change(groups, change);
         self.parts.sourcing.follow_change(groups, change);
         if owns(groups, change.stream()) {
@@ -346,6 +369,7 @@ impl JetStream {
         self.api.is_due(groups, &self.parts)
             || self.parts.delivery.is_due()
             || !groups.out.link(self.parts.link.number).looped.is_empty()
+            || !groups.out.link(self.parts.link.number).responses.is_empty()
             || self.parts.retention.is_due()
             || self.parts.sourcing.is_due()
     }
@@ -368,6 +392,12 @@ impl JetStream {
                     send_notice(groups, notice);
                 }
                 self.route_looped(groups, message);
+            }
+        } else if !groups.out.clients.responses.is_empty() {
+            for (inbox, response) in core::mem::take(&mut groups.out.clients.responses) {
+                if self.parts.link.is_captured(groups, &inbox) {
+                    self.parts.link.deliver_to_stream(groups, inbox, response);
+                }
             }
         } else if self.parts.retention.is_due() {
             if self.parts.retention.run(groups, &self.parts.sourcing) {

@@ -101,11 +101,17 @@ impl Node {
     /// or needs this lame duck to prepare a group for the loss of two of its three servers.
     /// Before an orderly stop, a driver then sends [`Event::LameDuck`](crate::event::Event::LameDuck),
     /// upon which the node asks its peers, and runs on for a limited time while this holds.
+    ///
+    /// It also holds while a leader that is stepping down completes its clients' requests.
     pub fn is_needed(&self) -> bool {
-        self.pool.shards().any(|shard| {
-            crate::groups::recovery::is_needed(&shard.groups)
-                || crate::groups::retirement::is_needed(&shard.groups)
-        })
+        let hands_over =
+            |groups: &crate::groups::Groups| groups.slots.iter().any(|it| it.succession.is_some());
+        hands_over(&self.coordinator.host.groups)
+            || self.pool.shards().any(|shard| {
+                hands_over(&shard.groups)
+                    || crate::groups::recovery::is_needed(&shard.groups)
+                    || crate::groups::retirement::is_needed(&shard.groups)
+            })
     }
 
     /// Returns a consumer's replica; `None` if the group is not a consumer's.

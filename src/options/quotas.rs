@@ -46,6 +46,27 @@ pub struct StorageQuota {
     pub stream: u64,
 }
 
+/// Those of nats-server's `jetstream.limits` with which a node starts from its configuration. See
+/// [`ClientEvent::Limits`](crate::event::ClientEvent::Limits).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ServerLimits {
+    /// Maximum unacknowledged messages of a consumer; zero means unlimited.
+    pub max_ack_pending: u32,
+    /// Maximum messages of a pull request; zero means unlimited.
+    pub max_request_batch: u32,
+    /// Maximum replicated streams and consumers on a server; zero means unlimited.
+    pub max_ha_assets: u64,
+    /// See [`Limits::batches`](crate::limits::Limits::batches).
+    pub batches: usize,
+    /// See [`Limits::node_batches`](crate::limits::Limits::node_batches).
+    pub node_batches: usize,
+    /// See [`Limits::batch_messages`](crate::limits::Limits::batch_messages).
+    pub batch_messages: usize,
+    /// See [`Limits::batch_time`](crate::limits::Limits::batch_time).
+    pub batch_time: Duration,
+}
+
 impl Quotas {
     pub(crate) fn account(&self, name: &str) -> AccountQuota {
         self.accounts.get(name).copied().unwrap_or_default()

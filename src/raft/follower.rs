@@ -402,6 +402,7 @@ impl Raft {
         let Some((_, named)) = named else { return };
         if let State::Follower(follower) = &mut self.state {
             follower.transfer = true;
+            self.expects_successor = true;
         }
         inject_bug!(context.limits, TransferClearsVote, { self.terms.set_vote(None) });
         if NamedPeer::decode(named) == Ok(NamedPeer(self.me)) {
@@ -695,6 +696,7 @@ impl Raft {
         let State::Follower(follower) = &mut self.state else { return };
         if context.now >= follower.last_contact + follower.timeout {
             let had_leader = follower.leader.take().is_some();
+            self.expects_successor = false;
             follower.last_contact = context.now;
             if intact && follower.yields(context, self.membership.others()) {
                 return;

@@ -144,6 +144,8 @@ pub struct Raft {
     applies: ApplyProgress,
     /// The last time at which a leader was known.
     leader_seen: Time,
+    /// Whether the last leader has named a successor, which does not serve yet and is not overdue.
+    pub(crate) expects_successor: bool,
     /// The pending loads for the state machine and for other members.
     loads: Loads,
     /// The rounds that confirm linearizable reads.
@@ -314,6 +316,7 @@ impl Raft {
             cancelled: None,
             applies: ApplyProgress::default(),
             leader_seen: Time::ZERO,
+            expects_successor: false,
             loads: Loads::default(),
             rounds: Rounds::default(),
             questions: replica_reads::Questions::default(),
@@ -439,6 +442,7 @@ impl Raft {
             State::Follower(_) => self.follower_deadline(context),
             State::Candidate(candidate) => {
                 if candidate.times_out(context.now) {
+                    self.expects_successor = false;
                     self.campaign(context, election::CampaignReason::Timeout);
                 }
             }
@@ -602,7 +606,11 @@ impl Raft {
     pub fn note_leader(&mut self, now: Time) {
         if self.leader().is_some() {
             self.leader_seen = now;
+            if self.expects_successor && !self.state.follower().is_some_and(|it| it.transfer) {
+                self.expects_successor = self.handed().term < self.term();
+            }
         }
+        self.expects_successor &= self.state.is_running();
     }
 
     fn members_changed(&mut self) {

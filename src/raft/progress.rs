@@ -157,6 +157,7 @@ impl Raft {
         }
         inject_bug!(context.limits, TransferClearsVote, { self.terms.set_vote(None) });
         self.become_follower(context, None);
+        self.expects_successor = target.is_some();
     }
 
     /// Whether a peer is reachable and is missing only records in flight. True for the leader

@@ -6,7 +6,9 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::Stream;
 use crate::ids::Sequence;
+use crate::time::Time;
 use crate::wire::StreamConfig;
 
 /// The metadata key of the mark, whose value identifies the restore. Clients cannot set it.
@@ -17,12 +19,24 @@ pub const RESTORE_CREATED: &str = "_jetwake.restore.created";
 /// The metadata key under which a restore may state the stream's positions in its sources, as one
 /// `Nats-Stream-Source` a line. They replace those that its messages name.
 pub const RESTORE_POSITIONS: &str = "_jetwake.restore.positions";
+/// The metadata key under which a restore may state when the stream's schedules fire next.
+pub(crate) const RESTORE_SCHEDULES: &str = "_jetwake.restore.schedules";
 /// The metadata key under which a restore may list peer IDs, separated by spaces. The stream goes to
 /// these servers if they suit it.
 pub const RESTORE_PEERS: &str = "_jetwake.restore.peers";
 /// The metadata key of the last sequence that an interest stream keeps while no consumer's filter
 /// matches it. An import sets it for the consumers that nats-server had only in memory.
 pub const UNCLAIMED_THROUGH: &str = "_jetwake.unclaimed_through";
+
+/// The metadata with which a backup carries the state that the stream's messages may no longer show.
+pub(crate) fn state_for_backup(
+    stream: &Stream,
+    now: Time,
+) -> impl Iterator<Item = (String, String)> {
+    let schedules = stream.contents.schedules.for_backup(stream.index(), now.as_timestamp());
+    let parts = [(RESTORE_POSITIONS, stream.origins.for_backup()), (RESTORE_SCHEDULES, schedules)];
+    parts.into_iter().filter_map(|(key, value)| Some((key.into(), value?)))
+}
 
 impl StreamConfig {
     /// The value of [`UNCLAIMED_THROUGH`].

@@ -99,11 +99,11 @@ use retention::remover::Remover;
 use scrub::Scrubber;
 use turn::{Peers, Turn};
 
-pub(crate) use self::retention::expiry::Age;
+pub(crate) use self::retention::expiry::Expiring;
 pub use crate::internal::open_batches::OpenBatches;
 pub(crate) use fetch::{Fetched, Reader};
-pub(crate) use from_backup::RESTORE_MARK;
 pub use from_backup::{RESTORE_CREATED, RESTORE_PEERS, RESTORE_POSITIONS, UNCLAIMED_THROUGH};
+pub(crate) use from_backup::{RESTORE_MARK, RESTORE_SCHEDULES, state_for_backup};
 pub(crate) use origins::{Origins, Progress, source_field, source_key};
 pub use publish::Proposal;
 pub(crate) use publish::copy::NotCopied;
@@ -111,7 +111,7 @@ pub(crate) use publish::header::Trace;
 #[doc(hidden)]
 pub use publish::header::field as header_field;
 pub(crate) use publish::previews::Preview;
-pub(crate) use publish::{Publisher, without_api_level, without_source};
+pub(crate) use publish::{Publisher, Replaced, without_api_level, without_source};
 pub(crate) use reconfigure::check_described;
 pub(crate) use repair::fetch::Donor;
 pub use scrub::{Compared, Difference};

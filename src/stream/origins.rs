@@ -153,6 +153,16 @@ impl Origins {
         }
     }
 
+    /// The value of [`RESTORE_POSITIONS`], unless there is no position.
+    pub(super) fn for_backup(&self) -> Option<String> {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let line = |(key, (sequence, identity)): (&Vec<u8>, &(Sequence, Vec<u8>))| {
+            text(&source_field(&text(key), *sequence, b"_", &text(identity)))
+        };
+        let lines: Vec<_> = self.positions.iter().map(line).collect();
+        (!lines.is_empty()).then(|| lines.join("\n"))
+    }
+
     /// The positions as a snapshot has them.
     pub(super) fn states(&self) -> SourceStates {
         let all = self.positions.iter();

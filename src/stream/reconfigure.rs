@@ -27,7 +27,7 @@ use super::contents::Contents;
 use super::origins::Origins;
 use super::publish::inflight::Leadership;
 use super::transform::SubjectTransform;
-use super::{Stream, complete};
+use super::{RESTORE_SCHEDULES, Stream, complete};
 use crate::command::StoreChange;
 use crate::context::Context;
 use crate::ids::Sequence;
@@ -175,6 +175,7 @@ impl Stream {
                 self.contents.index.compact(first);
             }
             if !old {
+                self.contents.complete_restore(context, &configured.config);
                 // The mark is still before this entry, so it is applied again if a crash loses the
                 // removals.
                 self.origins.configured(&configured.config, self.contents.configured.is_none());
@@ -203,6 +204,15 @@ impl Contents {
         self.configured.as_ref().map_or(0, |configured| configured.updates)
     }
 
+    /// Gives the schedules their state from the backup, if this configuration ends a restore.
+    fn complete_restore(&mut self, context: &mut Context<'_>, next: &StreamConfig) {
+        let marked = self.configured.as_ref().filter(|_| next.restore_id().is_none());
+        if let Some(line) = marked.and_then(|it| it.config.metadata.get(RESTORE_SCHEDULES)) {
+            self.schedules.follow_backup(line);
+            self.persist_schedules_now(context.out, context.now);
+        }
+    }
+
     /// Uses this configuration for all messages applied from now on.
     fn configure(&mut self, mut configured: ConfigureStream) {
         let incarnation = configured.config.metadata.remove(INCARNATION);
@@ -212,6 +222,7 @@ impl Contents {
         self.retention = super::retention::limits::RetentionLimits::of(config);
         self.lifetimes.change(config, &self.index);
         self.schedules.set_enabled(config.allow_msg_schedules);
+        self.schedules.is_restoring = config.restore_id().is_some();
         self.transform = SubjectTransform::of(config);
         self.configured = Some(Box::new(configured));
         self.configuration_changes += 1;

@@ -87,9 +87,13 @@ impl Stream {
     pub fn next_proposal(&mut self, context: &mut Context<'_>) -> Option<Proposal> {
         let updates = self.updates;
         let configuration = self.publisher().and_then(|it| it.configuration(context, updates));
-        configuration
+        let next = configuration
             .or_else(|| self.remover.next(context, &self.contents, self.leadership.as_deref()))
-            .or_else(|| self.publisher()?.next_proposal(context))
+            .or_else(|| self.publisher()?.next_proposal(context));
+        if self.leadership().is_some_and(Leadership::awaits_removal) {
+            self.remover.hurry(context.now);
+        }
+        next
     }
 
     /// Validates a message delete and returns its proposal, or `None` after responding to the

@@ -252,3 +252,37 @@ fn an_update_reserves_no_more_than_the_smallest_server_offers() {
         ok(change(&mut servers, "UPDATE", config("T", 6000)));
     }
 }
+
+#[test]
+fn a_full_account_takes_the_letters_and_firings_that_replace_its_messages() {
+    let schedule = "NATS/1.0\r\nNats-Schedule: @at 2026-01-01T00:05:00Z\r\nNats-Schedule-Target: J.now\r\n\r\n";
+    for header in ["", schedule] {
+        let mut servers = servers();
+        limit_files(&mut servers, 30_000);
+        servers.js_create(json!({ "name": "J", "subjects": ["J.>"], "retention": "workqueue", "num_replicas": 3, "allow_msg_schedules": true }));
+        servers.js_create(json!({ "name": "DEAD", "num_replicas": 3 }));
+        let filter = if header.is_empty() { "J.>" } else { "J.now" };
+        servers.js_consumer(
+            "J",
+            "C",
+            json!({ "filter_subject": filter, "metadata": { "jetwake.dead_letter": "DEAD" } }),
+        );
+        servers.wait(SETTLE);
+        let is_stored = |at: &u64| {
+            let response = servers.request(&format!("J.{at}"), header, &"x".repeat(3000));
+            code(&json(&response.expect("a leader"))).is_none()
+        };
+        assert_eq!((0..9).take_while(is_stored).count(), 3);
+        servers.listen("in", "");
+        servers.client_send("$JS.API.CONSUMER.MSG.NEXT.J.C", "in", "", "3");
+        let mut worked = 0;
+        for _ in 0..400 {
+            servers.wait(Duration::from_secs(1));
+            for job in servers.received("in") {
+                let ack = if header.is_empty() { "+TERM" } else { "+ACK" };
+                worked += servers.client_send(&String::from_utf8_lossy(&job.reply), "", "", ack);
+            }
+        }
+        assert_eq!((worked, messages(&mut servers, "J")), (3, 0.into()), "{header}");
+    }
+}

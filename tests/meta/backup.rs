@@ -572,3 +572,23 @@ fn endless_padding_is_refused() {
     let error = reader.next_entry(&Default::default()).expect_err("it has no data");
     assert!(error.fault.contains("size limit"), "{error}");
 }
+
+#[test]
+fn a_restored_schedule_does_not_repeat_a_job_that_was_done() {
+    let mut servers = with_stream(json!({"retention": "workqueue", "allow_msg_schedules": true}));
+    servers.js_consumer("S", "C", json!({"filter_subject": "s.job"}));
+    let header = "NATS/1.0\r\nNats-Schedule: @every 100s\r\nNats-Schedule-Target: s.job\r\n\r\n";
+    servers.request("s.daily", header, "x");
+    servers.wait(SECOND * 110);
+    let [ack] = &pull(&mut servers, "C", 9)[..] else { panic!("expected one job") };
+    servers.client_send(ack, "", "", "");
+    servers.wait(SECOND * 2);
+    let (config, archive) = backup(&mut servers);
+    ok(servers.js("STREAM.DELETE.S", ""));
+    ok(restore(&mut servers, &config, &archive));
+    let jobs = [20, 80].map(|seconds| {
+        servers.wait(SECOND * seconds);
+        pull(&mut servers, "C", 9).len()
+    });
+    assert_eq!(jobs, [0, 1]);
+}

@@ -23,6 +23,7 @@ mod many;
 mod moving;
 mod moving_meanwhile;
 mod offline;
+mod order;
 mod paged_retention;
 mod paging;
 mod placement;

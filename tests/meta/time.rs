@@ -11,7 +11,7 @@ fn stream(replicas: usize, mut config: Value) -> Servers {
     let mut servers = Servers::serving(replicas);
     (config["name"], config["num_replicas"]) = ("S".into(), replicas.into());
     config["subjects"] = json!(["s.>"]);
-    for flag in ["allow_msg_schedules", "allow_msg_ttl", "allow_direct"] {
+    for flag in ["allow_msg_schedules", "allow_msg_ttl", "allow_direct", "allow_atomic"] {
         config[flag] = true.into();
     }
     servers.js_create(config);
@@ -55,24 +55,88 @@ fn an_expired_message_is_not_served_while_its_removal_cannot_commit() {
         let others = servers.others(servers.consumer_hosts("S", "C")[0]);
         servers.stop_each(others.clone());
         servers.wait(Duration::from_secs(3));
-        for (request, expected) in [
-            (r#"{"seq":1}"#, "404"),
-            (r#"{"last_by_subj":"s.1"}"#, "404"),
-            (r#"{"next_by_subj":"s.*"}"#, "Nats-Sequence: 2"),
-            (r#"{"seq":1,"batch":1}"#, "Nats-Sequence: 2"),
-            (r#"{"multi_last":["s.*"]}"#, "Nats-Sequence: 2"),
-            (r#"{"multi_last":["s.1"]}"#, "204 EOB"),
+        servers.listen("in", "");
+        servers.listen("pull", "");
+        // The message is neither served nor reported as gone.
+        for request in [
+            r#"{"seq":1}"#,
+            r#"{"last_by_subj":"s.1"}"#,
+            r#"{"next_by_subj":"s.*"}"#,
+            r#"{"seq":1,"batch":1}"#,
+            r#"{"multi_last":["s.*"]}"#,
         ] {
-            servers.listen("in", "");
             servers.client_send("$JS.API.DIRECT.GET.S", "in", "", request);
-            let header = String::from_utf8_lossy(&servers.received("in")[0].header).into_owned();
-            assert!(header.contains(expected), "{request}: {header}");
         }
-        servers.client_send("$JS.API.CONSUMER.MSG.NEXT.S.C", "in", "", "1");
+        servers.client_send("$JS.API.DIRECT.GET.S", "in", "", r#"{"seq":2}"#);
+        assert_eq!(Vec::from_iter(servers.received("in").into_iter().map(|it| it.payload)), ["x"]);
+        servers.wait(Duration::from_secs(10));
+        let are_refused =
+            servers.received("in").into_iter().map(|it| it.header.starts_with(b"NATS/1.0 503"));
+        assert_eq!(Vec::from_iter(are_refused), [true; 5]);
+        servers.client_send("$JS.API.CONSUMER.MSG.NEXT.S.C", "pull", "", "1");
         servers.start_each(others);
         servers.wait(Duration::from_secs(20));
-        assert_eq!(servers.received("in")[0].subject, "s.2");
+        assert_eq!(servers.received("pull")[0].subject, "s.2");
     }
+}
+
+#[test]
+fn all_observers_agree_whether_a_lock_has_expired() {
+    const BATCH: &str =
+        "\r\nNats-Batch-Id: b\r\nNats-Batch-Sequence: 1\r\nNats-Batch-Commit: 1\r\n";
+    let expecting =
+        |last| format!("NATS/1.0\r\nNats-Expected-Last-Subject-Sequence: {last}\r\n\r\n");
+    for (config, fields) in
+        [(json!({ "max_age": 2_000_000_000 }), "Key: value"), (json!({}), "Nats-TTL: 2s")]
+    {
+        for (replicas, millis, restarts) in
+            [(1, 1900, false), (1, 1960, false), (3, 1960, false), (1, 3000, true)]
+        {
+            for first in 0..4 {
+                let mut servers = stream(replicas, config.clone());
+                // These expire just before the lock, so that their removals use up the leader's pace.
+                (1..7).for_each(|at| publish(&mut servers, at..at + 1, fields));
+                publish(&mut servers, 0..1, fields);
+                if restarts {
+                    servers.stop(0);
+                }
+                servers.wait(Duration::from_millis(millis));
+                if restarts {
+                    servers.start(0);
+                    servers.await_stream_leader("S");
+                }
+                let (is_gone, mut is_done) = (millis > 1950, |subject, header: &str, payload| {
+                    code(&json(&servers.request(subject, header, payload).expect("a leader")))
+                        .is_none()
+                });
+                let finds_it_gone = match first {
+                    0 => !is_done("$JS.API.STREAM.MSG.GET.S", "", r#"{"last_by_subj":"s.0"}"#),
+                    1 => is_done("s.0", &expecting(0), "taken"),
+                    2 => is_done("s.0", &expecting(0).replacen("\r\n", BATCH, 1), "taken"),
+                    _ => !is_done("s.0", &expecting(7), "renewed"),
+                };
+                assert_eq!(
+                    finds_it_gone, is_gone,
+                    "{fields}, {replicas}, {millis}, observer {first}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn schedules_that_are_due_together_fire_in_the_order_of_their_publishes() {
+    let mut servers = stream(1, json!({}));
+    let header = "NATS/1.0\r\nNats-Schedule: @at 2026-01-01T00:01:00Z\r\nNats-Schedule-Target: s.out\r\n\r\n";
+    let names = ["c", "a", "d", "b"];
+    names.iter().for_each(|name| _ = servers.request(&format!("s.{name}"), header, name));
+    servers.restart_as_they_are();
+    servers.wait(Duration::from_secs(70));
+    let fired = [5, 6, 7, 8].map(|sequence| {
+        let request = json!({ "seq": sequence }).to_string();
+        servers.request("$JS.API.DIRECT.GET.S", "", &request).expect("a replica").payload
+    });
+    assert_eq!(fired, names);
 }
 
 #[test]
@@ -156,7 +220,7 @@ fn no_reader_gets_a_message_between_its_expiry_and_the_next_removal() {
     assert_eq!(code(&servers.js("STREAM.MSG.GET.S", r#"{"seq":2}"#)), Some(10037));
     servers.js_create(json!({ "name": "M", "mirror": { "name": "S" } }));
     servers.wait(Duration::from_millis(50));
-    assert_eq!([servers.stored(0, "S"), servers.stored(0, "M")], [Some(2), Some(1)]);
+    assert_eq!([servers.stored(0, "S"), servers.stored(0, "M")], [Some(1), Some(1)]);
 }
 
 #[test]
@@ -210,7 +274,7 @@ fn the_last_live_message_of_a_subject_stands_in_for_an_expired_one() {
     {
         get(&mut servers, request);
     }
-    assert_eq!(servers.stored(0, "S"), Some(2));
+    assert_eq!(servers.stored(0, "S"), Some(1));
 
     publish(&mut servers, 1..2, "Nats-TTL: 2s");
     publish(

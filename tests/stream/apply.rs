@@ -70,14 +70,13 @@ fn a_purge_of_everything_keeps_the_last_sequence() {
     let mut pair = Pair::plain();
     three(&mut pair);
     pair.purge("", 0, 0).commit();
-    // Messages that were in flight beyond the leader's last sequence stay.
     let state = pair.one.stream.state();
     assert_eq!((state.messages, state.last.get()), (0, 3), "a purge of an empty stream takes all");
     three(&mut pair);
     pair.commit();
     three(&mut pair);
     pair.purge("", 0, 0).commit();
-    assert_eq!(pair.one.kept(), [7, 8, 9]);
+    assert_eq!(pair.one.stream.state().messages, 0, "it takes the messages in flight too");
     assert_eq!(pair.publish("s.a", "x").commit(), ack(10));
 }
 
@@ -131,15 +130,18 @@ fn a_purge_keeps_a_number_of_messages_and_not_of_sequences() {
     }
 }
 
-/// Its leader knows of no message yet: nats-server's file store takes that for no bound, its memory store for one.
 #[test]
-fn a_purge_of_an_empty_stream_takes_what_was_in_flight_from_a_file_only() {
-    for (storage, messages) in [(StorageType::File, 0), (StorageType::Memory, 3)] {
-        let mut pair = Pair::new(&StreamConfig { storage, ..config() });
-        three(&mut pair);
-        pair.purge("", 0, 0).commit();
-        assert_eq!(pair.two.stream.state().messages, messages);
-        pair.assert_same();
+fn a_purge_counts_the_messages_in_flight_before_it() {
+    for storage in [StorageType::File, StorageType::Memory] {
+        for (keep, kept) in [(0, &[][..]), (2, &[5, 6]), (4, &[3, 4, 5, 6])] {
+            let mut pair = Pair::new(&StreamConfig { storage, ..config() });
+            three(&mut pair);
+            pair.commit();
+            three(&mut pair);
+            pair.purge("", 0, keep).commit();
+            assert_eq!(pair.two.kept(), kept, "{storage:?}");
+            pair.assert_same();
+        }
     }
 }
 

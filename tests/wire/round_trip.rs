@@ -67,6 +67,7 @@ fn consumer_op() -> impl Strategy<Value = ConsumerOp> {
             .prop_map(|(stream, timestamp)| ConsumerOp::Reserve { stream, timestamp }),
         (sequence(), signed())
             .prop_map(|(stream, timestamp)| ConsumerOp::Unreserve { stream, timestamp }),
+        (sequence(), any::<u64>()).prop_map(|(stream, key)| ConsumerOp::KeepKey { stream, key }),
         data(80).prop_map(|reply| ConsumerOp::AddPendingRequest { reply }),
         data(80).prop_map(|reply| ConsumerOp::RemovePendingRequest { reply }),
         (sequence(), data(80))

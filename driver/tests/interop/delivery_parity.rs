@@ -212,7 +212,7 @@ async fn expiries(rig: &Rig) -> Vec<String> {
     expect(4).await;
     // The markers expire too, and leave no further ones.
     eventually("an empty bucket", async || {
-        let state = bucket.status().await.unwrap().info.state;
+        let state = bucket.stream.get_info().await.unwrap().state;
         ensure(state.messages == 0, state)
     })
     .await;

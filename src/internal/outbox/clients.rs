@@ -57,7 +57,7 @@ impl Outbox {
         parked.unwrap_or(&mut self.clients).answers.push_back((id, answer));
     }
 
-    fn push_for_clients(&mut self, command: ClientCommand) {
+    pub(crate) fn push_for_clients(&mut self, command: ClientCommand) {
         self.push(Command::Client(match self.clients.number {
             0 => command,
             number => ClientCommand::ForAccount(number as u32, command.into()),
@@ -175,6 +175,12 @@ impl Outbox {
         self.push_for_clients(ClientCommand::Publish(message));
         self.use_room(size);
         Ok(())
+    }
+
+    /// Like [`publish_to_clients`](Self::publish_to_clients), for a response, which a stream may capture too.
+    pub(crate) fn respond_to_client(&mut self, response: ClientMessage) -> Result<(), NotSent> {
+        self.clients.offer_to_streams(&response.subject, &response);
+        self.publish_to_clients(response)
     }
 
     /// Sends a message to an inbox under its stored subject. Leaf connections only. A message that

@@ -16,6 +16,7 @@ use crate::exchange::{ChangeInquiry, Findings, ToCoordinator};
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::groups::membership::check_server_removal;
+use crate::groups::succession::{Goal, Succession};
 use crate::ids::{GroupId, PeerId};
 use crate::internal::api_json::{read_optional, read_required};
 use crate::internal::client_link::API;
@@ -92,15 +93,14 @@ impl Api {
 }
 
 pub(crate) fn hand_over_group(group: &mut Group, context: &mut Context<'_>, to: PeerId) {
-    if group.has(to) && group.raft.keeps_up(context, to) && context.pace.fitness.is_responsive(to) {
-        group.raft.transfer(context, Some(to));
+    if group.succession.is_none()
+        && group.has(to)
+        && group.raft.keeps_up(context, to)
+        && context.pace.fitness.is_responsive(to)
+    {
+        Succession::begin(group, context, Goal::Transfer(to));
         context.out.report(group.id, Report::ClientsUnreachable { to });
     }
-}
-
-pub(crate) fn step_down(group: &mut Group, context: &mut Context<'_>, to: Option<PeerId>) {
-    group.raft.flush(context);
-    _ = group.raft.step_down(context, to);
 }
 
 /// Tells the meta leader what this server's replicas and clients know about the subject of a change.
@@ -153,7 +153,8 @@ pub(super) fn serve_step_down(
         let to = to.or(others.iter().copied().max_by_key(|peer| (*peer < groups.me, *peer)));
         match Some(id) == groups.meta {
             true => groups.tell(ToCoordinator::StepDown(to)),
-            false => groups.with(id, |group, context| step_down(group, context, to)),
+            false => groups
+                .with(id, |group, context| Succession::begin(group, context, Goal::StepDown(to))),
         }
     }
     link.respond(groups, &message.reply, kind, ApiResponse::success(kind).to_bytes());

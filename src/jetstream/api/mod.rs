@@ -6,7 +6,8 @@
 //! the response finds it.
 //!
 //! * `call` and `request` parse a request, and `rules` decides on a change.
-//! * `review` follows the local groups, and sets their subscriptions.
+//! * `review` follows the local groups, and sets their subscriptions. `holds` has the requests for a
+//!   leader that steps down wait for its successor.
 //! * `route` routes requests, and `responder` selects the node that responds. `account`, `streams`
 //!   and `leaders` serve them. `changes` and `creations` respond to committed changes of the meta group.
 //! * `meta` is the meta leader's side, in the coordinator. The shard runs the rest.
@@ -15,6 +16,7 @@ mod account;
 mod call;
 mod changes;
 mod creations;
+mod holds;
 mod leaders;
 pub(crate) mod meta;
 pub mod request;
@@ -27,8 +29,10 @@ mod streams;
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use self::changes::Unreported;
+use self::holds::Holds;
+pub(super) use self::holds::note_held;
+pub(crate) use self::leaders::hand_over_group;
 pub(super) use self::leaders::inquire;
-pub(crate) use self::leaders::{hand_over_group, step_down};
 use self::responder::Standby;
 use self::review::Reviewed;
 pub(super) use self::route::subscribe_to_api;
@@ -45,6 +49,7 @@ use crate::wake::{Wake, earliest};
 pub(super) struct Api {
     standby: Standby,
     unreported: Unreported,
+    holds: Holds,
     /// The state of each open group at its last review.
     reviewed: BTreeMap<GroupId, Reviewed>,
     /// The groups that had an event since their last review.

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::Api;
+use super::holds::release;
 use crate::groups::Groups;
 use crate::groups::group::StateMachine;
 use crate::ids::{GroupId, PeerId, Term};
@@ -45,6 +46,7 @@ impl Api {
         let Some(group) = groups.group_at(id) else { return };
         let (name, leading) = (String::from(group.raft.name().as_str()), group.leading);
         parts.link.serving.insert(id, leading.unwrap_or_default());
+        release(&mut groups.out, &name);
         self.report_changes(groups, parts, id, &name);
         self.retry_standby(groups, parts);
     }
@@ -62,8 +64,12 @@ impl Api {
         parts: &mut Parts,
         id: GroupId,
     ) -> bool {
+        self.holds.review(groups, id);
         if let Some(meta) = groups.view.meta.as_ref().filter(|meta| meta.id == id) {
             let last = self.reviewed.entry(id).or_default();
+            if last.leading < meta.leading && groups.siblings.is_home() {
+                release(&mut groups.out, meta.name.as_str());
+            }
             if last.leading < meta.leading || last.leader != meta.presence.leader {
                 parts.link.schedule_usage_announcement(groups);
             }
@@ -99,7 +105,11 @@ impl Api {
             // The group proposes its configuration at its next step, and takes no message before.
             groups.with(id, |_, _| {});
         }
-        review_stream(groups, &mut parts.link, id, &mut last);
+        let takes_publishes = leading.is_some() && !self.holds.refuses_publishes(id);
+        review_stream(groups, &mut parts.link, (id, takes_publishes), &mut last);
+        if elected && groups.stream(id).is_some() {
+            release(&mut groups.out, &last.name);
+        }
         advise_of_abandoned_batches(groups, &mut parts.link, id);
         if changed {
             last.leaderless_since = leader.is_none().then_some(groups.now);
@@ -124,12 +134,17 @@ impl Api {
     }
 }
 
-fn review_stream(groups: &mut Groups, link: &mut Link, id: GroupId, last: &mut Reviewed) {
+fn review_stream(
+    groups: &mut Groups,
+    link: &mut Link,
+    (id, takes_publishes): (GroupId, bool),
+    last: &mut Reviewed,
+) {
     let Some(group) = groups.group_at(id) else { return };
     let StateMachine::Stream(stream) = &group.machine else { return };
     let config = stream.config();
-    let subjects = if group.leading.is_some() { &config.subjects[..] } else { &[] };
-    let revision = group.leading.map(|_| stream.revision);
+    let subjects = if takes_publishes { &config.subjects[..] } else { &[] };
+    let revision = takes_publishes.then_some(stream.revision);
     let wanted = subjects.iter().map(|subject| (subject.clone().into(), Bytes::new()));
     let wanted = (revision != last.subscribed).then(|| wanted.collect());
     let offered = link.options.api && !link.takes_whole_api(groups);
@@ -137,7 +152,7 @@ fn review_stream(groups: &mut Groups, link: &mut Link, id: GroupId, last: &mut R
     let current = || match group.health(groups.now, groups.timers_of(group)) {
         Health::Healthy => group.has(groups.me),
         Health::Applying { .. } | Health::NoSpace(_) => last.direct_gets,
-        _ => false,
+        _ => last.direct_gets && group.raft.expects_successor && group.has(groups.me),
     };
     let fitness = &groups.pace.fitness;
     let current =

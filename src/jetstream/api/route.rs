@@ -12,7 +12,7 @@ use super::call::{Call, Form};
 use super::leaders::{serve_server_evacuation, serve_server_removal, serve_step_down};
 use super::responder::{Responder, Scope, responder};
 use super::streams::{
-    awaits_removals, list_configured_streams, respond_with_consumer_info, serve_get,
+    awaits_stream, list_configured_streams, respond_with_consumer_info, serve_get,
     serve_message_delete, serve_purge, serve_stream_info,
 };
 use crate::event::{ClientMessage, Request};
@@ -32,7 +32,7 @@ use crate::wire::{ApiError, ResponseType};
 
 /// The subjects below the API's prefix that every node subscribes to. They leave out pulls and
 /// direct gets, for which clients expect "no responders" unless somebody serves them.
-const SUBJECTS: [&str; 16] = [
+pub(super) const SUBJECTS: [&str; 16] = [
     "*",
     "ACCOUNT.>",
     "META.>",
@@ -162,10 +162,10 @@ impl Api {
                 return self.stand_by(groups, &mut parts.link, message, arrived, due);
             }
             Responder::This(Some(id))
-                if call.kind == ResponseType::StreamInfo
+                if matches!(call.kind, ResponseType::StreamInfo | ResponseType::ConsumerInfo)
                     && self.standby.is_light(groups, &parts.link) =>
             {
-                match awaits_removals(groups, parts, id, arrived) {
+                match awaits_stream(groups, parts, id, arrived) {
                     Some(due) => {
                         return self.stand_by(groups, &mut parts.link, message, arrived, due);
                     }

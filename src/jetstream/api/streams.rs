@@ -14,22 +14,24 @@ use super::request::Part;
 use crate::event::{ClientMessage, Request};
 use crate::groups::Groups;
 use crate::groups::group::Group;
+use crate::groups::stream::stream_with_publishes;
 use crate::ids::{GroupId, Sequence};
 use crate::internal::api_json::{read_optional, read_required};
 use crate::jetstream::link::{Link, bad_request, identity_header};
 use crate::jetstream::parts::Parts;
+use crate::stream::index::StreamIndex;
 use crate::time::{Duration, Time};
 use crate::wire::{
     ApiError, ConsumerInfoResponse, Page, ResponseType, StreamInfoResponse, StreamList, Untold,
-    go_json, null_as_default,
+    null_as_default,
 };
 
 /// Maximum subjects in one response. Upstream: `JSMaxSubjectDetails`.
 const MAX_SUBJECTS: usize = 100_000;
-/// The longest time for which stream info waits for removals.
-const REMOVAL_WAIT: Duration = Duration::from_secs(1);
-/// The interval at which it checks whether the expired messages are gone.
-const EXPIRY_CHECK: Duration = Duration::from_millis(10);
+/// The longest time for which a request for info waits for its stream.
+const MAX_WAIT: Duration = Duration::from_secs(1);
+/// The interval at which it checks whether the stream has applied what it waits for.
+const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Upstream: `JSApiStreamInfoRequest`.
 #[derive(Default, Deserialize)]
@@ -65,21 +67,55 @@ struct Delete {
     no_erase: bool,
 }
 
-/// The time at which to decide again on a request for stream info, if removals were due when it arrived.
-pub(super) fn awaits_removals(
+/// The time at which to decide again on a request for the info of a stream or consumer, if the stream
+/// has yet to apply removals or publishes from before its arrival.
+pub(super) fn awaits_stream(
     groups: &Groups,
     parts: &mut Parts,
     id: GroupId,
     arrived: Option<Time>,
 ) -> Option<Time> {
-    let stream = groups.group_at(id).filter(|group| group.leading.is_some())?.stream()?;
-    let until = arrived.unwrap_or(groups.now) + REMOVAL_WAIT;
-    let due = match parts.retention.is_settled(groups, id, arrived) {
-        false => until,
-        true if stream.may_be_overdue(groups.wall_time()) => until.min(groups.now + EXPIRY_CHECK),
-        true => return None,
+    groups.group_at(id)?.leading?;
+    let of_consumer = groups.assigned.consumer_of(id).map(|(key, _)| groups.assigned_stream(key));
+    let group = groups.group_at(of_consumer.unwrap_or(Some(id))?)?;
+    let (stream, since) = (group.stream()?, arrived.unwrap_or(groups.now));
+    let (until, wall) = (since + MAX_WAIT, groups.pace.wall.at(since));
+    let is_removing = stream.leadership().is_some_and(|it| it.is_removing());
+    let expiring =
+        if is_removing { stream.expiring(wall) } else { stream.expiring(wall).overdue() };
+    // A later message shows that the earlier ones are applied.
+    let has_later = stream
+        .index()
+        .times_of(stream.index().last())
+        .is_some_and(|(time, _)| time > wall.as_timestamp());
+    let due = if of_consumer.is_none() && !parts.retention.is_settled(groups, id, arrived) {
+        until
+    } else if expiring.any() || stream_with_publishes(group).is_some() && !has_later {
+        until.min(groups.now + CHECK_INTERVAL)
+    } else {
+        return None;
     };
     (due > groups.now).then_some(due)
+}
+
+/// The number of subjects on each page, so that any page fits into `room` bytes. Clients take a page
+/// that is shorter than the first for the last one.
+fn page_length(index: &StreamIndex, filter: &[u8], room: usize) -> usize {
+    // JSON escapes a byte in six at most. The count and the punctuation take up to 24.
+    let escaped = |byte: &u8| !byte.is_ascii_graphic() || b"\"\\<>&".contains(byte);
+    let size = |it: &[u8]| it.len() + 5 * it.iter().filter(|it| escaped(it)).count() + 24;
+    let mut sizes: Vec<_> = index.subject_texts(filter).map(size).collect();
+    if sizes.iter().max().is_none_or(|max| max.saturating_mul(MAX_SUBJECTS) <= room) {
+        return MAX_SUBJECTS;
+    }
+    sizes.sort_unstable_by(|a, b| b.cmp(a));
+    let mut bytes = 0;
+    let fitting = sizes.iter().position(|size| {
+        bytes += size;
+        bytes > room
+    });
+    // The rounding keeps the length the same while the stream changes a little.
+    fitting.map_or(MAX_SUBJECTS, |count| (1 << count.max(1).ilog2()).min(MAX_SUBJECTS))
 }
 
 pub(super) fn serve_stream_info(
@@ -111,21 +147,15 @@ pub(super) fn serve_stream_info(
         let offset = details.offset.max(0);
         let skip = usize::try_from(offset).unwrap_or(usize::MAX);
         let filter = details.subjects_filter.as_bytes();
-        let (total, counts) = index.subject_counts(filter, skip, MAX_SUBJECTS);
+        // The rest of the response adds less than 256 bytes to the info, and 32 for each source.
+        let room = max_payload.saturating_sub(info.encoded_len() + 256 + 32 * info.sources.len());
+        let limit = page_length(index, filter, room);
+        let (total, counts) = index.subject_counts(filter, skip, limit);
         if total > 0 {
-            page = Page { total: total as i64, offset, limit: MAX_SUBJECTS as i64 };
+            page = Page { total: total as i64, offset, limit: limit as i64 };
         }
-        // A shorter page that fits lets the client read all subjects. The rest of the response
-        // adds less than 256 bytes to the info, and 32 for each source.
-        let mut bytes = info.encoded_len() + 256 + 32 * info.sources.len();
         for (subject, messages) in counts {
-            let (subject, subjects) = (String::from_utf8_lossy(subject), &mut info.state.subjects);
-            bytes += go_json::encoded_len(go_json::Framing::Bare, &(&subject, messages));
-            if bytes > max_payload && !subjects.is_empty() {
-                page.limit = subjects.len() as i64;
-                break;
-            }
-            subjects.insert(subject.into(), messages);
+            info.state.subjects.insert(String::from_utf8_lossy(subject).into(), messages);
         }
     }
     let response = StreamInfoResponse { page: Some(page), ..StreamInfoResponse::info(kind, info) };

@@ -113,7 +113,7 @@ impl Transfers {
             let description = format!("{}: another restore is in progress", taken.description);
             return Err(ApiError { description: description.into(), ..taken });
         }
-        let id = new_transfer_id(groups);
+        let id = new_transfer_id(&mut groups.random);
         let step = RestoreStep::Begin { config: config.into(), reply: reply.into() };
         ask_meta(groups, link.stream_key(name), id, step);
         Ok(())

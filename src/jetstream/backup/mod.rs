@@ -32,6 +32,8 @@ use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::ids::{GroupId, LoadId};
 use crate::internal::client_link::Route;
+use crate::outbox::Outbox;
+use crate::random::Random;
 use crate::time::{Duration, Time};
 
 /// Maximum backups that a node sends at a time, and maximum restores that it receives.
@@ -126,24 +128,24 @@ impl Transfers {
         let ended = backups.len() + restores.len() < before;
         next_tick.get_or_insert(groups.now + TICK);
         if ended {
-            self.subscribe(groups);
+            self.subscribe(&mut groups.out);
         }
         self.remove_abandoned_restores(groups);
     }
 
     /// Sets the subscriptions of the current transfers.
-    fn subscribe(&mut self, groups: &mut Groups) {
+    fn subscribe(&mut self, out: &mut Outbox) {
         let Transfers { backups, restores, work, .. } = self;
         let acks = backups.iter().map(|(id, one)| ack_subject(&one.stream, id) + ".>");
         let chunks = restores.iter().map(|(id, one)| chunk_subject(&one.stream, id));
         let wanted = acks.chain(chunks).map(|subject| (subject.into(), Bytes::new()));
-        groups.out.set_client_subscriptions(Route::Transfer, wanted.collect());
+        out.set_client_subscriptions(Route::Transfer, wanted.collect());
         work.due = true;
     }
 }
 
-fn new_transfer_id(groups: &mut Groups) -> String {
-    let digits = [(); 2].map(|()| groups.random.inbox_token());
+fn new_transfer_id(random: &mut Random) -> String {
+    let digits = [(); 2].map(|()| random.inbox_token());
     digits.iter().flatten().copied().map(char::from).collect()
 }
 

@@ -492,7 +492,7 @@ impl Transfers {
             bytes: 0,
         };
         self.restores.insert(id, restore);
-        self.subscribe(groups);
+        self.subscribe(&mut groups.out);
         let fields = json!({ "stream": stream });
         advise(groups, link, stream, "restore_create", fields);
         link.respond(groups, reply, kind, go_json::to_bytes(Framing::Bare, &response));

@@ -23,7 +23,7 @@ use crate::groups::group::Group;
 use crate::ids::{GroupId, LoadId, Sequence};
 use crate::internal::api_json::read_required;
 use crate::jetstream::link::Link;
-use crate::stream::{Fetched, Reader, Stream};
+use crate::stream::{Fetched, Reader, Stream, state_for_backup};
 use crate::subject::is_valid_publish;
 use crate::time::{Duration, Time};
 use crate::wire::go_json::{self, Framing};
@@ -195,6 +195,9 @@ impl Backup {
         };
         let (mut config, state) = (info.config, &info.state);
         crate::cluster::levels::note_stream_level(&mut config);
+        if let Some(stream) = current_stream(groups, self.group) {
+            config.metadata.extend(state_for_backup(stream, groups.wall_time()));
+        }
         let r#type = ResponseType::StreamSnapshot;
         let response =
             go_json::to_bytes(Framing::Bare, &Response { r#type, config: &config, state });
@@ -303,7 +306,7 @@ impl Transfers {
         let survey =
             if request.no_consumers { Survey::default() } else { Survey::of(groups, link, stream) };
         let backup = Backup {
-            id: new_transfer_id(groups),
+            id: new_transfer_id(&mut groups.random),
             stream: stream.into(),
             group,
             deliver: deliver.into(),
@@ -322,7 +325,7 @@ impl Transfers {
             failure: None,
         };
         self.backups.insert(backup.id.clone(), backup);
-        self.subscribe(groups);
+        self.subscribe(&mut groups.out);
         Ok(())
     }
 

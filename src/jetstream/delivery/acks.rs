@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::keys::Keys;
 use super::setback::Setback;
-use super::turn::{Advisory, Turn, positive};
+use super::turn::{Advisory, Source, Turn, positive};
 use crate::consumer::Consumer;
 use crate::ids::Sequence;
 use crate::limits::Limits;
@@ -280,6 +280,11 @@ impl Acks {
 
     /// Queues a pending message for redelivery, or gives it up if it has had its last delivery.
     pub(super) fn time_out(&mut self, turn: &mut Turn<'_>, sequence: Sequence) {
+        let is_removed =
+            |it: Source<'_>| sequence <= it.index.last() && !it.index.contains(sequence);
+        if self.keys.is_some() && turn.source.is_some_and(is_removed) {
+            return self.release(turn, sequence);
+        }
         let count = deliveries(turn.consumer, sequence);
         if !turn.consumer.exceeds(count.saturating_add(1)) {
             return self.due.push(sequence);
@@ -345,14 +350,24 @@ impl Acks {
         // A replica that lags may never see a message that the stream has removed since.
         self.removals = (index.last() >= state.delivered.stream).then(|| index.removals());
         let held = state.pending.keys().chain(state.redelivered.keys()).copied();
+        // A worker keeps its key until it responds or times out.
+        let is_ordered = turn.consumer.config().key_order().is_some();
+        let has_worker = |it: &Sequence| {
+            is_ordered && state.pending.contains_key(it) && self.due.ticket(*it).is_none()
+        };
         let removed = held.filter(|held| *held <= index.last() && !index.contains(*held));
         // Oldest first: with the policy `all`, only the oldest message advances the ack floor.
-        for sequence in removed.collect::<BTreeSet<_>>() {
+        for (sequence, is_kept) in removed.map(|it| (it, has_worker(&it))).collect::<BTreeSet<_>>()
+        {
             if !turn.has_room() {
                 self.removals = None;
                 return;
             }
-            self.release(turn, sequence);
+            if is_kept {
+                self.keys.iter().for_each(|keys| keys.log_key(turn, sequence));
+            } else {
+                self.release(turn, sequence);
+            }
         }
     }
 

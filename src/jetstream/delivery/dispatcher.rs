@@ -38,7 +38,7 @@ use crate::event::ClientMessage;
 use crate::ids::{GroupId, Index, Sequence, Term};
 use crate::internal::work::Exhausted;
 use crate::jetstream::link::Link;
-use crate::stream::Age;
+use crate::stream::Expiring;
 use crate::stream::index::StreamIndex;
 use crate::time::{Duration, Time};
 use crate::wake::Wake;
@@ -213,6 +213,7 @@ impl Dispatcher {
         let next_letters = self.letters.run(turn, &mut self.acks);
         self.acks.follow_keys(turn);
         let stop = match (counted, turn.source) {
+            _ if turn.is_draining => Stop::Busy,
             (Err(stop), _) => stop,
             _ if self.has_new_link || responded || !self.responses.is_empty() => Stop::Busy,
             (_, Some(source)) if self.reader.is_some() && !source.is_applying => self
@@ -229,6 +230,9 @@ impl Dispatcher {
             push.send_heartbeat(turn, &mut self.outgoing, passed);
         }
         self.outgoing.release(turn);
+        if turn.is_draining {
+            self.hand_over(turn);
+        }
         self.awaits = match stop {
             Stop::Behind => Await::Progress,
             Stop::Searching if turn.source.is_some_and(|it| it.index.awaits_page()) => {
@@ -300,7 +304,8 @@ impl Dispatcher {
         } else {
             // The client that created the consumer expects it to know the messages published before.
             let (required, until) = *self.start_after.get_or_insert((required, now + REPLICA_WAIT));
-            if applied < required && now < until || !turn.has_room() {
+            let is_behind = applied < required || turn.overdue().is_some_and(Expiring::any);
+            if is_behind && now < until || !turn.has_room() {
                 return Ok(());
             }
             let starting = match self.starting.take() {
@@ -451,7 +456,7 @@ impl Dispatcher {
     }
 
     /// The position that a heartbeat reports.
-    fn passed(&self) -> SequencePair {
+    pub(super) fn passed(&self) -> SequencePair {
         SequencePair { stream: self.delivered.stream.max(self.skipped), ..self.delivered }
     }
 
@@ -525,22 +530,16 @@ impl Dispatcher {
             }
         }
         let message = reader.peek(index, &self.acks.due, again).ok_or(Stop::Reading)?;
-        let age =
-            turn.source.map_or(Age::Live, |it| it.stream.age_of(message, turn.context.wall_time()));
+        if turn.overdue().is_some_and(|overdue| overdue.contains(message)) {
+            return Err(Stop::Behind);
+        }
         let sequence = message.sequence;
         let deferred = again && turn.consumer.projected().is_deferred(sequence);
         let is_first = deferred || !again;
-        if age == Age::Overdue {
-            return Err(Stop::Behind);
-        }
-        if age == Age::Expired || is_first && turn.is_claimed(sequence).ok_or(Stop::Behind)? {
+        if is_first && turn.is_claimed(sequence).ok_or(Stop::Behind)? {
             reader.take(now, index, again);
             self.delivered.stream = self.delivered.stream.max(sequence);
-            match age {
-                Age::Live => self.acks.leave_to_other(turn, sequence),
-                _ if again => self.acks.release(turn, sequence),
-                _ => turn.propose(&ConsumerOp::Skip { stream: sequence.next() }),
-            }
+            self.acks.leave_to_other(turn, sequence);
             return Ok(());
         }
         if !is_first && !turn.consumer.projected().pending.contains_key(&sequence) {
@@ -664,6 +663,12 @@ impl Dispatcher {
         let due = (self.active + threshold).max(self.delete_at);
         if due > now {
             return Some(due);
+        }
+        // No operator has decided to give these up.
+        if self.delete_at == Time::ZERO {
+            for sequence in turn.consumer.extensions.dead().collect::<Vec<_>>() {
+                turn.advise(Advisory::LetterDropped, json!({ "stream_seq": sequence }));
+            }
         }
         turn.shared.tasks.push(Task::Delete);
         self.delete_at = now + RETRY;

@@ -3,6 +3,9 @@
 //! Invariant: a key has at most its limit of active messages, and these are its oldest unsettled
 //! ones. All of this follows from the replicated state and the subjects, so a new leader rebuilds it.
 //! A delivery's step follows the step that made room for it, and the delivery waits for its commit.
+//!
+//! A pending message keeps its key even if the stream removes it. The leader then logs that key. If it
+//! has failed before, its successor begins no message until that one is settled.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +18,7 @@ use crate::ids::Sequence;
 use crate::internal::work::Exhausted;
 use crate::stream::index::StreamIndex;
 use crate::subject::matches;
+use crate::wire::control::Revision;
 use crate::wire::{ConsumerOp, KeyOrder, RetentionPolicy};
 
 /// Maximum deferred messages of a consumer. At the limit, it passes no further message.
@@ -40,6 +44,8 @@ pub(super) struct Keys {
     /// Those that the filters no longer match, or that another consumer claims. They stay deferred in a
     /// work queue, where an acknowledgement would take them from that consumer.
     excluded: BTreeSet<Sequence>,
+    /// The pending messages that the stream had removed when this state was built, and whose keys are not logged.
+    unknown: BTreeSet<Sequence>,
     /// The deliveries since that of the last new message.
     streak: u8,
 }
@@ -49,7 +55,7 @@ pub(super) struct Keys {
 pub(super) enum Admission {
     Deliver,
     Defer,
-    /// Too many messages are deferred.
+    /// Too many messages are deferred, or a worker has an unknown key.
     Wait,
 }
 
@@ -69,12 +75,17 @@ impl Keys {
         }
         index.require_each(state.pending.keys().copied().chain(state.deferred())).ok()?;
         let order = turn.consumer.config().key_order().unwrap_or(KeyOrder::NONE);
-        let (key_of, active, waiting, ready, offered, excluded) = Default::default();
-        let mut keys = Self { order, key_of, active, waiting, ready, offered, excluded, streak: 0 };
+        let (key_of, active, waiting, ready, offered, excluded, unknown) = Default::default();
+        let mut keys =
+            Self { order, key_of, active, waiting, ready, offered, excluded, unknown, streak: 0 };
         for sequence in state.pending.keys().copied() {
             inject_bug!(turn.context.limits, KeysForgotten, { break });
             if let Some((subject, _)) = index.subject_of(sequence) {
                 keys.delivered(sequence, subject);
+            } else if let Some(key) = turn.consumer.extensions.kept_keys.get(&sequence) {
+                keys.activate(sequence, *key);
+            } else if keys.order != KeyOrder::NONE {
+                keys.unknown.insert(sequence);
             }
         }
         for sequence in state.deferred() {
@@ -118,6 +129,7 @@ impl Keys {
         let active = turn.consumer.projected().pending.len() + self.offered.len();
         self.streak >= MAX_STREAK
             && self.order != KeyOrder::NONE
+            && self.unknown.is_empty()
             && self.len() < MAX_DEFERRED
             && active < turn.consumer.max_ack_pending(turn.context.limits)
     }
@@ -157,7 +169,9 @@ impl Keys {
         // An active message may still be waiting for its first delivery.
         let may_overtake =
             self.ready.len() + self.offered.len() > 0 && self.active.contains_key(&key);
-        if self.has_room(key) && !may_overtake {
+        if !self.unknown.is_empty() {
+            Admission::Wait
+        } else if self.has_room(key) && !may_overtake {
             Admission::Deliver
         } else if self.len() < MAX_DEFERRED {
             Admission::Defer
@@ -173,9 +187,22 @@ impl Keys {
     /// Records the first delivery of a message.
     pub(super) fn delivered(&mut self, sequence: Sequence, subject: &[u8]) {
         if !self.offered.remove(&sequence) {
-            let key = self.order.key(subject);
-            self.key_of.insert(sequence, key);
-            *self.active.entry(key).or_default() += 1;
+            self.activate(sequence, self.order.key(subject));
+        }
+    }
+
+    fn activate(&mut self, sequence: Sequence, key: u64) {
+        self.key_of.insert(sequence, key);
+        *self.active.entry(key).or_default() += 1;
+    }
+
+    /// Logs the key of a pending message that the stream has removed, for later leaders.
+    pub(super) fn log_key(&self, turn: &mut Turn<'_>, sequence: Sequence) {
+        if let Some(&key) = self.key_of.get(&sequence)
+            && !turn.consumer.extensions.kept_keys.contains_key(&sequence)
+            && turn.context.pace.fitness.have_revision(turn.raft.others(), Revision::KEPT_KEYS)
+        {
+            turn.propose(&ConsumerOp::KeepKey { stream: sequence, key });
         }
     }
 
@@ -233,10 +260,12 @@ impl Keys {
         }
         for sequence in turn.consumer.take_settled() {
             self.excluded.remove(&sequence);
+            self.unknown.remove(&sequence);
             self.free(sequence);
         }
         let pending = turn.consumer.projected().pending.len();
-        while pending + self.offered.len() < turn.consumer.max_ack_pending(turn.context.limits)
+        while self.unknown.is_empty()
+            && pending + self.offered.len() < turn.consumer.max_ack_pending(turn.context.limits)
             && let Some(sequence) = self.ready.pop_first()
         {
             self.offered.insert(sequence);

@@ -56,6 +56,8 @@ use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
 use crate::groups::invariants::check_sum;
 use crate::groups::journal::Bookmark;
+use crate::groups::stream::stream_with_publishes;
+use crate::groups::succession::Stage;
 use crate::groups::timers::Timers;
 use crate::ids::GroupId;
 use crate::internal::client_link::Route;
@@ -130,7 +132,11 @@ impl Group {
     fn source(&self) -> Option<Source<'_>> {
         let StateMachine::Stream(stream) = &self.machine else { return None };
         // A follower learns of a commit after the publisher may have.
-        let required = if self.leading.is_some() { self.applied() } else { self.raft.last_index() };
+        let required = match stream_with_publishes(self) {
+            Some(_) if self.raft.queued_bytes() > 0 => self.raft.last_index().next(),
+            None if self.leading.is_some() => self.applied(),
+            _ => self.raft.last_index(),
+        };
         let is_applying = stream.is_applying();
         let applied = if is_applying { stream.applied() } else { self.applied() };
         let source = Source { stream, index: stream.index(), applied, required, is_applying };
@@ -165,6 +171,14 @@ impl Delivery {
         }
         self.review_consumer(groups, link, transfers, id);
         self.dispatch(groups, link, id, &mut |dispatcher, turn| dispatcher.handle(turn, message));
+        let reply = &message.reply;
+        if !reply.is_empty()
+            && groups.out.clients.may_be_captured(reply)
+            && link.is_captured(groups, reply)
+            && let Some(dispatcher) = self.dispatchers.get_mut(&id)
+        {
+            dispatcher.pulls.note_captured(reply);
+        }
         self.due.insert(id);
     }
 
@@ -484,6 +498,8 @@ impl Delivery {
         let watch = watch.and_then(|stream| watches.get(&stream));
         let drained = watch.is_some_and(|watch| watch.is_drained(id));
         groups.with_consumer(id, dispatcher.stream, |group, stream, context| {
+            let is_draining =
+                group.succession.as_ref().is_some_and(|it| it.is_held && it.stage > Stage::Holding);
             let Group { machine: StateMachine::Consumer(consumer), raft, leading, .. } = group
             else {
                 return None;
@@ -492,7 +508,17 @@ impl Delivery {
             let (source, before) = (stream.and_then(Group::source), dispatcher.bytes());
             step(
                 dispatcher,
-                &mut Turn { id, context, consumer, raft, source, drained, link, shared },
+                &mut Turn {
+                    id,
+                    context,
+                    consumer,
+                    raft,
+                    source,
+                    drained,
+                    is_draining,
+                    link,
+                    shared,
+                },
             );
             shared.reads.held = shared.reads.held - before + dispatcher.bytes();
             group.delivery_bytes = dispatcher.bytes();

@@ -42,6 +42,10 @@ impl Outgoing {
         self.queue.len() >= MAX_DELIVERIES || self.bytes >= MAX_BYTES
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
     pub(super) const fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -73,15 +77,22 @@ impl Outgoing {
     /// Sends the messages whose steps are committed.
     pub(super) fn release(&mut self, turn: &mut Turn<'_>) {
         let committed = turn.consumer.steps_committed();
+        let is_pull = turn.consumer.config().deliver_subject.is_empty();
         while let Some(queued) = self.queue.pop_front_if(|queued| queued.step <= committed) {
             self.bytes -= queued.message.size();
             if let Some((to, _)) = queued.to.as_ref().filter(|_| queued.captured) {
                 turn.shared.tasks.push(Task::Capture(to.clone(), queued.message.clone()));
             }
+            let (out, Queued { to, message, .. }) = (&mut *turn.context.out, &queued);
+            // What goes to a deliver subject is no response. The confirmation of an ack is.
+            if is_pull || to.is_none() && message.header.is_empty() {
+                out.clients
+                    .offer_to_streams(to.as_ref().map_or(&message.subject, |to| &to.0), message);
+            }
             // The outbox counts a failure. To the consumer it is a message lost on the way.
             let _ = match queued.to {
-                Some(to) => turn.context.out.deliver_to_client(to, queued.message),
-                None => turn.context.out.publish_to_clients(queued.message),
+                Some(to) => out.deliver_to_client(to, queued.message),
+                None => out.publish_to_clients(queued.message),
             };
         }
     }
@@ -105,7 +116,7 @@ pub(super) fn status(to: Bytes, text: &str) -> ClientMessage {
 /// Sends a status message ahead of any queued ones.
 pub(super) fn send_status(out: &mut Outbox, to: Bytes, text: &str) {
     // The outbox counts a failure.
-    let _ = out.publish_to_clients(status(to, text));
+    let _ = out.respond_to_client(status(to, text));
 }
 
 /// The text of a heartbeat's status.

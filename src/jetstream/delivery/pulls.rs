@@ -5,6 +5,7 @@
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 use serde_json::json;
@@ -43,6 +44,8 @@ struct Pull {
     required: Index,
     /// The version of the interest in which the inbox last had a subscriber.
     heard: Option<u64>,
+    /// Whether a stream captures the inbox, which then needs no subscriber.
+    is_captured: bool,
 }
 
 impl Pull {
@@ -51,7 +54,7 @@ impl Pull {
             self.heard = Some(interest.version());
             return true;
         }
-        self.heard.is_none() && now.since(self.received) < INTEREST_GRACE
+        self.is_captured || self.heard.is_none() && now.since(self.received) < INTEREST_GRACE
     }
 
     fn deadline(&self) -> Option<Time> {
@@ -69,6 +72,23 @@ impl Pull {
         (min_pending > 0 || min_ack_pending > 0)
             && !reached(min_pending, backlog.undelivered)
             && !reached(min_ack_pending, backlog.unacknowledged)
+    }
+
+    /// The body of a request for the unserved rest.
+    fn rest(&self, now: Time) -> Bytes {
+        let PullRequest { batch, max_bytes, no_wait, group, id, priority, .. } = &self.request;
+        if !self.request.is_json {
+            return format!("{batch}").into();
+        }
+        let left = |until: Time| i64::try_from(until.since(now).as_nanos()).unwrap_or(i64::MAX);
+        let expires = self.expires.map_or(0, |until| left(until).max(1));
+        let body = json!({
+            "batch": batch, "max_bytes": max_bytes, "expires": expires, "no_wait": no_wait,
+            "idle_heartbeat": self.request.idle_heartbeat.min(expires / 2), "group": group, "id": id,
+            "min_pending": self.request.min_pending, "min_ack_pending": self.request.min_ack_pending,
+            "priority": priority,
+        });
+        format!("{body}").into()
     }
 
     /// Ends the request with a status that gives its unserved rest.
@@ -125,6 +145,33 @@ impl Pulls {
     /// Ends all requests with a status.
     pub(super) fn end_all(&mut self, outgoing: &mut Outgoing, text: &str) {
         self.waiting.drain(..).for_each(|pull| pull.end(outgoing, text));
+    }
+
+    /// Takes the requests for another leader, each as its inbox and its body. That leader starts their
+    /// heartbeats anew, so they get one now. It has no pin, so the pinned client's requests end.
+    pub(super) fn take_rests(
+        &mut self,
+        now: Time,
+        outgoing: &mut Outgoing,
+        last: SequencePair,
+    ) -> Vec<(Bytes, Bytes)> {
+        let mut rests = Vec::new();
+        for pull in self.waiting.drain(..) {
+            if !pull.request.id.is_empty() {
+                pull.end(outgoing, "409 Leadership Change");
+                continue;
+            }
+            if pull.heartbeat.is_some() {
+                outgoing.status(pull.inbox.clone(), &heartbeat(last));
+            }
+            rests.push((pull.inbox.clone(), pull.rest(now)));
+        }
+        rests
+    }
+
+    /// Notes that a stream captures an inbox.
+    pub(super) fn note_captured(&mut self, inbox: &Bytes) {
+        self.waiting.iter_mut().filter(|it| it.inbox == inbox).for_each(|it| it.is_captured = true);
     }
 
     /// Drops all requests of an earlier connection, and returns their inboxes.
@@ -190,6 +237,7 @@ impl Pulls {
             expires: (request.expires != 0).then(|| now + wait),
             heartbeat: None,
             served: false,
+            is_captured: false,
             required: turn.source.map_or(Index::ZERO, |source| source.required),
             request,
         };

@@ -16,6 +16,7 @@ use super::pulls::NO_MESSAGES;
 use super::reader::first_at_start_time;
 use super::turn::{Advisory, Task, Turn};
 use crate::canary::inject_bug;
+use crate::command::ClientCommand;
 use crate::event::{ClientMessage, ConsumerAction};
 use crate::ids::{PeerId, Sequence};
 use crate::jetstream::link::{ECHO, check_api_level, header_number};
@@ -59,11 +60,12 @@ impl Dispatcher {
         always_long: bool,
     ) -> Vec<(Bytes, Bytes)> {
         let names = &self.names;
+        let long_form = format!("$JS.ACK.{}.*.*.*.*.>", self.long_names(domain));
         let mut subjects = Vec::from([NEXT, RESET, UNPIN].map(|prefix| format!("{prefix}{names}")));
         let prefix = if !always_long && (domain.is_empty() || config.direct) {
             subjects.push(format!("$JS.ACK.{names}.*.*.*.*.*"));
             if domain.is_empty() {
-                subjects.push(format!("$JS.ACK._.*.{names}.*.*.*.*.>"));
+                subjects.push(long_form);
             }
             format!("$JS.ACK.{names}")
         } else {
@@ -71,8 +73,7 @@ impl Dispatcher {
                 // Deliveries from before the change of the setting have the short form.
                 subjects.push(format!("$JS.ACK.{names}.*.*.*.*.*"));
             }
-            let own = if domain.is_empty() { "_" } else { domain };
-            subjects.push(format!("$JS.ACK.{own}.*.{names}.*.*.*.*.>"));
+            subjects.push(long_form);
             format!("$JS.ACK.{}", self.long_names(domain))
         };
         self.ack_prefix = prefix.into();
@@ -112,6 +113,32 @@ impl Dispatcher {
                 respond(turn.context.out, reply.clone(), with_reset_seq(&refusal, Sequence::ZERO));
             }
         }
+    }
+
+    /// Completes what clients wait for before the leader steps down. The waiting pulls go to its successor.
+    pub(super) fn hand_over(&mut self, turn: &mut Turn<'_>) {
+        self.apply_held(turn);
+        self.acks.drop_removed(turn);
+        if turn.consumer.steps_in_flight() > 0
+            || !self.outgoing.is_empty()
+            || !self.responses.is_empty()
+            || self.reservations.has_own()
+        {
+            return;
+        }
+        let subject = Bytes::from(format!("{NEXT}{}", self.names));
+        let passed = self.passed();
+        for (reply, payload) in self.pulls.take_rests(turn.context.now, &mut self.outgoing, passed)
+        {
+            let pull =
+                ClientMessage { subject: subject.clone(), reply, payload, header: Bytes::new() };
+            turn.context.out.push_for_clients(ClientCommand::Reroute(pull));
+        }
+        self.outgoing.release(turn);
+        if let Some(inboxes) = &mut self.inboxes {
+            inboxes.keep(turn, core::iter::empty(), false);
+        }
+        turn.shared.tasks.push(Task::Drained);
     }
 
     /// Handles the response to a flow control request.
@@ -313,5 +340,5 @@ pub(super) fn with_reset_seq(json: &[u8], sequence: Sequence) -> Bytes {
 
 pub(super) fn respond(out: &mut Outbox, subject: Bytes, payload: Bytes) {
     // The outbox counts a failure.
-    let _ = out.publish_to_clients(ClientMessage { subject, payload, ..Default::default() });
+    let _ = out.respond_to_client(ClientMessage { subject, payload, ..Default::default() });
 }

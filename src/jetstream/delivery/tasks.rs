@@ -14,13 +14,14 @@ use crate::event::ClientMessage;
 use crate::exchange::ToCoordinator;
 use crate::groups::Groups;
 use crate::groups::group::StateMachine;
+use crate::groups::succession::{Stage, Succession};
 use crate::ids::{GroupId, Sequence};
 use crate::jetstream::link::{
     Link, acknowledged_origin, capturing, identity_header, send_notice, with_echo,
 };
-use crate::stream::Reader;
+use crate::stream::{Reader, Replaced};
 use crate::wire::control::{LetterOffer, LetterReceipt, Notice};
-use crate::wire::{ConsumerAssignment, ConsumerInfoResponse, ResponseType};
+use crate::wire::{ConsumerAssignment, ConsumerInfoResponse, ResponseType, RetentionPolicy};
 
 impl Delivery {
     /// Performs a task. Returns whether the consumer has begun to serve, so that clients which wait
@@ -94,6 +95,13 @@ impl Delivery {
                 // The dispatcher asks again for as long as the consumer exists.
                 groups.mail.extend(removal.map(ToCoordinator::Propose));
             }
+            Task::Drained => {
+                // A step would make the dispatcher run again.
+                let succession = groups.group_at(id).and_then(|it| it.succession.as_ref());
+                if succession.is_some_and(|it| it.stage < Stage::Drained) {
+                    groups.with(id, |group, _| Succession::reach(group, Stage::Drained));
+                }
+            }
             Task::StepDown => groups.with(id, |group, cx| _ = group.raft.step_down(cx, None)),
         }
         false
@@ -118,10 +126,11 @@ impl Delivery {
     ) -> bool {
         let Some((_, first)) = offer.letters.first() else { return false };
         let Some(id) = capturing(groups, &first.subject).next() else { return false };
-        let mut outcome = None;
+        let (mut outcome, replaced) = (None, replaced_by_letters(groups, link, names, id));
         groups.with(id, |group, cx| {
             if let (StateMachine::Stream(stream), Some(_)) = (&mut group.machine, group.leading) {
                 let Some(mut publisher) = stream.publisher() else { return };
+                publisher.replaced = replaced;
                 outcome = publisher.store_letters((cx, &mut group.raft), names, offer);
             }
         });
@@ -194,6 +203,20 @@ pub(super) fn assignment_of<'a>(
     Some(&stream.consumer(&dispatcher.name)?.assignment)
 }
 
+/// What a consumer's dead letters replace in `target`. A stream with limits as its retention keeps
+/// their messages.
+fn replaced_by_letters(groups: &Groups, link: &Link, names: &str, target: GroupId) -> Replaced {
+    let origin = link.stream_key(names.split('.').next().unwrap_or_default());
+    let configs =
+        groups.assignment(&origin).map(|it| &it.assignment.config).zip(groups.stream(target));
+    let in_account = configs.is_some_and(|(config, target)| {
+        config.retention != RetentionPolicy::Limits && config.storage == target.config().storage
+    });
+    let is_local =
+        groups.assignment(&origin).is_some_and(|it| it.assignment.group.peers.contains(&groups.me));
+    Replaced { in_account, on_node: in_account && is_local, in_stream: 0 }
+}
+
 /// The name under which a stream records a consumer's last dead letter. It differs from that of an
 /// earlier consumer with the same name.
 fn sender_of_letters(groups: &Groups, dispatcher: &Dispatcher) -> Option<String> {
@@ -219,7 +242,7 @@ fn confirm_reset(
         let payload = with_reset_seq(&json, sequence);
         // The outbox counts a failure.
         let response = ClientMessage { subject: reply, header, payload, ..Default::default() };
-        let _ = cx.out.publish_to_clients(response);
+        let _ = cx.out.respond_to_client(response);
     });
 }
 

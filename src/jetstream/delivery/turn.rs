@@ -15,8 +15,8 @@ use crate::ids::{GroupId, Index, Sequence};
 use crate::internal::work::Allowance;
 use crate::jetstream::link::Link;
 use crate::raft::Raft;
-use crate::stream::Stream;
 use crate::stream::index::StreamIndex;
+use crate::stream::{Expiring, Stream};
 use crate::time::Duration;
 use crate::wire::control::LetterOffer;
 use crate::wire::{ConsumerOp, EntryKind};
@@ -59,6 +59,8 @@ pub(crate) enum Task {
     Delete,
     /// Let another replica lead.
     StepDown,
+    /// No client waits for this leader, which is about to step down.
+    Drained,
 }
 
 /// The kinds of events that delivery publishes.
@@ -99,11 +101,18 @@ pub(super) struct Turn<'a> {
     pub(super) source: Option<Source<'a>>,
     /// Whether the stream is known to have no message left for the consumer.
     pub(super) drained: bool,
+    /// Whether the leader is about to step down, and its clients' new messages wait for the next.
+    pub(super) is_draining: bool,
     pub(super) link: &'a Link,
     pub(super) shared: &'a mut Shared,
 }
 
-impl Turn<'_> {
+impl<'a> Turn<'a> {
+    /// The stream's messages whose removal is late, so that a reader waits for it.
+    pub(super) fn overdue(&self) -> Option<Expiring<'a>> {
+        Some(self.source?.stream.expiring(self.context.wall_time()).overdue())
+    }
+
     /// Runs one step of a search in the stream.
     pub(super) fn search<T>(&mut self, search: impl FnOnce(&mut Allowance) -> T) -> T {
         self.context.pace.work.search(self.context.now, search)

@@ -29,8 +29,6 @@ pub(super) struct Batch {
     bytes_left: i64,
     /// The last message that was sent, or zero.
     last: Sequence,
-    /// Whether a message was sent or left out.
-    has_moved: bool,
 }
 
 #[derive(Debug)]
@@ -66,13 +64,7 @@ impl Batch {
             (newest(request, index)?, if batch > 0 { batch } else { u64::MAX })
         };
         let bytes_left = if request.max_bytes == 0 { DEFAULT_MAX_BYTES } else { request.max_bytes };
-        Ok(Self {
-            source,
-            messages_left,
-            bytes_left: bytes_left.max(1),
-            last: Sequence::ZERO,
-            has_moved: false,
-        })
+        Ok(Self { source, messages_left, bytes_left: bytes_left.max(1), last: Sequence::ZERO })
     }
 
     /// Whether a message was sent.
@@ -81,8 +73,8 @@ impl Batch {
     }
 
     /// Whether another read needs a new batch, because a message was removed before the first was sent.
-    pub(super) const fn is_selected_again(&self) -> bool {
-        matches!(self.source, Source::Newest { .. }) && !self.has_moved
+    pub(super) fn is_selected_again(&self) -> bool {
+        matches!(self.source, Source::Newest { .. }) && !self.has_begun()
     }
 
     /// Whether the batch has reached one of its limits.
@@ -115,36 +107,12 @@ impl Batch {
         sequences.partition_point(|sequence| *sequence <= through) == messages.len()
     }
 
-    /// Selects the previous message of an expired one's subject in its place. Returns whether it did.
-    pub(super) fn replace(
-        &mut self,
-        index: &StreamIndex,
-        expired: &Message,
-        from: Sequence,
-    ) -> bool {
-        let Source::Newest { sequences, .. } = &mut self.source else { return false };
-        let Some(previous) = previous(index, &expired.subject, expired).filter(|it| *it >= from)
-        else {
-            return false;
-        };
-        sequences.retain(|it| *it != expired.sequence);
-        sequences.insert(sequences.partition_point(|it| *it < previous), previous);
-        self.has_moved = true;
-        true
-    }
-
-    /// Moves past the next message.
-    pub(super) fn pass(&mut self, index: &StreamIndex, message: &Message) {
-        self.has_moved = true;
+    /// Counts a message as sent, and returns its header fields.
+    pub(super) fn take(&mut self, index: &StreamIndex, message: &Message) -> String {
         match &mut self.source {
             Source::Range(cursor) => cursor.advance(index, message.sequence),
             Source::Newest { sequences, .. } => drop(sequences.pop_front()),
         }
-    }
-
-    /// Counts a message as sent, and returns its header fields.
-    pub(super) fn take(&mut self, index: &StreamIndex, message: &Message) -> String {
-        self.pass(index, message);
         self.messages_left -= 1;
         let bytes = message.subject.len() + message.header.len() + message.payload.len();
         self.bytes_left -= bytes as i64;
@@ -172,17 +140,6 @@ impl Batch {
             Source::Newest { sequences, .. } => sequences.len() as u64,
         }
     }
-}
-
-/// The newest match before a message, if the index can tell it at once.
-pub(super) fn previous(index: &StreamIndex, filter: &[u8], message: &Message) -> Option<Sequence> {
-    if message.subject == filter && index.messages_of(filter) <= 1 {
-        return None;
-    }
-    index
-        .last_per_subject(&Filters::new([filter]), message.sequence.previous(), MAX_MESSAGES)
-        .ok()??
-        .pop()
 }
 
 fn newest(request: &GetRequest, index: &StreamIndex) -> Result<Source, NoBatch> {

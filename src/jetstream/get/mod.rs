@@ -6,7 +6,8 @@
 //! no messages.
 //!
 //! A linearizable get first waits for a read index: `STREAM.MSG.GET` always, and a direct get if the
-//! stream asks for it.
+//! stream asks for it. A get that has read a message whose time had passed when the get arrived waits
+//! for its removal, and then selects again.
 
 mod batch;
 mod request;
@@ -28,6 +29,7 @@ use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
 use crate::groups::invariants::check_sum;
+use crate::groups::stream::stream_with_publishes;
 use crate::groups::view::View;
 use crate::ids::{GroupId, Index, LoadId, Sequence};
 use crate::internal::client_link::NotSent;
@@ -35,7 +37,8 @@ use crate::internal::outbox::Outbox;
 use crate::internal::work::Allowance;
 use crate::raft::ReadIndex;
 use crate::stream::index::{Filters, StreamIndex};
-use crate::stream::{Age, Fetched, Reader, Stream};
+use crate::stream::{Fetched, Reader, Stream, header_field};
+use crate::subject::AFTER_PUBLISHES;
 use crate::time::Time;
 use crate::wire::{ApiError, ResponseType, StreamConfig};
 
@@ -47,8 +50,6 @@ const READING_PART: u64 = 4;
 const READ_BYTES: u64 = 1 << 20;
 /// The bytes that a read counts in addition to its messages.
 const READ_OVERHEAD: u64 = 2048;
-/// Maximum expired messages that a get passes on its way to a subject's last live one.
-const MAX_STEPS_BACK: u8 = 64;
 /// The bytes that a batch counts for its list of sequences.
 const BATCH_OVERHEAD: u64 = 8192;
 
@@ -57,7 +58,9 @@ const BATCH_OVERHEAD: u64 = 8192;
 pub(super) struct Gets {
     /// Linearizable requests that wait for their read index, in the order in which it will come.
     unconfirmed: BTreeMap<GroupId, VecDeque<(ReadIndex, Get)>>,
-    /// Requests that wait until their stream has applied a record, or for their search's next step.
+    /// Linearizable requests that wait for the successor of a leader that has stepped down.
+    leaderless: BTreeMap<GroupId, Vec<Get>>,
+    /// Requests that wait until their stream has applied a record, or for its next step.
     behind: BTreeMap<GroupId, VecDeque<(Index, Get)>>,
     /// Requests that wait for their turn to read.
     ready: VecDeque<Get>,
@@ -81,9 +84,12 @@ struct Get {
     batch: Option<Box<Batch>>,
     /// No message before this one matches `next_by_subj`.
     searched: Sequence,
-    /// The match to read next, because the last one has expired, and how often that has happened.
-    previous: Option<Sequence>,
-    steps_back: u8,
+    /// The time of its arrival on the wall clock.
+    arrived: Time,
+    /// The message whose removal it waits for, without the payload.
+    expiring: Option<Box<Message>>,
+    /// The last message in flight at its arrival, if its client may have published that.
+    after: Sequence,
     weight: u64,
 }
 
@@ -108,6 +114,14 @@ impl Get {
 
     fn unavailable(&self) -> End {
         self.failure("503 Stream Replica Not Available", ApiError::CLUSTER_NOT_AVAIL)
+    }
+
+    /// Whether it waits for a publish or a removal that its stream has yet to apply.
+    fn awaits_stream(&self, stream: &Stream) -> bool {
+        let expiring = stream.expiring(self.arrived);
+        self.expiring.as_deref().is_some_and(|message| expiring.contains(message))
+            || self.after > stream.index().last()
+                && stream.leadership().is_some_and(|it| it.has_requests())
     }
 
     /// The messages to read next; none if the search for them takes another step.
@@ -136,7 +150,7 @@ impl Get {
         }
         let Ok(start) = request.start(index) else { return Ok(Vec::new()) };
         let found = if !request.last_by_subj.is_empty() {
-            self.previous.or_else(|| index.last_of(&request.last_by_subj))
+            index.last_of(&request.last_by_subj)
         } else if request.next_by_subj.is_empty() {
             Some(start).filter(|sequence| index.contains(*sequence))
         } else {
@@ -154,33 +168,17 @@ impl Get {
     }
 
     /// Sends the result of a read. Returns `None` if the request must read again: a batch goes on,
-    /// or the selected message was removed before the store read it.
-    fn send(
-        &mut self,
-        stream: &Stream,
-        fetched: Fetched,
-        now: Time,
-        out: &mut Outbox,
-    ) -> Option<End> {
+    /// or a selected message is removed.
+    fn send(&mut self, stream: &Stream, fetched: Fetched, out: &mut Outbox) -> Option<End> {
         let messages = match fetched.messages {
             Ok(messages) => messages,
             Err(_) if !stream.is_current() => return Some(self.unavailable()),
             Err(error) => return Some(self.failure("500 Message Could Not Be Read", error)),
         };
-        if let Some(expired) = messages
-            .first()
-            .filter(|it| self.batch.is_none() && stream.age_of(it, now) != Age::Live)
-        {
-            self.searched = expired.sequence.next();
-            if !self.request.last_by_subj.is_empty() && self.steps_back < MAX_STEPS_BACK {
-                self.previous =
-                    batch::previous(stream.index(), &self.request.last_by_subj, expired);
-                self.steps_back += 1;
-            }
-            let searches =
-                self.request.last_by_subj.is_empty() && !self.request.next_by_subj.is_empty();
-            return (!searches && self.previous.is_none())
-                .then(|| self.failure(NOT_FOUND, ApiError::NO_MESSAGE_FOUND));
+        let expiring = stream.expiring(self.arrived);
+        if let Some(message) = messages.iter().find(|it| expiring.contains(it)) {
+            self.expiring = Some(Box::new(Message { payload: Bytes::new(), ..message.clone() }));
+            return None;
         }
         if !self.direct {
             return Some(End::Json(Ok(response::json(messages.first()?, !self.request.no_hdr))));
@@ -191,7 +189,7 @@ impl Get {
             let header = (!bare).then(|| response::direct_header(name, &message, position));
             let (subject, reply) = (self.reply.clone(), Bytes::new());
             let (header, payload) = (header.unwrap_or_default(), message.payload);
-            match out.publish_to_clients(ClientMessage { subject, reply, header, payload }) {
+            match out.respond_to_client(ClientMessage { subject, reply, header, payload }) {
                 Ok(()) => None,
                 Err(NotSent::Disconnected) => Some(End::Done),
                 Err(NotSent::TooLarge) => {
@@ -206,21 +204,9 @@ impl Get {
         if !batch.is_complete(&messages, fetched.through) {
             return (!batch.is_selected_again()).then(|| End::Status(NOT_FOUND.into()));
         }
-        let (from, mut has_replaced) = (Sequence::new(self.request.seq), false);
-        for expired in messages.iter().filter(|it| stream.age_of(it, now) != Age::Live) {
-            has_replaced |= self.steps_back < MAX_STEPS_BACK && batch.replace(index, expired, from);
-        }
-        if has_replaced {
-            self.steps_back += 1;
-            return None;
-        }
         for message in messages {
             if batch.is_full() {
                 break;
-            }
-            if stream.age_of(&message, now) != Age::Live {
-                batch.pass(index, &message);
-                continue;
             }
             let position = batch.take(index, &message);
             if let Some(end) = publish(message, &position) {
@@ -236,6 +222,10 @@ pub(super) fn is_linearizable(groups: &Groups, link: &Link, stream: &str) -> boo
     groups
         .assignment(&link.stream_key(stream))
         .is_some_and(|it| it.assignment.config.is_linearizable())
+}
+
+fn expects_successor(groups: &Groups, id: GroupId) -> bool {
+    groups.group_at(id).is_some_and(|group| group.raft.expects_successor)
 }
 
 impl Group {
@@ -298,6 +288,11 @@ impl Gets {
         let batched = request.batch != 0 || !request.multi_last.is_empty();
         let lists = if batched { BATCH_OVERHEAD + 32 * request.multi_last.len() as u64 } else { 0 };
         let (weight, reply) = (weight(&message) + lists, message.reply);
+        let after = groups.group_at(id).and_then(|group| {
+            let stream = stream_with_publishes(group)?;
+            header_field(&message.header, AFTER_PUBLISHES)?;
+            stream.leadership()?.may_store(&request.last_by_subj).then(|| stream.copied_through())
+        });
         let get = Get {
             group: id,
             reply,
@@ -305,8 +300,9 @@ impl Gets {
             direct,
             batch: None,
             searched: Sequence::ZERO,
-            previous: None,
-            steps_back: 0,
+            arrived: groups.wall_time(),
+            expiring: None,
+            after: after.unwrap_or_default(),
             weight,
         };
         if !admitted {
@@ -327,7 +323,10 @@ impl Gets {
         inject_bug!(groups.config.limits, GetWithoutReadIndex, linearizable = false);
         let required = groups.group_at(id).map(|group| (group.readable_after(), group.applied()));
         match required.filter(|(required, applied)| required > applied) {
-            _ if linearizable => self.begin_read(groups, link, get),
+            _ if linearizable => {
+                self.begin_read(groups, link, get);
+                self.follow_reads(groups, link, id);
+            }
             Some((required, _)) => self.behind.entry(id).or_default().push_back((required, get)),
             None => self.ready.push_back(get),
         }
@@ -337,6 +336,9 @@ impl Gets {
     fn begin_read(&mut self, groups: &mut Groups, link: &mut Link, get: Get) {
         let (id, mut read) = (get.group, None);
         if !View::is_fenced(groups, id) {
+            if expects_successor(groups, id) {
+                return self.leaderless.entry(id).or_default().push(get);
+            }
             groups.with(id, |group, context| read = group.raft.begin_replica_read(context).ok());
         }
         let Some(read) = read else {
@@ -344,11 +346,16 @@ impl Gets {
             return finish(groups, link, get, end);
         };
         self.unconfirmed.entry(id).or_default().push_back((read, get));
-        self.follow_reads(groups, link, id);
     }
 
-    /// Releases the gets whose read index has come, and fails those whose leader has changed.
+    /// Releases the gets whose read index has come. Those whose leader has changed ask the next one.
     fn follow_reads(&mut self, groups: &mut Groups, link: &mut Link, id: GroupId) {
+        if !self.leaderless.is_empty() && !expects_successor(groups, id) {
+            for get in self.leaderless.remove(&id).unwrap_or_default() {
+                self.begin_read(groups, link, get);
+            }
+        }
+        let mut repeated = Vec::new();
         let Some(waiting) = self.unconfirmed.get_mut(&id) else { return };
         while let Some((read, _)) = waiting.front()
             && let readable = groups.group_at(id).and_then(|it| it.raft.is_readable(*read).ok())
@@ -357,13 +364,13 @@ impl Gets {
             if readable.is_some() {
                 self.ready.push_back(get);
             } else {
-                let end = get.unavailable();
-                finish(groups, link, get, end);
+                repeated.push(get);
             }
         }
         if waiting.is_empty() {
             self.unconfirmed.remove(&id);
         }
+        repeated.into_iter().for_each(|get| self.begin_read(groups, link, get));
     }
 
     /// Continues the gets of a group that had an event, or was closed.
@@ -387,7 +394,7 @@ impl Gets {
             && let Some((bytes, mut get)) = self.reading.remove(&(id, fetched.id))
         {
             self.reading_bytes -= bytes;
-            match get.send(stream, fetched, groups.pace.wall.at(groups.now), &mut groups.out) {
+            match get.send(stream, fetched, &mut groups.out) {
                 Some(end) => finish(groups, link, get, end),
                 None => self.ready.push_back(get),
             }
@@ -441,12 +448,14 @@ impl Gets {
                 continue;
             }
             let group = groups.slots.get(get.group).filter(|group| !group.is_outside());
-            if group.is_some_and(Group::is_applying) {
+            let awaits = group.and_then(Group::stream).is_some_and(|it| get.awaits_stream(it));
+            let has_leader = |it: &Group| it.raft.leader().is_some() || it.raft.expects_successor;
+            if group.is_some_and(|it| it.is_applying() || awaits && has_leader(it)) {
                 self.behind.entry(get.group).or_default().push_front((Index::ZERO, get));
                 continue;
             }
             let selected = match group.map(|group| &group.machine) {
-                Some(StateMachine::Stream(stream)) if stream.is_current() => {
+                Some(StateMachine::Stream(stream)) if stream.is_current() && !awaits => {
                     let index = stream.index();
                     let size = |at: &Sequence| index.max_size_of(*at).map_or(0, u64::from);
                     let selected = groups.pace.work.search(groups.now, |it| get.select(index, it));
@@ -477,7 +486,7 @@ impl Gets {
             let load = groups
                 .fetch(get.group, Reader::Get, &sequences, READ_BYTES)
                 .unwrap_or(LoadId::ZERO);
-            get.previous = None;
+            get.expiring = None;
             self.reading_bytes += bytes;
             self.reading.insert((get.group, load), (bytes, get));
         }
@@ -492,6 +501,7 @@ impl Gets {
         let behind = self.behind.values().flatten().map(|(_, get)| get);
         let behind = behind.chain(self.unconfirmed.values().flatten().map(|(_, get)| get));
         let all = behind
+            .chain(self.leaderless.values().flatten())
             .chain(&self.ready)
             .chain(&self.large)
             .chain(&self.paused)
@@ -523,5 +533,5 @@ fn end_get(groups: &mut Groups, link: &mut Link, reply: Bytes, end: End) {
     };
     let message = ClientMessage { subject: reply, reply: Bytes::new(), header, payload };
     // A failure is counted, and there is nobody else to tell.
-    let _ = groups.out.publish_to_clients(message);
+    let _ = groups.out.respond_to_client(message);
 }

@@ -140,7 +140,7 @@ impl Link {
     }
 
     /// Whether one of the account's streams captures a subject.
-    pub(super) fn is_captured(&self, groups: &Groups, subject: &[u8]) -> bool {
+    pub(crate) fn is_captured(&self, groups: &Groups, subject: &[u8]) -> bool {
         let account = &self.account;
         let mut configured = self.configured_streams().iter().flat_map(|s| &s.subjects);
         configured.any(|filter| matches(filter.as_bytes(), subject))

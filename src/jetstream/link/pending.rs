@@ -426,5 +426,5 @@ pub(super) fn send_reply(
         return Ok(());
     }
     let (subject, reply) = (reply.clone(), Bytes::new());
-    groups.out.publish_to_clients(ClientMessage { subject, reply, header, payload })
+    groups.out.respond_to_client(ClientMessage { subject, reply, header, payload })
 }

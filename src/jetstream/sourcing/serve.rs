@@ -17,7 +17,7 @@ use crate::ids::{GroupId, GroupName, LoadId, PeerId, Sequence};
 use crate::jetstream::link::identity;
 use crate::raft::Health;
 use crate::stream::index::{Cursor, Filters, StreamIndex};
-use crate::stream::{Age, Fetched, Reader};
+use crate::stream::{Fetched, Reader};
 use crate::time::{Duration, Time};
 use crate::wire::control::{Batch, Control, Exchange, Request};
 
@@ -25,6 +25,8 @@ use crate::wire::control::{Batch, Control, Exchange, Request};
 pub(super) const HOLD: Duration = Duration::from_secs(1);
 /// The time without a request after which a session is dropped.
 const IDLE: Duration = Duration::from_secs(5);
+/// The interval at which a session checks whether an overdue message has been removed.
+const REMOVAL_CHECK: Duration = Duration::from_millis(50);
 /// Maximum sessions of one origin. Further links are not served until some end.
 const MAX_SESSIONS: usize = 16_384;
 
@@ -44,6 +46,8 @@ enum State {
     /// The request is answered by this time, with or without messages.
     Waiting(Time),
     Reading(LoadId),
+    /// A message that was read is overdue for removal. The session reads again at this time.
+    AwaitingRemoval(Time),
     /// The request is answered, and the session ends at this time.
     Idle(Time),
 }
@@ -144,7 +148,7 @@ impl Sourcing {
             self.step_session(groups, id, *peer, session, &mut fetched)
         });
         let deadlines = sessions.values().filter_map(|session| match session.state {
-            State::Waiting(time) | State::Idle(time) => Some(time),
+            State::Waiting(time) | State::Idle(time) | State::AwaitingRemoval(time) => Some(time),
             State::Reading(_) => None,
         });
         let deadline = deadlines.min();
@@ -184,15 +188,25 @@ impl Sourcing {
         let (exchange, messages) = match (session.state, served) {
             (State::Idle(until), _) => return now < until,
             (_, Err(response)) => (response, Vec::new()),
+            (State::AwaitingRemoval(until), Ok(_)) => {
+                if now >= until {
+                    session.state = State::Waiting(now + REMOVAL_CHECK);
+                    self.due.insert(id);
+                }
+                return true;
+            }
             (State::Reading(load), Ok(index)) => {
                 let Some(at) = fetched.iter().position(|one| one.id == load) else { return true };
                 let Fetched { through, messages, .. } = fetched.swap_remove(at);
                 match messages {
-                    Ok(mut messages) => {
-                        let (stream, time) = (groups.stream(id), groups.wall_time());
-                        messages.retain(|it| {
-                            stream.is_some_and(|stream| stream.age_of(it, time) == Age::Live)
-                        });
+                    Ok(messages) => {
+                        let stream = groups.stream(id);
+                        let overdue = stream.map(|it| it.expiring(groups.wall_time()).overdue());
+                        let is_overdue = |it: &Message| overdue.is_some_and(|all| all.contains(it));
+                        if messages.iter().any(is_overdue) {
+                            session.state = State::AwaitingRemoval(now + REMOVAL_CHECK);
+                            return true;
+                        }
                         (session.batch(index, through, now), messages)
                     }
                     Err(error) => (
@@ -261,7 +275,7 @@ fn servable<'a>(
             && request.ticket.from <= index.last().next()
             && request.start_time.is_none()
             && !has_holds(groups, id)
-            && !stream.may_be_overdue(groups.wall_time())
+            && !stream.expiring(groups.wall_time()).overdue().any()
     };
     (group.leading.is_some() || to == groups.me && follows()).then_some(index)
 }

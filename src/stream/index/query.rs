@@ -197,6 +197,11 @@ impl StreamIndex {
         Ok(self.at_or_after(Sequence::new(low)).unwrap_or(self.last().next()))
     }
 
+    /// The subjects that match a filter, in any order.
+    pub(crate) fn subject_texts(&self, filter: &[u8]) -> impl Iterator<Item = &[u8]> {
+        self.subjects_matching(filter).map(|subject| subject.text())
+    }
+
     /// The number of subjects that match a filter, and one page of them in byte order, each with
     /// its number of messages.
     pub(crate) fn subject_counts(

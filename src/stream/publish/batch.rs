@@ -126,12 +126,20 @@ impl Batches {
 
     /// If this header commits an open batch, an upper bound on the stored size of its buffered messages.
     pub(super) fn committed_by(&self, header: &[u8]) -> u64 {
+        let overhead = || stored_size(StorageType::File, 0, true).map_or(0, u64::from);
+        self.ended_by(header).map_or(0, |it| it.bytes + overhead() * it.messages.len() as u64)
+    }
+
+    /// The buffered messages that a message with this header commits.
+    pub(super) fn messages_before(&self, header: &[u8]) -> &[Published] {
+        self.ended_by(header).map_or(&[], |it| &it.messages)
+    }
+
+    fn ended_by(&self, header: &[u8]) -> Option<&OpenBatch> {
         if self.open.is_empty() || header::field(header, header::BATCH_COMMIT).is_none() {
-            return 0;
+            return None;
         }
-        let overhead = stored_size(StorageType::File, 0, true).map_or(0, u64::from);
-        let batch = header::field(header, header::BATCH_ID).and_then(|id| self.open.get(id));
-        batch.map_or(0, |it| it.bytes + overhead * it.messages.len() as u64)
+        self.open.get(header::field(header, header::BATCH_ID)?)
     }
 
     /// Drops all batches, because the stream no longer allows them.

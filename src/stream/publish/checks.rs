@@ -16,6 +16,7 @@ use super::counter::Sum;
 use super::header::{self, Fields};
 use super::header_edit;
 use super::inflight::{Flight, Leadership};
+use super::storage::Replaced;
 use crate::canary::inject_bug;
 use crate::context::Context;
 use crate::ids::Sequence;
@@ -130,6 +131,7 @@ pub(in crate::stream) struct Checks<'a> {
     pub(in crate::stream) contents: &'a mut Contents,
     /// Whether the stream has one replica.
     pub(super) is_single: bool,
+    pub(super) replaced: Replaced,
 }
 
 impl Checks<'_> {
@@ -185,7 +187,7 @@ impl Checks<'_> {
         }
         let (mut expected, mut id) = (None, Bytes::new());
         if !header.is_empty() {
-            expected = self.check_expected(staged, subject, &fields)?;
+            expected = self.check_expected(context, staged, subject, &fields)?;
             // The origin has checked a sourced message's schedule and rollup.
             let sourced = *origin == Origin::Source;
             let schedule = match sourced {
@@ -298,6 +300,7 @@ impl Checks<'_> {
     /// Checks the last sequence that the publisher expects of the stream and of a subject.
     fn check_expected(
         &self,
+        context: &Context<'_>,
         staged: &Staged,
         subject: &[u8],
         fields: &Fields<'_>,
@@ -321,7 +324,10 @@ impl Checks<'_> {
         };
         let subject = fields.expected_last_subject.unwrap_or(subject);
         let hash = self.leadership.hash(subject);
-        if staged.subjects.contains_key(&hash) || self.leadership.is_in_flight(hash) {
+        if staged.subjects.contains_key(&hash)
+            || self.leadership.is_in_flight(hash)
+            || self.may_lose_last(context, subject)
+        {
             // Its last sequence is about to change.
             return Err(ApiError::STREAM_WRONG_LAST_SEQUENCE_CONSTANT);
         }
@@ -403,10 +409,12 @@ impl Checks<'_> {
             && staged.messages == 0
             && self.leadership.messages_of(flight.subject) == 0;
         let evicted = single.then(|| retention.evicted_by(index, subject)).flatten();
-        if evicted.is_none() && retention.messages.is_some_and(|max| messages > max) {
+        let adds = evicted.is_none() && self.replaced.in_stream == 0;
+        if adds && retention.messages.is_some_and(|max| messages > max) {
             return full("maximum messages exceeded");
         }
-        if retention.bytes.is_some_and(|max| bytes > max) {
+        if retention.bytes.is_some_and(|max| bytes > max) && flight.bytes > self.replaced.in_stream
+        {
             if evicted.is_some_and(|at| index.require(at).is_err()) {
                 return full(AWAITS_PAGE);
             }

@@ -78,6 +78,10 @@ impl Deferred {
         self.queue.into_iter().map(|(_, waiting)| waiting)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
     /// Whether a publish may have to wait.
     pub(super) fn is_enabled(&self) -> bool {
         self.enabled || !self.queue.is_empty()

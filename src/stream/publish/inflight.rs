@@ -117,6 +117,8 @@ pub(crate) struct Leadership {
     traces: BTreeMap<Sequence, RequestId>,
     /// Removals of expired messages in flight.
     pub(super) expiring: u32,
+    /// Deletes and purges of clients in flight.
+    pub(super) deleting: u32,
     /// The subject transform that will apply to messages proposed now.
     pub(super) transform: Option<SubjectTransform>,
     /// Set while the configuration has yet to be proposed: the earliest time to propose it. All
@@ -182,9 +184,8 @@ impl Leadership {
 
     fn removal_applied(&mut self, applied: Option<Pending>) -> Option<RequestId> {
         let Pending { request, .. } = applied?;
-        if request.is_none() {
-            self.expiring = self.expiring.saturating_sub(1);
-        }
+        let count = if request.is_none() { &mut self.expiring } else { &mut self.deleting };
+        *count = count.saturating_sub(1);
         request
     }
 
@@ -333,8 +334,29 @@ impl Leadership {
         self.pending.back().is_some_and(|last| last.request == Some(request))
     }
 
+    /// Whether a client waits for a response, or for the leader to decide on its message.
+    pub(crate) fn has_requests(&self) -> bool {
+        self.pending.iter().rev().any(|it| it.request.is_some())
+            || !self.held.is_empty()
+            || !self.deferred.is_empty()
+            || self.counters.waiting() > 0
+    }
+
+    /// Whether a message in flight may match a filter.
+    pub(crate) fn may_store(&self, filter: &[u8]) -> bool {
+        match crate::subject::is_valid_publish(filter) {
+            true => self.messages_of(self.hash(filter)) > 0,
+            false => self.messages > 0,
+        }
+    }
+
+    /// Whether a publish waits for the next removal.
+    pub(in crate::stream) const fn awaits_removal(&self) -> bool {
+        self.held.awaits_removal
+    }
+
     /// Whether removals that no client has requested are in flight.
-    pub(in crate::stream) const fn is_removing(&self) -> bool {
+    pub(crate) const fn is_removing(&self) -> bool {
         self.expiring > 0
     }
 

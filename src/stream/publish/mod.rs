@@ -16,6 +16,7 @@ pub(super) mod header;
 pub(super) mod header_edit;
 pub(super) mod inflight;
 pub(super) mod letters;
+mod pending_removals;
 mod plain;
 pub(super) mod previews;
 mod removals;
@@ -33,6 +34,7 @@ use self::counter::{Sum, Waiting};
 use self::header::Trace;
 use self::inflight::{Flight, Leadership, Pending, PendingKind};
 use self::replies::Replies;
+pub(crate) use self::storage::Replaced;
 use super::contents::Contents;
 use super::origins::Origins;
 use crate::command::Answer;
@@ -163,6 +165,8 @@ pub(crate) struct Publisher<'a> {
     /// Refusals that hold only if a quorum confirms this leadership.
     unconfirmed: &'a mut VecDeque<(RequestId, Bytes)>,
     is_single: bool,
+    /// What the next messages replace.
+    pub(crate) replaced: Replaced,
 }
 
 impl<'a> Publisher<'a> {
@@ -175,7 +179,8 @@ impl<'a> Publisher<'a> {
         is_single: bool,
     ) -> Self {
         let config = replies.config;
-        Self { leadership, config, contents, origins, replies, unconfirmed, is_single }
+        let replaced = Replaced::NOTHING;
+        Self { leadership, config, contents, origins, replies, unconfirmed, is_single, replaced }
     }
 
     pub(crate) const fn leadership(&self) -> &Leadership {
@@ -184,7 +189,7 @@ impl<'a> Publisher<'a> {
 
     const fn checks(&mut self) -> Checks<'_> {
         let Self { config, leadership, contents, .. } = self;
-        Checks { config, leadership, contents, is_single: self.is_single }
+        Checks { config, leadership, contents, is_single: self.is_single, replaced: self.replaced }
     }
 
     /// Like [`publish`](Self::publish), for a message that is not held.
@@ -313,9 +318,10 @@ impl<'a> Publisher<'a> {
             }
             // Messages proposed after the purge get sequences after its end.
             PendingKind::Purge { end } => {
+                self.leadership.deleting += 1;
                 self.leadership.reached(end.plus(self.leadership.failing(self.contents)));
             }
-            PendingKind::Delete => {}
+            PendingKind::Delete => self.leadership.deleting += 1,
             PendingKind::Configuration => {
                 let first = self.contents.first_sequence(self.config);
                 self.leadership.configured(self.config);
@@ -372,7 +378,10 @@ impl<'a> Publisher<'a> {
         }
         loop {
             let (schedule, message) = self.leadership.next_firing(&self.contents.schedules)?;
-            if let Ok(proposal) = self.decide(context, None, message) {
+            self.replaced = Replaced::by_firing(&self.contents.index, &schedule, &message);
+            let decided = self.decide(context, None, message);
+            self.replaced = Replaced::NOTHING;
+            if let Ok(proposal) = decided {
                 return Some(Proposal { schedule: Some(schedule), ..proposal });
             }
             let schedules = &mut self.contents.schedules;

@@ -52,7 +52,11 @@ impl Publisher<'_> {
         let all = matches!(filter, "" | ">");
         // Older replicas in memory count sequences for `keep`, and would keep too few messages.
         let (before, keep) = if all && keep > 0 && self.config.storage == StorageType::Memory {
-            (self.contents.index.cut_to_keep(keep).unwrap_or(Sequence::new(1)), 0)
+            let cut = match keep.saturating_sub(self.leadership.messages()) {
+                0 => Some(Sequence::new(self.copied_through().get().saturating_sub(keep) + 1)),
+                stored => self.contents.index.cut_to_keep(stored),
+            };
+            (cut.unwrap_or(Sequence::new(1)), 0)
         } else {
             (before, keep)
         };
@@ -60,7 +64,8 @@ impl Publisher<'_> {
             // No message is below 1, and nats-server replicas would read 1 as "no limit".
             return Ok(None);
         }
-        let (stream, last) = (self.config.name.clone(), self.contents.index.last());
+        // The purge also covers the messages in flight, which precede it in the log.
+        let (stream, last) = (self.config.name.clone(), self.copied_through());
         let what = PurgeRequest { before, filter: filter.into(), keep, ..PurgeRequest::default() };
         let purge =
             StreamPurge { stream, last, request: Some(what), ..StreamPurge::default() }.to_bytes();

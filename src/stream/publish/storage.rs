@@ -1,17 +1,19 @@
 //! Keeps a leader's publishes within the storage limits of its node and its account.
 //!
 //! What a message evicts is only [estimated](super::evictions) until it is applied. So a publish that may
-//! not fit beside those in flight is *held* until they are applied, and later ones wait behind it.
+//! not fit beside those in flight is *held* until they are applied, and later ones wait behind it. So is
+//! one that [depends on a removal](super::pending_removals).
 
 use alloc::collections::VecDeque;
 
 use super::batch::Published;
 use super::checks::Checks;
 use super::counter::Waiting;
-use super::{Part, Proposal, Publisher};
+use super::{Part, Proposal, Publisher, header};
 use crate::context::Context;
 use crate::ids::RequestId;
 use crate::stream::contents::Contents;
+use crate::stream::index::StreamIndex;
 use crate::stream::retention::limits::{RetentionLimits, allows_rollups};
 use crate::stream::space::NoSpace;
 use crate::time::{Duration, Time};
@@ -22,18 +24,55 @@ const MAX_WAIT: Duration = Duration::from_secs(1);
 /// The interval at which a stream checks for room meanwhile.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 
+/// The longest wait for a removal. Clients time out after five seconds.
+const MAX_REMOVAL_WAIT: Duration = Duration::from_secs(4);
+
+/// The stored message in whose place a new one comes. The limits under which it counts do not refuse
+/// the new one, or a full queue could never drain.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Replaced {
+    /// Whether it counts towards the same quota of the account.
+    pub(crate) in_account: bool,
+    /// Whether it takes the same kind of storage on this node.
+    pub(crate) on_node: bool,
+    /// Its size if it is in the same stream, and otherwise zero.
+    pub(crate) in_stream: u64,
+}
+
+impl Replaced {
+    pub(crate) const NOTHING: Self = Self { in_account: false, on_node: false, in_stream: 0 };
+
+    /// The last firing of a schedule removes it. The message of a source subject may be larger.
+    pub(super) fn by_firing(index: &StreamIndex, schedule: &[u8], firing: &Published) -> Self {
+        let next = header::field(&firing.header, header::SCHEDULE_NEXT);
+        let size =
+            index.last_of(schedule).and_then(|it| index.max_size_of(it)).map_or(0, u64::from);
+        let length = (firing.header.len() + firing.payload.len()) as u64;
+        match next == Some(header::SCHEDULE_DONE.as_bytes()) && length <= size {
+            true => Self { in_account: true, on_node: true, in_stream: size },
+            false => Self::NOTHING,
+        }
+    }
+}
+
 /// The held publishes of one leadership.
 #[derive(Debug, Default)]
 pub(super) struct Held {
     queue: VecDeque<(RequestId, Published)>,
     bytes: u64,
-    /// While the first waits for other groups, the time of the next check.
+    /// While the first waits for other groups or for a removal, the time of the next check.
     retry_at: Option<Time>,
-    /// The end of the wait for other groups. It also applies to the later publishes that find no room.
-    until: Option<Time>,
+    /// The beginning of that wait. It also counts for the later publishes that find no room.
+    since: Option<Time>,
+    /// Whether the first waits for a removal.
+    pub(super) awaits_removal: bool,
 }
 
 impl Held {
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
     pub(super) const fn deadline(&self) -> Option<Time> {
         self.retry_at
     }
@@ -54,6 +93,7 @@ enum Awaited {
     Own,
     /// Those of other streams, or the meta group's barrier before a removal of messages without interest.
     OtherGroups,
+    Removal,
 }
 
 /// Whether the node is full once a stream has grown by `own` bytes. The last message may cross its limits.
@@ -117,11 +157,14 @@ impl Checks<'_> {
         };
         if self.contents.quorum_lacks_room
             || context.pace.disk_full && self.config.storage == StorageType::File
-            || fills_node(context, self.config.storage, growth(added, evicted))
+            || !self.replaced.on_node
+                && fills_node(context, self.config.storage, growth(added, evicted))
         {
             return Err(ApiError::INSUFFICIENT_RESOURCES);
         }
-        if exceeds_account(context, growth(added.saturating_add(adds), evicted + evicts)) {
+        if !self.replaced.in_account
+            && exceeds_account(context, growth(added.saturating_add(adds), evicted + evicts))
+        {
             return Err(ApiError::ACCOUNT_RESOURCES_EXCEEDED);
         }
         Ok(())
@@ -183,7 +226,8 @@ impl Publisher<'_> {
         request: RequestId,
         message: Published,
     ) -> Option<Proposal> {
-        if !self.must_hold(context, self.needs(&message)) {
+        if !self.must_hold(context, self.needs(&message)) && !self.awaits_removal(context, &message)
+        {
             return self.admit(context, request, message);
         }
         let Held { queue, bytes, .. } = &mut self.leadership.held;
@@ -202,22 +246,28 @@ impl Publisher<'_> {
     /// The proposal of the next held publish that may go on. Refuses those that do not fit.
     pub(super) fn next_held(&mut self, context: &mut Context<'_>) -> Option<Proposal> {
         self.leadership.held.retry_at = None;
+        self.leadership.held.awaits_removal = false;
         loop {
-            let Some((_, first)) = self.leadership.held.queue.front() else {
-                self.leadership.held.until = None;
+            let Some((_, first)) = self.leadership.held.queue.front().cloned() else {
+                self.leadership.held.since = None;
                 return None;
             };
-            let (awaited, now) = (self.awaited(context, self.needs(first)), context.now);
-            let held = &mut self.leadership.held;
+            let awaited = self
+                .awaited(context, self.needs(&first))
+                .or_else(|| self.awaits_removal(context, &first).then_some(Awaited::Removal));
+            let (held, now) = (&mut self.leadership.held, context.now);
+            let waited = now.since(held.since.unwrap_or(now));
             match awaited {
                 Some(Awaited::Own) => return None,
-                Some(Awaited::OtherGroups) if held.until.is_none_or(|until| now < until) => {
-                    held.until.get_or_insert(now + MAX_WAIT);
+                Some(Awaited::OtherGroups) if waited >= MAX_WAIT => {}
+                Some(Awaited::Removal) if waited >= MAX_REMOVAL_WAIT => {}
+                Some(awaited) => {
+                    held.since.get_or_insert(now);
                     held.retry_at = Some(now + RETRY_DELAY);
+                    held.awaits_removal = matches!(awaited, Awaited::Removal);
                     return None;
                 }
-                Some(Awaited::OtherGroups) => {}
-                None => held.until = None,
+                None => held.since = None,
             }
             let (request, message) = held.queue.pop_front()?;
             held.bytes -= message.bytes();

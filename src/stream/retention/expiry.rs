@@ -1,43 +1,52 @@
-//! When a stream's messages count as expired, and when its leader may remove more.
+//! The instant at which a message expires, and when a leader may remove more.
+//!
+//! Invariant: a message expires when its removal is applied, and so at one log position for all
+//! observers. Nobody hides a stored message. An observer that meets one whose time has passed waits
+//! for that removal.
 
 use super::remover::STEP_INTERVAL;
 use crate::command::Message;
 use crate::context::Context;
 use crate::ids::Sequence;
 use crate::stream::Stream;
+use crate::stream::contents::Contents;
 use crate::time::Time;
 
-/// The time within which a leader normally removes an expired message.
+/// The time within which a leader normally removes a message whose time has passed.
 const GRACE: i64 = 2 * STEP_INTERVAL.as_nanos() as i64;
 
-/// The state of a stored message on this node's clock. Only a live one is served.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Age {
-    Live,
-    /// Its removal is imminent. A reader skips it, or at the front of a busy stream it would always wait.
-    Expired,
-    /// Its removal is late, so this node's clock may be wrong. A reader waits for the leader's decision.
-    Overdue,
+/// The stored messages whose time had passed at one instant of the leader's clock.
+#[derive(Clone, Copy)]
+pub(crate) struct Expiring<'a> {
+    contents: &'a Contents,
+    at: i64,
+}
+
+impl Expiring<'_> {
+    /// Only those whose removal is late. A reader at the front of a busy stream would otherwise wait
+    /// for ever.
+    pub(crate) const fn overdue(self) -> Self {
+        Self { at: self.at.saturating_sub(GRACE), ..self }
+    }
+
+    /// Whether a message is one of them.
+    pub(crate) fn contains(self, message: &Message) -> bool {
+        let Contents { lifetimes, index, .. } = self.contents;
+        let parts = (message.sequence, message.time.as_timestamp(), &message.header[..]);
+        lifetimes.has_ended(index, parts, self.at) && index.contains(message.sequence)
+    }
+
+    /// Whether any is known without a search.
+    pub(crate) fn any(self) -> bool {
+        self.contents.lifetimes.has_due(&self.contents.index, self.at)
+    }
 }
 
 impl Stream {
-    /// The state of a stored message at this wall-clock time.
-    pub(crate) fn age_of(&self, message: &Message, now: Time) -> Age {
-        let message = (message.sequence, message.time.as_timestamp(), &message.header[..]);
-        let has_ended =
-            |time| self.contents.lifetimes.has_ended(&self.contents.index, message, time);
-        match now.as_timestamp().saturating_sub(self.clock_lead) {
-            now if !has_ended(now) => Age::Live,
-            now if has_ended(now.saturating_sub(GRACE)) => Age::Overdue,
-            _ => Age::Expired,
-        }
-    }
-
-    /// Whether some message may be [overdue](Age::Overdue) at this wall-clock time.
-    pub(crate) fn may_be_overdue(&self, now: Time) -> bool {
-        self.contents.lifetimes.next().is_some_and(|next| {
-            next.saturating_add(GRACE) <= now.as_timestamp().saturating_sub(self.clock_lead)
-        })
+    /// The messages that await their removal, as of this time on this node's wall clock.
+    pub(crate) const fn expiring(&self, time: Time) -> Expiring<'_> {
+        let at = time.as_timestamp().saturating_sub(self.clock_lead);
+        Expiring { contents: &self.contents, at }
     }
 
     /// Whether some message has a limited lifetime.
@@ -53,7 +62,11 @@ impl Stream {
 
     /// The time of the leader's next expiry step. `None` while earlier removals are still pending.
     pub(in crate::stream) fn expiry_deadline(&self) -> Option<Time> {
-        self.leadership().filter(|own| !own.is_removing() && !self.is_applying())?;
+        let own = self.leadership().filter(|own| !own.is_removing() && !self.is_applying())?;
+        // A message in flight removes whatever has ended by its timestamp, unless that needs a marker.
+        if own.messages() > 0 && !self.contents.lifetimes.markers.enabled() {
+            return None;
+        }
         self.remover.deadline(&self.contents, self.wall)
     }
 

@@ -5,6 +5,7 @@
 //! jetwake uses one purge for a run at the front. nats-server replicas understand both operations.
 
 use alloc::collections::{BTreeMap, VecDeque};
+use core::mem::replace;
 
 use bytes::Bytes;
 
@@ -20,8 +21,12 @@ use crate::wire::{MessageDelete, PurgeRequest, StreamConfig, StreamPurge};
 
 /// Maximum messages examined in one step.
 const MAX_EXPIRED_PER_STEP: usize = 4096;
-/// The pause after a step that left nothing. A message that arrives meanwhile makes the next unnecessary.
+/// The mean pause after a step that left nothing. A message that arrives meanwhile makes the next unnecessary.
 pub(super) const STEP_INTERVAL: Duration = Duration::from_millis(250);
+/// The unused pauses that a stream may save, so that a few messages in a row each expire on time.
+const SAVED_PAUSES: u32 = 3;
+/// The longest pause while a publish waits for a removal.
+const SHORT_PAUSE: Duration = Duration::from_millis(1);
 
 /// The removals that a leader has yet to propose.
 #[derive(Debug, Default)]
@@ -31,8 +36,8 @@ pub(in crate::stream) struct Remover {
     ended: VecDeque<(Bytes, Sequence)>,
     /// The earliest time for the next expiry step.
     after: Time,
-    /// The index's count of removals at the last expiry step that left more to do.
-    removals: Option<u64>,
+    /// One more than the index's count of removals at the last expiry step that left more to do.
+    removals: u64,
 }
 
 impl Remover {
@@ -46,6 +51,11 @@ impl Remover {
         Some(wall.reaches(next).max(self.after))
     }
 
+    /// Shortens the current pause, because a publish waits for the next step.
+    pub(in crate::stream) fn hurry(&mut self, now: Time) {
+        self.after = self.after.min(now + SHORT_PAUSE);
+    }
+
     /// Queues a purge, a delete or a marker for the messages that have expired.
     pub(in crate::stream) fn expire(
         &mut self,
@@ -54,12 +64,10 @@ impl Remover {
         Contents { index, lifetimes, .. }: &mut Contents,
         leadership: &Leadership,
     ) {
-        self.after = context.now + STEP_INTERVAL;
+        let saved = (STEP_INTERVAL * SAVED_PAUSES).as_nanos() as u64;
+        let earliest = Time::from_nanos(context.now.as_nanos().saturating_sub(saved));
+        self.after = self.after.max(earliest) + STEP_INTERVAL;
         let marked = lifetimes.markers.enabled();
-        if leadership.messages() > 0 && !marked {
-            // The messages in flight will remove whatever has expired by their timestamps.
-            return;
-        }
         let now = context.wall_time().as_timestamp();
         let ended = lifetimes.ended(index, now, MAX_EXPIRED_PER_STEP);
         if let Some(below) = ended.below {
@@ -77,8 +85,9 @@ impl Remover {
             false => ended.single.into_iter().for_each(|sequence| self.delete(config, sequence)),
         }
         // A leader whose proposals are rejected keeps its pause.
-        if ended.has_more && self.removals.replace(index.removals()) != self.removals {
-            self.after = self.after.min(index.resume_at(context.now));
+        let progress = index.removals() + 1;
+        if ended.has_more && replace(&mut self.removals, progress) != progress {
+            self.after = index.resume_at(context.now);
         }
     }
 

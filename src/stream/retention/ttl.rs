@@ -14,7 +14,7 @@ use core::ops::Bound;
 
 use super::markers::Markers;
 use crate::ids::Sequence;
-use crate::internal::work::Garbage;
+use crate::internal::work::{Exhausted, Garbage};
 use crate::stream::duration;
 use crate::stream::index::StreamIndex;
 use crate::stream::publish::header;
@@ -26,6 +26,8 @@ const PRUNE_THRESHOLD: usize = 1024;
 const PRUNED_PER_MESSAGE: usize = 8;
 /// Maximum entries among which one step searches for the oldest message.
 const MAX_SEARCHED: usize = 65_536;
+/// Maximum entries that the check of one request examines.
+const MAX_CHECKED: usize = 4096;
 
 /// A per-message time to live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,6 +152,47 @@ impl Lifetimes {
                 if stored.saturating_add(seconds.saturating_mul(SECOND)) <= now)
     }
 
+    /// Like [`has_ended`](Self::has_ended) without the message's header. In doubt, it is true.
+    pub(in crate::stream) fn may_have_ended(
+        &self,
+        index: &StreamIndex,
+        sequence: Sequence,
+        now: i64,
+    ) -> bool {
+        if self.next > now || self.is_exempt(sequence) {
+            return false;
+        }
+        self.is_aged(index, sequence, now) != Ok(false)
+            || self.due(now).enumerate().any(|(at, due)| due == sequence || at == MAX_CHECKED)
+    }
+
+    /// Whether a stored message is to be removed by `now`. In doubt, it is false.
+    pub(in crate::stream) fn has_due(&self, index: &StreamIndex, now: i64) -> bool {
+        let oldest = || index.at_or_after(self.cursor).filter(|it| !self.is_exempt(*it));
+        self.next <= now
+            && (oldest().is_some_and(|it| self.is_aged(index, it, now) == Ok(true))
+                || self.due(now).take(MAX_CHECKED).any(|sequence| index.contains(sequence)))
+    }
+
+    /// Whether a message and the oldest one have both reached `max_age`.
+    fn is_aged(
+        &self,
+        index: &StreamIndex,
+        sequence: Sequence,
+        now: i64,
+    ) -> Result<bool, Exhausted> {
+        let Some(age) = self.age else { return Ok(false) };
+        let young = now.saturating_sub(age).saturating_add(1);
+        let oldest = index.at_or_after(self.cursor).unwrap_or(sequence);
+        Ok(index.is_older(oldest, young)? && index.is_older(sequence, young)?)
+    }
+
+    /// The messages whose TTL has ended by `now`. They may be deleted.
+    fn due(&self, now: i64) -> impl Iterator<Item = Sequence> {
+        let due = self.ends.range(..=(now, Sequence::MAX)).take_while(|_| self.allow_ttl);
+        due.map(|(_, sequence)| *sequence)
+    }
+
     /// The time at which a message with this timestamp and this TTL header would expire.
     pub(in crate::stream) fn end_of(&self, timestamp: i64, ttl: Option<&[u8]>) -> Option<i64> {
         let own = match ttl.filter(|_| self.allow_ttl).and_then(|it| Ttl::parse(it).ok().flatten())
@@ -258,9 +301,7 @@ impl Lifetimes {
                 }
             }
         }
-        let due = self.ends.range(..=(now, Sequence::MAX)).take_while(|_| self.allow_ttl);
-        let due = due.take(max.saturating_mul(16));
-        let due = due.map(|(_, sequence)| *sequence);
+        let due = self.due(now).take(max.saturating_mul(16));
         let below = ended.below.unwrap_or(Sequence::ZERO);
         let due = due.filter(|sequence| *sequence >= below && index.contains(*sequence));
         ended.single.extend(due.take(max));

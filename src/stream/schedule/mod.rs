@@ -6,11 +6,12 @@
 //! time, or marks the schedule as done. Those messages may be removed, so the times are also
 //! stored (see `persist`), and a replica finds the later ones in its log or a snapshot (see `recall`).
 
+mod backup;
 mod cron;
 pub(super) mod persist;
 mod recall;
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
@@ -121,12 +122,22 @@ struct Schedule {
     due: i64,
 }
 
+impl Schedule {
+    /// Its place in the order of firing.
+    const fn turn(&self) -> (i64, Sequence) {
+        (self.due, self.sequence)
+    }
+}
+
 /// The schedules of a stream, by their subjects.
 #[derive(Debug, Default)]
 pub(super) struct Schedules {
     on: bool,
     by_subject: BTreeMap<Bytes, Schedule>,
-    by_time: BTreeSet<(i64, Bytes)>,
+    /// In the order of firing: by their due times, and then as they were published.
+    by_time: BTreeMap<(i64, Sequence), Bytes>,
+    /// Whether the stream is being restored, so that the times are not known yet.
+    pub(super) is_restoring: bool,
     /// The messages of ended schedules. They may outlive the message that ended them.
     ended: BTreeSet<Sequence>,
     /// The persisted schedules, until the store has been read.
@@ -216,16 +227,16 @@ impl Schedules {
         self.remove(subject);
         self.ended.remove(&schedule.sequence);
         self.persist_timer.due = true;
-        self.by_time.insert((schedule.due, subject.clone()));
+        self.by_time.insert(schedule.turn(), subject.clone());
         self.by_subject.insert(subject.clone(), schedule);
     }
 
     /// Forgets the schedule of a subject.
     fn remove(&mut self, subject: &[u8]) {
-        if let Some((subject, schedule)) = self.by_subject.remove_entry(subject) {
+        if let Some(schedule) = self.by_subject.remove(subject) {
             self.persist_timer.due = true;
             self.ended.insert(schedule.sequence);
-            self.by_time.remove(&(schedule.due, subject));
+            self.by_time.remove(&schedule.turn());
         }
     }
 
@@ -239,9 +250,9 @@ impl Schedules {
     /// Delays one schedule's next attempt by [`RETRY`].
     fn retry_later(&mut self, subject: &Bytes, now: Time) {
         if let Some(schedule) = self.by_subject.get_mut(subject) {
-            self.by_time.remove(&(schedule.due, subject.clone()));
+            self.by_time.remove(&schedule.turn());
             schedule.due = schedule.due.max((now + RETRY).as_timestamp());
-            self.by_time.insert((schedule.due, subject.clone()));
+            self.by_time.insert(schedule.turn(), subject.clone());
         }
     }
 
@@ -250,9 +261,9 @@ impl Schedules {
     pub(super) fn reset_retries(&mut self) {
         for (subject, schedule) in &mut self.by_subject {
             if schedule.due != schedule.next {
-                self.by_time.remove(&(schedule.due, subject.clone()));
+                self.by_time.remove(&schedule.turn());
                 schedule.due = schedule.next;
-                self.by_time.insert((schedule.due, subject.clone()));
+                self.by_time.insert(schedule.turn(), subject.clone());
             }
         }
     }
@@ -272,7 +283,7 @@ impl Schedules {
         }
         if too_many(self.by_subject.len()) {
             self.by_subject.retain(|_, schedule| index.contains(schedule.sequence));
-            self.by_time.retain(|(_, subject)| self.by_subject.contains_key(subject));
+            self.by_time.retain(|_, subject| self.by_subject.contains_key(subject));
         }
     }
 }
@@ -306,8 +317,8 @@ pub(super) struct Firings {
     after: Time,
     /// The wall-clock time of the first step. Firings that were due before it collapse into one.
     since: Option<i64>,
-    /// Produced messages that have yet to be checked and proposed.
-    ready: VecDeque<(Bytes, Schedule, Published)>,
+    /// Produced messages that have yet to be checked and proposed, in the order of firing.
+    ready: BTreeMap<(i64, Sequence), (Bytes, Schedule, Published)>,
 }
 
 impl Firings {
@@ -326,11 +337,11 @@ impl Firings {
 
     /// The time at which the next schedule fires.
     pub(super) fn deadline(&self, schedules: &Schedules, wall: WallClock) -> Option<Time> {
-        if self.busy.len() > MAX_BUSY {
+        if self.busy.len() > MAX_BUSY || schedules.is_restoring {
             return None;
         }
-        let idle = |(_, subject): &&(i64, Bytes)| !self.busy.contains(subject);
-        let (next, _) = schedules.by_time.iter().take(self.busy.len() + 1).find(idle)?;
+        let idle = |(_, subject): &(_, &Bytes)| !self.busy.contains(*subject);
+        let ((next, _), _) = schedules.by_time.iter().take(self.busy.len() + 1).find(idle)?;
         Some(wall.reaches(*next).max(self.after))
     }
 
@@ -338,8 +349,8 @@ impl Firings {
     pub(super) fn start_due(&mut self, context: &mut Context<'_>, contents: &mut Contents) {
         self.after = context.now + STEP_INTERVAL;
         let now = context.wall_time().as_timestamp();
-        let all = contents.schedules.by_time.iter().take_while(|(next, _)| *next <= now);
-        let idle = all.filter(|(_, subject)| !self.busy.contains(subject));
+        let all = contents.schedules.by_time.iter().take_while(|((next, _), _)| *next <= now);
+        let idle = all.filter(|(_, subject)| !self.busy.contains(*subject));
         let count = (context.limits.publishes_in_flight / 2).clamp(1, MAX_FIRINGS_PER_STEP);
         let due: Vec<_> = idle.take(count + 1).map(|(_, subject)| subject.clone()).collect();
         self.since.get_or_insert(now);
@@ -409,7 +420,7 @@ impl Firings {
             return;
         }
         let sent = sent(&subject, &found, &header, message.share(message.payload()));
-        self.ready.push_back((subject, schedule, sent));
+        self.ready.insert(schedule.turn(), (subject, schedule, sent));
     }
 
     /// Retries a schedule later, if the failed `load` is its read.
@@ -434,7 +445,10 @@ impl Firings {
         schedules: &Schedules,
         is_in_flight: impl Fn(&[u8]) -> bool,
     ) -> Option<(Bytes, Published)> {
-        while let Some((subject, schedule, message)) = self.ready.pop_front() {
+        // Reads complete in any order.
+        while self.reads.is_empty()
+            && let Some((_, (subject, schedule, message))) = self.ready.pop_first()
+        {
             if !is_in_flight(&subject) && schedules.by_subject.get(&subject) == Some(&schedule) {
                 return Some((subject, message));
             }

@@ -78,6 +78,11 @@ impl Schedules {
     /// Completes the times at the end of a catchup.
     pub(in crate::stream) fn caught_up(&mut self, last: i64) {
         let times = take(&mut self.recall.snapshot.1);
+        self.adopt(&times, last);
+    }
+
+    /// Takes the next times of some schedules, by their sequences. The others have fired until `last`.
+    pub(super) fn adopt(&mut self, times: &BTreeMap<Sequence, i64>, last: i64) {
         let known = self
             .by_subject
             .iter()
@@ -106,7 +111,7 @@ impl Schedules {
     /// Assumes that each schedule without a known time has fired until `last`, as nats-server does.
     /// A snapshot of nats-server or of an earlier release has no times.
     fn estimate(&mut self, last: i64) {
-        let past = self.by_time.iter().take_while(|(due, _)| *due <= last);
+        let past = self.by_time.iter().take_while(|((due, _), _)| *due <= last);
         let past: Vec<_> = past.map(|(_, subject)| subject.clone()).collect();
         for subject in past {
             let Some(schedule) = self.by_subject.get(&subject).cloned() else { continue };

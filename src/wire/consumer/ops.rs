@@ -21,6 +21,7 @@ const PARK_LETTER: u8 = 246;
 const DROP_LETTER: u8 = 245;
 const RESERVE: u8 = 244;
 const UNRESERVE: u8 = 243;
+const KEEP_KEY: u8 = 242;
 
 /// One replicated change to a consumer's state. Cloning does not allocate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,6 +114,13 @@ pub enum ConsumerOp {
         /// The message's time.
         timestamp: i64,
     },
+    /// The stream has removed a pending message, which still holds its key (op 242).
+    KeepKey {
+        /// The stream sequence.
+        stream: Sequence,
+        /// The hash of the key.
+        key: u64,
+    },
 }
 
 impl ConsumerOp {
@@ -171,6 +179,9 @@ impl ConsumerOp {
             Op::Unknown(UNRESERVE) => {
                 Self::Unreserve { stream: stream(&mut reader)?, timestamp: time(&mut reader)? }
             }
+            Op::Unknown(KEEP_KEY) => {
+                Self::KeepKey { stream: stream(&mut reader)?, key: reader.uvarint("key")? }
+            }
             Op::Unknown(DEAD_LETTER) => {
                 let stream = stream(&mut reader)?;
                 let timestamp = reader.uvarint("time")?;
@@ -210,6 +221,7 @@ impl ConsumerOp {
             Self::DropLetter { .. } => Op::Unknown(DROP_LETTER),
             Self::Reserve { .. } => Op::Unknown(RESERVE),
             Self::Unreserve { .. } => Op::Unknown(UNRESERVE),
+            Self::KeepKey { .. } => Op::Unknown(KEEP_KEY),
         }
     }
 
@@ -235,6 +247,7 @@ impl ConsumerOp {
             Self::Reserve { stream, timestamp } | Self::Unreserve { stream, timestamp } => {
                 varint::len(stream.get()) + varint::len(varint::zigzag(*timestamp))
             }
+            Self::KeepKey { stream, key } => varint::len(stream.get()) + varint::len(*key),
             Self::DeadLetter { stream, timestamp, terminated } => {
                 let reason = terminated.as_ref().map_or(0, |reason| 1 + reason.len());
                 varint::len(stream.get()) + varint::len(*timestamp) + reason
@@ -272,6 +285,10 @@ impl ConsumerOp {
             }
             Self::Defer { stream } | Self::ParkLetter { stream } | Self::DropLetter { stream } => {
                 varint::put(buffer, stream.get())
+            }
+            Self::KeepKey { stream, key } => {
+                varint::put(buffer, stream.get());
+                varint::put(buffer, *key);
             }
             Self::Reserve { stream, timestamp } | Self::Unreserve { stream, timestamp } => {
                 varint::put(buffer, stream.get());

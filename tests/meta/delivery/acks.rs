@@ -23,7 +23,7 @@ fn each_kind_of_ack_has_its_effect() {
             pull a 3
             wait 29900
             wait 200 => a:3 #4 +0 x2
-            send $JS.ACK._.account.S.C.2.3.4.0.0 => a:confirmed
+            send $JS.ACK._.szMpdrwD.S.C.2.3.4.0.0 => a:confirmed
             wait 60000"#,
         ),
         (
@@ -286,4 +286,12 @@ fn nobody_listens_for_acks_without_an_ack_policy() {
     client.script("consumer {\"ack_policy\":\"none\"} \n publish a \n pull a => a:1 #1 +0");
     let subject = client.ack_subject(1);
     assert_eq!(client.servers.client_send(&subject, "in.a", "", ""), 0);
+}
+
+/// A user could otherwise get past a permission that denies the acks of its own account.
+#[test]
+fn an_ack_subject_with_another_accounts_hash_has_no_subscriber() {
+    let mut client = super::Client::new();
+    client.script("consumer {}");
+    assert_eq!(client.servers.client_send("$JS.ACK._.other.S.C.1.1.1.0.0", "", "", ""), 0);
 }

@@ -42,7 +42,7 @@ fn a_key_has_one_message_at_a_time_and_delays_no_other() {
             pull a 2 => a:3 #7 +1, a:5 #8 +0"#,
         ),
         (
-            "the last delivery, a terminate and a removal free the key",
+            "the last delivery and a terminate free the key; after a removal, its worker keeps it",
             r#"consumer {"max_deliver":1,"metadata":{"jetwake.order_by":"subject"}}
             publish a a a a a
             pull a 9 => a:1 #1 +4
@@ -50,7 +50,12 @@ fn a_key_has_one_message_at_a_time_and_delays_no_other() {
             api STREAM.MSG.DELETE.S {"seq":3}
             ack 2 +TERM => a:4 #3 +1
             api STREAM.MSG.DELETE.S {"seq":4}
-            wait 600 => a:5 #4 +0"#,
+            wait 29000
+            wait 1100 => a:5 #4 +0
+            publish a
+            api STREAM.MSG.DELETE.S {"seq":5}
+            wait 600
+            ack 5 => a:6 #5 +0"#,
         ),
         (
             "an ack of a deferred message is not confirmed, and a reset to the floor keeps it",
@@ -166,4 +171,29 @@ fn invalid_settings_are_refused() {
         client.servers.js_configure("UPDATE", &config)["config"]["metadata"]["jetwake.own"],
         "x"
     );
+}
+
+#[test]
+fn a_new_leader_knows_the_key_of_a_removed_message_and_serves_the_others() {
+    for restarts in [false, true] {
+        let mut client = Client::new();
+        client.script(
+            r#"consumer {"ack_wait":600000000000,"metadata":{"jetwake.order_by":"subject"}}
+            publish a a b
+            pull a => a:1 #1 +2
+            api STREAM.MSG.DELETE.S {"seq":1}
+            wait 1000"#,
+        );
+        if restarts {
+            (0..3).for_each(|at| client.servers.snapshot_consumer(at, "S", "C"));
+            client.servers.restart();
+        }
+        client.script(
+            "wait 10000
+            api CONSUMER.LEADER.STEPDOWN.S.C
+            wait 3000
+            pull a 2 => a:3 #2 +1
+            ack 1 => a:2 #3 +0",
+        );
+    }
 }

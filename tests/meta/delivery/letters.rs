@@ -219,6 +219,18 @@ fn a_consumer_that_starts_over_stores_its_letters_although_the_clock_went_back()
 }
 
 #[test]
+fn the_letters_that_go_with_an_inactive_consumer_are_announced() {
+    Client::new().script(
+        r#"consumer {"inactive_threshold":2000000000,"metadata":{"jetwake.dead_letter":"dead.s"}}
+        publish a
+        pull a => a:1 #1 +0
+        ack 1 +TERM
+        wait 10000
+        event ADVISORY.CONSUMER.LETTER_DROPPED => {"stream_seq":1}"#,
+    );
+}
+
+#[test]
 fn a_refused_letter_and_a_dropped_one_are_announced() {
     Client::new().script(&format!(
         r#"api STREAM.CREATE.DEAD {{"name":"DEAD","subjects":["dead.>"],"max_msg_size":50}}

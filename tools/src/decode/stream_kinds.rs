@@ -162,6 +162,9 @@ pub(super) fn consumer_op(message: &Message) -> Outcome {
             .with("step", "reserve")
             .with("sseq", sequence(stream))
             .with("ts", signed(timestamp)),
+        ConsumerOp::KeepKey { stream, .. } => {
+            decoded.with("step", "keep_key").with("sseq", sequence(stream))
+        }
         ConsumerOp::Unreserve { stream, timestamp } => decoded
             .with("step", "unreserve")
             .with("sseq", sequence(stream))

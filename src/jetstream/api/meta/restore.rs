@@ -21,7 +21,9 @@ use crate::jetstream::api::request::ApiRequest;
 use crate::jetstream::api::rules::consumer_request::Action;
 use crate::jetstream::api::rules::requests::Asked;
 use crate::random::Random;
-use crate::stream::{RESTORE_CREATED, RESTORE_MARK, RESTORE_PEERS, RESTORE_POSITIONS};
+use crate::stream::{
+    RESTORE_CREATED, RESTORE_MARK, RESTORE_PEERS, RESTORE_POSITIONS, RESTORE_SCHEDULES,
+};
 use crate::wire::{ApiError, DiscardPolicy, GoTime, StreamAssignment, StreamChange, StreamConfig};
 
 /// Proposes a change, or returns it to the shard with the error.
@@ -77,7 +79,8 @@ fn decide(
             if config.sealed && config.allow_msg_schedules | config.allow_msg_counter {
                 open.discard = DiscardPolicy::Old;
             }
-            let positions = open.metadata.remove_entry(RESTORE_POSITIONS);
+            let state =
+                [RESTORE_POSITIONS, RESTORE_SCHEDULES].map(|it| open.metadata.remove_entry(it));
             let wanted = open.metadata.remove(RESTORE_PEERS).map(|peers| {
                 let members = asked.members.iter().copied();
                 Vec::from_iter(members.filter(|id| peers.contains(&id.to_string())))
@@ -95,7 +98,7 @@ fn decide(
             if let Decided::Stream(_, stream) = &mut decided {
                 (stream.config.sealed, stream.config.discard) = (config.sealed, config.discard);
                 stream.config.metadata.insert(RESTORE_MARK.into(), id.clone());
-                stream.config.metadata.extend(positions);
+                stream.config.metadata.extend(state.into_iter().flatten());
                 stream.created = stated_creation(&config.metadata).unwrap_or(stream.created);
             }
             decided.set_requester(&format!("$JS.API.STREAM.RESTORE.{}", key.name), reply.clone());

@@ -43,6 +43,11 @@ fn require(holds: bool, error: ApiError) -> Result<(), ApiError> {
     if holds { Ok(()) } else { Err(error) }
 }
 
+/// Whether a stream or consumer can have this name.
+fn is_asset_name(name: &str) -> bool {
+    is_valid_name(name) && !name.contains(['\\', '/'])
+}
+
 /// The checks of a mirror and of sources that need no other stream.
 pub(super) fn check_origins(config: &StreamConfig) -> Result<(), ApiError> {
     check_consumers(config)?;
@@ -52,11 +57,11 @@ pub(super) fn check_origins(config: &StreamConfig) -> Result<(), ApiError> {
             "subject delete markers forbidden on mirrors",
         )?;
         check_filters(mirror, MIRROR, collide)?;
-        require(is_valid_name(&mirror.name), ApiError::MIRROR_INVALID_STREAM_NAME)?;
+        require(is_asset_name(&mirror.name), ApiError::MIRROR_INVALID_STREAM_NAME)?;
     }
     let mut keys = BTreeSet::new();
     for (source, key) in config.sources.iter().zip(config.source_keys()) {
-        require(is_valid_name(&source.name), ApiError::SOURCE_INVALID_STREAM_NAME)?;
+        require(is_asset_name(&source.name), ApiError::SOURCE_INVALID_STREAM_NAME)?;
         require(keys.insert(key), ApiError::SOURCE_DUPLICATE_DETECTED)?;
         check_filters(source, SOURCE, is_subset)?;
     }
@@ -85,8 +90,7 @@ fn check_consumers(config: &StreamConfig) -> Result<(), ApiError> {
     let mut used = BTreeSet::new();
     for (source, consumer) in config.origins_with_consumers() {
         let Some(SourceConsumer { name, deliver_subject }) = consumer else { continue };
-        let valid = is_valid_name(&name)
-            && !name.contains(['\\', '/'])
+        let valid = is_asset_name(&name)
             && is_valid_publish(deliver_subject.as_bytes())
             && !is_reserved(&deliver_subject)
             && (source.opt_start_seq, source.opt_start_time) == (0, None)

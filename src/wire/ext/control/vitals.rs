@@ -80,7 +80,11 @@ pub(crate) struct Revision(pub(crate) u8);
 impl Revision {
     /// Consumer operations 243 and 244, and the reservations in a consumer's snapshot.
     pub(crate) const RESERVATIONS: Self = Self(1);
-    pub(crate) const CURRENT: Self = Self::RESERVATIONS;
+    /// The routers hold requests for a leader's successor.
+    pub(crate) const HOLDS: Self = Self(2);
+    /// Consumer operation 242, and the kept keys in a consumer's snapshot.
+    pub(crate) const KEPT_KEYS: Self = Self(3);
+    pub(crate) const CURRENT: Self = Self::KEPT_KEYS;
 }
 
 impl Vitals {
