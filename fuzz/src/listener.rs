@@ -1,5 +1,7 @@
-//! The frames of WebSocket clients, and the names of users and certificates.
+//! The frames and cookies of WebSocket clients, and the names of users and certificates.
 
+#[path = "../../driver/serve/src/websocket/cookies.rs"]
+mod cookies;
 #[path = "../../driver/serve/src/websocket/frames.rs"]
 mod frames;
 #[path = "../../driver/serve/src/tls/names.rs"]
@@ -8,8 +10,9 @@ mod names;
 use tungstenite::protocol::{Message, Role, WebSocket, WebSocketConfig};
 
 /// Checks that frames yield the same however they are split, and at least what tungstenite reads.
-/// The input also serves as a user's name and as a certificate.
+/// The input also serves as a header of cookies, as a user's name and as a certificate.
 pub fn input(input: &[u8]) {
+    assert!(cookies::parse(input).all(|(_, value)| !value.contains([';', '"', '\r', '\n'])));
     let in_parts_of = |size| {
         let (mut decoder, mut data) = (frames::Decoder::default(), Vec::new());
         for part in input.to_vec().chunks_mut(size) {

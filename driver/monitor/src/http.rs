@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jetwake_net::transport::Count;
+use rustix::process::{Resource, getrlimit};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -19,11 +20,14 @@ use super::status::{PAGE, Surveyor};
 use super::{Fsyncs, Inspector, Purpose};
 use crate::LOG;
 
-/// Maximum number of open connections. One more closes the oldest, so that idle connections cannot
-/// lock out a health check.
-pub(crate) const MAX_CONNECTIONS: usize = 32;
-/// Maximum size of a request's line and headers, in bytes.
-const MAX_HEAD_BYTES: usize = 8192;
+/// The range of the maximum number of open connections. One more closes the oldest, so that idle
+/// connections cannot lock out a health check.
+const MIN_CONNECTIONS: usize = 32;
+pub(crate) const MAX_CONNECTIONS: usize = 256;
+/// The divisor of the limit on open files that gives that number.
+const FILES_PER_CONNECTION: u64 = 32;
+/// Maximum size of a request's line and headers, in bytes. A browser sends the cookies of all ports of a host.
+const MAX_HEAD_BYTES: usize = 64 << 10;
 /// Maximum number of a request's headers.
 const MAX_HEADERS: usize = 100;
 /// Maximum lifetime of a connection, which serves one request.
@@ -81,6 +85,13 @@ struct Server {
     surveyor: Surveyor,
 }
 
+fn most_connections() -> usize {
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    usize::try_from(files / FILES_PER_CONNECTION)
+        .unwrap_or(usize::MAX)
+        .clamp(MIN_CONNECTIONS, MAX_CONNECTIONS)
+}
+
 /// Serves connections until it is cancelled.
 pub(crate) async fn serve(
     listener: TcpListener,
@@ -107,7 +118,7 @@ pub(crate) async fn serve(
             }
         };
         connections.retain(|connection| !connection.is_finished());
-        if connections.len() == MAX_CONNECTIONS
+        if connections.len() >= most_connections()
             && let Some(oldest) = connections.pop_front()
         {
             oldest.abort();
@@ -267,7 +278,7 @@ mod tests {
     async fn a_stalled_loop_and_bad_requests_get_their_status() {
         let (address, _stalled) = start().await;
         let mut idle = Vec::new();
-        for _ in 0..MAX_CONNECTIONS {
+        for _ in 0..most_connections() {
             idle.push(TcpStream::connect(address).await.unwrap());
         }
         let long = format!("GET /healthz HTTP/1.1\r\nX: {}", "x".repeat(2 * MAX_HEAD_BYTES));

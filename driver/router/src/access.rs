@@ -27,7 +27,8 @@ pub enum Role {
     /// them, and make the meta leader step down.
     System,
     /// A user of an application's account with the privileges of the system account. Every client
-    /// has this role if the server requires no login.
+    /// has this role if the server requires no login, unless it
+    /// [reserves operations](crate::Identity::reserves_operations).
     Unrestricted,
 }
 

@@ -48,6 +48,8 @@ pub struct Client {
     unanswered_pings: u32,
     /// Whether the client has logged in, and counts for its account.
     pub(crate) has_joined: bool,
+    /// Whether the client has sent a message that a stream may have taken.
+    pub(crate) has_published: bool,
     pub(crate) subscriptions: BTreeMap<Bytes, usize>,
     pub(crate) responses: Responses,
     /// The memory of the subscriptions.
@@ -137,10 +139,10 @@ impl Router {
         nonce: String,
         is_websocket: bool,
     ) -> ConnectionId {
-        let Terms { checks_logins, auth_timeout, ping_interval } = self.terms(is_websocket);
-        let anyone = || {
-            Arc::new(Policy::new(Arc::new(User { role: Role::Unrestricted, ..User::default() })))
-        };
+        let Terms { checks_logins, reserves_operations, auth_timeout, ping_interval } =
+            self.terms(is_websocket);
+        let role = if reserves_operations { Role::Application } else { Role::Unrestricted };
+        let anyone = || Arc::new(Policy::new(Arc::new(User { role, ..User::default() })));
         let client = Client {
             address,
             nonce,
@@ -152,6 +154,7 @@ impl Router {
             is_established: false,
             unanswered_pings: 0,
             has_joined: false,
+            has_published: false,
             subscriptions: BTreeMap::new(),
             responses: Responses::default(),
             held: 0,
@@ -193,12 +196,12 @@ impl Router {
     }
 
     /// Ends the check of a client's credentials. Without a user, or if the router does not have
-    /// the user's account, the connection is closed.
+    /// the user's account, the connection is closed. A driver may also refuse a client that it has admitted.
     pub fn admit(&mut self, now: Time, id: ConnectionId, user: Option<Arc<User>>) {
         let connection = self.connections.get_mut(id.0).filter(|it| it.closed.is_none());
         let Some(client) = connection.and_then(|it| it.client_mut()) else { return };
         // The users have changed during the check, and another one is due.
-        if client.login != Login::Checking {
+        if client.login != Login::Checking && (client.login != Login::Done || user.is_some()) {
             return;
         }
         let old = client.user().map(|_| client.space);

@@ -56,6 +56,8 @@ pub(crate) enum Wait {
     Peer(ConnectionId, Space),
     /// That of the account with this number for the local node.
     Node(u32),
+    /// The messages that wait for the successors of leaders.
+    Holds,
 }
 
 /// The bytes that were added to a route since it became congested.
@@ -141,7 +143,7 @@ impl Router {
     pub(crate) fn is_full(&self, wait: Wait) -> bool {
         match wait {
             Wait::Route(id) | Wait::Peer(id, _) => self.connections[id.0].closed.is_none(),
-            Wait::Node(_) => true,
+            Wait::Node(_) | Wait::Holds => true,
         }
     }
 

@@ -39,7 +39,7 @@ impl Traffic {
 #[derive(Debug)]
 pub(crate) enum Peer {
     Client(Box<Client>),
-    Route(Route),
+    Route(Box<Route>),
 }
 
 /// A connection to a client, or to the router of another node.

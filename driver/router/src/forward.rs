@@ -13,6 +13,7 @@ use crate::client::quoted;
 use crate::congestion::Wait;
 use crate::connection::{ConnectionId, Peer};
 use crate::frame::{Audience, Frame, Leg, Order, Routed};
+use crate::holds::keep_for_client;
 use crate::output::SHARED_FROM;
 use crate::protocol::{Message, write_head};
 
@@ -80,6 +81,15 @@ impl Router {
     pub(crate) fn forward(&mut self, origin: Origin<'_>, routed: &Routed<'_>) -> bool {
         if let Origin::Route(..) = origin {
             self.accounts.usage_mut(routed.space).from_routes.add(routed.message.size());
+        }
+        if matches!(origin, Origin::Client(_))
+            && routed.audience != Audience::Clients
+            && keep_for_client(self, routed)
+        {
+            if routed.audience == Audience::All {
+                self.forward(origin, &Routed { audience: Audience::Clients, ..*routed });
+            }
+            return true;
         }
         let mut matched = take(&mut self.matched);
         self.table.matching(routed.space, routed.to, &mut matched);
@@ -280,7 +290,7 @@ impl Router {
         Err(end)
     }
 
-    /// How much speaks against a member: a congestion, and earlier returns. `None` rules it out.
+    /// How much speaks against a member: a congestion, a silent route, and earlier returns. `None` rules it out.
     fn drawback(&self, entry: usize, receiver: Receiver, transit: &Transit<'_>) -> Option<usize> {
         match receiver {
             Receiver::Subscription(id) => self.admits(id, transit).ok().map(usize::from),
@@ -291,7 +301,9 @@ impl Router {
                 let is_congested =
                     route.is_congested || members.any(|(of, it)| *of == id && it.are_congested);
                 let visits = transit.origin.trail().filter(|it| *it == route.number).count();
-                (visits < MAX_VISITS).then_some(2 * visits + usize::from(is_congested))
+                let is_suspect = matches!(&route.peer, Peer::Route(it) if it.is_suspect());
+                (visits < MAX_VISITS)
+                    .then_some(2 * (visits + usize::from(is_suspect)) + usize::from(is_congested))
             }
         }
     }

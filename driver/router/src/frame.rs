@@ -84,6 +84,17 @@ pub(crate) enum Frame<'a> {
     Full(Space, bool),
     /// Whether the sender's clients have too much of JetStream's output unwritten in an account.
     OutputFull(Space, bool),
+    /// Begins a hold for these subjects, which spaces separate.
+    Hold {
+        space: Space,
+        name: &'a [u8],
+        subjects: &'a [u8],
+    },
+    /// Ends the hold of this name.
+    Release(Space, &'a [u8]),
+    /// A numbered [`Barrier`](crate::Barrier), and the response to one.
+    Barrier(u64),
+    Passed(u64),
 }
 
 impl<'a> Frame<'a> {
@@ -147,6 +158,10 @@ impl<'a> Frame<'a> {
             }
             Self::Full(space, is_full) => write(6, space, is_full.into(), &[]),
             Self::OutputFull(space, is_full) => write(10, space, is_full.into(), &[]),
+            Self::Hold { space, name, subjects } => write(11, space, 0, &[name, subjects]),
+            Self::Release(space, name) => write(12, space, 0, &[name]),
+            Self::Barrier(number) => write(13, Space::GLOBAL, 0, &[&number.to_le_bytes()]),
+            Self::Passed(number) => write(14, Space::GLOBAL, 0, &[&number.to_le_bytes()]),
             Self::Response(Message { subject, reply, header, payload }) => {
                 write(5, Space::System, 0, &[subject, reply, header, payload]);
             }
@@ -201,6 +216,10 @@ impl<'a> Frame<'a> {
             }
             6 => Self::Full(space, node),
             10 => Self::OutputFull(space, node),
+            11 => Self::Hold { space, name: next()?, subjects: next()? },
+            12 => Self::Release(space, next()?),
+            13 => Self::Barrier(u64::from_le_bytes(next()?.try_into().ok()?)),
+            14 => Self::Passed(u64::from_le_bytes(next()?.try_into().ok()?)),
             3..=9 => {
                 let message =
                     Message { subject: next()?, reply: next()?, header: next()?, payload: next()? };

@@ -15,6 +15,10 @@ const MAX_BYTES: usize = 64 << 10;
 const KEPT_SENDERS: usize = 64;
 const SUBJECTS: [&[u8]; 2] = [b"$JS.API.DIRECT.GET.", b"$JS.API.STREAM.MSG.GET."];
 
+pub(crate) fn is_get(subject: &[u8]) -> bool {
+    SUBJECTS.iter().any(|prefix| subject.starts_with(prefix))
+}
+
 #[derive(Clone, Copy)]
 pub(crate) struct Sender {
     /// `None` stands for all routes and the router itself.
@@ -40,7 +44,7 @@ impl GetLane {
     }
 
     pub(crate) fn admits(&self, sender: Sender, subject: &[u8], bytes: usize) -> bool {
-        SUBJECTS.iter().any(|prefix| subject.starts_with(prefix))
+        is_get(subject)
             && !sender.is_slow
             && self.bytes + bytes <= MAX_BYTES
             && self.last.get(&sender.client).is_none_or(|last| *last <= self.taken)

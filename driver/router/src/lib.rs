@@ -8,7 +8,8 @@
 //! * Each subscription gets one copy, and each queue group one in the whole cluster.
 //! * The messages of one publisher stay in order, except one that a node returns because it has no
 //!   member of the queue group for it.
-//! * A message from a node's JetStream reaches only clients.
+//! * A message from a node's JetStream reaches only clients. The node itself offers it to streams.
+//! * While a leader hands its group over, the clients' messages wait for its successor.
 //! * A message stays in its account, except for an operator's request and the response to it.
 //! * All connections together hold a limited amount of memory; see [`Limits`].
 //!
@@ -25,12 +26,15 @@
 
 mod access;
 mod accounts;
+mod barrier;
 mod client;
 mod congestion;
 mod connection;
+mod departure;
 mod forward;
 mod frame;
 mod gets;
+mod holds;
 mod intake;
 mod listener;
 mod memory;
@@ -51,8 +55,10 @@ mod trace;
 use std::time::Duration;
 
 pub use access::{Permissions, Role, Rules, User};
+pub use barrier::Barrier;
 pub use client::Client;
 pub use connection::{Connection, ConnectionId, Traffic};
+pub use departure::Departure;
 pub use listener::Listener;
 pub use operator::Request;
 pub use protocol::Connect;
@@ -89,6 +95,9 @@ pub struct Identity {
     pub accounts_without_jetstream: Vec<String>,
     /// Whether clients must wait for [`Router::admit`].
     pub checks_logins: bool,
+    /// Whether a client that is admitted without a check is an application, and so may not operate
+    /// the servers.
+    pub reserves_operations: bool,
     /// Whether clients must send credentials.
     pub auth_required: bool,
     /// Whether clients must start TLS.
@@ -129,6 +138,8 @@ pub struct Limits {
     pub ping_interval: Duration,
     /// Maximum unanswered pings. Then the connection is closed as stale.
     pub ping_max: u32,
+    /// The time without input after which a route is closed. A pause of this server does not count.
+    pub route_silence: Duration,
     /// The time within which a client must send its credentials.
     pub auth_timeout: Duration,
 }
@@ -153,6 +164,7 @@ impl Default for Limits {
             memory_budget: None,
             ping_interval: Duration::from_mins(2),
             ping_max: 2,
+            route_silence: Duration::from_secs(90),
             auth_timeout: Duration::from_secs(2),
         }
     }

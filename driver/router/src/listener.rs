@@ -39,6 +39,7 @@ impl Listener {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Terms {
     pub(crate) checks_logins: bool,
+    pub(crate) reserves_operations: bool,
     pub(crate) auth_timeout: Duration,
     pub(crate) ping_interval: Duration,
 }
@@ -48,7 +49,8 @@ impl Terms {
         identity: &Identity,
         &Limits { auth_timeout, ping_interval, .. }: &Limits,
     ) -> Self {
-        Self { checks_logins: identity.checks_logins, auth_timeout, ping_interval }
+        let Identity { checks_logins, reserves_operations, .. } = *identity;
+        Self { checks_logins, reserves_operations, auth_timeout, ping_interval }
     }
 }
 

@@ -15,6 +15,7 @@ use crate::connection::ConnectionId;
 use crate::forward::Origin;
 use crate::frame::{Audience, Frame, Routed};
 use crate::gets::{GetLane, Sender};
+use crate::holds;
 use crate::operator::is_ticket;
 use crate::protocol::{Message, is_one_argument};
 use crate::table::{Entry, Key, Members};
@@ -63,7 +64,7 @@ impl NodeQueue {
         })
     }
 
-    fn push(&mut self, event: ClientEvent, bytes: usize) {
+    pub(crate) fn push(&mut self, event: ClientEvent, bytes: usize) {
         self.bytes += bytes + EVENT_OVERHEAD;
         self.events.push_back((event, bytes + EVENT_OVERHEAD));
     }
@@ -220,10 +221,19 @@ impl Router {
                 let mapped = self.without_domain(subject);
                 let subject = mapped.as_deref().unwrap_or(subject);
                 let entry = self.table.entry(Key::new(space, subject, queue));
-                let subscribes = matches!(command, ClientCommand::Subscribe { .. });
+                let subscribes =
+                    matches!(command, ClientCommand::Subscribe { .. }) && !self.is_node_withdrawn;
                 self.change_entry(entry, |entry| entry.node = subscribes);
                 self.memory.rooms.start(space, &self.limits);
             }
+            ClientCommand::Hold { name, subjects } => {
+                holds::begin_everywhere(self, space, name, subjects)
+            }
+            ClientCommand::Release(name) => {
+                self.broadcast(&Frame::Release(space, name.as_bytes()));
+                holds::release(self, space, name.as_bytes());
+            }
+            ClientCommand::Reroute(message) => holds::route(self, space, message, None),
             ClientCommand::RoomUsed => self.memory.rooms.note_used(space),
             ClientCommand::Publish(ClientMessage { subject, header, payload, .. })
                 if is_ticket(subject) =>

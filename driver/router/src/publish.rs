@@ -2,7 +2,7 @@
 //!
 //! Invariant: JetStream gets an API request only with this router's description of its client.
 
-use jetwake::subject::{TICKET, is_valid_publish, needs_operator};
+use jetwake::subject::{AFTER_PUBLISHES, TICKET, is_valid_publish, needs_operator};
 use serde_json::json;
 
 use crate::Router;
@@ -12,7 +12,8 @@ use crate::client::quoted;
 use crate::connection::ConnectionId;
 use crate::forward::Origin;
 use crate::frame::{Audience, Routed};
-use crate::protocol::{Connect, Message, Violation, with_field};
+use crate::gets::is_get;
+use crate::protocol::{Message, Violation, with_field};
 use crate::trace::TraceOptions;
 
 /// A reply subject with one of these prefixes could make a responder send a privileged request.
@@ -45,6 +46,15 @@ fn dead_letter_subjects(json: &[u8]) -> Vec<Option<String>> {
         rest = &rest[end + 1..];
     }
     found
+}
+
+/// Tells a client that its request has no receiver, if it has asked for that.
+pub(crate) fn report_no_responders(router: &mut Router, id: ConnectionId, message: &Message<'_>) {
+    let Message { subject, reply, .. } = *message;
+    if router.client_mut(id).connect.no_responders && !reply.is_empty() {
+        let header = &[b"NATS/1.0 503\r\nNats-Subject: ", subject, b"\r\n\r\n"].concat();
+        router.answer(id, reply, header, b"");
+    }
 }
 
 impl Router {
@@ -113,7 +123,13 @@ impl Router {
             self.deny_publish(id, "to", subject);
             return false;
         }
-        if RESERVED_REPLIES.iter().any(|prefix| reply.starts_with(prefix)) {
+        let is_foreign =
+            !reply.is_empty() && !reply.starts_with(b"_INBOX.") && !policy.allows_publish(reply);
+        let space = client.space;
+        // A stream would store the response, where the client itself may not write.
+        if RESERVED_REPLIES.iter().any(|prefix| reply.starts_with(prefix))
+            || is_foreign && self.table.reaches_node(space, reply)
+        {
             self.deny_publish(id, "with Reply of", reply);
             return false;
         }
@@ -139,9 +155,8 @@ impl Router {
 
     fn publish(&mut self, id: ConnectionId, message: Message<'_>) {
         let (Message { subject, reply, .. }, client) = (message, self.client_mut(id));
-        let (Connect { pedantic, no_responders, .. }, space) = (&client.connect, client.space);
-        let no_responders = *no_responders;
-        if *pedantic && !is_valid_publish(subject) {
+        let space = client.space;
+        if client.connect.pedantic && !is_valid_publish(subject) {
             self.write_error(id, "Invalid Publish Subject");
         }
         self.write_ok(id);
@@ -153,9 +168,8 @@ impl Router {
         let is_disabled = self.identity.jetstream && !self.accounts.has_jetstream(space);
         if is_disabled && subject.starts_with(API) && !is_operators {
             self.answer(id, reply, b"", NO_JETSTREAM);
-        } else if no_responders && !is_received {
-            let header = &[b"NATS/1.0 503\r\nNats-Subject: ", subject, b"\r\n\r\n"].concat();
-            self.answer(id, reply, header, b"");
+        } else if !is_received {
+            report_no_responders(self, id, &message);
         }
     }
 
@@ -165,6 +179,8 @@ impl Router {
         let client = self.client_mut(id);
         let (space, role) = (client.space, client.user().map_or(Role::Application, |it| it.role));
         let origin = Origin::Client(if client.connect.echo { 0 } else { number });
+        client.has_published |= !to.starts_with(API);
+        let follows_publishes = client.has_published && is_get(to);
         if to.split(|byte| *byte == b'.').any(<[u8]>::is_empty) {
             return false;
         }
@@ -193,7 +209,14 @@ impl Router {
             };
             return self.forward(origin, &for_clients) | self.forward(origin, &chunk);
         }
+        // Such a get must see the connection's publishes, which a stream may still be writing.
+        let marked = follows_publishes.then(|| with_field(message.header, AFTER_PUBLISHES, b"1"));
+        let message = Message { header: marked.as_deref().unwrap_or(message.header), ..message };
         if !to.starts_with(API) || is_below(to, [b"CONSUMER.MSG.NEXT.", b"DIRECT.GET."]) {
+            if follows_publishes && has_jetstream {
+                let get = Routed { audience: Audience::Nodes, message, ..for_clients };
+                return self.forward(origin, &for_clients) | self.forward(origin, &get);
+            }
             let audience = if has_jetstream { Audience::All } else { Audience::Clients };
             return self.forward(origin, &Routed { audience, ..for_clients });
         }

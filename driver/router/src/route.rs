@@ -16,6 +16,7 @@ use crate::congestion::{Excess, Wait};
 use crate::connection::{ConnectionId, Peer};
 use crate::forward::Origin;
 use crate::frame::Frame;
+use crate::holds;
 use crate::protocol::{Parsed, Violation};
 use crate::router::Orphan;
 use crate::table::{Key, Members};
@@ -24,8 +25,8 @@ use crate::trace::TraceOptions;
 /// The unwritten bytes at which a route is closed.
 pub(crate) const MAX_ROUTE_PENDING: usize = 256 << 20;
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// The time without input after which a route is closed.
-const SILENCE: Duration = Duration::from_secs(8);
+/// The intervals without input from which a queue group's messages avoid a route.
+const SUSPECT_INTERVALS: u32 = 2;
 
 #[derive(Debug, Default)]
 pub(crate) struct Route {
@@ -39,6 +40,17 @@ pub(crate) struct Route {
     /// The accounts of which the other node's JetStream takes no more for now.
     pub(crate) full: BTreeSet<Space>,
     pub(crate) excess: Excess,
+    /// The last barrier that the other node has passed, if it knows barriers.
+    pub(crate) confirmed: Option<u64>,
+    /// The ping intervals since the last input. They are counted, so that a pause of this process is one.
+    silent_intervals: u32,
+}
+
+impl Route {
+    /// Whether the other node may be paused or cut off.
+    pub(crate) const fn is_suspect(&self) -> bool {
+        self.silent_intervals >= SUSPECT_INTERVALS
+    }
 }
 
 impl Router {
@@ -48,7 +60,7 @@ impl Router {
             self.close(old, "Duplicate Route");
         }
         let route = Route { name: name.into(), ..Route::default() };
-        let id = self.add(now, Peer::Route(route));
+        let id = self.add(now, Peer::Route(Box::new(route)));
         self.routes.insert(name.into(), id);
         let mut frames = Vec::new();
         for (_, entry) in
@@ -60,6 +72,7 @@ impl Router {
         }
         let [standard, websocket] = self.own_addresses().map(str::as_bytes);
         Frame::Address { standard, websocket }.write(&self.accounts, &mut frames);
+        Frame::Barrier(self.barrier.0).write(&self.accounts, &mut frames);
         self.write(id, |out| *out = frames);
         self.set_timer(id, Some(now + PING_INTERVAL));
         self.sweep();
@@ -146,6 +159,7 @@ impl Router {
         id: ConnectionId,
         input: &[u8],
     ) -> Result<Parsed<()>, Violation> {
+        self.route_mut(id).silent_intervals = 0;
         let (frame, length) = match Frame::parse(&mut self.accounts, input)? {
             Parsed::Complete(frame, length) => (frame, length),
             Parsed::Needs(length) => return Ok(Parsed::Needs(length)),
@@ -182,6 +196,15 @@ impl Router {
                 self.resume(Wait::Peer(id, space));
             }
             Frame::OutputFull(space, is_full) => self.memory.rooms.set_full(space, id, is_full),
+            Frame::Hold { space, name, subjects } => {
+                self.holds.begin(self.now, space, name, subjects)
+            }
+            Frame::Release(space, name) => holds::release(self, space, name),
+            Frame::Barrier(number) => self.write_frame(id, &Frame::Passed(number)),
+            Frame::Passed(number) => {
+                self.route_mut(id).confirmed = Some(number);
+                holds::confirm(self);
+            }
             Frame::Request(space, message) => self.queue_request(space, &message),
             Frame::Response(message) => _ = self.redeem_ticket(message),
         }
@@ -200,7 +223,11 @@ impl Router {
 
     pub(crate) fn route_timer(&mut self, id: ConnectionId) {
         let connection = &self.connections[id.0];
-        if connection.waits_for.is_none() && self.now.since(connection.last_input) >= SILENCE {
+        let is_silent = connection.waits_for.is_none()
+            && self.now.since(connection.last_input) >= PING_INTERVAL;
+        let intervals = &mut self.route_mut(id).silent_intervals;
+        *intervals = if is_silent { intervals.saturating_add(1) } else { 0 };
+        if PING_INTERVAL * *intervals >= self.limits.route_silence.max(2 * PING_INTERVAL) {
             return self.doom(id, "Stale Connection");
         }
         self.write_frame(id, &Frame::Ping);
@@ -218,6 +245,7 @@ impl Router {
             self.orphans.push(Orphan::Interest(entry));
         }
         self.update_clients();
+        holds::confirm(self);
         for space in take(&mut self.route_mut(id).full) {
             self.resume(Wait::Peer(id, space));
         }

@@ -19,6 +19,7 @@ use crate::accounts::Accounts;
 use crate::congestion::{CLIENT_MARK, Congestion, HIGH_MARK, Pressure};
 use crate::connection::{Connection, ConnectionId, Peer, Traffic};
 use crate::frame::Frame;
+use crate::holds::{self, Holds};
 use crate::intake::Intake;
 use crate::memory::{Charge, ClientMemory};
 use crate::node::NodeQueue;
@@ -30,7 +31,7 @@ use crate::rooms::News;
 use crate::route::MAX_ROUTE_PENDING;
 use crate::table::Table;
 use crate::trace::Traces;
-use crate::{Identity, Limits};
+use crate::{Barrier, Identity, Limits};
 
 pub(crate) const SLOW_CONSUMER: &str = "Slow Consumer (Pending Bytes)";
 const OUT_OF_MEMORY: &str = "Slow Consumer (max_client_memory)";
@@ -82,6 +83,10 @@ pub struct Router {
     pub(crate) routes: BTreeMap<String, ConnectionId>,
     pub(crate) accounts: Accounts,
     pub(crate) has_node: bool,
+    pub(crate) is_node_withdrawn: bool,
+    pub(crate) holds: Holds,
+    /// The last one that was sent.
+    pub(crate) barrier: Barrier,
     /// The queue of each account that has JetStream, by its number.
     pub(crate) node: Vec<NodeQueue>,
     /// The numbers of those that are not empty.
@@ -117,6 +122,9 @@ impl Router {
         let mut router = Self {
             accounts: Accounts::new(),
             has_node: true,
+            is_node_withdrawn: false,
+            holds: Holds::default(),
+            barrier: Barrier(0),
             node: vec![NodeQueue::default()],
             busy_accounts: BTreeSet::new(),
             policies: Policies::default(),
@@ -293,6 +301,7 @@ impl Router {
             sweep,
             self.traces.deadline(),
             self.intake.deadline(),
+            self.holds.deadline(),
         ]
         .into_iter()
         .flatten()
@@ -304,6 +313,7 @@ impl Router {
     pub fn expire(&mut self, now: Time) {
         self.now = now;
         self.expire_traces();
+        holds::expire(self);
         self.intake.expire(now, &mut self.connections);
         if self.sweep_at <= now {
             self.sweep_at = now + ORPHAN_PAUSE;

@@ -140,6 +140,14 @@ impl Table {
         }
     }
 
+    /// Whether the JetStream of any node subscribes to a subject.
+    pub(crate) fn reaches_node(&self, space: Space, subject: &[u8]) -> bool {
+        let mut found = Vec::new();
+        self.matching(space, subject, &mut found);
+        let mut entries = found.iter().map(|id| &self.entries[*id]);
+        entries.any(|it| it.node || it.routes.iter().any(|(_, members)| members.node))
+    }
+
     /// Replaces `found` with the entries that match a subject, ordered by queue group.
     pub(crate) fn matching(&self, space: Space, subject: &[u8], found: &mut Vec<usize>) {
         found.clear();

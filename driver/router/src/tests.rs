@@ -1,6 +1,7 @@
 //! Conversations with one router, and with three that are connected by routes.
 
 mod budget;
+mod holds;
 mod isolation;
 mod trust;
 
@@ -236,7 +237,10 @@ fn a_new_route_restores_interest_and_addresses() {
     let interest =
         |present| Some(ClientEvent::Interest { subject: "a".into(), queue: "".into(), present });
     assert_eq!(mesh.routers[0].node_event(0), interest(true));
-    mesh.routers[0].expire(NOW + Duration::from_secs(8));
+    // The first 10 minutes are a pause of this server, and count as one second.
+    (600..689).for_each(|seconds| mesh.routers[0].expire(NOW + Duration::from_secs(seconds)));
+    assert_eq!(mesh.routers[0].node_event(0), None);
+    mesh.routers[0].expire(NOW + Duration::from_secs(689));
     assert_eq!(mesh.routers[0].node_event(0), interest(false));
     assert!(mesh.read(publisher).contains(r#""connect_urls":["n0:1"]"#));
     mesh.link(1, 0);

@@ -62,7 +62,8 @@ pub struct Config {
     pub domain: String,
     /// The other servers.
     pub cluster: Cluster,
-    /// The users. Without any, every client is admitted with all rights.
+    /// The users. Without any, every client is admitted. It may then also operate the servers, except
+    /// with [`nats_defaults`](Self::nats_defaults) or if TLS verifies its certificate.
     pub logins: Vec<Login>,
     /// The accounts that have JetStream beside the global one, with their limits. `leaf` is not used.
     /// Any other account that a login names has only core NATS.
@@ -120,6 +121,8 @@ pub struct Config {
     pub(crate) http_host: Option<String>,
     /// The settings of JetStream in a file that leaves it off.
     pub(crate) idle_jetstream: Option<JetStream>,
+    /// The name of the system account, if a file has it among its accounts.
+    pub(crate) system_account: Option<String>,
     /// The place at which a file has listed users.
     pub(crate) users_listed: Option<String>,
     /// The file, line and full key of the settings that [`check`](Self::check) may refuse. A login is
@@ -174,6 +177,7 @@ impl Config {
             http_port: None,
             http_host: None,
             idle_jetstream: None,
+            system_account: None,
             users_listed: None,
             places: BTreeMap::new(),
             notes: Vec::new(),
@@ -241,6 +245,15 @@ impl Config {
     pub(crate) fn is_open(&self) -> bool {
         self.logins.is_empty()
             || self.open_application_account && self.logins.iter().all(|it| it.role == Role::System)
+    }
+
+    /// Whether only the users of the system account may operate the servers, even if there are no users.
+    pub(crate) fn reserves_operations(&self) -> bool {
+        self.nats_defaults || self.tls.as_ref().is_some_and(ClientTls::verifies)
+    }
+
+    pub(crate) fn system_account_name(&self) -> &str {
+        self.system_account.as_deref().unwrap_or("$SYS")
     }
 
     /// Whether other machines can connect without credentials.

@@ -39,7 +39,7 @@ async fn peek(stream: &TcpStream, deadline: Instant) -> Option<u8> {
 }
 
 /// Upstream: `createClientEx` in `server.go`.
-async fn serve_tls(connection: &Arc<Registered>, mut stream: TcpStream, tls: &Tls) {
+async fn serve_tls(connection: &Arc<Registered>, mut stream: TcpStream, tls: &Arc<Tls>) {
     let is_first = tls.settings.handshake_first
         && match tls.settings.handshake_fallback {
             Some(delay) => peek(&stream, Instant::now() + delay).await == Some(TLS_RECORD),

@@ -18,8 +18,10 @@
 //! The server has a thread of its own for the node, and one for the sockets and TLS of clients, or
 //! several with four cores or more. `docs/serve.md` is its manual.
 
+mod aside;
 mod conf;
 mod config;
+mod drain;
 mod error;
 mod guests;
 mod handshake;
@@ -31,6 +33,7 @@ mod monitoring;
 mod refusals;
 mod reload;
 mod routes_only;
+mod secrets;
 mod server;
 mod shared;
 mod socket;

@@ -11,7 +11,7 @@ use jetwake::command::ClientCommand;
 use jetwake::event::ClientEvent;
 use jetwake::options::ClientOptions;
 use jetwake_net::transport::LocalClients;
-use jetwake_router::Router;
+use jetwake_router::{Departure, Router};
 use jetwake_tokio::memory_budget::MemoryBudget;
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -194,6 +194,14 @@ impl LocalClients for Link {
                 .with(|state| self.commands.iter().for_each(|it| state.router.perform(now, it)));
             self.commands.clear();
         }
+    }
+
+    fn withdraw(&mut self) {
+        self.shared.route(|router| Departure(router).withdraw_node());
+    }
+
+    fn has_events(&self) -> bool {
+        self.shared.route(|router| router.busy_accounts().any(|it| it < self.connected))
     }
 }
 

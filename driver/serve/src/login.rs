@@ -1,37 +1,33 @@
-//! Checks a client's credentials. Upstream: `auth.go`.
+//! Finds the user that a client's credentials name. Upstream: `auth.go`.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use jetwake::Time;
-use jetwake_net::nkey::public_key;
 use jetwake_net::randomness;
 use jetwake_router::{Connect, Role, User};
-use ring::digest::{SHA256, digest};
-use ring::signature::{ED25519, UnparsedPublicKey};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::config::access::ConnectionType;
 use crate::config::{Config, Credentials, Login};
 use crate::error::ServeError;
+use crate::secrets::Claim;
 use crate::shared::wall_clock;
 use crate::tls::names::Names;
 use crate::tls::{Proof, Tls};
 use crate::websocket::upgrade::{Cookies, Upgrade};
 
-/// Maximum bcrypt checks at once in this process. Each occupies a processor.
-static HASHING: Semaphore = Semaphore::const_new(2);
-/// Maximum time that a login waits for its turn. Then the connection is closed without an error, so
-/// that the client tries again.
-const HASHING_WAIT: Duration = Duration::from_secs(10);
-
 /// The settings that decide which clients a listener admits.
 pub(crate) struct Gate {
     /// A login has no user if it is not valid at this listener.
     logins: Vec<(Credentials, Option<Arc<User>>)>,
+    /// The position of each login by its name or nkey. A token has the empty name.
+    positions: BTreeMap<String, usize>,
+    has_keys: bool,
+    has_passwords: bool,
     /// The logins by their names, if a client's certificate selects its user.
     names: Option<Names>,
     /// The other listener, in the gate of the standard one.
@@ -40,6 +36,7 @@ pub(crate) struct Gate {
     anonymous: Option<Arc<User>>,
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) write_deadline: Duration,
+    pub(crate) route_write_deadline: Duration,
     pub(crate) loaded: Time,
 }
 
@@ -58,14 +55,18 @@ pub(crate) struct Evidence {
 }
 
 /// Whether certificates select the users. As in nats-server, a single login outside a list keeps
-/// its name and password instead.
-fn maps_certificates(config: &Config) -> bool {
+/// its name and password instead, and a system account alone counts as a list.
+pub(crate) fn maps_certificates(config: &Config) -> bool {
     let is_list = config.users_listed.is_some() || config.logins.len() > 1;
     let is_mapped = |login: &Login| match &login.credentials {
         Credentials::Password { password, .. } => is_list || password.is_empty(),
         _ => false,
     };
-    config.tls.as_ref().is_some_and(|tls| tls.verify_and_map) && config.logins.iter().any(is_mapped)
+    let has_only_operators = config.open_application_account
+        && config.is_open()
+        && (config.system_account.is_some() || !config.logins.is_empty());
+    config.tls.as_ref().is_some_and(|tls| tls.verify_and_map)
+        && (has_only_operators || config.logins.iter().any(is_mapped))
 }
 
 /// Whether a user has no password, although it is not the one for clients without credentials.
@@ -85,11 +86,6 @@ pub(crate) fn check_stays_mapped(old: &Config, new: &Config) -> Result<(), Serve
     }
     Ok(())
 }
-
-/// The digests of the secrets that have matched a bcrypt hash, each taken together with that hash.
-/// Further logins and reloads then need not compute it.
-#[derive(Default)]
-pub(crate) struct Verified(Mutex<BTreeSet<Vec<u8>>>);
 
 impl Gate {
     pub(crate) fn new(config: &Config) -> Result<Self, ServeError> {
@@ -141,7 +137,8 @@ impl Gate {
         } else if config.logins.iter().all(|login| login.role == Role::System) {
             // As in nats-server, a system account alone does not close the global one.
             let mut user = User::default();
-            user.role = if logins.is_empty() { Role::Unrestricted } else { Role::Application };
+            let operates = logins.is_empty() && !config.reserves_operations();
+            user.role = if operates { Role::Unrestricted } else { Role::Application };
             Some(Arc::new(user)).filter(|_| logins.is_empty() || config.open_application_account)
         } else {
             None
@@ -156,13 +153,18 @@ impl Gate {
         }
         let tls = config.tls.as_ref().map(|tls| Tls::load(tls, !config.requires_tls()));
         let tls = tls.transpose().map_err(|why| config.refuse("tls", why))?.map(Arc::new);
+        let credentials = || logins.iter().map(|(credentials, _)| credentials);
         Ok(Self {
+            positions: credentials().map(|it| it.name().into()).zip(0..).collect(),
+            has_keys: credentials().any(|it| matches!(it, Credentials::Nkey(_))),
+            has_passwords: credentials().any(|it| matches!(it, Credentials::Password { .. })),
             logins,
             names,
             websocket: None,
             anonymous: anonymous.filter(|_| !maps),
             tls,
             write_deadline: config.write_deadline,
+            route_write_deadline: config.cluster.write_deadline.unwrap_or(config.write_deadline),
             loaded: wall_clock(),
         })
     }
@@ -209,102 +211,49 @@ impl Gate {
 
     /// A random text for a new connection if a user has an nkey, and otherwise an empty one.
     pub(crate) fn nonce(&self) -> String {
-        if !self.logins.iter().any(|(it, _)| matches!(it, Credentials::Nkey(_))) {
+        if !self.has_keys {
             return String::new();
         }
         BASE64_URL_SAFE_NO_PAD.encode([(); 2].map(|()| randomness::draw().to_le_bytes()).concat())
     }
 
-    /// Finds the user that the credentials prove, if any. An error is a reason to close the
-    /// connection without a verdict.
-    pub(crate) async fn check(
+    /// Finds the user that the credentials name, if any, and what the client must prove to become it.
+    pub(crate) fn find(
         &self,
         connect: &Connect,
         nonce: &str,
         proof: Option<&Proof>,
-        verified: &Verified,
-    ) -> Result<Option<Arc<User>>, &'static str> {
+    ) -> Option<(Arc<User>, Claim)> {
         let Connect { auth_token, user, pass, nkey, sig, jwt, .. } = connect;
         let [token, name, password, key, signature, jwt] =
             [auth_token, user, pass, nkey, sig, jwt].map(|it| it.as_deref().unwrap_or_default());
-        let has_keys = self.logins.iter().any(|(it, _)| matches!(it, Credentials::Nkey(_)));
-        if let Some(names) = self.names.as_ref().filter(|_| !has_keys || key.is_empty()) {
-            let found = proof.and_then(|proof| names.find(&proof.certificate()?));
-            let Some((Credentials::Password { password: secret, .. }, user)) =
-                found.map(|position| &self.logins[position])
-            else {
-                return Ok(None);
-            };
-            let is_proven = matches_secret(secret, password, verified).await?;
-            return Ok(user.clone().filter(|_| is_proven));
-        }
-        if self.logins.is_empty()
-            || [token, name, password, key, jwt].iter().all(|it| it.is_empty())
-        {
-            return Ok(self.anonymous.clone());
-        }
+        let has_key = self.has_keys && !key.is_empty();
         // As in nats-server, a client that names a user cannot fall back on other credentials.
-        let has_users =
-            self.logins.iter().any(|(it, _)| matches!(it, Credentials::Password { .. }));
-        for (credentials, user) in &self.logins {
-            let is_proven = match credentials {
-                Credentials::Password { .. } | Credentials::Token(_)
-                    if has_keys && !key.is_empty() =>
-                {
-                    false
-                }
-                Credentials::Token(_) if has_users && !name.is_empty() => false,
-                Credentials::Nkey(public) if public == key => is_signed(public, nonce, signature),
-                Credentials::Password { user, password: secret } if user == name => {
-                    matches_secret(secret, password, verified).await?
-                }
-                Credentials::Token(secret) if !token.is_empty() => {
-                    matches_secret(secret, token, verified).await?
-                }
-                _ => false,
-            };
-            if is_proven {
-                return Ok(user.clone());
+        let position = match &self.names {
+            _ if has_key => *self.positions.get(key)?,
+            Some(names) => names.find(&proof?.certificate()?)?,
+            None if self.logins.is_empty()
+                || [token, name, password, key, jwt].iter().all(|it| it.is_empty()) =>
+            {
+                return Some((self.anonymous.clone()?, Claim::Nothing));
             }
-        }
-        Ok(None)
+            None => *self.positions.get(if self.has_passwords { name } else { "" })?,
+        };
+        let (credentials, user) = &self.logins[position];
+        let claim = match credentials {
+            Credentials::Nkey(key) if has_key => Claim::Signature {
+                key: key.clone(),
+                nonce: nonce.into(),
+                signature: signature.into(),
+            },
+            Credentials::Password { password: secret, .. } if !has_key => {
+                Claim::Secret { secret: secret.clone(), given: password.into() }
+            }
+            Credentials::Token(secret) if !token.is_empty() => {
+                Claim::Secret { secret: secret.clone(), given: token.into() }
+            }
+            _ => return None,
+        };
+        Some((user.clone()?, claim))
     }
-}
-
-pub(crate) fn is_bcrypt(secret: &str) -> bool {
-    ["$2a$", "$2b$", "$2x$", "$2y$"].iter().any(|prefix| secret.starts_with(prefix))
-}
-
-async fn matches_secret(
-    secret: &str,
-    given: &str,
-    verified: &Verified,
-) -> Result<bool, &'static str> {
-    if !is_bcrypt(secret) {
-        // The time that a comparison of digests takes reveals nothing about the secret.
-        let [secret, given] = [secret, given].map(|text| digest(&SHA256, text.as_bytes()));
-        return Ok(secret.as_ref() == given.as_ref());
-    }
-    // bcrypt ignores the rest, so that each hash has only a few digests.
-    let given = given.as_bytes()[..given.len().min(72)].to_vec();
-    let pair = digest(&SHA256, &[secret.as_bytes(), b" ", &given].concat()).as_ref().to_vec();
-    let known = || verified.0.lock().unwrap_or_else(PoisonError::into_inner);
-    if known().contains(&pair) {
-        return Ok(true);
-    }
-    let _turn = timeout(HASHING_WAIT, HASHING.acquire()).await.map_err(|_| "Too Many Logins")?;
-    let (is_known, hash) = (known().contains(&pair), secret.to_owned());
-    let check = || tokio::task::spawn_blocking(move || bcrypt::verify(given, &hash));
-    let matches = is_known || matches!(check().await, Ok(Ok(true)));
-    known().extend(matches.then_some(pair));
-    Ok(matches)
-}
-
-fn is_signed(nkey: &str, nonce: &str, signature: &str) -> bool {
-    let signature =
-        BASE64_URL_SAFE_NO_PAD.decode(signature).or_else(|_| BASE64_STANDARD.decode(signature));
-    let (Some(key), Ok(signature)) = (public_key(nkey), signature) else { return false };
-    // A signature of an empty nonce could be replayed.
-    !nonce.is_empty()
-        && UnparsedPublicKey::new(&ED25519, key).verify(nonce.as_bytes(), &signature).is_ok()
 }

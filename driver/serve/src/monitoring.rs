@@ -53,7 +53,6 @@ impl Monitoring {
             disabled: config.jetstream.is_none(),
             system_account: system_account.clone(),
             peers: Some(Arc::clone(shared) as _),
-            limits: config.jetstream.as_ref().map(limits).unwrap_or_default(),
             pages: Some(Arc::new(move |name, options| page(&for_pages, name, options))),
             ..About::default()
         };
@@ -82,7 +81,10 @@ impl Monitoring {
             (name.clone(), limits)
         });
         self.shared.route(|router| router.set_tags(&tags));
-        self.inspector.update(|about| (about.tags, about.accounts) = (tags, accounts.collect()));
+        self.inspector.update(|about| {
+            (about.tags, about.accounts) = (tags, accounts.collect());
+            about.limits = config.jetstream.as_ref().map(limits).unwrap_or_default();
+        });
     }
 
     /// Warns once the node is ready if the global account has streams here, but no user.

@@ -4,14 +4,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use jetwake::event::ClientEvent;
-use jetwake::options::AccountOptions;
+use jetwake::options::{AccountOptions, ServerLimits};
 use jetwake::wire::ClientInfo;
 use jetwake_router::{Identity, Limits};
 use jetwake_tokio::settings::{JetStream, ServerConfig};
 
 use crate::config::Config;
 use crate::error::ServeError;
-use crate::login::Gate;
+use crate::login::{Gate, maps_certificates};
 use crate::server::most_connections;
 
 /// The router's view of a configuration, given its view so far.
@@ -34,7 +34,8 @@ pub(crate) fn describe(
     }
     identity.accounts_without_jetstream = without;
     identity.advertise = config.advertised(address.ip(), address.port());
-    identity.checks_logins = !config.logins.is_empty();
+    identity.checks_logins = !config.logins.is_empty() || maps_certificates(config);
+    identity.reserves_operations = config.reserves_operations();
     identity.auth_required = !gate.admits_anonymous();
     identity.tls_required = config.requires_tls();
     identity.tls_available =
@@ -42,6 +43,7 @@ pub(crate) fn describe(
     identity.tls_verify = config.tls.as_ref().is_some_and(|tls| tls.verifies());
     let mut limits = config.limits.clone();
     limits.max_payload = config.max_payload();
+    limits.route_silence = config.route_silence();
     limits.auth_timeout += config.tls.as_ref().map_or(Duration::ZERO, |tls| tls.delay());
     limits.max_connections = limits.max_connections.min(most_connections());
     Ok((identity, limits))
@@ -58,6 +60,39 @@ pub(crate) fn check_stays_closed(old: &Config, new: &Config) -> Result<(), Serve
         return Err(ServeError::setting("authorization", why));
     }
     Ok(())
+}
+
+/// Refuses a reload that changes who the anonymous clients or the operators are. Upstream: `diffOptions`.
+pub(crate) fn check_same_identities(old: &Config, new: &Config) -> Result<(), ServeError> {
+    let is_listed = |name: &String| new.logins.iter().any(|it| it.credentials.name() == name);
+    let is_removed = new.no_auth_user.is_none() && !old.no_auth_user.iter().any(is_listed);
+    let changed = if old.no_auth_user != new.no_auth_user && !is_removed {
+        "no_auth_user"
+    } else if old.system_account_name() != new.system_account_name() {
+        "system_account"
+    } else {
+        return Ok(());
+    };
+    Err(new.refuse(changed, "a change needs a restart".into()))
+}
+
+/// See [`Server::postpone`](crate::Server::postpone).
+pub(crate) fn postpone(current: &Config, new: &mut Config) -> Vec<&'static str> {
+    let mut names = Vec::new();
+    if current.jetstream.is_some() != new.jetstream.is_some() {
+        new.jetstream.clone_from(&current.jetstream);
+        new.store_dir.clone_from(&current.store_dir);
+        new.encryption.clone_from(&current.encryption);
+        new.domain.clone_from(&current.domain);
+        new.node.clone_from(&current.node);
+        new.accounts.clone_from(&current.accounts);
+        names.push("jetstream");
+    }
+    if current.cluster_name() != new.cluster_name() {
+        new.cluster.name.clone_from(&current.cluster.name);
+        names.push("cluster.name");
+    }
+    names
 }
 
 /// The names of the changed settings that a running server cannot apply.
@@ -86,8 +121,6 @@ pub(crate) fn needing_restart(old: &Config, new: &Config) -> Result<Vec<String>,
         ("trace_file", old.trace_file != new.trace_file),
         ("threads", old.threads != new.threads),
         ("max_memory", old.max_memory != new.max_memory),
-        ("pid_file", old.pid_file != new.pid_file),
-        ("ports_file_dir", old.ports_file_dir != new.ports_file_dir),
     ];
     names
         .extend(differences.iter().filter(|(_, differs)| *differs).map(|(name, _)| (*name).into()));
@@ -96,13 +129,30 @@ pub(crate) fn needing_restart(old: &Config, new: &Config) -> Result<Vec<String>,
 
 /// Clears the settings that [`node_events`] applies.
 fn fixed_part(mut node: ServerConfig) -> ServerConfig {
-    node.settings.limits.message = Default::default();
-    if let Some(JetStream { accounts, tags, max_memory_store, max_file_store, .. }) =
-        &mut node.jetstream
-    {
-        (*accounts, *tags, *max_memory_store, *max_file_store) = Default::default();
+    let limits = &mut node.settings.limits;
+    (limits.message, limits.batches, limits.node_batches) = Default::default();
+    (limits.batch_messages, limits.batch_time) = Default::default();
+    if let Some(it) = &mut node.jetstream {
+        (it.accounts, it.tags, it.max_memory_store, it.max_file_store) = Default::default();
+        (it.max_ack_pending, it.max_request_batch, it.max_ha_assets) = Default::default();
+        (it.default_max_consumers, it.duplicate_window) = Default::default();
     }
     node
+}
+
+/// The event that tells the node whether only the system account may operate the servers.
+pub(crate) const fn system_account(identity: &Identity) -> ClientEvent {
+    ClientEvent::SystemAccount(identity.checks_logins || identity.reserves_operations)
+}
+
+fn server_limits(jetstream: &JetStream, node: &ServerConfig) -> ClientEvent {
+    let (mut limits, of_node) = (ServerLimits::default(), &node.settings.limits);
+    limits.max_ack_pending = jetstream.max_ack_pending;
+    limits.max_request_batch = jetstream.max_request_batch;
+    limits.max_ha_assets = jetstream.max_ha_assets;
+    (limits.batches, limits.node_batches) = (of_node.batches, of_node.node_batches);
+    (limits.batch_messages, limits.batch_time) = (of_node.batch_messages, of_node.batch_time);
+    ClientEvent::Limits(limits.into())
 }
 
 /// The event that suspends the streams of all accounts but these and the global one.
@@ -120,13 +170,14 @@ pub(crate) fn node_events(
 ) -> Vec<ClientEvent> {
     let options = |name: &String| new.accounts.get(name).cloned().unwrap_or_default().options(name);
     let mut events = vec![
-        ClientEvent::SystemAccount(identity.checks_logins),
+        system_account(identity),
         ClientEvent::ServeAccounts(identity.accounts.iter().map(options).collect()),
         ClientEvent::MaxMessage(node.settings.limits.message),
     ];
     events.extend(
         new.jetstream.iter().map(|it| ClientEvent::Quotas(it.quotas(&new.accounts).into())),
     );
+    events.extend(new.jetstream.iter().map(|it| server_limits(it, node)));
     let differs = old.jetstream != new.jetstream || old.accounts.len() != new.accounts.len();
     let changed = differs.then(|| node.capacity()).flatten();
     events.extend(changed.map(|it| ClientEvent::Capacity(it.into())));

@@ -16,17 +16,20 @@ use jetwake_tokio::server::{Extension, Reloader};
 use jetwake_tokio::settings::ServerConfig;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::LOG;
 use crate::config::Config;
+use crate::drain::{SHUTDOWN, close_all, drain};
 use crate::error::ServeError;
 use crate::import::Importer;
 use crate::link::Link;
 use crate::listeners::{Addresses, Listeners, local_url};
 use crate::login::Gate;
 use crate::monitoring::Monitoring;
-use crate::reload::{check_stays_closed, enabled, needing_restart, node_events};
+use crate::reload::{
+    check_same_identities, check_stays_closed, enabled, needing_restart, node_events, postpone,
+};
 use crate::routes_only::RoutesOnly;
 use crate::shared::Shared;
 use crate::socket::serve_route;
@@ -34,8 +37,6 @@ use crate::socket_threads::SocketThreads;
 
 /// Maximum time that a single server waits for its streams before it accepts clients.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum time that a stopping server waits for its last output to reach the clients.
-const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A running server. Dropping it stops the server in the background.
 pub struct Server {
@@ -232,6 +233,13 @@ impl Server {
         needing_restart(&self.started, config)
     }
 
+    /// Resets the changes that nats-server applies at a reload, and this server only at its next start.
+    /// Returns their names.
+    #[doc(hidden)]
+    pub fn postpone(&self, config: &mut Config) -> Vec<&'static str> {
+        postpone(&self.current.lock().unwrap_or_else(PoisonError::into_inner), config)
+    }
+
     /// Applies new accounts, users, permissions, certificates, limits and peers. Clients that may no longer log
     /// in are disconnected, and subscriptions that are no longer allowed end. Blocks while it reads
     /// the certificates.
@@ -240,13 +248,15 @@ impl Server {
     ///
     /// # Errors
     /// [`ServeError`] names the setting or file. Nothing has changed. A server that requires credentials
-    /// stops doing so only if the same reload turns [`Config::insecure_no_auth`] on.
+    /// stops doing so only if the same reload turns [`Config::insecure_no_auth`] on. As in nats-server,
+    /// [`Config::no_auth_user`] can only be removed together with its user, and the system account stays.
     pub fn reload(&self, config: &Config) -> Result<Vec<String>, ServeError> {
         let old = &self.started;
         // The check for an open server must see the address that is in use.
         Config { host: old.host.clone(), ..config.clone() }.check_clients()?;
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         check_stays_closed(&current, config)?;
+        check_same_identities(&current, config)?;
         let pending = self.needing_restart(config)?;
         let config = &self.addresses.reloadable(&current, config)?;
         let gate = Gate::new(config)?;
@@ -270,10 +280,12 @@ impl Server {
         }
         *current = next;
         self.monitoring.configure(config);
-        self.shared.with(|state| {
+        // The old users are freed after the router's lock.
+        let _replaced = self.shared.with(|state| {
             state.settings.extend(events);
-            self.shared.gate.send_replace(Arc::new(gate));
+            let replaced = self.shared.gate.send_replace(Arc::new(gate));
             state.router.reconfigure(identity, limits);
+            replaced
         });
         Ok(pending)
     }
@@ -313,6 +325,9 @@ impl Server {
     }
 
     /// Stops the server, and waits until it has released its ports and its data directory.
+    ///
+    /// The server first hands over its groups, responds to the requests that it has received, and writes
+    /// its last messages to its clients and routes. That takes at most 15 s, and usually milliseconds.
     ///
     /// # Errors
     /// The failure that had ended the server already, if [`failure`](Self::failure) has not
@@ -355,14 +370,14 @@ fn client_ids(shared: &Shared) -> Vec<ConnectionId> {
 }
 
 pub(crate) fn close_clients(shared: &Shared) {
-    client_ids(shared).into_iter().for_each(|id| close_client(shared, id));
+    close_all(shared, |it| it.client().is_some());
 }
 
 fn close_client(shared: &Shared, id: ConnectionId) {
     shared.with(|state| {
         // A route may have the ID by now.
         if state.router.connection(id).is_some_and(|it| it.client().is_some()) {
-            state.router.close(id, "Server Shutdown");
+            state.router.close(id, SHUTDOWN);
         }
     });
 }
@@ -448,6 +463,5 @@ async fn run_clients(
         Some(ended) => drop(ended.await),
         None => stop.await,
     }
-    close_clients(&shared);
-    let _ = timeout(CLOSE_TIMEOUT, no_clients(&shared)).await;
+    drain(&shared).await;
 }

@@ -8,16 +8,17 @@ use std::time::Duration;
 
 use jetwake::Time;
 use jetwake::event::ClientEvent;
-use jetwake_router::{ConnectionId, Identity, Router};
+use jetwake_router::{ConnectionId, Router};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use crate::guests::Guests;
 use crate::link::Waiting;
-use crate::login::{Gate, Verified};
+use crate::login::Gate;
 use crate::monitoring::requests::Reload;
 use crate::refusals::Refusals;
-use crate::reload::enabled;
+use crate::reload::{enabled, system_account};
+use crate::secrets::Verified;
 
 pub(crate) fn wall_clock() -> Time {
     Time::ZERO + std::time::UNIX_EPOCH.elapsed().unwrap_or_default()
@@ -96,8 +97,12 @@ impl std::fmt::Debug for Shared {
 
 impl Shared {
     pub(crate) fn new(router: Router, gate: Gate) -> Self {
-        let Identity { checks_logins, accounts, .. } = router.identity();
-        let settings = vec![ClientEvent::SystemAccount(*checks_logins), enabled(accounts.clone())];
+        let identity = router.identity();
+        let settings = vec![
+            system_account(identity),
+            enabled(identity.accounts.clone()),
+            ClientEvent::CanHold,
+        ];
         let clock = Clock { started: wall_clock(), origin: Instant::now() };
         Self {
             verified: Verified::default(),

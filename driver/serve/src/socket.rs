@@ -14,13 +14,15 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use jetwake_net::transport::routes::Route;
-use jetwake_router::{Connect, Connection, ConnectionId, Limits};
+use jetwake_router::{Connect, Connection, ConnectionId, Limits, Router, User};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Sleep, sleep, sleep_until, timeout};
 
 use crate::LOG;
+use crate::drain::{MAX_DRAIN, SHUTDOWN};
 use crate::guests::{Habit, IDLE, OverTcp, Seat};
-use crate::login::Evidence;
+use crate::login::{Evidence, Gate};
+use crate::secrets::Claim;
 use crate::shared::{Shared, State};
 
 const READ_BYTES: usize = 64 * 1024;
@@ -29,6 +31,9 @@ const SLOW_PAUSE: Duration = Duration::from_millis(10);
 /// Maximum time for which a closed connection is kept, so that its last output arrives. Closing a
 /// socket that has unread input would discard that output.
 pub(crate) const LINGER: Duration = Duration::from_millis(500);
+/// Maximum time that a login waits for its check. Then the connection is closed without an error, so
+/// that the client tries again.
+const MAX_CHECK: Duration = Duration::from_secs(10);
 
 thread_local! {
     static INPUT: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
@@ -40,11 +45,13 @@ pub(crate) struct Registered {
     id: ConnectionId,
     /// The details of a refusal, for the log.
     cause: OnceLock<String>,
+    /// The nkey whose signature has been verified.
+    signed: OnceLock<Box<str>>,
 }
 
 impl Registered {
     pub(crate) fn new(shared: Arc<Shared>, id: ConnectionId) -> Arc<Self> {
-        Arc::new(Self { shared, id, cause: OnceLock::new() })
+        Arc::new(Self { shared, id, cause: OnceLock::new(), signed: OnceLock::new() })
     }
 
     pub(crate) fn refuse(&self, reason: &'static str, cause: &str) {
@@ -58,27 +65,68 @@ impl Registered {
     }
 
     /// Checks the client's credentials, and tells the router the result.
-    async fn log_in(&self, mut connect: Connect, nonce: &str, evidence: Option<&Evidence>) {
-        let (Self { shared, id, .. }, none) = (self, Evidence::default());
-        let (gate, evidence) = (shared.gate(), evidence.unwrap_or(&none));
+    async fn log_in(self: &Arc<Self>, login: Login, evidence: Option<&Evidence>) {
+        let (Login { mut connect, nonce, current }, none) = (login, Evidence::default());
+        let (gate, evidence) = (self.shared.gate(), evidence.unwrap_or(&none));
         if let Some(reason) = gate.rejects(evidence) {
             return self.close(reason);
         }
         evidence.cookies.iter().for_each(|cookies| cookies.complete(&mut connect));
-        let proof = evidence.proof.as_ref();
-        match gate.of(evidence).check(&connect, nonce, proof, &shared.verified).await {
-            Ok(user) => {
-                if let (None, Some(proof)) = (&user, proof) {
-                    let _ = self.cause.set(proof.describe());
+        let (proof, verified) = (evidence.proof.as_ref(), &self.shared.verified);
+        let mut admitted = None;
+        if let Some((user, claim)) = gate.of(evidence).find(&connect, &nonce, proof) {
+            let key = claim.key();
+            let holds = match claim.check_quickly(verified, self.signed.get().map(|it| &**it)) {
+                Some(holds) => holds,
+                None if key.is_none() && current.as_ref() == Some(&*user) => {
+                    self.admit(Some(user));
+                    return self.check_later(claim, &gate);
                 }
-                shared.with(|state| state.router.admit(shared.now(), *id, user));
+                None => match timeout(MAX_CHECK, claim.check(verified)).await {
+                    Ok(holds) => holds,
+                    Err(_) => return self.close("Too Many Logins"),
+                },
+            };
+            if let Some(key) = key.filter(|_| holds) {
+                let _ = self.signed.set(key);
             }
-            Err(reason) => self.close(reason),
+            admitted = holds.then_some(user);
         }
+        if let (None, Some(proof)) = (&admitted, proof) {
+            let _ = self.cause.set(proof.describe());
+        }
+        self.admit(admitted);
+    }
+
+    /// Checks a changed hash while the client goes on with the rights that it had. A tool that writes the
+    /// configuration may salt the same password anew.
+    fn check_later(self: &Arc<Self>, claim: Claim, gate: &Arc<Gate>) {
+        let (this, gate, shared) =
+            (Arc::downgrade(self), Arc::downgrade(gate), Arc::clone(&self.shared));
+        tokio::spawn(async move {
+            // After a further reload, another check decides.
+            if !claim.check(&shared.verified).await
+                && gate.ptr_eq(&Arc::downgrade(&shared.gate()))
+                && let Some(this) = this.upgrade()
+            {
+                this.admit(None);
+            }
+        });
+    }
+
+    fn admit(&self, user: Option<Arc<User>>) {
+        self.shared.with(|state| state.router.admit(self.shared.now(), self.id, user));
     }
 
     pub(crate) fn close(&self, reason: &'static str) {
         self.shared.with(|state| state.router.close(self.id, reason));
+    }
+
+    fn write_deadline(&self) -> Duration {
+        let is_route =
+            |router: &mut Router| router.connection(self.id).is_some_and(|it| it.route().is_some());
+        let gate = self.shared.gate();
+        if self.shared.route(is_route) { gate.route_write_deadline } else { gate.write_deadline }
     }
 
     /// Takes output that counts as written at once.
@@ -118,7 +166,7 @@ impl Drop for Registered {
             "client disconnected: {reason}{cause} cid={cid} address={address} user={user:?}"
         );
         match reason {
-            "Client Closed" | "Server Shutdown" => tracing::debug!(target: LOG, "{text}"),
+            "Client Closed" | SHUTDOWN => tracing::debug!(target: LOG, "{text}"),
             _ if client.user().is_none() || !cause.is_empty() => {
                 self.shared.failed_logins.log(text)
             }
@@ -147,10 +195,18 @@ pub(crate) async fn serve_route(shared: Arc<Shared>, Route { name, stream, input
     Pump::new(&Registered::new(shared, id), stream).run(None).await;
 }
 
+/// The credentials of a client.
+struct Login {
+    connect: Connect,
+    nonce: String,
+    /// The user that it has been until a reload.
+    current: Option<User>,
+}
+
 /// The reason why a [`Pump`] stops polling.
 enum Interruption {
-    /// These credentials and this nonce need a check.
-    Login(Box<(Connect, String)>),
+    /// These credentials need a check.
+    Login(Box<Login>),
     /// The router has closed the connection.
     Closed,
     /// The connection would be better served by another thread.
@@ -277,11 +333,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Pump<S> {
     ) -> bool {
         match next {
             Ok(Interruption::Login(login)) => {
-                Box::pin(self.connection.log_in(login.0, &login.1, evidence)).await;
+                Box::pin(self.connection.log_in(*login, evidence)).await;
                 return true;
             }
             Ok(Interruption::Misplaced) => return true,
-            Ok(Interruption::Closed) => drop(Box::pin(timeout(LINGER, self.finish())).await),
+            Ok(Interruption::Closed) => drop(Box::pin(self.finish()).await),
             Err(error) if error.kind() == io::ErrorKind::TimedOut => {
                 self.connection.close("Slow Consumer (Write Deadline)");
             }
@@ -292,18 +348,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Pump<S> {
 
     /// Writes the last output, and waits for the other side to close.
     async fn finish(&mut self) -> io::Result<()> {
-        // The router no longer counts this connection's memory, so a backlog is not kept.
         let Registered { shared, id, .. } = &*self.connection;
         let pending =
             shared.with(|state| state.router.connection(*id).map_or(0, |it| it.pending()));
-        if pending.saturating_sub(self.written) > 16 * READ_BYTES {
+        let is_stop = self.connection.reason() == SHUTDOWN;
+        // The router no longer counts this connection's memory, so only a stop keeps a backlog.
+        if !is_stop && pending.saturating_sub(self.written) > 16 * READ_BYTES {
             return Ok(());
         }
-        self.output.push_back(self.connection.take_output().into());
-        for chunk in &self.output {
-            self.stream.write_all(chunk).await?;
-        }
-        shut_down(&mut self.stream).await
+        let (stream, mut chunks) = (&mut self.stream, std::mem::take(&mut self.output));
+        let write = async {
+            loop {
+                for chunk in &chunks {
+                    stream.write_all(chunk).await?;
+                }
+                chunks = shared.with(|state| state.router.take_chunks(*id));
+                if chunks.is_empty() {
+                    return io::Result::Ok(());
+                }
+            }
+        };
+        timeout(if is_stop { MAX_DRAIN } else { LINGER }, write).await??;
+        timeout(LINGER, shut_down(&mut self.stream)).await?
     }
 
     fn poll(&mut self, context: &mut Context<'_>, place: Place) -> Poll<io::Result<Interruption>> {
@@ -320,7 +386,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Pump<S> {
                 let Some(wants_input) = connection.map(|it| it.wants_input()) else {
                     return (Some(Interruption::Closed), false);
                 };
-                let login = router.take_login(*id).map(|it| (it.connect.clone(), it.nonce.clone()));
+                let login = router.take_login(*id).map(|it| Login {
+                    connect: it.connect.clone(),
+                    nonce: it.nonce.clone(),
+                    current: it.user().cloned(),
+                });
                 (login.map(|login| Interruption::Login(Box::new(login))), wants_input)
             });
             if let Some(interruption) = interruption {
@@ -362,7 +432,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Pump<S> {
                 ),
             };
             let Poll::Ready(length) = polled? else {
-                let start = || Box::pin(sleep(shared.gate().write_deadline));
+                let start = || Box::pin(sleep(self.connection.write_deadline()));
                 ready!(self.write_deadline.get_or_insert_with(start).as_mut().poll(context));
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             };

@@ -32,6 +32,7 @@ use tokio_rustls::rustls::{
 use tokio_rustls::server::TlsStream;
 use x509_parser::prelude::{X509Certificate, parse_x509_certificate};
 
+use crate::aside;
 use crate::config::ClientTls;
 use crate::config::access::TlsVersion;
 
@@ -254,17 +255,29 @@ impl Tls {
 
     /// Performs a handshake. An error is the cause of the refusal.
     pub(crate) async fn accept(
-        &self,
+        self: &Arc<Self>,
         stream: TcpStream,
         deadline: Instant,
     ) -> Result<(TlsStream<TcpStream>, Proof), String> {
         if self.settings.connection_rate_limit.is_some_and(|most| self.count() > most) {
             return Err("connection_rate_limit is exceeded".into());
         }
+        let this = Arc::clone(self);
         let handshake = async {
-            let result = timeout_at(deadline, self.acceptor.accept(stream))
-                .await
-                .map_err(|why| why.to_string())?;
+            // A client that is silent takes no turn.
+            let _ = stream.peek(&mut [0]).await;
+            aside::run(Box::pin(async move { this.shake_hands(stream).await })).await
+        };
+        let ended = timeout_at(deadline, handshake).await.map_err(|why| why.to_string())?;
+        ended.map_err(|why| why.to_string())?
+    }
+
+    async fn shake_hands(
+        &self,
+        stream: TcpStream,
+    ) -> Result<(TlsStream<TcpStream>, Proof), String> {
+        let handshake = async {
+            let result = self.acceptor.accept(stream).await;
             result.map_err(|why| explain(&why) + &REFUSED.with(Cell::take))
         };
         let stream = REFUSED.scope(Cell::default(), handshake).await?;
@@ -291,7 +304,8 @@ impl Tls {
 
     /// The reason to close a connection whose handshake has succeeded with earlier settings, if any.
     pub(crate) fn rejects(&self, proof: &Proof) -> Option<&'static str> {
-        if self.check_issuers(proof).is_err_and(|why| why == REVOKED) {
+        let is_suspect = self.authorities.as_ref().is_some_and(|it| it.may_revoke(&proof.chain));
+        if is_suspect && self.check_issuers(proof).is_err_and(|why| why == REVOKED) {
             return Some("TLS Certificate Revoked");
         }
         (!self.is_pinned(proof)).then_some("TLS Certificate Not Pinned")

@@ -4,6 +4,7 @@
 //! that holds each message whole: a browser sends any number of operations in one, and the router
 //! could neither count that memory nor pause the sender.
 
+mod cookies;
 pub(crate) mod frames;
 pub(crate) mod upgrade;
 

@@ -3,7 +3,7 @@
 use async_nats::ConnectOptions;
 use rustix::process::Signal;
 
-use crate::support::{assert_contains, certify, eventually, utf8};
+use crate::support::{Run, assert_contains, certify, eventually, jetwake, utf8};
 use crate::{REFUSED, Raw, Servers};
 
 #[tokio::test]
@@ -155,4 +155,86 @@ async fn tls_admits_only_clients_with_a_certificate() {
         crate::create_orders(&client, 1).await;
         servers.stop(0);
     }
+}
+
+/// Reloads with this configuration, and returns what the server has logged of that.
+async fn reload(servers: &Servers, text: &str) -> String {
+    let before = servers.log(0).len();
+    servers.configure(0, text);
+    servers.process(0).signal(Signal::HUP);
+    let has_ended = |log: &String| log.contains("Reloaded server") || log.contains("reload failed");
+    eventually("the reload", async || Some(servers.log(0).split_off(before)).filter(has_ended))
+        .await
+}
+
+#[tokio::test]
+async fn a_reload_takes_and_refuses_what_nats_servers_does() {
+    let mut servers = Servers::new();
+    let users = "accounts { A { jetstream: on, users: [{user: a}] }, S {}, T {} }\n";
+    let base = format!("{users}no_auth_user: a\nsystem_account: S\n");
+    servers.start(0, &base, &[]).await;
+    let pid_file = servers.path("pid");
+    for (text, expected) in [
+        (format!("{users}system_account: S"), "no_auth_user: a change needs a restart"),
+        (
+            format!("{users}no_auth_user: a\nsystem_account: T"),
+            "system_account: a change needs a restart",
+        ),
+        (
+            format!("{base}cluster {{ name: other }}"),
+            "cluster.name: this change takes effect at the next start",
+        ),
+        (
+            format!(
+                "{base}pid_file: {pid_file:?}\njetstream {{ limits {{ max_ack_pending: 7, batch {{ max_msgs: 2 }} }} }}"
+            ),
+            "Reloaded",
+        ),
+    ] {
+        assert_contains(reload(&servers, &text).await, expected);
+    }
+    let stream = crate::create_orders(&servers.client(0).await, 1).await;
+    let config = async_nats::jetstream::consumer::pull::Config::default();
+    assert_eq!(
+        stream.create_consumer(config).await.unwrap().cached_info().config.max_ack_pending,
+        7
+    );
+    assert!(pid_file.exists());
+    assert_contains(
+        reload(&servers, "accounts { A { users: [{user: b}] }, S {} }\nsystem_account: S").await,
+        "Reloaded",
+    );
+    assert!(!pid_file.exists());
+}
+
+#[tokio::test]
+async fn a_new_hash_keeps_the_clients_that_have_its_password_and_closes_the_others() {
+    let mut servers = Servers::new();
+    // The bcrypt hash of "U*U", from OpenBSD's test vectors.
+    let hash = "$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
+    let users = |a, b| {
+        format!(
+            "authorization {{ users: [{{user: a, password: '{a}'}}, {{user: b, password: '{b}'}}] }}"
+        )
+    };
+    servers.start(0, &users("U*U", "p"), &[]).await;
+    let mut kept = Raw::connect(&servers.address(0), r#""user":"a","pass":"U*U","#, "PING|").await;
+    let mut closed = Raw::connect(&servers.address(0), r#""user":"b","pass":"p","#, "PING|").await;
+    assert_eq!([kept.line().await, closed.line().await], ["PONG"; 2]);
+    reload(&servers, &users(hash, hash)).await;
+    assert_eq!(closed.line().await, REFUSED);
+    kept.send("PING|").await;
+    assert_eq!(kept.line().await, "PONG");
+}
+
+#[test]
+fn a_variable_with_only_a_line_end_is_no_empty_token() {
+    let servers = Servers::new();
+    servers.configure(0, "authorization { token: $TOKEN }");
+    let mut command =
+        jetwake(&["serve", "-t", "--in-memory", "-c", utf8(&servers.file(0, "conf"))]);
+    command
+        .envs([("TOKEN", "\n"), ("JETWAKE_NATS_DEFAULTS", "true")])
+        .run()
+        .fails(1, "TOKEN: found only white space");
 }

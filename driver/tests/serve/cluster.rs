@@ -3,13 +3,16 @@
 mod formation;
 mod threads;
 
+use std::time::Duration;
+
 use async_nats::jetstream;
 use futures_util::StreamExt;
 use rustix::process::Signal;
 use serde_json::Value;
+use tokio::time::timeout;
 
-use crate::support::{certify, ensure, eventually, utf8};
-use crate::{Servers, create_orders};
+use crate::support::{Run, certify, ensure, eventually, jetwake, utf8};
+use crate::{Raw, Servers, create_orders};
 
 async fn start(servers: &mut Servers, index: usize) {
     start_with(servers, index, "lame_duck_grace_period: 0.2").await;
@@ -103,6 +106,74 @@ async fn a_client_of_one_server_survives_its_kill_and_a_lame_duck() {
     for probe in ["js-enabled-only", "js-server-only"] {
         assert_eq!(servers.get(0, &format!("/healthz?{probe}=true")).await.0, 200);
     }
+}
+
+#[tokio::test]
+async fn a_stop_delivers_the_flushed_messages_to_a_slow_client_and_a_paused_server() {
+    const COUNT: usize = 100;
+    let mut servers = Servers::new();
+    certify(&servers.path("certs"), "n0 n1 n2").succeeds();
+    for index in 0..3 {
+        start(&mut servers, index).await;
+    }
+    let mut subscribers = Vec::new();
+    for index in 0..2 {
+        subscribers.push(Raw::connect(&servers.address(index), "", "SUB a 1|PING|").await);
+        assert_eq!(subscribers[index].line().await, "PONG");
+    }
+    // The interest in `a` arrives before that in the probe.
+    let (publisher, responder) = (servers.client(0).await, servers.client(1).await);
+    let mut probes = responder.subscribe("probe").await.unwrap();
+    let has_arrived = async || {
+        publisher.publish("probe", "".into()).await.unwrap();
+        timeout(Duration::from_millis(100), probes.next()).await
+    };
+    eventually("the route", has_arrived).await;
+    servers.process(1).signal(Signal::STOP);
+    let publish = format!("PUB a 60000|{}|", "x".repeat(60_000)).repeat(COUNT);
+    assert_eq!(
+        Raw::connect(&servers.address(0), "", &(publish + "PING|")).await.line().await,
+        "PONG"
+    );
+    servers.process(0).signal(Signal::TERM);
+    servers.logs(0, "stopped:").await;
+    servers.process(1).signal(Signal::CONT);
+    for mut subscriber in subscribers {
+        for _ in 0..COUNT {
+            assert_eq!(subscriber.line().await, "MSG a 1 60000");
+            assert_eq!(subscriber.line().await.len(), 60_000);
+        }
+    }
+    assert_eq!(servers.process_mut(0).exit_code(), Some(0));
+}
+
+#[tokio::test]
+async fn a_cluster_without_an_operator_logs_a_command_that_reaches_its_rescue() {
+    let mut servers = Servers::new();
+    certify(&servers.path("certs"), "n0 n1 n2").succeeds();
+    for index in 0..3 {
+        start_with(&mut servers, index, "cluster { name: C }\nauthorization { token: t }").await;
+    }
+    eventually("a healthy server", async || servers.get(0, "/healthz").await.0 == 200).await;
+    let log = servers.log(0).replace('"', "");
+    let (command, _) = log.split_once("`jetwake ").unwrap().1.split_once('`').unwrap();
+    jetwake(&Vec::from_iter(command.split(' '))).run().succeeds();
+}
+
+#[tokio::test]
+async fn a_route_ends_after_the_silence_that_the_ping_settings_allow() {
+    let mut servers = Servers::new();
+    certify(&servers.path("certs"), "n0 n1 n2").succeeds();
+    for (index, conf) in
+        ["cluster { ping_interval: 1s, ping_max: 1 }", "", ""].into_iter().enumerate()
+    {
+        start_with(&mut servers, index, conf).await;
+    }
+    let routes = async |index| servers.get(index, "/routez").await.1["num_routes"].as_u64();
+    eventually("all routes", async || [routes(0).await, routes(1).await] == [Some(2); 2]).await;
+    servers.process(2).signal(Signal::STOP);
+    servers.logs(0, "Stale Connection").await;
+    assert_eq!(routes(1).await, Some(2));
 }
 
 #[tokio::test]

@@ -164,6 +164,27 @@ async fn a_certificate_names_its_user_as_in_nats_server() {
 }
 
 #[tokio::test]
+async fn a_certificate_alone_makes_no_operator_and_no_mapped_user() {
+    let (mut servers, files) = certified();
+    servers.start(0, &format!("tls {{ {files}, verify: true }}"), &[]).await;
+    let fields = r#""headers":true,"no_responders":true,"#;
+    let mut stream = Client::named(&servers, "CN=app").connect(&servers, fields).unwrap();
+    for subject in
+        ["$SYS.REQ.SERVER.PING.RELOAD", "$SYS.REQ.SERVER.PING.KICK", "$JS.API.SERVER.REMOVE"]
+    {
+        write!(stream, "SUB r 1\r\nPUB {subject} r 0\r\n\r\n").unwrap();
+        let response = [(); 5].map(|()| line(&mut stream).unwrap());
+        assert_eq!(response[1], "NATS/1.0 503", "{subject}");
+    }
+    servers.stop(0);
+    let conf = format!(
+        "tls {{ {files}, verify_and_map: true }}\naccounts {{ SYS {{}} }}\nsystem_account: SYS"
+    );
+    servers.start(0, &conf, &[]).await;
+    assert_contains(Client::named(&servers, "CN=app").connect(&servers, "").unwrap_err(), REFUSED);
+}
+
+#[tokio::test]
 async fn a_certificate_in_the_ca_file_needs_no_issuer() {
     let (mut servers, _) = certified();
     let [listed, sibling] = ["CN=a", "CN=b"].map(|names| Client::named(&servers, names));

@@ -35,7 +35,7 @@ fn open(servers: &Servers) -> Client {
 impl<S: Read + Write> Client<S> {
     fn over(stream: S) -> Self {
         let request = tungstenite::ClientRequestBuilder::new("ws://localhost/".parse().unwrap());
-        let request = request.with_header("Cookie", "whom=x; who=web; word=\"p\"");
+        let request = request.with_header("Cookie", "whom=x; who =web; word=\"p\"; word=a\\b");
         let socket = tungstenite::client(request, stream).unwrap().0;
         let mut client = Self { socket, input: String::new(), info: Value::Null };
         client.read_info();
@@ -163,6 +163,10 @@ async fn frames_carry_a_stream_of_bytes_within_the_limits() {
         (endless("PUB a 2000000\r\n"), "Maximum Payload Violation (1009)"),
         (endless(&format!("PUB a 900000\r\n{}", "x".repeat(200_000))), "max_client_memory"),
         (b"\x82\x00".into(), "(1002)"),
+        (b"\x82\xff\x80\0\0\0\0\0\0\0mask".into(), "(1002)"),
+        (b"\x88\x81mask\0".into(), "(1002)"),
+        (b"\x88\x82\0\0\0\0\x03\xed".into(), "(1002)"),
+        (b"\x88\x83\0\0\0\0\x03\xe8\xff".into(), "(1002)"),
         (b"\xc2\x80mask".into(), "(1002)"),
         (b"\x80\x80mask".into(), "(1002)"),
         (b"\x83\x80mask".into(), "(1002)"),

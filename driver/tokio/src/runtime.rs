@@ -13,6 +13,7 @@ mod log;
 mod monitoring;
 mod peers;
 mod requests;
+mod stop;
 pub(crate) mod threads;
 mod throttle;
 
@@ -63,9 +64,6 @@ const MAX_STEP_PAUSE: Duration = Duration::from_micros(200);
 const MAX_IDLE_SLEEP: Duration = Duration::from_mins(1);
 /// Maximum time that a stopping node waits for its last messages to be sent.
 const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
-/// Maximum time that a stop waits for other servers to copy the streams in memory. Container runtimes
-/// kill a process after 10 s.
-const MAX_STOP_DELAY: Duration = Duration::from_secs(8);
 /// Interval of the log lines while a storage limit is reached.
 const STORAGE_LIMIT_INTERVAL: Duration = Duration::from_mins(1);
 /// The ID of the driver's own requests, whose responses are discarded.
@@ -314,8 +312,8 @@ impl<S: Storage> Runtime<S> {
         let mut events = Vec::with_capacity(MAX_DISK_EVENTS_PER_TURN);
         let mut backlogs = Vec::new();
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
-        let mut stop_at: Option<Instant> = None;
-        while stop_at.is_none_or(|at| Instant::now() < at && self.node.is_needed()) {
+        let mut stopping: Option<stop::Stop> = None;
+        while !stopping.as_mut().is_some_and(|it| it.advance(&mut self)) {
             if self.storage.has_ended() {
                 return Err(RuntimeError::Disk);
             }
@@ -328,6 +326,7 @@ impl<S: Storage> Runtime<S> {
             let is_stepping = next.is_some_and(|(_, why)| why == jetwake::node::Wake::Work)
                 && deadline < Some(MAX_STEP_PAUSE);
             let wake = Instant::now() + deadline.unwrap_or(MAX_IDLE_SLEEP).min(MAX_IDLE_SLEEP);
+            let wake = stopping.as_ref().map_or(wake, |it| it.deadline.min(wake));
             // Setting a timer costs system calls, and one that fires early only costs an empty turn.
             if timer.is_elapsed() || wake < timer.deadline() {
                 timer.as_mut().reset(wake);
@@ -339,14 +338,7 @@ impl<S: Storage> Runtime<S> {
             let (mut probe, mut has_waited) = (None, false);
             tokio::select! {
                 biased;
-                () = &mut stop, if stop_at.is_none() => {
-                    if !self.node.is_needed() {
-                        break;
-                    }
-                    stop_at = Some(Instant::now() + MAX_STOP_DELAY);
-                    let now = self.clock.now();
-                    self.handle(now, Event::LameDuck);
-                }
+                () = &mut stop, if stopping.is_none() => stopping = Some(stop::Stop::begin(&mut self)),
                 taken = disk.recv_many(&mut events, MAX_DISK_EVENTS_PER_TURN) => {
                     if taken == 0 {
                         return Err(RuntimeError::Disk);

@@ -145,8 +145,11 @@ impl Session {
                 #[cfg(feature = "nats")]
                 Connection::Nats { client, subject } => {
                     let response = client.request(subject.clone(), payload).await;
-                    let hint =
-                        || format!("{subject} failed; it needs a user of the system account");
+                    let hint = || {
+                        format!(
+                            "{subject} failed; it needs a user of the system account, or use --node"
+                        )
+                    };
                     serde_json::from_slice::<Value>(&response.with_context(hint)?.payload)?
                 }
             })

@@ -394,12 +394,18 @@ impl Drop for RunFile {
     }
 }
 
-/// Writes the files and log lines that scripts wait for.
-fn announce(
+/// The files that tell scripts of the server. Dropping one removes it.
+type RunFiles = [Option<RunFile>; 2];
+
+/// Writes the files that a configuration names and that are not among the `current` ones, and
+/// removes the others of those. After an error, the `current` ones are unchanged.
+fn write_run_files(
     server: &Server,
     config: &Config,
-    program: &str,
-) -> anyhow::Result<[Option<RunFile>; 2]> {
+    arguments: &ServeArguments,
+    current: &mut RunFiles,
+) -> anyhow::Result<()> {
+    let program = if arguments.as_nats_server { "nats-server" } else { "jetwake" };
     let pid = std::process::id();
     let monitoring =
         Vec::from_iter(server.http_address().map(|address| format!("http://{address}")));
@@ -410,10 +416,19 @@ fn announce(
     let ports = ports.to_string();
     let ports_file =
         config.ports_file_dir.as_ref().map(|dir| dir.join(format!("{program}_{pid}.ports")));
-    let files = [
-        config.pid_file.clone().map(|path| RunFile::write(path, &pid.to_string())).transpose()?,
-        ports_file.map(|path| RunFile::write(path, &ports)).transpose()?,
-    ];
+    let wanted = [(config.pid_file.clone(), pid.to_string()), (ports_file, ports)];
+    let mut changes = Vec::new();
+    for (file, (path, text)) in current.iter_mut().zip(wanted) {
+        if file.as_ref().map(|it| &it.0) != path.as_ref() {
+            changes.push((file, path.map(|path| RunFile::write(path, &text)).transpose()?));
+        }
+    }
+    changes.into_iter().for_each(|(file, new)| *file = new);
+    Ok(())
+}
+
+/// Writes the log lines that scripts wait for.
+fn announce(server: &Server, config: &Config) {
     log::set_rotation(config);
     config.log_notes();
     match config.data_dir() {
@@ -425,12 +440,18 @@ fn announce(
     }
     tracing::info!("Listening for client connections on {}", server.address());
     tracing::info!("Server is ready");
-    Ok(files)
 }
 
 /// Applies the whole configuration, or nothing of it.
-fn try_reload(server: &Server, arguments: &ServeArguments) -> Result<(), Failure> {
-    let config = arguments.load()?;
+fn try_reload(
+    server: &Server,
+    arguments: &ServeArguments,
+    files: &mut RunFiles,
+) -> Result<(), Failure> {
+    let mut config = arguments.load()?;
+    for name in server.postpone(&mut config) {
+        config.warn(format!("{name}: this change takes effect at the next start"));
+    }
     let fixed = server.needing_restart(&config)?;
     if !fixed.is_empty() {
         return Err(Failure::Usage(format!(
@@ -440,6 +461,10 @@ fn try_reload(server: &Server, arguments: &ServeArguments) -> Result<(), Failure
     }
     let file = config.log_file.as_deref().map(LogFile::open).transpose()?;
     server.reload(&config)?;
+    // As in nats-server, a file that cannot be written does not undo the reload.
+    if let Err(why) = write_run_files(server, &config, arguments, files) {
+        config.warn(format!("{why:#}"));
+    }
     log::reconfigure(file, config.debug);
     log::set_rotation(&config);
     config.log_notes();

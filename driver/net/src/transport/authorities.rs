@@ -15,11 +15,13 @@ use x509_parser::prelude::{X509Certificate, X509Version, parse_x509_certificate}
 use super::expiry::{Expiry, not_after};
 use super::identity::parse;
 use super::pem;
+use super::policies::has_required_policy;
 use super::revocations::Revocations;
 use super::tls::TlsError;
 
 /// The cause for a certificate that its CA has revoked.
 pub const REVOKED: &str = "the certificate is revoked";
+const NO_POLICY: &str = "an issuer requires an explicit policy, and the chain has none in common";
 /// The remedy for a certificate with an unsupported algorithm.
 pub const KEYS: &str = "keys must be RSA with 2,048 bits or more, P-256, P-384 or Ed25519, and ECDSA must not use SHA-512";
 
@@ -58,6 +60,12 @@ impl Authorities {
             && parse(own).is_ok_and(|it| fault(&it, None, purpose, now).is_ok())
     }
 
+    /// Whether [`check`](Self::check) might find a chain revoked. This verifies no signature in the usual case.
+    pub fn may_revoke(&self, chain: &[CertificateDer<'_>]) -> bool {
+        !self.revoked.is_empty()
+            && chain.iter().chain(&self.certificates).any(|it| self.revoked.contains(it))
+    }
+
     /// Checks a certificate, which its intermediates follow.
     ///
     /// # Errors
@@ -87,9 +95,19 @@ impl Authorities {
             let stands = |der: &[u8]| !self.revoked.contains(der) || note(Err(REVOKED.into()));
             let issues =
                 |der: &[u8], below| stands(der) && note(check_issuer(der, below, purpose, now));
+            let mut below_root: Vec<_> =
+                path.intermediate_certificates().map(|it| it.der()).collect();
+            below_root.reverse();
+            let parsed = below_root
+                .iter()
+                .map(|it| &it[..])
+                .chain([&own[..]])
+                .filter_map(|der| parse_x509_certificate(der).ok());
+            let parsed: Vec<_> = parsed.map(|(_, certificate)| certificate).collect();
             // A self-signed certificate that is itself in the file need not be a CA.
             let holds = stands(own)
                 && path.intermediate_certificates().all(|it| issues(&it.der(), 0))
+                && (has_required_policy(&parsed) || note(Err(NO_POLICY.into())))
                 && roots.any(|(root, _)| *root == own || issues(root, below));
             holds.then_some(()).ok_or(webpki::Error::UnknownIssuer)
         };
@@ -183,8 +201,8 @@ fn fault(
 mod tests {
     use rcgen::{
         BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer,
-        DnType, ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose,
-        RevokedCertParams, date_time_ymd,
+        CustomExtension, DnType, ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyPair,
+        KeyUsagePurpose, RevokedCertParams, date_time_ymd,
     };
 
     use super::*;
@@ -193,14 +211,20 @@ mod tests {
 
     /// Checks a chain of a root, an intermediate and a client, after a change to one of them.
     fn check(changed: usize, change: Change) -> Result<(), String> {
+        check_levels(|level, params| {
+            if level == changed {
+                change(params);
+            }
+        })
+    }
+
+    fn check_levels(change: impl Fn(usize, &mut CertificateParams)) -> Result<(), String> {
         let [root, middle, own] = [0, 1, 2].map(|level| {
             let mut params = CertificateParams::default();
             params.distinguished_name.push(DnType::CommonName, level.to_string());
             params.is_ca =
                 if level < 2 { IsCa::Ca(BasicConstraints::Unconstrained) } else { IsCa::NoCa };
-            if level == changed {
-                change(&mut params);
-            }
+            change(level, &mut params);
             params
         });
         let key = || KeyPair::generate().unwrap();
@@ -284,10 +308,42 @@ mod tests {
         }
     }
 
+    fn requires_policy() -> CustomExtension {
+        CustomExtension::from_oid_content(&[2, 5, 29, 36], vec![0x30, 3, 0x80, 1, 0])
+    }
+
+    /// The policies 1.2.N for each of these numbers; zero stands for any policy.
+    fn policies(numbers: &[u8]) -> CustomExtension {
+        let one = |number: &u8| match number {
+            0 => vec![0x30, 6, 6, 4, 0x55, 0x1d, 0x20, 0],
+            _ => vec![0x30, 4, 6, 2, 0x2a, *number],
+        };
+        let all: Vec<u8> = numbers.iter().flat_map(one).collect();
+        CustomExtension::from_oid_content(
+            &[2, 5, 29, 32],
+            [vec![0x30, all.len() as u8], all].concat(),
+        )
+    }
+
+    #[test]
+    fn a_required_policy_must_be_common_to_the_chain() {
+        let cases: [(&[u8], &[u8], bool); 4] =
+            [(&[1, 2], &[2], true), (&[0], &[2], true), (&[1], &[0], true), (&[1], &[2], false)];
+        for (of_issuer, own, is_valid) in cases {
+            let found = check_levels(|level, params| match level {
+                1 => params.custom_extensions = vec![requires_policy(), policies(of_issuer)],
+                2 => params.custom_extensions = vec![policies(own)],
+                _ => {}
+            });
+            assert_eq!(found.is_ok(), is_valid, "{of_issuer:?} {own:?}: {found:?}");
+        }
+    }
+
     #[test]
     fn every_issuer_must_be_valid_and_entitled() {
         assert_eq!(check(0, |_| {}), Ok(()));
-        let cases: [(usize, Change, &str); 9] = [
+        let cases: [(usize, Change, &str); 10] = [
+            (1, |it| it.custom_extensions = vec![requires_policy()], "explicit policy"),
             (0, |it| it.not_after = date_time_ymd(2020, 1, 1), "\"CN=0\" has expired"),
             (0, |it| it.not_before = date_time_ymd(4000, 1, 1), "is not valid yet"),
             (0, |it| it.is_ca = IsCa::NoCa, "is no certificate authority"),

@@ -27,6 +27,7 @@ mod outbox;
 mod peer_link;
 #[doc(hidden)]
 pub mod pem;
+mod policies;
 mod redact;
 mod reload;
 mod requester;

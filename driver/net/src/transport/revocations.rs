@@ -67,6 +67,10 @@ impl Revocations {
         Ok(this)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.serials.is_empty()
+    }
+
     /// Whether a certificate is revoked. The list of another CA with its issuer's name does not count.
     pub(super) fn contains(&self, der: &[u8]) -> bool {
         let Some(own) = parse(der) else { return !self.serials.is_empty() };

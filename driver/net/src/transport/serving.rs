@@ -26,6 +26,12 @@ pub trait LocalClients: std::fmt::Debug + Send + Sync {
     fn perform(&mut self, command: ClientCommand);
     /// See [`Transport::flush_clients`].
     fn flush(&mut self);
+    /// Keeps further requests from the node, which is about to stop.
+    fn withdraw(&mut self) {}
+    /// Whether the node has events that it has not taken.
+    fn has_events(&self) -> bool {
+        false
+    }
 }
 
 impl Transport {
@@ -33,6 +39,18 @@ impl Transport {
     #[doc(hidden)]
     pub fn serve_local(&mut self, clients: Box<dyn LocalClients>) {
         self.local = Some(clients);
+    }
+
+    /// See [`LocalClients::withdraw`].
+    #[doc(hidden)]
+    pub fn withdraw_from_local_clients(&mut self) {
+        self.local.iter_mut().for_each(|local| local.withdraw());
+    }
+
+    /// Whether the node serves a listener in this process, and has events to take or a backlog.
+    #[doc(hidden)]
+    pub fn has_local_requests(&self, has_backlog: impl FnOnce() -> bool) -> bool {
+        self.local.as_ref().is_some_and(|local| local.has_events() || has_backlog())
     }
 
     /// Connects to a NATS server as a client, so that its other clients can publish to streams and

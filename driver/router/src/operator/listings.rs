@@ -15,6 +15,7 @@ use crate::{Connection, ConnectionId, Router};
 
 /// The default and the maximum number of entries on a page.
 const PAGE: usize = 1024;
+const MAX_PAGE: usize = 65_536;
 /// Maximum memory, as `max_client_memory` counts it, of the subscriptions that `connz` lists. That
 /// is about 25,000 of them. Further clients have only their count.
 const MAX_LISTED: usize = 32 << 20;
@@ -37,7 +38,7 @@ impl Listing<'_> {
     }
 
     fn limit(&self) -> usize {
-        self.options.number("limit").map_or(PAGE, |limit| PAGE.min(limit as usize))
+        self.options.number("limit").map_or(PAGE, |limit| MAX_PAGE.min(limit as usize))
     }
 
     fn key(&self, subscription: &Subscription) -> &Key {

@@ -110,7 +110,7 @@ impl Router {
         }))
     }
 
-    pub(super) fn open_routes(&self) -> impl Iterator<Item = &Connection> {
+    pub(crate) fn open_routes(&self) -> impl Iterator<Item = &Connection> {
         self.routes.values().map(|id| &self.connections[id.0])
     }
 

@@ -2,7 +2,7 @@
 
 use jetwake_net::transport::tls::TlsFiles;
 
-use super::tls::tls;
+use super::tls::{timeout, tls};
 use super::values::Setting;
 use super::{Result, listen};
 use crate::config::{ClientTls, Config, Credentials, host_and_port};
@@ -34,10 +34,12 @@ pub(super) fn cluster(setting: &Setting<'_>, config: &mut Config) -> Result<()> 
     }
     block.set("advertise cluster_advertise", &mut cluster.advertise, Setting::text)?;
     cluster.authorization = block.get("authorization", authorization)?.flatten();
-    block.ignore(
-        "connect_retries connect_backoff pool_size accounts compression ping_interval ping_max \
-         write_deadline write_timeout",
-    );
+    block.set("ping_interval", &mut cluster.ping_interval, timeout)?;
+    block.set("write_deadline", &mut cluster.write_deadline, timeout)?;
+    block.set("ping_max", &mut cluster.ping_max, |it| {
+        Ok(it.number::<u32>()?.filter(|most| *most > 0))
+    })?;
+    block.ignore("connect_retries connect_backoff pool_size accounts compression write_timeout");
     block.finish()
 }
 

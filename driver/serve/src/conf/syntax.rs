@@ -8,7 +8,7 @@ use std::rc::Rc;
 use jetwake_net::text::read_file;
 
 use crate::error::ServeError;
-use crate::login::is_bcrypt;
+use crate::secrets::is_bcrypt;
 
 /// Maximum nesting of blocks, lists and includes.
 const MAX_DEPTH: usize = 32;
@@ -267,8 +267,10 @@ impl<'a> Parser<'a> {
             (Rc::clone(&self.path), self.line, self.depth, self.scopes.blocks.len());
         let mut parser =
             Parser { path, rest: text.trim_ascii(), line, depth, outer, scopes: self.scopes };
-        let kind = if parser.rest.is_empty() {
+        let kind = if text.is_empty() {
             Ok(Kind::Text("".into()))
+        } else if parser.rest.is_empty() {
+            Err(parser.error("found only white space"))
         } else {
             parser.value().map(|it| it.kind)
         };

@@ -5,6 +5,7 @@ mod url;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use jetwake::node::formation::Route;
 use jetwake_net::transport::discovery::{Routing, own_address};
@@ -18,6 +19,8 @@ use crate::error::ServeError;
 
 /// Maximum routes in a configuration.
 const MAX_ROUTES: usize = 256;
+/// The longest ping interval of a route, as in nats-server.
+const MAX_PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A server's place in a cluster. Without routes, the server runs alone and opens no port for them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,6 +49,13 @@ pub struct Cluster {
     pub login: Option<Credentials>,
     /// With nats-server's defaults, whether a server's certificate may lack the host of its route.
     pub insecure_hosts: bool,
+    /// The routes' own value of [`Limits::ping_interval`](jetwake_router::Limits::ping_interval). A route is closed
+    /// after `ping_max` + 1 intervals without input. An interval counts as 30 s at most.
+    pub ping_interval: Option<Duration>,
+    /// The routes' own value of [`Limits::ping_max`](jetwake_router::Limits::ping_max).
+    pub ping_max: Option<u32>,
+    /// The routes' own value of [`Config::write_deadline`].
+    pub write_deadline: Option<Duration>,
 }
 
 impl Cluster {
@@ -107,6 +117,13 @@ impl Config {
         if is_unnamed && self.is_clustered() && self.jetstream.is_none() {
             self.server_name = format!("jetwake-{:016x}", *NUMBER);
         }
+    }
+
+    /// The time without input after which a route is closed.
+    pub(crate) fn route_silence(&self) -> Duration {
+        let interval = self.cluster.ping_interval.unwrap_or(self.limits.ping_interval);
+        let pings = self.cluster.ping_max.unwrap_or(self.limits.ping_max);
+        interval.min(MAX_PING_INTERVAL) * pings.saturating_add(1)
     }
 
     /// This server's own entry among the routes.

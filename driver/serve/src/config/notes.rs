@@ -31,12 +31,50 @@ impl Config {
     /// Logs the settings that have no effect, and warns of each way in without credentials.
     pub fn log_notes(&self) {
         let warnings = self.open_doors().into_iter().chain(self.payload_warning());
-        for note in self.notes.iter().cloned().chain(warnings.map(Note::Warning)) {
+        let notes = self.notes.iter().cloned().chain(self.way_to_operate().map(Note::Info));
+        for note in notes.chain(warnings.map(Note::Warning)) {
             match note {
                 Note::Info(text) => tracing::info!(target: LOG, "{text}"),
                 Note::Warning(text) => tracing::warn!(target: LOG, "{text}"),
             }
         }
+    }
+
+    /// Names the way to a rescue, if no client may ask a cluster for one.
+    fn way_to_operate(&self) -> Option<String> {
+        let has_operator = self.logins.iter().any(|it| it.role != Role::Application)
+            || self.logins.is_empty() && !self.reserves_operations();
+        (self.is_clustered() && self.jetstream.is_some() && !has_operator).then(|| {
+            format!(
+                "no client may remove a server or rescue the cluster, because the system account has no user: \
+                 add `accounts {{ {:?} {{ users: [{{user: NAME, password: SECRET}}] }} }}` and reload, or run \
+                 `{}`",
+                self.system_account_name(),
+                self.rescue_command()
+            )
+        })
+    }
+
+    /// The command that reaches this server on its port for routes.
+    fn rescue_command(&self) -> String {
+        let cluster = &self.cluster;
+        let login =
+            if cluster.authorization.is_some() { "JETWAKE_ROUTE_LOGIN=USER:PASSWORD " } else { "" };
+        let defaults = if self.nats_defaults && cluster.tls.is_some() {
+            "JETWAKE_NATS_DEFAULTS=true "
+        } else {
+            ""
+        };
+        let address = self
+            .route_listen()
+            .map_or("HOST:PORT".into(), |it| it.replace("0.0.0.0:", "127.0.0.1:"));
+        let security = cluster.tls.as_ref().map_or("--insecure-plaintext".into(), |it| {
+            format!("--ca {:?} --certificate {:?} --key {:?}", it.ca, it.certificate, it.key)
+        });
+        let (name, cluster) = (&self.server_name, self.cluster_name());
+        format!(
+            "{login}{defaults}jetwake rescue --node {name}={address} --cluster {cluster} {security}"
+        )
     }
 
     fn open_doors(&self) -> Vec<String> {

@@ -12,6 +12,7 @@ use tungstenite::protocol::frame::coding::{Control, Data, OpCode};
 
 const MAX_HEADER: usize = 14;
 const MAX_CONTROL: u64 = 125;
+const MAX_LENGTH: u64 = u64::MAX >> 1;
 
 /// A frame whose payload is arriving.
 struct Current {
@@ -59,7 +60,7 @@ impl Decoder {
             *left -= length as u64;
             match self.current.take_if(|it| it.left == 0).map(|it| it.opcode) {
                 Some(OpCode::Control(Control::Ping)) => self.ping = Some(take(&mut self.held)),
-                Some(OpCode::Control(Control::Close)) => self.end = Some(Ok(())),
+                Some(OpCode::Control(Control::Close)) => self.end = Some(check_close(&self.held)),
                 Some(_) => self.held.clear(),
                 None => {}
             }
@@ -79,6 +80,9 @@ impl Decoder {
         let mask = mask.ok_or(ProtocolError::UnmaskedFrameFromClient)?;
         self.is_fragmented = match (opcode, self.is_fragmented) {
             _ if rsv1 || rsv2 || rsv3 => Err(ProtocolError::NonZeroReservedBits),
+            _ if left > MAX_LENGTH => {
+                return Err(std::io::Error::other("the top bit of a frame's length is set").into());
+            }
             (OpCode::Control(_), _) if !is_final => Err(ProtocolError::FragmentedControlFrame),
             (OpCode::Control(_), _) if left > MAX_CONTROL => Err(ProtocolError::ControlFrameTooBig),
             (OpCode::Control(_), is_fragmented) => Ok(is_fragmented),
@@ -89,6 +93,15 @@ impl Decoder {
         self.current = Some(Current { opcode, left, mask });
         Ok(used)
     }
+}
+
+/// Checks the payload of a close frame: nothing, or a status and then text (RFC 6455, section 7.4).
+fn check_close(payload: &[u8]) -> Result<(), String> {
+    let is_valid = payload.split_first_chunk().map_or(payload.is_empty(), |(status, text)| {
+        matches!(u16::from_be_bytes(*status), 1000..=1003 | 1007..=1014 | 3000..=4999)
+            && str::from_utf8(text).is_ok()
+    });
+    if is_valid { Ok(()) } else { Err("malformed close frame".into()) }
 }
 
 fn unmask(payload: &mut [u8], mask: &mut [u8; 4]) {

@@ -7,6 +7,7 @@ use tungstenite::handshake::machine::TryParse;
 use tungstenite::handshake::server::{Request, create_response, write_response};
 use tungstenite::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 
+use super::cookies;
 use crate::config::websocket::WebSocket;
 
 /// Maximum bytes of a request, with its cookies.
@@ -146,12 +147,11 @@ impl Upgrade {
         }
         response.headers_mut().extend(self.headers.clone());
         write_response(output, &response)?;
-        let cookies = Vec::from_iter(values("cookie")).join(";");
+        let lines = request.headers().get_all("cookie").into_iter();
+        let cookies: Vec<_> = lines.flat_map(|line| cookies::parse(line.as_bytes())).collect();
         let cookie = |name: &Option<String>| {
-            let value = cookies
-                .rsplit(';')
-                .find_map(|it| it.trim().strip_prefix(name.as_ref()?)?.strip_prefix('='));
-            value.map(|it| it.trim_matches('"').to_owned())
+            let (_, value) = cookies.iter().rfind(|(it, _)| Some(*it) == name.as_deref())?;
+            Some((*value).to_owned())
         };
         let WebSocket { user_cookie, pass_cookie, token_cookie, .. } = &self.settings;
         Ok(Cookies {

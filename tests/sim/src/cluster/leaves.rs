@@ -207,7 +207,11 @@ impl Cluster {
             Step::Connect { machine, .. } => {
                 server.connect(now, machine);
                 server.routers.iter_mut().for_each(|routers| routers.start(machine));
+                let can_hold = server.routers.is_some();
                 self.log(machine, None, |_| Kind::Reported("connects to the NATS server".into()));
+                if can_hold {
+                    self.deliver(machine, Event::Client(ClientEvent::CanHold));
+                }
                 self.deliver(
                     machine,
                     Event::Client(ClientEvent::Connected { max_payload: 1 << 20 }),

@@ -16,6 +16,8 @@ use super::server::Subscription;
 use crate::dice::Dice;
 use crate::network::Machine;
 
+const NEVER: Duration = Duration::from_hours(24);
+
 /// Bytes in flight on a route.
 #[derive(Debug)]
 pub(crate) struct Segment {
@@ -87,8 +89,10 @@ impl Routers {
     }
 
     pub(crate) fn start(&mut self, machine: Machine) {
-        self.routers
-            .insert(machine, Router::new(Identity::default(), Limits::default(), self.dice.bits()));
+        // The clients answer no pings, and the faults decide when a route ends.
+        let mut limits = Limits::default();
+        (limits.ping_interval, limits.route_silence) = (NEVER, NEVER);
+        self.routers.insert(machine, Router::new(Identity::default(), limits, self.dice.bits()));
     }
 
     /// Ends a machine's router, with its routes and its clients' connections.
@@ -213,6 +217,9 @@ impl Routers {
     pub(crate) fn flush(&mut self, now: Time) -> Vec<(Machine, ClientEvent)> {
         let mut events = Vec::new();
         for (&machine, router) in &mut self.routers {
+            if router.deadline().is_some_and(|due| due <= now) {
+                router.expire(now);
+            }
             events
                 .extend(std::iter::from_fn(|| router.node_event(0)).map(|event| (machine, event)));
             while let Some(id) = router.poll() {

@@ -9,15 +9,20 @@ use jetwake_serve::{Config, ServeError, Server};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{ServeArguments, announce, try_reload};
+use super::{RunFiles, ServeArguments, announce, try_reload, write_run_files};
 use crate::cli::node::stop_signal;
 use crate::cli::{Failure, block_on, log};
 
 const NO_FILES: &str = "there is nothing to reload: the server was started without --config";
 
 /// Reloads, and logs the outcome. `cause` names the signal or request.
-fn reload(server: &Server, arguments: &ServeArguments, cause: &str) -> Result<(), String> {
-    let why = match try_reload(server, arguments) {
+fn reload(
+    server: &Server,
+    arguments: &ServeArguments,
+    files: &mut RunFiles,
+    cause: &str,
+) -> Result<(), String> {
+    let why = match try_reload(server, arguments, files) {
         Ok(()) => {
             tracing::info!("Reloaded server configuration");
             return Ok(());
@@ -42,18 +47,16 @@ pub(in crate::cli) fn run(arguments: &ServeArguments, config: &Config) -> Result
         let has_files =
             arguments.config.is_some() || config.tls.is_some() || config.cluster.tls.is_some();
         let mut reloads = server.reload_requests();
-        let _files = announce(
-            &server,
-            config,
-            if arguments.as_nats_server { "nats-server" } else { "jetwake" },
-        )?;
+        let mut files = RunFiles::default();
+        write_run_files(&server, config, arguments, &mut files)?;
+        announce(&server, config);
         let failure: Option<ServeError> = loop {
             tokio::select! {
                 () = &mut stop => break None,
                 failure = server.failure() => break Some(failure),
-                _ = hangup.recv() => drop(reload(&server, arguments, "SIGHUP")),
+                _ = hangup.recv() => drop(reload(&server, arguments, &mut files, "SIGHUP")),
                 Some(outcome) = reloads.recv() => {
-                    let result = has_files.then(|| reload(&server, arguments, "RELOAD"));
+                    let result = has_files.then(|| reload(&server, arguments, &mut files, "RELOAD"));
                     drop(outcome.send(result.unwrap_or_else(|| Err(NO_FILES.into()))));
                 }
                 _ = reopen.recv() => log::reopen(),
