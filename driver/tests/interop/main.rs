@@ -40,6 +40,7 @@ mod faults;
 mod features;
 mod follow;
 mod gate;
+mod histories;
 mod hostile;
 mod import;
 mod lead;

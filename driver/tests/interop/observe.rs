@@ -60,6 +60,8 @@ async fn an_observer_agrees_with_the_servers(release: Release) {
     if release.effective() == Release::Older {
         stage.keys = &keys[1..];
     }
+    // The killed server may have led the meta group too, and an election drops updates.
+    stage.bed.leader(crate::bed::META).await;
     for replicas in [2, 3] {
         let mut config = orders();
         config["num_replicas"] = json!(replicas);

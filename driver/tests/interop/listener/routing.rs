@@ -1,4 +1,5 @@
-//! Draws subscriptions, queue groups, drains and publishes of restricted users on three servers.
+//! Draws subscriptions, queue groups, drains and publishes of restricted users on three servers,
+//! with pauses, orderly stops and waves of reconnects.
 //!
 //! Errors and plain subscriptions must agree. A queue message may reach any one member that the
 //! rules allow.
@@ -7,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jetwake::random::Random;
 use jetwake::subject::matches;
+use rustix::process::Signal;
 
 use super::{Client, Servers, System, pick, run};
 use crate::support::wait_for;
@@ -15,6 +17,8 @@ const SUBJECTS: [&str; 4] = ["a.x", "a.y", "a.x.z", "a.y.z"];
 const FILTERS: [&str; 7] = ["a.x", "a.y", "a.x.z", "a.*", "a.>", "a.*.z", "a.x.>"];
 const DENIALS: [&str; 8] = ["none", "none", "a.x", "a.*.z", "a.y.>", "a.x q", "a.* r", "a.*"];
 const ACCOUNTS: usize = 2;
+/// The routes that a queue message may take. Both other servers may return it.
+const HOPS: usize = 4;
 
 /// A connection. Its user has one denial for subscriptions, and one for publishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,6 +70,12 @@ enum Step {
     Publish(Who, &'static str),
     /// Publishes while a queue member on the first server leaves, and one on the second stays.
     Drain(Who, &'static str, [usize; 2]),
+    /// Publishes while the next server is paused.
+    Pause(Who, &'static str),
+    /// Publishes, and at once stops the publisher's server and starts it again.
+    Restart(Who, &'static str),
+    /// All clients of a server reconnect together.
+    Wave(usize),
 }
 
 fn draw(random: &mut Random) -> Vec<Step> {
@@ -78,10 +88,13 @@ fn draw(random: &mut Random) -> Vec<Step> {
     let step = |sid: usize| {
         let (who, subject) = (pick(random, &clients), pick(random, &SUBJECTS));
         let (filter, queue) = (pick(random, &FILTERS), pick(random, &["", "", "q", "q", "r"]));
-        match random.below(10) {
-            0..4 => Step::Subscribe(sid, Subscription { who, filter, queue }),
-            4..6 => Step::Unsubscribe(random.below(sid + 1), random.below(4)),
-            6 => Step::Drain(who, subject, [random.below(3), random.below(3)]),
+        match random.below(50) {
+            0..18 => Step::Subscribe(sid, Subscription { who, filter, queue }),
+            18..27 => Step::Unsubscribe(random.below(sid + 1), random.below(4)),
+            27..32 => Step::Drain(who, subject, [random.below(3), random.below(3)]),
+            32..34 => Step::Pause(who, subject),
+            34 => Step::Restart(who, subject),
+            35..37 => Step::Wave(who.server),
             _ => Step::Publish(who, subject),
         }
     };
@@ -111,7 +124,7 @@ struct Cluster {
 
 impl Cluster {
     fn start(system: System) -> Self {
-        let mut servers = Servers::new(system);
+        let servers = Servers::new(system);
         let account = |account| {
             let user = |hidden, forbidden| {
                 let name = Who { server: 0, account, hidden, forbidden }.user();
@@ -124,12 +137,9 @@ impl Cluster {
         };
         let accounts: String = (0..ACCOUNTS).map(account).collect();
         let addresses = [3, 4, 5].map(|port| servers.ports.address(port));
-        let (routes, flags) = match system {
-            System::Nats => (addresses.clone().map(|it| format!("nats://{it}")), &[][..]),
-            System::Jetwake => (
-                [0, 1, 2].map(|at| format!("n{at}={}", addresses[at])),
-                &["--insecure-plaintext"][..],
-            ),
+        let routes = match system {
+            System::Nats => addresses.clone().map(|it| format!("nats://{it}")),
+            System::Jetwake => [0, 1, 2].map(|at| format!("n{at}={}", addresses[at])),
         };
         for (at, listen) in addresses.iter().enumerate() {
             // With one route to each other server, none that is still being set up carries an account.
@@ -142,19 +152,51 @@ impl Cluster {
                 }
             );
             servers.configure(at, &format!("accounts {{\n{accounts}}}\ncluster {{ {cluster} }}\n"));
-            assert!(servers.start(at, flags, &[]));
         }
-        let mut markers: Vec<_> =
-            (0..3 * ACCOUNTS).map(|at| Who::free(at % 3, at / 3).connect(&servers)).collect();
+        let (markers, marks, clients, open, queues, outcome) = Default::default();
+        let mut cluster = Self { servers, markers, marks, clients, open, queues, outcome };
+        cluster.start_servers(0..3);
+        cluster
+    }
+
+    /// Starts servers, and waits for all routes.
+    fn start_servers(&mut self, stopped: impl IntoIterator<Item = usize>) {
+        let flags =
+            if self.servers.system == System::Nats { &[][..] } else { &["--insecure-plaintext"] };
+        stopped.into_iter().for_each(|at| assert!(self.servers.start(at, flags, &[])));
+        self.markers =
+            (0..3 * ACCOUNTS).map(|at| Who::free(at % 3, at / 3).connect(&self.servers)).collect();
         wait_for("all routes", || {
             let hears_all = |(at, it): (usize, &mut Client)| {
                 it.may(&format!("SUB mark 0|PUB mark 2|n{at}|"))
                     && BTreeSet::from_iter(&it.received).len() == 3
             };
-            markers.iter_mut().enumerate().map(hears_all).filter(|it| !it).count() == 0
+            self.markers.iter_mut().enumerate().map(hears_all).filter(|it| !it).count() == 0
         });
-        let (marks, clients, open, queues, outcome) = Default::default();
-        Self { servers, markers, marks, clients, open, queues, outcome }
+    }
+
+    /// Gives all clients of a server new connections, with the subscriptions that they have.
+    fn reconnect(&mut self, server: usize) {
+        for (who, client) in self.clients.iter_mut().filter(|(who, _)| who.server == server) {
+            // The server has ended the old subscriptions once it closes the connection.
+            client.may("");
+            let _ = client.stream.get_ref().shutdown(std::net::Shutdown::Write);
+            while client.read().is_some() {}
+            client.stream = who.connect(&self.servers).stream;
+        }
+        for (sid, it) in self.open.clone().into_iter().filter(|(_, it)| it.who.server == server) {
+            self.client(it.who).send(&format!("SUB {} {} {sid}|", it.filter, it.queue));
+        }
+        self.clients.values_mut().for_each(|client| assert!(client.may("")));
+        self.flush_routes(1);
+    }
+
+    fn restart(&mut self, server: usize) {
+        self.servers.process(server).signal(Signal::TERM);
+        self.servers.process_mut(server).exit_code();
+        std::fs::write(self.servers.file(server, "log"), "").unwrap();
+        self.start_servers([server]);
+        self.reconnect(server);
     }
 
     /// Sends a mark along every route, so many times. Earlier traffic arrives before it.
@@ -210,10 +252,7 @@ impl Cluster {
         if let Some((sid, it)) = leaver.and_then(|sid| self.open.remove_entry(&sid)) {
             self.client(it.who).send(&format!("UNSUB {sid}|"));
         }
-        let is_allowed = self.client(who).may(&text);
-        // Both other servers may return a queue message.
-        self.flush_routes(4);
-        is_allowed
+        self.client(who).may(&text)
     }
 
     fn play(&mut self, script: &[Step]) -> Outcome {
@@ -221,15 +260,37 @@ impl Cluster {
             let is_allowed = match *step {
                 Step::Subscribe(sid, it) => self.subscribe(sid, it),
                 Step::Unsubscribe(sid, after) => self.unsubscribe(sid, after),
-                Step::Publish(who, subject) => self.publish(at, who, subject, None),
+                Step::Publish(who, subject) => {
+                    let is_allowed = self.publish(at, who, subject, None);
+                    self.flush_routes(HOPS);
+                    is_allowed
+                }
                 Step::Drain(who, filter, servers) => {
                     let members = servers.map(|server| Who::free(server, who.account));
                     for (sid, who) in [100 + at, 200 + at].into_iter().zip(members) {
                         assert!(self.subscribe(sid, Subscription { who, filter, queue: "q" }));
                     }
                     let is_allowed = self.publish(at, who, filter, Some(100 + at));
+                    self.flush_routes(HOPS);
                     assert!(self.client(members[0]).may("") && self.unsubscribe(200 + at, 0));
                     is_allowed
+                }
+                Step::Pause(who, subject) => {
+                    let paused = (who.server + 1) % 3;
+                    self.servers.process(paused).signal(Signal::STOP);
+                    let is_allowed = self.publish(at, who, subject, None);
+                    self.servers.process(paused).signal(Signal::CONT);
+                    self.flush_routes(HOPS);
+                    is_allowed
+                }
+                Step::Restart(who, subject) => {
+                    let is_allowed = self.publish(at, who, subject, None);
+                    self.restart(who.server);
+                    is_allowed
+                }
+                Step::Wave(server) => {
+                    self.reconnect(server);
+                    true
                 }
             };
             self.outcome.exact.0.extend((!is_allowed).then_some(at));
