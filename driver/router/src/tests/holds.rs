@@ -83,6 +83,7 @@ fn a_publisher_stalls_while_holds_have_much_and_loses_nothing() {
         mesh.routers[0].receive(NOW, publisher.1, megabyte("a.x").as_bytes());
         sent += 1;
     }
+    assert!(mesh.node_messages(0).is_empty() && !is_read(&mesh));
     mesh.perform(0, &ClientCommand::Release("G".into()));
     assert_eq!((sent, mesh.node_messages(0).len(), is_read(&mesh)), (9, 9, true));
 }
