@@ -1,7 +1,7 @@
 //! A planned change of leader. The leader first has its clients' new requests held, then completes
 //! those that it has taken, and only then transfers the group.
 //!
-//! Invariant: a succession only delays a transfer, by [`MAX_DRAIN`] at most. Raft's safety does not
+//! Invariant: a succession only delays a transfer, by [`MAX_TOTAL`] at most. Raft's safety does not
 //! depend on it.
 
 use alloc::boxed::Box;
