@@ -6,7 +6,7 @@
 use super::facts::{Findings, Vacancy};
 use super::verdict::{Remedy, Verdict};
 use super::{Company, Facts, Incarnation, Kind, Phase};
-use crate::ids::PeerId;
+use crate::ids::{PeerId, Term};
 use crate::wire::control::recovery::{Condition, Replica};
 
 /// What a replica does after a census.
@@ -303,7 +303,7 @@ pub(crate) fn fate_of_removed(facts: &Facts<'_>, removed_in: Incarnation) -> Fat
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Founding {
     New,
-    /// This server has records of the group.
+    /// This server has records of the group, or has had some.
     ExistsOn(PeerId),
 }
 
@@ -312,7 +312,9 @@ pub(crate) fn found_group(facts: &Facts<'_>, found: &Findings<'_>) -> Option<Fou
     if !is_empty_founder(facts, found) {
         return None;
     }
-    if let Some((peer, _)) = found.replicas.iter().find(|(_, it)| it.has_records()) {
+    // A replica that has lost its records may still have the term of the leader that sent them.
+    let has_served = |it: &Replica| it.has_records() || it.has_lost() && it.term > Term::ZERO;
+    if let Some((peer, _)) = found.replicas.iter().find(|(_, it)| has_served(it)) {
         return Some(Founding::ExistsOn(*peer));
     }
     let have_responded = found.replicas.len() > facts.cluster.servers.len();

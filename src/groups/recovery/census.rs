@@ -380,7 +380,7 @@ impl Census {
         let found = self.findings(context.now, context.timers);
         match found_group(&self.facts(group, &context.pace.cluster), &found) {
             Some(Founding::ExistsOn(peer)) => {
-                let what = format!("empty, but {peer} has records of the group");
+                let what = format!("empty, but {peer} has had records of the group");
                 let damage = Damage { file: Impairment::EMPTY_DISK.into(), offset: None, what };
                 group.raft.fence(context, LostState::Records, damage);
             }
