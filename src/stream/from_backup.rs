@@ -3,6 +3,7 @@
 //! Its assignment has the final configuration, with a mark in the metadata. Its replicas run with
 //! one under which only the restore adds messages, and they stay as they are.
 
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -27,6 +28,11 @@ pub const RESTORE_PEERS: &str = "_jetwake.restore.peers";
 /// The metadata key of the last sequence that an interest stream keeps while no consumer's filter
 /// matches it. An import sets it for the consumers that nats-server had only in memory.
 pub const UNCLAIMED_THROUGH: &str = "_jetwake.unclaimed_through";
+/// The metadata key that lists the streams from whose backups this one descends, the latest last. A line
+/// has such a stream's identity and the last sequence of the backup. Clients cannot set it.
+pub(crate) const ANCESTORS: &str = "_jetwake.ancestors";
+/// Maximum lines of that list.
+const MAX_ANCESTORS: usize = 16;
 
 /// The metadata with which a backup carries the state that the stream's messages may no longer show.
 pub(crate) fn state_for_backup(
@@ -44,11 +50,30 @@ impl StreamConfig {
         self.metadata.get(UNCLAIMED_THROUGH)?.parse().ok().map(Sequence::new)
     }
 
-    /// Inherits that value: an application declares its stream before it creates its consumers.
-    pub(crate) fn keep_unclaimed(&mut self, before: &Self) {
-        if let Some(last) = before.metadata.get(UNCLAIMED_THROUGH) {
-            self.metadata.entry(UNCLAIMED_THROUGH.into()).or_insert_with(|| last.clone());
+    /// Inherits that value, and the ancestors. An application declares its stream without them.
+    pub(crate) fn inherit_metadata(&mut self, before: &Self) {
+        for key in [UNCLAIMED_THROUGH, ANCESTORS] {
+            if let Some(value) = before.metadata.get(key) {
+                self.metadata.entry(key.into()).or_insert_with(|| value.clone());
+            }
         }
+    }
+
+    /// The value of [`ANCESTORS`] for a backup of this stream that ends at `last`.
+    pub(crate) fn ancestors_and(&self, identity: &str, last: u64) -> String {
+        let own = format!("{identity} {last}");
+        let earlier = self.metadata.get(ANCESTORS).into_iter().flat_map(|it| it.lines());
+        let mut lines: Vec<&str> = earlier.chain([own.as_str()]).collect();
+        lines.drain(..lines.len().saturating_sub(MAX_ANCESTORS));
+        lines.join("\n")
+    }
+
+    /// The last sequence up to which this stream has the messages of the one with that identity.
+    pub(crate) fn shared_with(&self, identity: &str) -> Option<Sequence> {
+        let mut lines = self.metadata.get(ANCESTORS)?.lines().filter_map(|it| it.split_once(' '));
+        let (_, last) = lines.find(|(ancestor, _)| *ancestor == identity)?;
+        let lasts = lines.map(|(_, last)| last).chain([last]);
+        lasts.map(|last| Sequence::new(last.parse().unwrap_or(0))).min()
     }
 
     /// The id of the stream's restore, until that is complete.

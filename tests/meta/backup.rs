@@ -47,10 +47,14 @@ fn pull(servers: &mut Servers, consumer: &str, batch: usize) -> Vec<String> {
 }
 
 /// Requests a backup with further options, and returns the response.
-fn begin_backup(servers: &mut Servers, mut request: Value) -> Value {
+fn begin_backup(servers: &mut Servers, request: Value) -> Value {
+    begin_backup_of(servers, "S", request)
+}
+
+fn begin_backup_of(servers: &mut Servers, stream: &str, mut request: Value) -> Value {
     request["deliver_subject"] = "_BACKUP".into();
     servers.unlisten("_BACKUP", "");
-    let response = servers.js("STREAM.SNAPSHOT.S", &request.to_string());
+    let response = servers.js(&format!("STREAM.SNAPSHOT.{stream}"), &request.to_string());
     servers.listen("_BACKUP", "");
     response
 }
@@ -74,7 +78,11 @@ fn receive(servers: &mut Servers, mut between: impl FnMut(&mut Servers)) -> (Vec
 
 /// Returns the stream's configuration and archive.
 fn backup(servers: &mut Servers) -> (Value, Vec<u8>) {
-    let mut response = begin_backup(servers, json!({}));
+    backup_of(servers, "S")
+}
+
+fn backup_of(servers: &mut Servers, stream: &str) -> (Value, Vec<u8>) {
+    let mut response = begin_backup_of(servers, stream, json!({}));
     assert_eq!(response["error"], Value::Null);
     let (archive, status) = receive(servers, |_| {});
     assert_eq!(status, "NATS/1.0 204");
@@ -108,8 +116,8 @@ fn sequences(archive: &[u8]) -> Vec<u64> {
 
 /// Requests a restore, and returns the subject for its chunks.
 fn begin_restore(servers: &mut Servers, config: &Value) -> String {
-    let response =
-        ok(servers.js("STREAM.RESTORE.S", &json!({"config": config, "state": {}}).to_string()));
+    let call = format!("STREAM.RESTORE.{}", config["name"].as_str().unwrap_or("S"));
+    let response = ok(servers.js(&call, &json!({"config": config, "state": {}}).to_string()));
     response["deliver_subject"].as_str().expect("a subject").into()
 }
 
@@ -281,6 +289,40 @@ fn a_restored_mirror_or_source_resumes_and_republishes_only_new_messages() {
         let copied: Vec<_> =
             servers.received("copied.>").into_iter().map(|it| it.payload).collect();
         assert_eq!(copied, ["three"], "{field}");
+    }
+}
+
+#[test]
+fn a_source_copies_exactly_the_new_messages_of_a_restored_origin() {
+    // Whether the copy is restored too, and how often the origin is.
+    for (restores_copy, restores) in [(true, 1), (false, 1), (false, 2)] {
+        let mut servers = with_stream(json!({}));
+        servers.js_create(json!({"name": "COPY", "num_replicas": 3, "sources": [{"name": "S"}]}));
+        servers.js_publish("s.a", "one");
+        let mut saved = backup(&mut servers);
+        servers.js_publish("s.a", "after the backup");
+        servers.wait(2 * SECOND);
+        let copy = backup_of(&mut servers, "COPY");
+        if restores_copy {
+            ok(servers.js("STREAM.DELETE.COPY", "{}"));
+        }
+        for _ in 0..restores {
+            ok(servers.js("STREAM.DELETE.S", "{}"));
+            ok(restore(&mut servers, &saved.0, &saved.1));
+            ok(servers.js("STREAM.UPDATE.S", &config(json!({})).to_string()));
+            saved = backup(&mut servers);
+        }
+        assert_eq!(servers.js_publish("s.a", "new")["seq"], 2);
+        if restores_copy {
+            ok(restore(&mut servers, &copy.0, &copy.1));
+        }
+        servers.wait(5 * SECOND);
+        let payload = |entry| match entry {
+            BackupEntry::Message { parts: [.., payload], .. } => Some(payload),
+            _ => None,
+        };
+        let copied = entries(&backup_of(&mut servers, "COPY").1).into_iter().filter_map(payload);
+        assert_eq!(Vec::from_iter(copied), ["one", "after the backup", "new"], "{restores_copy}");
     }
 }
 

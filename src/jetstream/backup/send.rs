@@ -16,20 +16,21 @@ use super::{
     CLIENT_TIMEOUT, MAX_TRANSFERS, STALL_TIMEOUT, Transfers, Work, ack_subject, advise,
     new_transfer_id,
 };
+use crate::cluster::assignments::StreamKey;
 use crate::cluster::configs::is_reserved;
 use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::ids::{GroupId, LoadId, Sequence};
 use crate::internal::api_json::read_required;
-use crate::jetstream::link::Link;
-use crate::stream::{Fetched, Reader, Stream, state_for_backup};
+use crate::jetstream::link::{Link, identity};
+use crate::stream::{ANCESTORS, Fetched, Reader, Stream, state_for_backup};
 use crate::subject::is_valid_publish;
 use crate::time::{Duration, Time};
 use crate::wire::go_json::{self, Framing};
 use crate::wire::{
     ApiError, BackupWriter, ConsumerConfig, ConsumerState, GoTime, ResponseType, RetentionPolicy,
-    StreamConfig, StreamInfoState, null_as_default,
+    StreamAssignment, StreamConfig, StreamInfoState, StreamSource, null_as_default,
 };
 
 const DEFAULT_CHUNK: u64 = 128 << 10;
@@ -108,6 +109,17 @@ enum End {
 fn current_stream(groups: &Groups, id: GroupId) -> Option<&Stream> {
     let group = groups.group_at(id).filter(|group| !group.is_outside())?;
     group.stream().filter(|stream| stream.is_current())
+}
+
+/// The value of [`ANCESTORS`] for the backup of a stream, if it is a source of another one in its account.
+/// A restored stream has a new identity, at which that one would otherwise copy everything again.
+fn ancestors_for_backup(groups: &Groups, key: &StreamKey, last: u64) -> Option<String> {
+    let StreamAssignment { config, created, .. } = &groups.assignment(key)?.assignment;
+    let is_origin = |source: &StreamSource| source.name == key.name && source.external.is_none();
+    let mut streams = groups.assignments()?.streams().filter(|(it, _)| it.account == key.account);
+    (config.metadata.contains_key(ANCESTORS)
+        || streams.any(|(_, it)| it.assignment.config.sources.iter().any(is_origin)))
+    .then(|| config.ancestors_and(&identity(*created), last))
 }
 
 impl Backup {
@@ -198,6 +210,9 @@ impl Backup {
         if let Some(stream) = current_stream(groups, self.group) {
             config.metadata.extend(state_for_backup(stream, groups.wall_time()));
         }
+        let ancestors =
+            ancestors_for_backup(groups, &link.stream_key(&self.stream), state.last_seq);
+        config.metadata.extend(ancestors.map(|it| (ANCESTORS.into(), it)));
         let r#type = ResponseType::StreamSnapshot;
         let response =
             go_json::to_bytes(Framing::Bare, &Response { r#type, config: &config, state });

@@ -195,13 +195,19 @@ impl Link {
     /// Records the origin's identity. A source starts over if the origin was recreated, and then
     /// this returns true. A mirror cannot, because it has used those sequences.
     pub(super) fn identify(&mut self, identity: &str) -> bool {
+        self.identify_sharing(identity, Sequence::ZERO)
+    }
+
+    /// Like [`identify`](Self::identify), for an origin that has its predecessor's messages up to `shared`.
+    pub(super) fn identify_sharing(&mut self, identity: &str, shared: Sequence) -> bool {
         if self.identity == identity {
             return false;
         }
         let recreated = !self.is_mirror && !self.identity.is_empty() && !identity.is_empty();
         if recreated {
-            (self.received, self.committed) = (Sequence::ZERO, Sequence::ZERO);
-            self.proposed.iter_mut().for_each(|run| run.origin = Sequence::ZERO);
+            self.received = self.received.min(shared);
+            self.committed = self.committed.min(shared);
+            self.proposed.iter_mut().for_each(|run| run.origin = run.origin.min(shared));
         }
         self.identity = identity.into();
         self.push(Item::Identity(identity.into()));

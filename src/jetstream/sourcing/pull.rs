@@ -109,7 +109,9 @@ impl Sourcing {
             {
                 return;
             }
-            link.identify(&identity);
+            let origin = groups.assignment(&key).map(|it| &it.assignment.config);
+            let shared = origin.and_then(|it| it.shared_with(&link.identity));
+            link.identify_sharing(&identity, shared.unwrap_or_default());
             (pull.id, pull.server) = (0, None);
             self.due.insert(group);
         }

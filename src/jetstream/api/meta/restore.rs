@@ -22,7 +22,7 @@ use crate::jetstream::api::rules::consumer_request::Action;
 use crate::jetstream::api::rules::requests::Asked;
 use crate::random::Random;
 use crate::stream::{
-    RESTORE_CREATED, RESTORE_MARK, RESTORE_PEERS, RESTORE_POSITIONS, RESTORE_SCHEDULES,
+    ANCESTORS, RESTORE_CREATED, RESTORE_MARK, RESTORE_PEERS, RESTORE_POSITIONS, RESTORE_SCHEDULES,
 };
 use crate::wire::{ApiError, DiscardPolicy, GoTime, StreamAssignment, StreamChange, StreamConfig};
 
@@ -79,8 +79,8 @@ fn decide(
             if config.sealed && config.allow_msg_schedules | config.allow_msg_counter {
                 open.discard = DiscardPolicy::Old;
             }
-            let state =
-                [RESTORE_POSITIONS, RESTORE_SCHEDULES].map(|it| open.metadata.remove_entry(it));
+            let state = [RESTORE_POSITIONS, RESTORE_SCHEDULES, ANCESTORS]
+                .map(|it| open.metadata.remove_entry(it));
             let wanted = open.metadata.remove(RESTORE_PEERS).map(|peers| {
                 let members = asked.members.iter().copied();
                 Vec::from_iter(members.filter(|id| peers.contains(&id.to_string())))

@@ -99,7 +99,7 @@ pub fn create(
     let existing = grounds.foresight.stream(&request.key);
     if let Some(existing) = existing {
         keep_stream_level(&mut config, &existing.config);
-        config.keep_unclaimed(&existing.config);
+        config.inherit_metadata(&existing.config);
         if existing.unsupported.is_some() || existing.config != config {
             return Err(ApiError::STREAM_NAME_EXIST);
         }
@@ -201,7 +201,7 @@ pub fn update(
     stream_check::check(&mut config, request.pedantic)?;
     stream_check::check_schedules(&config)?;
     check_against_origins(&request.key, &mut config, request.pedantic, grounds.foresight)?;
-    config.keep_unclaimed(&existing.config);
+    config.inherit_metadata(&existing.config);
     stream_check::check_update(&existing.config, &mut config)?;
     if grounds.foresight.overlaps(&request.key, &config.subjects) {
         return Err(ApiError::STREAM_SUBJECT_OVERLAP);
