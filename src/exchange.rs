@@ -128,6 +128,7 @@ pub(crate) enum ToCoordinator {
     ServeClients(Vec<ConfiguredStream>),
     ServeAccounts(Box<Served>),
     Capacity(ServerOptions),
+    ClusterName(String),
     /// The servers that the driver has named, and the members of the shard's groups.
     ServersNamed(Vec<String>),
     /// See [`Contacts::news`].

@@ -99,6 +99,10 @@ impl Meta {
         self.config.most_replicated_assets = limits.max_ha_assets;
     }
 
+    pub(crate) fn rename_cluster(&mut self, name: String) {
+        self.config.cluster = name;
+    }
+
     pub(crate) fn quotas(&self) -> Option<&Quotas> {
         self.clients.as_ref().map(|clients| &clients.served.quotas)
     }

@@ -283,6 +283,11 @@ impl Coordinator {
                 self.report.hasten();
                 host.groups.pace.options.server.iter_mut().for_each(|own| own.clone_from(&server))
             }
+            ToCoordinator::ClusterName(name) => {
+                self.report.hasten();
+                host.groups.cluster.clone_from(&name);
+                host.with_meta(|it| it.rename_cluster(name));
+            }
             ToCoordinator::ServersNamed(names) => name_servers(host, names),
             ToCoordinator::Contacts(news) => {
                 return news.into_iter().for_each(|(peer, change)| match change {

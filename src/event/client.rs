@@ -113,4 +113,6 @@ pub enum ClientEvent {
     Held(String),
     /// Replaces these limits of the node's configuration. They apply to later requests.
     Limits(Box<ServerLimits>),
+    /// Replaces the name of the cluster, which responses show and placements refer to.
+    ClusterName(String),
 }

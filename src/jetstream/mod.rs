@@ -149,6 +149,10 @@ impl JetStream {
                 groups.memory.derive_limits(limits);
                 groups.tell(ToCoordinator::Limit(new));
             }
+            ClientEvent::ClusterName(name) => {
+                groups.cluster.clone_from(&name);
+                groups.tell(ToCoordinator::ClusterName(name));
+            }
             ClientEvent::Capacity(server) => {
                 groups.pace.options.server.iter_mut().for_each(|own| own.clone_from(&server));
                 groups.tell(ToCoordinator::Capacity(ServerOptions::clone(&server)));

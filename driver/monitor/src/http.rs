@@ -10,7 +10,7 @@ use rustix::process::{Resource, getrlimit};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -79,7 +79,7 @@ impl Response {
 struct Server {
     inspector: Inspector,
     /// Locked during a walk, so that a slow disk occupies one thread at most.
-    dir: Arc<Mutex<PathBuf>>,
+    dir: Arc<Mutex<watch::Receiver<PathBuf>>>,
     fsyncs: Fsyncs,
     dropped: Count,
     surveyor: Surveyor,
@@ -96,7 +96,7 @@ fn most_connections() -> usize {
 pub(crate) async fn serve(
     listener: TcpListener,
     inspector: Inspector,
-    dir: PathBuf,
+    dir: watch::Receiver<PathBuf>,
     fsyncs: Fsyncs,
 ) {
     let dir = Arc::new(Mutex::new(dir));
@@ -208,7 +208,11 @@ impl Server {
         let sample = self.inspector.sample(Purpose::Metrics).await?;
         let walk = async {
             let dir = Arc::clone(&self.dir).lock_owned().await;
-            tokio::task::spawn_blocking(move || jetwake_disk::usage(&dir)).await.ok()
+            let walk = move || {
+                let path = dir.borrow().clone();
+                jetwake_disk::usage(&path)
+            };
+            tokio::task::spawn_blocking(walk).await.ok()
         };
         // The other metrics matter most when the disk hangs.
         let disk = timeout(PROBE_TIMEOUT, walk).await.ok().flatten();
@@ -259,7 +263,7 @@ mod tests {
         tokio::spawn(serve(
             listener,
             Inspector::new(sender, About::default()),
-            PathBuf::new(),
+            watch::channel(PathBuf::new()).1,
             Fsyncs::default(),
         ));
         (address, probes)

@@ -85,7 +85,8 @@ pub(crate) async fn off_thread<T: Send + 'static>(
 /// A handle that inspects a running node from any thread.
 #[derive(Clone)]
 pub struct Inspector {
-    probes: mpsc::Sender<Probe>,
+    /// The way to the current node.
+    pub(crate) probes: watch::Sender<mpsc::Sender<Probe>>,
     pace: Arc<Pace>,
     about: watch::Sender<Arc<About>>,
     /// The address of the HTTP server.
@@ -99,7 +100,7 @@ impl Inspector {
     pub(crate) fn new(probes: mpsc::Sender<Probe>, about: About) -> Self {
         let (pace, about) = (Arc::new(Pace::new()), watch::Sender::new(Arc::new(about)));
         Self {
-            probes,
+            probes: watch::Sender::new(probes),
             pace,
             about,
             started: now(),
@@ -130,7 +131,7 @@ impl Inspector {
     /// Makes the node hand over its groups, take no new ones, and report that it is not ready.
     pub async fn lame_duck(&self) {
         // A stalled loop drops a probe that has timed out.
-        while self.ask(Purpose::LameDuck).await.is_err() && !self.probes.is_closed() {}
+        while self.ask(Purpose::LameDuck).await.is_err() && !self.probes.borrow().is_closed() {}
     }
 
     /// Produces a page of nats-server's monitoring, if there is one of this name. An error is the
@@ -262,9 +263,9 @@ impl Inspector {
     }
 
     pub(crate) async fn ask(&self, purpose: Purpose) -> Result<Sample, String> {
-        let (reply, sample) = oneshot::channel();
+        let ((reply, sample), probes) = (oneshot::channel(), self.probes.borrow().clone());
         let asked = async {
-            self.probes.send((purpose, reply)).await.ok()?;
+            probes.send((purpose, reply)).await.ok()?;
             sample.await.ok()
         };
         timeout(PROBE_TIMEOUT, asked).await.ok().flatten().ok_or_else(|| {

@@ -19,11 +19,11 @@ mod system;
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
 use jetwake_net::transport::TransportError;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::commits::Commits;
 pub use self::inspector::{About, Inspector, Pages};
@@ -45,6 +45,8 @@ pub struct Monitor {
     /// The statistics that the event loop keeps.
     pub commits: Commits,
     fsyncs: Fsyncs,
+    /// The data directory.
+    dir: watch::Sender<PathBuf>,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -57,9 +59,7 @@ impl Monitor {
     /// [`TransportError::Listen`].
     pub fn start(address: Option<&str>, dir: &Path, about: About) -> Result<Self, TransportError> {
         let (sender, probes) = mpsc::channel(http::MAX_CONNECTIONS);
-        let (inspector, (commits, fsyncs, stop, thread)) =
-            (Inspector::new(sender, about), Default::default());
-        let mut monitor = Self { inspector, address: None, probes, commits, fsyncs, stop, thread };
+        let mut monitor = Self::without_server(Inspector::new(sender, about), probes);
         if let Some(address) = address {
             let failed = |why| TransportError::Listen { address: address.to_owned(), why };
             let listener = TcpListener::bind(address).map_err(failed)?;
@@ -67,6 +67,23 @@ impl Monitor {
             monitor.serve(listener, bound, dir).map_err(failed)?;
         }
         Ok(monitor)
+    }
+
+    fn without_server(inspector: Inspector, probes: mpsc::Receiver<Probe>) -> Self {
+        let (address, commits, fsyncs, dir, stop, thread) = Default::default();
+        Self { inspector, address, probes, commits, fsyncs, dir, stop, thread }
+    }
+
+    /// Returns the monitor for a new node with the data directory `dir`. This one's HTTP server and
+    /// inspectors ask that node from now on, and outlive it.
+    #[must_use]
+    pub fn for_node(&self, dir: &Path) -> Self {
+        let (sender, probes) = mpsc::channel(http::MAX_CONNECTIONS);
+        self.inspector.probes.send_replace(sender);
+        self.dir.send_replace(dir.to_owned());
+        let mut monitor = Self::without_server(self.inspector(), probes);
+        monitor.fsyncs = self.fsyncs.clone();
+        monitor
     }
 
     /// The address of the HTTP server, if there is one.
@@ -91,7 +108,9 @@ impl Monitor {
     ) -> io::Result<()> {
         self.inspector.http.get_or_init(|| address);
         let (stop, stopped) = oneshot::channel();
-        let (dir, shared, inspector) = (dir.to_owned(), self.fsyncs.clone(), self.inspector());
+        self.dir.send_replace(dir.to_owned());
+        let (dir, shared, inspector) =
+            (self.dir.subscribe(), self.fsyncs.clone(), self.inspector());
         listener.set_nonblocking(true)?;
         let run = move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

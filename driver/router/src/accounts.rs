@@ -93,6 +93,12 @@ impl Accounts {
         self.served[known..].to_vec()
     }
 
+    /// Forgets the numbers under which a node has served the further accounts.
+    pub(crate) fn forget_numbers(&mut self) {
+        self.served.truncate(1);
+        self.all[1..].iter_mut().for_each(|it| (it.served_as, it.has_jetstream) = (None, false));
+    }
+
     fn add(&mut self, name: &str) -> u32 {
         *self.spaces.entry(name.into()).or_insert_with(|| {
             self.all.push(Account { name: name.into(), ..Account::default() });

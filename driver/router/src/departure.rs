@@ -11,7 +11,7 @@ use crate::Router;
 pub struct Departure<'a>(pub &'a mut Router);
 
 impl Departure<'_> {
-    /// Ends all subscriptions of the node for good, so that requests go to other servers.
+    /// Ends all subscriptions of this node for good, so that requests go to other servers.
     pub fn withdraw_node(self) {
         let router = self.0;
         router.is_node_withdrawn = true;
@@ -20,6 +20,24 @@ impl Departure<'_> {
             router.change_entry(id, |entry| entry.node = false);
         }
         router.sweep();
+    }
+
+    /// Drops the events and the accounts of a node that has ended, so that the router can go on without
+    /// one. [`Router::reconfigure`] then numbers the accounts anew.
+    pub fn forget_node(self) {
+        let router = self.0;
+        router.run_without_node();
+        Departure(router).withdraw_node();
+        for number in 0..router.node.len() as u32 {
+            router.node[number as usize].held_by.clear();
+            // Taking the events resumes the connections that they have stalled.
+            while router.node_event(number).is_some() {}
+        }
+        router.node.truncate(1);
+        router.busy_accounts.clear();
+        router.identity.accounts.clear();
+        router.accounts.forget_numbers();
+        router.memory.rooms.forget_grants();
     }
 
     /// Whether messages wait for the successor of a leader.

@@ -26,6 +26,7 @@
 
 mod access;
 mod accounts;
+mod arrival;
 mod barrier;
 mod client;
 mod congestion;
@@ -55,6 +56,7 @@ mod trace;
 use std::time::Duration;
 
 pub use access::{Permissions, Role, Rules, User};
+pub use arrival::Arrival;
 pub use barrier::Barrier;
 pub use client::Client;
 pub use connection::{Connection, ConnectionId, Traffic};

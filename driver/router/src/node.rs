@@ -69,7 +69,7 @@ impl NodeQueue {
         self.events.push_back((event, bytes + EVENT_OVERHEAD));
     }
 
-    fn push_interest(&mut self, Key { subject, queue, .. }: Key, present: bool) {
+    pub(crate) fn push_interest(&mut self, Key { subject, queue, .. }: Key, present: bool) {
         let bytes = subject.len() + queue.len();
         self.push(ClientEvent::Interest { subject, queue, present }, bytes);
     }

@@ -87,6 +87,10 @@ impl Rooms {
         }
     }
 
+    pub(crate) fn forget_grants(&mut self) {
+        self.accounts.values_mut().for_each(|account| account.grant = Grant::Unlimited);
+    }
+
     pub(crate) fn note_used(&mut self, space: Space) {
         self.accounts.entry(space).or_default().grant = Grant::Used;
         self.changed.insert(space);

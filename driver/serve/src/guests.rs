@@ -6,7 +6,7 @@
 
 use std::io;
 use std::os::fd::AsFd;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
@@ -82,40 +82,40 @@ impl Habit {
 
 /// The seats on the node's thread.
 pub(crate) struct Guests {
-    node: OnceLock<Handle>,
+    /// The node's thread, while it admits guests.
+    node: watch::Sender<Option<Handle>>,
     seats: Arc<Semaphore>,
-    is_closed: watch::Sender<bool>,
 }
 
 /// The right to run on the node's thread, which does not end while a seat exists.
 pub(crate) struct Seat {
     pub(crate) node: Handle,
     /// Changes when the guest must leave.
-    pub(crate) closing: watch::Receiver<bool>,
+    pub(crate) closing: watch::Receiver<Option<Handle>>,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Guests {
     pub(crate) fn new() -> Self {
         let seats = Arc::new(Semaphore::new(SEATS as usize));
-        Self { node: OnceLock::new(), seats, is_closed: watch::Sender::new(false) }
+        Self { node: watch::Sender::new(None), seats }
     }
 
     /// Offers seats on the current thread while it runs the node, and then waits until all are free.
     pub(crate) async fn admit_during<T>(&self, node: impl Future<Output = T>) -> T {
-        self.node.get_or_init(Handle::current);
+        self.node.send_replace(Some(Handle::current()));
         let result = node.await;
-        self.is_closed.send_replace(true);
-        if let Ok(all) = self.seats.acquire_many(SEATS).await {
-            all.forget();
-        }
+        self.node.send_replace(None);
+        let _all = self.seats.acquire_many(SEATS).await;
         result
     }
 
     pub(crate) fn take_seat(&self) -> Option<Seat> {
-        let node = self.node.get()?.clone();
+        // The borrow keeps the node's thread from closing until the seat is taken.
+        let current = self.node.borrow();
+        let node = current.clone()?;
         let permit = Arc::clone(&self.seats).try_acquire_owned().ok()?;
-        Some(Seat { node, closing: self.is_closed.subscribe(), _permit: permit })
+        Some(Seat { node, closing: self.node.subscribe(), _permit: permit })
     }
 }
 

@@ -72,32 +72,30 @@ impl Importer {
             }
             board.answer(request)
         };
-        shared.import.get_or_init(|| Box::new(answer));
+        shared.import.send_replace(Some(Arc::new(answer)));
         hold_clients(shared, self.import.is_some() || !self.serves);
+        if self.import.is_some() {
+            close_clients(shared);
+        }
     }
 
-    /// Imports, and then admits the clients or stops the server. Dropping the future ends the import.
-    pub(crate) async fn run(self, mut server: Server) -> Result<Server, ServeError> {
-        let Some(import) = self.import else { return Ok(server) };
+    /// Imports, and then admits the clients. Dropping the future ends the import.
+    pub(crate) async fn run(self, server: &mut Server) -> Result<(), ServeError> {
+        let Some(import) = self.import else { return Ok(()) };
         let (running, (done, result)) = (Arc::new(()), tokio::sync::oneshot::channel());
         let local = Local { shared: Arc::clone(&server.shared), running: Arc::downgrade(&running) };
         let thread = std::thread::Builder::new().name("import".into());
         thread
             .spawn(move || done.send(import.run(&local)))
             .map_err(ServeError::io("start a thread"))?;
-        let failure = tokio::select! {
-            failure = server.failure() => failure,
-            result = result => match result {
-                Ok(Ok(())) => {
-                    hold_clients(&server.shared, !self.serves);
-                    return Ok(server);
-                }
-                Ok(Err(error)) => error.into(),
-                Err(_) => ServeError::setting("import", "its thread ended"),
-            },
-        };
-        server.stop().await?;
-        Err(failure)
+        tokio::select! {
+            failure = server.failure() => return Err(failure),
+            result = result => {
+                result.map_err(|_| ServeError::setting("import", "its thread ended"))??;
+            }
+        }
+        hold_clients(&server.shared, !self.serves);
+        Ok(())
     }
 }
 

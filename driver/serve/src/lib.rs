@@ -19,6 +19,7 @@
 //! several with four cores or more. `docs/serve.md` is its manual.
 
 mod aside;
+mod backend;
 mod conf;
 mod config;
 mod drain;

@@ -32,6 +32,7 @@ const BEATS_PER_ACCOUNTS: u64 = 3;
 pub(crate) struct Monitoring {
     shared: Arc<Shared>,
     inspector: Inspector,
+    system_account: Option<String>,
 }
 
 impl Monitoring {
@@ -42,32 +43,33 @@ impl Monitoring {
         let (dir, for_pages) = (config.data_dir().unwrap_or_default(), Arc::clone(shared));
         let system_user = config.logins.iter().find(|login| login.role == Role::System);
         let system_account = system_user.map(|it| it.account.clone()).filter(|it| !it.is_empty());
-        let about = About {
+        let mut about = About {
             id: shared.with(|state| state.router.identity().id.clone()),
             name: config.server_name.clone(),
-            cluster: config.cluster_name().into(),
             host: config.host.clone(),
-            domain: config.domain.clone(),
             allows_any_origin: config.nats_defaults,
-            store_dir: dir.display().to_string(),
-            disabled: config.jetstream.is_none(),
             system_account: system_account.clone(),
             peers: Some(Arc::clone(shared) as _),
             pages: Some(Arc::new(move |name, options| page(&for_pages, name, options))),
             ..About::default()
         };
+        describe_backend(&mut about, config);
         let both = bind_monitor_on_both(config);
         let address = config.http.as_deref().filter(|_| both.is_none());
         let mut monitor = Monitor::start(address, &dir, about).map_err(StartError::from)?;
         if let Some((listener, address)) = both {
             monitor.serve(listener, address, &dir).map_err(ServeError::io("start the monitor"))?;
         }
-        let monitoring = Self { shared: Arc::clone(shared), inspector: monitor.inspector() };
-        let server = monitoring.inspector.describe_server();
-        shared
-            .route(|router| router.report_events(shared.now(), server, system_account.as_deref()));
+        let (shared, inspector) = (Arc::clone(shared), monitor.inspector());
+        let monitoring = Self { shared, inspector, system_account };
         monitoring.configure(config);
         Ok((monitor, monitoring))
+    }
+
+    /// Applies a configuration that turns JetStream on or off.
+    pub(crate) fn switch(&self, config: &Config) {
+        self.inspector.update(|about| describe_backend(about, config));
+        self.configure(config);
     }
 
     /// Applies the settings that a reload can change.
@@ -80,11 +82,13 @@ impl Monitoring {
             limits.max_bytes = it.max_bytes;
             (name.clone(), limits)
         });
-        self.shared.route(|router| router.set_tags(&tags));
         self.inspector.update(|about| {
             (about.tags, about.accounts) = (tags, accounts.collect());
             about.limits = config.jetstream.as_ref().map(limits).unwrap_or_default();
+            about.cluster = config.cluster_name().into();
         });
+        let (server, system) = (self.inspector.describe_server(), self.system_account.as_deref());
+        self.shared.route(|router| router.report_events(self.shared.now(), server, system));
     }
 
     /// Warns once the node is ready if the global account has streams here, but no user.
@@ -124,6 +128,11 @@ impl Monitoring {
             }
         }
     }
+}
+
+fn describe_backend(about: &mut About, config: &Config) {
+    (about.disabled, about.domain) = (config.jetstream.is_none(), config.domain.clone());
+    about.store_dir = config.data_dir().unwrap_or_default().display().to_string();
 }
 
 impl Peers for Shared {

@@ -33,6 +33,8 @@ pub(crate) fn describe(
         return Err(ServeError::setting("accounts", why));
     }
     identity.accounts_without_jetstream = without;
+    let has_cluster = config.is_clustered() || config.cluster.name.is_some();
+    identity.cluster = if has_cluster { config.cluster_name().into() } else { String::new() };
     identity.advertise = config.advertised(address.ip(), address.port());
     identity.checks_logins = !config.logins.is_empty() || maps_certificates(config);
     identity.reserves_operations = config.reserves_operations();
@@ -76,39 +78,32 @@ pub(crate) fn check_same_identities(old: &Config, new: &Config) -> Result<(), Se
     Err(new.refuse(changed, "a change needs a restart".into()))
 }
 
-/// See [`Server::postpone`](crate::Server::postpone).
-pub(crate) fn postpone(current: &Config, new: &mut Config) -> Vec<&'static str> {
-    let mut names = Vec::new();
-    if current.jetstream.is_some() != new.jetstream.is_some() {
-        new.jetstream.clone_from(&current.jetstream);
-        new.store_dir.clone_from(&current.store_dir);
-        new.encryption.clone_from(&current.encryption);
-        new.domain.clone_from(&current.domain);
-        new.node.clone_from(&current.node);
-        new.accounts.clone_from(&current.accounts);
-        names.push("jetstream");
-    }
-    if current.cluster_name() != new.cluster_name() {
-        new.cluster.name.clone_from(&current.cluster.name);
-        names.push("cluster.name");
-    }
-    names
-}
-
-/// The names of the changed settings that a running server cannot apply.
+/// The names of the changed settings that a running server cannot apply while it keeps its backend.
 pub(crate) fn needing_restart(old: &Config, new: &Config) -> Result<Vec<String>, ServeError> {
     let mut names = match (old.node_config()?, new.node_config()?) {
         (Some(before), Some(after)) if old.is_clustered() == new.is_clustered() => {
             fixed_part(before).needing_restart(&fixed_part(after))
         }
         (None, None) if old.is_clustered() == new.is_clustered() => {
-            let fixed = |it: &Config| (it.cluster.listen.clone(), it.cluster.tls.is_some());
-            Vec::from_iter(
-                (new.is_clustered() && fixed(old) != fixed(new)).then(|| "cluster".into()),
-            )
+            let has_moved = new.is_clustered() && old.cluster.listen != new.cluster.listen;
+            Vec::from_iter(has_moved.then(|| "cluster".into()))
         }
         _ => vec!["jetstream or cluster".into()],
     };
+    names.extend((old.domain != new.domain).then(|| "domain".into()));
+    names.extend(changes_of_process(old, new));
+    Ok(names)
+}
+
+/// The same for a configuration that turns JetStream on or off.
+pub(crate) fn preventing_switch(old: &Config, new: &Config) -> Vec<String> {
+    let listen = |it: &Config| it.is_clustered().then(|| it.cluster.listen.clone());
+    let cluster = (listen(old) != listen(new)).then(|| "cluster".into());
+    cluster.into_iter().chain(changes_of_process(old, new)).collect()
+}
+
+/// The names of the changed settings that hold for the life of a server.
+fn changes_of_process(old: &Config, new: &Config) -> impl Iterator<Item = String> + use<> {
     let websocket = |it: &Config| it.for_websocket().map(|it| (it.host, it.port));
     let differences = [
         ("server_name", old.server_name != new.server_name),
@@ -116,19 +111,16 @@ pub(crate) fn needing_restart(old: &Config, new: &Config) -> Result<Vec<String>,
         ("port", old.port != new.port),
         ("websocket.listen", websocket(old) != websocket(new)),
         ("http", old.http != new.http),
-        ("domain", old.domain != new.domain),
-        ("cluster.name", old.cluster_name() != new.cluster_name()),
         ("trace_file", old.trace_file != new.trace_file),
         ("threads", old.threads != new.threads),
         ("max_memory", old.max_memory != new.max_memory),
     ];
-    names
-        .extend(differences.iter().filter(|(_, differs)| *differs).map(|(name, _)| (*name).into()));
-    Ok(names)
+    differences.into_iter().filter(|(_, differs)| *differs).map(|(name, _)| name.into())
 }
 
-/// Clears the settings that [`node_events`] applies.
+/// Clears the settings that [`node_events`] and the transport apply.
 fn fixed_part(mut node: ServerConfig) -> ServerConfig {
+    (node.settings.cluster, node.settings.tls) = Default::default();
     let limits = &mut node.settings.limits;
     (limits.message, limits.batches, limits.node_batches) = Default::default();
     (limits.batch_messages, limits.batch_time) = Default::default();
@@ -178,6 +170,8 @@ pub(crate) fn node_events(
         new.jetstream.iter().map(|it| ClientEvent::Quotas(it.quotas(&new.accounts).into())),
     );
     events.extend(new.jetstream.iter().map(|it| server_limits(it, node)));
+    let is_renamed = old.cluster_name() != new.cluster_name();
+    events.extend(is_renamed.then(|| ClientEvent::ClusterName(new.cluster_name().into())));
     let differs = old.jetstream != new.jetstream || old.accounts.len() != new.accounts.len();
     let changed = differs.then(|| node.capacity()).flatten();
     events.extend(changed.map(|it| ClientEvent::Capacity(it.into())));

@@ -7,9 +7,9 @@ use jetwake_net::randomness;
 use jetwake_net::transport::discovery::Start;
 use jetwake_net::transport::routes::Routes;
 use jetwake_net::transport::tls::Security;
-use jetwake_net::transport::{Reloader, Transport, TransportSettings};
+use jetwake_net::transport::{Inbound, Reloader, Transport, TransportSettings};
 use jetwake_tokio::server::StartError;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::config::Config;
 use crate::error::ServeError;
@@ -22,12 +22,24 @@ pub(crate) fn security(config: &Config) -> Result<Security, StartError> {
 }
 
 impl RoutesOnly {
-    /// Runs the transport until `stop` completes.
+    /// Sends the outcome of the transport's start, and runs it until `stop` completes.
     pub(crate) async fn run(
         config: Config,
-        started: oneshot::Sender<(Self, Routes)>,
-        stop: impl Future<Output = ()>,
-    ) -> Result<(), ServeError> {
+        started: oneshot::Sender<Result<(Self, Routes), ServeError>>,
+        stop: oneshot::Receiver<()>,
+    ) {
+        let (transport, mut inbound) = match Self::start(&config).await {
+            Ok(parts) => parts,
+            Err(error) => return drop(started.send(Err(error))),
+        };
+        let _ = started.send(Ok((Self(transport.reloader()), transport.routes())));
+        tokio::select! {
+            _ = stop => {}
+            () = async { while inbound.recv().await.is_some() {} } => {}
+        }
+    }
+
+    async fn start(config: &Config) -> Result<(Transport, mpsc::Receiver<Inbound>), ServeError> {
         let (name, listen, seed) =
             (config.server_name.clone(), config.route_listen()?.clone(), randomness::draw());
         let own = Card {
@@ -39,26 +51,20 @@ impl RoutesOnly {
         // The server has no directory, so it learns its cluster again at each start.
         let store = Arc::new(|_: &_| Ok(()));
         let start = Start { formation: Formation::new(own), routing: config.routing()?, store };
-        let (cluster, security) = (config.cluster_name().into(), security(&config)?);
+        let (cluster, security) = (config.cluster_name().into(), security(config)?);
         let (peers, way, bounds) = Default::default();
         let mut settings =
             TransportSettings { name, cluster, listen, peers, way, security, bounds, seed };
         settings.bounds.clients = 0;
-        let (transport, mut inbound) =
-            Transport::start_with(settings, Some(start)).await.map_err(StartError::from)?;
-        let _ = started.send((Self(transport.reloader()), transport.routes()));
-        tokio::select! {
-            () = stop => {}
-            () = async { while inbound.recv().await.is_some() {} } => {}
-        }
-        Ok(())
+        Ok(Transport::start_with(settings, Some(start)).await.map_err(StartError::from)?)
     }
 
-    /// Applies a configuration, unless it would switch TLS on or off or leave the cluster.
-    pub(crate) fn reload(&self, started: &Config, config: &Config) -> Result<(), ServeError> {
-        if config.is_clustered() && started.cluster.tls.is_some() == config.cluster.tls.is_some() {
+    /// Applies a configuration, unless it would leave the cluster.
+    pub(crate) fn reload(&self, config: &Config) -> Result<(), ServeError> {
+        if config.is_clustered() {
             let (routing, security) = (config.routing()?, security(config)?);
             self.0.set_security(security);
+            self.0.set_cluster(config.cluster_name());
             self.0.set_routing(routing);
         }
         Ok(())

@@ -1,59 +1,58 @@
-//! Assembles a server: the router, a thread for the node, and a thread for the connections.
+//! Assembles a server: the router, its backend, and a thread for the connections.
+
+mod reloading;
 
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use data_encoding::BASE32_NOPAD;
 use jetwake_net::randomness;
-use jetwake_net::transport::Transport;
-use jetwake_net::transport::routes::Routes;
 use jetwake_router::{ConnectionId, Identity, Router};
-use jetwake_tokio::monitor::{Inspector, Monitor};
+use jetwake_tokio::monitor::Monitor;
 use jetwake_tokio::open_files;
-use jetwake_tokio::server::{Extension, Reloader};
-use jetwake_tokio::settings::ServerConfig;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::LOG;
+use crate::backend::{Backend, Reports};
 use crate::config::Config;
 use crate::drain::{SHUTDOWN, close_all, drain};
 use crate::error::ServeError;
 use crate::import::Importer;
-use crate::link::Link;
 use crate::listeners::{Addresses, Listeners, local_url};
 use crate::login::Gate;
 use crate::monitoring::Monitoring;
-use crate::reload::{
-    check_same_identities, check_stays_closed, enabled, needing_restart, node_events, postpone,
-};
-use crate::routes_only::RoutesOnly;
 use crate::shared::Shared;
-use crate::socket::serve_route;
 use crate::socket_threads::SocketThreads;
-
-/// Maximum time that a single server waits for its streams before it accepts clients.
-const READY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running server. Dropping it stops the server in the background.
 pub struct Server {
     pub(crate) shared: Arc<Shared>,
     addresses: Addresses,
+    /// The configuration with which the backend has started.
     started: Config,
     /// The configuration of the last reload.
     current: Mutex<Config>,
-    node: Option<(Reloader, Inspector)>,
-    routes_only: Option<RoutesOnly>,
+    backend: Backend,
     http: Option<SocketAddr>,
+    monitor: Arc<Monitor>,
     monitoring: Monitoring,
-    /// Dropping the sender stops the server.
+    /// The thread for connections.
+    connections: Handle,
     accepts: watch::Sender<bool>,
+    /// See [`Reports`]. The server itself does not keep `ended` open.
+    drain: mpsc::Sender<()>,
+    failed: mpsc::WeakSender<ServeError>,
     /// Gets the node's failure, if any. It closes when all threads have finished their work.
     ended: mpsc::Receiver<ServeError>,
 }
+
+/// A future whose tasks are compiled with this crate's optimizations. An `async fn` and its tasks are
+/// compiled in the crate that awaits it.
+type Compiled<'a, T> = Pin<Box<dyn Future<Output = Result<T, ServeError>> + Send + 'a>>;
 
 /// Runs a future on a new thread. The thread drops `guard` after everything that it has spawned.
 pub(crate) fn spawn<F: Future<Output = ()>>(
@@ -104,18 +103,14 @@ impl Server {
         Self::start_with(config, importer).await
     }
 
-    /// Boxes the future, so that the sockets' tasks are compiled with this crate's optimizations. An
-    /// `async fn` and its tasks are compiled in the crate that awaits it.
-    pub(crate) fn start_with(
-        config: Config,
-        importer: Importer,
-    ) -> Pin<Box<dyn Future<Output = Result<Self, ServeError>> + Send>> {
+    pub(crate) fn start_with(config: Config, importer: Importer) -> Compiled<'static, Self> {
         Box::pin(Self::assemble(config, importer))
     }
 
     async fn assemble(config: Config, importer: Importer) -> Result<Self, ServeError> {
         config.check_clients()?;
-        let (gate, node) = (Gate::new(&config)?, config.node_config()?);
+        let gate = Gate::new(&config)?;
+        config.node_config()?;
         let listeners = Listeners::bind(&config)?;
         let addresses = listeners.addresses;
         let mut identity = Identity::default();
@@ -123,84 +118,54 @@ impl Server {
         identity.id = format!("N{}", &BASE32_NOPAD.encode(&id)[..55]);
         (identity.name, identity.domain) = (config.server_name.clone(), config.domain.clone());
         (identity.host, identity.port) = (config.host.clone(), addresses.standard.port());
-        identity.cluster = if config.is_clustered() || config.cluster.name.is_some() {
-            config.cluster_name().into()
-        } else {
-            String::new()
-        };
-        identity.jetstream = node.is_some();
+        identity.jetstream = config.jetstream.is_some();
         let (identity, limits) = addresses.describe(&config, &gate, identity)?;
         if limits.max_connections < config.limits.max_connections {
             tracing::info!(target: LOG, "the limit on open files lowers max_connections to {}", limits.max_connections);
         }
         let mut router = Router::new(identity, limits, randomness::draw());
-        if node.is_none() {
-            router.run_without_node();
-        }
+        router.run_without_node();
         let shared = Arc::new(Shared::new(router, gate));
         importer.attach(&shared);
 
         let (monitor, monitoring) = Monitoring::start(&shared, &config)?;
-        let (inspector, http) = (monitor.inspector(), monitor.address());
-        let ((accepts, phases), (failed, ended)) = (watch::channel(true), mpsc::channel(1));
-        let (node_runs, node_ended) = oneshot::channel::<()>();
-        let (mut routes, mut handles, mut routes_only) = (None, None, None);
-        // Without a node, nothing else keeps the monitor's port open.
-        let mut idle_monitor = None;
-        if let Some(node) = node {
-            let domain = config.domain.clone();
-            let link =
-                Link::new(Arc::clone(&shared), config.cluster_name(), config.memory_budget()?);
-            let (in_memory, (started, start)) = (config.store_dir.is_none(), oneshot::channel());
-            let (stop, failure) = (stopped(phases.clone()), failed.clone());
-            let for_node = Arc::clone(&shared);
-            spawn("node", (failed.clone(), node_runs), move || async move {
-                let parts = NodeParts { config: node, link, monitor, in_memory, domain };
-                if let Err(error) = for_node.guests.admit_during(parts.run(started, stop)).await {
-                    let _ = failure.try_send(error);
-                }
-            })?;
-            let Ok((reloader, found)) = start.await else {
-                return Err(start_failure(failed, ended).await);
-            };
-            let limit = Instant::now() + READY_TIMEOUT;
-            while found.is_none() && !inspector.is_ready().await && Instant::now() < limit {
-                sleep(Duration::from_millis(1)).await;
-            }
-            (routes, handles) = (found, Some((reloader, inspector)));
-        } else {
-            idle_monitor = Some((monitor, node_runs));
-            if config.is_clustered() {
-                let ((started, start), failure) = (oneshot::channel(), failed.clone());
-                let run = RoutesOnly::run(config.clone(), started, stopped(phases.clone()));
-                spawn("peers", failed.clone(), move || async move {
-                    let _ = run.await.map_err(|error| failure.try_send(error).is_ok());
-                })?;
-                let Ok(parts) = start.await else { return Err(start_failure(failed, ended).await) };
-                (routes_only, routes) = Some(parts).unzip();
-            }
-        }
-        let (for_clients, node_ended) =
-            (Arc::clone(&shared), handles.is_some().then_some(node_ended));
-        let for_requests = monitoring.clone();
+        let ((accepts, accepting), monitor) = (watch::channel(true), Arc::new(monitor));
+        let ((failed, ended), (drain, drained)) = (mpsc::channel(1), mpsc::channel(1));
+        let reports = Reports { failed: failed.clone(), drain: drain.clone() };
+        let mut backend = Backend::start(&shared, &config, &monitor, reports).await?;
+        let (for_clients, for_requests) = (Arc::clone(&shared), monitoring.clone());
         let sockets = (listeners, SocketThreads::start(&failed)?);
-        spawn("clients", (failed, idle_monitor), move || {
-            run_clients(for_clients, phases, for_requests, sockets, routes, node_ended)
+        let connections = spawn("clients", (Arc::clone(&monitor), failed.clone()), move || {
+            run_clients(for_clients, accepting, for_requests, sockets, drained)
         })?;
-        let current = Mutex::new(config.clone());
-        let server = Self {
+        backend.open_routes(&shared, &connections);
+        if backend.node.is_some() {
+            connections.spawn(monitoring.check_global_account());
+        }
+        let mut server = Self {
             shared,
             addresses,
-            current,
+            current: Mutex::new(config.clone()),
             started: config,
-            node: handles,
-            routes_only,
-            http,
+            backend,
+            http: monitor.address(),
+            monitor,
             monitoring,
+            connections,
             accepts,
+            drain,
+            failed: failed.downgrade(),
             ended,
         };
-        importer.run(server).await
+        drop(failed);
+        match importer.run(&mut server).await {
+            Ok(()) => Ok(server),
+            Err(failure) => server.stop().await.and(Err(failure)),
+        }
+    }
+
+    fn current(&self) -> MutexGuard<'_, Config> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The address that the server listens on for clients.
@@ -224,83 +189,17 @@ impl Server {
         Some(local_url(if has_tls { "wss" } else { "ws" }, self.addresses.websocket?))
     }
 
-    /// The names of the settings that differ from those at the start, and that
-    /// [`reload`](Self::reload) cannot apply.
-    ///
-    /// # Errors
-    /// [`ServeError`] names an invalid setting.
-    pub fn needing_restart(&self, config: &Config) -> Result<Vec<String>, ServeError> {
-        needing_restart(&self.started, config)
-    }
-
-    /// Resets the changes that nats-server applies at a reload, and this server only at its next start.
-    /// Returns their names.
-    #[doc(hidden)]
-    pub fn postpone(&self, config: &mut Config) -> Vec<&'static str> {
-        postpone(&self.current.lock().unwrap_or_else(PoisonError::into_inner), config)
-    }
-
-    /// Applies new accounts, users, permissions, certificates, limits and peers. Clients that may no longer log
-    /// in are disconnected, and subscriptions that are no longer allowed end. Blocks while it reads
-    /// the certificates.
-    ///
-    /// Returns the names of the other settings that have changed, which need a restart.
-    ///
-    /// # Errors
-    /// [`ServeError`] names the setting or file. Nothing has changed. A server that requires credentials
-    /// stops doing so only if the same reload turns [`Config::insecure_no_auth`] on. As in nats-server,
-    /// [`Config::no_auth_user`] can only be removed together with its user, and the system account stays.
-    pub fn reload(&self, config: &Config) -> Result<Vec<String>, ServeError> {
-        let old = &self.started;
-        // The check for an open server must see the address that is in use.
-        Config { host: old.host.clone(), ..config.clone() }.check_clients()?;
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        check_stays_closed(&current, config)?;
-        check_same_identities(&current, config)?;
-        let pending = self.needing_restart(config)?;
-        let config = &self.addresses.reloadable(&current, config)?;
-        let gate = Gate::new(config)?;
-        let identity = self.shared.with(|state| state.router.identity().clone());
-        let (identity, limits) = self.addresses.describe(config, &gate, identity)?;
-        // Other servers may still publish to a removed account, so it keeps its limits.
-        let accounts =
-            current.accounts.clone().into_iter().chain(config.accounts.clone()).collect();
-        let next = Config { accounts, ..config.clone() };
-        let mut events = Vec::new();
-        self.routes_only.iter().try_for_each(|routes| routes.reload(old, config))?;
-        if let (Some((reloader, _)), Some(node)) = (&self.node, config.node_config()?) {
-            if old.is_clustered() == config.is_clustered() {
-                reloader.reload(&node)?;
-            }
-            events = node_events(&current, &next, &node, &identity);
-            events.push(enabled(config.account_names().0));
-        }
-        for name in next.accounts.keys().filter(|it| !config.accounts.contains_key(*it)) {
-            tracing::warn!(target: LOG, "account {name} has no JetStream any more: the mirrors, sources and schedules that this server leads for it wait");
-        }
-        *current = next;
-        self.monitoring.configure(config);
-        // The old users are freed after the router's lock.
-        let _replaced = self.shared.with(|state| {
-            state.settings.extend(events);
-            let replaced = self.shared.gate.send_replace(Arc::new(gate));
-            state.router.reconfigure(identity, limits);
-            replaced
-        });
-        Ok(pending)
-    }
-
     /// Moves the clients to other servers: stops accepting, hands over the leadership of its groups,
     /// and after the grace period disconnects the clients one by one. Returns when none is left.
     pub async fn lame_duck(&self) {
         self.accepts.send_replace(false);
-        if let Some((_, inspector)) = &self.node {
+        if let Some((_, inspector)) = &self.backend.node {
             inspector.lame_duck().await;
         }
         self.shared.with(|state| state.router.enter_lame_duck());
         self.shared.route(|router| router.report_server("LAMEDUCK"));
         let Config { lame_duck_grace_period: grace, lame_duck_duration: duration, .. } =
-            *self.current.lock().unwrap_or_else(PoisonError::into_inner);
+            *self.current();
         let disconnect = async {
             sleep(grace.min(duration)).await;
             let clients = client_ids(&self.shared);
@@ -320,8 +219,7 @@ impl Server {
 
     /// Waits until the server fails, for example because its disk does. Cancel safe.
     pub async fn failure(&mut self) -> ServeError {
-        let failure = self.ended.recv().await;
-        failure.unwrap_or_else(|| ServeError::setting("server", "its threads have ended"))
+        self.ended.recv().await.unwrap_or_else(threads_ended)
     }
 
     /// Stops the server, and waits until it has released its ports and its data directory.
@@ -334,8 +232,8 @@ impl Server {
     /// returned it.
     pub async fn stop(self) -> Result<(), ServeError> {
         self.shared.route(|router| router.report_server("SHUTDOWN"));
-        let Self { accepts, mut ended, .. } = self;
-        drop(accepts);
+        let Self { accepts, backend, drain, monitor, mut ended, .. } = self;
+        drop((accepts, backend, drain, monitor));
         let mut result = Ok(());
         while let Some(failure) = ended.recv().await {
             result = Err(failure);
@@ -344,18 +242,8 @@ impl Server {
     }
 }
 
-/// The reason why a thread has ended during the start.
-async fn start_failure(
-    failed: mpsc::Sender<ServeError>,
-    mut ended: mpsc::Receiver<ServeError>,
-) -> ServeError {
-    drop(failed);
-    ended.recv().await.unwrap_or_else(|| ServeError::setting("node", "its thread ended"))
-}
-
-/// Completes when the [`Server`] is stopped or dropped.
-async fn stopped(mut phases: watch::Receiver<bool>) {
-    while phases.changed().await.is_ok() {}
+fn threads_ended() -> ServeError {
+    ServeError::setting("server", "its threads have ended")
 }
 
 fn client_ids(shared: &Shared) -> Vec<ConnectionId> {
@@ -392,76 +280,28 @@ async fn no_clients(shared: &Shared) {
     }
 }
 
-struct NodeParts {
-    config: ServerConfig,
-    link: Link,
-    monitor: Monitor,
-    in_memory: bool,
-    domain: String,
-}
-
-impl NodeParts {
-    async fn run(
-        self,
-        started: oneshot::Sender<(Reloader, Option<Routes>)>,
-        stop: impl Future<Output = ()>,
-    ) -> Result<(), ServeError> {
-        let Self { config, link, monitor, in_memory, domain } = self;
-        let (is_alone, mut routes) = (config.routing.is_none(), None);
-        let attach = Box::new(|transport: &mut Transport| {
-            transport.serve_local(Box::new(link));
-            // The port would let any local process past the NATS clients' login.
-            if is_alone { transport.close_port() } else { routes = Some(transport.routes()) }
-        });
-        let extension = Extension {
-            attach: Some(attach),
-            monitor: Some(monitor),
-            in_memory,
-            domain: Some(domain),
-        };
-        let mut stop = std::pin::pin!(stop);
-        let server = tokio::select! {
-            server = jetwake_tokio::server::Server::start_extended(&config, extension) => server?,
-            () = &mut stop => return Ok(()),
-        };
-        let _ = started.send((server.reloader(), routes));
-        Ok(server.run(stop).await?)
-    }
-}
-
 /// The work of the thread for connections.
 async fn run_clients(
     shared: Arc<Shared>,
-    mut phases: watch::Receiver<bool>,
+    mut accepts: watch::Receiver<bool>,
     monitoring: Monitoring,
     (listeners, threads): (Listeners, SocketThreads),
-    routes: Option<Routes>,
-    node: Option<oneshot::Receiver<()>>,
+    mut drained: mpsc::Receiver<()>,
 ) {
-    let (for_timers, for_routes) = (Arc::clone(&shared), Arc::clone(&shared));
+    let for_timers = Arc::clone(&shared);
     tokio::spawn(async move { for_timers.keep_time().await });
-    if node.is_some() {
-        tokio::spawn(monitoring.check_global_account());
-    }
     tokio::spawn(Gate::watch_expiry(shared.gate.subscribe()));
     tokio::spawn(monitoring.answer_requests());
-    if let Some(routes) = routes {
-        tokio::spawn(routes.run(move |route| serve_route(Arc::clone(&for_routes), route)));
-    }
-    let stop = stopped(phases.clone());
     // The threads outlive the listeners, which a lame duck closes.
     let threads = Arc::new(threads);
     let (accepting, in_turn) = (Arc::clone(&shared), Arc::clone(&threads));
     tokio::spawn(async move {
         tokio::select! {
             () = listeners.accept(accepting, &in_turn) => {}
-            _ = phases.wait_for(|accepts| !accepts) => {}
+            _ = accepts.wait_for(|accepts| !accepts) => {}
         }
     });
     // A stopping node still has messages for its clients.
-    match node {
-        Some(ended) => drop(ended.await),
-        None => stop.await,
-    }
+    drained.recv().await;
     drain(&shared).await;
 }

@@ -2,7 +2,7 @@
 //!
 //! Every use goes through [`Shared::with`], which afterwards wakes whatever the router has work for.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -17,7 +17,6 @@ use crate::link::Waiting;
 use crate::login::Gate;
 use crate::monitoring::requests::Reload;
 use crate::refusals::Refusals;
-use crate::reload::{enabled, system_account};
 use crate::secrets::Verified;
 
 pub(crate) fn wall_clock() -> Time {
@@ -86,7 +85,7 @@ pub(crate) struct Shared {
     /// Whether clients must wait, because nats-server's store is being imported.
     pub(crate) importing: watch::Sender<bool>,
     /// Answers the other servers' requests about that import.
-    pub(crate) import: OnceLock<Box<Answer>>,
+    pub(crate) import: watch::Sender<Option<Arc<Answer>>>,
 }
 
 impl std::fmt::Debug for Shared {
@@ -97,12 +96,6 @@ impl std::fmt::Debug for Shared {
 
 impl Shared {
     pub(crate) fn new(router: Router, gate: Gate) -> Self {
-        let identity = router.identity();
-        let settings = vec![
-            system_account(identity),
-            enabled(identity.accounts.clone()),
-            ClientEvent::CanHold,
-        ];
         let clock = Clock { started: wall_clock(), origin: Instant::now() };
         Self {
             verified: Verified::default(),
@@ -112,7 +105,7 @@ impl Shared {
             disconnections: Refusals::default(),
             state: Mutex::new(State {
                 router,
-                settings,
+                settings: Vec::new(),
                 tasks: Vec::new(),
                 node: None,
                 armed: None,
@@ -125,7 +118,7 @@ impl Shared {
             clock,
             reloads: Mutex::default(),
             importing: watch::Sender::new(false),
-            import: OnceLock::new(),
+            import: watch::Sender::new(None),
         }
     }
 

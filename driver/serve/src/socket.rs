@@ -270,7 +270,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + OverTcp + Send + 'static> Pump<S> {
             let next = tokio::select! {
                 biased;
                 next = self.stay() => next,
-                _ = closing.wait_for(|is_closed| *is_closed) => Ok(Interruption::Misplaced),
+                _ = closing.changed() => Ok(Interruption::Misplaced),
             };
             (self, next)
         };

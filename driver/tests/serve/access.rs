@@ -1,6 +1,7 @@
 //! Logins, TLS and reloads.
 
 use async_nats::ConnectOptions;
+use async_nats::jetstream::consumer::push;
 use rustix::process::Signal;
 
 use crate::support::{Run, assert_contains, certify, eventually, jetwake, utf8};
@@ -180,10 +181,7 @@ async fn a_reload_takes_and_refuses_what_nats_servers_does() {
             format!("{users}no_auth_user: a\nsystem_account: T"),
             "system_account: a change needs a restart",
         ),
-        (
-            format!("{base}cluster {{ name: other }}"),
-            "cluster.name: this change takes effect at the next start",
-        ),
+        (format!("{base}cluster {{ name: other }}"), "Reloaded"),
         (
             format!(
                 "{base}pid_file: {pid_file:?}\njetstream {{ limits {{ max_ack_pending: 7, batch {{ max_msgs: 2 }} }} }}"
@@ -205,6 +203,44 @@ async fn a_reload_takes_and_refuses_what_nats_servers_does() {
         "Reloaded",
     );
     assert!(!pid_file.exists());
+}
+
+#[tokio::test]
+async fn a_reload_turns_jetstream_off_and_on_beside_connected_clients() {
+    let mut servers = Servers::new();
+    let conf = |accounts: &str, jetstream: &str| {
+        let user = "B { jetstream: on, users: [{user: b}] }";
+        format!("accounts {{ {accounts} {user} }}\nno_auth_user: b\njetstream: {jetstream}")
+    };
+    servers.start(0, &conf("", "off"), &[]).await;
+    let mut raw = Raw::connect(&servers.address(0), "", "SUB copies 1|PING|").await;
+    assert_eq!(raw.line().await, "PONG");
+    let client = servers.client(0).await;
+    let context = async_nats::jetstream::new(client.clone());
+
+    // A directory that cannot be opened leaves the server as it was.
+    std::fs::write(servers.dir(0), "").unwrap();
+    assert_contains(reload(&servers, &conf("", "on")).await, "reload failed");
+    std::fs::remove_file(servers.dir(0)).unwrap();
+
+    assert_contains(reload(&servers, &conf("", "on")).await, "Reloaded");
+    let stream = crate::create_orders(&client, 1).await;
+    let consumer = push::Config { deliver_subject: "copies".into(), ..Default::default() };
+    let consumer = push::Config { durable_name: Some("C".into()), ..consumer };
+    stream.create_consumer(consumer).await.unwrap();
+    // The further account changes the number under which the node serves B.
+    for (sequence, accounts) in [(1, "A { jetstream: on },"), (2, "")] {
+        let ack = context.publish("orders.new", "x".into()).await.unwrap().await.unwrap();
+        assert_eq!(ack.sequence, sequence);
+        assert_contains(raw.line().await, &format!("$JS.ACK.ORDERS.C.1.{sequence}."));
+        assert_eq!(raw.line().await, "x");
+        assert_contains(reload(&servers, &conf("", "off")).await, "Reloaded");
+        assert_eq!(servers.get(0, "/jsz").await.1["disabled"], true);
+        assert!(context.query_account().await.is_err());
+        assert_contains(reload(&servers, &conf(accounts, "on")).await, "Reloaded");
+        assert_eq!(servers.get(0, "/jsz").await.1["messages"], sequence);
+    }
+    assert_eq!(servers.get(0, "/varz").await.1["total_connections"], 2);
 }
 
 #[tokio::test]

@@ -8,14 +8,22 @@ use std::time::Duration;
 use async_nats::jetstream;
 use futures_util::StreamExt;
 use rustix::process::Signal;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::support::{Run, certify, ensure, eventually, jetwake, utf8};
+use crate::support::{PATIENCE, Run, certify, ensure, eventually, jetwake, utf8};
 use crate::{Raw, Servers, create_orders};
 
 async fn start(servers: &mut Servers, index: usize) {
     start_with(servers, index, "lame_duck_grace_period: 0.2").await;
+}
+
+/// Starts three servers with new certificates and the same configuration.
+async fn start_all(servers: &mut Servers, conf: &str) {
+    certify(&servers.path("certs"), "n0 n1 n2").succeeds();
+    for index in 0..3 {
+        start_with(servers, index, conf).await;
+    }
 }
 
 async fn start_with(servers: &mut Servers, index: usize, conf: &str) {
@@ -150,14 +158,50 @@ async fn a_stop_delivers_the_flushed_messages_to_a_slow_client_and_a_paused_serv
 #[tokio::test]
 async fn a_cluster_without_an_operator_logs_a_command_that_reaches_its_rescue() {
     let mut servers = Servers::new();
-    certify(&servers.path("certs"), "n0 n1 n2").succeeds();
-    for index in 0..3 {
-        start_with(&mut servers, index, "cluster { name: C }\nauthorization { token: t }").await;
-    }
+    start_all(&mut servers, "cluster { name: C }\nauthorization { token: t }").await;
     eventually("a healthy server", async || servers.get(0, "/healthz").await.0 == 200).await;
     let log = servers.log(0).replace('"', "");
     let (command, _) = log.split_once("`jetwake ").unwrap().1.split_once('`').unwrap();
     jetwake(&Vec::from_iter(command.split(' '))).run().succeeds();
+}
+
+#[tokio::test]
+async fn a_step_down_ends_the_pulls_of_a_pinned_client_and_keeps_the_heartbeats_of_others() {
+    let mut servers = Servers::new();
+    start_all(&mut servers, "").await;
+    let client = servers.client(0).await;
+    create_orders(&client, 3).await;
+    let context = jetstream::new(client.clone());
+    let config = json!({
+        "durable_name": "C", "ack_policy": "explicit",
+        "priority_groups": ["g"], "priority_policy": "pinned_client",
+    });
+    let create = json!({ "stream_name": "ORDERS", "config": config });
+    let _: Value = context.request("CONSUMER.CREATE.ORDERS.C", &create).await.unwrap();
+    context.publish("orders.new", "".into()).await.unwrap().await.unwrap();
+    let pull = async |mut request: Value| {
+        (request["group"], request["expires"]) = ("g".into(), 3_600_000_000_000_u64.into());
+        let (inbox, subject) = (client.new_inbox(), "$JS.API.CONSUMER.MSG.NEXT.ORDERS.C");
+        let responses = client.subscribe(inbox.clone()).await.unwrap();
+        client.publish_with_reply(subject, inbox, request.to_string().into()).await.unwrap();
+        responses
+    };
+    let first = pull(json!({})).await.next().await.unwrap();
+    let pin = first.headers.unwrap().get("Nats-Pin-Id").unwrap().to_string();
+    let pinned = pull(json!({ "id": pin })).await;
+    // No heartbeat is due within the test.
+    let other = pull(json!({ "idle_heartbeat": 1_200_000_000_000_u64 })).await;
+    let both_wait = async || {
+        let info: Value = context.request("CONSUMER.INFO.ORDERS.C", &json!({})).await.unwrap();
+        info["num_waiting"] == 2
+    };
+    eventually("both pulls", both_wait).await;
+
+    let _: Value = context.request("CONSUMER.LEADER.STEPDOWN.ORDERS.C", &json!({})).await.unwrap();
+    for (mut responses, expected) in [(pinned, "Leadership Change"), (other, "Idle Heartbeat")] {
+        let status = timeout(PATIENCE, responses.next()).await.unwrap().unwrap();
+        assert_eq!(status.description.as_deref(), Some(expected));
+    }
 }
 
 #[tokio::test]
@@ -179,10 +223,7 @@ async fn a_route_ends_after_the_silence_that_the_ping_settings_allow() {
 #[tokio::test]
 async fn a_lame_duck_is_not_ready_and_gets_no_stream() {
     let mut servers = Servers::new();
-    certify(&servers.path("certs"), "n0 n1 n2").succeeds();
-    for index in 0..3 {
-        start_with(&mut servers, index, "lame_duck_grace_period: 100").await;
-    }
+    start_all(&mut servers, "lame_duck_grace_period: 100").await;
     let (client, _lingering) = (servers.client(0).await, servers.client(2).await);
     let orders = create_orders(&client, 3).await;
     servers.process(2).signal(Signal::USR2);

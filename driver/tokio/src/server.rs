@@ -454,11 +454,12 @@ impl Reloader {
         }
         let security = new.tls.as_ref().map(Security::load).transpose()?;
         security.iter().try_for_each(|security| check_certificate(config, security))?;
-        // Switching between TLS and plain TCP would cut the node off from its peers.
-        if let Some(security) = security.filter(|_| old.tls.is_some()) {
-            self.transport.set_security(security);
+        // Only a server with routes turns TLS on or off while it runs.
+        if config.routing.is_some() || old.tls.is_some() && security.is_some() {
+            self.transport.set_security(security.unwrap_or(Security::Plaintext));
         }
         if let Some(routing) = config.routing.clone() {
+            self.transport.set_cluster(&new.cluster);
             self.transport.set_routing(routing);
         } else if std::mem::discriminant(&old.way) == std::mem::discriminant(&new.way) {
             // Peers behind a NATS server have no addresses to dial.

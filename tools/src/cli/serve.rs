@@ -443,24 +443,20 @@ fn announce(server: &Server, config: &Config) {
 }
 
 /// Applies the whole configuration, or nothing of it.
-fn try_reload(
-    server: &Server,
+async fn try_reload(
+    server: &mut Server,
     arguments: &ServeArguments,
     files: &mut RunFiles,
 ) -> Result<(), Failure> {
     let mut config = arguments.load()?;
-    for name in server.postpone(&mut config) {
-        config.warn(format!("{name}: this change takes effect at the next start"));
-    }
-    let fixed = server.needing_restart(&config)?;
+    let file = config.log_file.as_deref().map(LogFile::open).transpose()?;
+    let fixed = server.reconfigure(&config).await?;
     if !fixed.is_empty() {
         return Err(Failure::Usage(format!(
             "these changed settings need a restart: {}",
             fixed.join(", ")
         )));
     }
-    let file = config.log_file.as_deref().map(LogFile::open).transpose()?;
-    server.reload(&config)?;
     // As in nats-server, a file that cannot be written does not undo the reload.
     if let Err(why) = write_run_files(server, &config, arguments, files) {
         config.warn(format!("{why:#}"));

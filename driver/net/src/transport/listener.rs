@@ -82,7 +82,7 @@ pub(super) async fn listen(listener: TcpListener, shared: Arc<Shared>) {
                                 shared.counters.connections_accepted.add(1);
                                 tokio::select! {
                                     biased;
-                                    why = reloads.distrusted(proof.as_ref()) => Err(why),
+                                    why = reloads.distrusted(accepted.hello.role, proof.as_ref()) => Err(why),
                                     ended = accepted.serve(address, &shared, &clients, &peers) => ended,
                                 }
                             }
@@ -187,7 +187,7 @@ async fn handshake(
                 Role::Peer => shared.hello.largest,
                 Role::Client => shared.bounds.request,
             };
-            let answer = Hello { largest, ..shared.hello.clone() };
+            let answer = Hello { largest, ..shared.greeting() };
             write_frame(&mut writer, Kind::Hello, &[answer]).await?;
             let rights = proof.as_ref().map_or(Rights::Full, |proof| proof.identity.rights);
             Ok(Some((Accepted { frames, writer, hello, rights }, proof)))
@@ -211,7 +211,7 @@ fn keep_alive(stream: &TcpStream) -> std::io::Result<()> {
 /// Checks the other side's cluster and, for a peer, its name and certificate.
 pub(super) fn admit(hello: &Hello, proof: Option<&Proof>, shared: &Shared) -> Result<(), String> {
     let Hello { name, cluster, role, .. } = hello;
-    let own = &shared.hello.cluster;
+    let own = &shared.greeting().cluster;
     if cluster != own {
         return Err(format!("found a connection for cluster {cluster:?}, expected {own:?}"));
     }

@@ -230,7 +230,9 @@ pub enum Inbound {
 /// State shared by all connections of a node.
 #[derive(Debug)]
 struct Shared {
+    /// The hello at the start. [`greeting`](Self::greeting) has the cluster's current name.
     hello: Hello,
+    cluster: watch::Sender<String>,
     security: watch::Sender<Security>,
     bounds: Arc<Bounds>,
     seed: u64,
@@ -295,6 +297,7 @@ impl Transport {
             discovery.map(|it| discovery::Discovery::new(it, address)).unzip();
         let shared = Arc::new(Shared {
             discovery,
+            cluster: watch::Sender::new(cluster.clone()),
             hello: Hello { name, cluster, role: Role::Peer, largest: bounds.peer_message },
             peers: watch::Sender::default(),
             peer_names: watch::Sender::default(),

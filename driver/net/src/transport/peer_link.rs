@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::body::{Envelope, Hello};
+use super::body::{Envelope, Hello, Role};
 use super::connection::{ConnectionError, FrameReader, write_frame, write_hello};
 use super::discovery::IDENTITY;
 use super::frame::{FrameError, Kind};
@@ -158,7 +158,7 @@ impl PeerLink {
                     *connected = true;
                     let ended = tokio::select! {
                         ended = self.serve(dialed, shared) => ended,
-                        ended = reloads.distrusted(proof.as_ref()) => ended,
+                        ended = reloads.distrusted(Role::Peer, proof.as_ref()) => ended,
                     };
                     self.outbox.close();
                     tracing::warn!(target: LOG, peer = self.name, address = self.address, "connection lost: {ended}");
@@ -195,7 +195,7 @@ impl PeerLink {
         let stream = connect(&self.address).await?;
         let secured = shared.secure(stream, Some(&self.name), &self.address).await?;
         let (mut dialed, proof) =
-            exchange_hellos(secured, &shared.hello, shared.routing().login).await?;
+            exchange_hellos(secured, &shared.greeting(), shared.routing().login).await?;
         if dialed.hello.name != self.name {
             let (found, expected) = (&dialed.hello.name, &self.name);
             let text = format!("found server {found:?}, expected {expected:?}");

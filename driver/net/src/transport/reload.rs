@@ -8,6 +8,7 @@ use jetwake::ids::PeerId;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::body::{Hello, Role};
 use super::connection::ConnectionError;
 use super::discovery::Routing;
 use super::outbox::Outbox;
@@ -39,10 +40,18 @@ impl Transport {
 
 impl Reloader {
     /// Uses these certificates for new connections. An open connection is closed only if the other
-    /// side's certificate is now revoked, or its CA is no longer trusted.
+    /// side's certificate is now revoked, or its CA is no longer trusted, or if it is a client's
+    /// connection without TLS.
     pub fn set_security(&self, security: Security) {
         if let Some(shared) = self.0.upgrade() {
             shared.security.send_replace(security);
+        }
+    }
+
+    /// Requires this cluster name of new connections. Open ones stay.
+    pub fn set_cluster(&self, name: &str) {
+        if let Some(shared) = self.0.upgrade() {
+            shared.cluster.send_replace(name.into());
         }
     }
 
@@ -56,6 +65,11 @@ impl Reloader {
 }
 
 impl Shared {
+    /// This server's hello for a new connection.
+    pub(super) fn greeting(&self) -> Hello {
+        Hello { cluster: self.cluster.borrow().clone(), ..self.hello.clone() }
+    }
+
     pub(super) fn set_peers(&self, peers: BTreeMap<String, String>) {
         self.set_names(peers.keys().cloned().collect());
         if self.dials_peers {
@@ -172,12 +186,16 @@ impl Reloads {
     }
 
     /// Completes when the certificates no longer admit the connection, or it needs another login.
-    pub(super) async fn distrusted(self, proof: Option<&Proof>) -> ConnectionError {
+    ///
+    /// A peer's plain connection stays when TLS is turned on, so that the servers can reload in turn.
+    pub(super) async fn distrusted(self, role: Role, proof: Option<&Proof>) -> ConnectionError {
         let Self { mut security, routing, login_digest } = self;
         let is_new = |it: &Routing| it.login_digest.is_some() && it.login_digest != login_digest;
         let revoked = async {
             while security.changed().await.is_ok() {
-                if let Err(why) = security.borrow_and_update().recheck(proof) {
+                if let Err(why) = security.borrow_and_update().recheck(proof)
+                    && (proof.is_some() || role != Role::Peer)
+                {
                     return ConnectionError::Identity(why);
                 }
             }

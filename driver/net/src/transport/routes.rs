@@ -162,7 +162,7 @@ async fn run_one<F: Future<Output = ()>>(
             shared.routed.open.send_modify(|open| open.push(id));
             tokio::select! {
                 () = serve(route) => {}
-                _ = reloads.distrusted(proof.as_ref()) => {}
+                _ = reloads.distrusted(Role::Peer, proof.as_ref()) => {}
                 _ = peers.wait_for(|peers| !peers.contains_key(&id)) => {}
             }
             // A newer route to the same peer keeps its entry.
@@ -203,7 +203,8 @@ async fn greet(
     shared: &Shared,
     has_dialed: bool,
 ) -> Established {
-    write_hello(&mut stream, &shared.hello, shared.routing().login.filter(|_| has_dialed)).await?;
+    write_hello(&mut stream, &shared.greeting(), shared.routing().login.filter(|_| has_dialed))
+        .await?;
     let mut frames = FrameReader::new(stream);
     let (hello, login) = frames.hello().await?;
     if !has_dialed {

@@ -55,7 +55,7 @@ impl Router {
     /// Turns the events on. `server` is the JSON object by which they describe this server.
     pub fn report_events(&mut self, now: Time, server: Value, system_account: Option<&str>) {
         self.events.server = Some(server).filter(Value::is_object);
-        (self.now, self.events.started) = (now, Some(now));
+        (self.now, self.events.started) = (now, self.events.started.or(Some(now)));
         self.accounts.system_name = system_account.map(String::from);
     }
 

@@ -70,7 +70,10 @@ impl Monitoring {
     async fn answer(&self, request: &Request) {
         let payload = match &*request.subject {
             REPORT => Some(self.inspector.report().await),
-            IMPORT => self.shared.import.get().and_then(|answer| answer(&request.payload)),
+            IMPORT => {
+                let answer = self.shared.import.borrow().clone();
+                answer.and_then(|answer| answer(&request.payload))
+            }
             _ => match self.response(request).await {
                 Some(mut response) => {
                     if let Some(server) = response.get_mut("server") {

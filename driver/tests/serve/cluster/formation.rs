@@ -231,6 +231,53 @@ async fn a_new_password_shuts_out_a_server_until_it_has_reloaded() {
 }
 
 #[tokio::test]
+async fn reloads_in_turn_change_the_tls_and_the_name_of_a_cluster_and_turn_jetstream_off() {
+    let mut servers = Servers::new();
+    let (key, host) = (rcgen::KeyPair::generate().unwrap(), ["127.0.0.1".to_owned()]);
+    let mut params = rcgen::CertificateParams::new(host).unwrap();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let (ca, key_file) = (servers.path("ca"), servers.path("key"));
+    std::fs::write(&ca, params.self_signed(&key).unwrap().pem()).unwrap();
+    std::fs::write(&key_file, key.serialize_pem()).unwrap();
+    let tls = format!("tls {{ ca_file: {ca:?}, cert_file: {ca:?}, key_file: {key_file:?} }}");
+    let conf = |servers: &Servers, index, (name, tls): (&str, &str)| {
+        format!("jetstream: on\n{}", servers.block(index, &[0, 1, 2], tls).replace("shop", name))
+    };
+    let reload = async |servers: &Servers, index, text: &str| {
+        let reloads = || servers.log(index).matches("Reloaded server").count();
+        let before = reloads();
+        servers.configure(index, text);
+        servers.process(index).signal(rustix::process::Signal::HUP);
+        eventually("the reload", async || reloads() > before).await;
+    };
+    for index in 0..3 {
+        servers.swap(index, &conf(&servers, index, ("shop", "")), &[]).await;
+    }
+    servers.formed(3).await;
+    let (orders, mut sequences) = (create_orders(&servers.client(0).await, 3).await, 1..);
+    for change in [("shop", &*tls), ("market", &tls), ("market", "")] {
+        for index in 0..3 {
+            reload(&servers, index, &conf(&servers, index, change)).await;
+            servers.publish(index, sequences.next().unwrap()).await;
+        }
+        // A server that starts with the new settings needs the others to have them.
+        servers.stop(2);
+        servers.swap(2, &conf(&servers, 2, change), &[]).await;
+        servers.formed(3).await;
+        let cluster = eventually("the info", async || orders.get_info().await).await.cluster;
+        assert_eq!(cluster.unwrap().name.unwrap(), change.0);
+    }
+    let on = conf(&servers, 1, ("market", ""));
+    reload(&servers, 1, &on.replace("jetstream: on", "jetstream: off")).await;
+    assert_eq!(servers.get(1, "/jsz").await.1["disabled"], true);
+    servers.publish(1, sequences.next().unwrap()).await;
+    reload(&servers, 1, &on).await;
+    servers.formed(3).await;
+    servers.stop(0);
+    servers.publish(1, sequences.next().unwrap()).await;
+}
+
+#[tokio::test]
 async fn servers_share_a_certificate_that_names_the_host_of_their_routes() {
     let (mut servers, key) = (Servers::new(), rcgen::KeyPair::generate().unwrap());
     let write = |name: &str, pem: String| std::fs::write(servers.path(name), pem).unwrap();

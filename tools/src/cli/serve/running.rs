@@ -16,13 +16,13 @@ use crate::cli::{Failure, block_on, log};
 const NO_FILES: &str = "there is nothing to reload: the server was started without --config";
 
 /// Reloads, and logs the outcome. `cause` names the signal or request.
-fn reload(
-    server: &Server,
+async fn reload(
+    server: &mut Server,
     arguments: &ServeArguments,
     files: &mut RunFiles,
     cause: &str,
 ) -> Result<(), String> {
-    let why = match try_reload(server, arguments, files) {
+    let why = match try_reload(server, arguments, files).await {
         Ok(()) => {
             tracing::info!("Reloaded server configuration");
             return Ok(());
@@ -51,26 +51,37 @@ pub(in crate::cli) fn run(arguments: &ServeArguments, config: &Config) -> Result
         write_run_files(&server, config, arguments, &mut files)?;
         announce(&server, config);
         let failure: Option<ServeError> = loop {
-            tokio::select! {
-                () = &mut stop => break None,
-                failure = server.failure() => break Some(failure),
-                _ = hangup.recv() => drop(reload(&server, arguments, &mut files, "SIGHUP")),
-                Some(outcome) = reloads.recv() => {
-                    let result = has_files.then(|| reload(&server, arguments, &mut files, "RELOAD"));
-                    drop(outcome.send(result.unwrap_or_else(|| Err(NO_FILES.into()))));
-                }
-                _ = reopen.recv() => log::reopen(),
-                _ = lame_duck.recv() => {
-                    tracing::info!("Entering lame duck mode, stop accepting new clients");
-                    drop(reloads);
-                    // Kubernetes sends SIGTERM right after the hook that began the lame duck.
-                    let mut interrupt = signal(SignalKind::interrupt())?;
-                    tokio::select! {
-                        () = server.lame_duck() => break None,
-                        _ = interrupt.recv() => break None,
-                    }
-                }
+            // The outcome of a reload goes to the operator who has requested it.
+            let requester = tokio::select! {
+                           () = &mut stop => break None,
+                           failure = server.failure() => break Some(failure),
+                           _ = hangup.recv() => None,
+                           Some(requester) = reloads.recv() => Some(requester),
+                           _ = reopen.recv() => {
+            log::reopen();
+            continue;
             }
+                           _ = lame_duck.recv() => {
+                               tracing::info!("Entering lame duck mode, stop accepting new clients");
+                               drop(reloads);
+                               // Kubernetes sends SIGTERM right after the hook that began the lame duck.
+                               let mut interrupt = signal(SignalKind::interrupt())?;
+                               tokio::select! {
+                                   () = server.lame_duck() => break None,
+                                   _ = interrupt.recv() => break None,
+                               }
+                           }
+                       };
+            let cause = if requester.is_some() { "RELOAD" } else { "SIGHUP" };
+            let outcome = match has_files || requester.is_none() {
+                false => Err(NO_FILES.into()),
+                // Turning JetStream on may take long.
+                true => tokio::select! {
+                    outcome = reload(&mut server, arguments, &mut files, cause) => outcome,
+                    () = &mut stop => break None,
+                },
+            };
+            requester.map(|requester| requester.send(outcome));
         };
         server.stop().await?;
         failure.map_or(Ok(()), |failure| Err(failure.into()))

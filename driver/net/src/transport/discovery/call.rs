@@ -66,7 +66,7 @@ async fn call_one(
     let stream = stream.map_err(|_| ConnectionError::Silent(CONNECT_TIMEOUT))??;
     stream.set_nodelay(true)?;
     let secured = shared.secure(stream, None, address).await?;
-    let own = Hello { name: CALLER.into(), role: Role::Client, largest: 0, ..shared.hello.clone() };
+    let own = Hello { name: CALLER.into(), role: Role::Client, largest: 0, ..shared.greeting() };
     let (dialed, proof) = exchange_hellos(secured, &own, shared.routing().login).await?;
     let Dialed { mut frames, mut writer, hello: Hello { name, role, .. } } = dialed;
     shared.check_server(proof.as_ref(), &name).map_err(ConnectionError::Identity)?;
@@ -89,8 +89,7 @@ pub(in crate::transport) async fn respond(
     proof: Option<&Proof>,
     ends: [IpAddr; 2],
 ) -> Result<(), ConnectionError> {
-    write_frame(writer, Kind::Hello, &[Hello { role: Role::Client, ..shared.hello.clone() }])
-        .await?;
+    write_frame(writer, Kind::Hello, &[Hello { role: Role::Client, ..shared.greeting() }]).await?;
     frames.set_max_item(0);
     let card = located(read_card(frames).await?, ends[1]);
     let checked = shared.check_server(proof, &card.name);

@@ -1,0 +1,227 @@
+//! The part of a server behind its router: the node, or without JetStream only the routes' transport.
+//!
+//! A reload that turns JetStream on or off replaces it. The router and its clients stay.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jetwake::event::ClientEvent;
+use jetwake_net::transport::Transport;
+use jetwake_net::transport::routes::Routes;
+use jetwake_router::{Arrival, Departure};
+use jetwake_tokio::monitor::{Inspector, Monitor};
+use jetwake_tokio::server::{Extension, Reloader};
+use jetwake_tokio::settings::ServerConfig;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep};
+
+use crate::config::Config;
+use crate::error::ServeError;
+use crate::link::Link;
+use crate::reload::{enabled, system_account};
+use crate::routes_only::RoutesOnly;
+use crate::server::spawn;
+use crate::shared::Shared;
+use crate::socket::serve_route;
+
+/// Maximum time that a single server waits for its streams before it accepts clients.
+const READY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A running backend. Dropping it stops its thread in the background.
+#[derive(Default)]
+pub(crate) struct Backend {
+    pub(crate) node: Option<(Reloader, Inspector)>,
+    pub(crate) routes_only: Option<RoutesOnly>,
+    /// The source of the routes, until a task serves them.
+    routes: Option<Routes>,
+    routes_task: Option<AbortHandle>,
+    thread: Option<Thread>,
+}
+
+/// The channels through which a backend's thread reports to its server.
+#[derive(Clone)]
+pub(crate) struct Reports {
+    /// Takes a failure. It also shows that the thread runs.
+    pub(crate) failed: mpsc::Sender<ServeError>,
+    /// The server drains its connections when this gets a message, or has no sender left.
+    pub(crate) drain: mpsc::Sender<()>,
+}
+
+impl Reports {
+    pub(crate) fn fail(&self, error: ServeError) {
+        let _ = self.failed.try_send(error);
+        let _ = self.drain.try_send(());
+    }
+}
+
+impl Drop for Reports {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let _ = self.drain.try_send(());
+        }
+    }
+}
+
+/// A backend's thread. It stops when this is dropped.
+struct Thread {
+    stop: oneshot::Sender<()>,
+    ended: oneshot::Receiver<()>,
+}
+
+impl Thread {
+    /// Runs a future on a new thread, and waits until that has sent the outcome of its start.
+    async fn start<T: Send + 'static, F: Future<Output = ()>>(
+        name: &'static str,
+        reports: Reports,
+        run: impl FnOnce(Started<T>, oneshot::Receiver<()>) -> F + Send + 'static,
+    ) -> Result<(Self, T), ServeError> {
+        let ((stop, stopped), (runs, ended)) = (oneshot::channel(), oneshot::channel::<()>());
+        let (started, start) = oneshot::channel();
+        spawn(name, (reports, runs), move || run(started, stopped))?;
+        let thread = Self { stop, ended };
+        match start.await.unwrap_or_else(|_| Err(ServeError::setting(name, "its thread ended"))) {
+            Ok(parts) => Ok((thread, parts)),
+            Err(error) => {
+                thread.stop().await;
+                Err(error)
+            }
+        }
+    }
+
+    async fn stop(self) {
+        drop(self.stop);
+        let _ = self.ended.await;
+    }
+}
+
+type Started<T> = oneshot::Sender<Result<T, ServeError>>;
+
+impl Backend {
+    /// Starts the backend of a configuration. The router must have that configuration, and no node.
+    pub(crate) async fn start(
+        shared: &Arc<Shared>,
+        config: &Config,
+        monitor: &Monitor,
+        reports: Reports,
+    ) -> Result<Self, ServeError> {
+        if let Some(node) = config.node_config()? {
+            let parts = NodeParts {
+                link: Link::new(Arc::clone(shared), config.cluster_name(), config.memory_budget()?),
+                monitor: monitor.for_node(&node.settings.dir),
+                config: node,
+                in_memory: config.store_dir.is_none(),
+                domain: config.domain.clone(),
+            };
+            Self::start_node(shared, parts, reports).await
+        } else if config.is_clustered() {
+            let config = config.clone();
+            let run = move |started, stop| RoutesOnly::run(config, started, stop);
+            let (thread, (routes_only, routes)) = Thread::start("peers", reports, run).await?;
+            let (routes_only, routes) = (Some(routes_only), Some(routes));
+            Ok(Self { routes_only, routes, thread: Some(thread), ..Self::default() })
+        } else {
+            Ok(Self::default())
+        }
+    }
+
+    async fn start_node(
+        shared: &Arc<Shared>,
+        parts: NodeParts,
+        reports: Reports,
+    ) -> Result<Self, ServeError> {
+        let is_importing = *shared.importing.borrow();
+        shared.with(|state| {
+            let identity = state.router.identity();
+            state.settings = vec![
+                system_account(identity),
+                enabled(identity.accounts.clone()),
+                ClientEvent::CanHold,
+            ];
+            state.settings.extend(is_importing.then_some(ClientEvent::Importing(true)));
+            Arrival(&mut state.router).admit_node();
+        });
+        let (inspector, shared, own) =
+            (parts.monitor.inspector(), Arc::clone(shared), reports.clone());
+        let run = move |started, stop| async move {
+            if let Err(error) = shared.guests.admit_during(parts.run(started, stop)).await {
+                own.fail(error);
+            }
+        };
+        let (thread, (reloader, routes)) = Thread::start("node", reports, run).await?;
+        let limit = Instant::now() + READY_TIMEOUT;
+        while routes.is_none() && !inspector.is_ready().await && Instant::now() < limit {
+            sleep(Duration::from_millis(1)).await;
+        }
+        let node = Some((reloader, inspector));
+        Ok(Self { node, routes, thread: Some(thread), ..Self::default() })
+    }
+
+    /// Keeps a route to each other server, on the thread for connections.
+    pub(crate) fn open_routes(&mut self, shared: &Arc<Shared>, connections: &Handle) {
+        let shared = Arc::clone(shared);
+        let serve = move |route| serve_route(Arc::clone(&shared), route);
+        let task = self.routes.take().map(|routes| connections.spawn(routes.run(serve)));
+        self.routes_task = task.map(|task| task.abort_handle());
+    }
+
+    /// Hands over the node's groups, and waits until its port and directory are free. The open routes stay.
+    pub(crate) async fn stop(&mut self, shared: &Shared) {
+        (self.node, self.routes_only) = (None, None);
+        if let Some(thread) = self.thread.take() {
+            thread.stop().await;
+        }
+        shared.with(|state| {
+            (state.node, state.settings) = (None, Vec::new());
+            Departure(&mut state.router).forget_node();
+        });
+    }
+
+    pub(crate) fn close_routes(self) {
+        self.routes_task.iter().for_each(AbortHandle::abort);
+    }
+}
+
+struct NodeParts {
+    config: ServerConfig,
+    link: Link,
+    monitor: Monitor,
+    in_memory: bool,
+    domain: String,
+}
+
+impl NodeParts {
+    /// Runs the node until `stop` completes. Returns a failure after its start.
+    async fn run(
+        self,
+        started: Started<(Reloader, Option<Routes>)>,
+        mut stop: oneshot::Receiver<()>,
+    ) -> Result<(), ServeError> {
+        let Self { config, link, monitor, in_memory, domain } = self;
+        let (is_alone, mut routes) = (config.routing.is_none(), None);
+        let attach = Box::new(|transport: &mut Transport| {
+            transport.serve_local(Box::new(link));
+            // The port would let any local process past the NATS clients' login.
+            if is_alone { transport.close_port() } else { routes = Some(transport.routes()) }
+        });
+        let extension = Extension {
+            attach: Some(attach),
+            monitor: Some(monitor),
+            in_memory,
+            domain: Some(domain),
+        };
+        let server = tokio::select! {
+            server = jetwake_tokio::server::Server::start_extended(&config, extension) => server,
+            _ = &mut stop => return Ok(()),
+        };
+        match server {
+            Ok(server) => {
+                let _ = started.send(Ok((server.reloader(), routes)));
+                server.run(async { _ = stop.await }).await?;
+            }
+            Err(error) => _ = started.send(Err(error.into())),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,147 @@
+//! Applies a new configuration to a running server.
+
+use std::sync::Arc;
+
+use super::{Compiled, Server};
+use crate::LOG;
+use crate::backend::{Backend, Reports};
+use crate::config::Config;
+use crate::error::ServeError;
+use crate::import::Importer;
+use crate::login::Gate;
+use crate::reload::{
+    check_same_identities, check_stays_closed, enabled, needing_restart, node_events,
+    preventing_switch,
+};
+
+impl Server {
+    /// The names of the settings that differ from those at the start, and that
+    /// [`reload`](Self::reload) cannot apply.
+    ///
+    /// # Errors
+    /// [`ServeError`] names an invalid setting.
+    pub fn needing_restart(&self, config: &Config) -> Result<Vec<String>, ServeError> {
+        needing_restart(&self.started, config)
+    }
+
+    /// Applies new accounts, users, permissions, certificates, limits, peers and the cluster's name. Clients
+    /// that may no longer log in are disconnected, and subscriptions that are no longer allowed end. Blocks
+    /// while it reads the certificates.
+    ///
+    /// Returns the names of the other settings that have changed, which need a restart. Turning JetStream
+    /// on or off needs [`reconfigure`](Self::reconfigure).
+    ///
+    /// # Errors
+    /// [`ServeError`] names the setting or file. Nothing has changed. A server that requires credentials
+    /// stops doing so only if the same reload turns [`Config::insecure_no_auth`] on. As in nats-server,
+    /// [`Config::no_auth_user`] can only be removed together with its user, and the system account stays.
+    pub fn reload(&self, config: &Config) -> Result<Vec<String>, ServeError> {
+        let mut current = self.current();
+        let admitted = self.admit(&current, config)?;
+        let (pending, config) = (self.needing_restart(config)?, &admitted);
+        let gate = Gate::new(config)?;
+        let identity = self.shared.with(|state| state.router.identity().clone());
+        let (identity, limits) = self.addresses.describe(config, &gate, identity)?;
+        // Other servers may still publish to a removed account, so it keeps its limits.
+        let accounts =
+            current.accounts.clone().into_iter().chain(config.accounts.clone()).collect();
+        let next = Config { accounts, ..config.clone() };
+        let mut events = Vec::new();
+        self.backend.routes_only.iter().try_for_each(|routes| routes.reload(config))?;
+        if let (Some((reloader, _)), Some(node)) = (&self.backend.node, config.node_config()?) {
+            if self.started.is_clustered() == config.is_clustered() {
+                reloader.reload(&node)?;
+            }
+            events = node_events(&current, &next, &node, &identity);
+            events.push(enabled(config.account_names().0));
+        }
+        for name in next.accounts.keys().filter(|it| !config.accounts.contains_key(*it)) {
+            tracing::warn!(target: LOG, "account {name} has no JetStream any more: the mirrors, sources and schedules that this server leads for it wait");
+        }
+        if config.is_clustered() && current.cluster.tls.is_none() && config.cluster.tls.is_some() {
+            tracing::warn!(target: LOG, "new routes use TLS; the open ones stay without it until one of their servers restarts");
+        }
+        *current = next;
+        self.monitoring.configure(config);
+        // The old users are freed after the router's lock.
+        let _replaced = self.shared.with(|state| {
+            state.settings.extend(events);
+            let replaced = self.shared.gate.send_replace(Arc::new(gate));
+            state.router.reconfigure(identity, limits);
+            replaced
+        });
+        Ok(pending)
+    }
+
+    /// Like [`reload`](Self::reload), but it also turns JetStream on or off, and it applies all of a
+    /// configuration or nothing. If it returns names of settings, those need a restart.
+    ///
+    /// Clients stay connected when JetStream is turned on or off, and the routes connect again. Streams
+    /// in files stay on the disk while it is off. Do not cancel the future, unless the server stops next.
+    ///
+    /// # Errors
+    /// Those of [`reload`](Self::reload), or the reason why JetStream cannot start.
+    pub async fn reconfigure(&mut self, config: &Config) -> Result<Vec<String>, ServeError> {
+        let switches = self.started.jetstream.is_some() != config.jetstream.is_some();
+        let pending = match switches {
+            true => preventing_switch(&self.started, config),
+            false => self.needing_restart(config)?,
+        };
+        match (pending.is_empty(), switches) {
+            (false, _) => Ok(pending),
+            (true, false) => self.reload(config),
+            (true, true) => self.switch(config.clone()).await.map(|()| pending),
+        }
+    }
+
+    /// Checks that a configuration may replace the current one, and returns the part that can.
+    fn admit(&self, current: &Config, config: &Config) -> Result<Config, ServeError> {
+        // The check for an open server must see the address that is in use.
+        Config { host: self.started.host.clone(), ..config.clone() }.check_clients()?;
+        check_stays_closed(current, config)?;
+        check_same_identities(current, config)?;
+        self.addresses.reloadable(current, config)
+    }
+
+    /// Replaces the backend. If the new one does not start, the server goes on as before.
+    fn switch(&mut self, config: Config) -> Compiled<'_, ()> {
+        Box::pin(async move {
+            let previous = self.current().clone();
+            config.check()?;
+            let config = self.admit(&previous, &config)?;
+            let result = self.replace_backend(config).await;
+            if result.is_err()
+                && let Err(error) = self.replace_backend(previous).await
+            {
+                self.reports()?.fail(error);
+            }
+            result
+        })
+    }
+
+    async fn replace_backend(&mut self, mut config: Config) -> Result<(), ServeError> {
+        let (importer, gate) = (Importer::prepare(&mut config, true)?, Gate::new(&config)?);
+        self.backend.stop(&self.shared).await;
+        let mut identity = self.shared.with(|state| state.router.identity().clone());
+        (identity.jetstream, identity.domain) = (config.jetstream.is_some(), config.domain.clone());
+        let (identity, limits) = self.addresses.describe(&config, &gate, identity)?;
+        let _replaced = self.shared.with(|state| {
+            let replaced = self.shared.gate.send_replace(Arc::new(gate));
+            state.router.reconfigure(identity, limits);
+            replaced
+        });
+        self.monitoring.switch(&config);
+        importer.attach(&self.shared);
+        let new = Backend::start(&self.shared, &config, &self.monitor, self.reports()?).await?;
+        std::mem::replace(&mut self.backend, new).close_routes();
+        self.backend.open_routes(&self.shared, &self.connections);
+        *self.current() = config.clone();
+        self.started = config;
+        importer.run(self).await
+    }
+
+    fn reports(&self) -> Result<Reports, ServeError> {
+        let failed = self.failed.upgrade().ok_or_else(super::threads_ended)?;
+        Ok(Reports { failed, drain: self.drain.clone() })
+    }
+}
