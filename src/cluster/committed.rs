@@ -45,6 +45,10 @@ pub(crate) enum Operation {
 pub(crate) struct Served {
     pub(crate) accounts: Vec<AccountOptions>,
     pub(crate) quotas: Quotas,
+    /// See [`ClientEvent::Importing`](crate::event::ClientEvent::Importing).
+    pub(crate) is_importing: bool,
+    /// See [`ClientEvent::Standalone`](crate::event::ClientEvent::Standalone).
+    pub(crate) is_standalone: bool,
 }
 
 /// The meta group's state for a server that serves NATS clients.
@@ -101,6 +105,14 @@ impl Meta {
 
     pub(crate) fn rename_cluster(&mut self, name: String) {
         self.config.cluster = name;
+    }
+
+    pub(crate) fn is_importing(&self) -> bool {
+        self.clients.as_ref().is_some_and(|clients| clients.served.is_importing)
+    }
+
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.clients.as_ref().is_some_and(|clients| clients.served.is_standalone)
     }
 
     pub(crate) fn quotas(&self) -> Option<&Quotas> {

@@ -115,4 +115,6 @@ pub enum ClientEvent {
     Limits(Box<ServerLimits>),
     /// Replaces the name of the cluster, which responses show and placements refer to.
     ClusterName(String),
+    /// The server is in no cluster. Like a single nats-server, it then stores a stream's placement, and ignores it.
+    Standalone,
 }

@@ -38,6 +38,8 @@ pub(crate) struct Accounts {
     has_global_run: bool,
     /// The configured quotas, which an import suspends.
     quotas: Quotas,
+    /// See [`ClientEvent::Standalone`].
+    is_standalone: bool,
 }
 
 fn select(groups: &mut Groups, number: usize) {
@@ -72,6 +74,7 @@ impl Accounts {
             unfollowed: Vec::new(),
             has_global_run: false,
             quotas: Quotas::default(),
+            is_standalone: false,
         }
     }
 
@@ -188,7 +191,12 @@ impl Accounts {
     /// Passes the accounts' limits to the meta group.
     fn share_limits(&self, groups: &mut Groups) {
         let accounts = self.further.iter().filter_map(|it| it.link().limits.clone()).collect();
-        let served = Served { accounts, quotas: groups.usage.quotas().clone() };
+        let served = Served {
+            accounts,
+            quotas: groups.usage.quotas().clone(),
+            is_importing: groups.out.clients.is_importing,
+            is_standalone: self.is_standalone,
+        };
         groups.tell(ToCoordinator::ServeAccounts(served.into()));
     }
 
@@ -255,6 +263,10 @@ impl Accounts {
             ClientEvent::Importing(_) => {
                 self.with_each(groups, |account, groups| account.handle(groups, event.clone()));
                 self.apply_quotas(groups);
+            }
+            ClientEvent::Standalone => {
+                self.is_standalone = true;
+                self.share_limits(groups);
             }
             ClientEvent::EnabledAccounts(names) => enable_only(groups, &names),
             ClientEvent::OfAccount(number, event) => {

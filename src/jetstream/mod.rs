@@ -101,6 +101,7 @@ impl JetStream {
             ClientEvent::ServeAccounts(_)
             | ClientEvent::EnabledAccounts(_)
             | ClientEvent::Quotas(_)
+            | ClientEvent::Standalone
             | ClientEvent::OfAccount(..) => {}
             ClientEvent::Importing(is_importing) => {
                 groups.out.clients.is_importing = is_importing;

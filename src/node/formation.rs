@@ -51,6 +51,10 @@ const FOUNDING_DELAY: Duration = Duration::from_secs(3);
 const FIRST_WARNING: Duration = Duration::from_secs(4);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
+/// The error of a call that has reached a nats-server.
+pub const FOUND_NATS_SERVER: &str = "found a nats-server, which forms no cluster with jetwake: \
+    stop all servers of the cluster, and then start them all as jetwake";
+
 /// An address from the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
@@ -134,6 +138,12 @@ pub struct Formation {
     added: (String, Time),
     /// The removed servers that the node knows of.
     removed: Vec<String>,
+    /// Whether this process joins again if it was removed. That ends once it has served as a member.
+    may_return: bool,
+    /// The servers that ask for that.
+    returning: BTreeSet<String>,
+    /// The routes at which a nats-server listens.
+    foreign: BTreeSet<String>,
     /// The recent warnings, with the times at which they were logged.
     warnings: BTreeMap<String, Option<Time>>,
     /// The injected bug.
@@ -168,8 +178,14 @@ impl Formation {
         Self { stored, unopened: Some(disk), founders, is_reading, ..new }
     }
 
+    /// Has this server join again if an operator removed it before this start, as a nats-server does.
+    pub const fn allow_return(&mut self) {
+        self.may_return = true;
+    }
+
     /// Sets the routes, before the first step and at a reload.
     pub fn set_routes(&mut self, routes: Vec<Route>) {
+        self.foreign.retain(|address| routes.iter().any(|route| route.address == *address));
         self.contacts.routes = routes;
     }
 
@@ -190,8 +206,11 @@ impl Formation {
             .map(|(what, _)| format!("not a member of a cluster: waiting for {what}"))
     }
 
-    /// Makes a server that is not a member unhealthy and unready. Refusals count if it has no
-    /// leader or no peer. A conflict with another cluster makes it unhealthy.
+    /// Makes a server that is not a member unhealthy. Refusals count if it has no leader or no peer.
+    /// A conflict with another cluster makes it unhealthy.
+    ///
+    /// Such a server is also unready, unless it waits to found a cluster: an orchestrator may start the
+    /// next server only once this one is ready. Beside a nats-server it stays unready, which halts a rolling update.
     pub fn examine(&self, checkup: &mut Checkup) {
         checkup.problems.extend(self.conflicts.problem(&self.contacts));
         if checkup.groups.iter().any(|it| it.name == META_GROUP && it.status.leader.is_none())
@@ -203,7 +222,9 @@ impl Formation {
         for meta in checkup.groups.iter_mut().filter(|group| group.name == META_GROUP) {
             (meta.problem, meta.is_applying) = (Some(problem.clone()), false);
         }
-        checkup.unready = Some(problem);
+        if self.charter.is_some() || self.copy.is_some() || !self.foreign.is_empty() {
+            checkup.unready = Some(problem);
+        }
     }
 
     /// Whether the meta group waits for [`follow`](Self::follow) to open it.
@@ -236,6 +257,11 @@ impl Formation {
         address: &str,
         result: Result<Vec<Result<Card, String>>, String>,
     ) {
+        self.foreign.remove(address);
+        if result.as_ref().is_err_and(|why| why == FOUND_NATS_SERVER) {
+            self.warn(&format!("{address}: {FOUND_NATS_SERVER}"));
+            self.foreign.insert(address.into());
+        }
         let responses = match result {
             Ok(responses) => responses,
             Err(why) => {
@@ -284,6 +310,7 @@ impl Formation {
             ));
         }
         let claimant = card.charter.as_mut().and_then(|charter| charter.claimant.take());
+        let returns = card.charter.as_mut().is_some_and(|it| core::mem::take(&mut it.returns));
         let me = &self.own.name;
         let name = &card.name;
         if name == me && card.process == self.own.process {
@@ -304,6 +331,8 @@ impl Formation {
         }
         self.contacts.check(now, &card, called)?;
         self.conflicts.note_claim(now, name, claimant);
+        self.returning.retain(|it| it != name && self.contacts.met.contains_key(it));
+        self.returning.extend(returns.then(|| name.clone()));
         match (&mut self.charter, card.charter.clone()) {
             (Some(own), Some(other)) => own.merge(other),
             // The server calls again once it knows its own cluster.
@@ -388,9 +417,11 @@ impl Formation {
     fn update_card(&mut self) {
         let claimant = self.conflicts.claimant_of(&self.own.name);
         let charter = self.charter.clone().filter(|_| self.stored.is_some());
+        let returns =
+            self.may_return && charter.as_ref().is_some_and(|it| it.has_removed(&self.own.name));
         let card = Card {
             has_data: self.own.has_data || self.charter.is_some(),
-            charter: charter.map(|charter| Charter { claimant, ..charter }),
+            charter: charter.map(|charter| Charter { claimant, returns, ..charter }),
             seeds: self.contacts.silent_routes().next().is_none().then(|| self.contacts.seeds()),
             servers: self.contacts.reached(),
             ..self.own.clone()
@@ -482,7 +513,7 @@ impl Formation {
         let me = &self.own.name;
         let charter = self.charter.as_ref().filter(|charter| !charter.members.contains(me))?;
         let command = format!("`jetwake peer add --meta {me}`");
-        Some(match charter.has_removed(me) {
+        Some(match charter.has_removed(me) && !self.may_return {
             true => format!("{command}, because an operator has removed this server"),
             false if self.own.joins || self.has_older_peer() => command,
             false if !self.contacts.met.values().any(|it| it.card.servers.contains_key(me)) => {
@@ -554,6 +585,10 @@ impl Formation {
             self.contacts.call_all();
         }
         let (me, guesses) = (&self.own.name, self.contacts.guesses());
+        // Its log and its charter may both be from before a removal, but then it has no leader.
+        let is_member = self.charter.as_ref().is_some_and(|it| it.members.contains(me))
+            && status.members.contains(&PeerId::from_name(me));
+        self.may_return &= !(is_member && status.leader.is_some());
         let known =
             self.charter.iter().flat_map(Charter::servers).chain([me]).chain(guesses.keys());
         let known = known.chain(self.contacts.addresses.keys());
@@ -602,7 +637,7 @@ impl Formation {
             card.jetstream
                 && !card.joins
                 && card.charter.is_some()
-                && !charter.has_removed(&card.name)
+                && (!charter.has_removed(&card.name) || self.returning.contains(&card.name))
                 && !status.members.contains(&peer)
                 && self.contacts.connected.contains(&peer)
         });

@@ -15,6 +15,7 @@ use crate::ids::GroupId;
 use crate::raft::{Health, Status};
 use crate::time::{Duration, Time};
 use crate::wire::GoTime;
+use crate::wire::control::Unfit;
 
 /// Maximum number of created streams with metrics of their own, and of further unhealthy groups
 /// that a health check names.
@@ -40,6 +41,8 @@ pub struct Checkup {
     pub unready: Option<String>,
     /// The number of groups whose proposals this node takes.
     serving: u64,
+    /// Those of the problems that clients end by removing messages.
+    shortages: Vec<String>,
 }
 
 /// Counts of a node's groups of one kind.
@@ -79,8 +82,19 @@ impl Checkup {
     pub fn without_groups(node: &Node) -> Self {
         let unfit = node.unfit().map(|why| why.to_string());
         let unready = unfit.clone().filter(|_| !node.wants_clients());
-        let problems = unfit.into_iter().chain(node.reached_storage_limit().map(storage_problem));
-        Self { unready, problems: problems.collect(), ..Self::default() }
+        let limit = node.reached_storage_limit().map(storage_problem);
+        let full = unfit.clone().filter(|_| node.unfit() == Some(Unfit::FullDisk));
+        let shortages = full.into_iter().chain(limit.clone()).collect();
+        let problems = unfit.into_iter().chain(limit).collect();
+        Self { unready, problems, shortages, ..Self::default() }
+    }
+
+    /// Takes the problems that only clients can end, which are a full disk and a storage limit. A startup
+    /// probe that failed for them would keep those clients away.
+    pub fn take_shortages(&mut self) -> Vec<String> {
+        let shortages = core::mem::take(&mut self.shortages);
+        self.problems.retain(|problem| !shortages.contains(problem));
+        shortages
     }
 
     /// One line for each reason why the server is unhealthy. Control characters are not escaped.

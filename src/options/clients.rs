@@ -83,7 +83,7 @@ pub struct AccountOptions {
 
 impl AccountOptions {
     /// The most accounts that a node serves besides the global one.
-    pub const MAX_COUNT: usize = 256;
+    pub const MAX_COUNT: usize = 4096;
 
     /// Describes an account without limits.
     pub const fn new(name: String) -> Self {

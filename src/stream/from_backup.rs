@@ -8,7 +8,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::Stream;
-use crate::ids::Sequence;
+use crate::ids::{PeerId, Sequence};
 use crate::time::Time;
 use crate::wire::StreamConfig;
 
@@ -23,7 +23,7 @@ pub const RESTORE_POSITIONS: &str = "_jetwake.restore.positions";
 /// The metadata key under which a restore may state when the stream's schedules fire next.
 pub(crate) const RESTORE_SCHEDULES: &str = "_jetwake.restore.schedules";
 /// The metadata key under which a restore may list peer IDs, separated by spaces. The stream goes to
-/// these servers if they suit it.
+/// these servers if they suit it. During an import it goes there anyway, and the first one leads.
 pub const RESTORE_PEERS: &str = "_jetwake.restore.peers";
 /// The metadata key of the last sequence that an interest stream keeps while no consumer's filter
 /// matches it. An import sets it for the consumers that nats-server had only in memory.
@@ -59,6 +59,16 @@ impl StreamConfig {
         }
     }
 
+    /// Removes [`RESTORE_PEERS`], and returns those that are among the `members`.
+    pub(crate) fn take_former_peers(&mut self, members: &[PeerId]) -> Vec<PeerId> {
+        let listed = self.metadata.remove(RESTORE_PEERS).unwrap_or_default();
+        let mut peers = members.to_vec();
+        let position = |peer: &PeerId| listed.find(&format!("{peer}"));
+        peers.retain(|peer| position(peer).is_some());
+        peers.sort_by_key(position);
+        peers
+    }
+
     /// The value of [`ANCESTORS`] for a backup of this stream that ends at `last`.
     pub(crate) fn ancestors_and(&self, identity: &str, last: u64) -> String {
         let own = format!("{identity} {last}");
@@ -68,12 +78,13 @@ impl StreamConfig {
         lines.join("\n")
     }
 
-    /// The last sequence up to which this stream has the messages of the one with that identity.
-    pub(crate) fn shared_with(&self, identity: &str) -> Option<Sequence> {
-        let mut lines = self.metadata.get(ANCESTORS)?.lines().filter_map(|it| it.split_once(' '));
-        let (_, last) = lines.find(|(ancestor, _)| *ancestor == identity)?;
-        let lasts = lines.map(|(_, last)| last).chain([last]);
-        lasts.map(|last| Sequence::new(last.parse().unwrap_or(0))).min()
+    /// Each ancestor's identity, with the last sequence that this stream shares with it. The latest comes first.
+    pub(crate) fn ancestors(&self) -> impl Iterator<Item = (&str, Sequence)> {
+        let lines = self.metadata.get(ANCESTORS).into_iter().flat_map(|it| it.lines().rev());
+        lines.filter_map(|line| line.split_once(' ')).scan(u64::MAX, |shared, (identity, last)| {
+            *shared = last.parse().unwrap_or(0).min(*shared);
+            Some((identity, Sequence::new(*shared)))
+        })
     }
 
     /// The id of the stream's restore, until that is complete.

@@ -200,7 +200,8 @@ impl Origins {
 
 impl StreamConfig {
     /// The [`source_key`] of each source.
-    pub(crate) fn source_keys(&self) -> impl Iterator<Item = String> {
+    #[doc(hidden)]
+    pub fn source_keys(&self) -> impl Iterator<Item = String> {
         let sources = self.origins_with_consumers().skip(self.mirror.iter().len());
         sources.map(|(source, consumer)| source_key(source, consumer.as_ref()))
     }

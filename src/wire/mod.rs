@@ -71,6 +71,8 @@ mod codec;
 mod consumer;
 mod error;
 mod ext;
+#[doc(hidden)]
+pub mod file_store;
 mod meta;
 mod op;
 mod raft;

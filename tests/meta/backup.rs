@@ -106,6 +106,23 @@ fn entries(archive: &[u8]) -> Vec<BackupEntry> {
     entries
 }
 
+const NAMED: (&str, &[u8]) = ("meta.inf", br#"{"name":"S"}"#);
+
+/// The start of a backup from before nats-server 2.15, with these files.
+fn tar(files: &[(&str, &[u8])]) -> Vec<u8> {
+    let mut plain = Vec::new();
+    for (name, contents) in files {
+        let header = format!("{name:\0<124}{:011o}{:\0<122}ustar", contents.len(), "");
+        for part in [header.as_bytes(), contents] {
+            plain.extend(part);
+            plain.resize(plain.len().next_multiple_of(512), 0);
+        }
+    }
+    let mut compressed = BytesMut::new();
+    s2_stream::encode_stream(&plain, &mut compressed);
+    compressed.into()
+}
+
 fn sequences(archive: &[u8]) -> Vec<u64> {
     let sequence = |entry| match entry {
         BackupEntry::Message { sequence, .. } => Some(Sequence::get(sequence)),
@@ -299,7 +316,8 @@ fn a_source_copies_exactly_the_new_messages_of_a_restored_origin() {
         let mut servers = with_stream(json!({}));
         servers.js_create(json!({"name": "COPY", "num_replicas": 3, "sources": [{"name": "S"}]}));
         servers.js_publish("s.a", "one");
-        let mut saved = backup(&mut servers);
+        let first = backup(&mut servers);
+        let mut saved = first.clone();
         servers.js_publish("s.a", "after the backup");
         servers.wait(2 * SECOND);
         let copy = backup_of(&mut servers, "COPY");
@@ -317,12 +335,21 @@ fn a_source_copies_exactly_the_new_messages_of_a_restored_origin() {
             ok(restore(&mut servers, &copy.0, &copy.1));
         }
         servers.wait(5 * SECOND);
+        // The copy now has a position in the restored origin, which another restore replaces.
+        ok(servers.js("STREAM.DELETE.S", "{}"));
+        ok(restore(&mut servers, &first.0, &first.1));
+        servers.js_publish("s.a", "newer");
+        servers.wait(5 * SECOND);
         let payload = |entry| match entry {
             BackupEntry::Message { parts: [.., payload], .. } => Some(payload),
             _ => None,
         };
         let copied = entries(&backup_of(&mut servers, "COPY").1).into_iter().filter_map(payload);
-        assert_eq!(Vec::from_iter(copied), ["one", "after the backup", "new"], "{restores_copy}");
+        assert_eq!(
+            Vec::from_iter(copied),
+            ["one", "after the backup", "new", "newer"],
+            "{restores_copy}"
+        );
     }
 }
 
@@ -439,10 +466,15 @@ fn a_faulty_backup_is_refused_with_its_place_and_leaves_no_stream() {
         ),
         ([&good[..], &good[..]].concat(), "unexpected data".into()),
         (b"plain text".into(), "expected the identifier of an S2 stream, at byte 0".into()),
+        (compress(b"meta.inf\0\0"), "expected NATSARC1 or a tar archive".into()),
+        (tar(&[("msgs/1.blk", b"")]), "expected meta.inf first".into()),
+        (tar(&[NAMED]), "truncated, at byte".into()),
         (
-            compress(b"meta.inf\0\0"),
-            "the tar archive (stream.tar.s2) of a nats-server before 2.15".into(),
+            tar(&[NAMED, ("msgs/1.blk", &[40; 60])]),
+            r#"is corrupt, at byte 10 of the backup (at the file "msgs/1.blk")"#.into(),
         ),
+        (tar(&[NAMED, ("msgs/1.idx", b"")]), "a nats-server before 2.10".into()),
+        (tar(&[NAMED, ("errors.txt", b"no\nblock")]), r#"reports "no\nblock""#.into()),
         (archive(1, 1 << 21), "2097152 bytes exceeds the 1048576 of limits.message".into()),
         (
             consumer(json!({"num_replicas": 5}), json!({})),

@@ -224,6 +224,11 @@ pub(super) fn differing_copies(dir: &Path) -> Result<Vec<PathBuf>, DiskError> {
     Ok(differing)
 }
 
+/// The name of the server that a data directory belongs to, if that is readable.
+pub fn owner(dir: &Path) -> Option<String> {
+    server(dir).ok()?.into_iter().next()
+}
+
 /// The names in `server` and its backup. One that looks corrupt comes last.
 fn server(dir: &Path) -> Result<Vec<String>, DiskError> {
     let mut names = Vec::new();

@@ -72,6 +72,13 @@ pub struct Usage {
     pub available: Option<u64>,
 }
 
+/// The bytes of data that a new node could store on the file system of `path` before it refuses publishes.
+pub fn spare_space(path: &Path) -> Option<u64> {
+    let space = crate::volume::Space::of(path)?;
+    let sizes = crate::engine::Sizes::of(Some(space));
+    Some(space.available.saturating_sub(sizes.headroom + sizes.reserve + 2 * sizes.segment))
+}
+
 /// Walks a data directory and adds up the space that its files occupy. This blocks.
 pub fn usage(dir: &Path) -> Usage {
     let mut parts = [("log", 0), ("store", 0), ("snapshots", 0), ("other", 0)];

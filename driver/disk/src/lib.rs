@@ -82,12 +82,13 @@ use tokio::time::Instant;
 
 use self::chore::{Chores, Task};
 use self::data_dir::DataDir;
+#[doc(hidden)]
+pub use self::data_dir::owner;
 use self::engine::{Bypass, Engine, FsyncHook, Outputs, Sizes};
 use self::failure::damage;
-#[doc(hidden)]
 pub use self::failure::is_full;
 #[doc(hidden)]
-pub use self::files::{Usage, create_private, usage};
+pub use self::files::{Usage, create_private, spare_space, usage};
 use self::keys::DataKey;
 pub use self::keys::{Encryption, KeySources};
 use self::memory_lane::{MemoryLane, MemoryStorage};

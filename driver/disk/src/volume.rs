@@ -82,6 +82,15 @@ pub(crate) struct Space {
     pub(crate) available: u64,
 }
 
+impl Space {
+    /// Measures the file system of a path.
+    pub(crate) fn of(path: &Path) -> Option<Self> {
+        let found = rustix::fs::statvfs(path).ok().filter(|found| found.f_blocks > 0)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
+        Some(Self { total: bytes(found.f_blocks), available: bytes(found.f_bavail) })
+    }
+}
+
 /// Turns the error for a missing file into `None`.
 pub(crate) fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
@@ -210,9 +219,7 @@ impl Volume for Directory {
     }
 
     fn space(&self) -> Option<Space> {
-        let found = rustix::fs::statvfs(&self.0).ok().filter(|found| found.f_blocks > 0)?;
-        let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-        Some(Space { total: bytes(found.f_blocks), available: bytes(found.f_bavail) })
+        Space::of(&self.0)
     }
 
     fn random(&self) -> u64 {

@@ -39,6 +39,12 @@ pub(crate) struct Client {
     pub(crate) requests: u64,
 }
 
+pub(crate) struct Message {
+    reply: Option<String>,
+    pub(crate) header: Bytes,
+    pub(crate) payload: Bytes,
+}
+
 impl Client {
     pub(crate) fn new(mut pipe: Box<dyn Pipe>) -> Self {
         let prefix = format!("_INBOX.{}.", pipe.token());
@@ -55,16 +61,42 @@ impl Client {
 
     /// The next response, or `None` if there is no responder or the time is over.
     pub(crate) fn response(&mut self, wait: Duration) -> Result<Option<Bytes>> {
-        let (deadline, inbox) = (now() + wait, format!("{}{}", self.prefix, self.requests));
+        let response = self.message(&format!("{}{}", self.prefix, self.requests), wait)?;
+        Ok(response.filter(|it| !it.header.starts_with(b"NATS/1.0 503")).map(|it| it.payload))
+    }
+
+    /// Subscribes to a new subject, and returns it. There is one such subscription at a time.
+    pub(crate) fn subscribe(&mut self) -> String {
+        let subject = format!("{}{}.own", self.prefix, self.requests);
+        self.pipe.send(format!("SUB {subject} 2\r\n").as_bytes());
+        subject
+    }
+
+    pub(crate) fn unsubscribe(&mut self) {
+        self.pipe.send(b"UNSUB 2\r\n");
+    }
+
+    /// Sends an empty response, if the message expects one.
+    pub(crate) fn acknowledge(&mut self, message: &Message) {
+        if let Some(reply) = &message.reply {
+            self.pipe.send(format!("PUB {reply} 0\r\n\r\n").as_bytes());
+        }
+    }
+
+    /// The next message on a subject, or `None` if the time is over. It drops those on other subjects.
+    pub(crate) fn message(&mut self, inbox: &str, wait: Duration) -> Result<Option<Message>> {
+        let deadline = now() + wait;
         loop {
             while let Some(end) = self.input.iter().position(|byte| *byte == b'\n') {
                 let line = String::from_utf8_lossy(&self.input[..end]).into_owned();
                 let number = |it: &str| it.parse::<usize>().or(Err(ErrorKind::InvalidData));
-                let (subject, header, total) = match line.split_whitespace().collect::<Vec<_>>()[..]
-                {
-                    ["MSG", subject, .., total] => (subject, 0, number(total)?),
-                    ["HMSG", subject, .., header, total] => {
-                        (subject, number(header)?, number(total)?)
+                let words: Vec<_> = line.split_whitespace().collect();
+                let (subject, reply, header, total) = match words[..] {
+                    ["MSG", subject, _, ref reply @ .., total] => {
+                        (subject, reply.first(), 0, number(total)?)
+                    }
+                    ["HMSG", subject, _, ref reply @ .., header, total] => {
+                        (subject, reply.first(), number(header)?, number(total)?)
                     }
                     ["-ERR", ..] => return Err(Error::other(line.trim_end())),
                     ref other => {
@@ -80,8 +112,12 @@ impl Client {
                 }
                 let body = self.input.split_to(end + total + 3).freeze().slice(end + 1..);
                 if subject == inbox {
-                    let has_responder = !body[..header].starts_with(b"NATS/1.0 503");
-                    return Ok(has_responder.then(|| body.slice(header..total)));
+                    let (header, payload) = (body.slice(..header), body.slice(header..total));
+                    return Ok(Some(Message {
+                        reply: reply.map(|it| (*it).into()),
+                        header,
+                        payload,
+                    }));
                 }
             }
             let Some(left) = deadline.checked_duration_since(now()) else { return Ok(None) };

@@ -1,5 +1,6 @@
 //! Restores streams, and compares the results with the store. Doing a job twice changes nothing.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
@@ -13,26 +14,27 @@ use serde_json::{Value, json};
 
 use crate::client::{Client, Dial};
 use crate::plan::{Chosen, Job};
+use crate::positions::Positions;
+use crate::requests::{CHUNK_TIMEOUT, Requests, Setback};
 use crate::run::Pace;
 use crate::store::Scan;
 use crate::store::stream::Messages;
-use crate::{ImportError, LOG, Result, Target, now, parse_json, to_json};
+use crate::verify::{Contents, Digest};
+use crate::{ImportError, LOG, Result, now};
 
 /// The restores that a node receives at a time.
 const WORKERS: usize = 8;
 const CHUNK: usize = 256 << 10;
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longer than the time after which a stalled restore fails by itself.
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(40);
+/// A rehearsal sends a stream's largest message if it exceeds this, which every server takes.
+const SMALL: usize = 1 << 20;
 /// The longest pause between chunks. A restore ends after five seconds without one.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// An S2 chunk of padding without contents.
 const PADDING: &[u8] = &[0xfe, 0, 0, 0];
 /// Fewer sequences than a stream skips after it has lost its data.
 const SKIPPED: u64 = 1 << 31;
-const STREAM_NOT_FOUND: u64 = 10059;
-const CONSUMER_NOT_FOUND: u64 = 10014;
-const RESTORE_FAILED: u64 = 10062;
+/// The errors of a restore and of a backup.
+const TRANSFER_FAILED: [u64; 2] = [10062, 10064];
 /// The errors while a group has no leader, or an abandoned restore still has the stream's name.
 const TEMPORARY: [u64; 5] = [10004, 10008, 10009, 10118, 10130];
 /// The errors while too few servers have joined a cluster.
@@ -41,32 +43,17 @@ const TOO_FEW_SERVERS: [u64; 3] = [10005, 10023, 10074];
 const JOIN_WAIT: Duration = Duration::from_secs(10);
 /// The time for which they last before the import fails.
 const PLACEMENT_WAIT: Duration = Duration::from_secs(60);
-/// The causes of a failed restore that another attempt can overcome.
-const INTERRUPTIONS: [&str; 7] = [
+/// The causes of those that another attempt can overcome.
+const INTERRUPTIONS: [&str; 8] = [
     "leader changed",
     "has no leader",
     "was deleted",
     "already receiving",
+    "already sending",
     "sent no chunk",
     "does not respond",
     "commits no messages",
 ];
-
-enum Setback {
-    /// The job waits for something, and starts again.
-    Wait(String),
-    Refused {
-        code: u64,
-        description: String,
-    },
-    Failed(ImportError),
-}
-
-impl<E: Into<ImportError>> From<E> for Setback {
-    fn from(error: E) -> Self {
-        Self::Failed(error.into())
-    }
-}
 
 /// What the workers share.
 struct Progress {
@@ -86,42 +73,69 @@ impl Progress {
     }
 }
 
-/// `is_new` is whether the data directory was created for this import.
-pub(crate) fn copy_all(
-    jobs: &[Job<'_>],
-    scan: &Scan,
-    dial: &dyn Dial,
-    target: &Target,
-    is_new: bool,
-) -> Result<()> {
-    let (total, pace) = (jobs.iter().map(|job| job.messages).sum(), Mutex::new(Pace::new()));
-    let progress = &Progress { total, pace, sent: 0.into(), failure: OnceLock::new() };
-    let (next, chunk) = (AtomicUsize::new(0), CHUNK.min(dial.max_payload()));
-    let work = || {
-        while progress.failure.get().is_none()
-            && let Some(job) = jobs.get(next.fetch_add(1, Relaxed))
-        {
-            let client = Client::new(dial.dial(Some(&job.stream.account)));
-            let messages = scan.messages.get(job.key);
-            let replicas = job.stream.definition.config.num_replicas;
-            let copy = Transfer {
-                job,
-                replicas,
-                messages,
-                client,
-                chunk,
-                progress,
-                is_new,
-                sent: 0,
-                bytes: None,
-            };
-            if let Err(why) = copy.run(target.is_clustered) {
-                let _ = progress.failure.set(ImportError(format!("stream {:?}: {why}", job.key)));
+/// This server's jobs, and what they need.
+#[derive(Clone, Copy)]
+pub(crate) struct Work<'a> {
+    pub(crate) jobs: &'a [Job<'a>],
+    pub(crate) scan: &'a Scan,
+    pub(crate) dial: &'a dyn Dial,
+    pub(crate) positions: &'a Positions,
+}
+
+impl Work<'_> {
+    /// Calls `run` for each job on one of several threads, until the progress has a failure.
+    fn each(self, run: impl Fn(Transfer<'_>) + Sync) -> Result<()> {
+        let Self { jobs, scan, dial, positions } = self;
+        let (total, pace) = (jobs.iter().map(|job| job.messages).sum(), Mutex::new(Pace::new()));
+        let progress = &Progress { total, pace, sent: 0.into(), failure: OnceLock::new() };
+        let (next, chunk) = (AtomicUsize::new(0), CHUNK.min(dial.max_payload()));
+        let work = || {
+            while progress.failure.get().is_none()
+                && let Some(job) = jobs.get(next.fetch_add(1, Relaxed))
+            {
+                run(Transfer {
+                    job,
+                    replicas: job.stream.definition.config.num_replicas,
+                    messages: scan.messages.get(job.key),
+                    positions: positions.get(job.key),
+                    requests: Requests {
+                        client: Client::new(dial.dial(Some(&job.stream.account))),
+                    },
+                    chunk,
+                    progress,
+                    sent: 0,
+                    digest: None,
+                });
             }
+        };
+        std::thread::scope(|scope| {
+            (0..WORKERS.min(jobs.len())).for_each(|_| _ = scope.spawn(work))
+        });
+        progress.failure.get().cloned().map_or(Ok(()), Err)
+    }
+}
+
+/// `is_new` is whether the data directory was created for this import.
+pub(crate) fn copy_all(work: Work<'_>, is_clustered: bool, is_new: bool) -> Result<()> {
+    work.each(|mut transfer| {
+        if let Err(why) = transfer.run(is_clustered, |it| it.attempt(is_new)) {
+            let _ = transfer.progress.failure.set(why);
         }
-    };
-    std::thread::scope(|scope| (0..WORKERS.min(jobs.len())).for_each(|_| _ = scope.spawn(work)));
-    progress.failure.get().cloned().map_or(Ok(()), Err)
+    })
+}
+
+/// Creates all streams and consumers with hardly any messages. Returns the faults, by the streams' keys.
+pub(crate) fn rehearse_all(work: Work<'_>) -> Vec<String> {
+    let faults = Mutex::new(Vec::new());
+    let _ = work.each(|mut transfer| {
+        if let (Err(why), Ok(mut faults)) = (transfer.run(false, Transfer::rehearse), faults.lock())
+        {
+            faults.push(why.0);
+        }
+    });
+    let mut faults = faults.into_inner().unwrap_or_default();
+    faults.sort();
+    faults
 }
 
 struct Transfer<'a> {
@@ -129,23 +143,38 @@ struct Transfer<'a> {
     replicas: i64,
     /// `None` for a stream in memory.
     messages: Option<&'a Messages>,
-    client: Client,
+    /// The positions of the sources that were in doubt.
+    positions: Option<&'a BTreeMap<String, u64>>,
+    requests: Requests,
     chunk: usize,
     progress: &'a Progress,
-    is_new: bool,
     /// The messages that count towards the progress.
     sent: u64,
-    /// The size of the messages, if this process has restored them.
-    bytes: Option<u64>,
+    /// The digest of the messages, if this process has restored them.
+    digest: Option<Digest>,
 }
 
 impl Transfer<'_> {
-    fn run(mut self, is_clustered: bool) -> Result<()> {
+    /// Repeats an attempt until it succeeds, or no other one could.
+    fn run(
+        &mut self,
+        is_clustered: bool,
+        attempt: impl Fn(&mut Self) -> Result<(), Setback>,
+    ) -> Result<()> {
+        let result = self.repeat(is_clustered, attempt);
+        result.map_err(|why| ImportError(format!("stream {:?}: {why}", self.job.key)))
+    }
+
+    fn repeat(
+        &mut self,
+        is_clustered: bool,
+        attempt: impl Fn(&mut Self) -> Result<(), Setback>,
+    ) -> Result<()> {
         let (mut pace, mut pause) = (Pace::new(), Duration::from_millis(20));
         let mut unplaced = None;
         while self.progress.failure.get().is_none() {
             let since = unplaced.take();
-            let why = match self.attempt() {
+            let why = match attempt(self) {
                 Ok(()) => break,
                 Err(Setback::Wait(why)) => why,
                 Err(Setback::Refused { code, description })
@@ -157,7 +186,7 @@ impl Transfer<'_> {
                 }
                 Err(Setback::Refused { code, description })
                     if TEMPORARY.contains(&code)
-                        || code == RESTORE_FAILED
+                        || TRANSFER_FAILED.contains(&code)
                             && INTERRUPTIONS.iter().any(|it| description.contains(it)) =>
                 {
                     description
@@ -177,60 +206,53 @@ impl Transfer<'_> {
 
     /// Decides how to go on after the cluster has had no place for the stream for some time.
     fn review_placement(&mut self, waited: Duration, why: &str) -> Result<()> {
-        let Job { key, stream, .. } = self.job;
-        let had = stream.definition.peers.len() as i64;
+        let Job { key, peers, .. } = self.job;
+        let had = peers.len() as i64;
         if waited >= JOIN_WAIT && (1..self.replicas).contains(&had) {
             tracing::warn!(target: LOG, "stream {key:?}: {why}: lowering its replicas from {} to the {had} that nats-server ran", self.replicas);
             self.replicas = had;
         } else if waited >= PLACEMENT_WAIT {
             return Err(ImportError(format!(
-                "{why}: it needs {} servers with its placement's tags and room for its max_bytes",
+                "{why}: it needs {} servers with its placement's tags",
                 self.replicas
             )));
         }
         Ok(())
     }
 
-    fn request(&mut self, subject: &str, body: &[u8], wait: Duration) -> Result<Value, Setback> {
-        self.client.send(subject, body);
-        let silence = || Setback::Wait("JetStream does not respond".into());
-        let response = self.client.response(wait)?.ok_or_else(silence)?;
-        let response: Value = parse_json(&response).unwrap_or_default();
-        let Some(error) = response.get("error") else { return Ok(response) };
-        let description = error["description"].as_str().unwrap_or_default();
-        let description = description.replace(char::is_control, " ");
-        Err(Setback::Refused { code: error["err_code"].as_u64().unwrap_or(0), description })
-    }
-
-    fn api(&mut self, call: &str, body: &Value) -> Result<Value, Setback> {
-        if call.contains([' ', '\t', '\r', '\n']) {
-            return Err(ImportError(format!("{call:?}: a name has white space")).into());
+    fn rehearse(&mut self) -> Result<(), Setback> {
+        let (name, mut largest) = (&self.job.stream.definition.config.name, None);
+        if let Some(messages) = self.messages {
+            let mut size = SMALL;
+            messages.each::<ImportError>(|record| {
+                if let Some(it) = record.filter(|it| it.payload.len() > size) {
+                    let parts = [it.subject, it.header, it.payload].map(<[u8]>::to_vec);
+                    (size, largest) = (it.payload.len(), Some((it.sequence, it.time, parts)));
+                }
+                Ok(())
+            })?;
         }
-        // A restore whose response comes too late is abandoned, and the next one is no faster.
-        let wait =
-            if call.starts_with("STREAM.RESTORE.") { CHUNK_TIMEOUT } else { REQUEST_TIMEOUT };
-        self.request(&format!("$JS.API.{call}"), &to_json(body), wait)
-    }
-
-    /// The info of a stream or consumer from its leader, if it exists.
-    fn info(&mut self, kind: &str, name: &str) -> Result<Option<Value>, Setback> {
-        match self.api(&format!("{kind}.INFO.{name}"), &json!({})) {
-            Err(Setback::Refused { code: STREAM_NOT_FOUND | CONSUMER_NOT_FOUND, .. }) => Ok(None),
-            Ok(info) if info.get("cluster").is_some_and(|it| it["leader"].is_null()) => {
-                Err(Setback::Wait(format!("{name:?} has no leader")))
-            }
-            info => info.map(Some),
+        let (subject, mut writer) = self.begin_restore()?;
+        if let Some((sequence, time, parts)) = &largest {
+            writer.message(Sequence::new(*sequence), *time, parts.each_ref().map(Vec::as_slice));
         }
+        self.end_restore(&subject, writer)?;
+        self.job
+            .consumers
+            .iter()
+            .try_for_each(|consumer| self.complete_consumer(name, consumer))?;
+        // That frees the memory, and the streams of one store cannot be in each other's way.
+        self.requests.api(&format!("STREAM.DELETE.{name}"), &json!({})).map(drop)
     }
 
-    fn attempt(&mut self) -> Result<(), Setback> {
+    fn attempt(&mut self, is_new: bool) -> Result<(), Setback> {
         let Job { key, stream, after, consumers, messages, .. } = self.job;
         let name = &stream.definition.config.name;
         for copy in after {
             let absent = || Setback::Wait(format!("its copy {copy:?} comes first"));
-            self.info("STREAM", copy)?.ok_or_else(absent)?;
+            self.requests.info("STREAM", copy)?.ok_or_else(absent)?;
         }
-        let info = match self.info("STREAM", name)? {
+        let info = match self.requests.info("STREAM", name)? {
             Some(info) => info,
             None => self.restore()?,
         };
@@ -240,17 +262,17 @@ impl Transfer<'_> {
             );
         }
         self.replicas = info["config"]["num_replicas"].as_i64().unwrap_or(self.replicas);
-        if self.is_new && self.bytes.is_none() && self.was_emptied(name, &info["state"])? {
+        if is_new && self.digest.is_none() && self.was_emptied(name, &info["state"])? {
             tracing::warn!(target: LOG, "stream {key:?}: a server has lost its copy: importing it again");
-            self.api(&format!("STREAM.DELETE.{name}"), &json!({}))?;
+            self.requests.api(&format!("STREAM.DELETE.{name}"), &json!({}))?;
             return Err(Setback::Wait("its deletion".into()));
         }
-        let verified = self.verify(&info["state"]).and_then(|()| {
+        let verified = self.verify(name, &info["state"]).and_then(|()| {
             consumers.iter().try_for_each(|consumer| self.complete_consumer(name, consumer))
         });
-        if matches!(verified, Err(Setback::Failed(_))) && self.bytes.is_some() {
+        if matches!(verified, Err(Setback::Failed(_))) && self.digest.is_some() {
             // The first fault is the one to report.
-            let _ = self.api(&format!("STREAM.DELETE.{name}"), &json!({}));
+            let _ = self.requests.api(&format!("STREAM.DELETE.{name}"), &json!({}));
         }
         verified?;
         self.progress.add(messages.saturating_sub(self.sent));
@@ -271,7 +293,8 @@ impl Transfer<'_> {
         }
         for consumer in &self.job.consumers {
             if consumer.state.is_some_and(|it| it.delivered.consumer > Sequence::ZERO)
-                && let Some(info) = self.info("CONSUMER", &format!("{stream}.{}", consumer.name))?
+                && let Some(info) =
+                    self.requests.info("CONSUMER", &format!("{stream}.{}", consumer.name))?
                 && info["delivered"]["consumer_seq"] == 0
                 && info["created"] == json!(consumer.definition.created)
             {
@@ -286,14 +309,14 @@ impl Transfer<'_> {
         self.messages.map_or(0, |it| it.last).max(start)
     }
 
-    /// Sends the stream as a backup, and returns its info.
-    fn restore(&mut self) -> Result<Value, Setback> {
+    /// Requests the restore. Returns the subject for its chunks, and a backup that has the consumers.
+    fn begin_restore(&mut self) -> Result<(String, BackupWriter), Setback> {
         let definition = &self.job.stream.definition;
         let (mut config, mut writer) = (definition.config.clone(), BackupWriter::default());
         config.metadata.insert(RESTORE_CREATED.into(), definition.created.to_string());
-        let positions = self.messages.and_then(|it| it.positions.lines());
+        let positions = self.messages.and_then(|it| it.sources.lines(self.positions));
         config.metadata.extend(positions.map(|it| (RESTORE_POSITIONS.into(), it)));
-        let peers = Vec::from_iter(definition.peers.iter().map(ToString::to_string));
+        let peers = Vec::from_iter(self.job.peers.iter().map(ToString::to_string));
         config.metadata.insert(RESTORE_PEERS.into(), peers.join(" "));
         config.num_replicas = self.replicas;
         if let Some(last) = self.messages.and_then(|it| it.unclaimed) {
@@ -311,45 +334,56 @@ impl Transfer<'_> {
         let (last_seq, messages) = (self.last(), self.job.messages);
         writer
             .begin(&StreamInfoState { first_seq: 1, last_seq, messages, ..Default::default() }, 0);
-        let begun =
-            self.api(&format!("STREAM.RESTORE.{}", config.name), &json!({"config": config}))?;
-        let subject = begun["deliver_subject"].as_str().unwrap_or_default();
+        let begun = self
+            .requests
+            .api(&format!("STREAM.RESTORE.{}", config.name), &json!({"config": config}))?;
+        Ok((begun["deliver_subject"].as_str().unwrap_or_default().into(), writer))
+    }
 
-        let (mut bytes, mut count, mut sent_at) = (0, 0, now());
+    /// Sends the stream as a backup, and returns its info.
+    fn restore(&mut self) -> Result<Value, Setback> {
+        let ((subject, mut writer), mut digest, mut sent_at) =
+            (self.begin_restore()?, Digest::new(), now());
+        let subject = &subject;
         if let Some(messages) = self.messages {
             messages.each(|record| {
                 if let Some(it) = record {
                     let parts = [it.subject, it.header, it.payload];
                     writer.message(Sequence::new(it.sequence), it.time, parts);
-                    (bytes, count) = (bytes + it.size(), count + 1);
+                    digest.add_record(&it);
                 }
                 if writer.available() > 0 {
                     self.send_output(subject, &mut writer)?;
-                    self.progress.add(count - self.sent);
-                    (self.sent, sent_at) = (count, now());
+                    self.progress.add(digest.messages - self.sent);
+                    (self.sent, sent_at) = (digest.messages, now());
                 } else if record.is_none() && sent_at.elapsed() > KEEP_ALIVE {
-                    self.request(subject, PADDING, CHUNK_TIMEOUT)?;
+                    self.requests.send(subject, PADDING, CHUNK_TIMEOUT)?;
                     sent_at = now();
                 }
                 Ok::<_, Setback>(())
             })?;
         }
+        self.digest = Some(digest);
+        self.end_restore(subject, writer)
+    }
+
+    fn end_restore(&mut self, subject: &str, mut writer: BackupWriter) -> Result<Value, Setback> {
         writer.end();
         self.send_output(subject, &mut writer)?;
-        self.bytes = Some(bytes);
-        self.request(subject, b"", CHUNK_TIMEOUT)
+        self.requests.send(subject, b"", CHUNK_TIMEOUT)
     }
 
     fn send_output(&mut self, subject: &str, writer: &mut BackupWriter) -> Result<(), Setback> {
         while writer.available() > 0 {
             self.progress.failure.get().cloned().map_or(Ok(()), Err)?;
-            self.request(subject, &writer.take(self.chunk), CHUNK_TIMEOUT)?;
+            self.requests.send(subject, &writer.take(self.chunk), CHUNK_TIMEOUT)?;
         }
         Ok(())
     }
 
-    /// Whether the stream removes messages without a client.
-    fn may_shrink(&self) -> bool {
+    /// Whether the stream removes messages without a client. It `has_grown` if it has already copied from
+    /// an origin, or captured an advisory.
+    fn may_shrink(&self, has_grown: bool) -> bool {
         let config = &self.job.stream.definition.config;
         let has_limits = config.max_msgs.max(config.max_bytes).max(config.max_msgs_per_subject) > 0;
         config.max_age > 0
@@ -357,30 +391,33 @@ impl Transfer<'_> {
             || config.allow_msg_schedules
             || config.retention != RetentionPolicy::Limits
             || (has_limits || config.allow_rollup_hdrs)
-                && self.messages.is_some_and(|it| !it.is_exact)
+                && (has_grown || self.messages.is_some_and(|it| !it.is_exact))
     }
 
-    fn verify(&self, state: &Value) -> Result<(), Setback> {
-        // It has already copied from an origin, or captured an advisory.
-        if state["last_seq"].as_u64() > Some(self.last()) {
-            return Ok(());
+    fn verify(&mut self, name: &str, state: &Value) -> Result<(), Setback> {
+        let last = self.last();
+        if state["last_seq"].as_u64() < Some(last) {
+            return expect("last_seq", &state["last_seq"], last);
         }
-        expect("last_seq", &state["last_seq"], self.last())?;
-        if !self.may_shrink() {
-            expect("messages", &state["messages"], self.job.messages)?;
-            self.bytes.map_or(Ok(()), |bytes| expect("bytes", &state["bytes"], bytes))?;
+        let Some(messages) = self.messages.filter(|it| it.count() > 0) else { return Ok(()) };
+        let contents = Contents::read(&mut self.requests, name, last)?;
+        if contents.digest.messages != messages.count() {
+            let info = self.requests.info("STREAM", name)?.unwrap_or_default();
+            if !self.may_shrink(info["state"]["last_seq"].as_u64() > Some(last)) {
+                expect("messages", &contents.digest.messages.into(), messages.count())?;
+            }
         }
-        Ok(())
+        Ok(contents.compare(messages, self.digest)?)
     }
 
     /// Verifies a restored consumer, or creates one that has no state.
     fn complete_consumer(&mut self, stream: &str, consumer: &Chosen<'_>) -> Result<(), Setback> {
         let (name, config) =
             (format!("{stream}.{}", consumer.name), consumer.config(self.replicas));
-        match (self.info("CONSUMER", &name)?, consumer.state_within(self.last())) {
+        match (self.requests.info("CONSUMER", &name)?, consumer.state_within(self.last())) {
             (None, None) => {
                 let request = json!({ "stream_name": stream, "config": config });
-                self.api(&format!("CONSUMER.CREATE.{name}"), &request).map(drop)
+                self.requests.api(&format!("CONSUMER.CREATE.{name}"), &request).map(drop)
             }
             (None, Some(_))
                 if config.inactive_threshold == 0 && !config.durable_name.is_empty() =>

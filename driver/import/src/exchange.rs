@@ -5,12 +5,13 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use jetwake::ids::PeerId;
+use jetwake::wire::file_store::Checksum;
 use serde::{Deserialize, Serialize};
 
 use crate::client::Client;
 use crate::inventory::Inventory;
 use crate::journal::Journal;
-use crate::store::files::Checksum;
+use crate::positions::Positions;
 use crate::{Result, Standby, parse_json, to_json};
 
 /// Every server gets the requests on this subject.
@@ -37,6 +38,17 @@ pub(crate) struct Status {
     pub(crate) journal: u64,
     /// The digest of its inventory, once it has read its store.
     pub(crate) inventory: Option<u64>,
+    #[serde(default)]
+    pub(crate) decisions: Decisions,
+}
+
+/// What a server has decided for the others. It outlasts a restart.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Decisions {
+    /// The servers of the old cluster without which the import goes on, even if they start later.
+    pub(crate) retired: BTreeSet<PeerId>,
+    /// The digest of a plan, and the positions in the origins that this server imports under it.
+    pub(crate) positions: Option<(u64, Positions)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -96,9 +108,10 @@ impl Board {
             Some(standby).filter(|it| !it.journal.is_joint);
     }
 
-    pub(crate) fn post_stage(&self, &Journal { stage, id, .. }: &Journal) {
+    pub(crate) fn post_stage(&self, &Journal { stage, id, ref decisions, .. }: &Journal) {
         let mut posted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         (posted.status.stage, posted.status.journal) = (Some(stage), id);
+        posted.status.decisions = decisions.clone();
         if stage == Stage::Done {
             posted.inventory = Vec::new();
         }
@@ -127,6 +140,16 @@ pub(crate) struct Peer {
 impl Peers {
     pub(crate) fn are_done(&self) -> bool {
         self.all.values().any(|peer| peer.status.stage == Some(Stage::Done))
+    }
+
+    pub(crate) fn retired(&self) -> BTreeSet<PeerId> {
+        self.all.values().flat_map(|peer| &peer.status.decisions.retired).copied().collect()
+    }
+
+    /// The positions that a server has found under the plan with this digest.
+    pub(crate) fn positions(&self, server: &str, digest: u64) -> Option<&Positions> {
+        let (plan, positions) = self.all.get(server)?.status.decisions.positions.as_ref()?;
+        (*plan == digest).then_some(positions)
     }
 
     /// Asks all servers for their status.

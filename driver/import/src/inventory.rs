@@ -6,6 +6,7 @@ use jetwake::ids::PeerId;
 use jetwake::wire::{ConsumerConfig, ConsumerState, GoTime, StreamConfig};
 use serde::{Deserialize, Serialize};
 
+use crate::positions::Doubt;
 use crate::{ImportError, Result};
 
 /// Identifies a stream. Its name has no slash.
@@ -69,6 +70,8 @@ pub(crate) struct Replica {
     pub(crate) last: u64,
     pub(crate) messages: u64,
     pub(crate) unexplained: Unexplained,
+    #[serde(default)]
+    pub(crate) doubts: Vec<Doubt>,
 }
 
 /// The gaps between a replica's blocks of which it has recorded no removal.

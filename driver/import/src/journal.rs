@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::exchange::Stage;
+use crate::exchange::{Decisions, Stage};
 use crate::store::files::{MAX_STATE, read};
 use crate::{At, Result, parse_json, to_json};
 
@@ -30,6 +30,8 @@ pub(crate) struct Journal {
     /// Whether the server has a part in the import of a cluster, so that its stage concerns the others.
     #[serde(default)]
     pub(crate) is_joint: bool,
+    #[serde(default)]
+    pub(crate) decisions: Decisions,
     pub(crate) fingerprints: BTreeMap<String, u64>,
 }
 
@@ -50,6 +52,10 @@ impl Journal {
             File::open(dir)?.sync_all()
         };
         write().at(&path)
+    }
+
+    pub(crate) fn is_done(&self) -> bool {
+        self.stage == Stage::Done
     }
 
     /// A stream or consumer that is new or different. An operator may have removed others.

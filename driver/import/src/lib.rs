@@ -12,18 +12,25 @@ mod copy;
 mod exchange;
 mod inventory;
 mod journal;
+mod members;
 mod plan;
+mod positions;
+mod rehearsal;
+mod requests;
 mod run;
 mod standby;
 mod store;
+mod verify;
 
 use std::fmt::Display;
 use std::path::Path;
 
 pub use client::{Dial, Pipe};
 pub use exchange::Board;
+pub use rehearsal::{Obstacle, Rehearsal};
 pub use run::{Import, Target};
 pub use standby::Standby;
+pub use store::keys::StoreKeys;
 pub use store::{Store, Summary};
 
 /// The `tracing` target of this crate.

@@ -3,13 +3,14 @@
 //! The most advanced meta log says what exists, so a server that missed a deletion brings nothing back.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use jetwake::ids::PeerId;
 use jetwake::wire::{ConsumerConfig, ConsumerState, RetentionPolicy, StorageType, StreamConfig};
 
 use crate::inventory::{Catalog, Definition, Inventory, Replica, StreamEntry, key};
+use crate::positions::Doubt;
 use crate::{ImportError, LOG, Result};
 
 /// The inventories by the names of their servers.
@@ -21,7 +22,10 @@ pub(crate) struct Job<'a> {
     pub(crate) stream: &'a StreamEntry,
     /// The server that performs it.
     pub(crate) server: &'a str,
+    /// The stream's servers, except retired ones.
+    pub(crate) peers: Vec<PeerId>,
     pub(crate) messages: u64,
+    pub(crate) doubts: &'a [Doubt],
     pub(crate) consumers: Vec<Chosen<'a>>,
     /// The streams that must exist first, because they keep this one from removing messages.
     pub(crate) after: Vec<&'a str>,
@@ -42,19 +46,27 @@ pub(crate) fn newest<'a>(all: &Inventories<'a>) -> Option<(&'a str, &'a Catalog)
 }
 
 /// Returns the jobs in the order in which they start, or all streams that cannot be imported.
-pub(crate) fn plan<'a>(all: &Inventories<'a>) -> Result<Vec<Job<'a>>> {
-    let Some((server, catalog)) = newest(all) else { return Ok(Vec::new()) };
+pub(crate) fn plan<'a>(all: &Inventories<'a>, retired: &BTreeSet<PeerId>) -> Result<Vec<Job<'a>>> {
+    let (jobs, faults) = plan_each(all, retired);
+    if faults.is_empty() { Ok(jobs) } else { Err(ImportError(faults.join("\n"))) }
+}
+
+/// Like [`plan`], with the jobs of the other streams.
+pub(crate) fn plan_each<'a>(
+    all: &Inventories<'a>,
+    retired: &BTreeSet<PeerId>,
+) -> (Vec<Job<'a>>, Vec<String>) {
     let (mut jobs, mut faults) = (Vec::new(), Vec::new());
+    let Some((server, catalog)) = newest(all) else { return (jobs, faults) };
     for (key, stream) in &catalog.streams {
-        let job =
-            Job { key, stream, server, messages: 0, consumers: Vec::new(), after: Vec::new() };
+        let peers =
+            stream.definition.peers.iter().filter(|it| !retired.contains(it)).copied().collect();
+        let (messages, doubts, consumers, after) = Default::default();
+        let job = Job { key, stream, server, peers, messages, doubts, consumers, after };
         match job.choose(all, catalog) {
             Ok(job) => jobs.extend(job),
             Err(why) => faults.push(format!("stream {key:?}: {why}")),
         }
-    }
-    if !faults.is_empty() {
-        return Err(ImportError(faults.join("\n")));
     }
     let removes = |job: &Job| job.stream.definition.config.retention != RetentionPolicy::Limits;
     jobs.sort_by_cached_key(|it| (Reverse(depth(catalog, it.stream)), Reverse(it.messages)));
@@ -65,7 +77,7 @@ pub(crate) fn plan<'a>(all: &Inventories<'a>) -> Result<Vec<Job<'a>>> {
             copies.entry(origin).or_default().push(&job.stream.definition.config.name);
         }
     }
-    Ok(jobs)
+    (jobs, faults)
 }
 
 /// The keys of the streams in the same account that a stream copies.
@@ -77,7 +89,7 @@ fn origins(stream: &StreamEntry) -> impl Iterator<Item = String> {
 
 /// The length of the longest chain of a stream's origins. The limit ends a cycle.
 fn depth(catalog: &Catalog, stream: &StreamEntry) -> usize {
-    let first: std::collections::BTreeSet<_> = origins(stream).collect();
+    let first: BTreeSet<_> = origins(stream).collect();
     let levels = std::iter::successors(Some(first), |level| {
         Some(level.iter().filter_map(|it| catalog.streams.get(it)).flat_map(origins).collect())
     });
@@ -178,7 +190,12 @@ impl<'a> Job<'a> {
             Some((_, replica)) if replica.is_behind => {
                 return Err("every replica lacks messages that its Raft log covers".into());
             }
-            Some((server, replica)) => (self.server, self.messages) = (server, replica.messages),
+            Some((server, replica)) => {
+                (self.server, self.messages, self.doubts) =
+                    (server, replica.messages, &replica.doubts);
+                // The first one leads, so the messages stay on their server.
+                self.peers.sort_by_key(|peer| *peer != PeerId::from_name(server));
+            }
             None if definition.config.storage == StorageType::Memory => {}
             None => {
                 tracing::warn!(target: LOG, "skipping stream {key:?}: no server has its files");

@@ -5,7 +5,7 @@ mod capacity;
 mod consumer;
 pub(crate) mod files;
 mod gaps;
-mod index;
+pub(crate) mod keys;
 mod meta;
 mod raft;
 mod removals;
@@ -17,15 +17,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use jetwake::ids::PeerId;
+use jetwake::wire::RetentionPolicy;
 use jetwake::wire::api_level::{API_LEVEL, REQUIRED_LEVEL};
-use jetwake::wire::{ConsumerConfig, RetentionPolicy, StreamConfig};
+use jetwake::wire::file_store::Checksum;
 
 use self::blocks::Blocks;
-use self::files::{Checksum, MAX_STATE, MetaFile, directories, name, read};
+use self::files::{MAX_STATE, MetaFile, directories, name, read};
+use self::keys::StoreKeys;
 use self::stream::Messages;
 use crate::inventory::{Catalog, Definition, Held, Inventory, StreamEntry, key};
 use crate::run::Pace;
 use crate::{At, ImportError, LOG, Result};
+
+/// The space that jetwake takes beyond nats-server's size of a message, and for a stream or consumer.
+const SPACE_PER_MESSAGE: u64 = 64;
+const SPACE_PER_GROUP: u64 = 32 << 10;
+/// The divisor of all that which gives the space for parity, and for logs that are not freed yet.
+const SPACE_DIVISOR: u64 = 4;
 
 /// The file store of a stopped nats-server.
 #[derive(Debug)]
@@ -35,6 +43,7 @@ pub struct Store {
     streams: BTreeMap<String, PathBuf>,
     /// The directory of the Raft groups, if the server was in a cluster.
     pub(crate) groups: Option<PathBuf>,
+    keys: StoreKeys,
 }
 
 /// The contents of a store.
@@ -74,7 +83,14 @@ impl Store {
             }
         }
         let groups = metas.into_iter().max().map(|(_, dir)| dir);
-        Ok((groups.is_some() || !streams.is_empty()).then_some(Self { root, streams, groups }))
+        let store = Self { root, streams, groups, keys: StoreKeys::default() };
+        Ok((store.groups.is_some() || !store.streams.is_empty()).then_some(store))
+    }
+
+    /// Sets the keys of an encrypted store.
+    #[must_use]
+    pub fn with_keys(self, keys: StoreKeys) -> Self {
+        Self { keys, ..self }
     }
 
     /// Whether the server was in a cluster.
@@ -84,16 +100,20 @@ impl Store {
 
     /// Takes a store with replicated streams for a cluster's, although it has lost its Raft groups.
     pub(crate) fn infer_cluster(&mut self) {
-        let mut files = (self.streams.values())
-            .filter_map(|dir| MetaFile::<StreamConfig>::read(dir, &name(dir)).ok()?);
+        let mut files =
+            (self.streams.values()).filter_map(|dir| MetaFile::of_stream(dir, &self.keys).ok()?);
         if self.groups.is_none() && files.any(|it| it.config.num_replicas > 1) {
             self.groups = Some(self.root.join("$SYS/_js_"));
         }
     }
 
-    /// The accounts that have streams. The scan reports a meta group that cannot be read.
-    pub(crate) fn accounts(&self) -> BTreeSet<String> {
-        match self.groups.as_ref().and_then(|it| meta::read_catalog(&it.join("_meta_")).ok()) {
+    /// The accounts that have streams, with `$G` for the global one.
+    pub fn accounts(&self) -> BTreeSet<String> {
+        match self
+            .groups
+            .as_ref()
+            .and_then(|it| meta::read_catalog(&it.join("_meta_"), &self.keys).ok())
+        {
             Some(catalog) => catalog.streams.into_values().map(|stream| stream.account).collect(),
             None => self.streams.keys().map(|key| account_of(key).into()).collect(),
         }
@@ -130,12 +150,8 @@ impl Store {
             add(name(&dir), &dir, &read(&dir.join("tav.idx"), MAX_STATE)?.unwrap_or_default())?;
         }
         for (stream, dir) in &self.streams {
-            let end = Blocks::of(dir)?.end()?;
-            add(
-                stream.clone(),
-                dir,
-                [end.block, end.checksum].map(u64::to_le_bytes).as_flattened(),
-            )?;
+            let (block, _, end) = Blocks::of(dir, &self.keys)?.last_bytes()?;
+            add(stream.clone(), dir, [block.to_le_bytes(), end].as_flattened())?;
             for dir in directories(&dir.join("obs"))? {
                 let state = read(&dir.join("o.dat"), MAX_STATE)?.unwrap_or_default();
                 add(format!("{stream}/{}", name(&dir)), &dir, &state)?;
@@ -146,10 +162,24 @@ impl Store {
 
     /// The streams and consumers that the named server knows of.
     pub(crate) fn catalog(&self, server: &str) -> Result<Catalog> {
-        match &self.groups {
-            Some(groups) => meta::read_catalog(&groups.join("_meta_")),
-            None => self.list(PeerId::from_name(server)),
+        let (catalog, faults) = self.readable_catalog(server);
+        faults.into_iter().next().map_or(Ok(catalog), Err)
+    }
+
+    /// The readable part of that, and the faults of the rest.
+    pub(crate) fn readable_catalog(&self, server: &str) -> (Catalog, Vec<ImportError>) {
+        let (mut catalog, mut faults) = (Catalog::default(), Vec::new());
+        if let Some(groups) = &self.groups {
+            let read = meta::read_catalog(&groups.join("_meta_"), &self.keys);
+            return (read.map_err(|why| faults.push(why)).unwrap_or_default(), faults);
         }
+        for (key, dir) in &self.streams {
+            match self.list(key, dir, PeerId::from_name(server), &mut faults) {
+                Ok(stream) => catalog.streams.extend(stream.map(|stream| (key.clone(), stream))),
+                Err(why) => faults.push(why),
+            }
+        }
+        (catalog, faults)
     }
 
     /// Another server's catalog, without the streams whose files here belong to a deleted namesake.
@@ -157,7 +187,7 @@ impl Store {
         catalog.streams.retain(|key, StreamEntry { definition, .. }| {
             let created = || {
                 let dir = self.streams.get(key)?;
-                MetaFile::<StreamConfig>::read(dir, &name(dir)).ok()??.created.unix_nanos()
+                MetaFile::of_stream(dir, &self.keys).ok()??.created.unix_nanos()
             };
             definition.peers.len() == 1
                 || self.groups.as_ref().is_some_and(|it| it.join(&definition.group).is_dir())
@@ -180,10 +210,17 @@ impl Store {
             };
             let replicas = consumers.iter().map(|(name, it)| {
                 let (dir, group) = (dir.join("obs").join(name), group(&it.group));
-                (name.clone(), consumer::read_replica(&dir, &it.config, group.as_deref()))
+                (
+                    name.clone(),
+                    consumer::read_replica(&dir, &it.config, group.as_deref(), &self.keys),
+                )
             });
-            let found =
-                Messages::scan(dir, &definition.config, group(&definition.group).as_deref());
+            let found = Messages::scan(
+                dir,
+                &definition.config,
+                group(&definition.group).as_deref(),
+                &self.keys,
+            );
             // Only a cluster has a record of the consumers in memory.
             let found = found.and_then(|it| match definition.config.retention {
                 RetentionPolicy::Interest if !self.is_clustered() => {
@@ -198,32 +235,56 @@ impl Store {
         Scan { inventory: Inventory { catalog, held, fault: None }, messages }
     }
 
-    /// The streams and consumers of a single server.
-    fn list(&self, server: PeerId) -> Result<Catalog> {
-        let mut catalog = Catalog::default();
-        for (key, dir) in &self.streams {
-            let file = MetaFile::<StreamConfig>::read(dir, &name(dir))?;
-            // A kill has interrupted its creation.
-            if file.is_none() && Blocks::of(dir)?.end()?.checksum == 0 {
-                continue;
-            }
-            let mut file = file.ok_or("meta.inf is missing").at(dir)?;
-            (file.config.num_replicas, file.config.placement) = (1, None);
-            let definition = file.define(server, |it| &it.metadata);
-            let mut consumers = BTreeMap::new();
-            for own in directories(&dir.join("obs"))? {
-                let file =
-                    MetaFile::<ConsumerConfig>::read(&own, &self::key(&name(dir), &name(&own)))?;
-                if file.is_some() || own.join("o.dat").exists() {
-                    let mut file = file.ok_or("meta.inf is missing").at(&own)?;
+    /// A stream of a single server, with its readable consumers.
+    fn list(
+        &self,
+        key: &str,
+        dir: &Path,
+        server: PeerId,
+        faults: &mut Vec<ImportError>,
+    ) -> Result<Option<StreamEntry>> {
+        let file = MetaFile::of_stream(dir, &self.keys)?;
+        // A kill has interrupted its creation.
+        if file.is_none() && Blocks::of(dir, &self.keys)?.end()?.checksum == 0 {
+            return Ok(None);
+        }
+        let mut file = file.ok_or("meta.inf is missing").at(dir)?;
+        file.config.num_replicas = 1;
+        let mut consumers = BTreeMap::new();
+        for own in directories(&dir.join("obs"))? {
+            match MetaFile::of_consumer(&own, &name(dir), &self.keys) {
+                Ok(Some(mut file)) => {
                     file.config.num_replicas = file.config.num_replicas.min(1);
                     consumers.insert(name(&own), file.define(server, |it| &it.metadata));
                 }
+                Ok(None) if !own.join("o.dat").exists() => {}
+                Ok(None) => faults.push(ImportError::at(&own, "meta.inf is missing")),
+                Err(why) => faults.push(why),
             }
-            let account = account_of(key).into();
-            catalog.streams.insert(key.clone(), StreamEntry { account, definition, consumers });
         }
-        Ok(catalog)
+        let (account, definition) =
+            (account_of(key).into(), file.define(server, |it| &it.metadata));
+        Ok(Some(StreamEntry { account, definition, consumers }))
+    }
+}
+
+impl Scan {
+    /// The bytes of this server's messages, at most.
+    pub(crate) fn contents(&self) -> u64 {
+        self.messages.values().map(|it| it.bytes).sum()
+    }
+
+    /// The bytes that the import of this server's replicas takes on its disk, at most.
+    pub(crate) fn space(&self) -> u64 {
+        let held = self.inventory.held.values();
+        let states = held.clone().flat_map(|it| it.consumers.values().flatten());
+        let pending: usize =
+            states.clone().flat_map(|it| &it.state).map(|it| it.pending.len()).sum();
+        let messages: u64 = self.messages.values().map(Messages::count).sum();
+        let contents = self.contents() + (messages + pending as u64) * SPACE_PER_MESSAGE;
+        contents
+            + contents / SPACE_DIVISOR
+            + (held.count() + states.count()) as u64 * SPACE_PER_GROUP
     }
 }
 

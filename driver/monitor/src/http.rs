@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jetwake_net::transport::Count;
+use jetwake_net::transport::tls::Connection;
 use rustix::process::{Resource, getrlimit};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -17,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use super::inspector::PROBE_TIMEOUT;
 use super::metrics::Scrape;
 use super::status::{PAGE, Surveyor};
-use super::{Fsyncs, Inspector, Purpose};
+use super::{Fsyncs, Handshake, Inspector, Purpose};
 use crate::LOG;
 
 /// The range of the maximum number of open connections. One more closes the oldest, so that idle
@@ -64,7 +65,7 @@ impl Response {
         Self { status: OK, content_type, body, headers: "" }
     }
 
-    async fn send(self, stream: &mut TcpStream, with_body: bool) -> std::io::Result<()> {
+    async fn send(self, stream: &mut dyn Connection, with_body: bool) -> std::io::Result<()> {
         let Self { status, content_type, body, headers } = self;
         let (length, body) = (body.len(), if with_body { &body[..] } else { "" });
         let text = format!(
@@ -81,6 +82,7 @@ struct Server {
     /// Locked during a walk, so that a slow disk occupies one thread at most.
     dir: Arc<Mutex<watch::Receiver<PathBuf>>>,
     fsyncs: Fsyncs,
+    tls: Option<Handshake>,
     dropped: Count,
     surveyor: Surveyor,
 }
@@ -98,12 +100,14 @@ pub(crate) async fn serve(
     inspector: Inspector,
     dir: watch::Receiver<PathBuf>,
     fsyncs: Fsyncs,
+    tls: Option<Handshake>,
 ) {
     let dir = Arc::new(Mutex::new(dir));
     let server = Arc::new(Server {
         inspector,
         dir,
         fsyncs,
+        tls,
         dropped: Count::default(),
         surveyor: Surveyor::default(),
     });
@@ -131,15 +135,19 @@ pub(crate) async fn serve(
 }
 
 impl Server {
-    async fn converse(self: Arc<Self>, mut stream: TcpStream) {
-        if timeout(CONNECTION_TIMEOUT, self.exchange(&mut stream)).await != Ok(Some(())) {
+    async fn converse(self: Arc<Self>, stream: TcpStream) {
+        if timeout(CONNECTION_TIMEOUT, self.exchange(stream)).await != Ok(Some(())) {
             self.dropped.add(1);
         }
     }
 
     /// Reads one request and responds. Returns `None` if the request is invalid, or the connection
     /// fails.
-    async fn exchange(&self, stream: &mut TcpStream) -> Option<()> {
+    async fn exchange(&self, stream: TcpStream) -> Option<()> {
+        let stream = &mut *match &self.tls {
+            Some(handshake) => handshake(stream).await?,
+            None => Box::new(stream),
+        };
         let (mut head, mut length) = (vec![0; MAX_HEAD_BYTES], 0);
         let status = loop {
             match stream.read(&mut head[length..]).await.ok()? {
@@ -265,6 +273,7 @@ mod tests {
             Inspector::new(sender, About::default()),
             watch::channel(PathBuf::new()).1,
             Fsyncs::default(),
+            None,
         ));
         (address, probes)
     }

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use jetwake::GroupId;
+use jetwake::node::health::Checkup;
 use jetwake_net::text::printable;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -75,6 +76,11 @@ pub(crate) fn failure(code: u16, why: &str) -> Value {
     json!({ "status": status, "status_code": code, "error": why.trim_end() })
 }
 
+fn verdict(health: &Checkup) -> Result<(), String> {
+    let lines: Vec<_> = health.findings().iter().map(|it| format!("{}\n", printable(it))).collect();
+    if lines.is_empty() { Ok(()) } else { Err(lines.concat()) }
+}
+
 /// Runs work that grows with the number of groups, so that it delays no client or health check.
 pub(crate) async fn off_thread<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
@@ -89,6 +95,8 @@ pub struct Inspector {
     pub(crate) probes: watch::Sender<mpsc::Sender<Probe>>,
     pace: Arc<Pace>,
     about: watch::Sender<Arc<About>>,
+    /// See [`tolerate_shortages`](Self::tolerate_shortages).
+    tolerates_shortages: Arc<AtomicBool>,
     /// The address of the HTTP server.
     pub(crate) http: Arc<OnceLock<SocketAddr>>,
     pub(crate) started: SystemTime,
@@ -106,6 +114,7 @@ impl Inspector {
             started: now(),
             responses: Arc::default(),
             http: Arc::default(),
+            tolerates_shortages: Arc::default(),
         }
     }
 
@@ -116,6 +125,12 @@ impl Inspector {
     /// Changes the description of the server, as after a reload.
     pub fn update(&self, change: impl FnOnce(&mut About)) {
         self.about.send_modify(|about| change(Arc::make_mut(about)));
+    }
+
+    /// Has the page `healthz` pass with a warning if the disk is full or a storage limit is reached. Only
+    /// clients can end that, and an orchestrator sends none to a server that fails its startup probe.
+    pub fn tolerate_shortages(&self) {
+        self.tolerates_shortages.store(true, Ordering::Relaxed);
     }
 
     /// Whether this node takes the proposals of all groups. Unlike the pages, this is not rate limited.
@@ -148,7 +163,10 @@ impl Inspector {
                     checked => checked.map(|_| json!({ "status": "ok" })),
                 }
             }
-            "healthz" => self.healthz(options).await.map(|()| json!({ "status": "ok" })),
+            "healthz" => self.healthz(options).await.map(|warnings| match warnings.is_empty() {
+                true => json!({ "status": "ok" }),
+                false => json!({ "status": "ok", "warnings": warnings }),
+            }),
             "jsz" if about.disabled => Ok(json!({ "server_id": about.id, "disabled": true })),
             "jsz" => {
                 let consumers = is_set(options, &["consumers", "consumer"]);
@@ -217,28 +235,29 @@ impl Inspector {
         Ok(sample)
     }
 
-    /// Upstream: `healthz` in `monitor.go`.
-    async fn healthz(&self, options: &Value) -> Result<(), String> {
+    /// Returns the problems that are tolerated. Upstream: `healthz` in `monitor.go`.
+    async fn healthz(&self, options: &Value) -> Result<Vec<String>, String> {
         if self.about().disabled || is_set(options, &["js-enabled-only", "js-enabled"]) {
             // Liveness: a restart would help neither a long start nor a lost quorum.
-            return Ok(());
+            return Ok(Vec::new());
+        }
+        // An import may wait for a server that an orchestrator starts only once this one is ready.
+        if is_set(options, &["js-server-only"]) {
+            return self.ask(Purpose::Readiness).await?.health.unready.map_or(Ok(Vec::new()), Err);
         }
         self.about().page("healthz", options).transpose()?;
-        if is_set(options, &["js-server-only"]) {
-            return self.ask(Purpose::Readiness).await?.health.unready.map_or(Ok(()), Err);
+        let mut health = self.sample(Purpose::Health).await?.health;
+        if is_set(options, &["js-meta-only"]) {
+            return health.meta_problem().map_or(Ok(Vec::new()), |why| Err(printable(&why).into()));
         }
-        if !is_set(options, &["js-meta-only"]) {
-            return self.check_health().await;
-        }
-        let problem = self.sample(Purpose::Health).await?.health.meta_problem();
-        problem.map_or(Ok(()), |why| Err(printable(&why).into()))
+        let tolerates = self.tolerates_shortages.load(Ordering::Relaxed);
+        let warnings = if tolerates { health.take_shortages() } else { Vec::new() };
+        verdict(&health).map(|()| warnings)
     }
 
     /// Fails with one line for each problem of the node.
     pub(crate) async fn check_health(&self) -> Result<(), String> {
-        let findings = self.sample(Purpose::Health).await?.health.findings();
-        let lines: Vec<_> = findings.iter().map(|it| format!("{}\n", printable(it))).collect();
-        if lines.is_empty() { Ok(()) } else { Err(lines.concat()) }
+        verdict(&self.sample(Purpose::Health).await?.health)
     }
 
     /// Samples the node, and gives its groups a moment to apply their committed records.

@@ -190,7 +190,7 @@ impl JetStreamSample {
     fn config(&self, about: &About) -> Value {
         json!({
             "max_memory": self.max_memory, "max_storage": self.max_storage, "domain": self.domain,
-            "store_dir": about.store_dir, "sync_always": true,
+            "store_dir": about.store_dir, "sync_always": true, "sync_interval": 0, "strict": true,
         })
     }
 

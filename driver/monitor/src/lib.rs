@@ -20,9 +20,13 @@ mod system;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use jetwake_net::transport::TransportError;
+use jetwake_net::transport::tls::Connection;
+use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::commits::Commits;
@@ -35,6 +39,13 @@ pub use self::system::envelope;
 
 /// The `tracing` target of this crate, under the name that log filters already use.
 const LOG: &str = "jetwake_driver::runtime";
+
+/// Performs the server's side of a TLS handshake. It returns `None` if that fails.
+pub type Handshake = Arc<
+    dyn Fn(TcpStream) -> Pin<Box<dyn Future<Output = Option<Box<dyn Connection>>> + Send>>
+        + Send
+        + Sync,
+>;
 
 /// A running HTTP server. Dropping it closes the port.
 pub struct Monitor {
@@ -106,6 +117,21 @@ impl Monitor {
         address: SocketAddr,
         dir: &Path,
     ) -> io::Result<()> {
+        self.serve_with(listener, address, dir, None)
+    }
+
+    /// Like [`serve`](Self::serve), and over TLS if there is a handshake.
+    ///
+    /// # Errors
+    /// The thread cannot start.
+    pub fn serve_with(
+        &mut self,
+        listener: TcpListener,
+        address: SocketAddr,
+        dir: &Path,
+        tls: Option<Handshake>,
+    ) -> io::Result<()> {
+        let scheme = if tls.is_some() { "https" } else { "http" };
         self.inspector.http.get_or_init(|| address);
         let (stop, stopped) = oneshot::channel();
         self.dir.send_replace(dir.to_owned());
@@ -117,7 +143,7 @@ impl Monitor {
             let served = runtime.block_on(async {
                 let listener = tokio::net::TcpListener::from_std(listener)?;
                 tokio::select! {
-                    () = http::serve(listener, inspector, dir, shared) => {}
+                    () = http::serve(listener, inspector, dir, shared, tls) => {}
                     _ = stopped => {}
                 }
                 Ok::<_, io::Error>(())
@@ -133,7 +159,7 @@ impl Monitor {
         })?;
         (self.stop, self.thread) = (Some(stop), Some(thread));
         self.address = Some(address);
-        tracing::info!(target: LOG, "serving /healthz and /metrics on http://{address}");
+        tracing::info!(target: LOG, "serving /healthz and /metrics on {scheme}://{address}");
         Ok(())
     }
 

@@ -332,7 +332,7 @@ impl Router {
         }
         if !is_unread {
             if client.unanswered_pings >= ping_max {
-                return self.fail(id, "Stale Connection");
+                return self.fail(id, crate::router::STALE);
             }
             client.unanswered_pings += 1;
             self.write(id, |out| out.extend(b"PING\r\n"));
@@ -435,6 +435,7 @@ impl Router {
             max: 0,
         });
         self.client_mut(id).subscriptions.insert(sid, subscription);
+        self.counters.total_subscriptions += 1;
         self.change_entry(entry, |entry| entry.clients.push(subscription));
         self.charge(id);
         self.write_ok(id);

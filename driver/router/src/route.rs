@@ -228,7 +228,7 @@ impl Router {
         let intervals = &mut self.route_mut(id).silent_intervals;
         *intervals = if is_silent { intervals.saturating_add(1) } else { 0 };
         if PING_INTERVAL * *intervals >= self.limits.route_silence.max(2 * PING_INTERVAL) {
-            return self.doom(id, "Stale Connection");
+            return self.doom(id, crate::router::STALE);
         }
         self.write_frame(id, &Frame::Ping);
         self.set_timer(id, Some(self.now + PING_INTERVAL));

@@ -39,6 +39,9 @@ const OUT_OF_MEMORY: &str = "Slow Consumer (max_client_memory)";
 const ORPHANS_PER_STEP: usize = 1024;
 const ORPHAN_PAUSE: Duration = Duration::from_millis(1);
 
+/// The reason for closing a connection that does not respond to pings.
+pub(crate) const STALE: &str = "Stale Connection";
+
 /// The router's statistics since its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -59,6 +62,16 @@ pub struct Counters {
     pub denials: u64,
     /// The connections that were closed for their credentials or their TLS handshake.
     pub failed_logins: u64,
+    /// The routes among the `slow_consumers`.
+    pub slow_routes: u64,
+    /// The clients that were closed because they did not respond to pings.
+    pub stale_clients: u64,
+    /// The routes that were closed for that reason.
+    pub stale_routes: u64,
+    /// The times that a client was paused for a slow subscriber.
+    pub stalls: u64,
+    /// The subscriptions that clients have made.
+    pub total_subscriptions: u64,
 }
 
 /// Something that a closed connection has left in the table.
@@ -228,7 +241,9 @@ impl Router {
             self.charge(id);
         }
         self.sweep();
-        slow_client && client.is_some()
+        let stalls = slow_client && client.is_some();
+        self.counters.stalls += u64::from(stalls);
+        stalls
     }
 
     /// Handles complete operations, and returns their length.
@@ -413,10 +428,14 @@ impl Router {
             if let Some(wait) = connection.waits_for {
                 self.congestion.stalled.remove(&(wait, id));
             }
-            let is_slow = reason.starts_with("Slow Consumer");
+            let (is_slow, is_stale) = (reason.starts_with("Slow Consumer"), reason == STALE);
             self.counters.slow_consumers += u64::from(is_slow);
             if let Some(client) = connection.client() {
                 self.accounts.usage_mut(client.space).slow_consumers += u64::from(is_slow);
+                self.counters.stale_clients += u64::from(is_stale);
+            } else {
+                self.counters.slow_routes += u64::from(is_slow);
+                self.counters.stale_routes += u64::from(is_stale);
             }
             self.counters.failed_logins +=
                 u64::from(reason == AUTHORIZATION || reason.starts_with("TLS"));

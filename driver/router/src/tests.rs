@@ -333,6 +333,7 @@ fn limits_and_timers_end_connections_with_nats_servers_errors() {
     }
     assert_eq!(mesh.read(silent), "-ERR 'Authentication Timeout'|");
     assert_eq!(mesh.read(idle), "PING|PING|-ERR 'Stale Connection'|");
+    assert_eq!(mesh.routers[0].counters().stale_clients, 1);
 }
 
 #[test]

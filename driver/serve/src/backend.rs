@@ -1,20 +1,20 @@
 //! The part of a server behind its router: the node, or without JetStream only the routes' transport.
 //!
-//! A reload that turns JetStream on or off replaces it. The router and its clients stay.
+//! A reload that turns JetStream on or off replaces it. The router stays, with its clients and routes.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use jetwake::event::ClientEvent;
 use jetwake_net::transport::Transport;
-use jetwake_net::transport::routes::Routes;
+use jetwake_net::transport::routes::{Handover, Routes};
 use jetwake_router::{Arrival, Departure};
 use jetwake_tokio::monitor::{Inspector, Monitor};
 use jetwake_tokio::server::{Extension, Reloader};
 use jetwake_tokio::settings::ServerConfig;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::config::Config;
@@ -36,7 +36,9 @@ pub(crate) struct Backend {
     pub(crate) routes_only: Option<RoutesOnly>,
     /// The source of the routes, until a task serves them.
     routes: Option<Routes>,
-    routes_task: Option<AbortHandle>,
+    handover: Option<Handover>,
+    /// The address that the other servers dial.
+    pub(crate) route_address: Option<SocketAddr>,
     thread: Option<Thread>,
 }
 
@@ -113,6 +115,7 @@ impl Backend {
                 config: node,
                 in_memory: config.store_dir.is_none(),
                 domain: config.domain.clone(),
+                is_standalone: config.is_standalone(),
             };
             Self::start_node(shared, parts, reports).await
         } else if config.is_clustered() {
@@ -131,15 +134,18 @@ impl Backend {
         parts: NodeParts,
         reports: Reports,
     ) -> Result<Self, ServeError> {
-        let is_importing = *shared.importing.borrow();
+        let is_standalone = parts.is_standalone;
         shared.with(|state| {
             let identity = state.router.identity();
-            state.settings = vec![
+            let first = [
                 system_account(identity),
                 enabled(identity.accounts.clone()),
                 ClientEvent::CanHold,
             ];
-            state.settings.extend(is_importing.then_some(ClientEvent::Importing(true)));
+            state.settings.splice(
+                ..0,
+                first.into_iter().chain(is_standalone.then_some(ClientEvent::Standalone)),
+            );
             Arrival(&mut state.router).admit_node();
         });
         let (inspector, shared, own) =
@@ -158,12 +164,22 @@ impl Backend {
         Ok(Self { node, routes, thread: Some(thread), ..Self::default() })
     }
 
-    /// Keeps a route to each other server, on the thread for connections.
-    pub(crate) fn open_routes(&mut self, shared: &Arc<Shared>, connections: &Handle) {
+    /// Keeps a route to each other server, on the thread for connections. It takes over those of a predecessor.
+    pub(crate) fn open_routes(
+        &mut self,
+        shared: &Arc<Shared>,
+        connections: &Handle,
+        predecessor: Option<Self>,
+    ) {
+        let Some(routes) = self.routes.take() else { return };
+        self.route_address = Some(routes.address());
+        self.handover = predecessor.and_then(|it| it.handover);
+        if let Some(handover) = &self.handover {
+            return handover.pass_to(routes);
+        }
         let shared = Arc::clone(shared);
-        let serve = move |route| serve_route(Arc::clone(&shared), route);
-        let task = self.routes.take().map(|routes| connections.spawn(routes.run(serve)));
-        self.routes_task = task.map(|task| task.abort_handle());
+        self.handover = Some(routes.handover());
+        connections.spawn(routes.run(move |route| serve_route(Arc::clone(&shared), route)));
     }
 
     /// Hands over the node's groups, and waits until its port and directory are free. The open routes stay.
@@ -177,10 +193,6 @@ impl Backend {
             Departure(&mut state.router).forget_node();
         });
     }
-
-    pub(crate) fn close_routes(self) {
-        self.routes_task.iter().for_each(AbortHandle::abort);
-    }
 }
 
 struct NodeParts {
@@ -189,6 +201,7 @@ struct NodeParts {
     monitor: Monitor,
     in_memory: bool,
     domain: String,
+    is_standalone: bool,
 }
 
 impl NodeParts {
@@ -198,7 +211,7 @@ impl NodeParts {
         started: Started<(Reloader, Option<Routes>)>,
         mut stop: oneshot::Receiver<()>,
     ) -> Result<(), ServeError> {
-        let Self { config, link, monitor, in_memory, domain } = self;
+        let Self { config, link, monitor, in_memory, domain, .. } = self;
         let (is_alone, mut routes) = (config.routing.is_none(), None);
         let attach = Box::new(|transport: &mut Transport| {
             transport.serve_local(Box::new(link));

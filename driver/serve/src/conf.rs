@@ -22,12 +22,12 @@ use crate::error::ServeError;
 
 type Result<T> = std::result::Result<T, ServeError>;
 
-/// The keys that only tune nats-server or its diagnostics.
+/// The keys that only tune nats-server or its diagnostics. `resolver` means nothing without an operator.
 const TUNING: &str = "trace_verbose trace_headers max_traced_msg_len disable_sublist_cache no_sublist_cache \
     prof_port prof_block_rate connect_error_reports reconnect_error_reports no_fast_producer_stall \
-    max_closed_clients write_timeout server_metadata ocsp_cache";
+    max_closed_clients write_timeout server_metadata ocsp_cache resolver";
 /// The keys of features that jetwake lacks.
-const LACKING: &str = "leafnodes leaf gateway mqtt mappings maps default_js_domain https https_port \
+const LACKING: &str = "leafnodes leaf gateway mqtt mappings maps default_js_domain \
     http_base_path proxy_protocol no_header_support no_system_account no_system no_sys_acc \
     max_sub_tokens max_subscription_tokens operator operators ocsp";
 
@@ -54,6 +54,7 @@ impl Config {
         let reading = Reading { nats_defaults: self.nats_defaults, notes: Vec::new().into() };
         let mut top = Setting { name: String::new(), value, reading: &reading }.block()?;
         // First, because the other keys may make no sense without such a feature.
+        ignore_free_leaf_port(&mut top);
         top.allow_unused(LACKING)?;
         addresses(&mut top, &mut config)?;
         limits(&mut top, &mut config)?;
@@ -75,6 +76,17 @@ impl Config {
         top.ignore(TUNING);
         config.notes.extend(reading.notes.take());
         top.finish().map(|()| *self = config)
+    }
+}
+
+/// Accepts a block for leaf nodes that only asks for a free port, as test rigs do. No leaf node knows that.
+fn ignore_free_leaf_port(top: &mut Block<'_>) {
+    let is_unused = |setting: &Setting<'_>| {
+        let (mut block, mut host, mut port) = (setting.block().ok()?, String::new(), 1);
+        listen(&mut block, &mut host, &mut port).and(block.finish()).ok().filter(|()| port == 0)
+    };
+    for setting in top.take_if("leafnodes leaf", |it| is_unused(it).is_some()) {
+        setting.warn("has no effect: `jetwake serve` accepts no leaf nodes");
     }
 }
 
@@ -122,18 +134,31 @@ fn addresses(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
     listen(top, &mut config.host, &mut config.port)?;
     top.set("client_advertise", &mut config.client_advertise, Setting::text)?;
     top.set("insecure_no_auth", &mut config.insecure_no_auth, Setting::boolean)?;
-    let mut http = top.get("http", address)?;
-    if let Some(setting) = top.take("http_port monitor_port")? {
-        let (host, port) = address(&setting)?;
-        if http.get_or_insert((host, port)).1 != port {
-            return Err(setting.error("expected the same port as in http"));
-        }
+    let (http, https) =
+        (monitor(top, "http", "http_port monitor_port")?, monitor(top, "https", "https_port")?);
+    let https = https.filter(|(_, port)| port.is_some());
+    if https.is_some() && http.as_ref().is_some_and(|(_, port)| port.is_some()) {
+        return Err(ServeError::setting("https", "cannot be used with http"));
     }
+    config.http_has_tls |= https.is_some();
+    let http = https.or(http);
     if let Some((host, port)) = http {
         (config.http, config.http_host) = (None, Some(host).filter(|it| !it.is_empty()));
         port.into_iter().for_each(|port| config.set_http_port(port));
     }
     Ok(())
+}
+
+/// The address for monitoring, from the key `name` or from one of those for its port.
+fn monitor(top: &mut Block<'_>, name: &str, ports: &str) -> Result<Option<(String, Option<u16>)>> {
+    let mut found = top.get(name, address)?;
+    if let Some(setting) = top.take(ports)? {
+        let (host, port) = address(&setting)?;
+        if found.get_or_insert((host, port)).1 != port {
+            return Err(setting.error(format!("expected the same port as in {name}")));
+        }
+    }
+    Ok(found)
 }
 
 fn limits(top: &mut Block<'_>, config: &mut Config) -> Result<()> {

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod cluster;
+pub(crate) mod keys;
 pub(crate) mod notes;
 pub(crate) mod websocket;
 
@@ -13,7 +14,7 @@ use std::time::Duration;
 use jetwake::options::AccountOptions;
 use jetwake_net::nkey::public_key;
 use jetwake_router::{Limits, Role};
-use jetwake_tokio::disk::KeySources;
+use jetwake_tokio::disk::{KeySources, owner};
 use jetwake_tokio::memory_budget::MemoryBudget;
 use jetwake_tokio::settings::{
     Account, DEFAULT_CLUSTER, JetStream, RawSettings, ServerConfig, Sources,
@@ -21,6 +22,7 @@ use jetwake_tokio::settings::{
 
 pub(crate) use self::access::{ClientTls, Credentials, Login};
 use self::cluster::Cluster;
+use self::keys::FileKeys;
 use self::notes::{Note, OR_NATS_DEFAULTS};
 use crate::error::ServeError;
 
@@ -119,6 +121,9 @@ pub struct Config {
     pub(crate) http_port: Option<u16>,
     /// The host that a file has named for monitoring.
     pub(crate) http_host: Option<String>,
+    /// Whether the monitoring port uses the certificates of `tls`.
+    pub(crate) http_has_tls: bool,
+    pub(crate) keys: FileKeys,
     /// The settings of JetStream in a file that leaves it off.
     pub(crate) idle_jetstream: Option<JetStream>,
     /// The name of the system account, if a file has it among its accounts.
@@ -176,6 +181,8 @@ impl Config {
             debug: false,
             http_port: None,
             http_host: None,
+            http_has_tls: false,
+            keys: FileKeys::default(),
             idle_jetstream: None,
             system_account: None,
             users_listed: None,
@@ -291,12 +298,18 @@ impl Config {
 
     /// The names of the accounts with JetStream, and of those without.
     pub(crate) fn account_names(&self) -> (Vec<String>, Vec<String>) {
-        let with: Vec<_> =
-            self.jetstream.iter().flat_map(|_| self.accounts.keys()).cloned().collect();
+        // The clients of a server without JetStream use that of the others.
+        let is_reachable = self.jetstream.is_some() || self.is_clustered();
+        let with: Vec<_> = self.accounts.keys().filter(|_| is_reachable).cloned().collect();
         let named = self.logins.iter().filter(|it| it.role != Role::System).map(|it| &it.account);
         let without: BTreeSet<_> =
             named.filter(|it| !it.is_empty() && !with.contains(it)).cloned().collect();
         (with, without.into_iter().collect())
+    }
+
+    /// Whether the server takes the place of a single nats-server, to which names and placements mean nothing.
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.nats_defaults && !self.is_clustered()
     }
 
     pub(crate) fn cluster_name(&self) -> &str {
@@ -394,9 +407,11 @@ impl Config {
             return Err(ServeError::setting("trace_file", "needs jetstream"));
         }
         let Some(jetstream) = &self.jetstream else { return Ok(None) };
+        // The logs name their only member, so the node keeps the name with which it began.
+        let owner = self.data_dir().filter(|_| self.is_standalone()).and_then(|dir| owner(&dir));
         let mut sources = Sources::default();
         sources.overrides = RawSettings {
-            name: Some(self.server_name.clone()),
+            name: Some(owner.unwrap_or_else(|| self.server_name.clone())),
             cluster: Some(self.cluster_name().into()),
             listen: Some("127.0.0.1:0".into()),
             dir: Some(self.data_dir().unwrap_or_else(|| "memory".into())),
@@ -414,7 +429,12 @@ impl Config {
         }
         config.trace.clone_from(&self.trace_file);
         (config.threads, config.max_memory) = (self.threads, self.max_memory);
-        config.jetstream.insert(jetstream.clone()).accounts.clone_from(&self.accounts);
+        config.encryption = self.encryption_of_file()?.or(config.encryption);
+        let own = config.jetstream.insert(jetstream.clone());
+        own.accounts.clone_from(&self.accounts);
+        if self.is_standalone() {
+            own.unique_tag.clear();
+        }
         if !self.node.limits.contains_key("message") {
             let limit = &mut config.settings.limits.message;
             // An explicit limit on messages between peers overrides this.

@@ -49,7 +49,7 @@ pub use config::access::{
 pub use config::cluster::Cluster;
 pub use config::websocket::WebSocket;
 pub use error::ServeError;
-pub use jetwake_import::ImportError;
+pub use jetwake_import::{ImportError, Obstacle, Rehearsal};
 pub use jetwake_net::transport::tls::TlsFiles;
 pub use jetwake_router::{Limits, NATS_VERSION, Permissions, Role, Rules};
 pub use jetwake_tokio::disk::KeySources;

@@ -69,10 +69,17 @@ fn bind(config: &Config) -> Result<(std::net::TcpListener, SocketAddr), ServeErr
         .map_err(ServeError::io(format!("listen on {}:{}", config.host, config.port)))
 }
 
-/// The monitor's port, if it is to be on all addresses of IPv4 and IPv6, and can be.
-pub(crate) fn bind_monitor_on_both(config: &Config) -> Option<(std::net::TcpListener, SocketAddr)> {
-    let port = config.http.as_ref().filter(|_| config.nats_defaults)?.strip_prefix("0.0.0.0:")?;
-    bind_both(port.parse().ok()?).ok()
+/// The monitor's port, if there is one.
+pub(crate) fn bind_monitor(
+    config: &Config,
+) -> Result<Option<(std::net::TcpListener, SocketAddr)>, ServeError> {
+    let Some(address) = &config.http else { return Ok(None) };
+    let port = address.strip_prefix("0.0.0.0:").filter(|_| config.nats_defaults);
+    if let Some(both) = port.and_then(|port| bind_both(port.parse().ok()?).ok()) {
+        return Ok(Some(both));
+    }
+    let bound = std::net::TcpListener::bind(address).and_then(listen);
+    bound.map(Some).map_err(ServeError::io(format!("listen on {address}")))
 }
 
 impl Listeners {

@@ -35,6 +35,8 @@ pub(crate) struct Gate {
     /// The user of clients without credentials, if they are admitted.
     anonymous: Option<Arc<User>>,
     pub(crate) tls: Option<Arc<Tls>>,
+    /// The same certificates for the monitoring port, which asks for none of its clients.
+    pub(crate) monitor_tls: Option<Arc<Tls>>,
     pub(crate) write_deadline: Duration,
     pub(crate) route_write_deadline: Duration,
     pub(crate) loaded: Time,
@@ -93,6 +95,13 @@ impl Gate {
         let mapping =
             view.as_ref().is_some_and(maps_certificates).then_some(ConnectionType::WebSocket);
         let mut gate = Self::for_listener(config, ConnectionType::Standard, mapping)?;
+        if config.http_has_tls {
+            let refuse = |why: String| config.refuse("https", why);
+            let mut tls = config.tls.clone().ok_or_else(|| refuse("needs a tls block".into()))?;
+            (tls.verify, tls.verify_and_map, tls.verify_optional, tls.pinned_certs) =
+                Default::default();
+            gate.monitor_tls = Some(Arc::new(Tls::load(&tls, false).map_err(refuse)?));
+        }
         if let (Some(view), Some(settings)) = (&view, &config.websocket) {
             let refuse = |why: String| config.refuse("websocket", why);
             if settings.credentials.is_some() && config.users_listed.is_some() {
@@ -163,6 +172,7 @@ impl Gate {
             websocket: None,
             anonymous: anonymous.filter(|_| !maps),
             tls,
+            monitor_tls: None,
             write_deadline: config.write_deadline,
             route_write_deadline: config.cluster.write_deadline.unwrap_or(config.write_deadline),
             loaded: wall_clock(),

@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use jetwake::wire::GoTime;
 use jetwake_router::Role;
-use jetwake_tokio::monitor::{About, AccountLimits, Inspector, Monitor, Peers};
+use jetwake_tokio::monitor::{About, AccountLimits, Handshake, Inspector, Monitor, Peers};
 use jetwake_tokio::server::StartError;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
 use crate::config::{Config, GLOBAL};
 use crate::error::ServeError;
-use crate::listeners::bind_monitor_on_both;
+use crate::listeners::bind_monitor;
 use crate::login::Gate;
 use crate::shared::Shared;
 use crate::{JetStream, LOG};
@@ -33,6 +34,36 @@ pub(crate) struct Monitoring {
     shared: Arc<Shared>,
     inspector: Inspector,
     system_account: Option<String>,
+    settings: watch::Sender<Settings>,
+}
+
+/// What `/varz` shows of the configuration, beyond what the router knows.
+#[derive(Clone, Default)]
+struct Settings {
+    tls_timeout: Option<Duration>,
+    /// The address for routes, and whether they use TLS.
+    routes: Option<(String, bool)>,
+}
+
+impl Settings {
+    fn of(config: &Config) -> Self {
+        let listen = config.route_listen().ok().filter(|_| config.is_clustered());
+        Self {
+            tls_timeout: config.tls.as_ref().map(|tls| tls.timeout),
+            routes: listen.map(|address| (address.clone(), config.cluster.tls.is_some())),
+        }
+    }
+
+    fn add_to(&self, varz: &mut Value) {
+        if let Some(timeout) = self.tls_timeout {
+            varz["tls_timeout"] = timeout.as_secs_f64().into();
+        }
+        let Some((address, has_tls)) = &self.routes else { return };
+        let (host, port) = address.rsplit_once(':').unwrap_or_default();
+        let cluster = &mut varz["cluster"];
+        (cluster["addr"], cluster["cluster_port"]) = (host.into(), port.parse::<u16>().ok().into());
+        (cluster["tls_required"], cluster["tls_verify"]) = ((*has_tls).into(), (*has_tls).into());
+    }
 }
 
 impl Monitoring {
@@ -43,6 +74,7 @@ impl Monitoring {
         let (dir, for_pages) = (config.data_dir().unwrap_or_default(), Arc::clone(shared));
         let system_user = config.logins.iter().find(|login| login.role == Role::System);
         let system_account = system_user.map(|it| it.account.clone()).filter(|it| !it.is_empty());
+        let (settings, shown) = watch::channel(Settings::default());
         let mut about = About {
             id: shared.with(|state| state.router.identity().id.clone()),
             name: config.server_name.clone(),
@@ -50,18 +82,21 @@ impl Monitoring {
             allows_any_origin: config.nats_defaults,
             system_account: system_account.clone(),
             peers: Some(Arc::clone(shared) as _),
-            pages: Some(Arc::new(move |name, options| page(&for_pages, name, options))),
+            pages: Some(Arc::new(move |name, options| page(&for_pages, &shown, name, options))),
             ..About::default()
         };
         describe_backend(&mut about, config);
-        let both = bind_monitor_on_both(config);
-        let address = config.http.as_deref().filter(|_| both.is_none());
-        let mut monitor = Monitor::start(address, &dir, about).map_err(StartError::from)?;
-        if let Some((listener, address)) = both {
-            monitor.serve(listener, address, &dir).map_err(ServeError::io("start the monitor"))?;
+        let mut monitor = Monitor::start(None, &dir, about).map_err(StartError::from)?;
+        if let Some((listener, address)) = bind_monitor(config)? {
+            let tls = config.http_has_tls.then(|| handshake(Arc::clone(shared)));
+            let served = monitor.serve_with(listener, address, &dir, tls);
+            served.map_err(ServeError::io("start the monitor"))?;
+        }
+        if config.nats_defaults {
+            monitor.inspector().tolerate_shortages();
         }
         let (shared, inspector) = (Arc::clone(shared), monitor.inspector());
-        let monitoring = Self { shared, inspector, system_account };
+        let monitoring = Self { shared, inspector, system_account, settings };
         monitoring.configure(config);
         Ok((monitor, monitoring))
     }
@@ -74,6 +109,7 @@ impl Monitoring {
 
     /// Applies the settings that a reload can change.
     pub(crate) fn configure(&self, config: &Config) {
+        self.settings.send_replace(Settings::of(config));
         let jetstream = config.jetstream.as_ref().or(config.idle_jetstream.as_ref());
         let tags = jetstream.map(|it| it.tags.clone()).unwrap_or_default();
         let accounts = config.accounts.iter().map(|(name, it)| {
@@ -130,6 +166,14 @@ impl Monitoring {
     }
 }
 
+/// The monitor's handshake, with the certificates of the last reload.
+fn handshake(shared: Arc<Shared>) -> Handshake {
+    Arc::new(move |stream| {
+        let tls = shared.gate().monitor_tls.clone();
+        Box::pin(async move { Some(Box::new(tls?.accept_anonymous(stream).await?) as _) })
+    })
+}
+
 fn describe_backend(about: &mut About, config: &Config) {
     (about.disabled, about.domain) = (config.jetstream.is_none(), config.domain.clone());
     about.store_dir = config.data_dir().unwrap_or_default().display().to_string();
@@ -167,7 +211,12 @@ fn limits(of: &JetStream) -> serde_json::Map<String, Value> {
         .collect()
 }
 
-fn page(shared: &Shared, name: &str, options: &Value) -> Option<Result<Value, String>> {
+fn page(
+    shared: &Shared,
+    settings: &watch::Receiver<Settings>,
+    name: &str,
+    options: &Value,
+) -> Option<Result<Value, String>> {
     if name == "healthz" {
         return shared.importing.borrow().then(|| Err("importing nats-server's store".into()));
     }
@@ -176,6 +225,7 @@ fn page(shared: &Shared, name: &str, options: &Value) -> Option<Result<Value, St
         let gate = shared.gate();
         varz["write_deadline"] = (gate.write_deadline.as_nanos() as u64).into();
         varz["config_load_time"] = json!(GoTime::from_time(gate.loaded));
+        settings.borrow().add_to(varz);
         add_expiry(varz, &gate);
         gate.websocket.iter().for_each(|it| add_expiry(&mut varz["websocket"], &it.gate));
     }

@@ -17,8 +17,9 @@ use crate::error::ServeError;
 /// A handle that applies new routes and certificates.
 pub(crate) struct RoutesOnly(Reloader);
 
-pub(crate) fn security(config: &Config) -> Result<Security, StartError> {
-    Ok(config.cluster.tls.as_ref().map_or(Ok(Security::Plaintext), Security::load)?)
+pub(crate) fn security(config: &Config) -> Result<Security, ServeError> {
+    let Some(files) = &config.cluster.tls else { return Ok(Security::Plaintext) };
+    Ok(Security::load_for(files, Some(&config.routing()?)).map_err(StartError::from)?)
 }
 
 impl RoutesOnly {

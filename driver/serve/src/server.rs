@@ -138,7 +138,7 @@ impl Server {
         let connections = spawn("clients", (Arc::clone(&monitor), failed.clone()), move || {
             run_clients(for_clients, accepting, for_requests, sockets, drained)
         })?;
-        backend.open_routes(&shared, &connections);
+        backend.open_routes(&shared, &connections, None);
         if backend.node.is_some() {
             connections.spawn(monitoring.check_global_account());
         }
@@ -176,6 +176,17 @@ impl Server {
     /// The address for monitoring over HTTP, if there is one.
     pub const fn http_address(&self) -> Option<SocketAddr> {
         self.http
+    }
+
+    /// The URL of the monitoring pages, if there are any.
+    pub fn http_url(&self) -> Option<String> {
+        let scheme = if self.started.http_has_tls { "https" } else { "http" };
+        Some(format!("{scheme}://{}", self.http?))
+    }
+
+    /// The URL at which a server on this machine reaches this one, if it is in a cluster.
+    pub fn route_url(&self) -> Option<String> {
+        Some(local_url("nats", self.backend.route_address?))
     }
 
     /// The URL at which a client on this machine connects.

@@ -1,6 +1,6 @@
 //! TLS for clients: the server's certificate, and the check of theirs.
 
-mod algorithms;
+pub(crate) mod algorithms;
 pub(crate) mod names;
 
 use std::cell::Cell;
@@ -270,6 +270,11 @@ impl Tls {
         };
         let ended = timeout_at(deadline, handshake).await.map_err(|why| why.to_string())?;
         ended.map_err(|why| why.to_string())?
+    }
+
+    /// Performs a handshake on the current thread, for a listener that admits anyone.
+    pub(crate) async fn accept_anonymous(&self, stream: TcpStream) -> Option<TlsStream<TcpStream>> {
+        self.acceptor.accept(stream).await.ok()
     }
 
     async fn shake_hands(

@@ -45,7 +45,7 @@ pub(crate) const META: &str = "_meta_";
 pub(crate) enum Release {
     /// As in `go.mod`.
     Newest,
-    /// As in `older.mod`: no leader's term in append entries.
+    /// As in `older.mod`: no leader's term in append entries. `JETWAKE_OLDER=2.12` takes `2.12.mod` instead.
     Older,
 }
 
@@ -61,12 +61,27 @@ impl Release {
         Self::Newest.effective() == Self::Newest || skip("JETWAKE_RELEASE=older")
     }
 
+    /// The minor version, such as 10 for 2.10.
+    pub(crate) fn minor(self) -> u32 {
+        let older = std::env::var("JETWAKE_OLDER").unwrap_or_else(|_| "2.10".into());
+        let older = older.strip_prefix("2.").and_then(|minor| minor.parse().ok());
+        if self.effective() == Self::Newest {
+            15
+        } else {
+            older.expect("JETWAKE_OLDER is a version")
+        }
+    }
+
     /// The server, which is built on first use.
-    fn program(self) -> &'static Path {
+    pub(crate) fn program(self) -> &'static Path {
         static BUILT: [OnceLock<PathBuf>; 2] = [OnceLock::new(), OnceLock::new()];
         let release = self.effective();
-        let modules = if release == Self::Newest { "go.mod" } else { "older.mod" };
-        let build = || build("bed", modules, ".", &format!("bed-{release:?}"));
+        let modules = match release.minor() {
+            15 => "go.mod".into(),
+            10 => "older.mod".into(),
+            minor => format!("2.{minor}.mod"),
+        };
+        let build = || build("bed", &modules, ".", &format!("bed-2.{}", release.minor()));
         BUILT[release as usize].get_or_init(build)
     }
 }
@@ -136,14 +151,16 @@ pub(crate) struct Plan {
     pub(crate) accounts: Option<String>,
     /// A directory with the certificates of `S1` and its CA, if clients must use mutual TLS.
     pub(crate) tls: Option<PathBuf>,
+    /// Further keys of the `jetstream` block.
+    pub(crate) keys: String,
 }
 
 impl Plan {
     /// So many servers of one release.
     pub(crate) fn of(release: Release, servers: usize) -> Self {
         let releases = vec![release; servers];
-        let (accounts, tls) = (None, None);
-        Self { releases, system: true, jetstream: true, router: false, accounts, tls }
+        let (accounts, tls, keys) = Default::default();
+        Self { releases, system: true, jetstream: true, router: false, accounts, tls, keys }
     }
 
     /// One server without JetStream.
@@ -423,9 +440,9 @@ fn settings(bed: &Bed, plan: &Plan, server: usize) -> String {
     let (name, listen, log) = (name(server), bed.address(server), bed.file(server, "log"));
     let mut text = format!("server_name: {name}\nlisten: {listen:?}\nlog_file: {log:?}\n");
     if plan.jetstream && server < plan.members() {
-        let store = bed.dir(server);
+        let (store, keys) = (bed.dir(server), &plan.keys);
         text += &format!(
-            "jetstream {{ store_dir: {store:?}, max_memory_store: 64MB, max_file_store: 1GB }}\n"
+            "jetstream {{ store_dir: {store:?}, max_memory_store: 64MB, max_file_store: 1GB\n{keys} }}\n"
         );
     }
     if plan.releases.len() > 1 {

@@ -148,7 +148,7 @@ async fn refusals(client: &Client) {
         ("STREAM.CREATE.NEW", json!({"name": "NEW", "subjects": ["new"]}), 10003),
         ("STREAM.DELETE.ORDERS", json!({}), 10003),
         ("CONSUMER.LIST.ORDERS", json!({}), 10003),
-        ("CONSUMER.LIST.NONE", json!({}), 10059),
+        ("CONSUMER.NAMES.NONE", json!({}), 10059),
         ("WHAT.IS.THIS", json!({}), 10003),
     ] {
         let refused = api(client, subject, &payload).await.expect_err(subject);

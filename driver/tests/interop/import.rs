@@ -1,6 +1,9 @@
 //! `jetwake serve` takes the place of nats-servers, on their stores. `random::swap` covers the
 //! combinations of settings and requests.
 
+mod earlier;
+mod rehearsed;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,10 +26,12 @@ async fn single(release: Release) -> Option<Bed> {
     Bed::start(&Plan { accounts: Some(ACCOUNTS.into()), ..Plan::of(release, 1) }).await
 }
 
-/// The command that replaces a server, without the opt-in.
+/// The command that replaces a server, without the opt-in. The file `more.conf` may have further keys.
 fn serve(bed: &Bed, server: usize) -> Command {
     let conf = bed.path(&format!("ours{server}.conf"));
-    fs::write(&conf, format!("listen: {}\n{ACCOUNTS}", bed.address(server))).unwrap();
+    let more = fs::read_to_string(bed.path("more.conf")).unwrap_or_default();
+    let accounts = if more.contains("accounts") { "" } else { ACCOUNTS };
+    fs::write(&conf, format!("listen: {}\n{accounts}{more}", bed.address(server))).unwrap();
     let mut command = jetwake(&["serve", "-c", utf8(&conf), "--name", &bed::name(server), "--dir"]);
     command.arg(bed.dir(server));
     command
@@ -168,9 +173,7 @@ async fn a_server_swaps_goes_back_and_swaps_again(release: Release) {
     }
     // No remaining message shows the source's position, and only the index that a key is gone.
     granted(&client, "STREAM.MSG.DELETE.SUM", &json!({"seq": 9, "no_erase": true})).await;
-    if release.effective() == Release::Newest {
-        granted(&client, "STREAM.PURGE.SUM", &none).await;
-    }
+    granted(&client, "STREAM.PURGE.SUM", &none).await;
     granted(&client, "STREAM.MSG.DELETE.KV", &json!({"seq": 7})).await;
     consume(&client, "S", &[true, false, true]).await;
     consume(&client, "Q", &[true, false, true]).await;
@@ -416,10 +419,9 @@ async fn lowered_limits_and_an_empty_state_lose_nothing() {
     fs::write(path, index).unwrap();
     fs::write(stream_file(&bed, 0, "I/obs/C/o.dat"), "").unwrap();
 
-    let mut command = serve(&bed, 0);
     let limits = ACCOUNTS.replace("enabled", "{ max_file: 1000 }") + "max_connections: 1";
-    fs::write(bed.path("ours0.conf"), format!("listen: {}\n{limits}", bed.address(0))).unwrap();
-    bed.launch(0, command.arg("--until-stdin-closes").env("JETWAKE_NATS_DEFAULTS", "true"));
+    fs::write(bed.path("more.conf"), limits).unwrap();
+    swap(&mut bed, 0, &[]);
     let client = first_client(&bed, 0).await;
     assert_dump(&client, &before).await;
     let ack = client.request("I.2", "".into()).await.unwrap();

@@ -78,7 +78,7 @@ impl Layout {
 pub(crate) struct Rig {
     /// The settings of the processes that start from now on.
     pub(crate) layout: Layout,
-    server_program: &'static Path,
+    pub(crate) server_program: &'static Path,
     nodes: Processes,
     pub(crate) servers: Processes,
     server_ports: Ports,

@@ -222,6 +222,8 @@ async fn a_reload_turns_jetstream_off_and_on_beside_connected_clients() {
     std::fs::write(servers.dir(0), "").unwrap();
     assert_contains(reload(&servers, &conf("", "on")).await, "reload failed");
     std::fs::remove_file(servers.dir(0)).unwrap();
+    // In such a directory, the server first looks for a store to import.
+    std::fs::create_dir_all(servers.dir(0).join("jetstream")).unwrap();
 
     assert_contains(reload(&servers, &conf("", "on")).await, "Reloaded");
     let stream = crate::create_orders(&client, 1).await;

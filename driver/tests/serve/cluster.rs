@@ -1,6 +1,7 @@
 //! Three servers: routing, a kill, a lame duck, and a lost quorum.
 
 mod formation;
+mod stateful_set;
 mod threads;
 
 use std::time::Duration;

@@ -132,6 +132,52 @@ async fn a_change_of_defaults_hides_no_data() {
     serve(&first, "true").arg("-t").run().fails(2, "nats-server's data");
 }
 
+#[tokio::test]
+async fn a_single_server_with_many_accounts_takes_a_new_name_and_ignores_placements() {
+    let mut servers = Servers::new();
+    let accounts =
+        (0..300).map(|it| format!("A{it} {{ jetstream: on, users: [{{user: u{it}}}] }}\n"));
+    let text = format!("accounts {{ {} }}\nno_auth_user: u299", String::from_iter(accounts));
+    servers.configure(0, &format!("{text}\njetstream {{ unique_tag: zone }}"));
+    let (conf, dir) = (servers.file(0, "conf"), servers.dir(0));
+    for (name, sequence) in [("first", 1), ("second", 2)] {
+        let mut command =
+            jetwake(&["serve", "--until-stdin-closes", "-c", utf8(&conf), "-n", name]);
+        servers.launch(0, command.args(["-sd", utf8(&dir)]).env("JETWAKE_NATS_DEFAULTS", "true"));
+        let client =
+            eventually("the server", async || async_nats::connect(servers.address(0)).await).await;
+        assert_eq!(client.server_info().server_name, name);
+        let context = async_nats::jetstream::new(client);
+        let config =
+            serde_json::json!({"name": "S", "placement": {"cluster": "east", "tags": [name]}});
+        let call = if sequence == 1 { "STREAM.CREATE.S" } else { "STREAM.UPDATE.S" };
+        let info: serde_json::Value = context.request(call, &config).await.unwrap();
+        assert_eq!(info["config"]["placement"], config["placement"], "{info}");
+        assert_eq!(
+            context.publish("S", "".into()).await.unwrap().await.unwrap().sequence,
+            sequence
+        );
+        servers.stop(0);
+    }
+}
+
+#[tokio::test]
+async fn the_ports_file_names_the_port_for_routes() {
+    let mut servers = Servers::new();
+    let text = "cluster { name: c, listen: '127.0.0.1:-1' }, leafnodes { listen: '127.0.0.1:-1' }";
+    servers
+        .configure(0, &format!("{text}, jetstream: off, ports_file_dir: {:?}", servers.path("")));
+    let mut command =
+        jetwake(&["serve", "--until-stdin-closes", "-c", utf8(&servers.file(0, "conf"))]);
+    servers.launch(0, command.env("JETWAKE_NATS_DEFAULTS", "true"));
+    servers.logs(0, "Server is ready").await;
+    let mut files = crate::support::tree(&servers.path("")).into_iter();
+    let file = files.find(|it| it.extension().is_some_and(|it| it == "ports")).unwrap();
+    let ports: serde_json::Value = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
+    std::net::TcpStream::connect(&ports["cluster"][0].as_str().unwrap()["nats://".len()..])
+        .unwrap();
+}
+
 #[test]
 fn a_signal_without_a_pid_goes_to_the_only_server() {
     let servers = Servers::new();

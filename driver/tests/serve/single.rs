@@ -65,7 +65,12 @@ async fn a_client_that_does_not_read_is_closed_and_harms_no_other() {
         assert_eq!(messages.next().await.unwrap().payload.len(), 100_000);
     }
     servers.logs(0, "Slow Consumer").await;
-    assert_eq!(servers.get(0, "/varz").await.1["connections"], 1);
+    let (varz, subsz) = (servers.get(0, "/varz").await.1, servers.get(0, "/subsz").await.1);
+    let slow = &varz["slow_consumer_stats"];
+    let counts = [&varz["connections"], &slow["clients"], &slow["routes"], &varz["in_client_msgs"]];
+    assert_eq!(counts, [1, 1, 0, 300]);
+    assert_eq!([&subsz["num_inserts"], &subsz["num_removes"]], [2, 1]);
+    assert_ne!(varz["stalled_clients"].as_u64().unwrap(), 0);
 }
 
 #[tokio::test]

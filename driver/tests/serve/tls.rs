@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use rcgen::{
-    CertificateParams, DistinguishedName, DnType, Issuer, KeyPair, PublicKeyData, SanType,
+    CertificateParams, DistinguishedName, DnType, DnValue, Issuer, KeyPair, PublicKeyData, SanType,
 };
 use rustix::process::Signal;
 use sha2::{Digest, Sha256};
@@ -71,6 +71,13 @@ impl Client {
             let mut attribute = |oid| own.distinguished_name.push(DnType::from_oid(oid), value);
             match kind {
                 "CN" => attribute(&[2, 5, 4, 3]),
+                "T61" | "BMP" => {
+                    let value = match kind {
+                        "T61" => DnValue::TeletexString(value.try_into().unwrap()),
+                        _ => DnValue::BmpString(value.try_into().unwrap()),
+                    };
+                    own.distinguished_name.push(DnType::CommonName, value);
+                }
                 "O" => attribute(&[2, 5, 4, 10]),
                 "title" => attribute(&[2, 5, 4, 12]),
                 "DC" => attribute(&[0, 9, 2342, 19_200_300, 100, 1, 25]),
@@ -134,6 +141,8 @@ async fn a_certificate_names_its_user_as_in_nats_server() {
         ("O=Acme, Inc./CN=b", r"o = Acme\, Inc. , cn=\62"),
         ("CN=c/title=x/O=A+B", r"CN=c,O=A\+B"),
         ("CN=d/title=x/DC=org", "CN=d,DC=org"),
+        ("T61=teletex", "CN=teletex"),
+        ("BMP=wide", "CN=wide"),
     ];
     let users = cases
         .iter()
@@ -295,6 +304,23 @@ async fn a_client_gets_the_certificate_with_its_name_at_a_limited_rate() {
     servers.logs(0, "connection_rate_limit is exceeded").await;
 }
 
+#[tokio::test]
+async fn the_monitor_serves_https_without_asking_for_a_certificate() {
+    let (mut servers, files) = certified();
+    let (https, conf) = (servers.address(3), servers.file(0, "conf"));
+    let text =
+        format!("listen: {}\nhttps: {https}\ntls {{ {files}, verify: true }}", servers.address(0));
+    std::fs::write(&conf, text).unwrap();
+    servers.launch(
+        0,
+        &mut jetwake(&["serve", "--until-stdin-closes", "--in-memory", "-c", utf8(&conf)]),
+    );
+    servers.logs(0, "Server is ready").await;
+    let mut stream = Client::new(&servers).secure(dial(&https));
+    write!(stream, "GET /healthz HTTP/1.1\r\n\r\n").unwrap();
+    assert_eq!(line(&mut stream).unwrap(), "HTTP/1.1 200 OK");
+}
+
 #[test]
 fn a_guard_that_would_not_hold_is_refused() {
     let (servers, files) = certified();
@@ -310,7 +336,8 @@ fn a_guard_that_would_not_hold_is_refused() {
         ("tls { FILES, verify: optional }, host: 0.0.0.0", "need no credentials"),
         ("tls {}", "expected a cert_file"),
         ("cluster { tls { FILES, pinned_certs: [PIN] } }", "pinned_certs: routes cannot"),
-        ("cluster { tls { FILES, verify_and_map: true } }", "verify_and_map: routes cannot"),
+        ("https_port: 8443", "https: needs a tls block"),
+        ("tls { FILES }, https_port: 8443, http_port: 8222", "cannot be used with http"),
         ("authorization { users: [{ user: a, proxy_required: true }] }", "cannot enforce"),
         ("authorization { users: [{ user: a, clients: [TCP] }] }", "such as STANDARD"),
         ("websocket { port: -1 }", "or no_tls"),

@@ -234,7 +234,7 @@ impl<S: Storage> StorageServer<S> {
     ) -> Result<Self, StartError> {
         let settings = &server.settings;
         let seed = settings.seed.unwrap_or_else(randomness::draw);
-        let security = settings.tls.as_ref().map_or(Ok(Security::Plaintext), Security::load)?;
+        let security = load_security(server)?.unwrap_or(Security::Plaintext);
         if let Err(error) = check_certificate(server, &security) {
             tracing::error!(target: LOG, "the peers will refuse this node: {error}");
         }
@@ -452,7 +452,7 @@ impl Reloader {
             let why = format!("found {:?}, but this server runs as {:?}", new.name, old.name);
             return Err(ConfigError { field: "name".into(), why }.into());
         }
-        let security = new.tls.as_ref().map(Security::load).transpose()?;
+        let security = load_security(config)?;
         security.iter().try_for_each(|security| check_certificate(config, security))?;
         // Only a server with routes turns TLS on or off while it runs.
         if config.routing.is_some() || old.tls.is_some() && security.is_some() {
@@ -468,6 +468,11 @@ impl Reloader {
         self.capacity.iter().for_each(|capacity| capacity.reload(config));
         Ok(self.started.needing_restart(config))
     }
+}
+
+fn load_security(server: &ServerConfig) -> Result<Option<Security>, TlsError> {
+    let files = server.settings.tls.as_ref();
+    files.map(|files| Security::load_for(files, server.routing.as_ref())).transpose()
 }
 
 /// Checks that the certificate is this server's, if there are peers that verify it.

@@ -33,6 +33,10 @@ fn check(backup: &[u8]) {
     if let Err(error) = result {
         return assert!(error.offset <= backup.len() as u64, "{error}");
     }
+    // The archive of an earlier nats-server has no state, and is never written.
+    if entries.iter().any(|entry| matches!(entry, BackupEntry::Total { .. })) {
+        return assert!(entries.last() == Some(&BackupEntry::End) || entries.len() == MAX_ENTRIES);
+    }
     let [BackupEntry::State(state), .., BackupEntry::End] = &entries[..] else {
         return assert_eq!(entries.len(), MAX_ENTRIES);
     };

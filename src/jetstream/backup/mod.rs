@@ -13,6 +13,7 @@
 mod consumers;
 mod exchange;
 mod meta;
+mod removals;
 mod restore;
 mod send;
 

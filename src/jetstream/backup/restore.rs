@@ -1,8 +1,9 @@
 //! Receives a backup on the leader of its marked stream: creates the consumers with their states,
 //! proposes the messages, and has the mark removed once all of that is committed.
 //!
-//! The consumers come first, so that interest retention finds them when the messages arrive.
+//! Retention removes nothing from a marked stream, so the consumers may come before or after the messages.
 
+use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -15,13 +16,14 @@ use serde_json::json;
 use super::consumers::{Backoff, MAX_IN_FLIGHT, Survey, encode};
 use super::exchange::send_for_transfer;
 use super::meta::{is_restore, restore_id};
+use super::removals::{Progress, Removals};
 use super::{CLIENT_TIMEOUT, MAX_TRANSFERS, STALL_TIMEOUT, TICK, Transfers, advise, chunk_subject};
 use crate::command::Message;
 use crate::consumer::Consumer;
 use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::groups::group::StateMachine;
-use crate::ids::{GroupId, Index, Sequence, Term};
+use crate::ids::{ByteCount, GroupId, Index, Sequence, Term};
 use crate::jetstream::link::{Asset, Link, NEEDS_LEAF};
 use crate::stream::{NotCopied, Stream, header_field};
 use crate::subject::matches;
@@ -72,6 +74,10 @@ pub(super) struct Restore {
     /// The sequence and weight of each message that is read and not committed.
     uncommitted: VecDeque<(Sequence, u64)>,
     weight: u64,
+    /// Nothing is read until these are committed, so that they make room under the stream's limits.
+    removals: Removals,
+    /// The number of messages that the stream must have in the end, if the backup states it.
+    total: Option<u64>,
     /// The last sequence of the restored stream, as far as it is known.
     last: Sequence,
     /// After the group has rejected a proposal, the time of the next attempt.
@@ -260,9 +266,21 @@ impl Restore {
         while let Some((_, weight)) = self.uncommitted.pop_front_if(|(at, _)| *at <= stored) {
             (self.weight, self.active) = (self.weight - weight, groups.now);
         }
-        while !self.starved && self.weight < MAX_UNCOMMITTED && self.consumers.len() < MAX_IN_FLIGHT
+        if !self.removals.is_empty() && self.uncommitted.is_empty() {
+            self.remove(groups);
+        }
+        let mut limits = Cow::Borrowed(&groups.config.limits);
+        if groups.out.clients.is_importing {
+            // The stream may have taken its messages under a higher `max_payload`.
+            let ceilings = limits.message_ceilings().map(|(_, ceiling)| ceiling);
+            limits.to_mut().message = ceilings.into_iter().fold(ByteCount::MAX, Ord::min);
+        }
+        while !self.starved
+            && self.removals.is_empty()
+            && self.weight < MAX_UNCOMMITTED
+            && self.consumers.len() < MAX_IN_FLIGHT
         {
-            match self.reader.next_entry(&groups.config.limits).map_err(failure)? {
+            match self.reader.next_entry(&limits).map_err(failure)? {
                 Some(entry) => self.take(groups, link, entry, stored)?,
                 None => self.starved = true,
             }
@@ -285,7 +303,7 @@ impl Restore {
         } else if self.starved {
             self.reader.finish().map_err(failure)?;
             if self.weight == 0 && self.ready.is_empty() && stored >= self.last {
-                return Ok(true);
+                return self.check_total(groups).map(|()| true);
             }
         }
         match (groups.now.since(self.active), self.consumers.keys().next()) {
@@ -322,9 +340,35 @@ impl Restore {
                     (Time::from_nanos(u64::try_from(timestamp).unwrap_or(0)), parts);
                 self.ready.push_back(Some(Message { sequence, time, subject, header, payload }));
             }
+            BackupEntry::Removed(sequences) => self.removals = Removals::new(sequences),
+            BackupEntry::Total { messages, last } => {
+                (self.total, self.last) = (Some(messages), self.last.max(last));
+            }
             BackupEntry::End => self.ready.push_back(None),
         }
         Ok(())
+    }
+
+    fn remove(&mut self, groups: &mut Groups) {
+        let Some(stream) = self.led_stream(groups) else { return };
+        let Progress { has_advanced, due } = self.removals.advance(stream, groups.now);
+        if has_advanced {
+            self.active = groups.now;
+        }
+        if !due.is_empty() {
+            groups.with_stream(self.group, |stream, _| stream.release(&due));
+        }
+    }
+
+    /// Checks that no message had to make room for one that was removed later.
+    fn check_total(&self, groups: &Groups) -> Result<(), ApiError> {
+        let kept = self.led_stream(groups).map(|stream| stream.index().messages());
+        match self.total.zip(kept) {
+            Some((total, kept)) if kept < total => Err(failure(format!(
+                "the stream's limits keep only {kept} of the {total} messages: restore it with higher ones"
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Checks that this node can store `needed` more bytes.
@@ -482,6 +526,8 @@ impl Transfers {
             ready: VecDeque::new(),
             uncommitted: VecDeque::new(),
             weight: 0,
+            removals: Removals::default(),
+            total: None,
             last: Sequence::ZERO,
             propose_at: Time::ZERO,
             renew_at: Time::ZERO,

@@ -388,11 +388,7 @@ impl Transfers {
         };
         let Ok((mut state, _)) = ConsumerState::decode(state) else { return };
         // The consumer may have read from a replica that is ahead of this one.
-        let last = stream.index().last();
-        state.delivered.stream = state.delivered.stream.min(last);
-        state.ack_floor.stream = state.ack_floor.stream.min(last);
-        state.pending.retain(|sequence, _| *sequence <= last);
-        state.redelivered.retain(|sequence, _| *sequence <= last);
+        state.limit_to(stream.index().last());
         let config = ConsumerConfig { name: name.into(), ..consumer.assignment.config.clone() };
         let is_work_queue = stream.config().retention == RetentionPolicy::WorkQueue;
         let Some(backup) = self.backups.get_mut(id) else { return };

@@ -224,10 +224,12 @@ impl Dispatcher {
     /// Handles a message to an ack subject. Returns `None` if it is ignored.
     fn acknowledge(&mut self, turn: &mut Turn<'_>, message: &ClientMessage) -> Option<()> {
         let ClientMessage { subject, reply, payload, .. } = message;
-        let (ack, kind) = (AckSubject::parse(subject)?, Ack::parse(payload)?);
-        if !is_own_message(turn, &ack) {
+        let ack = AckSubject::parse(subject).filter(|ack| is_own_message(turn, ack))?;
+        let Some(kind) = Ack::parse(payload) else {
+            // As in nats-server, an unknown body has no effect, and is confirmed.
+            self.confirm(turn, reply);
             return None;
-        }
+        };
         let state = turn.consumer.projected();
         // A later leader may have delivered a message that is still deferred here.
         let is_delivered = ack.stream <= state.delivered.stream && !state.is_deferred(ack.stream);
@@ -251,14 +253,22 @@ impl Dispatcher {
         }
         if let Ack::Next(request) = kind {
             self.pull(turn, reply, &payload.slice_ref(request));
-        } else if accepted && !reply.is_empty() {
-            // If the ack changed nothing, an earlier step that may be uncommitted has its effect.
-            let confirmation = ClientMessage { subject: reply.clone(), ..ClientMessage::default() };
-            let step = turn.consumer.steps_proposed();
-            inject_bug!(turn.context.limits, AckConfirmedEarly, step = 0);
-            self.outgoing.publish(step, confirmation);
+        } else if accepted {
+            self.confirm(turn, reply);
         }
         accepted.then_some(())
+    }
+
+    /// Responds to an ack once all proposed steps are committed. If the ack changed nothing, an earlier
+    /// step that may be uncommitted has its effect.
+    fn confirm(&mut self, turn: &Turn<'_>, reply: &Bytes) {
+        if reply.is_empty() {
+            return;
+        }
+        let confirmation = ClientMessage { subject: reply.clone(), ..ClientMessage::default() };
+        let step = turn.consumer.steps_proposed();
+        inject_bug!(turn.context.limits, AckConfirmedEarly, step = 0);
+        self.outgoing.publish(step, confirmation);
     }
 
     fn reset(&mut self, turn: &mut Turn<'_>, message: &ClientMessage) -> Result<(), ApiError> {

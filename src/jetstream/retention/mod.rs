@@ -267,6 +267,8 @@ impl Retention {
                 _ if !stream.is_current() || stream.is_applying() => {}
                 // The assignment is outdated.
                 _ if stream.config().retention == RetentionPolicy::Limits => {}
+                // A restore may not have created all consumers yet.
+                _ if stream.config().restore_id().is_some() => {}
                 Some(term) => next = retained.lead((term, stream), view, consumers, barriers),
                 None => retained.follow(index, consumers),
             }

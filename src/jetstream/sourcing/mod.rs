@@ -13,6 +13,7 @@
 
 mod external;
 mod holds;
+mod lineage;
 mod lines;
 mod link;
 mod pull;

@@ -9,6 +9,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use super::lineage;
 use super::link::Link;
 use super::serve::HOLD;
 use super::{Sourcing, Transport, assigned_part};
@@ -110,8 +111,10 @@ impl Sourcing {
                 return;
             }
             let origin = groups.assignment(&key).map(|it| &it.assignment.config);
-            let shared = origin.and_then(|it| it.shared_with(&link.identity));
-            link.identify_sharing(&identity, shared.unwrap_or_default());
+            let shared = origin.map(|it| lineage::shared(&link.identity, it)).unwrap_or_default();
+            let identity =
+                origin.map(|it| lineage::with_ancestors(&identity, it)).unwrap_or(identity);
+            link.identify_sharing(&identity, shared);
             (pull.id, pull.server) = (0, None);
             self.due.insert(group);
         }

@@ -30,6 +30,9 @@ pub struct Charter {
     /// On a card only: a server of another cluster that has the card's sender as a member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) claimant: Option<String>,
+    /// On a card only: its sender was removed before its start, and asks to join again.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub(super) returns: bool,
 }
 
 /// The origin of a cluster that began as a copy of another.

@@ -10,9 +10,12 @@
 //! | Each message, in order | Its subject | Its payload |
 //! | The end | Empty, and all numbers are zero | |
 //!
+//! The reader also takes the tar archive of a nats-server before 2.15.
+//!
 //! Upstream: `server/stream_backup.go` and `server/archive/archive.go`.
 
 pub(super) mod reader;
+mod tar;
 pub(super) mod writer;
 
 const MAGIC: &[u8] = b"NATSARC1";

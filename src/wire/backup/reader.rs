@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use thiserror::Error;
 
+use super::tar::{RECORD, TarReader, is_tar};
 use super::{CONSUMERS, MAGIC, STATE};
 use crate::ids::Sequence;
 use crate::limits::Limits;
@@ -17,7 +18,7 @@ use crate::wire::codec::go_json::{self, Framing};
 use crate::wire::codec::reader::Reader;
 use crate::wire::codec::s2_stream::Decoder;
 use crate::wire::codec::varint;
-use crate::wire::{ConsumerConfig, ConsumerState, StreamInfoState, WireError};
+use crate::wire::{ConsumerConfig, ConsumerState, SequenceSet, StreamInfoState, WireError};
 
 const FORMAT: &str = "backup";
 /// Maximum bytes of the five numbers that start an entry.
@@ -25,11 +26,11 @@ const MAX_HEAD: usize = 50;
 /// Maximum bytes of a subject, and of a header.
 const MAX_FIELD: u64 = u16::MAX as u64;
 /// The highest sequence that a consumer's state can refer to.
-const MAX_SEQUENCE: u64 = i64::MAX.unsigned_abs();
+pub(super) const MAX_SEQUENCE: u64 = i64::MAX.unsigned_abs();
 /// Maximum bytes of chunks without data at the start.
 const MAX_PADDING: u64 = 8 << 20;
-/// The first file in the tar archive of a nats-server before 2.15.
-const OLD_FORMAT: &[u8] = b"meta.inf";
+const UNKNOWN_FORMAT: &str =
+    "not a stream's backup: unexpected start, expected NATSARC1 or a tar archive";
 
 /// One entry of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +51,15 @@ pub enum BackupEntry {
     },
     /// The mark that nothing is missing.
     End,
+    /// Earlier messages that the stream no longer had. Only a backup from before nats-server 2.15 has this.
+    Removed(SequenceSet),
+    /// Stands for the state in such a backup. It follows the messages and their removals, and precedes the consumers.
+    Total {
+        /// The number of messages that remain.
+        messages: u64,
+        /// The stream's last sequence.
+        last: Sequence,
+    },
 }
 
 /// The reason why a backup is refused, and the place of the fault.
@@ -87,7 +97,8 @@ struct Head {
 }
 
 /// Reads a backup. Besides the input that it has not read yet, it holds one entry and one
-/// decompressed chunk of at most 4 MiB.
+/// decompressed chunk of at most 4 MiB. For a backup from before nats-server 2.15, it holds one file and
+/// one bit for each message.
 #[derive(Debug, Default)]
 pub struct BackupReader {
     decoder: Decoder,
@@ -101,6 +112,7 @@ pub struct BackupReader {
     consumers: u64,
     /// The sequence that the next message must be above.
     last: u64,
+    tar: Option<Box<TarReader>>,
 }
 
 impl BackupReader {
@@ -118,8 +130,8 @@ impl BackupReader {
     /// Returns the next entry, or `None` if that needs more input.
     ///
     /// # Errors
-    /// [`BackupError`] if the backup is corrupt or in an older format, a payload exceeds
-    /// [`Limits::message`], or a consumer's entry exceeds [`Limits::decompressed`].
+    /// [`BackupError`] if the backup is corrupt or from before nats-server 2.10, a payload exceeds
+    /// [`Limits::message`], or a consumer's entry or a file exceeds [`Limits::decompressed`].
     pub fn next_entry(&mut self, limits: &Limits) -> Result<Option<BackupEntry>, BackupError> {
         let mut decompressed = Vec::new();
         loop {
@@ -148,7 +160,15 @@ impl BackupReader {
     /// [`BackupError`] if the backup is truncated.
     pub fn finish(&self) -> Result<(), BackupError> {
         let why = match self.input.len() as u64 {
-            0 if self.place == Place::End => return Ok(()),
+            0 if self.place == Place::End || self.tar.as_ref().is_some_and(|it| it.has_ended) => {
+                return Ok(());
+            }
+            0 if self.place == Place::Start
+                && self.tar.is_none()
+                && !MAGIC.starts_with(&self.plain) =>
+            {
+                UNKNOWN_FORMAT.into()
+            }
             0 => "truncated".into(),
             rest => {
                 format!("truncated within the chunk that starts at byte {}", self.length - rest)
@@ -165,12 +185,21 @@ impl BackupReader {
             Place::Message => format!("after message {}", self.last),
             Place::End => "after the last entry".into(),
         };
+        let place =
+            self.tar.as_ref().map_or(place, |tar| format!("at the file {}", quoted(&tar.file)));
         BackupError { offset, place, fault }
     }
 
     /// Takes the next entry from the decompressed bytes, if all of it is there.
     fn entry(&mut self, limits: &Limits) -> Result<Option<BackupEntry>, String> {
-        match (self.place, self.plain.get(..MAGIC.len())) {
+        if self.place == Place::Start && self.tar.is_none() && !self.plain.starts_with(MAGIC) {
+            self.tar = is_tar(&self.plain).then(Box::default);
+        }
+        if let Some(tar) = &mut self.tar {
+            return tar.entry(&mut self.plain, limits);
+        }
+        let start = self.plain.get(..MAGIC.len());
+        match (self.place, start.filter(|it| *it == MAGIC || self.plain.len() >= RECORD)) {
             (Place::Start, None) if self.length - self.input.len() as u64 > MAX_PADDING => {
                 return Err(format!("the padding exceeds the size limit of {MAX_PADDING} bytes"));
             }
@@ -179,15 +208,8 @@ impl BackupReader {
                 self.plain.advance(MAGIC.len());
                 self.place = Place::Magic;
             }
-            (Place::Start, Some(OLD_FORMAT)) => {
-                return Err(
-                    "unsupported format: the tar archive (stream.tar.s2) of a nats-server \
-                            before 2.15; restore it into nats-server 2.15 and back it up again"
-                        .into(),
-                );
-            }
             (Place::Start, _) => {
-                return Err("not a stream's backup: unexpected start, expected NATSARC1".into());
+                return Err(UNKNOWN_FORMAT.into());
             }
             (Place::End, _) if !self.plain.is_empty() => return Err("unexpected data".into()),
             _ => {}
@@ -234,16 +256,9 @@ impl BackupReader {
                 return Err(format!("expected a message above sequence {last}, found {sequence}"));
             }
             _ if lengths[0] == 0 => return Err(format!("message {sequence} has no subject")),
-            _ => ("limits.message", limits.message),
+            _ => return check_message(lengths, limits),
         };
-        let bounds = [("name", "a subject", MAX_FIELD), ("header", "a header", MAX_FIELD)];
-        let bounds = bounds.into_iter().chain([("payload", limit, max.get())]);
-        match bounds.zip(lengths).find(|((.., max), length)| length > max) {
-            Some(((part, limit, max), length)) => {
-                Err(format!("an entry's {part} of {length} bytes exceeds the {max} of {limit}"))
-            }
-            None => Ok(()),
-        }
+        check_lengths(lengths, limit, max.get())
     }
 
     fn state(&mut self, parts: &[Bytes; 3], limits: &Limits) -> Result<BackupEntry, String> {
@@ -264,6 +279,23 @@ impl BackupReader {
             .map_err(|_| format!("{STATE} has a negative number of consumers"))?;
         self.last = before;
         Ok(BackupEntry::State(Box::new(state)))
+    }
+}
+
+/// Checks the lengths of a message's subject, header and payload.
+pub(super) fn check_message(lengths: [u64; 3], limits: &Limits) -> Result<(), String> {
+    check_lengths(lengths, "limits.message", limits.message.get())
+}
+
+/// Checks an entry's lengths. `limit` names the one on its payload.
+fn check_lengths(lengths: [u64; 3], limit: &str, max: u64) -> Result<(), String> {
+    let bounds = [("name", "a subject", MAX_FIELD), ("header", "a header", MAX_FIELD)];
+    let bounds = bounds.into_iter().chain([("payload", limit, max)]);
+    match bounds.zip(lengths).find(|((.., max), length)| length > max) {
+        Some(((part, limit, max), length)) => {
+            Err(format!("an entry's {part} of {length} bytes exceeds the {max} of {limit}"))
+        }
+        None => Ok(()),
     }
 }
 
@@ -308,7 +340,7 @@ fn consumer([name, _, json]: &[Bytes; 3], limits: &Limits) -> Result<BackupEntry
 }
 
 /// The start of a name from the backup, escaped for an error's text.
-fn quoted(name: impl AsRef<[u8]>) -> String {
+pub(super) fn quoted(name: impl AsRef<[u8]>) -> String {
     let name = name.as_ref();
     format!("{:?}", String::from_utf8_lossy(&name[..name.len().min(256)]))
 }

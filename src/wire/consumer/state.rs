@@ -28,6 +28,16 @@ pub struct ConsumerState {
     pub redelivered: BTreeMap<Sequence, u64>,
 }
 
+impl ConsumerState {
+    /// Forgets the messages after a stream's `last` sequence.
+    pub(crate) fn limit_to(&mut self, last: Sequence) {
+        self.delivered.stream = self.delivered.stream.min(last);
+        self.ack_floor.stream = self.ack_floor.stream.min(last);
+        self.pending.retain(|sequence, _| *sequence <= last);
+        self.redelivered.retain(|sequence, _| *sequence <= last);
+    }
+}
+
 /// The consumer sequence and stream sequence of a delivery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

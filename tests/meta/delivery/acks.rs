@@ -140,7 +140,7 @@ fn a_malformed_ack_is_counted_and_changes_nothing() {
         r#"consumer {}
         publish a a
         pull a => a:1 #1 +1
-        ask 1 +BAD
+        ask 1 +BAD => a:confirmed
         send $JS.ACK.S.C.1.x.1.0.0
         send $JS.ACK.S.C.1.0.1.0.0
         send $JS.ACK.S.C.1.2.2.0.0

@@ -23,7 +23,7 @@ use crate::text::printable;
 #[derive(Args)]
 #[command(after_help = EXAMPLE)]
 pub(super) struct CheckArguments {
-    /// The node's data directory.
+    /// The node's data directory, or the store_dir of `jetwake serve`.
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 
@@ -65,6 +65,9 @@ Examples:
 /// Runs the command.
 pub(super) fn run(arguments: &CheckArguments) -> Result<(), Failure> {
     let CheckArguments { dir, salvage, export, backup, to, discard, keys } = arguments;
+    // After a swap, the operator knows only nats-server's store_dir.
+    let data = jetwake_serve::Config::in_directory(dir).data_dir().filter(|it| it.is_dir());
+    let dir = data.as_ref().unwrap_or(dir);
     let encryption = keys.sources().map(|sources| sources.read()).transpose()?;
     if let Some(group) = export {
         let (mut printer, mut printed) = (Printer::new(Format::Json), Ok(()));

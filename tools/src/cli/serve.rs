@@ -407,9 +407,10 @@ fn write_run_files(
 ) -> anyhow::Result<()> {
     let program = if arguments.as_nats_server { "nats-server" } else { "jetwake" };
     let pid = std::process::id();
-    let monitoring =
-        Vec::from_iter(server.http_address().map(|address| format!("http://{address}")));
-    let mut ports = serde_json::json!({ "nats": [server.url()], "monitoring": monitoring });
+    let mut ports = serde_json::json!({ "nats": [server.url()], "monitoring": Vec::from_iter(server.http_url()) });
+    if let Some(url) = server.route_url() {
+        ports["cluster"] = vec![url].into();
+    }
     if let Some(url) = server.websocket_url() {
         ports["websocket"] = vec![url].into();
     }

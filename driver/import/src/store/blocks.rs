@@ -7,65 +7,78 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use jetwake::wire::s2_stream::decode_stream;
+use jetwake::wire::file_store::{
+    Checksum, Cursor, End, Index, Record, decode_block, decode_record, is_torn,
+};
 
-use super::files::{Checksum, Cursor, MAX_BLOCK, entries, name, read};
-use crate::{At, ImportError, Result};
-
-const HAS_HEADER: u64 = 1 << 31;
-const ERASED: u64 = 1 << 63;
-const TOMBSTONE: u64 = 1 << 62;
-
-#[derive(Clone, Copy)]
-pub(crate) struct Record<'a> {
-    pub(crate) sequence: u64,
-    pub(crate) time: i64,
-    /// Whether it says that the sequence has no message.
-    pub(crate) is_removal: bool,
-    /// The number of its block, or 0 if only the log has it.
-    pub(crate) block: u64,
-    pub(crate) subject: &'a [u8],
-    pub(crate) header: &'a [u8],
-    pub(crate) payload: &'a [u8],
-}
-
-impl Record<'_> {
-    /// The bytes that the message counts for in its stream's state.
-    pub(crate) const fn size(&self) -> u64 {
-        let fixed = if self.header.is_empty() { 30 } else { 34 };
-        (fixed + self.subject.len() + self.header.len() + self.payload.len()) as u64
-    }
-}
+use super::files::{MAX_BLOCK, MAX_STATE, decrypted, entries, limits, name, read};
+use super::keys::StoreKeys;
+use crate::{At, ImportError, LOG, Result};
 
 pub(super) struct Blocks {
-    /// The name of the stream or group.
-    pub(super) name: String,
+    /// The directory of the stream or group.
+    owner: PathBuf,
     pub(super) dir: PathBuf,
-    pub(super) files: BTreeMap<u64, PathBuf>,
+    files: BTreeMap<u64, PathBuf>,
+    keys: StoreKeys,
 }
 
 impl Blocks {
     /// Lists the blocks below the directory of a stream or group.
-    pub(super) fn of(owner: &Path) -> Result<Self> {
+    pub(super) fn of(owner: &Path, keys: &StoreKeys) -> Result<Self> {
         let list = |dir: PathBuf| {
             let numbered = |it: PathBuf| Some((name(&it).strip_suffix(".blk")?.parse().ok()?, it));
             let files = entries(&dir)?.into_iter().filter_map(numbered).collect();
-            Ok(Self { name: name(owner), dir, files })
+            Ok(Self { owner: owner.into(), dir, files, keys: keys.clone() })
         };
         // An interrupted purge counts once it has a block. Upstream: `recoverPartialPurge`.
         let purged: Self = list(owner.join("__new_msgs__"))?;
         if purged.files.is_empty() { list(owner.join("msgs")) } else { Ok(purged) }
     }
 
-    /// The number of the last block, and its last checksum.
-    pub(super) fn end(&self) -> Result<End> {
+    /// The number of the last block, and the offset and the bytes of its end, which may be encrypted.
+    pub(super) fn last_bytes(&self) -> Result<(u64, Option<u64>, [u8; 8])> {
         use std::os::unix::fs::FileExt;
-        let Some((&block, path)) = self.files.last_key_value() else { return Ok(End::default()) };
-        let mut sum = [0; 8];
-        if let Some(offset) = path.metadata().at(path)?.len().checked_sub(8) {
-            std::fs::File::open(path).and_then(|it| it.read_exact_at(&mut sum, offset)).at(path)?;
+        let Some((&block, path)) = self.files.last_key_value() else {
+            return Ok(Default::default());
+        };
+        let (offset, mut bytes) = (path.metadata().at(path)?.len().checked_sub(8), [0; 8]);
+        if let Some(offset) = offset {
+            std::fs::File::open(path)
+                .and_then(|it| it.read_exact_at(&mut bytes, offset))
+                .at(path)?;
         }
+        Ok((block, offset, bytes))
+    }
+
+    pub(super) fn end(&self) -> Result<End> {
+        let (block, offset, mut sum) = self.last_bytes()?;
+        offset.map_or(Ok(()), |offset| self.decrypt(block, offset, &mut sum))?;
         Ok(End { block, checksum: u64::from_le_bytes(sum) })
+    }
+
+    fn decrypt(&self, block: u64, offset: u64, bytes: &mut [u8]) -> Result<()> {
+        let Some(path) = self.files.get(&block).filter(|_| !bytes.is_empty()) else {
+            return Ok(());
+        };
+        let Some(key) = self.keys.of_block(&self.owner, path, block)? else { return Ok(()) };
+        key.decrypt(offset, bytes).ok_or("its key is corrupt").at(path)
+    }
+
+    /// Reads `index.db`. Returns `None` if it is missing or corrupt: nats-server then does without it too.
+    pub(super) fn index(&self) -> Result<Option<Index>> {
+        let path = self.dir.join("index.db");
+        let Some(file) = read(&path, MAX_STATE)?.filter(|it| it.len() >= 8) else {
+            return Ok(None);
+        };
+        let (body, key) =
+            (Checksum::keyed(&name(&self.owner)).strip(&file), self.keys.of_stream(&self.owner)?);
+        let Some(body) = body.and_then(|body| decrypted(file.slice_ref(body), key.as_ref())) else {
+            tracing::warn!(target: LOG, "{path:?} is corrupt: using only the blocks");
+            return Ok(None);
+        };
+        let index = Index::decode(&body, &limits());
+        index.map(Some).ok_or("expected the format of nats-server 2.10 to 2.15").at(&path)
     }
 
     /// Visits all records in the order of their writes. Returns the place of an interrupted write.
@@ -75,8 +88,10 @@ impl Blocks {
     ) -> Result<Option<ImportError>, E> {
         for (position, (number, path)) in self.files.iter().enumerate() {
             let file = read(path, MAX_BLOCK)?.ok_or("the file has vanished").at(path)?;
-            let block = decode_block(file).at(path)?;
-            let checksum = Checksum::keyed(&format!("{}-{number}", self.name));
+            let mut file = Vec::from(file);
+            self.decrypt(*number, 0, &mut file)?;
+            let block = decode_block(Bytes::from(file), MAX_BLOCK).at(path)?;
+            let checksum = Checksum::of_block(&name(&self.owner), *number);
             let mut rest = Cursor(&block);
             while !rest.0.is_empty() {
                 let unread = rest.0;
@@ -97,44 +112,4 @@ impl Blocks {
         }
         Ok(None)
     }
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct End {
-    pub(super) block: u64,
-    pub(super) checksum: u64,
-}
-
-fn decode_block(file: Bytes) -> Result<Bytes, String> {
-    let Some(mut rest) = file.strip_prefix(b"cmp\x01").map(Cursor) else { return Ok(file) };
-    let parts = rest.varint().and_then(|_| rest.0.split_last_chunk::<8>());
-    let (stream, checksum) = parts.ok_or("the compressed block is truncated")?;
-    let plain = decode_stream(&file.slice_ref(stream), MAX_BLOCK);
-    let mut plain = plain.map_err(|why| why.to_string())?;
-    plain.extend(checksum);
-    Ok(plain.into())
-}
-
-fn decode_record<'a>(rest: &mut Cursor<'a>, checksum: &Checksum) -> Option<Record<'a>> {
-    let length = rest.fixed::<4>()?;
-    let (body, sum) = rest.take((length & !HAS_HEADER).checked_sub(4)?)?.split_last_chunk()?;
-    let mut fields = Cursor(body);
-    let (marked, time) = (fields.fixed::<8>()?, fields.fixed::<8>()?.cast_signed());
-    let subject = fields.fixed::<2>().and_then(|length| fields.take(length))?;
-    let header = if length & HAS_HEADER == 0 { 0 } else { fields.fixed::<4>()? };
-    let is_intact = checksum.confirms(&[&body[..16], subject, fields.0], u64::from_le_bytes(*sum));
-    let (header, payload) = (fields.take(header)?, fields.0);
-    let sequence = marked & !(ERASED | TOMBSTONE);
-    let is_removal = marked != sequence;
-    is_intact.then_some(Record { sequence, time, is_removal, block: 0, subject, header, payload })
-}
-
-/// Whether the end of a block is the start of one record, and not records after a corrupt length.
-fn is_torn(tail: &[u8], checksum: &Checksum) -> bool {
-    let length = |bytes| Cursor(bytes).fixed::<4>().map(|it| (it & !HAS_HEADER) as usize);
-    let ends =
-        (1..tail.len()).map(|start| &tail[start..]).filter(|it| length(it) == Some(it.len()));
-    tail.iter().all(|byte| *byte == 0)
-        || length(tail).is_none_or(|length| length > tail.len())
-            && ends.take(16).all(|last| decode_record(&mut Cursor(last), checksum).is_none())
 }

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use jetwake::stream::header_field;
 use jetwake::wire::StreamConfig;
+use jetwake::wire::file_store::Record;
 
-use super::blocks::{Blocks, Record};
+use super::blocks::Blocks;
 use crate::{ImportError, Result};
 
 /// What a stream held at least.

@@ -8,7 +8,8 @@ use jetwake::consumer::Consumer;
 use jetwake::ids::Index;
 use jetwake::wire::{ConsumerConfig, ConsumerOp, ConsumerState};
 
-use super::files::{MAX_STATE, read};
+use super::files::{MAX_STATE, decrypted, read};
+use super::keys::StoreKeys;
 use super::raft::{Entry, Log};
 use crate::inventory::ConsumerReplica;
 use crate::{At, LOG, Result};
@@ -19,19 +20,23 @@ pub(super) fn read_replica(
     dir: &Path,
     config: &ConsumerConfig,
     group: Option<&Path>,
+    keys: &StoreKeys,
 ) -> Result<ConsumerReplica> {
     let (path, mut replica) = (dir.join("o.dat"), ConsumerReplica::default());
     let mut file = read(&path, MAX_STATE)?;
     if file.take_if(|file| file.is_empty()).is_some() {
         tracing::warn!(target: LOG, "{path:?} is empty: the consumer may deliver messages again");
     }
+    let key = keys.of_consumer(dir)?;
+    // A state from before the store had a key stays plain until it changes.
+    let file = file.map(|file| decrypted(file.clone(), key.as_ref()).unwrap_or(file));
     if let Some(file) = &file {
         replica.state = Some(ConsumerState::decode(file).at(&path)?.0);
     }
     if let Some(group) = group {
         let mut logged = Consumer::new(config.clone());
         let mut fault = file.and_then(|it| apply(&mut logged, Entry::Snapshot(&it)).err());
-        replica.log = Log::open(group)?.replay(|entry| {
+        replica.log = Log::open(group, keys)?.replay(|entry| {
             fault = fault.take().or_else(|| apply(&mut logged, entry).err());
             Ok(())
         })?;

@@ -8,12 +8,13 @@ use jetwake::wire::{
 };
 
 use super::files::{limits, read};
+use super::keys::StoreKeys;
 use super::raft::{Entry, Log};
 use crate::inventory::{Catalog, Definition, StreamEntry, key};
 use crate::{At, Result};
 
-pub(super) fn read_catalog(dir: &Path) -> Result<Catalog> {
-    let (log, mut catalog, limits) = (Log::open(dir)?, Catalog::default(), limits());
+pub(super) fn read_catalog(dir: &Path, keys: &StoreKeys) -> Result<Catalog> {
+    let (log, mut catalog, limits) = (Log::open(dir, keys)?, Catalog::default(), limits());
     catalog.position = log.replay(|entry| {
         let entry = match entry {
             Entry::Normal(entry) => entry,

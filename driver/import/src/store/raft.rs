@@ -10,7 +10,8 @@ use jetwake::ids::GroupName;
 use jetwake::wire::{AppendEntry, EntryKind, RaftSnapshot};
 
 use super::blocks::Blocks;
-use super::files::{MAX_STATE, entries, name, read, refuse_encrypted};
+use super::files::{MAX_STATE, entries, name, read};
+use super::keys::StoreKeys;
 use crate::inventory::LogPosition;
 use crate::{At, ImportError, Result};
 
@@ -27,15 +28,15 @@ pub(super) enum Entry<'a> {
 }
 
 impl Log {
-    pub(super) fn open(dir: &Path) -> Result<Self> {
-        refuse_encrypted(dir)?;
+    pub(super) fn open(dir: &Path, keys: &StoreKeys) -> Result<Self> {
         let numbered = |path: std::path::PathBuf| {
             let name = name(&path);
             let (term, index) = name.strip_prefix("snap.")?.split_once('.')?;
             Some((LogPosition { term: term.parse().ok()?, index: index.parse().ok()? }, path))
         };
         let newest = entries(&dir.join("snapshots"))?.into_iter().filter_map(numbered).max();
-        let mut log = Self { blocks: Blocks::of(dir)?, start: Default::default(), snapshot: None };
+        let mut log =
+            Self { blocks: Blocks::of(dir, keys)?, start: Default::default(), snapshot: None };
         if let Some((start, path)) = newest {
             let file = read(&path, MAX_STATE)?.unwrap_or_default();
             let snapshot = RaftSnapshot::decode(&file, &GroupName::new(name(dir)).at(dir)?);

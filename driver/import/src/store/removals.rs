@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 
 use jetwake::ids::Sequence;
 use jetwake::subject::matches;
+use jetwake::wire::file_store::Record;
 use jetwake::wire::{DeleteBlock, SequenceSet, StreamPurge, StreamState};
-
-use super::blocks::Record;
 
 /// For each filter, the last purged sequence.
 #[derive(Default)]

@@ -5,15 +5,17 @@ use std::path::Path;
 
 use jetwake::ids::Sequence;
 use jetwake::subject::matches;
+use jetwake::wire::file_store::{Index, Record};
 use jetwake::wire::{ConsumerConfig, SequenceSet, StreamConfig};
 
-use super::blocks::{Blocks, Record};
+use super::blocks::Blocks;
 use super::gaps::Gaps;
-use super::index::Index;
+use super::keys::StoreKeys;
 use super::raft::Log;
-use super::sources::Positions;
+use super::sources::Sources;
 use super::tail::{Stored, Tail};
 use crate::inventory::{LogPosition, Replica, Unexplained};
+use crate::positions::Doubt;
 use crate::run::Pace;
 use crate::{ImportError, LOG, Result};
 
@@ -27,7 +29,10 @@ pub(crate) struct Messages {
     log: LogPosition,
     unexplained: Unexplained,
     pub(crate) last: u64,
-    pub(crate) positions: Positions,
+    pub(crate) sources: Sources,
+    doubts: Vec<Doubt>,
+    /// The size of the records that were messages when the scan read them,.
+    pub(super) bytes: u64,
     /// Whether the index is current. Otherwise the stream's limits may have removed more messages.
     pub(crate) is_exact: bool,
     /// The last message of an interest stream that matches no known consumer.
@@ -36,13 +41,18 @@ pub(crate) struct Messages {
 
 impl Messages {
     /// Checks every record. `group` is the directory of the replica's Raft group.
-    pub(super) fn scan(dir: &Path, config: &StreamConfig, group: Option<&Path>) -> Result<Self> {
-        let blocks = Blocks::of(dir)?;
-        let (index, end) = (Index::read(&blocks)?, blocks.end()?);
+    pub(super) fn scan(
+        dir: &Path,
+        config: &StreamConfig,
+        group: Option<&Path>,
+        keys: &StoreKeys,
+    ) -> Result<Self> {
+        let blocks = Blocks::of(dir, keys)?;
+        let (index, end) = (blocks.index()?, blocks.end()?);
         let is_current = index.as_ref().filter(|it| !it.exceeds(config)).is_some_and(|it| {
             it.end == end || it.end.block == end.block && end.checksum == 0 && it.spans.is_empty()
         });
-        let mut positions = Positions::read(dir, &config.sources)?;
+        let (mut sources, mut bytes) = (Sources::read(dir, config)?, 0);
         let (mut live, mut tail) = (SequenceSet::new(), Tail::default());
         let (mut pace, mut gaps, mut block) = (Pace::new(), Gaps::default(), 0);
         let torn = blocks.each::<ImportError>(|record| {
@@ -66,10 +76,13 @@ impl Messages {
                     && !it.has(record.sequence)
             });
             match record.is_removal || is_gone || record.subject.is_empty() {
-                true => live.remove(Sequence::new(record.sequence)),
-                false => live.insert(Sequence::new(record.sequence)),
-            };
-            positions.note(&record);
+                true => _ = live.remove(Sequence::new(record.sequence)),
+                false => {
+                    live.insert(Sequence::new(record.sequence));
+                    bytes += record.size();
+                }
+            }
+            sources.note(&record);
             tail.note_stored(&record);
             if record.sequence.is_multiple_of(256) && pace.is_due() {
                 tracing::info!(target: LOG, "checked {dir:?} up to sequence {}", tail.last);
@@ -86,8 +99,9 @@ impl Messages {
         if let Some(group) = group {
             let stored =
                 Stored { blocks: &blocks, config, version: index.as_ref().map(|it| it.version) };
-            log = tail.read(&Log::open(group)?, &stored, &mut live)?;
-            tail.records().for_each(|record| positions.note(&record));
+            log = tail.read(&Log::open(group, keys)?, &stored, &mut live)?;
+            tail.records().for_each(|record| sources.note(&record));
+            bytes += tail.records().map(|record| record.size()).sum::<u64>();
         }
         // Since 2.12, a block can go before the last one has the tombstones or messages that emptied it.
         let may_have_evicted = tail.records().next().is_some()
@@ -116,7 +130,8 @@ impl Messages {
         } else if let Some(torn) = torn {
             tracing::warn!(target: LOG, "{torn}: ignoring this interrupted write");
         }
-        let last = tail.last.max(index.map_or(0, |it| it.last));
+        let last = tail.last.max(index.as_ref().map_or(0, |it| it.last));
+        let doubts = sources.doubts(config, last, index.map_or(0, |it| it.time));
         let is_exact = is_current && tail.records().next().is_none();
         Ok(Self {
             blocks,
@@ -125,7 +140,9 @@ impl Messages {
             log,
             unexplained,
             last,
-            positions,
+            sources,
+            doubts,
+            bytes,
             is_exact,
             unclaimed: None,
         })
@@ -157,7 +174,14 @@ impl Messages {
 
     pub(super) fn replica(&self) -> Replica {
         let (is_behind, unexplained) = (self.tail.needed > self.last, self.unexplained.clone());
-        Replica { is_behind, log: self.log, last: self.last, messages: self.count(), unexplained }
+        Replica {
+            is_behind,
+            log: self.log,
+            last: self.last,
+            messages: self.count(),
+            unexplained,
+            doubts: self.doubts.clone(),
+        }
     }
 
     /// Visits the messages in order, and `None` for each other record.

@@ -6,11 +6,12 @@
 use jetwake::ids::Sequence;
 use jetwake::stream::header_field;
 use jetwake::subject_transform::Transform;
+use jetwake::wire::file_store::Record;
 use jetwake::wire::{
     DiscardPolicy, RetentionPolicy, SequenceSet, StreamConfig, StreamMessage, StreamOp, StreamState,
 };
 
-use super::blocks::{Blocks, Record};
+use super::blocks::Blocks;
 use super::capacity::Usage;
 use super::files::limits;
 use super::raft::{Entry, Log};

@@ -10,8 +10,10 @@ use jetwake::time::Time;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use tokio_rustls::rustls::crypto::SupportedKxGroup;
 
 pub(super) use self::call::{CALLER, respond};
+use super::tls::Proof;
 use super::{Inbound, Reloader, Shared, Transport};
 use crate::LOG;
 use crate::text::printable;
@@ -21,6 +23,8 @@ pub(super) const IDENTITY: &[u8] = b"$JW.CLUSTER";
 
 /// Checks a `USER:PASSWORD`. It may block.
 pub type CheckLogin = Arc<dyn Fn(&str) -> bool + Send + Sync>;
+/// Checks that a certificate, in DER, names the user of the routes.
+pub type CheckCertificate = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
 /// Writes a roster durably. It may block.
 pub type StoreRoster = Arc<dyn Fn(&Roster) -> Result<(), String> + Send + Sync>;
 
@@ -34,12 +38,18 @@ pub struct Routing {
     pub login: Option<String>,
     /// The check of incoming connections, if they need a login.
     pub check_login: Option<CheckLogin>,
-    /// A digest of what that check expects. A reload that changes it ends the open connections.
+    /// The check that replaces that one, if certificates name the user.
+    pub check_certificate: Option<CheckCertificate>,
+    /// A digest of what those checks expect. A reload that changes it ends the open connections.
     pub login_digest: Option<Vec<u8>>,
     /// Whether a certificate that names hosts may lack that of its route.
     pub accepts_any_host: bool,
     /// Whether certificates name hosts instead of servers, unless `jetwake certify` made them.
     pub certifies_hosts: bool,
+    /// The groups for the key exchange of TLS, unless all are allowed.
+    pub curves: Option<Vec<&'static dyn SupportedKxGroup>>,
+    /// See [`Formation::allow_return`].
+    pub returns_after_removal: bool,
 }
 
 /// Leaves out the password.
@@ -84,6 +94,9 @@ impl Discovery {
         let (Start { mut formation, routing, store }, (jobs, queue)) =
             (start, mpsc::unbounded_channel());
         formation.set_routes(routing.routes.clone());
+        if routing.returns_after_removal {
+            formation.allow_return();
+        }
         let (identity, routing) =
             (watch::Sender::new(formation.identity()), watch::Sender::new(routing));
         let (formation, started) = (Mutex::new(formation), Instant::now());
@@ -135,7 +148,18 @@ impl Shared {
     }
 
     /// Checks the login of an incoming connection.
-    pub(super) async fn check_login(&self, login: Option<String>) -> Result<(), String> {
+    pub(super) async fn check_login(
+        &self,
+        login: Option<String>,
+        proof: Option<&Proof>,
+    ) -> Result<(), String> {
+        if let Some(check) = self.routing().check_certificate {
+            let why = "the certificate does not name the user of cluster.authorization, as verify_and_map requires";
+            return proof
+                .is_some_and(|it| check(&it.certificate))
+                .then_some(())
+                .ok_or_else(|| why.into());
+        }
         let Some(check) = self.routing().check_login else { return Ok(()) };
         let login = login.ok_or(
             "expected the user and password of cluster.authorization: a server gives them in its \

@@ -178,7 +178,11 @@ async fn handshake(
     let (reader, mut writer) = tokio::io::split(connection);
     let mut frames = FrameReader::new(reader);
     let (hello, login) = frames.hello().await?;
-    match shared.check_login(login).await.and_then(|()| admit(&hello, proof.as_ref(), shared)) {
+    match shared
+        .check_login(login, proof.as_ref())
+        .await
+        .and_then(|()| admit(&hello, proof.as_ref(), shared))
+    {
         Ok(()) if hello.name == CALLER && shared.discovery.is_some() => {
             respond(shared, &mut frames, &mut writer, proof.as_ref(), ends).await.map(|()| None)
         }

@@ -172,6 +172,7 @@ pub(super) async fn warn_of_expiry(shared: Arc<Shared>) {
 }
 
 /// The reloads since a time before a connection's handshake.
+#[derive(Clone)]
 pub(super) struct Reloads {
     security: watch::Receiver<Security>,
     routing: Option<watch::Receiver<Routing>>,
@@ -183,6 +184,13 @@ impl Reloads {
         let routing = shared.discovery.as_ref().map(|it| it.routing.subscribe());
         let login_digest = routing.as_ref().and_then(|it| it.borrow().login_digest.clone());
         Self { security: shared.security.subscribe(), routing, login_digest }
+    }
+
+    /// Takes the settings of a transport that replaces the connection's own for a reload.
+    pub(super) fn continued_in(self, shared: &Shared) -> Self {
+        let mut next = Self { login_digest: self.login_digest, ..Self::from_now(shared) };
+        next.security.mark_changed();
+        next
     }
 
     /// Completes when the certificates no longer admit the connection, or it needs another login.

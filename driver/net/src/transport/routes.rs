@@ -4,6 +4,7 @@
 //! routers' thread before the TLS handshake. Of two nodes, the one with the lower name dials.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,8 +43,24 @@ pub struct Route {
 #[derive(Debug)]
 pub struct Routes {
     shared: Arc<Shared>,
+    address: SocketAddr,
     accepted: mpsc::Receiver<std::net::TcpStream>,
+    successors: (mpsc::UnboundedSender<Self>, mpsc::UnboundedReceiver<Self>),
 }
+
+/// A handle that puts running [`Routes`] under a new transport. The open routes stay.
+#[derive(Clone, Debug)]
+pub struct Handover(mpsc::UnboundedSender<Routes>);
+
+impl Handover {
+    /// Goes on with the peers, the port and the certificates of these routes.
+    pub fn pass_to(&self, successor: Routes) {
+        let _ = self.0.send(successor);
+    }
+}
+
+/// The transport that the routes belong to.
+type Current = watch::Receiver<Arc<Shared>>;
 
 impl Transport {
     /// Starts to accept routes. Only the result of the first call gets any.
@@ -51,7 +68,12 @@ impl Transport {
     pub fn routes(&self) -> Routes {
         let (sender, accepted) = mpsc::channel(MAX_HANDSHAKES);
         let _ = self.shared.routes.set(sender);
-        Routes { shared: Arc::clone(&self.shared), accepted }
+        Routes {
+            shared: Arc::clone(&self.shared),
+            address: self.address,
+            accepted,
+            successors: mpsc::unbounded_channel(),
+        }
     }
 
     /// Closes the port and all connections, for a node that has neither peers nor native clients.
@@ -98,30 +120,46 @@ pub(super) async fn divert(
 }
 
 impl Routes {
+    /// The address that the transport listens on.
+    pub const fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Returns the handle for a server that replaces its transport.
+    pub fn handover(&self) -> Handover {
+        Handover(self.successors.0.clone())
+    }
+
     /// Keeps a route to each peer, and runs `serve` for each. Dropping the future closes them.
     pub async fn run<F>(mut self, serve: impl Fn(Route) -> F + Clone + Send + Sync + 'static)
     where
         F: Future<Output = ()> + Send + 'static,
     {
         let (mut peers, mut dialed) = (self.shared.peers.subscribe(), BTreeMap::new());
-        let mut tasks = JoinSet::new();
+        let (mut tasks, current) = (JoinSet::new(), watch::Sender::new(Arc::clone(&self.shared)));
         peers.mark_changed();
         loop {
             tokio::select! {
                 Ok(()) = peers.changed() => {
                     for peer in peers.borrow_and_update().values() {
                         if self.shared.hello.name < peer.name && !dialed.contains_key(&peer.id) {
-                            let dial = redial(peer.id, Arc::clone(&self.shared), serve.clone());
+                            let dial = redial(peer.id, current.subscribe(), serve.clone());
                             dialed.insert(peer.id, tasks.spawn(dial).id());
                         }
                     }
                 }
                 Some(stream) = self.accepted.recv(), if tasks.len() - dialed.len() < 2 * MAX_HANDSHAKES => {
-                    let (shared, serve) = (Arc::clone(&self.shared), serve.clone());
-                    tasks.spawn(async move { run_one(&shared, accept(stream, &shared), &serve).await; });
+                    let (shared, current, serve) = (Arc::clone(&self.shared), current.subscribe(), serve.clone());
+                    tasks.spawn(async move { run_one(&shared, current, accept(stream, &shared), &serve).await; });
                 }
                 Some(Ok((ended, ()))) = tasks.join_next_with_id() => {
                     dialed.retain(|_, task| *task != ended);
+                    peers.mark_changed();
+                }
+                Some(successor) = self.successors.1.recv() => {
+                    (self.shared, self.accepted) = (successor.shared, successor.accepted);
+                    current.send_replace(Arc::clone(&self.shared));
+                    peers = self.shared.peers.subscribe();
                     peers.mark_changed();
                 }
             }
@@ -133,16 +171,17 @@ type Established = Result<(Route, Option<Proof>), ConnectionError>;
 
 async fn redial<F: Future<Output = ()>>(
     id: PeerId,
-    shared: Arc<Shared>,
+    mut current: Current,
     serve: impl Fn(Route) -> F,
 ) {
-    while shared.peers.borrow().contains_key(&id) {
+    loop {
+        let shared = Arc::clone(&current.borrow_and_update());
         let reachable = shared.routed.reachable.notified();
+        let Some(peer) = shared.peers.borrow().get(&id).cloned() else { return };
         // The peer's Raft connection reports failures, and shows when dialing is worthwhile.
-        let peer = shared.peers.borrow().get(&id).filter(|peer| peer.outbox.is_open()).cloned();
-        let failed = match peer {
-            Some(peer) => !run_one(&shared, dial(&peer.name, &peer.address, &shared), &serve).await,
-            None => false,
+        let failed = peer.outbox.is_open() && {
+            let handshake = dial(&peer.name, &peer.address, &shared);
+            !run_one(&shared, current.clone(), handshake, &serve).await
         };
         let pause = if failed { shared.bounds.reconnect_max } else { shared.bounds.reconnect_min };
         let _ = timeout(pause, reachable).await;
@@ -151,28 +190,66 @@ async fn redial<F: Future<Output = ()>>(
 
 /// Serves a route until it ends, or its peer is no longer trusted. Returns whether it began.
 async fn run_one<F: Future<Output = ()>>(
-    shared: &Shared,
+    shared: &Arc<Shared>,
+    current: Current,
     handshake: impl Future<Output = Established>,
     serve: &impl Fn(Route) -> F,
 ) -> bool {
     let (reloads, limit) = (Reloads::from_now(shared), shared.bounds.handshake);
     match timeout(limit, handshake).await.unwrap_or(Err(ConnectionError::Silent(limit))) {
         Ok((route, proof)) => {
-            let (id, mut peers) = (PeerId::from_name(&route.name), shared.peers.subscribe());
-            shared.routed.open.send_modify(|open| open.push(id));
+            let open = OpenRoute::new(Arc::clone(shared), PeerId::from_name(&route.name));
             tokio::select! {
                 () = serve(route) => {}
-                _ = reloads.distrusted(Role::Peer, proof.as_ref()) => {}
-                _ = peers.wait_for(|peers| !peers.contains_key(&id)) => {}
+                () = open.unwanted(current, reloads, proof.as_ref()) => {}
             }
-            // A newer route to the same peer keeps its entry.
-            shared.routed.open.send_modify(|open| _ = open.extract_if(.., |it| *it == id).next());
             true
         }
         Err(error) => {
             tracing::warn!(target: LOG, "cannot establish a route; does every node run `jetwake serve`? {error}");
             false
         }
+    }
+}
+
+/// A route's entry in the [`Routed`] of its transport.
+struct OpenRoute {
+    shared: Arc<Shared>,
+    peer: PeerId,
+}
+
+impl OpenRoute {
+    fn new(shared: Arc<Shared>, peer: PeerId) -> Self {
+        shared.routed.open.send_modify(|open| open.push(peer));
+        Self { shared, peer }
+    }
+
+    /// Completes when the current transport no longer has the peer, or no longer trusts it.
+    async fn unwanted(mut self, mut current: Current, mut reloads: Reloads, proof: Option<&Proof>) {
+        let mut is_inherited = false;
+        loop {
+            let (mut peers, peer) = (self.shared.peers.subscribe(), self.peer);
+            let has_left = async {
+                // A new transport has yet to meet its peers.
+                let _ = peers.wait_for(|peers| !is_inherited || peers.contains_key(&peer)).await;
+                let _ = peers.wait_for(|peers| !peers.contains_key(&peer)).await;
+            };
+            tokio::select! {
+                _ = reloads.clone().distrusted(Role::Peer, proof) => return,
+                () = has_left => return,
+                Ok(()) = current.changed() => {}
+            }
+            self = Self::new(Arc::clone(&current.borrow_and_update()), peer);
+            (reloads, is_inherited) = (reloads.continued_in(&self.shared), true);
+        }
+    }
+}
+
+impl Drop for OpenRoute {
+    fn drop(&mut self) {
+        // A newer route to the same peer keeps its entry.
+        let remove = |open: &mut Vec<PeerId>| _ = open.extract_if(.., |it| *it == self.peer).next();
+        self.shared.routed.open.send_modify(remove);
     }
 }
 
@@ -208,7 +285,7 @@ async fn greet(
     let mut frames = FrameReader::new(stream);
     let (hello, login) = frames.hello().await?;
     if !has_dialed {
-        shared.check_login(login).await.map_err(ConnectionError::Identity)?;
+        shared.check_login(login, proof.as_ref()).await.map_err(ConnectionError::Identity)?;
     }
     if hello.role != Role::Peer {
         return Err(ConnectionError::Identity("found a client, expected a server".into()));

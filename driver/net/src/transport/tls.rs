@@ -23,6 +23,7 @@ use tokio_rustls::rustls::{self, CertificateError, ClientConfig, ServerConfig, v
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::authorities::{Authorities, KEYS, Purpose};
+use super::discovery::Routing;
 use super::expiry::Expiry;
 use super::identity::Identity;
 use super::pem;
@@ -115,7 +116,15 @@ impl Security {
     /// # Errors
     /// [`TlsError`] names the file. An expired or revoked certificate is an error.
     pub fn load(files: &TlsFiles) -> Result<Self, TlsError> {
-        let provider = Arc::new(ring::default_provider());
+        Self::load_for(files, None)
+    }
+
+    /// Like [`load`](Self::load), within the restrictions of a server's routes.
+    #[doc(hidden)]
+    pub fn load_for(files: &TlsFiles, routing: Option<&Routing>) -> Result<Self, TlsError> {
+        let mut provider = ring::default_provider();
+        provider.kx_groups = routing.and_then(|it| it.curves.clone()).unwrap_or(provider.kx_groups);
+        let provider = Arc::new(provider);
         let authorities = Arc::new(Authorities::load(&files.ca)?);
         let trust = Arc::new(Trust::new(&files.ca, Arc::clone(&authorities))?);
         let chain = pem::certificates(&files.certificate)?;
@@ -285,7 +294,7 @@ fn in_handshake(error: std::io::Error) -> std::io::Error {
 /// The other side's certificate, verified by a handshake.
 pub(super) struct Proof {
     pub(super) identity: Identity,
-    certificate: CertificateDer<'static>,
+    pub(super) certificate: CertificateDer<'static>,
     intermediates: Vec<CertificateDer<'static>>,
     /// The name that this side dialed; none if it accepted the connection.
     dialed: Option<ServerName<'static>>,

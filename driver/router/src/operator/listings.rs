@@ -142,6 +142,11 @@ impl Listing<'_> {
             router.accounts.usage(space).subscriptions
         });
         let mut page = json!({ "num_subscriptions": count, "total": 0, "offset": self.offset(), "limit": self.limit() });
+        if scope.is_none() {
+            let made = router.counters.total_subscriptions;
+            page["num_inserts"] = made.into();
+            page["num_removes"] = (made - router.table.subscriptions.len() as u64).into();
+        }
         if options.is_set("subscriptions") || options.is_set("subs") {
             let all = router.table.subscriptions.iter().map(|(_, it)| it).filter(|it| {
                 it.connection != ConnectionId::GONE

@@ -124,7 +124,7 @@ impl Router {
         let Self { identity, limits, counters, .. } = self;
         let started = self.events.started.unwrap_or(self.now);
         let websocket = identity.websocket.as_ref().map_or(json!({}), |it| json!({ "host": it.host, "port": it.port, "advertise": it.advertise, "no_tls": !it.has_tls }));
-        json!({
+        let mut varz = json!({
             "version": NATS_VERSION, "jetwake": env!("CARGO_PKG_VERSION"), "proto": 1, "go": "none",
             "host": identity.host, "port": identity.port, "auth_required": identity.auth_required,
             "tls_required": identity.tls_required, "tls_verify": identity.tls_verify,
@@ -142,7 +142,30 @@ impl Router {
             "client_memory": counters.client_memory, "permission_denials": counters.denials,
             "failed_logins": counters.failed_logins, "websocket": websocket, "ws_connect_urls": self.websocket_urls(),
             "system_account": self.accounts.public_name(Space::System),
-        })
+        });
+        varz.as_object_mut().into_iter().for_each(|varz| varz.extend(self.by_kind()));
+        varz
+    }
+
+    /// The counters of `/varz` that tell clients from routes.
+    fn by_kind(&self) -> impl Iterator<Item = (String, Value)> {
+        let (counters, usages) = (&self.counters, || self.accounts.usages());
+        let received = sum(usages().map(|it| it.from_clients));
+        let sent = sum(usages().map(|it| it.to_clients));
+        let kinds = |clients: u64, routes: u64| json!({ "clients": clients, "routes": routes, "gateways": 0, "leafs": 0 });
+        let slow_clients = counters.slow_consumers - counters.slow_routes;
+        [
+            ("in_client_msgs", received.messages.into()),
+            ("in_client_bytes", received.bytes.into()),
+            ("out_client_msgs", sent.messages.into()),
+            ("out_client_bytes", sent.bytes.into()),
+            ("stalled_clients", counters.stalls.into()),
+            ("stale_connections", (counters.stale_clients + counters.stale_routes).into()),
+            ("stale_connection_stats", kinds(counters.stale_clients, counters.stale_routes)),
+            ("slow_consumer_stats", kinds(slow_clients, counters.slow_routes)),
+        ]
+        .into_iter()
+        .map(|(key, value)| (key.into(), value))
     }
 
     fn statsz(&self) -> Value {

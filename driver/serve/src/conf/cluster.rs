@@ -28,12 +28,19 @@ pub(super) fn cluster(setting: &Setting<'_>, config: &mut Config) -> Result<()> 
         if config.nats_defaults {
             keys.set("insecure", &mut cluster.insecure_hosts, Setting::boolean)?;
         }
-        let ClientTls { cert_file: certificate, key_file: key, ca_file, .. } = tls(&setting, keys)?;
+        let tls = tls(&setting, keys)?;
+        (cluster.verify_and_map, cluster.curve_preferences) =
+            (tls.verify_and_map, tls.curve_preferences);
+        let ClientTls { cert_file: certificate, key_file: key, ca_file, .. } = tls;
         let ca = ca_file.ok_or_else(|| setting.error("expected a ca_file"))?;
         cluster.tls = Some(TlsFiles { ca, certificate, key });
     }
     block.set("advertise cluster_advertise", &mut cluster.advertise, Setting::text)?;
     cluster.authorization = block.get("authorization", authorization)?.flatten();
+    if cluster.verify_and_map && cluster.authorization.is_none() {
+        setting
+            .warn("tls.verify_and_map admits no server without the user of an authorization block");
+    }
     block.set("ping_interval", &mut cluster.ping_interval, timeout)?;
     block.set("write_deadline", &mut cluster.write_deadline, timeout)?;
     block.set("ping_max", &mut cluster.ping_max, |it| {

@@ -6,8 +6,9 @@ use super::tls::timeout;
 use super::values::Setting;
 use super::{Result, path};
 use crate::config::Config;
+use crate::config::keys::MIN_LENGTH;
 
-/// `cipher` is among them because it needs a key, which is refused.
+/// `cipher` is among them: the import reads either cipher, and jetwake has its own.
 const TUNING: &str = "max_outstanding_catchup max_buffered_size max_buffered_msgs request_queue_limit \
     info_queue_limit meta_compact meta_compact_size meta_compact_sync max_concurrent_io extension_hint \
     cipher";
@@ -37,9 +38,8 @@ fn settings(setting: &Setting<'_>, jetstream: &mut JetStream, config: &mut Confi
     block.set("max_file_store max_file", &mut jetstream.max_file_store, Setting::storage_size)?;
     block.set("domain", &mut config.domain, |it| it.note(&mut config.places, "domain").text())?;
     block.set("unique_tag", &mut jetstream.unique_tag, Setting::text)?;
-    if let Some(key) = block.take("key ek encryption_key")? {
-        return Err(key.error("pass --encryption-key-file or --encryption-key-env instead"));
-    }
+    config.keys.current = block.get("key ek encryption_key", key)?.flatten();
+    config.keys.previous = block.get("prev_key prev_ek prev_encryption_key", key)?.flatten();
     block.get("limits", |it| limits(it, jetstream, &mut config.node))?;
     if let Some(strict) = block.take("strict")?
         && !strict.boolean()?
@@ -51,6 +51,14 @@ fn settings(setting: &Setting<'_>, jetstream: &mut JetStream, config: &mut Confi
     block.ignore("sync_interval sync");
     let is_enabled = block.get("enabled enable", Setting::boolean)?.unwrap_or(true);
     block.finish().map(|()| is_enabled)
+}
+
+fn key(setting: &Setting<'_>) -> Result<Option<String>> {
+    let key = setting.text()?;
+    if (1..MIN_LENGTH).contains(&key.len()) {
+        setting.warn("is short enough to be guessed: `openssl rand -base64 32` makes a better key");
+    }
+    Ok(Some(key).filter(|it| !it.is_empty()))
 }
 
 fn limits(setting: &Setting<'_>, jetstream: &mut JetStream, node: &mut RawSettings) -> Result<()> {

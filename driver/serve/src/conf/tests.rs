@@ -160,17 +160,29 @@ fn only_a_key_that_guards_nothing_may_have_no_effect() {
     let sizes = jetstream.map(|it| [it.max_file_store, it.max_memory_store]);
     assert_eq!(sizes, Some([Some(1 << 30), Some(1_000_000_000)]));
     assert_eq!((notes.len(), http.as_deref()), (3, Some("localhost:1")), "{notes:?}");
+    for text in [
+        "resolver: MEMORY, leafnodes { listen: '127.0.0.1:-1' }",
+        &"accounts { A { users: [{user: a, pass: a}] } }\n".repeat(2),
+        "authorization { token: a }\nauthorization { users: [{user: b, pass: b}] }",
+        "cluster { name: a }\ncluster { name: b }",
+    ] {
+        read_with_nats_defaults(text).expect(text);
+    }
     for (text, expected) in [
         ("authorization { token: a }\nauthorization {}", "a second time"),
         ("accounts { A { default_permissions { pub { deny: a, deny: b } } } }", "a second time"),
         ("max_conn: 1\nmax_connections: 2", "a second time"),
         ("http: 1\nhttp_port: 2", "the same port"),
-        ("https_port: 8443", "does not support"),
+        (
+            "accounts { A { users: [{user: a, pass: a}] } }\naccounts { A { users: [{user: a}] } }",
+            "a second time",
+        ),
+        ("leafnodes { port: -1, no_advertise: true }", "does not support"),
         ("max_sub_tokens: 4", "does not support"),
         ("ocsp: true", "does not support"),
         ("leafnodes { port: 7422 }", "does not support"),
         ("accounts { A { limits { max_conn: 1 } } }", "does not support"),
-        ("jetstream { cipher: aes, key: k }", "--encryption-key-file"),
+        ("jetstream { tpm { keys_file: k } }", "does not support"),
     ] {
         let error = read_with_nats_defaults(text).expect_err(text);
         assert!(error.contains(expected), "{text}: {error}");

@@ -24,15 +24,13 @@ pub(super) fn read(top: &mut Block<'_>, config: &mut Config) -> Result<()> {
     Ok(())
 }
 
-/// The block of a cluster. Routes always use TLS 1.3 and verify both certificates; any further
-/// restriction is refused.
+/// The block of a cluster. Routes always use TLS 1.3 and verify both certificates. A restriction that
+/// they cannot enforce is refused.
 pub(super) fn tls(setting: &Setting<'_>, block: Block<'_>) -> Result<ClientTls> {
     let tls = read_keys(setting, block, None)?;
     // `cipher_suites` restricts only TLS 1.2.
     let unenforced = [
-        ("verify_and_map", tls.verify_and_map),
         ("pinned_certs", !tls.pinned_certs.is_empty()),
-        ("curve_preferences", !tls.curve_preferences.is_empty()),
         ("connection_rate_limit", tls.connection_rate_limit.is_some()),
         ("certs certificates", !tls.more_certs.is_empty()),
     ];

@@ -1,7 +1,7 @@
 //! Reads the blocks of a configuration. A key that no code takes is an error.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jetwake_net::text::{number, printable};
@@ -14,6 +14,20 @@ type Result<T> = std::result::Result<T, ServeError>;
 
 const UNSUPPORTED: &str = "`jetwake serve` does not support this key; for the features of a full \
     nats-server, run one and connect jetwake as its leaf (`jetwake node --nats-leaf`)";
+
+/// The keys that keep someone out, by their kinds.
+const GUARDS: [&str; 10] = [
+    "user username token nkey",
+    "password pass token nkey",
+    "permissions permission default_permissions default_permission",
+    "allowed_connection_types allowed_origins same_origin",
+    "cert_file certs certificates",
+    "verify verify_and_map",
+    "pinned_certs",
+    "min_version cipher_suites curve_preferences",
+    "key ek encryption_key tpm",
+    "limits",
+];
 
 /// What all settings of a file share.
 pub(super) struct Reading {
@@ -114,17 +128,19 @@ impl<'a> Setting<'a> {
 
     /// Accepts that a later setting replaces this one, unless a restriction could get lost.
     fn give_way_to(&self, later: &Self) -> Result<()> {
-        if self.text().is_ok_and(|text| later.text().is_ok_and(|it| it == text)) {
+        if is_same(self.value, later.value) {
             return Ok(());
         }
         let name = self.name.to_lowercase();
-        let guards = ["auth", "account", "system", "tls", "websocket", "ws."]
+        let is_guard = ["auth", "account", "system", "tls", "websocket", "ws."]
             .iter()
-            .any(|it| name.contains(it))
-            || self.block().is_ok_and(|mut block| {
-                name != "jetstream"
-                    || !block.take_all("key ek encryption_key tpm limits").is_empty()
-            });
+            .any(|it| name.contains(it));
+        // A block of the top level replaces another if it has the same kinds of guard.
+        let is_whole = self.is_block() && !name.contains('.');
+        let guards = match is_whole {
+            true => !guards_in(self.value).is_subset(&guards_in(later.value)),
+            false => is_guard || self.is_block(),
+        };
         // Of two spellings, nats-server takes either.
         if guards || self.name != later.name {
             return Err(later.error("found a second time"));
@@ -153,6 +169,37 @@ impl<'a> Setting<'a> {
         duration.ok_or_else(|| {
             self.error("expected a duration such as \"10s\", above zero and up to a year")
         })
+    }
+}
+
+fn is_same(a: &Value, b: &Value) -> bool {
+    match (&a.kind, &b.kind) {
+        (Kind::Text(a), Kind::Text(b)) => a == b,
+        (Kind::List(a), Kind::List(b)) => {
+            a.len() == b.len() && a.iter().zip(&**b).all(|(a, b)| is_same(a, b))
+        }
+        (Kind::Block(a), Kind::Block(b)) => {
+            a.len() == b.len()
+                && a.iter().zip(&**b).all(|(a, b)| a.0.name == b.0.name && is_same(&a.1, &b.1))
+        }
+        _ => false,
+    }
+}
+
+/// The kinds of guard in a value, as positions in [`GUARDS`].
+fn guards_in(value: &Value) -> BTreeSet<usize> {
+    let of_entry = |(key, value): &(Key, Value)| {
+        let is_off = matches!(&value.kind, Kind::Text(text)
+            if ["", "false", "off", "no"].contains(&&*text.to_lowercase()));
+        let is_named = |names: &&str| names.split(' ').any(|it| key.name.eq_ignore_ascii_case(it));
+        let is_set = !is_off && !is_hollow(value);
+        let own = (0..GUARDS.len()).filter(|kind| is_set && is_named(&GUARDS[*kind]));
+        own.chain(guards_in(value)).collect::<Vec<_>>()
+    };
+    match &value.kind {
+        Kind::Text(_) => BTreeSet::new(),
+        Kind::List(items) => items.iter().flat_map(guards_in).collect(),
+        Kind::Block(entries) => entries.iter().flat_map(of_entry).collect(),
     }
 }
 
@@ -197,10 +244,21 @@ impl<'a> Block<'a> {
     }
 
     fn take_all(&mut self, names: &str) -> Vec<Setting<'a>> {
-        let is_named = |(key, _): &mut &(Key, Value)| {
-            names.split(' ').any(|it| key.name.eq_ignore_ascii_case(it))
-        };
-        let found: Vec<_> = self.entries.extract_if(.., is_named).collect();
+        self.take_if(names, |_| true)
+    }
+
+    /// Takes the settings that have one of these names and meet a condition.
+    pub(super) fn take_if(
+        &mut self,
+        names: &str,
+        holds: impl Fn(&Setting<'a>) -> bool,
+    ) -> Vec<Setting<'a>> {
+        let is_named = |key: &Key| names.split(' ').any(|it| key.name.eq_ignore_ascii_case(it));
+        let (found, rest): (Vec<_>, _) = self
+            .entries
+            .iter()
+            .partition(|entry| is_named(&entry.0) && holds(&self.setting(entry)));
+        self.entries = rest;
         found.into_iter().map(|entry| self.setting(entry)).collect()
     }
 

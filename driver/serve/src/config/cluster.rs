@@ -4,18 +4,21 @@ mod url;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use jetwake::node::formation::Route;
-use jetwake_net::transport::discovery::{Routing, own_address};
+use jetwake_net::transport::discovery::{CheckCertificate, Routing, own_address};
 use jetwake_net::transport::tls::{TlsFiles, can_be_certified};
 use jetwake_tokio::settings::ServerConfig;
+use x509_parser::parse_x509_certificate;
 
 use self::url::{RouteUrl, first_label};
 use super::notes::OR_NATS_DEFAULTS;
 use super::{Config, Credentials, is_loopback};
 use crate::error::ServeError;
+use crate::tls::algorithms::curves;
+use crate::tls::names::Names;
 
 /// Maximum routes in a configuration.
 const MAX_ROUTES: usize = 256;
@@ -49,6 +52,10 @@ pub struct Cluster {
     pub login: Option<Credentials>,
     /// With nats-server's defaults, whether a server's certificate may lack the host of its route.
     pub insecure_hosts: bool,
+    /// Whether another server's certificate must name the user of `authorization`, in place of a login.
+    pub verify_and_map: bool,
+    /// The routes' own value of [`ClientTls::curve_preferences`](crate::ClientTls::curve_preferences).
+    pub curve_preferences: Vec<String>,
     /// The routes' own value of [`Limits::ping_interval`](jetwake_router::Limits::ping_interval). A route is closed
     /// after `ping_max` + 1 intervals without input. An interval counts as 30 s at most.
     pub ping_interval: Option<Duration>,
@@ -96,6 +103,13 @@ impl Cluster {
         (self.listen, self.authorization) = (Some(address), login.or(self.authorization.take()));
         Ok(())
     }
+}
+
+/// The check that a certificate names a user, by the rules for clients. Without a user it admits nobody.
+fn certificate_checker(user: Option<&Credentials>) -> CheckCertificate {
+    let mut names = Names::default();
+    user.iter().for_each(|user| names.add(user.name(), 0));
+    Arc::new(move |der| parse_x509_certificate(der).is_ok_and(|(_, it)| names.find(&it).is_some()))
 }
 
 impl Config {
@@ -210,6 +224,13 @@ impl Config {
             routes,
             advertise,
             check_login,
+            check_certificate: self
+                .cluster
+                .verify_and_map
+                .then(|| certificate_checker(authorization.as_ref())),
+            curves: curves(&self.cluster.curve_preferences)
+                .map_err(|why| ServeError::setting("cluster.tls", why))?,
+            returns_after_removal: self.nats_defaults,
             login_digest: expected.as_deref().map(url::sum),
             login: given.or(expected),
             accepts_any_host: self.cluster.insecure_hosts,

@@ -76,7 +76,7 @@ impl Server {
     /// Like [`reload`](Self::reload), but it also turns JetStream on or off, and it applies all of a
     /// configuration or nothing. If it returns names of settings, those need a restart.
     ///
-    /// Clients stay connected when JetStream is turned on or off, and the routes connect again. Streams
+    /// Clients and routes stay connected when JetStream is turned on or off. Streams
     /// in files stay on the disk while it is off. Do not cancel the future, unless the server stops next.
     ///
     /// # Errors
@@ -133,8 +133,8 @@ impl Server {
         self.monitoring.switch(&config);
         importer.attach(&self.shared);
         let new = Backend::start(&self.shared, &config, &self.monitor, self.reports()?).await?;
-        std::mem::replace(&mut self.backend, new).close_routes();
-        self.backend.open_routes(&self.shared, &self.connections);
+        let previous = std::mem::replace(&mut self.backend, new);
+        self.backend.open_routes(&self.shared, &self.connections, Some(previous));
         *self.current() = config.clone();
         self.started = config;
         importer.run(self).await

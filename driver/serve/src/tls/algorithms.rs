@@ -1,7 +1,7 @@
 //! Selects cipher suites and curves by the names that Go gives them. A list only ever restricts.
 
-use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::crypto::ring::{default_provider, kx_group};
+use tokio_rustls::rustls::crypto::{CryptoProvider, SupportedKxGroup};
 
 use crate::LOG;
 use crate::config::ClientTls;
@@ -26,23 +26,36 @@ pub(super) fn provider(tls: &ClientTls) -> Result<CryptoProvider, String> {
             None => return Err(format!("cipher_suites: found the unknown suite {name:?}")),
         }
     }
-    provider.kx_groups.retain(|_| tls.curve_preferences.is_empty());
-    for name in &tls.curve_preferences {
+    warn_of(&missing);
+    provider.kx_groups = curves(&tls.curve_preferences)?.unwrap_or(provider.kx_groups);
+    Ok(provider)
+}
+
+/// The groups for the key exchange, unless the list allows all.
+pub(crate) fn curves(
+    names: &[String],
+) -> Result<Option<Vec<&'static dyn SupportedKxGroup>>, String> {
+    let (mut groups, mut missing) = (Vec::new(), Vec::new());
+    for name in names {
         match &**name {
-            "X25519" => provider.kx_groups.push(kx_group::X25519),
-            "CurveP256" => provider.kx_groups.push(kx_group::SECP256R1),
-            "CurveP384" => provider.kx_groups.push(kx_group::SECP384R1),
+            "X25519" => groups.push(kx_group::X25519),
+            "CurveP256" => groups.push(kx_group::SECP256R1),
+            "CurveP384" => groups.push(kx_group::SECP384R1),
             "CurveP521" | "X25519MLKEM768" | "SecP256r1MLKEM768" | "SecP384r1MLKEM1024" => {
                 missing.push(name)
             }
             _ => return Err(format!("curve_preferences: found the unknown curve {name:?}")),
         }
     }
-    if provider.kx_groups.is_empty() {
+    if groups.is_empty() && !names.is_empty() {
         return Err("curve_preferences: expected X25519, CurveP256 or CurveP384 among them".into());
     }
+    warn_of(&missing);
+    Ok(Some(groups).filter(|it| !it.is_empty()))
+}
+
+fn warn_of(missing: &[&String]) {
     if !missing.is_empty() {
         tracing::warn!(target: LOG, "tls: the server does not have {missing:?}, and offers the rest");
     }
-    Ok(provider)
 }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::mem::take;
 
 use data_encoding::HEXLOWER_PERMISSIVE;
-use x509_parser::prelude::{GeneralName, X509Certificate, X509Name};
+use x509_parser::asn1_rs::Tag;
+use x509_parser::prelude::{AttributeTypeAndValue, GeneralName, X509Certificate, X509Name};
 
 /// The attributes that a user's name can have, in the order in which Go prints them.
 const KINDS: [(&str, &str); 10] = [
@@ -38,8 +39,8 @@ impl Subject {
             let attributes = set.iter().map(|it| {
                 let oid = it.attr_type().to_id_string();
                 let kind = KINDS.iter().find(|(id, _)| *id == oid).map_or("", |(_, kind)| kind);
-                let value = if kind.is_empty() { "" } else { it.as_str().ok()? };
-                Some(Attribute { kind: kind.into(), value: value.into() })
+                let value = if kind.is_empty() { String::new() } else { text_of(it)? };
+                Some(Attribute { kind: kind.into(), value })
             });
             attributes.collect()
         });
@@ -103,6 +104,20 @@ impl Subject {
         });
         let text = Vec::from_iter(sets.filter(|it| !it.is_empty())).join(",");
         [self.values("DC").iter().fold(text.clone(), |text, it| text + ",DC=" + &escaped(it)), text]
+    }
+}
+
+/// An attribute's value. As in Go, a T61String is Latin-1, and a BMPString has no surrogates.
+fn text_of(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let bytes = attribute.as_slice();
+    match attribute.attr_value().tag() {
+        Tag::T61String => Some(bytes.iter().copied().map(char::from).collect()),
+        Tag::BmpString => {
+            let (units, []) = bytes.as_chunks() else { return None };
+            let units = units.strip_suffix(&[[0; 2]]).unwrap_or(units);
+            units.iter().map(|unit| char::from_u32(u16::from_be_bytes(*unit).into())).collect()
+        }
+        _ => attribute.as_str().ok().map(String::from),
     }
 }
 

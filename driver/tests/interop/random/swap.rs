@@ -1,5 +1,6 @@
 //! Runs the random scripts on two nats-servers. At a restart, jetwake replaces the second one and
-//! imports a copy of the first one's store, and the scripts go on.
+//! imports a copy of the first one's store, and the scripts go on. An earlier release on the first is
+//! upgraded at that moment.
 
 use std::time::Duration;
 
@@ -8,18 +9,60 @@ use futures_util::future::join_all;
 use super::run::Run;
 use super::script::{Script, Step};
 use super::{BATCH, Systems, draw, seeds};
-use crate::bed::PATIENCE;
+use crate::bed::{PATIENCE, Release};
 use crate::import::files;
-use crate::leaf::Rig;
+use crate::leaf::{Layout, Rig};
 use crate::support::{eventually, optimized_jetwake};
 
-test_cases!(scripts_go_on_after_an_import: stopped = false, killed = true);
+test_cases!(
+    scripts_go_on_after_an_import:
+    stopped = (super::Release::Newest, false),
+    killed = (super::Release::Newest, true),
+    older_stopped = (super::Release::Older, false),
+    older_killed = (super::Release::Older, true)
+);
 
-async fn scripts_go_on_after_an_import(kills: bool) {
+/// The verbs and options that earlier releases lack, each with the minor version that has it.
+const INTRODUCED: [(&str, u32); 8] = [
+    ("allow_msg_ttl", 11),
+    ("subject_delete_marker_ttl", 11),
+    ("Nats-TTL", 11),
+    ("allow_msg_schedules", 14),
+    ("Nats-Schedule", 14),
+    ("allow_batched", 14),
+    ("batch", 14),
+    ("feed", 14),
+];
+
+/// Removes what a release lacks.
+fn limit_to(Script(steps): &mut Script, release: Release) {
+    for (name, _) in INTRODUCED.iter().filter(|(_, since)| release.minor() < *since) {
+        // `@Q` reads through the consumer of the step `feed`.
+        steps.retain(|step| step.verb != *name && !(*name == "feed" && step.target == "@Q"));
+        for step in steps.iter_mut().filter(|step| step.verb != "fetch") {
+            step.options
+                .as_object_mut()
+                .expect("an object")
+                .retain(|key, _| !key.starts_with(name));
+        }
+    }
+}
+
+fn start(release: Release) -> Option<Rig> {
+    let config = "jetstream { store_dir: STORE }".into();
+    let mut rig = Rig::stopped(Layout { config, ..Layout::of(0) })?;
+    rig.server_program = release.program();
+    rig.run_server(0);
+    Some(rig)
+}
+
+async fn scripts_go_on_after_an_import((release, kills): (Release, bool)) {
     let restarts = |script: &Script| script.0.iter().any(|step| step.verb == "restart");
     let drawn = seeds(0..24).map(|seed| (seed, draw::script(seed)));
     let mut scripts: Vec<_> = drawn.filter(|(_, script)| restarts(script)).collect();
-    for (seed, Script(steps)) in &mut scripts {
+    for (seed, script) in &mut scripts {
+        limit_to(script, release);
+        let Script(steps) = script;
         steps.retain(|step| !["move", "elect"].contains(&&*step.verb));
         // Half of the scripts swap later, and the others restart once more after the swap.
         let first = steps.iter().position(|step| step.verb == "restart");
@@ -36,7 +79,7 @@ async fn scripts_go_on_after_an_import(kills: bool) {
     }
     let mut differences = String::new();
     for batch in scripts.chunks(BATCH) {
-        let Some((real, ours)) = Rig::jetstream().await.zip(Rig::jetstream().await) else { return };
+        let Some((real, ours)) = start(release).zip(start(release)) else { return };
         let mut systems = Systems { real, ours };
         let runs = batch.iter().enumerate().map(|(id, (_, it))| Run::new(id, it, PATIENCE));
         let mut runs: Vec<_> = runs.map(Run::before_swap).collect();
@@ -80,6 +123,7 @@ async fn restart(Systems { real, ours }: &mut Systems, swaps: bool, kills: bool)
             std::fs::write(copy, contents).unwrap();
         }
     }
+    real.server_program = Release::Newest.program();
     real.run_server(0);
     let (mut serve, address) = (optimized_jetwake(), ours.server_address(0));
     let (host, port) = address.split_once(':').unwrap();

@@ -6,7 +6,7 @@ use async_nats::jetstream;
 use futures_util::StreamExt;
 
 use crate::support::{Ended, Run, certify, ensure, eventually, jetwake, utf8};
-use crate::{Servers, create_orders};
+use crate::{Raw, Servers, create_orders};
 
 const FAST: [&str; 4] = ["election_min=1s", "election_max=2s", "heartbeat=100ms", "lost_quorum=3s"];
 const LOGIN: &str = "authorization { user: peer, password: 'a=b@c' }";
@@ -53,7 +53,7 @@ impl Servers {
 
     async fn waits_for(&self, index: usize, what: &str) {
         let waits = async || {
-            let (status, body) = self.get(index, "/healthz?js-server-only=true").await;
+            let (status, body) = self.get(index, "/healthz?js-meta-only=true").await;
             ensure(status == 503 && body.to_string().contains(what), body)
         };
         eventually(what, waits).await;
@@ -105,8 +105,6 @@ async fn a_cluster_grows_from_a_seed_and_outlives_its_disk_and_addresses() {
     servers.peer("remove", "peer:a").fails(1, "wrong user or password");
     servers.peer("remove", "peer:a=b@c").succeeds();
     servers.formed(2).await;
-    servers.empty(2);
-    servers.join(2, &[0], LOGIN).await;
     servers.logs(2, "an operator has removed this server").await;
     servers.formed(2).await;
     servers.peer("add", "peer:a=b@c").succeeds();
@@ -232,6 +230,7 @@ async fn a_new_password_shuts_out_a_server_until_it_has_reloaded() {
 
 #[tokio::test]
 async fn reloads_in_turn_change_the_tls_and_the_name_of_a_cluster_and_turn_jetstream_off() {
+    const ACCOUNT: &str = "no_auth_user: a, accounts { A { jetstream: true, users: [{user: a}] } }";
     let mut servers = Servers::new();
     let (key, host) = (rcgen::KeyPair::generate().unwrap(), ["127.0.0.1".to_owned()]);
     let mut params = rcgen::CertificateParams::new(host).unwrap();
@@ -241,7 +240,10 @@ async fn reloads_in_turn_change_the_tls_and_the_name_of_a_cluster_and_turn_jetst
     std::fs::write(&key_file, key.serialize_pem()).unwrap();
     let tls = format!("tls {{ ca_file: {ca:?}, cert_file: {ca:?}, key_file: {key_file:?} }}");
     let conf = |servers: &Servers, index, (name, tls): (&str, &str)| {
-        format!("jetstream: on\n{}", servers.block(index, &[0, 1, 2], tls).replace("shop", name))
+        format!(
+            "jetstream: on\n{ACCOUNT}\n{}",
+            servers.block(index, &[0, 1, 2], tls).replace("shop", name)
+        )
     };
     let reload = async |servers: &Servers, index, text: &str| {
         let reloads = || servers.log(index).matches("Reloaded server").count();
@@ -268,13 +270,48 @@ async fn reloads_in_turn_change_the_tls_and_the_name_of_a_cluster_and_turn_jetst
         assert_eq!(cluster.unwrap().name.unwrap(), change.0);
     }
     let on = conf(&servers, 1, ("market", ""));
+    let mut raw = Raw::connect(&servers.address(2), "", "SUB a 1|PING|").await;
+    assert_eq!(raw.line().await, "PONG");
+    let routes = || servers.log(1).matches("route established").count();
+    let routes_before = routes();
     reload(&servers, 1, &on.replace("jetstream: on", "jetstream: off")).await;
     assert_eq!(servers.get(1, "/jsz").await.1["disabled"], true);
     servers.publish(1, sequences.next().unwrap()).await;
     reload(&servers, 1, &on).await;
     servers.formed(3).await;
+    Raw::connect(&servers.address(1), "", "PUB a 0||PING|").await.line().await;
+    assert_eq!((&*raw.line().await, routes()), ("MSG a 1 0", routes_before));
     servers.stop(0);
     servers.publish(1, sequences.next().unwrap()).await;
+}
+
+#[tokio::test]
+async fn routes_admit_only_the_certificate_of_their_user_and_their_curves() {
+    let mut servers = Servers::new();
+    certify(&servers.path("certs"), "n0 n1").succeeds();
+    let certs = servers.path("certs").display().to_string();
+    let tls = |index, keys: &str| {
+        let files = format!("cert_file: '{certs}/n{index}.pem', key_file: '{certs}/n{index}.key'");
+        format!("tls {{ ca_file: '{certs}/ca.pem', {files}, {keys} }}")
+    };
+    let mapped = |user| {
+        format!(
+            "{}\nauthorization {{ user: 'CN={user}' }}",
+            tls(0, "verify_and_map: true, curve_preferences: [CurveP384]")
+        )
+    };
+    servers.join(0, &[0, 1], &mapped("n0")).await;
+    for (curve, why) in [("X25519", "andshake"), ("CurveP384", "does not name the user")] {
+        servers.join(1, &[0, 1], &tls(1, &format!("curve_preferences: [{curve}]"))).await;
+        servers.waits_for(1, why).await;
+        servers.stop(1);
+    }
+    servers.stop(0);
+    // Its own certificate does not name the user, so it has no route to itself.
+    servers.join(0, &[1], &mapped("n1")).await;
+    servers.join(1, &[0, 1], &tls(1, "")).await;
+    servers.formed(2).await;
+    assert_eq!(servers.get(0, "/varz").await.1["cluster"]["tls_required"], true);
 }
 
 #[tokio::test]

@@ -284,7 +284,12 @@ impl<'a> Query<'a> {
     fn list_consumers(&self, stream: String, part: &Part) -> Result<Gathering, ApiError> {
         let stream_offline = self.stream(&self.key(&stream)).ok().and_then(Assigned::offline);
         let (mut told, mut untold) = (BTreeMap::new(), Untold::default());
-        let (page, named) = page(self.consumers(&stream)?, part, MAX_LIST_ITEMS);
+        let consumers = match self.consumers(&stream) {
+            // Upstream: `jsClusteredConsumerListRequest` lists nothing for a missing stream.
+            Err(_) if !self.meta.is_standalone() => Vec::new(),
+            found => found?,
+        };
+        let (page, named) = page(consumers, part, MAX_LIST_ITEMS);
         for consumer in named {
             let (name, lost) = (&consumer.assignment.name, self.lost(&consumer.assignment.group));
             let offline = stream_offline.or(consumer.offline()).is_some();

@@ -7,7 +7,7 @@
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::cluster::meta::Meta;
@@ -22,7 +22,7 @@ use crate::jetstream::api::rules::consumer_request::Action;
 use crate::jetstream::api::rules::requests::Asked;
 use crate::random::Random;
 use crate::stream::{
-    ANCESTORS, RESTORE_CREATED, RESTORE_MARK, RESTORE_PEERS, RESTORE_POSITIONS, RESTORE_SCHEDULES,
+    ANCESTORS, RESTORE_CREATED, RESTORE_MARK, RESTORE_POSITIONS, RESTORE_SCHEDULES,
 };
 use crate::wire::{ApiError, DiscardPolicy, GoTime, StreamAssignment, StreamChange, StreamConfig};
 
@@ -81,15 +81,13 @@ fn decide(
             }
             let state = [RESTORE_POSITIONS, RESTORE_SCHEDULES, ANCESTORS]
                 .map(|it| open.metadata.remove_entry(it));
-            let wanted = open.metadata.remove(RESTORE_PEERS).map(|peers| {
-                let members = asked.members.iter().copied();
-                Vec::from_iter(members.filter(|id| peers.contains(&id.to_string())))
-            });
+            let wanted = (!meta.is_importing()).then(|| open.take_former_peers(asked.members));
             let mut place = |members| {
                 let request = ApiRequest::CreateStream { config: open.clone(), pedantic: false };
                 meta.decide(request, Asked { members, ..asked }, random)
             };
-            let placed = wanted.as_deref().map(&mut place).filter(Result::is_ok);
+            let wanted = wanted.as_deref().filter(|it| !it.is_empty());
+            let placed = wanted.map(&mut place).filter(Result::is_ok);
             let mut decided = match placed.unwrap_or_else(|| place(asked.members)) {
                 Ok((decided, waiting)) if waiting.new => decided,
                 Err(error) if !error.is(&ApiError::STREAM_NAME_EXIST) => return Err(error),

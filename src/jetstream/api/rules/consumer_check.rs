@@ -201,10 +201,6 @@ fn check_push(config: &ConsumerConfig, stream: &StreamConfig) -> Result<(), ApiE
     ensure(literal, &ApiError::CONSUMER_DELIVER_TO_WILDCARDS)?;
     let valid = is_valid_publish(subject) && !is_reserved(&config.deliver_subject);
     ensure(valid, &ApiError::CONSUMER_INVALID_DELIVER_SUBJECT)?;
-    // The name becomes one field of a line of the NATS protocol.
-    let one_field = !config.deliver_group.contains(|c: char| c.is_ascii_whitespace());
-    let why = "consumer deliver group can not contain whitespace";
-    ensure(one_field, &ApiError::CONSUMER_CREATE.with(&[("err", &why)]))?;
     let cycle = stream.subjects.iter().any(|taken| is_subset(subject, taken.as_bytes()));
     ensure(!cycle, &ApiError::CONSUMER_DELIVER_CYCLE)?;
     ensure(config.max_waiting == 0, &ApiError::CONSUMER_PUSH_MAX_WAITING)?;

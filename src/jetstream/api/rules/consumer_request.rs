@@ -156,6 +156,22 @@ fn check_count(
 
 fn create(
     request: ConsumerRequest,
+    config: ConsumerConfig,
+    named: String,
+    stream: &StreamAssignment,
+    grounds: Grounds<'_>,
+    random: &mut Random,
+) -> Result<ConsumerAssignment, ApiError> {
+    let key = request.stream.clone();
+    let new = place(request, config, named, stream, grounds, random)?;
+    check_assets(&new.group, grounds)?;
+    check_work_queue(&key, &new.name, &new.config, &stream.config, grounds)?;
+    Ok(new)
+}
+
+/// Selects the servers of a new consumer, and its name if it has none.
+pub(super) fn place(
+    request: ConsumerRequest,
     mut config: ConsumerConfig,
     named: String,
     stream: &StreamAssignment,
@@ -186,8 +202,6 @@ fn create(
         false => named,
         true => unused_name(&request.stream, grounds, random),
     };
-    check_assets(&group, grounds)?;
-    check_work_queue(&request.stream, &name, &config, &stream.config, grounds)?;
     Ok(ConsumerAssignment {
         client: request.client,
         created: grounds.now,

@@ -5,6 +5,7 @@
 
 pub mod consumer_check;
 pub mod consumer_request;
+mod existing;
 mod moves;
 mod origin_check;
 mod own_settings;

@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 
 use super::consumer_request::{self, Action, ConsumerRequest};
 use super::stream_request::{self, StreamRequest};
-use super::{moves, quotas};
+use super::{existing, moves, quotas};
 use crate::cluster::assignments::StreamKey;
 use crate::cluster::inflight::Foresight;
 use crate::cluster::levels::note_consumer_level;
@@ -17,7 +17,7 @@ use crate::ids::{PeerId, RequestId};
 use crate::jetstream::api::request::ApiRequest;
 use crate::random::Random;
 use crate::wire::{
-    ApiError, ClientInfo, ConsumerAssignment, ConsumerChange, GoTime, StreamAssignment,
+    ApiError, ClientInfo, ConsumerAssignment, ConsumerChange, GoTime, Placement, StreamAssignment,
     StreamChange, StreamConfig,
 };
 
@@ -68,7 +68,7 @@ impl Meta {
     /// Like [`decide`](Self::decide), on a node that may deliver to NATS clients.
     pub(crate) fn decide_with(
         &self,
-        request: ApiRequest,
+        mut request: ApiRequest,
         context: Asked<'_>,
         DeliveryFacts { bound, max_pending }: DeliveryFacts,
         random: &mut Random,
@@ -117,7 +117,15 @@ impl Meta {
             Ok((Decided::Stream(StreamChange::Update, stream), waiting(key, None)))
         };
         let is_single = is_of_client && context.members.len() == 1;
+        let ignored =
+            self.is_standalone().then(|| take_placement(&mut request, account, foresight));
         let (mut decided, waiting) = match request {
+            ApiRequest::CreateStream { config, .. } if self.is_importing() && !is_of_client => {
+                let request = to_request(config, false)?;
+                let waits = waiting(request.key.clone(), None);
+                let stream = existing::stream(request, grounds, random)?;
+                Ok((Decided::Stream(StreamChange::Assign, Box::new(stream)), waits))
+            }
             ApiRequest::CreateStream { config, pedantic } => {
                 let reword = stream_request::placement_error(&config, is_single);
                 let request = to_request(config, pedantic)?;
@@ -222,8 +230,13 @@ impl Meta {
                 if bounds.max_consumers.max(of_stream) <= 0 {
                     bounds.max_consumers = limits.map_or(0, |it| it.default_max_consumers.into());
                 }
-                let consumer =
-                    consumer_request::decide_within(request, grounds, max_pending, random)?;
+                let is_new = foresight.consumer(&stream, &request.config.name).is_none();
+                let consumer = match self.is_importing() && is_new && !request.config.direct {
+                    true => existing::consumer(request, grounds, max_pending, random)?,
+                    false => {
+                        consumer_request::decide_within(request, grounds, max_pending, random)?
+                    }
+                };
                 let waits = waiting(stream, Some(consumer.name.clone()));
                 Ok((Decided::Consumer(ConsumerChange::Assign, Box::new(consumer)), waits))
             }
@@ -241,6 +254,9 @@ impl Meta {
             }
             _ => Err(ApiError::BAD_REQUEST),
         }?;
+        if let (Some(placement), Decided::Stream(_, stream)) = (ignored.flatten(), &mut decided) {
+            stream.config.placement = Some(placement).filter(|it| *it != Placement::default());
+        }
         if let Decided::Stream(StreamChange::Update, after) = &mut decided
             && let Some(before) =
                 foresight.stream(&waiting.stream).filter(|_| account == crate::machine::ACCOUNT)
@@ -311,6 +327,28 @@ impl Meta {
             None => Ok(()),
         }
     }
+}
+
+/// Takes the placement out of a request for a new stream or an update, so that it selects no server.
+fn take_placement(
+    request: &mut ApiRequest,
+    account: &str,
+    foresight: Foresight<'_>,
+) -> Option<Placement> {
+    let is_update = matches!(request, ApiRequest::UpdateStream { .. });
+    let (ApiRequest::CreateStream { config, .. } | ApiRequest::UpdateStream { config, .. }) =
+        request
+    else {
+        return None;
+    };
+    let existing =
+        foresight.stream(&StreamKey { account: account.into(), name: config.name.clone() });
+    let is_invalid = config.placement.as_ref().is_some_and(|it| !it.preferred.is_empty());
+    if is_invalid || existing.is_some() && !is_update {
+        return None;
+    }
+    let current = existing.and_then(|it| it.config.placement.clone());
+    Some(core::mem::replace(&mut config.placement, current).unwrap_or_default())
 }
 
 /// Builds the removal of a consumer that exists or whose creation is in flight.

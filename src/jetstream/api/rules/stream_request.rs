@@ -61,7 +61,7 @@ pub struct Grounds<'a> {
 }
 
 impl<'a> Grounds<'a> {
-    const fn field(self) -> Field<'a> {
+    pub(super) const fn field(self) -> Field<'a> {
         Field {
             members: self.members,
             servers: self.servers,
@@ -73,7 +73,7 @@ impl<'a> Grounds<'a> {
 }
 
 /// The configured replica count, at least one.
-fn count(config: &StreamConfig) -> usize {
+pub(super) fn count(config: &StreamConfig) -> usize {
     usize::try_from(config.num_replicas).unwrap_or(1).max(1)
 }
 

@@ -9,7 +9,7 @@ use jetwake_serve::{Config, ServeError, Server};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{RunFiles, ServeArguments, announce, try_reload, write_run_files};
+use super::{RunFile, RunFiles, ServeArguments, announce, try_reload, write_run_files};
 use crate::cli::node::stop_signal;
 use crate::cli::{Failure, block_on, log};
 
@@ -34,20 +34,57 @@ async fn reload(
     Err(why)
 }
 
+/// The PID file of a server that is starting. If the start fails, the file gets its previous contents
+/// back, because another server may be running with the same configuration.
+struct EarlyPidFile {
+    file: Option<RunFile>,
+    previous: Option<Vec<u8>>,
+}
+
+impl EarlyPidFile {
+    fn write(config: &Config) -> Self {
+        let path = config.pid_file.clone();
+        let previous =
+            path.as_ref().filter(|it| it.is_file()).and_then(|it| std::fs::read(it).ok());
+        let file = path.map(|path| RunFile::write(path, &std::process::id().to_string()));
+        // The start may yet create the file's directory.
+        Self { file: file.and_then(Result::ok), previous }
+    }
+
+    fn keep(mut self) -> Option<RunFile> {
+        self.file.take()
+    }
+}
+
+impl Drop for EarlyPidFile {
+    fn drop(&mut self) {
+        // Dropping the file removes it.
+        let path = self.file.take().map(|file| file.0.clone());
+        if let Some((path, previous)) = path.zip(self.previous.take()) {
+            let _ = std::fs::write(path, previous);
+        }
+    }
+}
+
 pub(in crate::cli) fn run(arguments: &ServeArguments, config: &Config) -> Result<(), Failure> {
     block_on(async {
         let mut stop = std::pin::pin!(stop_signal(arguments.until_stdin_closes)?);
         let (mut hangup, mut lame_duck) =
             (signal(SignalKind::hangup())?, signal(SignalKind::user_defined2())?);
         let mut reopen = signal(SignalKind::user_defined1())?;
+        let mut files = RunFiles::default();
+        // A hook must find this process during a long start, and not that of the last run.
+        let early = EarlyPidFile::write(config);
         let mut server = tokio::select! {
             server = Server::start(config.clone()) => server?,
             () = &mut stop => return Ok(()),
+            // No client has connected yet.
+            _ = lame_duck.recv() => return Ok(()),
         };
+        files[0] = early.keep();
         let has_files =
             arguments.config.is_some() || config.tls.is_some() || config.cluster.tls.is_some();
         let mut reloads = server.reload_requests();
-        let mut files = RunFiles::default();
         write_run_files(&server, config, arguments, &mut files)?;
         announce(&server, config);
         let failure: Option<ServeError> = loop {

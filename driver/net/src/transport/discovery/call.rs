@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use jetwake::node::formation::{CONNECT_TIMEOUT, Card};
+use jetwake::node::formation::{CONNECT_TIMEOUT, Card, FOUND_NATS_SERVER};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -24,6 +25,8 @@ use crate::transport::tls::Proof;
 pub(in crate::transport) const CALLER: &str = "$JW.CALL";
 /// Maximum addresses of one host name that are called.
 const MAX_ADDRESSES: usize = 64;
+/// Maximum bytes that are read of a nats-server's first line.
+const MAX_INFO: u64 = 16 << 10;
 
 /// Calls every server at an address. It fails unless all of one address family respond, because a
 /// new cluster must not be founded without one of them.
@@ -39,7 +42,12 @@ pub(super) async fn call(
         let (shared, address) = (Arc::clone(shared), address.to_owned());
         calls.spawn(async move {
             let result = timeout(limit, call_one(&shared, &address, socket)).await;
-            (socket, result.unwrap_or(Err(ConnectionError::Silent(limit))))
+            match result.unwrap_or(Err(ConnectionError::Silent(limit))) {
+                Err(why) if is_misunderstanding(&why) && is_nats_server(socket).await => {
+                    (socket, Err(ConnectionError::Identity(FOUND_NATS_SERVER.into())))
+                }
+                result => (socket, result),
+            }
         });
     }
     let (mut families, mut error) =
@@ -54,6 +62,25 @@ pub(super) async fn call(
         }
     }
     Err(error)
+}
+
+/// Whether the other side may speak another protocol.
+fn is_misunderstanding(error: &ConnectionError) -> bool {
+    use std::io::ErrorKind::{ConnectionReset, InvalidData};
+    match error {
+        ConnectionError::Io(error) => matches!(error.kind(), ConnectionReset | InvalidData),
+        error => matches!(error, ConnectionError::Frame(_)),
+    }
+}
+
+/// Whether an address is a nats-server's port for routes. Unlike jetwake's, that speaks first.
+async fn is_nats_server(socket: SocketAddr) -> bool {
+    let read = async {
+        let (stream, mut line) = (TcpStream::connect(socket).await.ok()?, String::new());
+        BufReader::new(stream.take(MAX_INFO)).read_line(&mut line).await.ok().map(|_| line)
+    };
+    let line = timeout(CONNECT_TIMEOUT, read).await.ok().flatten();
+    line.is_some_and(|line| line.starts_with("INFO {") && !line.contains("\"client_id\""))
 }
 
 /// Returns a server's card, or its refusal of this one's. Unlike that, an error ends no open connection.

@@ -2,55 +2,53 @@
 //!
 //! Upstream: `recoverFullState` in `server/filestore.go`.
 
-use bytes::Bytes;
-use jetwake::ids::Sequence;
-use jetwake::wire::{SequenceSet, StreamConfig};
+use alloc::vec::Vec;
 
-use super::blocks::{Blocks, End};
-use super::files::{Checksum, Cursor, MAX_STATE, limits, read};
-use crate::{At, Result};
+use bytes::Bytes;
+
+use super::Cursor;
+use crate::ids::Sequence;
+use crate::limits::Limits;
+use crate::wire::{SequenceSet, StreamConfig};
 
 const MAGIC: u8 = 11;
 /// The bytes of a node in a set of sequences.
 const NODE: u64 = 8 + 256 + 2;
 
-pub(super) struct Index {
-    pub(super) version: u8,
-    pub(super) last: u64,
+#[derive(Debug)]
+pub struct Index {
+    pub version: u8,
+    pub last: u64,
     /// The time of the newest message that it knows of.
-    pub(super) time: i64,
+    pub time: i64,
     /// The blocks with messages.
-    pub(super) spans: Vec<Span>,
-    pub(super) end: End,
+    pub spans: Vec<Span>,
+    pub end: End,
     messages: u64,
     bytes: u64,
     /// The most messages of one subject.
     per_subject: u64,
 }
 
-pub(super) struct Span {
-    pub(super) block: u64,
-    pub(super) first: u64,
-    pub(super) last: u64,
-    pub(super) last_time: i64,
-    pub(super) deleted: SequenceSet,
+/// The number of the last block, and its last checksum.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct End {
+    pub block: u64,
+    pub checksum: u64,
+}
+
+#[derive(Debug)]
+pub struct Span {
+    pub block: u64,
+    pub first: u64,
+    pub last: u64,
+    pub last_time: i64,
+    pub deleted: SequenceSet,
 }
 
 impl Index {
-    /// Returns `None` if the file is missing or corrupt: nats-server then does without it too.
-    pub(super) fn read(blocks: &Blocks) -> Result<Option<Self>> {
-        let path = blocks.dir.join("index.db");
-        let file = read(&path, MAX_STATE)?.unwrap_or_default();
-        let Some((body, sum)) = file.split_last_chunk() else { return Ok(None) };
-        if !Checksum::keyed(&blocks.name).confirms(&[body], u64::from_le_bytes(*sum)) {
-            tracing::warn!(target: crate::LOG, "{path:?} is corrupt: using only the blocks");
-            return Ok(None);
-        }
-        let index = Self::decode(&file.slice_ref(body));
-        index.map(Some).ok_or("expected the format of nats-server 2.10 to 2.15").at(&path)
-    }
-
-    fn decode(file: &Bytes) -> Option<Self> {
+    /// Reads a decrypted file without its checksum.
+    pub fn decode(file: &Bytes, limits: &Limits) -> Option<Self> {
         let mut rest = Cursor(file);
         let &[MAGIC, version @ 1..=4] = rest.take(2)? else { return None };
         let [messages, bytes, _first] = [rest.varint()?, rest.varint()?, rest.varint()?];
@@ -78,7 +76,7 @@ impl Index {
             if count > 0 {
                 let nodes = Cursor(rest.0.get(2..)?).fixed::<4>()?;
                 let set = file.slice_ref(rest.take(10 + nodes * NODE)?);
-                deleted = SequenceSet::decode(&set, &limits()).ok()?;
+                deleted = SequenceSet::decode(&set, limits).ok()?;
             }
             if (1..=last).contains(&first) {
                 time = time.max(last_time);
@@ -99,14 +97,14 @@ impl Index {
     }
 
     /// Whether the limits have been lowered since. That removes messages without any write to a block.
-    pub(super) fn exceeds(&self, config: &StreamConfig) -> bool {
+    pub fn exceeds(&self, config: &StreamConfig) -> bool {
         let exceeds = |count: u64, limit: i64| limit > 0 && count > limit.unsigned_abs();
         exceeds(self.messages, config.max_msgs)
             || exceeds(self.bytes, config.max_bytes)
             || exceeds(self.per_subject, config.max_msgs_per_subject)
     }
 
-    pub(super) fn has(&self, sequence: u64) -> bool {
+    pub fn has(&self, sequence: u64) -> bool {
         let span = self.spans.get(self.spans.partition_point(|span| span.last < sequence));
         span.is_some_and(|it| it.first <= sequence && !it.deleted.contains(Sequence::new(sequence)))
     }

@@ -1,0 +1,82 @@
+//! Finds a source's position from its origin, where the stream has removed the copies that showed it.
+//!
+//! Before 2.15, nats-server keeps the position only in those copies. Without one, it goes on at the time
+//! of the stream's last message, and so skips what it had yet to copy. The import also counts the
+//! stream's sequences, which makes the position exact for a stream with one source and no subjects.
+
+use std::collections::BTreeMap;
+
+use jetwake::subject::matches;
+use jetwake::wire::RetentionPolicy;
+use serde::{Deserialize, Serialize};
+
+use crate::inventory::key;
+use crate::plan::Job;
+use crate::store::Scan;
+use crate::store::stream::Messages;
+use crate::{ImportError, Result};
+
+/// What a stream's files say of a source whose position may be after `after`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Doubt {
+    /// The source's origin, filters and destinations, as in `Nats-Stream-Source`.
+    pub(crate) source: String,
+    pub(crate) origin: String,
+    pub(crate) filters: Vec<String>,
+    pub(crate) after: u64,
+    /// The source copies no earlier message.
+    pub(crate) start_time: i64,
+    /// The stream's sequences that may be further copies.
+    pub(crate) copies: u64,
+    /// The time of the stream's last sequence. No later message was copied.
+    pub(crate) until: i64,
+    /// Whether a message that the origin has removed counts as copied. The position is then never too high.
+    pub(crate) counts_removed: bool,
+}
+
+/// By the key of a stream and then by the source, the positions that were in doubt.
+pub(crate) type Positions = BTreeMap<String, BTreeMap<String, u64>>;
+
+impl Doubt {
+    /// The job of the origin, unless that is a work queue, which has only the messages that were not copied.
+    pub(crate) fn origin_in<'a>(&self, copy: &Job<'_>, jobs: &'a [Job<'a>]) -> Option<&'a Job<'a>> {
+        let key = key(&copy.stream.account, &self.origin);
+        let origin = jobs.iter().find(|job| job.key == key && job.messages > 0)?;
+        (origin.stream.definition.config.retention != RetentionPolicy::WorkQueue).then_some(origin)
+    }
+
+    fn resolve(&self, origin: &Messages) -> Result<u64> {
+        let (mut position, mut previous, mut left) = (self.after, self.after, self.copies);
+        origin.each::<ImportError>(|record| {
+            let Some(record) = record.filter(|it| it.sequence > self.after) else { return Ok(()) };
+            let removed = record.sequence - 1 - std::mem::replace(&mut previous, record.sequence);
+            left = left.saturating_sub(if self.counts_removed { removed } else { 0 });
+            if record.time > self.until {
+                left = 0;
+            } else if left > 0
+                && record.time >= self.start_time
+                && self.filters.iter().any(|filter| matches(filter.as_bytes(), record.subject))
+            {
+                (position, left) = (record.sequence, left - 1);
+            }
+            Ok(())
+        })?;
+        Ok(position)
+    }
+}
+
+/// Resolves the doubts about the origins that this server imports.
+pub(crate) fn resolve(jobs: &[Job<'_>], server: &str, scan: &Scan) -> Result<Positions> {
+    let mut found = Positions::new();
+    for (job, doubt) in jobs.iter().flat_map(|job| job.doubts.iter().map(move |it| (job, it))) {
+        let origin = doubt.origin_in(job, jobs).filter(|origin| origin.server == server);
+        let Some(origin) = origin.and_then(|origin| scan.messages.get(origin.key)) else {
+            continue;
+        };
+        let position = doubt.resolve(origin)?;
+        if position > doubt.after {
+            found.entry(job.key.into()).or_default().insert(doubt.source.clone(), position);
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,163 @@
+//! The stores and backups that only earlier or encrypting nats-servers write.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::json;
+
+use super::{
+    assert_dump, consume, dump, files, fill, first_client, reaches, serve, single, swap,
+    swap_cluster,
+};
+use crate::bed::{Bed, Plan, Release, create, granted, nats_tool, store};
+use crate::support::{Ports, Run, jetwake, tree, utf8};
+
+with_both_releases!(finished_jobs_stay_finished, an_encrypted_store_stays_encrypted);
+
+async fn finished_jobs_stay_finished(release: Release) {
+    for servers in [1, 3] {
+        let Some(mut bed) = Bed::start(&Plan::of(release, servers)).await else { return };
+        let (client, ports) = (bed.client(0).await, Ports::claim());
+        fill(&client, json!({"name": "ORDERS"}), 30, 5000).await;
+        // The source, the jobs that it copies, and whether the first stays pending. In a cluster, some
+        // of the queues are on other servers than their origin.
+        let queues = [
+            ("ALL", json!({"name": "ORDERS"}), 30, false),
+            ("SOME", json!({"name": "ORDERS", "filter_subject": "*.1"}), 10, false),
+            ("LATE", json!({"name": "ORDERS", "opt_start_seq": 21}), 10, false),
+            ("STUCK", json!({"name": "ORDERS"}), 30, true),
+        ];
+        for (name, source, jobs, is_stuck) in &queues {
+            // The limit makes the blocks small, so that a finished job leaves no record.
+            let config = json!({"name": name, "retention": "workqueue", "sources": [source], "max_bytes": 200_000});
+            create(&client, &config).await;
+            reaches(&client, name, "messages", *jobs).await;
+            consume(&client, name, &Vec::from_iter((0..*jobs).map(|job| job > 0 || !is_stuck)))
+                .await;
+            reaches(&client, name, "messages", u64::from(*is_stuck)).await;
+        }
+        (0..servers).for_each(|server| bed.stop(server));
+        if servers == 1 {
+            swap(&mut bed, 0, &[])
+        } else {
+            swap_cluster(&mut bed, &ports, servers)
+        }
+        let client = first_client(&bed, 0).await;
+        store(&client, "ORDERS.1", "new").await;
+        for (name, _, jobs, _) in queues {
+            reaches(&client, name, "last_seq", jobs + 1).await;
+            let next =
+                granted(&client, &format!("STREAM.MSG.GET.{name}"), &json!({"seq": jobs + 1}))
+                    .await;
+            assert_eq!(next["message"]["data"], "bmV3", "{name} on {servers} servers");
+        }
+    }
+}
+
+async fn an_encrypted_store_stays_encrypted(release: Release) {
+    const SECRET: &str = "not for the disk";
+    for (servers, cipher) in [(1, "chacha"), (3, "aes")] {
+        let keys = format!("key: first, cipher: {cipher}");
+        let plan = Plan { keys: keys.clone(), ..Plan::of(release, servers) };
+        let Some(mut bed) = Bed::start(&plan).await else { return };
+        let (client, ports) = (bed.client(0).await, Ports::claim());
+        let config = json!({"name": "S", "num_replicas": servers, "compression": "s2", "max_bytes": 100_000});
+        fill(&client, config, 30, 5000).await;
+        store(&client, "S.secret", SECRET).await;
+        fill(
+            &client,
+            json!({"name": "KV", "num_replicas": servers, "max_msgs_per_subject": 1}),
+            8,
+            5,
+        )
+        .await;
+        granted(&client, "STREAM.MSG.DELETE.KV", &json!({"seq": 7, "no_erase": true})).await;
+        consume(&client, "S", &[true, false, true]).await;
+        let before = dump(&client).await;
+        (0..servers).for_each(|server| bed.stop(server));
+        let check = jetwake(&["import", "--check", utf8(&bed.dir(0))]).run();
+        check.fails(1, "the configuration has no jetstream.key");
+
+        for keys in [&keys, "key: second, prev_key: first", "key: second"] {
+            fs::write(bed.path("more.conf"), format!("jetstream {{ {keys} }}")).unwrap();
+            if servers == 1 {
+                swap(&mut bed, 0, &[])
+            } else {
+                swap_cluster(&mut bed, &ports, servers)
+            }
+            assert_dump(&first_client(&bed, 0).await, &before).await;
+            for server in 1..servers {
+                first_client(&bed, server).await;
+            }
+            (0..servers).for_each(|server| bed.stop(server));
+        }
+        let has_secret = |file: &Vec<u8>| String::from_utf8_lossy(file).contains(SECRET);
+        assert!(
+            !tree(&bed.dir(0)).iter().filter_map(|it| fs::read(it).ok()).any(|it| has_secret(&it))
+        );
+        let mut check = jetwake(&["check", utf8(&bed.dir(0)), "--encryption-key-env", "KEY"]);
+        check.env("KEY", format!("{:.<32}", "second")).run().succeeds();
+        fs::write(bed.path("more.conf"), "jetstream { key: first }").unwrap();
+        serve(&bed, 0).run().fails(1, "key");
+    }
+}
+
+#[tokio::test]
+async fn a_backup_from_before_2_15_restores() {
+    let Some(mut bed) = single(Release::Older).await else { return };
+    let client = bed.client(0).await;
+    let delete = async |stream: &str, seq: u64, no_erase: bool| {
+        let request = json!({"seq": seq, "no_erase": no_erase});
+        granted(&client, &format!("STREAM.MSG.DELETE.{stream}"), &request).await;
+    };
+    // The removals are in later blocks than their messages, and the stream is then filled to its limit.
+    let full = json!({"name": "FULL", "max_bytes": 100_000, "max_msgs": 16, "compression": "s2"});
+    fill(&client, full.clone(), 16, 5000).await;
+    for seq in [2, 3, 9] {
+        delete("FULL", seq, true).await;
+    }
+    fill(&client, full, 3, 5000).await;
+    fill(&client, json!({"name": "KV", "max_msgs_per_subject": 1}), 8, 5).await;
+    delete("KV", 7, false).await;
+    fill(&client, json!({"name": "EMPTY"}), 0, 0).await;
+    fill(&client, json!({"name": "PURGED"}), 4, 5).await;
+    granted(&client, "STREAM.PURGE.PURGED", &json!({})).await;
+    fill(&client, json!({"name": "Q", "retention": "workqueue"}), 5, 5).await;
+    consume(&client, "Q", &[true, false, true]).await;
+    reaches(&client, "Q", "messages", 3).await;
+    // The second consumer needs the messages that the first has acknowledged. Its name needs a longer header.
+    let interest = json!({"name": "I", "retention": "interest"});
+    fill(&client, interest.clone(), 0, 0).await;
+    let config = json!({"durable_name": "Z".repeat(150), "ack_policy": "explicit"});
+    let call = format!("CONSUMER.CREATE.I.{}", "Z".repeat(150));
+    granted(&client, &call, &json!({"stream_name": "I", "config": config})).await;
+    consume(&client, "I", &[]).await;
+    fill(&client, interest, 4, 5).await;
+    consume(&client, "I", &[true, true, false]).await;
+
+    let (before, saved) = (dump(&client).await, bed.path("saved"));
+    let nats = async |bed: &Bed, words: &str| {
+        let mut tool = Command::new(nats_tool().expect("Go was found before"));
+        tool.env("HOME", bed.path("")).env("XDG_CONFIG_HOME", bed.path(""));
+        tool.args([
+            "--server",
+            &bed.url(0),
+            "--user",
+            "app",
+            "--password",
+            "app",
+            "--timeout",
+            "30s",
+        ]);
+        tool.args(words.split(' ')).arg(&saved).run_async().await.succeeds();
+    };
+    nats(&bed, "backup account --force").await;
+    assert!(files(&saved).keys().any(|path| path.ends_with("FULL/stream.tar.s2")));
+    bed.stop(0);
+    fs::remove_dir_all(bed.dir(0)).unwrap();
+    swap(&mut bed, 0, &[]);
+    let client = first_client(&bed, 0).await;
+    nats(&bed, "backup restore account").await;
+    assert_dump(&client, &before).await;
+    reaches(&client, "I", "consumer_count", 2).await;
+}
