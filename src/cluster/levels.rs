@@ -6,7 +6,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 
 use crate::consumer::BACKLOG_PREFIX;
-use crate::stream::{ANCESTORS, RESTORE_MARK};
+use crate::stream::{ANCESTORS, COPIED_UNTIL, RESTORE_MARK};
 use crate::wire::api_level::{API_LEVEL, REQUIRED_LEVEL};
 use crate::wire::{AckPolicy, ConsumerConfig, PersistMode, PriorityPolicy, StreamConfig};
 
@@ -79,7 +79,7 @@ pub fn keep_stream_level(config: &mut StreamConfig, before: &StreamConfig) {
 /// Removes the keys that a client must not store.
 fn drop_dynamic(metadata: &mut BTreeMap<String, String>) {
     metadata.retain(|key, _| {
-        ![VERSION, LEVEL, ANCESTORS].contains(&key.as_str())
+        ![VERSION, LEVEL, ANCESTORS, COPIED_UNTIL].contains(&key.as_str())
             && !key.starts_with(RESTORE_MARK)
             && !key.starts_with(BACKLOG_PREFIX)
     });

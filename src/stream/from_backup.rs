@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use super::Stream;
 use crate::ids::{PeerId, Sequence};
 use crate::time::Time;
-use crate::wire::StreamConfig;
+use crate::wire::{GoTime, StreamConfig, StreamInfoState};
 
 /// The metadata key of the mark, whose value identifies the restore. Clients cannot set it.
 pub(crate) const RESTORE_MARK: &str = "_jetwake.restore";
@@ -33,6 +33,9 @@ pub const UNCLAIMED_THROUGH: &str = "_jetwake.unclaimed_through";
 pub(crate) const ANCESTORS: &str = "_jetwake.ancestors";
 /// Maximum lines of that list.
 const MAX_ANCESTORS: usize = 16;
+/// The metadata key of a stream whose backup stated no positions. It has the time of the backup's last
+/// sequence in nanoseconds, and then the names of the origins, separated by spaces. Clients cannot set it.
+pub(crate) const COPIED_UNTIL: &str = "_jetwake.copied_until";
 
 /// The metadata with which a backup carries the state that the stream's messages may no longer show.
 pub(crate) fn state_for_backup(
@@ -40,7 +43,10 @@ pub(crate) fn state_for_backup(
     now: Time,
 ) -> impl Iterator<Item = (String, String)> {
     let schedules = stream.contents.schedules.for_backup(stream.index(), now.as_timestamp());
-    let parts = [(RESTORE_POSITIONS, stream.origins.for_backup()), (RESTORE_SCHEDULES, schedules)];
+    // An empty list says that the sources have copied nothing.
+    let none = || (!stream.config().sources.is_empty()).then(String::new);
+    let positions = stream.origins.for_backup().or_else(none);
+    let parts = [(RESTORE_POSITIONS, positions), (RESTORE_SCHEDULES, schedules)];
     parts.into_iter().filter_map(|(key, value)| Some((key.into(), value?)))
 }
 
@@ -50,9 +56,27 @@ impl StreamConfig {
         self.metadata.get(UNCLAIMED_THROUGH)?.parse().ok().map(Sequence::new)
     }
 
-    /// Inherits that value, and the ancestors. An application declares its stream without them.
+    /// Sets [`COPIED_UNTIL`] for the restore of a backup that may have lost a position with its removed messages.
+    pub(crate) fn note_copied_until(&mut self, state: &StreamInfoState) {
+        let is_in_doubt = !self.sources.is_empty()
+            && !self.metadata.contains_key(RESTORE_POSITIONS)
+            && state.messages < state.last_seq.saturating_sub(self.first_seq.saturating_sub(1));
+        if let Some(time) = state.last_ts.unix_nanos().filter(|time| is_in_doubt && *time > 0) {
+            let origins: Vec<_> = self.sources.iter().map(|it| it.name.as_str()).collect();
+            self.metadata.insert(COPIED_UNTIL.into(), format!("{time} {}", origins.join(" ")));
+        }
+    }
+
+    /// The time from which a source without a position copies an origin, if [`COPIED_UNTIL`] names that.
+    pub(crate) fn resumes_at(&self, origin: &str) -> Option<GoTime> {
+        let mut words = self.metadata.get(COPIED_UNTIL)?.split(' ');
+        let time = words.next()?.parse::<i64>().ok()?.checked_add(1)?;
+        words.any(|name| name == origin).then(|| GoTime::from_unix_nanos(time))
+    }
+
+    /// Inherits the keys that an import or a restore has left. An application declares its stream without them.
     pub(crate) fn inherit_metadata(&mut self, before: &Self) {
-        for key in [UNCLAIMED_THROUGH, ANCESTORS] {
+        for key in [UNCLAIMED_THROUGH, ANCESTORS, COPIED_UNTIL] {
             if let Some(value) = before.metadata.get(key) {
                 self.metadata.entry(key.into()).or_insert_with(|| value.clone());
             }

@@ -102,7 +102,9 @@ use turn::{Peers, Turn};
 pub(crate) use self::retention::expiry::Expiring;
 pub use crate::internal::open_batches::OpenBatches;
 pub(crate) use fetch::{Fetched, Reader};
-pub(crate) use from_backup::{ANCESTORS, RESTORE_MARK, RESTORE_SCHEDULES, state_for_backup};
+pub(crate) use from_backup::{
+    ANCESTORS, COPIED_UNTIL, RESTORE_MARK, RESTORE_SCHEDULES, state_for_backup,
+};
 pub use from_backup::{RESTORE_CREATED, RESTORE_PEERS, RESTORE_POSITIONS, UNCLAIMED_THROUGH};
 pub(crate) use origins::{Origins, Progress, source_field, source_key};
 pub use publish::Proposal;

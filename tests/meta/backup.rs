@@ -310,6 +310,36 @@ fn a_restored_mirror_or_source_resumes_and_republishes_only_new_messages() {
 }
 
 #[test]
+fn a_backup_without_positions_repeats_no_copy_and_skips_no_job_of_a_work_queue() {
+    // The origin's retention, whether the backup is one of nats-server, and the copies after the restore.
+    for (retention, is_foreign, copies) in
+        [("limits", true, 1), ("workqueue", true, 2), ("limits", false, 2)]
+    {
+        let mut servers = with_stream(json!({"retention": retention}));
+        servers.js_create(json!({"name": "COPY", "num_replicas": 3}));
+        servers.js_publish("s.a", "old");
+        servers.wait(SECOND);
+        // As if the stream had copied that message, and removed the copy.
+        servers.js_publish("COPY", "old");
+        ok(servers.js("STREAM.PURGE.COPY", "{}"));
+        let state = ok(servers.js("STREAM.INFO.COPY", ""))["state"].take();
+        let (mut config, archive) = backup_of(&mut servers, "COPY");
+        ok(servers.js("STREAM.DELETE.COPY", "{}"));
+        config["sources"] = json!([{"name": "S"}]);
+        if !is_foreign {
+            config["metadata"]["_jetwake.restore.positions"] = json!("");
+        }
+        servers.js_publish("s.a", "new");
+        let request = json!({"config": config, "state": state}).to_string();
+        let begun = ok(servers.js("STREAM.RESTORE.COPY", &request));
+        ok(upload(&mut servers, begun["deliver_subject"].as_str().unwrap(), &archive).unwrap());
+        servers.wait(5 * SECOND);
+        let state = ok(servers.js("STREAM.INFO.COPY", ""))["state"].take();
+        assert_eq!(state["messages"], copies, "{retention} {is_foreign}");
+    }
+}
+
+#[test]
 fn a_source_copies_exactly_the_new_messages_of_a_restored_origin() {
     // Whether the copy is restored too, and how often the origin is.
     for (restores_copy, restores) in [(true, 1), (false, 1), (false, 2)] {
@@ -490,10 +520,7 @@ fn a_faulty_backup_is_refused_with_its_place_and_leaves_no_stream() {
         let expected: String = expected;
         let error = restore(&mut servers, &config(json!({})), &archive)["error"].take();
         assert_eq!(error["err_code"], 10062, "{expected}");
-        assert!(
-            error["description"].to_string().replace('\\', "").contains(&expected),
-            "{expected}: {error}"
-        );
+        assert!(error["description"].as_str().unwrap().contains(&expected), "{expected}: {error}");
         assert_absent(&mut servers);
     }
     servers.restart_within(&Limits { stored_bytes: ByteCount::new(700_000), ..Limits::default() });

@@ -134,6 +134,14 @@ fn read_key(
     }
 }
 
+/// Checks that a node with this encryption can open a data directory, and changes nothing.
+///
+/// # Errors
+/// [`DiskError::Key`] if it cannot.
+pub fn check_key(dir: &Path, encryption: Option<&Encryption>) -> Result<(), DiskError> {
+    DataKey::unlock(dir, encryption).map(drop)
+}
+
 /// A directory's data key.
 pub(crate) struct DataKey {
     key: [u8; 32],

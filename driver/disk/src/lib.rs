@@ -90,6 +90,8 @@ pub use self::failure::is_full;
 #[doc(hidden)]
 pub use self::files::{Usage, create_private, spare_space, usage};
 use self::keys::DataKey;
+#[doc(hidden)]
+pub use self::keys::check_key;
 pub use self::keys::{Encryption, KeySources};
 use self::memory_lane::{MemoryLane, MemoryStorage};
 use self::read_pool::ReadPool;

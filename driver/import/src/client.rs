@@ -13,7 +13,7 @@ pub trait Dial: Sync {
     /// has logged in, and takes headers and the status "no responders".
     fn dial(&self, account: Option<&str>) -> Box<dyn Pipe>;
 
-    /// The server's `max_payload`.
+    /// The largest payload that such a connection may send.
     fn max_payload(&self) -> usize;
 }
 

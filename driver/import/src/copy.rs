@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use jetwake::ids::Sequence;
 use jetwake::stream::{RESTORE_CREATED, RESTORE_PEERS, RESTORE_POSITIONS, UNCLAIMED_THROUGH};
+use jetwake::wire::api_level::REQUIRED_LEVEL;
 use jetwake::wire::{
     BackupWriter, ConsumerConfig, ConsumerState, DeliverPolicy, RetentionPolicy, StreamInfoState,
 };
@@ -446,13 +447,25 @@ fn expect(what: &str, found: &Value, expected: u64) -> Result<(), Setback> {
 impl Chosen<'_> {
     fn config(&self, max_replicas: i64) -> ConsumerConfig {
         let num_replicas = self.definition.config.num_replicas.min(max_replicas);
-        ConsumerConfig { name: self.name.into(), num_replicas, ..self.definition.config.clone() }
+        let mut config = self.definition.config.clone();
+        // nats-server 2.10 accepts negative waits.
+        config.ack_wait = config.ack_wait.max(0);
+        config.backoff.iter_mut().for_each(|wait| *wait = (*wait).max(0));
+        ConsumerConfig { name: self.name.into(), num_replicas, ..config }
     }
 
     /// The state for a stream that ends at `last`; a crash can leave a consumer beyond that. Returns
     /// `None` if the deliver policy has yet to choose the start.
     fn state_within(&self, last: u64) -> Option<ConsumerState> {
         let config = &self.definition.config;
+        // Before its first delivery, such a consumer of nats-server 2.10 has stored no position.
+        if config.deliver_policy == DeliverPolicy::Last
+            && !config.metadata.contains_key(REQUIRED_LEVEL)
+            && !self.has_interest
+            && self.state.is_none_or(|it| *it == ConsumerState::default())
+        {
+            return None;
+        }
         // With its state lost, any message may be waiting for it.
         let from_start = match config.deliver_policy {
             DeliverPolicy::All => true,

@@ -2,19 +2,24 @@
 //!
 //! Before 2.15, nats-server keeps the position only in those copies. Without one, it goes on at the time
 //! of the stream's last message, and so skips what it had yet to copy. The import also counts the
-//! stream's sequences, which makes the position exact for a stream with one source and no subjects.
+//! stream's sequences against the origin's messages, so it never skips more than nats-server does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use jetwake::stream::header_field;
 use jetwake::subject::matches;
 use jetwake::wire::RetentionPolicy;
 use serde::{Deserialize, Serialize};
 
+use crate::exchange::digest;
 use crate::inventory::key;
 use crate::plan::Job;
 use crate::store::Scan;
 use crate::store::stream::Messages;
 use crate::{ImportError, Result};
+
+/// Maximum message ids that the count remembers.
+const MAX_IDS: usize = 1 << 20;
 
 /// What a stream's files say of a source whose position may be after `after`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -30,7 +35,7 @@ pub(crate) struct Doubt {
     pub(crate) copies: u64,
     /// The time of the stream's last sequence. No later message was copied.
     pub(crate) until: i64,
-    /// Whether a message that the origin has removed counts as copied. The position is then never too high.
+    /// Whether a removed or duplicate message of the origin counts as copied. The position is then never too high.
     pub(crate) counts_removed: bool,
 }
 
@@ -47,17 +52,28 @@ impl Doubt {
 
     fn resolve(&self, origin: &Messages) -> Result<u64> {
         let (mut position, mut previous, mut left) = (self.after, self.after, self.copies);
+        let mut ids = BTreeSet::new();
         origin.each::<ImportError>(|record| {
             let Some(record) = record.filter(|it| it.sequence > self.after) else { return Ok(()) };
             let removed = record.sequence - 1 - std::mem::replace(&mut previous, record.sequence);
             left = left.saturating_sub(if self.counts_removed { removed } else { 0 });
             if record.time > self.until {
                 left = 0;
-            } else if left > 0
-                && record.time >= self.start_time
+                ids.clear();
+            } else if record.time >= self.start_time
                 && self.filters.iter().any(|filter| matches(filter.as_bytes(), record.subject))
             {
-                (position, left) = (record.sequence, left - 1);
+                // The stream may have dropped a duplicate, which then took no sequence. The first
+                // message that was not copied ends that.
+                let id = header_field(record.header, "Nats-Msg-Id").map(digest);
+                if !self.counts_removed && id.is_some_and(|id| ids.contains(&id)) {
+                    position = record.sequence;
+                } else if left > 0 {
+                    (position, left) = (record.sequence, left - 1);
+                    ids.extend(id.filter(|_| ids.len() < MAX_IDS));
+                } else {
+                    ids.clear();
+                }
             }
             Ok(())
         })?;

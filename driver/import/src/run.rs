@@ -107,6 +107,8 @@ impl Import {
             }
         };
         if let Some(store) = store.as_mut().filter(|_| journal.stage != Stage::Done) {
+            // The node would encrypt its new directory with a wrong key too.
+            store.check_keys()?;
             if is_clustered {
                 store.infer_cluster();
             }

@@ -93,6 +93,19 @@ impl Store {
         Self { keys, ..self }
     }
 
+    /// Fails if the store is encrypted, and the keys open none of its streams and groups.
+    pub(crate) fn check_keys(&self) -> Result<()> {
+        let (meta, mut fault) = (self.groups.as_ref().map(|it| it.join("_meta_")), None);
+        for dir in meta.iter().chain(self.streams.values()) {
+            match self.keys.of_stream(dir) {
+                Ok(Some(_)) => return Ok(()),
+                Ok(None) => {}
+                Err(why) => fault = fault.or(Some(why)),
+            }
+        }
+        fault.map_or(Ok(()), Err)
+    }
+
     /// Whether the server was in a cluster.
     pub const fn is_clustered(&self) -> bool {
         self.groups.is_some()

@@ -1,5 +1,6 @@
 //! The operations of NATS clients. Upstream: `client.go`, whose error texts libraries compare.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -43,6 +44,8 @@ pub struct Client {
     pub(crate) policy: Option<Arc<Policy>>,
     pub(crate) space: Space,
     login: Login,
+    /// Whether the client is within the server's process.
+    is_local: bool,
     /// Whether the client has had its first `PONG`, and may get further `INFO`s.
     is_established: bool,
     unanswered_pings: u32,
@@ -151,6 +154,7 @@ impl Router {
             policy: (!checks_logins).then(anyone),
             space: Space::GLOBAL,
             login: Login::Expected,
+            is_local: false,
             is_established: false,
             unanswered_pings: 0,
             has_joined: false,
@@ -173,12 +177,13 @@ impl Router {
     }
 
     /// Adds a client within the server's process, which needs no credentials and no free connection.
+    /// The limits on its payloads, lines and subscriptions are at least the default ones.
     pub fn accept_as(&mut self, now: Time, user: Arc<User>) -> ConnectionId {
         let most = core::mem::replace(&mut self.limits.max_connections, usize::MAX);
         let id = self.accept(now, None, String::new());
         self.limits.max_connections = most;
         let client = self.client_mut(id);
-        (client.login, client.policy) = (Login::Checking, None);
+        (client.login, client.policy, client.is_local) = (Login::Checking, None, true);
         (client.connect.verbose, client.connect.headers, client.connect.no_responders) =
             (false, true, true);
         self.admit(now, id, Some(user));
@@ -259,11 +264,24 @@ impl Router {
             }
             if position >= self.limits.max_connections {
                 self.fail(id, TOO_MANY_CLIENTS);
-            } else if self.connections[id.0].subscriptions() > self.limits.max_subscriptions {
+            } else if self.connections[id.0].subscriptions() > self.limits_of(id).max_subscriptions
+            {
                 self.fail(id, "maximum subscriptions exceeded");
             }
         }
         self.sweep();
+    }
+
+    fn limits_of(&self, id: ConnectionId) -> Cow<'_, Limits> {
+        if !self.connections[id.0].client().is_some_and(|client| client.is_local) {
+            return Cow::Borrowed(&self.limits);
+        }
+        let default = Limits::default();
+        Cow::Owned(Limits {
+            max_payload: default.max_payload.max(self.limits.max_payload),
+            max_control_line: default.max_control_line.max(self.limits.max_control_line),
+            ..default
+        })
     }
 
     fn client_ids(&self) -> Vec<ConnectionId> {
@@ -346,7 +364,7 @@ impl Router {
         input: &[u8],
     ) -> Result<Parsed<()>, Violation> {
         let is_admitted = self.client_mut(id).policy.is_some();
-        let (operation, length) = match parse(input, &self.limits, is_admitted)? {
+        let (operation, length) = match parse(input, &self.limits_of(id), is_admitted)? {
             Parsed::Complete(operation, length) => (operation, length),
             Parsed::Needs(length) => return Ok(Parsed::Needs(length)),
         };
@@ -407,7 +425,7 @@ impl Router {
     fn subscribe(&mut self, id: ConnectionId, subject: &[u8], queue: &[u8], sid: &[u8]) {
         // Their memory is no longer counted, so they must go faster than new ones come.
         self.remove_orphans(2);
-        let most = self.limits.max_subscriptions;
+        let most = self.limits_of(id).max_subscriptions;
         let client = self.client_mut(id);
         let Some(policy) = &client.policy else { return };
         if !is_valid_filter(subject) {

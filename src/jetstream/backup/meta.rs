@@ -31,9 +31,8 @@ const FIRST_LEASE: Duration = Duration::from_secs(12);
 #[serde(default)]
 struct RestoreRequest {
     config: StreamConfig,
-    /// Unused: the archive has the state too.
-    #[serde(rename = "state")]
-    _state: Option<Box<RawValue>>,
+    /// Only the sources need it before the archive, which has the state too. It may be invalid.
+    state: Option<Box<RawValue>>,
 }
 
 impl Transfers {
@@ -95,7 +94,7 @@ impl Transfers {
         name: &str,
         message: &ClientMessage,
     ) -> Result<(), ApiError> {
-        let RestoreRequest { mut config, .. } =
+        let RestoreRequest { mut config, state } =
             read_required(&message.payload, &groups.config.limits)?;
         if config.name.is_empty() {
             config.name = name.into();
@@ -112,6 +111,9 @@ impl Transfers {
         if self.is_being_restored(link, name) {
             let description = format!("{}: another restore is in progress", taken.description);
             return Err(ApiError { description: description.into(), ..taken });
+        }
+        if let Some(state) = state.and_then(|it| serde_json::from_str(it.get()).ok()) {
+            config.note_copied_until(&state);
         }
         let id = new_transfer_id(&mut groups.random);
         let step = RestoreStep::Begin { config: config.into(), reply: reply.into() };

@@ -17,12 +17,12 @@ use crate::cluster::assignments::StreamKey;
 use crate::command::Message;
 use crate::groups::Groups;
 use crate::groups::siblings::owns;
-use crate::ids::{GroupId, PeerId};
+use crate::ids::{GroupId, PeerId, Sequence};
 use crate::jetstream::link::{Link as AccountLink, identity};
 use crate::stream::index::Filters;
 use crate::time::{Duration, Time};
 use crate::wire::control::{Batch, Exchange, Request, Ticket};
-use crate::wire::{ApiError, GoTime};
+use crate::wire::{ApiError, GoTime, RetentionPolicy};
 
 /// The first pause before a request is repeated. It doubles up to `MAX_DOUBLINGS` times.
 const RETRY: Duration = Duration::from_millis(250);
@@ -79,6 +79,20 @@ impl Pull {
     }
 }
 
+/// The time at which a restored stream goes on in an origin, if it has no position there. A work queue
+/// has only the messages that were not copied, so none of them is passed over.
+fn resumption(
+    groups: &Groups,
+    (own, origin): (&StreamKey, &StreamKey),
+    link: &Link,
+) -> Option<GoTime> {
+    let config = |key| groups.assignment(key).map(|it| &it.assignment.config);
+    if link.received() > Sequence::ZERO || config(origin)?.retention == RetentionPolicy::WorkQueue {
+        return None;
+    }
+    config(own)?.resumes_at(&origin.name)
+}
+
 impl Sourcing {
     /// Sends a link's request if it is due. The stream has `links` of them.
     pub(super) fn step_pull(
@@ -128,6 +142,7 @@ impl Sourcing {
             link.fail(&format!("no leader of stream {:?} responds", key.name));
         }
         let (from, time) = link.start();
+        let time = time.max(resumption(groups, (own, &key), link));
         let beyond = |time| if time < GoTime::from_unix_nanos(0) { i64::MIN } else { i64::MAX };
         let mirror = groups.stream(group).filter(|_| link.is_mirror);
         let newest = mirror.and_then(|mirror| {

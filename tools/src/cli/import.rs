@@ -32,7 +32,7 @@ pub(super) struct ImportArguments {
 
     /// Only rehearse the import, and write nothing. It lists every obstacle, and estimates the downtime.
     #[arg(long)]
-    check: bool,
+    pub(super) check: bool,
 
     #[command(flatten)]
     keys: KeyArguments,

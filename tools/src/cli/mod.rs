@@ -143,6 +143,7 @@ pub fn main() -> ExitCode {
         Command::Serve(_) if serving.as_ref().is_some_and(|it| it.debug) => {
             (LevelFilter::DEBUG, true)
         }
+        Command::Import(ref import) if import.check => (LevelFilter::WARN, true),
         Command::Serve(_) | Command::Node(_) | Command::Import(_) => (LevelFilter::INFO, true),
         #[cfg(feature = "nats")]
         Command::Adopt(_) => (LevelFilter::INFO, true),

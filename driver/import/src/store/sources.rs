@@ -84,7 +84,12 @@ impl Sources {
 
     /// The local sources whose last copies may be gone without a record. `last` and `time` are those of the
     /// stream's last sequence, as far as the index knows the time.
-    pub(super) fn doubts(&self, config: &StreamConfig, last: u64, time: i64) -> Vec<Doubt> {
+    pub(super) fn doubts(
+        &self,
+        config: &StreamConfig,
+        (last, time): (u64, i64),
+        has_messages: bool,
+    ) -> Vec<Doubt> {
         let has_only_copies = config.sources.len() == 1
             && config.subjects.is_empty()
             && config.subject_delete_marker_ttl == 0;
@@ -106,7 +111,7 @@ impl Sources {
                 start_time: source.opt_start_time.and_then(|it| it.unix_nanos()).unwrap_or(0),
                 copies,
                 until: time.max(self.time),
-                counts_removed: known.is_some(),
+                counts_removed: known.is_some() && has_messages,
                 source: key,
             })
         };

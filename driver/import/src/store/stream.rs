@@ -131,7 +131,7 @@ impl Messages {
             tracing::warn!(target: LOG, "{torn}: ignoring this interrupted write");
         }
         let last = tail.last.max(index.as_ref().map_or(0, |it| it.last));
-        let doubts = sources.doubts(config, last, index.map_or(0, |it| it.time));
+        let doubts = sources.doubts(config, (last, index.map_or(0, |it| it.time)), live.len() > 0);
         let is_exact = is_current && tail.records().next().is_none();
         Ok(Self {
             blocks,

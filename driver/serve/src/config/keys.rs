@@ -8,6 +8,8 @@ use crate::error::ServeError;
 
 /// The length to which dots pad a key. jetwake's own flags take no shorter one.
 pub(crate) const MIN_LENGTH: usize = 32;
+/// The length at which a key is cut. Those flags take no longer one.
+const MAX_LENGTH: usize = 4096;
 
 /// The values of `jetstream.key` and `jetstream.prev_key`.
 #[derive(Clone, Default)]
@@ -30,7 +32,7 @@ impl FileKeys {
 
 fn padded(key: &str) -> Vec<u8> {
     let mut key = key.trim_ascii().as_bytes().to_vec();
-    key.resize(key.len().max(MIN_LENGTH), b'.');
+    key.resize(key.len().clamp(MIN_LENGTH, MAX_LENGTH), b'.');
     key
 }
 

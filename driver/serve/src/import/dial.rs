@@ -5,7 +5,7 @@ use std::task::{Wake, Waker};
 use std::time::Duration;
 
 use jetwake_import::{Dial, Pipe};
-use jetwake_router::{ConnectionId, Role, User};
+use jetwake_router::{ConnectionId, Limits, Role, User};
 
 use crate::config::GLOBAL;
 use crate::shared::Shared;
@@ -31,7 +31,8 @@ impl Dial for Local {
     }
 
     fn max_payload(&self) -> usize {
-        self.shared.with(|state| state.router.limits().max_payload)
+        let configured = self.shared.with(|state| state.router.limits().max_payload);
+        configured.max(Limits::default().max_payload)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use jetwake_import::{Obstacle, Rehearsal, Store};
-use jetwake_tokio::disk::spare_space;
+use jetwake_tokio::disk::{check_key, spare_space};
 use rustix::fs::Access;
 
 use super::{Importer, add_accounts, target, with_connections, without_listeners};
@@ -47,6 +47,13 @@ impl Server {
 
         let mut rehearsal = rehearsal??;
         rehearsal.obstacles.splice(..0, faults.into_iter().map(|why| Obstacle::new(why, None)));
+        if let Ok(Some(node)) = config.node_config()
+            && data_dir.exists()
+            && let Err(why) = check_key(&data_dir, node.encryption.as_ref())
+        {
+            let remedy = "give the key of the earlier start, as the key or the previous key";
+            rehearsal.obstacles.push(Obstacle::new(why, Some(remedy)));
+        }
         if !rehearsal.is_done {
             rehearsal.obstacles.extend(check_disk(&data_dir, rehearsal.bytes));
         }

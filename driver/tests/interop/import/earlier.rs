@@ -12,7 +12,11 @@ use super::{
 use crate::bed::{Bed, Plan, Release, create, granted, nats_tool, store};
 use crate::support::{Ports, Run, jetwake, tree, utf8};
 
-with_both_releases!(finished_jobs_stay_finished, an_encrypted_store_stays_encrypted);
+with_both_releases!(
+    finished_jobs_stay_finished,
+    a_position_is_found_across_duplicates,
+    an_encrypted_store_stays_encrypted
+);
 
 async fn finished_jobs_stay_finished(release: Release) {
     for servers in [1, 3] {
@@ -54,6 +58,47 @@ async fn finished_jobs_stay_finished(release: Release) {
     }
 }
 
+async fn a_position_is_found_across_duplicates(release: Release) {
+    let Some(mut bed) = single(release).await else { return };
+    let client = bed.client(0).await;
+    create(&client, &json!({"name": "ORDERS", "duplicate_window": 100_000_000})).await;
+    for ids in [0..10, 5..30] {
+        for id in ids {
+            let mut header = async_nats::HeaderMap::new();
+            header.insert("Nats-Msg-Id", id.to_string());
+            client.request_with_headers("ORDERS", header, vec![0; 5000].into()).await.unwrap();
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+    }
+    let config = json!({"name": "Q", "retention": "workqueue", "sources": [{"name": "ORDERS"}],
+        "max_bytes": 200_000, "duplicate_window": 120_000_000_000u64});
+    create(&client, &config).await;
+    reaches(&client, "Q", "messages", 30).await;
+    consume(&client, "Q", &[true; 30]).await;
+    reaches(&client, "Q", "messages", 0).await;
+    bed.stop(0);
+    swap(&mut bed, 0, &[]);
+    let client = first_client(&bed, 0).await;
+    store(&client, "ORDERS", "new").await;
+    reaches(&client, "Q", "last_seq", 31).await;
+    let next = granted(&client, "STREAM.MSG.GET.Q", &json!({"seq": 31})).await;
+    assert_eq!(next["message"]["data"], "bmV3");
+}
+
+#[tokio::test]
+async fn consumers_that_only_2_10_stores_so_start_where_they_would_there() {
+    let Some(mut bed) = single(Release::Older).await else { return };
+    let client = bed.client(0).await;
+    fill(&client, json!({"name": "S"}), 5, 5).await;
+    let ack_wait = if Release::Older.minor() == 10 { -1 } else { 0 };
+    let config = json!({"durable_name": "C", "ack_policy": "explicit", "deliver_policy": "last", "ack_wait": ack_wait});
+    granted(&client, "CONSUMER.CREATE.S.C", &json!({"stream_name": "S", "config": config})).await;
+    bed.stop(0);
+    swap(&mut bed, 0, &[]);
+    let info = granted(&first_client(&bed, 0).await, "CONSUMER.INFO.S.C", &json!({})).await;
+    assert_eq!(info["num_pending"], 1, "{info}");
+}
+
 async fn an_encrypted_store_stays_encrypted(release: Release) {
     const SECRET: &str = "not for the disk";
     for (servers, cipher) in [(1, "chacha"), (3, "aes")] {
@@ -77,8 +122,13 @@ async fn an_encrypted_store_stays_encrypted(release: Release) {
         (0..servers).for_each(|server| bed.stop(server));
         let check = jetwake(&["import", "--check", utf8(&bed.dir(0))]).run();
         check.fails(1, "the configuration has no jetstream.key");
+        fs::write(bed.path("more.conf"), "jetstream { key: wrong }").unwrap();
+        let mut mistyped = serve(&bed, 0);
+        mistyped.env("JETWAKE_NATS_DEFAULTS", "true").run().fails(1, "another jetstream.key");
 
-        for keys in [&keys, "key: second, prev_key: first", "key: second"] {
+        let long = format!("key: {}, prev_key: first", "k".repeat(5000));
+        let second = format!("key: second, prev_key: {}", "k".repeat(5000));
+        for keys in [&keys, &long, &second, "key: second"] {
             fs::write(bed.path("more.conf"), format!("jetstream {{ {keys} }}")).unwrap();
             if servers == 1 {
                 swap(&mut bed, 0, &[])
@@ -99,6 +149,9 @@ async fn an_encrypted_store_stays_encrypted(release: Release) {
         check.env("KEY", format!("{:.<32}", "second")).run().succeeds();
         fs::write(bed.path("more.conf"), "jetstream { key: first }").unwrap();
         serve(&bed, 0).run().fails(1, "key");
+        let conf = bed.path("ours0.conf");
+        let check = jetwake(&["import", "--check", "-c", utf8(&conf), utf8(&bed.dir(0))]).run();
+        check.fails(1, "it is encrypted with another key");
     }
 }
 

@@ -65,6 +65,18 @@ async fn limits_and_placements_do_not_judge_what_exists() {
 }
 
 #[tokio::test]
+async fn the_limits_on_clients_do_not_hinder_the_import() {
+    let Some(mut bed) = single(Release::Newest).await else { return };
+    let client = bed.client(0).await;
+    fill(&client, json!({"name": "S", "description": "d".repeat(600)}), 3, 5000).await;
+    bed.stop(0);
+    let limits = "max_subscriptions: 1\nmax_payload: 512\nmax_control_line: 64";
+    fs::write(bed.path("more.conf"), limits).unwrap();
+    swap(&mut bed, 0, &[]);
+    bed.logs(0, "the import is complete").await;
+}
+
+#[tokio::test]
 async fn a_rehearsal_lists_every_obstacle_and_writes_nothing() {
     let Some(mut bed) = single(Release::Newest).await else { return };
     let (client, lab) = (bed.client(0).await, bed.system(0).await);

@@ -85,29 +85,39 @@ impl Pods {
 
     /// Changes the number of pods. The sidecar reloads the others.
     async fn scale(&mut self, size: usize) {
+        for pod in (size..self.size).rev() {
+            self.retire(pod).await;
+        }
         let before = std::mem::replace(&mut self.size, size);
         for pod in 0..before.min(size) {
             self.configure(pod);
             self.processes.process(pod).signal(Signal::HUP);
         }
         (before..size).for_each(|pod| self.start(pod));
-        for pod in (size..before).rev() {
-            self.terminate(pod);
-            let login = ConnectOptions::with_user_and_password("sys".into(), "sys".into());
-            let operator = jetstream::new(login.connect(self.ports.address(0)).await.unwrap());
-            let request = json!({"peer": format!("nats-{pod}")});
-            let remove = async || {
-                let response: Value =
-                    operator.request("SERVER.REMOVE", &request).await.unwrap_or_default();
-                ensure(response["success"] == true, response)
-            };
-            eventually("the removal", remove).await;
-            self.has_members(pod).await;
-        }
+        (size..before).for_each(|pod| self.terminate(pod));
         self.has_members(size).await;
         for pod in 0..size {
             self.is_up(pod).await;
         }
+    }
+
+    /// Removes a running server, and waits until its replicas have moved.
+    async fn retire(&self, pod: usize) {
+        let login = ConnectOptions::with_user_and_password("sys".into(), "sys".into());
+        let operator = jetstream::new(login.connect(self.ports.address(0)).await.unwrap());
+        let request = json!({"peer": format!("nats-{pod}")});
+        let remove = async || {
+            let response: Value =
+                operator.request("SERVER.REMOVE", &request).await.unwrap_or_default();
+            ensure(response["success"] == true, response)
+        };
+        eventually("the removal", remove).await;
+        self.has_members(pod).await;
+        let is_empty = async || {
+            let page = http_get(&self.ports.address(3 * pod + 1), "/jsz").await;
+            ensure(page.contains("\"streams\":0"), page)
+        };
+        eventually("the end of its replicas", is_empty).await;
     }
 
     async fn has_members(&self, count: usize) {
@@ -148,9 +158,21 @@ async fn pods_start_in_order_restart_scale_under_the_same_names_and_lose_a_volum
         pods.start(pod);
         pods.is_up(pod).await;
     }
-    for size in [5, 3] {
-        pods.scale(size).await;
-        pods.publish(size - 1).await;
+    pods.scale(5).await;
+    pods.publish(4).await;
+    // These go to the emptiest servers, so some have a majority on the two pods that leave.
+    let (context, names) = (jetstream::new(pods.client(0).await), ["A", "B", "C"]);
+    for name in names {
+        let config =
+            jetstream::stream::Config { name: name.into(), num_replicas: 3, ..Default::default() };
+        eventually(name, async || context.create_stream(config.clone()).await).await;
+        eventually("an ack", async || context.publish(name, "".into()).await?.await).await;
+    }
+    pods.scale(3).await;
+    pods.publish(2).await;
+    for name in names {
+        let ack = eventually("an ack", async || context.publish(name, "".into()).await?.await);
+        assert!(ack.await.sequence > 1, "{name}");
     }
     // Kubernetes keeps the volume of a pod that it has scaled away, unless someone deletes it.
     std::fs::remove_dir_all(pods.processes.dir(4)).unwrap();

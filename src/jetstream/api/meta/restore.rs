@@ -22,7 +22,7 @@ use crate::jetstream::api::rules::consumer_request::Action;
 use crate::jetstream::api::rules::requests::Asked;
 use crate::random::Random;
 use crate::stream::{
-    ANCESTORS, RESTORE_CREATED, RESTORE_MARK, RESTORE_POSITIONS, RESTORE_SCHEDULES,
+    ANCESTORS, COPIED_UNTIL, RESTORE_CREATED, RESTORE_MARK, RESTORE_POSITIONS, RESTORE_SCHEDULES,
 };
 use crate::wire::{ApiError, DiscardPolicy, GoTime, StreamAssignment, StreamChange, StreamConfig};
 
@@ -79,7 +79,7 @@ fn decide(
             if config.sealed && config.allow_msg_schedules | config.allow_msg_counter {
                 open.discard = DiscardPolicy::Old;
             }
-            let state = [RESTORE_POSITIONS, RESTORE_SCHEDULES, ANCESTORS]
+            let state = [RESTORE_POSITIONS, RESTORE_SCHEDULES, ANCESTORS, COPIED_UNTIL]
                 .map(|it| open.metadata.remove_entry(it));
             let wanted = (!meta.is_importing()).then(|| open.take_former_peers(asked.members));
             let mut place = |members| {
