@@ -329,13 +329,14 @@ fn a_backup_without_positions_repeats_no_copy_and_skips_no_job_of_a_work_queue()
         if !is_foreign {
             config["metadata"]["_jetwake.restore.positions"] = json!("");
         }
+        servers.wait(SECOND);
         servers.js_publish("s.a", "new");
         let request = json!({"config": config, "state": state}).to_string();
         let begun = ok(servers.js("STREAM.RESTORE.COPY", &request));
         ok(upload(&mut servers, begun["deliver_subject"].as_str().unwrap(), &archive).unwrap());
         servers.wait(5 * SECOND);
-        let state = ok(servers.js("STREAM.INFO.COPY", ""))["state"].take();
-        assert_eq!(state["messages"], copies, "{retention} {is_foreign}");
+        let info = ok(servers.js("STREAM.INFO.COPY", ""));
+        assert_eq!(info["state"]["messages"], copies, "{retention} {is_foreign}: {info}");
     }
 }
 

@@ -6,7 +6,7 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use async_nats::{Client, RequestErrorKind};
@@ -91,8 +91,17 @@ pub(crate) fn server_program() -> Option<&'static Path> {
     has_go().then(|| Release::Newest.program())
 }
 
+/// The same release as its makers ship it, with its own flags and timers.
+pub(crate) fn upstream() -> &'static Path {
+    static BUILT: OnceLock<PathBuf> = OnceLock::new();
+    BUILT.get_or_init(|| build("bed", "go.mod", "github.com/nats-io/nats-server/v2", "upstream"))
+}
+
 /// Builds a Go package with a module in `tests/interop`.
 pub(crate) fn build(module: &str, module_file: &str, package: &str, name: &str) -> PathBuf {
+    // Builds that run at once would each compile the packages that they share.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock();
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let mut go = Command::new("go");
     go.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/interop").join(module));
@@ -110,7 +119,9 @@ pub(crate) fn keys(dir: &Path) -> Option<Value> {
 
 /// The `nats` command line tool of the release in `tests/interop/cli/go.mod`. None if there is no Go.
 pub(crate) fn nats_tool() -> Option<PathBuf> {
-    has_go().then(|| build("cli", "go.mod", "github.com/nats-io/natscli/nats", "nats"))
+    static BUILT: OnceLock<PathBuf> = OnceLock::new();
+    let build = || build("cli", "go.mod", "github.com/nats-io/natscli/nats", "nats");
+    has_go().then(|| BUILT.get_or_init(build).clone())
 }
 
 /// Whether the servers can be built. Without Go it says so, or fails in CI. `JETWAKE_INTEROP=off`

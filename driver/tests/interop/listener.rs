@@ -7,9 +7,7 @@ mod routing;
 use std::fmt::Debug;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::path::PathBuf;
 use std::process::Command;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use jetwake::random::Random;
@@ -44,10 +42,8 @@ impl Servers {
 
     /// Returns whether the server accepts its configuration.
     fn start(&mut self, at: usize, flags: &[&str], variables: &[(&str, &str)]) -> bool {
-        static NATS: OnceLock<PathBuf> = OnceLock::new();
-        let build = || bed::build("bed", "go.mod", "github.com/nats-io/nats-server/v2", "upstream");
         let mut command = match self.system {
-            System::Nats => Command::new(NATS.get_or_init(build)),
+            System::Nats => Command::new(bed::upstream()),
             System::Jetwake => {
                 jetwake(&["serve", "--dir", utf8(&self.dir(at)), "--until-stdin-closes"])
             }

@@ -52,6 +52,7 @@ mod mixed;
 mod nodes;
 mod observe;
 mod operations;
+mod procedures;
 mod quorums;
 mod random;
 mod raw;

@@ -132,7 +132,7 @@ impl Charter {
 pub struct Roster {
     pub(super) charter: Charter,
     pub(super) addresses: BTreeMap<String, String>,
-    /// The routes through which it found those addresses. Release 0.3.0 did not store them.
+    /// The routes through which it found those addresses. A stored charter may lack them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) routes: Option<BTreeSet<String>>,
 }

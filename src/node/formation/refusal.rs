@@ -5,7 +5,7 @@
 use alloc::format;
 use alloc::string::String;
 
-/// Release 0.3.0 has no codes. It marks a taken name by this ending, which is thus part of the format.
+/// A refusal without a code marks a taken name by this ending, which is thus part of the format.
 const NAME_TAKEN: &str = ": give each its own server_name";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
