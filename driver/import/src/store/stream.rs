@@ -131,7 +131,8 @@ impl Messages {
             tracing::warn!(target: LOG, "{torn}: ignoring this interrupted write");
         }
         let last = tail.last.max(index.as_ref().map_or(0, |it| it.last));
-        let doubts = sources.doubts(config, (last, index.map_or(0, |it| it.time)), live.len() > 0);
+        let doubts =
+            sources.doubts(config, (last, index.map_or(0, |it| it.time)), !live.is_empty());
         let is_exact = is_current && tail.records().next().is_none();
         Ok(Self {
             blocks,
